@@ -4,7 +4,7 @@ use std::fs;
 
 use serde_json::{Value, json};
 
-use crate::daemon::{Daemon, Said, address, program, said, until};
+use crate::daemon::{Daemon, Said, address, base, program, said, until};
 
 fn ask(node: &Daemon, line: &str) -> Said {
     node.ask(&Vec::from_iter(line.split(' ')))
@@ -246,4 +246,23 @@ fn a_process_gets_new_limits_in_place_and_is_adopted_with_them() {
     assert_eq!(resize(&node, "128m"), first);
     node.restart(|_| {}, &[]);
     assert_eq!(resize(&node, "32m"), first);
+}
+
+#[test]
+fn a_run_that_fits_no_node_says_so_while_it_waits() {
+    let node = Daemon::start("n1", &[]);
+    let mut large = process("true", json!({"job": {"manual": true}}));
+    large["deploy"]["resources"]["reservations"] = json!({"cpus": 1_000});
+    deploy(&node, &json!({"large": large})).expect(0, &[]);
+    let notes = tempfile::NamedTempFile::new().expect("a file");
+    let mut command = base(&["job", "run", "large"]);
+    command
+        .env("DUNLIN_HOST", node.host())
+        .stderr(notes.reopen().expect("the file"));
+    let mut waiting = command.spawn().expect("it starts");
+    until("the note", || {
+        fs::read_to_string(&notes).is_ok_and(|text| text.contains("can never start"))
+    });
+    ask(&node, "stop large").expect(0, &[]);
+    assert_eq!(waiting.wait().expect("it ends").code(), Some(1));
 }

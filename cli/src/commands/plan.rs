@@ -217,6 +217,7 @@ fn step(slot: &PlannedSlot) -> Cell {
     match slot.step {
         PlannedStep::Keep => Cell::from("stays"),
         PlannedStep::Start => Cell::toned("start", Tone::Good),
+        PlannedStep::Update if slot.resizes => Cell::from("resize"),
         PlannedStep::Update => Cell::from("update"),
         PlannedStep::Move => Cell::from("move"),
         PlannedStep::Stop => Cell::from("stop"),

@@ -78,6 +78,9 @@ pub struct PlannedSlot {
     /// The volumes that determine the placement.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub data: Vec<PlannedVolume>,
+    /// Whether the update changes only limits or reservations, without a restart.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub resizes: bool,
 }
 
 /// A volume that determines a slot's placement.

@@ -107,7 +107,13 @@ impl<'a> Reader<'a> {
                 .for_each(|value| "(hidden)".clone_into(value));
         }
         if run.outcome.is_none() && run.reason.is_none() && run.active == 0 {
-            run.reason = self.place(job, &run.run);
+            // A run that reserves nothing has no place.
+            let never = || {
+                self.engine
+                    .never_fits(job)
+                    .filter(|_| run.started_at.is_none())
+            };
+            run.reason = self.place(job, &run.run).or_else(never);
         }
         run
     }

@@ -91,7 +91,7 @@ fn show_slot(engine: &Engine, plan: &SlotPlan) -> PlannedSlot {
         step: match plan.step {
             Step::Keep => PlannedStep::Keep,
             Step::Start => PlannedStep::Start,
-            Step::Update => PlannedStep::Update,
+            Step::Update | Step::Resize => PlannedStep::Update,
             Step::Move => PlannedStep::Move,
             Step::Stop => PlannedStep::Stop,
             Step::Nowhere => PlannedStep::Nowhere,
@@ -100,6 +100,7 @@ fn show_slot(engine: &Engine, plan: &SlotPlan) -> PlannedSlot {
         node_name: plan.node.map(|node| name(engine, node)),
         from: plan.from.map(|node| name(engine, node)),
         ousts: ousts.collect(),
+        resizes: plan.step == Step::Resize,
         data: plan.data.iter().map(show_volume).collect(),
     }
 }

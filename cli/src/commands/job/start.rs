@@ -1,6 +1,6 @@
 //! `dunlin job run` and `dunlin job retry`
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use clap::Args;
@@ -16,6 +16,8 @@ use crate::words::{self, Since};
 
 /// The interval of polling for a run's end; a user would not notice a shorter one.
 const LOOK_EVERY: Duration = Duration::from_millis(300);
+/// In the reason of a run that would not fit into the empty cluster.
+const NEVER: &str = "can never start";
 /// The largest matrix needs hundreds of writes to the node's disk.
 const SUBMISSION: Duration = Duration::from_secs(600);
 
@@ -191,11 +193,17 @@ async fn follow(
             .iter()
             .flat_map(|asked| asked.jobs.iter().map(|job| (job, &asked.runs[..]))),
     );
-    let mut ended = Vec::new();
+    let (mut ended, mut warned) = (Vec::new(), BTreeSet::new());
     while !open.is_empty() {
         tokio::time::sleep(LOOK_EVERY).await;
         for (job, runs) in &mut open {
-            let next = next_ended(job, runs, context).await?;
+            let (next, reason) = next_ended(job, runs, context).await?;
+            if let Some(reason) =
+                reason.filter(|reason| reason.contains(NEVER) && warned.insert(*job))
+            {
+                let job = context.display(job);
+                context.out.note(format!("{job}: {reason}; it waits for a change of the cluster, or for `dunlin stop {job}`"))?;
+            }
             *runs = &runs[next.len()..];
             next.iter().try_for_each(|run| print(job, run, context))?;
             ended.extend(next);
@@ -218,14 +226,14 @@ async fn follow(
     Ok(if failed == 0 { Exit::Ok } else { Exit::Failed })
 }
 
-/// The runs at the head of the list that have ended.
+/// The runs at the head of the list that have ended; if there are none, why the first one waits.
 async fn next_ended(
     job: &ServiceKey,
     runs: &[String],
     context: &Context,
-) -> Result<Vec<JobRun>, Failure> {
+) -> Result<(Vec<JobRun>, Option<String>), Failure> {
     let Some(first) = runs.first() else {
-        return Ok(Vec::new());
+        return Ok((Vec::new(), None));
     };
     let known = page(job, first, runs.len().min(JobQuery::PAGE / 4), context).await?;
     let mut known = BTreeMap::from_iter(known.into_iter().map(|run| (run.run.clone(), run)));
@@ -235,10 +243,12 @@ async fn next_ended(
             context.display(job)
         )));
     }
-    Ok(runs
+    let waiting = known.get(first).filter(|run| run.outcome.is_none());
+    let reason = waiting.and_then(|run| run.reason.clone());
+    let ended = runs
         .iter()
-        .map_while(|name| known.remove(name).filter(|run| run.outcome.is_some()))
-        .collect())
+        .map_while(|name| known.remove(name).filter(|run| run.outcome.is_some()));
+    Ok((ended.collect(), reason))
 }
 
 fn print(job: &ServiceKey, run: &JobRun, context: &mut Context) -> std::io::Result<()> {

@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use dunlin_api::{Exit, ServiceQuery, StatsQuery, StatsRecord};
-use dunlin_state::model::{Resources, RunId, ServiceKey, advised_reservation};
+use dunlin_state::model::{
+    ReservationBounds, Resources, RunId, ServiceKey, ServiceSpec, advised_reservation,
+};
 use serde::Serialize;
 
 use crate::context::Context;
@@ -18,6 +20,57 @@ struct Advice {
     reserved: Resources,
     used: Resources,
     advised: Resources,
+    /// Set if each replica's reservation follows its use, so that `reserved` is only where it begins.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    bounds: Option<ReservationBounds>,
+}
+
+impl Advice {
+    fn new(service: ServiceKey, spec: &ServiceSpec, used: Resources) -> Self {
+        let mut advised = advised_reservation(used.cpu_millis, used.memory);
+        for (amount, limit) in [
+            (&mut advised.cpu_millis, spec.limit.cpu_millis),
+            (&mut advised.memory, spec.limit.memory),
+        ] {
+            if limit > 0 {
+                *amount = limit.min(*amount);
+            }
+        }
+        Self {
+            service,
+            reserved: spec.reservation,
+            used,
+            advised,
+            bounds: spec.policy.reservations,
+        }
+    }
+
+    fn row(&self, name: String) -> [String; 6] {
+        let Self {
+            reserved,
+            used,
+            advised,
+            ..
+        } = self;
+        let ReservationBounds { min, max } = self.bounds.unwrap_or_default();
+        let range = |show: fn(u64) -> String, fixed, min, max| match max {
+            0 => show(fixed),
+            _ => format!("{} to {}", show(min), show(max)),
+        };
+        let advice = format!(
+            "reservations: {{cpus: {}, memory: {}M}}",
+            cores(advised.cpu_millis),
+            advised.memory >> 20
+        );
+        [
+            name,
+            range(cores, reserved.cpu_millis, min.cpu_millis, max.cpu_millis),
+            cores(used.cpu_millis),
+            range(size, reserved.memory, min.memory, max.memory),
+            size(used.memory),
+            advice,
+        ]
+    }
 }
 
 pub(super) async fn run(query: StatsQuery, context: &mut Context) -> Result<Exit, Failure> {
@@ -65,21 +118,7 @@ pub(super) async fn run(query: StatsQuery, context: &mut Context) -> Result<Exit
             continue;
         };
         let spec = context.client.inspect(&service).await?.spec;
-        let mut advised = advised_reservation(used.cpu_millis, used.memory);
-        for (amount, limit) in [
-            (&mut advised.cpu_millis, spec.limit.cpu_millis),
-            (&mut advised.memory, spec.limit.memory),
-        ] {
-            if limit > 0 {
-                *amount = limit.min(*amount);
-            }
-        }
-        all.push(Advice {
-            service,
-            reserved: spec.reservation,
-            used,
-            advised,
-        });
+        all.push(Advice::new(service, &spec, used));
     }
     print(&all, context)?;
     Ok(exit)
@@ -102,29 +141,50 @@ fn print(all: &[Advice], context: &mut Context) -> std::io::Result<()> {
         "MEMORY USED",
         "ADVICE",
     ]);
-    for Advice {
-        service,
-        reserved,
-        used,
-        advised,
-    } in all
-    {
-        let advice = format!(
-            "reservations: {{cpus: {}, memory: {}M}}",
-            cores(advised.cpu_millis),
-            advised.memory >> 20
-        );
-        table.row(
-            [
-                context.display(service),
-                cores(reserved.cpu_millis),
-                cores(used.cpu_millis),
-                size(reserved.memory),
-                size(used.memory),
-                advice,
-            ]
-            .map(Cell::from),
-        );
+    for advice in all {
+        table.row(advice.row(context.display(&advice.service)).map(Cell::from));
     }
     context.out.table(&table)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn resources(cpu_millis: u64, mib: u64) -> Resources {
+        Resources {
+            cpu_millis,
+            memory: mib << 20,
+            disk: 0,
+        }
+    }
+
+    fn advice(spec: &ServiceSpec) -> Advice {
+        Advice::new("web".parse().unwrap(), spec, resources(500, 100))
+    }
+
+    #[test]
+    fn advice_is_a_fifth_above_use_and_within_the_limits() {
+        let mut spec = ServiceSpec::default();
+        assert_eq!(advice(&spec).advised, resources(600, 128));
+        spec.limit = resources(550, 110);
+        assert_eq!(
+            advice(&spec).row(String::new())[5],
+            "reservations: {cpus: 0.55, memory: 110M}"
+        );
+    }
+
+    #[test]
+    fn a_reservation_that_follows_use_shows_its_bounds() {
+        let mut spec = ServiceSpec {
+            reservation: resources(250, 64),
+            ..ServiceSpec::default()
+        };
+        spec.policy.reservations = Some(ReservationBounds {
+            min: resources(250, 0),
+            max: resources(1_750, 0),
+        });
+        let [_, cpu, _, memory, ..] = advice(&spec).row(String::new());
+        assert_eq!((cpu.as_str(), memory), ("0.25 to 1.75", size(64 << 20)));
+    }
 }

@@ -15,6 +15,7 @@ fn slot(index: u32, step: PlannedStep, node: Option<&str>) -> PlannedSlot {
         from: None,
         ousts: vec![],
         data: vec![],
+        resizes: false,
     }
 }
 

@@ -65,6 +65,8 @@ pub enum Step {
     Start,
     /// Its replica is replaced on its node.
     Update,
+    /// Its replica gets other limits or reservations, and keeps running.
+    Resize,
     Move,
     Stop,
     /// No node could run it.
@@ -266,7 +268,7 @@ impl Planner<'_, '_> {
                     self.note(slot, Step::Keep, Some(*node), None);
                 }
                 Some((node, claim)) => match self.stays(*node, claim) {
-                    true => self.update(slot, *node),
+                    true => self.update(claim, *node),
                     false => self.find(slot, Some(*node), &mut domains),
                 },
             }
@@ -363,13 +365,28 @@ impl Planner<'_, '_> {
         });
     }
 
-    fn update(&mut self, slot: Slot, node: NodeId) {
+    fn update(&mut self, claim: &Claim, node: NodeId) {
+        let slot = claim.slot.slot;
         let (revision, spec) = self.after.target(slot);
         let id = self.id(slot);
         self.room.release(node, &id);
         self.data.begin(&id, spec, node);
         self.room.take(node, id, revision, spec);
-        self.note(slot, Step::Update, Some(node), None);
+        let old = self
+            .before
+            .and_then(|before| before.spec_of(&claim.revision));
+        // No runtime removes the limit of a running replica.
+        let resizes = old.is_some_and(|old| {
+            is_resize(old, spec)
+                && (old.limit.cpu_millis == 0 || spec.limit.cpu_millis > 0)
+                && (old.limit.memory == 0 || spec.limit.memory > 0)
+        });
+        let step = if resizes && claim.phase == Phase::Running {
+            Step::Resize
+        } else {
+            Step::Update
+        };
+        self.note(slot, step, Some(node), None);
     }
 
     fn global(&mut self, holders: &Holders<'_>) {
@@ -393,7 +410,7 @@ impl Planner<'_, '_> {
                 Some((_, claim)) if claim.revision == revision => {
                     self.note(slot, Step::Keep, Some(node), None);
                 }
-                Some(_) => self.update(slot, node),
+                Some((_, claim)) => self.update(claim, node),
                 None => match self.room.judge(node, &spec, self.key) {
                     Some(Verdict::Fit { .. }) => {
                         let id = self.id(slot);

@@ -359,3 +359,16 @@ fn a_plan_names_the_nodes_of_the_parts_that_begin() {
         assert_eq!(steps(&plan(&cluster, &[deploy("later", &spec, 1)])[0]), []);
     }
 }
+
+#[test]
+fn a_plan_tells_a_resize_from_a_restart() {
+    let mut cluster = TestCluster::new(1);
+    let mut web = process_spec();
+    web.limit.memory = 1 << 30;
+    cluster.deploy("web", web.clone(), 1);
+    assert!(cluster.run_until(20_000, |f| f.is_exact("web")).is_some());
+    for (memory, step) in [(2 << 30, Step::Resize), (0, Step::Update)] {
+        web.limit.memory = memory;
+        assert_eq!(steps(&plan(&cluster, &[deploy("web", &web, 1)])[0]), [step]);
+    }
+}
