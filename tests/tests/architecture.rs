@@ -5,12 +5,13 @@
 //! The lists are exact. A listed dependency that is no longer used also fails the test, so the lists describe the real
 //! structure.
 
+mod workspace;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
-use serde_json::Value;
+use self::workspace::{cargo, manifests, root, sources};
 
 /// Workspace crates that each crate may depend on.
 const ALLOWED: &[(&str, &[&str])] = &[
@@ -569,71 +570,4 @@ fn assert_same(who: &str, used: &BTreeSet<String>, said: &BTreeSet<String>) {
         dead.is_empty(),
         "{who} does not use {dead:?} any more: take it off the list"
     );
-}
-
-/// Each workspace crate with the names of its dependencies of one kind. Normal dependencies have the kind `None`.
-fn manifests(kind: Option<&str>) -> Vec<(String, Vec<String>)> {
-    let metadata = cargo(&[
-        "metadata",
-        "--format-version",
-        "1",
-        "--no-deps",
-        "--offline",
-    ]);
-    let metadata: Value = serde_json::from_str(&metadata).expect("cargo prints JSON");
-    let text = |v: &Value| v.as_str().unwrap_or_default().to_owned();
-    let packages = metadata["packages"].as_array().expect("a list of packages");
-    assert!(
-        packages.len() >= ALLOWED.len(),
-        "cargo lists all crates of the workspace"
-    );
-    packages
-        .iter()
-        .map(|package| {
-            let dependencies = package["dependencies"]
-                .as_array()
-                .into_iter()
-                .flatten()
-                .filter(|d| d["kind"].as_str() == kind)
-                .map(|d| text(&d["name"]))
-                .collect();
-            (text(&package["name"]), dependencies)
-        })
-        .collect()
-}
-
-/// All sources in a folder, or the one file.
-fn sources(place: &str) -> Vec<(PathBuf, String)> {
-    let mut found = Vec::new();
-    let mut left = vec![root().join(place), root().join(format!("{place}.rs"))];
-    while let Some(path) = left.pop() {
-        if path.is_dir() {
-            let entries = fs::read_dir(&path).unwrap_or_else(|e| panic!("{}: {e}", path.display()));
-            left.extend(entries.map(|entry| entry.expect("a readable folder").path()));
-        } else if path.is_file() && path.extension().is_some_and(|e| e == "rs") {
-            let text = fs::read_to_string(&path).expect("a readable source");
-            found.push((path, text));
-        }
-    }
-    assert!(!found.is_empty(), "{place} holds sources");
-    found
-}
-
-fn cargo(arguments: &[&str]) -> String {
-    let program = std::env::var("CARGO").unwrap_or_else(|_unset| "cargo".to_owned());
-    let output = Command::new(program)
-        .args(arguments)
-        .current_dir(root())
-        .output()
-        .expect("cargo runs");
-    let complaint = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert!(output.status.success(), "cargo {arguments:?}: {complaint}");
-    String::from_utf8(output.stdout).expect("cargo prints UTF-8")
-}
-
-fn root() -> PathBuf {
-    let here = Path::new(env!("CARGO_MANIFEST_DIR"));
-    here.parent()
-        .expect("tests/ stands in the workspace")
-        .to_owned()
 }

@@ -1,8 +1,9 @@
 //! Builds the parts of a node in dependency order.
 
+mod listeners;
 mod tunnel;
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
+use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::num::NonZeroU16;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -29,14 +30,10 @@ use dunlin_gossip::net::{
 use dunlin_ingress::Traffic;
 use dunlin_ingress::carriers::Carriers;
 use dunlin_ingress::handover::{self, Handover};
-use dunlin_ingress::http_proxy::{
-    self, Certificates, HttpProxyConfig, HttpProxyTask, Setup as CertificateSetup,
-};
+use dunlin_ingress::http_proxy::HttpProxyTask;
 use dunlin_ingress::vips::{Owner, Vips};
 use dunlin_lb::Publisher;
-use dunlin_lb::proxy::node_link::{
-    NodeLink, NodeLinkConfig, NodeLinkSetupError, NodeLinkTask, TunnelConfig,
-};
+use dunlin_lb::proxy::node_link::NodeLinkTask;
 use dunlin_lb::publish::Sockets;
 use dunlin_members::{Members, rejoin};
 use dunlin_monitor::Monitor;
@@ -52,6 +49,8 @@ use dunlin_trust::{SecretKey, Ticket};
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
+use self::listeners::listeners;
+use super::UpError;
 use super::closed::ClosedPorts;
 use super::connections::Connections;
 use super::driver::{Driver, Inbox, Outbox};
@@ -61,7 +60,6 @@ use super::naming::{self, Naming};
 use super::own::{Own, absolute, found, invitation, of_this_host_only, settle};
 use super::recovery::recover;
 use super::trust::{CertificateWriter, TrustManager};
-use super::{UpError, publishing, traffic_thread};
 use crate::config::UpConfig;
 use crate::store::{Store, Written};
 
@@ -389,69 +387,6 @@ fn inbox(
     }
 }
 
-/// Everything through which clients and other nodes reach replicas.
-struct Listeners {
-    publisher: Publisher,
-    node_link: NodeLinkTask,
-    http_proxy: HttpProxyTask,
-    certificates: Arc<Certificates>,
-    traffic: Traffic,
-}
-
-fn listeners(
-    own: (NodeId, [u8; 32], IpAddr),
-    (sockets, routes, transparent): (
-        (UdpSocket, TunnelConfig),
-        &watch::Receiver<Arc<RouteTable>>,
-        Transparent,
-    ),
-    seen: (&EventLog, &RuntimesHandle, Option<&Naming>),
-    (config, cluster, dir, vault): (&HttpProxyConfig, String, &Path, &Arc<SecretVault>),
-    carriers: &Arc<Carriers>,
-    succession: &mut Succession,
-) -> Result<Listeners, UpError> {
-    let left = http_proxy::succeed(&mut succession.inherited, &succession.handover);
-    let (publisher, node_link, mut traffic) = proxies(own, sockets, routes, seen, succession)?;
-    let publisher = publisher.transparent(transparent.clone());
-    let kept = (config, cluster, dir);
-    let shown = (seen.0, &mut traffic);
-    let (http_proxy, certificates) =
-        start_http_proxy(own, kept, (&publisher, left), (vault, carriers), shown)?;
-    Ok(Listeners {
-        publisher,
-        node_link: node_link.transparent(transparent),
-        http_proxy,
-        certificates,
-        traffic,
-    })
-}
-
-/// Creates the HTTP proxy, which shares this publisher's backends, and its certificate store.
-fn start_http_proxy(
-    (node, seed, publish_ip): (NodeId, [u8; 32], IpAddr),
-    (config, cluster, dir): (&HttpProxyConfig, String, &Path),
-    publisher: (&Publisher, [http_proxy::Succession; 2]),
-    (vault, carriers): (&Arc<SecretVault>, &Arc<Carriers>),
-    (events, traffic): (&EventLog, &mut Traffic),
-) -> Result<(HttpProxyTask, Arc<Certificates>), UpError> {
-    let routes = traffic.routes.clone();
-    let certificates = Certificates::open(CertificateSetup {
-        own: SecretKey::from_seed(seed),
-        dir: dir.to_owned(),
-        cluster,
-        acme: config.acme.clone(),
-        acme_dns: config.acme_dns.clone(),
-        vault: Arc::clone(vault),
-        routes: routes.clone(),
-    });
-    let certificates = certificates.map_err(UpError::Certificates)?;
-    let (place, shown) = ((config, publish_ip), (node, events.clone()));
-    let tls = (Arc::clone(&certificates), Arc::clone(carriers));
-    let (http_proxy, view) = HttpProxyTask::new(place, publisher, tls, routes, shown);
-    traffic.http_proxy = Some(view);
-    Ok((http_proxy, certificates))
-}
-
 fn dns_status(naming: &Naming) -> DnsStatus {
     let addresses = naming.addresses();
     DnsStatus {
@@ -459,42 +394,6 @@ fn dns_status(naming: &Naming) -> DnsStatus {
         suffix: naming.suffix().to_string(),
         for_replicas: naming.resolver().map(|r| r.address.to_string()),
     }
-}
-
-/// Creates this node's proxies and its node link.
-fn proxies(
-    (node, seed, publish_ip): (NodeId, [u8; 32], IpAddr),
-    (socket, tunnel): (UdpSocket, TunnelConfig),
-    routes: &watch::Receiver<Arc<RouteTable>>,
-    (events, runtimes, names): (&EventLog, &RuntimesHandle, Option<&Naming>),
-    succession: &mut Succession,
-) -> Result<(Publisher, NodeLinkTask, Traffic), UpError> {
-    let places = dunlin_lb::publish::room();
-    let config = NodeLinkConfig {
-        node,
-        seed,
-        socket,
-        tunnel: Some(tunnel),
-    };
-    let _inside = traffic_thread::runtime()
-        .map_err(NodeLinkSetupError::from)?
-        .enter();
-    let (node_link, task) = NodeLink::new(config, routes.clone(), Arc::clone(&places))?;
-    let publisher = publishing::publisher(publish_ip, node, events.clone());
-    let publisher = publisher.node_link(node, Arc::clone(&node_link), places);
-    let handover = Arc::clone(&succession.handover);
-    let publisher = publisher
-        .origins(Arc::new(runtimes.clone()))
-        .inherit(std::mem::take(&mut succession.inherited))
-        .hand_over(move |sockets| handover.pass(sockets));
-    let traffic = Traffic {
-        routes: routes.clone(),
-        proxies: publisher.views(),
-        node_link,
-        names: names.map(Naming::counters),
-        http_proxy: None,
-    };
-    Ok((publisher, task.bridges(runtimes.bridges()), traffic))
 }
 
 /// The addresses at which members are expected: those in the ticket, and those known from before.
