@@ -115,6 +115,12 @@ def output(host: Host, job: str) -> str:
     return log
 
 
+def is_held_back(host: Host) -> bool:
+    """Whether the host's plan has a run for which it finds no room."""
+    queues = json.loads(host.ask("queue", "ls", "--json"))
+    return any("no node takes it" in place["reason"] for queue in queues for place in queue["places"])
+
+
 def mpi() -> None:
     """the example of Open MPI waits for room on three hosts, and restarts as a whole when a member is killed"""
     hosts = form("abc", "openmpi-bin", "openssh-server", "python3-mpi4py")
@@ -126,7 +132,7 @@ def mpi() -> None:
 
     first.compose(FILLER)
     first.ask("job", "run", "--detach", "mpi/pi", "-e", "ROUNDS=15")
-    time.sleep(10)
+    wait("all nodes hold the gang back", lambda: all(is_held_back(host) for host in hosts))
     require(not any(host.docker("ps", "--all", "--quiet") for host in hosts[:2]), "a part of the gang has started")
     first.ask("stop", "p/filler")
 
