@@ -21,6 +21,15 @@ pub struct AcmeSetting {
 }
 
 impl AcmeSetting {
+    pub const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
+
+    pub fn is_email(text: &str) -> bool {
+        let parts = text
+            .split_once('@')
+            .filter(|_| !text.contains(char::is_whitespace));
+        parts.is_some_and(|(name, domain)| !name.is_empty() && domain.contains('.'))
+    }
+
     /// Every member may open the secrets of this namespace.
     pub const NAMESPACE: &str = "dunlin-https";
 

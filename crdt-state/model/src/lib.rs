@@ -15,6 +15,7 @@ mod depend;
 pub mod devices;
 mod docker;
 mod floating;
+mod git;
 mod http;
 mod ids;
 mod image;
@@ -74,6 +75,9 @@ pub use daily::{DailyUse, Hours, ReservationBounds, advised_reservation};
 pub use depend::{Condition, Dependency};
 pub use docker::DockerRecord;
 pub use floating::{FloatingAddress, FloatingReport, hardware_address};
+pub use git::{
+    GitCommit, GitOwner, GitPhase, GitQuestion, GitRecord, GitRemote, GitRun, GitSource, GitState,
+};
 pub use http::{
     BadHttpRoute, HttpAddress, HttpCertificate, HttpCondition, HttpPatterns, HttpRoute, HttpStep,
     MAX_HTTP_ROUTES, http_regex, http_statuses, is_costly_password, is_host,
@@ -103,7 +107,7 @@ pub use policy::{MAX_PREEMPTED, Policy, Preempted};
 pub use port_problem::PortProblem;
 pub use ports::{MAX_PORT_ENTRIES, MAX_PORTS, PortRange};
 pub use preferences::{Preference, Preferred, ScoreWeights, SpreadRule};
-pub use project::ProjectFiles;
+pub use project::{ProjectFiles, ProjectKey};
 pub use published::{
     ClosedPort, FailedStart, MAX_CLOSED_PORTS, MAX_FAILED_STARTS, MAX_FAILURE_BYTES, PortFault,
 };

@@ -1,6 +1,10 @@
 //! The secrets in which the cluster keeps the files of Compose projects.
 
-use super::ItemKey;
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use super::{ItemKey, ServiceKey, ServiceSpec};
 
 /// The files that a project was last deployed from. They may contain passwords, so they are stored as a secret of the
 /// project's namespace. Users who may change the project can read them.
@@ -18,5 +22,79 @@ impl ProjectFiles {
     /// The project's name, if the secret holds a project's files.
     pub fn project(secret: &ItemKey) -> Option<&str> {
         secret.name().strip_prefix(Self::PREFIX)
+    }
+}
+
+/// The full name of a Compose project.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct ProjectKey {
+    /// The namespace of its services.
+    pub namespace: String,
+    /// Its name.
+    pub name: String,
+}
+
+impl ProjectKey {
+    /// An empty namespace stands for the project's own.
+    ///
+    /// # Errors
+    /// When either part is invalid.
+    pub fn new(namespace: &str, name: &str) -> Result<Self, String> {
+        if !super::is_file_name(name) {
+            return Err(Self::misnamed(name));
+        }
+        let namespace = match namespace {
+            "" => ServiceKey::namespace_of(name),
+            given => given.to_owned(),
+        };
+        ItemKey::new(&namespace, name).map_err(|bad| bad.to_string())?;
+        Ok(Self {
+            namespace,
+            name: name.to_owned(),
+        })
+    }
+
+    /// Checks that Compose would keep the name as it is, and that the project's files can be stored under it.
+    ///
+    /// # Errors
+    /// When a new project cannot have the name.
+    pub fn check_new(&self) -> Result<(), String> {
+        match self.files().is_some()
+            && !self
+                .name
+                .contains(|c: char| c.is_ascii_uppercase() || c == '.')
+        {
+            true => Ok(()),
+            false => Err(Self::misnamed(&self.name)),
+        }
+    }
+
+    fn misnamed(name: &str) -> String {
+        format!(
+            "'{name:.80}' cannot name a project: use 1 to 56 of a-z, 0-9, '_' and '-', and start with a letter or digit"
+        )
+    }
+
+    pub fn of(service: &ServiceKey, project: Option<&str>) -> Option<Self> {
+        Self::new(service.namespace(), project?).ok()
+    }
+
+    pub fn has(&self, service: &ServiceKey, spec: &ServiceSpec) -> bool {
+        service.namespace() == self.namespace && spec.policy.project.as_ref() == Some(&self.name)
+    }
+
+    pub fn files(&self) -> Option<ItemKey> {
+        ProjectFiles::key(&self.namespace, &self.name)
+    }
+}
+
+impl fmt::Display for ProjectKey {
+    /// The namespace is left out if it is the project's own.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.namespace == ServiceKey::namespace_of(&self.name) {
+            true => f.write_str(&self.name),
+            false => write!(f, "{}/{}", self.namespace, self.name),
+        }
     }
 }

@@ -8,7 +8,7 @@ pub mod updates;
 use dunlin_state::model::NodeId;
 
 /// Rendezvous hashing. Nodes of all releases must choose the same node, so the hashed bytes never change.
-fn rendezvous(key: &str, nodes: impl Iterator<Item = NodeId>) -> Option<NodeId> {
+pub(crate) fn rendezvous(key: &str, nodes: impl Iterator<Item = NodeId>) -> Option<NodeId> {
     nodes.max_by_key(|node| *blake3::hash(&[key.as_bytes(), node.as_bytes()].concat()).as_bytes())
 }
 

@@ -11,6 +11,7 @@ pub mod cluster;
 pub mod commitments;
 pub mod data;
 pub mod engine;
+pub mod git;
 pub mod handover;
 mod hashing;
 pub mod hosts;

@@ -5,6 +5,7 @@
 //! as problems in their registers.
 
 mod causes;
+mod git;
 mod groups;
 mod hosts;
 pub(crate) mod ports;
@@ -39,6 +40,7 @@ pub mod rule {
     pub const REGISTRY: &str = "registry-failing";
     pub const PULLS: &str = "pulls-failing";
     pub const JOB_FAILED: &str = "job-failed";
+    pub const GIT_FAILED: &str = "git-failed";
     pub const DISK_FILLING: &str = "disk-filling";
     pub const DISK_FULL: &str = "disk-full";
     pub const VOLUME_FILLING: &str = "volume-filling";
@@ -138,7 +140,7 @@ fn services<'a>(
 
 pub(crate) fn faults(view: &ClusterView, scope: Scope<'_>, now: Now) -> Faults {
     let mut faults = hosts::faults(view);
-    for fault in settings::faults(view) {
+    for fault in settings::faults(view).chain(git::faults(&view.desired)) {
         add(&mut faults, fault);
     }
     let mut replicas = Replicas::new(view, now.wall);

@@ -19,7 +19,7 @@ pub enum Creation {
     Empty { on: NodeId, superseded: Vec<String> },
 }
 
-/// Plans to create a volume on `node`, by default this one. Fails if that could silently lose data.
+/// Plans to create a volume on `node`, by default one that can run its services. Fails if that could silently lose data.
 pub fn plan(
     engine: &Engine,
     volume: &VolumeId,
@@ -46,7 +46,7 @@ pub fn plan(
     }
     check_unused(engine, volume)?;
     Ok(Creation::Empty {
-        on: node.unwrap_or(engine.me().node),
+        on: node.unwrap_or_else(|| super::moves::new_home(engine, volume)),
         superseded: copies.into_iter().map(|copy| copy.name).collect(),
     })
 }

@@ -124,6 +124,22 @@ pub fn other_user<'a>(
     found.map(|(key, _)| key)
 }
 
+/// The node for a volume whose data is lost: this one, unless only another can run the volume's services.
+pub fn new_home(engine: &Engine, volume: &VolumeId) -> NodeId {
+    let (me, services) = (engine.me().node, engine.desired().services.iter());
+    let users = services.filter(|(key, service)| {
+        service.jobs.run.is_none() && volume.is_used_by(key, &service.spec.volumes)
+    });
+    let users = Vec::from_iter(users);
+    let fits = |node: &NodeId| {
+        users
+            .iter()
+            .all(|(key, service)| check_placement(engine, key, service, *node).is_ok())
+    };
+    let others = engine.reachable().map(|register| register.node);
+    std::iter::once(me).chain(others).find(fits).unwrap_or(me)
+}
+
 fn check_placement(engine: &Engine, key: &ServiceKey, service: &Service, to: NodeId) -> Result {
     if service.jobs.run.is_some() {
         return Err(VolumeError::RunningJob(key.clone()));

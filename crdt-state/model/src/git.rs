@@ -1,0 +1,209 @@
+//! Git repositories from which projects are deployed. Their records are JSON in configs and secrets, which nodes of all
+//! releases replicate.
+
+mod remote;
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::{ItemKey, OpenIdAccount, PanelSite, ProjectKey, ServiceKey};
+
+pub use remote::GitRemote;
+
+/// The items that belong to a repository.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum GitRecord {
+    /// A config with the [`GitSource`], and a secret with its credentials and variables. People change them.
+    Source,
+    /// A config with the [`GitState`], and a secret with the logs. The fetching node changes them.
+    State,
+    /// A secret that every member may open.
+    Webhook,
+}
+
+impl GitRecord {
+    /// Operators of single namespaces cannot write here, so they cannot name another owner.
+    pub const NAMESPACE: &str = "dunlin-git";
+    /// The fact of a node that has the `git` program, and a release that deploys with it.
+    pub const FACT: &str = "git";
+
+    pub fn id(project: &ProjectKey) -> String {
+        blake3::hash(format!("{}/{}", project.namespace, project.name).as_bytes()).to_hex()[..32]
+            .to_owned()
+    }
+
+    fn place(self) -> (&'static str, &'static str) {
+        match self {
+            Self::Source => (Self::NAMESPACE, "source."),
+            Self::State => (Self::NAMESPACE, "state."),
+            Self::Webhook => (PanelSite::NAMESPACE, "git."),
+        }
+    }
+
+    pub fn key(self, project: &ProjectKey) -> ItemKey {
+        let (namespace, prefix) = self.place();
+        ItemKey::new(namespace, &format!("{prefix}{}", Self::id(project)))
+            .expect("a prefix and a hash are a valid name")
+    }
+
+    pub fn of(key: &ItemKey) -> Option<Self> {
+        [Self::Source, Self::State, Self::Webhook]
+            .into_iter()
+            .find(|record| {
+                let (namespace, prefix) = record.place();
+                key.namespace() == namespace && key.name().starts_with(prefix)
+            })
+    }
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct GitSource {
+    pub project: ProjectKey,
+    pub url: String,
+    pub branch: String,
+    pub path: String,
+    pub every_ms: u64,
+    pub host_access: bool,
+    pub owner: GitOwner,
+    pub deploy_key: Option<String>,
+    /// Names only.
+    pub variables: Vec<String>,
+    /// Changes whenever a person asks for a deploy.
+    pub request: u64,
+    /// The questions that people have answered with yes, each with its commit.
+    pub approved: Vec<(String, GitQuestion)>,
+}
+
+impl GitSource {
+    pub fn read(stored: &[u8]) -> Option<Self> {
+        serde_json::from_slice(stored).ok()
+    }
+
+    pub fn approves(&self, commit: &GitCommit, question: GitQuestion) -> bool {
+        self.approved.contains(&(commit.id.clone(), question))
+    }
+}
+
+/// The person whose present rights a deploy has. Without a grant and an account, a user of a node's socket.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct GitOwner {
+    pub name: String,
+    /// The id of a user, token or certificate.
+    pub grant: Option<String>,
+    pub account: Option<OpenIdAccount>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct GitState {
+    /// Newest first.
+    pub runs: Vec<GitRun>,
+    pub deployed: Option<GitCommit>,
+    /// What that deploy has written.
+    pub revisions: BTreeMap<ServiceKey, String>,
+    /// The last request that got a run.
+    pub request: u64,
+    /// Why the repository cannot be fetched, and for which request that was tried.
+    pub fault: Option<(String, u64)>,
+    /// The server's SSH keys, from the first contact.
+    pub known_hosts: String,
+}
+
+impl GitState {
+    pub fn read(stored: &[u8]) -> Option<Self> {
+        serde_json::from_slice(stored).ok()
+    }
+}
+
+/// A commit.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(default)]
+pub struct GitCommit {
+    /// Its hash.
+    pub id: String,
+    /// When it was committed.
+    pub at: u64,
+    /// The first line of its message.
+    pub subject: String,
+}
+
+impl GitCommit {
+    pub fn short(&self) -> &str {
+        self.id.get(..10).unwrap_or(&self.id)
+    }
+}
+
+/// One attempt to deploy a commit.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(default)]
+pub struct GitRun {
+    /// Counts from 1.
+    pub number: u64,
+    /// The commit.
+    pub commit: GitCommit,
+    /// When it began.
+    pub at: u64,
+    /// The name of the node that made it.
+    pub node: String,
+    /// Its result.
+    pub phase: GitPhase,
+    /// Why it has failed or waits.
+    pub reason: String,
+    /// What it waits for.
+    pub question: Option<GitQuestion>,
+}
+
+/// The result of an attempt to deploy a commit.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum GitPhase {
+    #[default]
+    Running,
+    /// Its rollout has begun.
+    Deployed,
+    Waiting,
+    /// A newer commit came, or its node stopped fetching the repository.
+    Interrupted,
+    #[serde(other)]
+    Failed,
+}
+
+impl GitPhase {
+    pub fn word(self) -> &'static str {
+        match self {
+            Self::Running => "deploying",
+            Self::Deployed => "deployed",
+            Self::Waiting => "needs approval",
+            Self::Interrupted => "interrupted",
+            Self::Failed => "failed",
+        }
+    }
+
+    pub fn has_result(self) -> bool {
+        !matches!(self, Self::Running | Self::Interrupted)
+    }
+}
+
+/// What only a person may decide.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum GitQuestion {
+    /// The commit is older than the deployed one.
+    Older,
+    /// A person has removed the project.
+    Removed,
+    /// Several replicas would write to one volume.
+    SharedData,
+    /// A service would reach beyond its container.
+    HostAccess,
+    #[default]
+    #[serde(other)]
+    Unknown,
+}

@@ -1,0 +1,237 @@
+//! Decides which node fetches a git repository, and what becomes of its newest commit.
+
+use dunlin_state::desired::{Aspect, Desired};
+use dunlin_state::model::{
+    GitCommit, GitPhase, GitQuestion, GitRecord, GitRun, GitSource, GitState, NodeId, ProjectKey,
+};
+use dunlin_trust::PublicKey;
+
+use crate::engine::Engine;
+use crate::images::rendezvous;
+
+const MAX_RUNS: usize = 10;
+
+/// The beginning of the author of every deploy from git.
+const AUTHOR: &str = "commit ";
+
+pub fn author(commit: &GitCommit, source: &GitSource) -> String {
+    format!("{AUTHOR}{} for {}", commit.short(), source.owner.name)
+}
+
+pub fn sources(desired: &Desired) -> impl Iterator<Item = GitSource> {
+    let stored = desired
+        .items
+        .configs
+        .iter()
+        .filter(|(key, _)| GitRecord::of(key) == Some(GitRecord::Source));
+    stored.filter_map(|(_, item)| GitSource::read(&item.stored))
+}
+
+pub fn source(desired: &Desired, project: &ProjectKey) -> Option<GitSource> {
+    GitSource::read(
+        &desired
+            .items
+            .configs
+            .get(&GitRecord::Source.key(project))?
+            .stored,
+    )
+}
+
+pub fn state(desired: &Desired, project: &ProjectKey) -> GitState {
+    let item = desired.items.configs.get(&GitRecord::State.key(project));
+    item.and_then(|item| GitState::read(&item.stored))
+        .unwrap_or_default()
+}
+
+/// The first node that is alive, has git and may deploy. Nodes that can build come before the others.
+pub fn fetcher(engine: &Engine, project: &ProjectKey) -> Option<NodeId> {
+    let roles = &engine.desired().trust.roles;
+    let first = |builds: bool| {
+        let able = engine.reachable().filter(|register| {
+            let (facts, record) = (
+                &register.report.facts,
+                roles.get(&PublicKey(*register.node.as_bytes())),
+            );
+            facts.devices.contains_key(GitRecord::FACT)
+                && facts.engine.is_some() == builds
+                && record.is_some_and(|record| record.role.may_write_in(GitRecord::NAMESPACE))
+        });
+        rendezvous(&GitRecord::id(project), able.map(|register| register.node))
+    };
+    first(true).or_else(|| first(false))
+}
+
+/// What has become of the services since the last deploy from git.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Since {
+    /// Changes by people and rollbacks stay until the next commit.
+    Kept,
+    Removed,
+    /// Both sides of a partition have deployed, and the other side's commit has won a register.
+    Overwritten,
+}
+
+pub fn since(engine: &Engine, state: &GitState) -> Since {
+    let services = &engine.desired().services;
+    if !state.revisions.is_empty() && !state.revisions.keys().any(|key| services.contains_key(key))
+    {
+        return Since::Removed;
+    }
+    let mut changed = state.revisions.iter().filter(|(key, revision)| {
+        services
+            .get(*key)
+            .is_some_and(|now| now.revision != **revision)
+    });
+    let is_overwritten = changed.any(|(key, _)| {
+        let entries = engine
+            .history(key)
+            .into_iter()
+            .filter(|entry| entry.current && matches!(entry.aspect, Aspect::Spec | Aspect::Image));
+        entries
+            .max_by_key(|entry| entry.counter)
+            .is_some_and(|entry| entry.author.starts_with(AUTHOR))
+    });
+    if is_overwritten {
+        Since::Overwritten
+    } else {
+        Since::Kept
+    }
+}
+
+/// Whether the branch's newest commit needs a run.
+pub fn is_due(source: &GitSource, state: &GitState, head: &GitCommit, since: Since) -> bool {
+    state.request != source.request
+        || state.runs.first().is_none_or(|last| {
+            last.commit.id != head.id
+                || !last.phase.has_result()
+                || (last.phase == GitPhase::Deployed && since == Since::Overwritten)
+        })
+}
+
+/// How the newest commit relates to the deployed one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Ancestry {
+    /// It is the same commit, or follows from it.
+    Ahead,
+    Behind,
+    /// The branch was rewritten, or the fetched history is too short to tell.
+    Unknown,
+}
+
+/// What a person has to approve before the commit is read, and why.
+pub fn question(
+    source: &GitSource,
+    state: &GitState,
+    (head, ancestry): (&GitCommit, Ancestry),
+    since: Since,
+) -> Option<(GitQuestion, String)> {
+    let deployed = state.deployed.as_ref()?;
+    let is_older =
+        ancestry == Ancestry::Behind || (ancestry == Ancestry::Unknown && head.at <= deployed.at);
+    let questions = [
+        is_older.then(|| {
+            (
+                GitQuestion::Older,
+                format!("it is older than the deployed commit {}", deployed.short()),
+            )
+        }),
+        (since == Since::Removed).then(|| {
+            (
+                GitQuestion::Removed,
+                "the project was removed, and this would bring it back".to_owned(),
+            )
+        }),
+    ];
+    questions
+        .into_iter()
+        .flatten()
+        .find(|(question, _)| !source.approves(head, *question))
+}
+
+/// Adds a run, and returns its number.
+pub fn begin(state: &mut GitState, commit: GitCommit, node: String, at: u64) -> u64 {
+    for run in state
+        .runs
+        .iter_mut()
+        .filter(|run| run.phase == GitPhase::Running)
+    {
+        run.phase = GitPhase::Interrupted;
+    }
+    let number = state
+        .runs
+        .first()
+        .map_or(1, |last| last.number.saturating_add(1));
+    state.runs.insert(
+        0,
+        GitRun {
+            number,
+            commit,
+            at,
+            node,
+            ..GitRun::default()
+        },
+    );
+    state.runs.truncate(MAX_RUNS);
+    number
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn commit(id: &str, at: u64) -> GitCommit {
+        GitCommit {
+            id: id.to_owned(),
+            at,
+            ..GitCommit::default()
+        }
+    }
+
+    #[test]
+    fn a_commit_is_tried_until_it_has_a_result() {
+        let (source, mut state, head) = (GitSource::default(), GitState::default(), commit("a", 1));
+        begin(&mut state, head.clone(), "n1".to_owned(), 0);
+        for (phase, since, expected) in [
+            (GitPhase::Running, Since::Kept, true),
+            (GitPhase::Interrupted, Since::Kept, true),
+            (GitPhase::Deployed, Since::Kept, false),
+            (GitPhase::Deployed, Since::Removed, false),
+            (GitPhase::Deployed, Since::Overwritten, true),
+            (GitPhase::Failed, Since::Overwritten, false),
+            (GitPhase::Waiting, Since::Kept, false),
+        ] {
+            state.runs[0].phase = phase;
+            assert_eq!(
+                is_due(&source, &state, &head, since),
+                expected,
+                "{phase:?} {since:?}"
+            );
+            assert!(is_due(&source, &state, &commit("b", 1), since));
+        }
+    }
+
+    #[test]
+    fn ancestry_counts_before_time_and_an_approval_for_one_commit() {
+        let state = GitState {
+            deployed: Some(commit("a", 5)),
+            ..GitState::default()
+        };
+        let source = GitSource {
+            approved: vec![("yes".to_owned(), GitQuestion::Older)],
+            ..GitSource::default()
+        };
+        for (id, at, ancestry, asks) in [
+            ("b", 1, Ancestry::Ahead, false),
+            ("b", 9, Ancestry::Behind, true),
+            ("b", 9, Ancestry::Unknown, false),
+            ("b", 5, Ancestry::Unknown, true),
+            ("yes", 1, Ancestry::Behind, false),
+        ] {
+            assert_eq!(
+                question(&source, &state, (&commit(id, at), ancestry), Since::Kept).is_some(),
+                asks,
+                "{id} {at} {ancestry:?}"
+            );
+        }
+    }
+}
