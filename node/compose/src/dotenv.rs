@@ -4,11 +4,16 @@
 //! means the same as `NAME=value`. A variable reference is looked up in the outer environment first, and then in the
 //! preceding lines.
 
+mod rewrite;
+
 use std::cell::LazyCell;
 
 use super::fault::Position;
 use super::interpolate::{Finding, Variables, interpolate_among};
 use super::report::Report;
+
+pub(super) use rewrite::without;
+pub use rewrite::{read_variables, write_variables};
 
 /// Maximum bytes of all values that a file assigns, with those that earlier files have set.
 const MAX_VALUES: usize = 2 * 1024 * 1024;

@@ -7,12 +7,12 @@ use std::path::{Path, PathBuf};
 
 use dunlin_state::model::ServiceKey;
 
-use super::Context;
 use super::interpolate::Variables;
 use super::layers;
 use super::report::Report;
 use super::source::Source;
 use super::tree::{self, Budget, Value};
+use super::{Asked, ComposeError, Context, Files};
 
 const VARIABLE: &str = "COMPOSE_PROJECT_NAME";
 
@@ -118,4 +118,32 @@ fn normal(text: &str) -> String {
     let lower = text.to_ascii_lowercase();
     let name: String = lower.chars().filter(kept).take(63).collect();
     name.trim_start_matches(['_', '-']).to_owned()
+}
+
+/// The name that a Compose file or its variables give the project, even if the files that it names are missing.
+pub fn name_in(
+    files: &dyn Files,
+    path: &Path,
+    asked: &Asked<'_>,
+) -> Result<Option<String>, Vec<ComposeError>> {
+    let variables =
+        super::load::all_variables(files, path.parent(), asked.env_files, &Variables::new())?;
+    let (text, file) = (
+        files.read(path).unwrap_or_default(),
+        path.display().to_string(),
+    );
+    let context = Context {
+        file: &file,
+        directory: path.parent(),
+        project: None,
+        namespace: None,
+        variables: &variables,
+        files,
+    };
+    let named = find(&text, &[], &context);
+    if named.is_of_folder && text.contains("name:") {
+        // A fault of the syntax may hide the name.
+        super::parse(&text, &context)?;
+    }
+    Ok((!named.is_of_folder).then_some(named.name))
 }

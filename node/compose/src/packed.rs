@@ -52,6 +52,8 @@ pub struct PackedFiles {
 }
 
 impl PackedFiles {
+    pub const MISSING: &str = "the archive has no such file";
+
     pub fn new(directory: impl Into<PathBuf>) -> Self {
         Self {
             directory: directory.into(),
@@ -113,10 +115,7 @@ impl Files for PackedFiles {
                 let text = "it is not a regular file; `tar --dereference` packs what links lead to";
                 Err(Error::new(ErrorKind::InvalidInput, text))
             }
-            None => Err(Error::new(
-                ErrorKind::NotFound,
-                "the archive has no such file",
-            )),
+            None => Err(Error::new(ErrorKind::NotFound, Self::MISSING)),
         }
     }
 

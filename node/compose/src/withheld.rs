@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 
 use dunlin_state::model::ItemKind;
 
+use super::dotenv::{read_variables, without};
 use super::interpolate::{Variables, unset_warning};
 use super::load::all_variables;
 use super::source::Source;
@@ -22,10 +23,58 @@ const ONLY: &str = "may hold a secret, so only 'secrets:' can use it here; `dunl
 #[derive(Clone, Default)]
 pub struct Withheld {
     files: BTreeSet<PathBuf>,
+    /// Whether an environment file reaches a replica as a whole, or may do so. It cannot be rewritten then.
+    is_fixed: bool,
     variables: Variables,
 }
 
 impl Withheld {
+    /// The file with the withheld variables. It is read last, so no text of a user can refer to them.
+    pub const APART: &str = "/<secrets>";
+
+    pub fn has_file(&self, path: &Path) -> bool {
+        self.files.contains(path)
+    }
+
+    pub fn variables(&mut self) -> &mut Variables {
+        &mut self.variables
+    }
+
+    /// Takes the withheld variables out of the environment files, which are then free to read, and returns their new
+    /// texts. `None` if they have to stay withheld.
+    pub fn separate(
+        &mut self,
+        files: &PackedFiles,
+        env_files: &[PathBuf],
+    ) -> Option<Vec<(PathBuf, String)>> {
+        if self.is_fixed && env_files.iter().any(|path| self.has_file(path)) {
+            return None;
+        }
+        let (mut texts, mut hidden, mut known) = (Vec::new(), Vec::new(), Variables::new());
+        for path in env_files {
+            let (text, names) = without(
+                &files.read_variables(path).unwrap_or_default(),
+                &self.variables,
+                &mut known,
+            );
+            if self.files.remove(path) {
+                texts.push((path.clone(), text));
+                hidden.extend(names);
+            }
+        }
+        // The others are in a file that a service gets as its environment.
+        self.variables.retain(|name, _| hidden.contains(name));
+        self.files.insert(Self::APART.into());
+        Some(texts)
+    }
+
+    /// A withheld variable that this environment file would set in vain.
+    pub fn set_by(&self, text: &str) -> Option<String> {
+        without(text, &self.variables, &mut Variables::new())
+            .1
+            .pop()
+    }
+
     /// Examines a project as it was deployed. If it cannot be read, all but its Compose files is withheld.
     pub fn of(files: &PackedFiles, paths: &[PathBuf], asked: &Asked<'_>) -> Self {
         let none = Variables::new();
@@ -44,7 +93,10 @@ impl Withheld {
         if suffices(&suspects) {
             return suspects;
         }
-        let mut withheld = Self::default();
+        let mut withheld = Self {
+            is_fixed: suspects.is_fixed,
+            ..Self::default()
+        };
         for path in suspects.files {
             withheld.files.insert(path.clone());
             if !suffices(&withheld) {
@@ -75,7 +127,20 @@ impl Withheld {
         let directory = paths.first().and_then(|path| path.parent());
         let variables = all_variables(files, directory, asked.env_files, &Variables::new());
         let mut variables = variables.unwrap_or_default();
-        variables.retain(|_, value| has_secret(value.as_bytes()));
+        let apart = files.read(Path::new(Self::APART)).unwrap_or_default();
+        let apart = read_variables(&apart).unwrap_or_default();
+        variables.retain(|name, value| apart.contains_key(name) || has_secret(value.as_bytes()));
+        let is_used_whole = |path: &PathBuf| {
+            deployed.is_none_or(|project| {
+                let mut mounts = project
+                    .services
+                    .iter()
+                    .flat_map(|service| &service.spec.volumes);
+                let bytes = files.read_bytes(path).unwrap_or_default();
+                mounts.any(|mount| Path::new(&mount.source) == path)
+                    || project.items.iter().any(|item| item.value == bytes)
+            })
+        };
         let is_among = |paths: &[PathBuf], path: &Path| {
             paths
                 .iter()
@@ -93,6 +158,7 @@ impl Withheld {
             !is_among(paths, path) && (is_secret || has_secret(&file.bytes))
         });
         Self {
+            is_fixed: asked.env_files.iter().any(is_used_whole),
             files: suspects.map(|(path, _)| path.to_owned()).collect(),
             variables,
         }

@@ -1,6 +1,8 @@
 //! Images that the caller builds from a folder of the project. A dry run assumes that a build would produce the image
 //! that is already deployed.
 
+mod command;
+
 use std::collections::BTreeMap;
 
 use dunlin_api::Snapshot;
@@ -8,6 +10,8 @@ use dunlin_compose::{Project, ProjectService};
 use dunlin_state::model::{Constraint, ConstraintOp, ImageRef, ServiceKey, ServiceSpec};
 
 use crate::{Built, Facts, pin};
+
+pub use command::{name_contexts, order, words};
 
 /// Prefix of the content hash in the tag of an image that was built for a project.
 const TAG: &str = "dunlin-";

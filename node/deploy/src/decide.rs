@@ -124,6 +124,7 @@ pub fn decide(
     orphans.mark_successors(&mut project, read, snapshot);
     let request = request(&project, (options, facts), (&orphans, snapshot), &mut notes);
     let is_project = matches!(options.kind, Kind::Project) && !options.is_look;
+    let files = is_project.then(|| kept::item(read, &project, facts, (&request, snapshot)));
     Ok(Deployment {
         notes,
         folders,
@@ -133,9 +134,7 @@ pub fn decide(
         copies: orphans.copies(snapshot)?,
         request,
         orphans: orphans.services,
-        files: is_project
-            .then(|| kept::item(read, &project, facts))
-            .flatten(),
+        files: files.flatten(),
         project,
     })
 }

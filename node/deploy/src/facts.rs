@@ -14,6 +14,8 @@ pub struct Facts {
     /// Whether the files come from an earlier deploy ([`Kept`](crate::Kept)). All of them are then used, and the images
     /// built for that deploy are reused.
     pub is_kept: bool,
+    /// Whether no host has the files, because they were typed in the panel or come from git.
+    pub is_detached: bool,
     /// The caller's home directory, which no other host has.
     pub home: Option<PathBuf>,
     /// The state of each bind mount's source. Paths without an entry are unknown.
@@ -38,7 +40,7 @@ pub enum OnDisk {
 }
 
 /// The result of building an image.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum Built {
     /// The registry has the image under the name that the file gives.
     Fetched,

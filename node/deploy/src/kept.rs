@@ -1,25 +1,31 @@
 //! A project's files as stored in the cluster, so that users can open them on any node, edit them, and deploy them
 //! again with the same meaning.
 
+mod edit;
+mod versions;
+
 use std::collections::BTreeMap;
-use std::fmt::Write as _;
 use std::io::{Read as _, Write as _};
 use std::path::{Path, PathBuf};
 
-use dunlin_compose::{Packed, PackedFiles, Project, ProjectItem, RegularFile};
-use dunlin_state::model::{ItemKind, MAX_ITEM_BYTES, ProjectFiles};
+use dunlin_api::{DeployRequest, Snapshot, StoredFile};
+use dunlin_compose::{Packed, PackedFiles, Project, ProjectItem, RegularFile, write_variables};
+use dunlin_state::model::{ItemKind, MAX_ITEM_BYTES, ProjectFiles, ProjectKey, ServiceKey};
 use flate2::Compression;
 use flate2::read::ZlibDecoder;
 use flate2::write::ZlibEncoder;
 use serde::{Deserialize, Serialize};
 
-use crate::{Facts, OnDisk, PROJECT_LABEL};
+use crate::{Built, Facts, OnDisk, PROJECT_LABEL};
+
+pub use edit::Editable;
+pub use versions::{Marks, Versions, mark};
 
 /// Limit in bytes for all files, uncompressed. The stored, compressed form has less than a tenth of this.
 const MAX_BYTES: u64 = 4 << 20;
 
 /// The pseudo-file with the environment variables that the project was deployed with. No host has a file of this name.
-const ENVIRONMENT: &str = "/<environment>";
+const ENVIRONMENT: &str = StoredFile::SHELL;
 
 /// The mode for files with irrelevant permissions.
 const MODE: u32 = 0o644;
@@ -40,6 +46,16 @@ pub struct Kept {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub home: Option<PathBuf>,
     files: BTreeMap<PathBuf, File>,
+    /// The images that were built for these files.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub built: BTreeMap<ServiceKey, Built>,
+    /// See [`Facts::is_detached`].
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_detached: bool,
+    version: versions::Version,
+    /// Newest first.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    earlier: Vec<Kept>,
 }
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -99,7 +115,7 @@ impl Kept {
         }
         let mut env_files = sources.env_files.clone();
         if !sources.variables.is_empty() {
-            let text = dotenv(&sources.variables);
+            let text = write_variables(&sources.variables);
             let path = PathBuf::from(ENVIRONMENT);
             files.insert(path.clone(), File::new(text.into_bytes()));
             // Add the file first, because files refer to earlier variables, and last, because the last value wins.
@@ -114,6 +130,9 @@ impl Kept {
             namespace: sources.namespace.clone(),
             home: facts.home.clone(),
             files,
+            built: facts.built.clone(),
+            is_detached: facts.is_detached,
+            ..Self::default()
         }
     }
 
@@ -140,22 +159,62 @@ impl Kept {
         }
     }
 
-    pub fn write(&mut self, path: &Path, text: &str) {
-        let file = File::new(text.as_bytes().to_vec());
-        self.files.insert(path.to_path_buf(), file);
+    /// A mounted file keeps its permissions.
+    fn write(&mut self, path: &Path, text: &str) {
+        let access = self.files.get(path).and_then(|file| file.access);
+        self.files.insert(
+            path.to_path_buf(),
+            File {
+                access,
+                ..File::new(text.into())
+            },
+        );
     }
 
-    /// The paths of the files other than Compose files, relative to the first Compose file's folder.
-    pub fn others(&self) -> Vec<String> {
-        let folder = self.compose.first().and_then(|path| path.parent());
-        let others = self.files.keys();
-        let others =
-            others.filter(|path| !self.compose.contains(path) && *path != Path::new(ENVIRONMENT));
-        let near = |path: &Path| {
-            let near = folder.and_then(|folder| path.strip_prefix(folder).ok());
-            near.unwrap_or(path).display().to_string()
+    pub fn insert(&mut self, path: PathBuf, bytes: Vec<u8>, mode: u32) {
+        self.files.insert(
+            path,
+            File {
+                access: Some((mode, 0, 0)),
+                ..File::new(bytes)
+            },
+        );
+    }
+
+    /// The folder of the first Compose file.
+    pub fn folder(&self) -> &Path {
+        self.compose
+            .first()
+            .and_then(|path| path.parent())
+            .unwrap_or(Path::new("/"))
+    }
+
+    /// What `.` means on a node for a project that has no folder. Many published files mount `../files`, which must not
+    /// be shared between projects.
+    pub fn default_folder(project: &ProjectKey) -> PathBuf {
+        Path::new("/srv/dunlin")
+            .join(project.to_string().replace('/', "."))
+            .join("project")
+    }
+
+    /// Moves the files from the folder `from` to the project's [default folder](Self::default_folder).
+    pub fn detach(&mut self, from: &Path, project: &ProjectKey) {
+        let to = Self::default_folder(project);
+        let moved = |path: &PathBuf| {
+            path.strip_prefix(from)
+                .map_or_else(|_outside| path.clone(), |rest| to.join(rest))
         };
-        others.map(|path| near(path)).collect()
+        self.files = self
+            .files
+            .iter()
+            .map(|(path, file)| (moved(path), file.clone()))
+            .collect();
+        for path in self.compose.iter_mut().chain(&mut self.env_files) {
+            *path = moved(path);
+        }
+        self.home = to.parent().map(Path::to_path_buf);
+        self.project = Some(project.name.clone());
+        self.is_detached = true;
     }
 
     /// The files at their original paths.
@@ -180,12 +239,28 @@ impl Kept {
 }
 
 /// The secret with the files of a project; `None` for a project that was parsed from a string.
-pub(crate) fn item(project: &Project, decided: &Project, facts: &Facts) -> Option<ProjectItem> {
+pub(crate) fn item(
+    project: &Project,
+    decided: &Project,
+    facts: &Facts,
+    (request, snapshot): (&DeployRequest, &Snapshot),
+) -> Option<ProjectItem> {
     if project.sources.compose.is_empty() {
         return None;
     }
-    let kept = Kept::of(project, decided, facts);
-    let packed = kept.pack().or_else(|| Kept::default().pack());
+    let key = ProjectKey::new(&decided.namespace, &decided.name).ok()?;
+    let version = versions::Version::of(&key, request, snapshot);
+    let kept = Kept {
+        version: version.clone(),
+        ..Kept::of(project, decided, facts)
+    };
+    let packed = kept.pack().or_else(|| {
+        Kept {
+            version,
+            ..Kept::default()
+        }
+        .pack()
+    });
     Some(ProjectItem {
         kind: ItemKind::Secret,
         key: ProjectFiles::key(&decided.namespace, &decided.name)?,
@@ -200,18 +275,6 @@ fn mounts(project: &Project, path: &str) -> usize {
     mounts
         .filter(|mount| mount.is_bind() && mount.source == path)
         .count()
-}
-
-/// Formats variables as a dotenv file, escaping their values.
-fn dotenv(variables: &BTreeMap<String, String>) -> String {
-    let mut text = String::new();
-    for (name, value) in variables {
-        let value = value.replace('\\', r"\\").replace('"', "\\\"");
-        let value = value.replace('$', r"\$");
-        // Writing to memory cannot fail.
-        let _written = writeln!(text, "{name}=\"{value}\"");
-    }
-    text
 }
 
 #[cfg(test)]

@@ -1,0 +1,207 @@
+//! The last versions of a project's files.
+//!
+//! No rollback writes to them, since any node may roll a service back by itself. Instead each version records which
+//! specifications it stands for, and a reader takes the version that the services have now.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use dunlin_api::{DeployRequest, ProjectVersion, Snapshot};
+use dunlin_state::desired::revision_of;
+use dunlin_state::model::{ImageRef, ProjectKey, ServiceKey, ServiceSpec};
+use serde::{Deserialize, Serialize};
+
+use super::Kept;
+
+const MAX_VERSIONS: usize = 6;
+
+/// The [`mark`] of each service.
+pub type Marks = BTreeMap<ServiceKey, String>;
+
+/// Like the revision, but a restart or a newer image of the same tag does not change it.
+pub fn mark(spec: &ServiceSpec) -> String {
+    let image = ImageRef::shown(&spec.image).to_owned();
+    let mut mark = revision_of(&ServiceSpec {
+        image,
+        restarts: 0,
+        original: None,
+        ..spec.clone()
+    });
+    mark.truncate(10);
+    mark
+}
+
+#[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Version {
+    /// Of all services of the project after the deploy. Empty if an earlier release has made it.
+    marks: Marks,
+    /// Of the services that the deploy has changed, before it. They move to the previous version's `last`.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    replaces: Marks,
+    /// What commands had made of the services when the next version came. A rollback returns to that.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    last: Marks,
+    at: u64,
+    author: String,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    is_undone: bool,
+}
+
+impl Version {
+    pub(super) fn of(project: &ProjectKey, request: &DeployRequest, snapshot: &Snapshot) -> Self {
+        let known = snapshot
+            .services
+            .iter()
+            .filter(|known| project.has(&known.service, &known.spec));
+        let mut replaces: Marks = known
+            .map(|known| (known.service.clone(), mark(&known.spec)))
+            .collect();
+        let mut marks = replaces.clone();
+        marks.extend(
+            request
+                .services
+                .iter()
+                .map(|new| (new.service.clone(), mark(&new.spec))),
+        );
+        replaces.retain(|service, mark| marks.get(service) != Some(mark));
+        Self {
+            marks,
+            replaces,
+            ..Self::default()
+        }
+    }
+
+    fn has(&self, (service, mark): (&ServiceKey, &String)) -> bool {
+        [&self.marks, &self.last]
+            .iter()
+            .any(|marks| marks.get(service) == Some(mark))
+    }
+}
+
+/// Newest first.
+#[derive(Clone, Default)]
+pub struct Versions(Vec<Kept>);
+
+impl Versions {
+    pub fn unpack(bytes: &[u8]) -> Self {
+        let Some(mut newest) = Kept::unpack(bytes) else {
+            return Self::default();
+        };
+        let earlier = std::mem::take(&mut newest.earlier);
+        Self(
+            std::iter::once(newest)
+                .chain(earlier)
+                .take(MAX_VERSIONS)
+                .collect(),
+        )
+    }
+
+    pub fn get(&self, index: usize) -> Option<&Kept> {
+        self.0.get(index)
+    }
+
+    /// The version that the services run. If they run several, the oldest: a deploy of it repeats no rolled-back change.
+    pub fn current(&self, marks: &Marks) -> usize {
+        let each = marks
+            .iter()
+            .filter_map(|mark| self.0.iter().position(|kept| kept.version.has(mark)));
+        each.max().unwrap_or(0)
+    }
+
+    /// The services that are not as a version describes them.
+    pub fn differing(&self, index: usize, marks: &Marks) -> Vec<ServiceKey> {
+        let version = self
+            .get(index)
+            .map(|kept| &kept.version)
+            .filter(|version| !version.marks.is_empty() || index > 0);
+        let differing = marks
+            .iter()
+            .filter(|mark| version.is_some_and(|version| !version.has(*mark)));
+        differing.map(|(service, _)| service.clone()).collect()
+    }
+
+    /// The services that existed with a version.
+    pub fn services(&self, index: usize) -> BTreeSet<ServiceKey> {
+        self.get(index)
+            .into_iter()
+            .flat_map(|kept| kept.version.marks.keys())
+            .cloned()
+            .collect()
+    }
+
+    /// The version to which a rollback of the project returns. It completes the rollback of single services.
+    pub fn previous(&self, marks: &Marks) -> Option<usize> {
+        match self.current(marks) {
+            0 => (1..self.0.len()).find(|index| !self.0[*index].version.is_undone),
+            current => Some(current),
+        }
+    }
+
+    pub fn listed(&self, current: usize) -> Vec<ProjectVersion> {
+        let listed = self
+            .0
+            .iter()
+            .enumerate()
+            .map(|(index, Kept { version, .. })| ProjectVersion {
+                at: version.at,
+                author: version.author.clone(),
+                rolled_back: index < current || (version.is_undone && index != current),
+            });
+        listed.collect()
+    }
+
+    /// Adds the packed files of a deploy, and packs as many versions as fit. `restored` is the version that a rollback
+    /// has deployed again. `None` if the files have to be stored by themselves.
+    pub fn add(
+        mut self,
+        packed: &[u8],
+        (at, author): (u64, String),
+        restored: Option<usize>,
+    ) -> Option<Vec<u8>> {
+        let mut new = Kept::unpack(packed).filter(|new| !new.version.marks.is_empty())?;
+        let replaces = std::mem::take(&mut new.version.replaces);
+        let is_same = |old: &Kept| {
+            (&old.files, &old.compose, &old.env_files) == (&new.files, &new.compose, &new.env_files)
+                && new.version.marks.iter().all(|mark| old.version.has(mark))
+        };
+        if restored.is_some() || !self.0.first().is_some_and(is_same) {
+            let mut before = new.version.marks.clone();
+            // A service that returns with this deploy says nothing about the time before it.
+            before.retain(|service, _| {
+                self.0
+                    .first()
+                    .is_some_and(|newest| newest.version.marks.contains_key(service))
+            });
+            before.extend(replaces.clone());
+            let current = restored.unwrap_or_else(|| self.current(&before));
+            for (index, Kept { version, .. }) in self.0.iter_mut().enumerate().take(current + 1) {
+                version.is_undone = index < current;
+            }
+            match self.0.get_mut(current) {
+                Some(_) if restored.is_some() => drop(self.0.remove(current)),
+                Some(old) if old.version.marks.is_empty() => {
+                    old.version.marks = new
+                        .version
+                        .marks
+                        .clone()
+                        .into_iter()
+                        .chain(replaces)
+                        .collect()
+                }
+                Some(old) => old.version.last = replaces,
+                None => {}
+            }
+            (new.version.at, new.version.author) = (at, author);
+            self.0.insert(0, new);
+        }
+        self.0.truncate(MAX_VERSIONS);
+        let (newest, earlier) = self.0.split_first()?;
+        (0..=earlier.len()).rev().find_map(|count| {
+            Kept {
+                earlier: earlier[..count].to_vec(),
+                ..newest.clone()
+            }
+            .pack()
+        })
+    }
+}
