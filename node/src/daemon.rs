@@ -377,6 +377,7 @@ fn run_subjects(
             services.images.run(stop.clone()),
             Box::pin(subjects.members.run(stop.clone())),
             tags::follow(services.clone(), stop.clone()),
+            dunlin_services::git::follow(services.clone(), stop.clone()),
             peers::serve(
                 Arc::clone(&subjects),
                 queues.questions,

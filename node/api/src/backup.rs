@@ -215,7 +215,7 @@ pub struct RestoreOrder {
     /// Selects the newest backup made at or before this time.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub at: Option<u64>,
-    /// The node to restore to. Defaults to the node that has the volume if it is reachable, or else the answering node.
+    /// The node to restore to. Defaults to the node that has the volume if it is reachable, or else one that can run its services.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub node: Option<String>,
     /// Only this file or folder of the volume.

@@ -25,6 +25,7 @@ mod error;
 mod exec;
 #[cfg(feature = "fake")]
 pub mod fake;
+mod git;
 mod hosts;
 mod http_proxy;
 mod image;
@@ -49,6 +50,7 @@ mod service;
 mod snapshot;
 mod state;
 mod stats;
+mod stored;
 mod stream;
 mod table;
 #[cfg(test)]
@@ -83,10 +85,14 @@ pub use dunlin_model::{
     ClusterStatus, Finding, Level, PortProblem, ServiceVerdict, Upgrade, UpgradeFile, UpgradePhase,
     WaitingHost,
 };
+pub use dunlin_model::{GitPhase, GitRun, ProjectKey};
 pub use error::{ErrorBody, ErrorCode, Exit};
 pub use exec::{
     BadFrame, EXEC_TYPE, ExecFrame, ExecStart, ExecStarted, FileAct, FrameReader, MAX_FRAME,
     PING_EVERY, SILENCE, TerminalSize,
+};
+pub use git::{
+    GitLog, GitLogQuery, NewWebhook, Repository, RepositoryList, RepositoryRequest, SyncRequest,
 };
 pub use hosts::{
     AddressList, AddressStatus, AdmitRequest, AdmittedHosts, FILE_TYPE, LanCluster, LanSearch,
@@ -136,6 +142,10 @@ pub use service::{
 pub use snapshot::{KnownService, Snapshot, SnapshotQuery};
 pub use state::{SavedItem, SavedService, SavedState, StateImported};
 pub use stats::{StatsQuery, StatsRecord};
+pub use stored::{
+    FileKind, ProjectEdit, ProjectHistory, ProjectList, ProjectSummary, ProjectVersion,
+    RollbackQuery, StoredFile, StoredFiles, VersionQuery,
+};
 pub use stream::{EventQuery, EventRecord, LINES_TYPE, LogQuery, LogRecord, LogStream};
 pub use traffic::{
     PortRoute, ReplicaRoute, RouteEnd, RouteList, RouteListener, RouteQuery, RouteUsage,

@@ -53,7 +53,7 @@ pub trait Operation: 'static {
 pub(crate) type TargetOf<O> = <<O as Operation>::Target as Target>::Borrowed;
 
 /// The query or body of an operation that takes none.
-#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
 pub struct Empty {}
 
 macro_rules! first {

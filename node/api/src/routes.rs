@@ -1,6 +1,6 @@
 //! Paths and queries. A path with `{…}` is a template in the syntax that OpenAPI and axum share.
 
-use dunlin_model::{ItemKey, Receiver, RunId, ServiceKey, VolumeId};
+use dunlin_model::{ItemKey, ProjectKey, Receiver, RunId, ServiceKey, VolumeId};
 use serde::Serialize;
 
 use crate::{ErrorBody, ErrorCode};
@@ -49,6 +49,7 @@ macro_rules! targets {
 
 targets! {
     () as Self: |()| [], |_| Ok(());
+    ProjectKey as Self: |key| [key.namespace, key.name], |[namespace, name, _]| Self::new(namespace, name).map_err(malformed);
     String as str: |name| [name], |[name, ..]| Ok(name.to_owned());
     AddressKey as Self: |(namespace, name)| [namespace, name],
         |[namespace, name, _]| Ok((namespace.to_owned(), name.to_owned()));

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use dunlin_api::routes::Segments as _;
 use dunlin_api::{ErrorBody, ErrorCode, Operation, Right};
 use dunlin_state::desired::{Command, GrantKind, RolloutChange, TrustCommand};
-use dunlin_state::model::{ServiceKey, ServiceSpec};
+use dunlin_state::model::{GitRecord, ServiceKey, ServiceSpec};
 use dunlin_trust::{Namespaces, PublicKey, Role};
 use futures::stream::BoxStream;
 use serde::{Deserialize, Serialize};
@@ -35,6 +35,8 @@ enum Rights {
     ImageTrigger(ServiceKey),
     /// A person who has proven an identity: they may begin and end logins, but not make users, roles or tokens.
     Login,
+    /// It may write the records of git repositories, which operators of single namespaces must not write themselves.
+    GitRecords,
     None(String),
 }
 
@@ -54,6 +56,10 @@ impl Caller {
         Self::keyless(author, Rights::ImageTrigger(service))
     }
 
+    pub fn git_records(author: String) -> Self {
+        Self::keyless(author, Rights::GitRecords)
+    }
+
     pub fn login(author: String) -> Self {
         Self::keyless(author, Rights::Login)
     }
@@ -61,6 +67,11 @@ impl Caller {
     /// A node at its own work, with the rights of any member.
     pub fn member() -> Self {
         Self::keyless(String::new(), Rights::Role(Role::Node))
+    }
+
+    /// The owner of a git repository, who is not connected.
+    pub(crate) fn absent(author: String, role: Role) -> Self {
+        Self::keyless(author, Rights::Role(role))
     }
 
     fn keyless(author: String, rights: Rights) -> Self {
@@ -120,6 +131,7 @@ impl Caller {
             Rights::Role(Role::Operator(Namespaces::Only(names))) => names.contains(namespace),
             Rights::Role(Role::Node)
             | Rights::ImageTrigger(_)
+            | Rights::GitRecords
             | Rights::Login
             | Rights::None(_) => false,
         }
@@ -132,6 +144,7 @@ impl Caller {
             Rights::Local
             | Rights::Role(_)
             | Rights::ImageTrigger(_)
+            | Rights::GitRecords
             | Rights::Login
             | Rights::None(_) => None,
         }
@@ -148,7 +161,7 @@ impl Caller {
         let allowed = match &self.rights {
             Rights::Local => true,
             Rights::Role(role) => role.may_write_in(namespace),
-            Rights::ImageTrigger(_) | Rights::Login | Rights::None(_) => false,
+            Rights::ImageTrigger(_) | Rights::GitRecords | Rights::Login | Rights::None(_) => false,
         };
         match allowed {
             true => Ok(()),
@@ -185,6 +198,10 @@ impl Caller {
                 },
                 Rights::ImageTrigger(own),
             ) if service == own => return Ok(()),
+            (
+                Command::PutItem { item, .. } | Command::RemoveItem { item, .. },
+                Rights::GitRecords,
+            ) if GitRecord::of(item).is_some() => return Ok(()),
             (Command::Trust(TrustCommand::Grant { grant, .. }), Rights::Login)
                 if grant.kind.is_login() || matches!(grant.kind, GrantKind::Ticket(_)) =>
             {
@@ -236,7 +253,9 @@ impl Caller {
             Right::ReadAll => match &self.rights {
                 Rights::Local => true,
                 Rights::Role(role) => !matches!(role, Role::Node) && self.confined().is_none(),
-                Rights::ImageTrigger(_) | Rights::Login | Rights::None(_) => false,
+                Rights::ImageTrigger(_) | Rights::GitRecords | Rights::Login | Rights::None(_) => {
+                    false
+                }
             },
             Right::Write => matches!(
                 self.rights,
@@ -269,7 +288,7 @@ impl Caller {
             .with_hint(
                 "ask an admin for another role (`dunlin user update NAME --role ROLE`) or another token",
             ),
-            Rights::Local | Rights::ImageTrigger(_) | Rights::Login => ErrorBody::new(ErrorCode::Forbidden, format!("you may not {action}")),
+            Rights::Local | Rights::ImageTrigger(_) | Rights::GitRecords | Rights::Login => ErrorBody::new(ErrorCode::Forbidden, format!("you may not {action}")),
         };
         Failure(body)
     }
@@ -316,7 +335,9 @@ impl SavedCaller {
         let role = match &caller.rights {
             Rights::Local => None,
             Rights::Role(role) => Some(role),
-            Rights::ImageTrigger(_) | Rights::Login | Rights::None(_) => Some(&Role::Node),
+            Rights::ImageTrigger(_) | Rights::GitRecords | Rights::Login | Rights::None(_) => {
+                Some(&Role::Node)
+            }
         };
         Self {
             author: caller.author(),

@@ -12,7 +12,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::path::Path;
 use std::time::Duration;
 
-use dunlin_state::model::{ContainerOptions, Facts, ImageRef, Resources};
+use dunlin_state::model::{ContainerOptions, Facts, GitRecord, ImageRef, Resources};
 use rustix::fs::StatVfsMountFlags;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
@@ -45,6 +45,10 @@ fn with_options(mut devices: BTreeMap<String, u32>) -> BTreeMap<String, u32> {
         ContainerOptions::GENERATION,
     );
     devices.insert(ImageRef::FACT.to_owned(), ImageRef::GENERATION);
+    let folders = std::env::var_os("PATH").unwrap_or_default();
+    if std::env::split_paths(&folders).any(|folder| folder.join("git").is_file()) {
+        devices.insert(GitRecord::FACT.to_owned(), 1);
+    }
     devices
 }
 

@@ -15,6 +15,7 @@ pub mod identity;
 pub mod journal;
 pub mod json;
 pub mod nodes;
+pub mod owner;
 pub mod questions;
 pub mod rights;
 pub mod sources;

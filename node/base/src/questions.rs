@@ -41,6 +41,8 @@ pub enum Question {
     ApiAddress,
     /// Whether the node could hold a floating address.
     FloatingAddress,
+    /// Has the node poll a git repository now.
+    PollRepository,
 }
 
 #[derive(Debug, Error)]

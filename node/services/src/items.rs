@@ -1,14 +1,18 @@
 //! Secrets and configs. The API accepts a secret's value but never returns it.
 
+use std::time::Duration;
+
 use dunlin_api::{
     ChangeResponse, ErrorCode, ItemDetail, ItemList, ItemQuery, ItemRequest, ItemSummary, op,
 };
 use dunlin_base::{Answer, Call, Caller, Failure};
 use dunlin_core::engine::Engine;
 use dunlin_state::desired::{Command, Item, NewItem, items_of};
-use dunlin_state::model::{ItemKey, ItemKind, MAX_ITEM_BYTES};
+use dunlin_state::model::{ItemKey, ItemKind, MAX_ITEM_BYTES, ProjectFiles};
+use tokio::time::{Instant, sleep};
 
 use crate::Services;
+use crate::projects::stored;
 
 /// Defines the HTTP handlers for one kind of item.
 macro_rules! handlers {
@@ -102,7 +106,10 @@ async fn put(
     item: ItemKey,
     request: ItemRequest,
 ) -> Answer<ChangeResponse> {
-    let value = value_of(kind, &item, &request)?;
+    let mut value = value_of(kind, &item, &request)?;
+    if kind == ItemKind::Secret && ProjectFiles::project(&item).is_some() {
+        value = stored::with_earlier(context, &caller, &item, value, None).await?;
+    }
     let new = match kind {
         ItemKind::Config => NewItem {
             stored: value.into(),
@@ -147,6 +154,34 @@ fn value_of(kind: ItemKind, item: &ItemKey, request: &ItemRequest) -> Result<Vec
         return Err(Failure::new(ErrorCode::TooLarge, text));
     }
     Ok(value)
+}
+
+/// A secret's value, or `None` if it does not exist. The key of a new version takes a moment to arrive.
+pub(crate) async fn opened(context: &Services, key: &ItemKey) -> Answer<Option<Opened>> {
+    let until = Instant::now() + Duration::from_secs(2);
+    loop {
+        let asked = key.clone();
+        let known = context.engine.ask(move |engine| {
+            Some((
+                engine.desired().items.secrets.get(&asked)?.clone(),
+                engine.opens(&asked),
+            ))
+        });
+        let Some((item, opens)) = known.await? else {
+            return Ok(None);
+        };
+        let value = context.vault.value(key).filter(|_| opens);
+        if value.is_some() || Instant::now() > until {
+            return Ok(Some(Opened { item, value }));
+        }
+        sleep(Duration::from_millis(20)).await;
+    }
+}
+
+pub(crate) struct Opened {
+    pub(crate) item: std::sync::Arc<Item>,
+    /// `None` if this node cannot decrypt it.
+    pub(crate) value: Option<Vec<u8>>,
 }
 
 /// Seals the value. If it is unchanged, returns the stored ciphertext instead.

@@ -2,6 +2,7 @@
 
 mod changes;
 pub mod exec;
+pub mod git;
 pub mod items;
 pub mod jobs;
 pub mod namespaces;
@@ -34,6 +35,7 @@ pub struct Services {
     pub data: Data,
     pub images: Images,
     deploys: Arc<Turns>,
+    git: Arc<git::Shared>,
     pending: Arc<pending::Pending>,
     /// The next unused number of a run. Its holder checks and writes requests without others in between.
     run_numbers: Arc<tokio::sync::Mutex<u64>>,
@@ -53,6 +55,7 @@ impl Services {
             data: Data::new(context.clone()),
             images: Images::new(context.clone()),
             run_numbers: Arc::default(),
+            git: Arc::default(),
             deploys: Arc::new(Turns::new(projects::AT_ONCE)),
             pending: pending::Pending::new(
                 &context.info.data_dir,

@@ -1,31 +1,34 @@
 //! Deploys a Compose project on this node.
 //!
-//! The route accepts an archive of the project's files. [`deploy`] takes the files that the cluster stored for an
-//! earlier deploy, as edited in the panel. A deploy is decided on a snapshot of the engine's state ([`decide`]), and
-//! its changes are written only if that snapshot is still current ([`write`]).
+//! Its files are an uploaded archive, the [`stored`] files of an earlier deploy with a user's changes, or a commit. All
+//! three pass through [`settle`]: a deploy is decided on a snapshot of the engine's state ([`decide`]), and its changes
+//! are written only if that snapshot is still current ([`write`]).
 
+pub(crate) mod checkout;
 mod decide;
+mod detached;
 pub mod planner;
 mod process;
 mod sent;
+pub mod stored;
 #[cfg(test)]
 mod tests;
 mod write;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dunlin_api::{DeployedProject, ErrorBody, ErrorCode, ProjectQuery, op};
+use dunlin_api::{DeployedProject, ErrorBody, ErrorCode, op};
 use dunlin_base::turns::Turn;
 use dunlin_base::{Answer, ByteStream, Caller, Failure, Upload};
-use dunlin_deploy::Kept;
+use dunlin_state::model::{ContentId, ItemKey, ItemKind, ServiceKey};
 use futures::StreamExt as _;
 use tokio::time::timeout;
 
+use self::checkout::BuildOrder;
 use self::planner::{Files, Job};
 use crate::Services;
-
-pub use sent::NOWHERE;
 
 /// Maximum archive size in bytes. The largest of several hundred published applications needs a twentieth of this.
 const MAX_ARCHIVE: usize = 8 << 20;
@@ -52,19 +55,51 @@ pub async fn take(context: &Services, call: Upload<op::DeployProject>) -> Answer
         length: archive.len(),
         is_local: caller.is_local(),
     };
-    settle(context, &caller, (&Job { files, query }, &archive), turn).await
+    settle(
+        context,
+        &caller,
+        (&Job { files, query }, &archive),
+        &Terms::default(),
+        turn,
+    )
+    .await?
+    .deployed()
 }
 
-/// Deploys the stored files of a project as a user has edited them.
-pub async fn deploy(
-    context: Services,
-    caller: Caller,
-    (stored, edited): (Kept, Kept),
-    asked: &ProjectQuery,
-) -> Result<DeployedProject, Failure> {
-    let turn = context.deploys.take(&caller).await;
-    let (files, query) = (Files::Kept(Box::new([stored, edited])), asked.clone());
-    settle(&context, &caller, (&Job { files, query }, &[]), turn).await
+/// What the daemon adds to the planner's decision.
+#[derive(Default)]
+pub(crate) struct Terms {
+    /// An item that must still have this content.
+    pub(crate) unchanged: Option<(ItemKind, ItemKey, ContentId)>,
+    /// Whether the project must not have stored files yet.
+    pub(crate) is_new: bool,
+    /// For a rollback: the version that is deployed again, and its services, which stay even if its file lacks them.
+    pub(crate) restores: Option<(usize, BTreeSet<ServiceKey>)>,
+}
+
+pub(crate) enum Settled<T> {
+    Done(Box<T>),
+    /// Nothing has changed, because a commit has images to build first.
+    Unbuilt(Vec<BuildOrder>),
+}
+
+impl Settled<DeployedProject> {
+    pub(crate) fn deployed(self) -> Answer<DeployedProject> {
+        match self {
+            Self::Done(project) => Ok(*project),
+            Self::Unbuilt(_) => Err(planner::broken("it asks for a build")),
+        }
+    }
+}
+
+pub(crate) async fn deploy(
+    context: &Services,
+    caller: &Caller,
+    job: &Job,
+    terms: &Terms,
+) -> Answer<Settled<DeployedProject>> {
+    let turn = context.deploys.take(caller).await;
+    Box::pin(settle(context, caller, (job, &[]), terms, turn)).await
 }
 
 /// Deploys a project on behalf of a caller and returns the result.
@@ -72,12 +107,16 @@ async fn settle(
     context: &Services,
     caller: &Caller,
     (job, archive): (&Job, &[u8]),
+    terms: &Terms,
     turn: Turn,
-) -> Result<DeployedProject, Failure> {
+) -> Answer<Settled<DeployedProject>> {
     let turn = Arc::new(turn);
     let mut attempts = 1;
     loop {
-        let decided = decide::decide(context, caller, job, archive).await?;
+        let decided = match decide::decide(context, caller, (job, archive), terms).await? {
+            Settled::Done(decided) => *decided,
+            Settled::Unbuilt(orders) => return Ok(Settled::Unbuilt(orders)),
+        };
         let written = match job.query.dry_run {
             true => write::plan(context, caller, decided).await,
             false => {
@@ -95,7 +134,7 @@ async fn settle(
             Err(Failure(body)) if body.code == ErrorCode::Conflict && attempts < ATTEMPTS => {
                 attempts += 1
             }
-            ended => return ended,
+            ended => return ended.map(|project| Settled::Done(Box::new(project))),
         }
     }
 }

@@ -100,7 +100,7 @@ async fn finish(context: Services, entry: Entry, record: Record<Work>) {
 }
 
 /// Waits for the cluster's present state: another node may have deployed the same services meanwhile.
-async fn catch_up(context: &Services, is_recent: bool) {
+pub(crate) async fn catch_up(context: &Services, is_recent: bool) {
     if context.info.asked.is_empty() {
         return;
     }

@@ -26,9 +26,10 @@ pub struct ListedItem<'a> {
 
 /// Whether Dunlin keeps a setting of its own under this name.
 fn is_reserved(kind: ItemKind, key: &ItemKey) -> bool {
-    const NAMESPACES: [&str; 7] = [
+    const NAMESPACES: [&str; 8] = [
         "alerts",
         "backups",
+        "git",
         "https",
         "logs",
         "panel",

@@ -14,6 +14,7 @@ use dunlin_base::{Answer, ByteStream, Call, Caller, Failure, Upload};
 use dunlin_core::data::VolumeError;
 use dunlin_core::data::backups::saved_with;
 use dunlin_core::data::create::check_unused;
+use dunlin_core::data::moves::new_home;
 use dunlin_core::data::promote::check_no_newer_standby;
 use dunlin_core::engine::Engine;
 use dunlin_core::liveness::NodeHealth;
@@ -349,7 +350,7 @@ fn destination(
     let (node, name) = match (&order.node, home) {
         (Some(text), _) => (nodes::resolve(engine, text)?, text.clone()),
         (None, Some(home)) => (home.node, home.name),
-        (None, None) => (engine.me().node, String::new()),
+        (None, None) => (new_home(engine, volume), String::new()),
     };
     if order.path.is_some() && active.is_some_and(|active| active != node) {
         let text = format!(

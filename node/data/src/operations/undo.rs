@@ -7,7 +7,6 @@ use dunlin_base::streams::BackupRequest;
 use dunlin_base::{Answer, Call, Caller, Failure};
 use dunlin_core::data::{history, rollback};
 use dunlin_core::engine::Engine;
-use dunlin_deploy::PROJECT_LABEL;
 use dunlin_state::desired::{Command, RemovedItem, RemovedService, mounted_items};
 use dunlin_state::model::{CopyKind, ProjectFiles, ServiceKey, VolumeId};
 use dunlin_state::windows::in_words;
@@ -68,7 +67,7 @@ fn find(engine: &Engine, request: &UndoRequest) -> Result<Found, Failure> {
     let is_needed = |item: &RemovedItem| {
         services.iter().any(|removed| {
             let namespace = removed.service.namespace();
-            let project = removed.spec.labels.get(PROJECT_LABEL);
+            let project = removed.spec.policy.project.as_ref();
             let files = project.and_then(|project| ProjectFiles::key(namespace, project));
             files.as_ref() == Some(&item.item)
                 || mounted_items(&removed.spec, namespace, item.kind).any(|key| key == item.item)
@@ -120,7 +119,11 @@ fn choose(
         let body = ErrorBody::new(ErrorCode::Ambiguous, text);
         return Err(Failure(body.with_hint("write the name in full")));
     }
-    if !named.is_empty() {
+    // A project is often named after its main service.
+    if named
+        .iter()
+        .any(|one| one.spec.policy.project.as_ref() != Some(name))
+    {
         return Ok(named);
     }
     let own = ServiceKey::namespace_of(name);

@@ -2,14 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use dunlin_api::Snapshot;
+use dunlin_api::{ErrorCode, Snapshot};
 use dunlin_base::{Caller, Failure};
 use dunlin_images::operations as images;
 use dunlin_state::desired::{Command, NewItem};
-use dunlin_state::model::{ContentId, ItemKey, ItemKind};
+use dunlin_state::model::{ContentId, ItemKey, ItemKind, ProjectFiles};
 
-use super::planner::{Job, Message, Outcome};
+use super::planner::{Job, Message, Outcome, broken};
 use super::process::Planner;
+use super::{Settled, Terms, stored};
 use crate::{Services, items, snapshot};
 
 /// A decided deploy, with its secrets and configs as they will be stored.
@@ -25,9 +26,9 @@ pub(super) struct Decided {
 pub(super) async fn decide(
     context: &Services,
     caller: &Caller,
-    job: &Job,
-    archive: &[u8],
-) -> Result<Decided, Failure> {
+    (job, archive): (&Job, &[u8]),
+    terms: &Terms,
+) -> Result<Settled<Decided>, Failure> {
     let mut planner = Planner::start(job, archive).await?;
     let (mut snapshot, mut sealed) = (Snapshot::default(), BTreeMap::new());
     loop {
@@ -48,15 +49,53 @@ pub(super) async fn decide(
                 planner.send(&ContentId::of(&new.stored)).await?;
                 sealed.insert(key, new);
             }
-            Message::Decided(deployment) => {
-                let files = kept(context, caller, &deployment).await?;
-                return Ok(Decided {
+            Message::Decided(mut deployment) => {
+                caller.may_write(&deployment.namespace)?;
+                if let Some((_, services)) = &terms.restores {
+                    deployment
+                        .orphans
+                        .retain(|orphan| !services.contains(orphan));
+                }
+                let files = kept(context, caller, &deployment, terms).await?;
+                check(context, &deployment, terms).await?;
+                return Ok(Settled::Done(Box::new(Decided {
                     files,
                     ..decided(*deployment, sealed, &snapshot)
-                });
+                })));
             }
+            Message::Unbuilt(orders) => return Ok(Settled::Unbuilt(orders)),
+            Message::Shown(..) => return Err(broken("it shows files instead of deciding")),
             Message::Failed(error) => return Err(Failure(error)),
         }
+    }
+}
+
+async fn check(context: &Services, deployment: &Outcome, terms: &Terms) -> Result<(), Failure> {
+    let items = context
+        .engine
+        .ask(|engine| engine.desired().items.clone())
+        .await?;
+    let Outcome {
+        namespace, project, ..
+    } = deployment;
+    if terms.is_new
+        && ProjectFiles::key(namespace, project).is_some_and(|key| items.secrets.contains_key(&key))
+    {
+        let text = format!(
+            "there is a project '{project}' already: change that one, or give this one another name"
+        );
+        return Err(Failure::new(ErrorCode::Refused, text));
+    }
+    match &terms.unchanged {
+        Some((kind, key, content))
+            if items
+                .of(*kind)
+                .get(key)
+                .is_none_or(|item| item.content != *content) =>
+        {
+            Err(stored::outdated())
+        }
+        _ => Ok(()),
     }
 }
 
@@ -65,14 +104,17 @@ async fn kept(
     context: &Services,
     caller: &Caller,
     deployment: &Outcome,
+    terms: &Terms,
 ) -> Result<Option<Command>, Failure> {
     let Some(files) = &deployment.files else {
         return Ok(None);
     };
-    caller.may_write(files.key.namespace())?;
+    let restored = terms.restores.as_ref().map(|(version, _)| *version);
+    let value =
+        stored::with_earlier(context, caller, &files.key, files.value.clone(), restored).await?;
     let new = NewItem {
         labels: Some(files.labels.clone()),
-        ..items::sealed(context, &files.key, &files.value).await?
+        ..items::sealed(context, &files.key, &value).await?
     };
     Ok(Some(Command::PutItem {
         kind: files.kind,

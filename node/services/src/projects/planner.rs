@@ -7,12 +7,14 @@ use std::io::{self, Read as _, Write as _};
 use std::process::ExitCode;
 
 use dunlin_api::{
-    AnswerChoice, DeployRequest, ErrorBody, ErrorCode, ImageContent, ImageQuestion, ProjectQuery,
-    PullWhen, VolumeInheritance,
+    AnswerChoice, DeployRequest, ErrorBody, ErrorCode, ImageContent, ImageQuestion, ProjectEdit,
+    ProjectQuery, PullWhen, StoredFile, VolumeInheritance,
 };
 use dunlin_base::Failure;
 use dunlin_compose::{Project, ProjectItem};
-use dunlin_deploy::{Deployment, Facts, Kept, Options, Pull, Refusal, Setting, Undecided, decide};
+use dunlin_deploy::{
+    Deployment, Editable, Facts, Kept, Options, Pull, Refusal, Setting, Undecided, decide,
+};
 use dunlin_state::desired::MAX_ITEMS;
 use dunlin_state::model::{ItemKey, ItemKind, ServiceKey};
 use rustix::process::{
@@ -21,6 +23,8 @@ use rustix::process::{
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use super::checkout::{BuildOrder, Checkout};
+use super::detached;
 use super::sent::Sent;
 
 /// The hidden argument that makes the program a planner.
@@ -37,17 +41,23 @@ const MAX_ROUNDS: usize = 8;
 
 /// The daemon's first message.
 #[derive(Serialize, Deserialize)]
-pub(super) struct Job {
-    pub(super) files: Files,
-    pub(super) query: ProjectQuery,
+pub(crate) struct Job {
+    pub(crate) files: Files,
+    pub(crate) query: ProjectQuery,
 }
 
 #[derive(Serialize, Deserialize)]
-pub(super) enum Files {
+pub(crate) enum Files {
     /// The archive follows the message.
-    Archive { length: usize, is_local: bool },
-    /// Stored files, before and after an edit.
-    Kept(Box<[Kept; 2]>),
+    Archive {
+        length: usize,
+        is_local: bool,
+    },
+    /// The stored files, if there are any, and a user's changes.
+    Edited(Option<Box<Kept>>, Box<ProjectEdit>),
+    Commit(Box<Checkout>),
+    /// Stored files that are only to be shown.
+    Shown(Box<Kept>),
 }
 
 /// A question of the planner, or its result.
@@ -57,6 +67,9 @@ pub(super) enum Message {
     Images(String, Vec<ImageQuestion>),
     Seal(ItemKey, Vec<u8>),
     Decided(Box<Outcome>),
+    Unbuilt(Vec<BuildOrder>),
+    /// The files, and the names of the secret variables.
+    Shown(Vec<StoredFile>, Vec<String>),
     Failed(ErrorBody),
 }
 
@@ -93,11 +106,8 @@ impl From<Deployment> for Outcome {
 }
 
 pub fn main() -> ExitCode {
-    let sent = limit().map_err(broken).and_then(|()| receive_job());
-    let result = match sent.and_then(|sent| plan(&sent)) {
-        Ok(deployment) => Message::Decided(Box::new(deployment.into())),
-        Err(Failure(error)) => Message::Failed(error),
-    };
+    let result = limit().map_err(broken).and_then(|()| work());
+    let result = result.unwrap_or_else(|Failure(error)| Message::Failed(error));
     send(&result).map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
 }
 
@@ -111,16 +121,37 @@ fn limit() -> rustix::io::Result<()> {
     set_dumpable_behavior(DumpableBehavior::NotDumpable)
 }
 
-fn receive_job() -> Result<Sent, Failure> {
+fn work() -> Result<Message, Failure> {
     let Job { files, query } = receive()?;
-    match files {
-        Files::Kept(files) => Ok(Sent::kept(*files, &query)),
+    let deployment = match files {
         Files::Archive { length, is_local } => {
             let mut archive = vec![0; length];
             io::stdin().read_exact(&mut archive).map_err(broken)?;
-            Sent::unpack(&archive, &query, is_local)
+            plan(&Sent::unpack(&archive, &query, is_local)?)?
         }
-    }
+        Files::Edited(stored, edit) => plan(&Sent::kept(
+            detached::edited(stored.map(|kept| *kept), &edit)?,
+            &query,
+        ))?,
+        Files::Commit(checkout) => {
+            let sent = Sent::kept(Editable::new(checkout.read()?), &query);
+            let orders = checkout.builds(&sent.read(query.namespace.as_deref())?)?;
+            if !orders.is_empty() {
+                return Ok(Message::Unbuilt(orders));
+            }
+            let deployment = plan(&sent)?;
+            checkout.confine(&deployment.request)?;
+            deployment
+        }
+        Files::Shown(kept) => {
+            let mut opened = Editable::open(*kept);
+            return Ok(Message::Shown(
+                opened.files(),
+                opened.withheld.variables().keys().cloned().collect(),
+            ));
+        }
+    };
+    Ok(Message::Decided(Box::new(deployment.into())))
 }
 
 fn plan(sent: &Sent) -> Result<Deployment, Failure> {
@@ -132,7 +163,7 @@ fn plan(sent: &Sent) -> Result<Deployment, Failure> {
         match decide(&project, &options, &facts, &snapshot) {
             Ok(deployment) => {
                 if !seal(&deployment.project.items, &mut facts)? {
-                    sent.check_paths(&deployment.request)?;
+                    sent.check_paths(&deployment.request, &snapshot)?;
                     return Ok(deployment);
                 }
             }
@@ -150,7 +181,7 @@ fn plan(sent: &Sent) -> Result<Deployment, Failure> {
                     .extend(lookup.questions.into_iter().zip(answers));
             }
             Err(Undecided::Builds(project)) => return Err(not_built(&project, &facts)),
-            Err(Undecided::Refused(refusal)) => return Err(refused(&refusal)),
+            Err(Undecided::Refused(refusal)) => return Err(sent.explain(refused(&refusal), &facts)),
         }
     }
     let text = "the cluster kept changing while the deploy was planned";
@@ -220,11 +251,10 @@ fn not_built(project: &Project, facts: &Facts) -> Failure {
     let open = services.filter(|s| s.build.is_some() && !facts.built.contains_key(&s.key));
     let names: Vec<&str> = open.map(|service| service.written.name.as_str()).collect();
     let text = format!(
-        "{} has to be built first, which a node does not do; nothing was changed",
+        "{} has to be built first, which a node does only for a git repository; nothing was changed",
         names.join(", ")
     );
-    let hint =
-        "`dunlin deploy` builds; or push the image, and name it with `image:` instead of `build:`";
+    let hint = "deploy it from git, or with `dunlin deploy`; or push the image, and name it with `image:` instead of `build:`";
     Failure(ErrorBody::new(ErrorCode::Refused, text).with_hint(hint))
 }
 

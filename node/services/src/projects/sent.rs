@@ -3,20 +3,22 @@
 use std::collections::BTreeMap;
 use std::path::{Component, Path, PathBuf};
 
-use dunlin_api::{DeployRequest, ErrorBody, ErrorCode, FileFault, ProjectQuery};
+use dunlin_api::{DeployRequest, ErrorBody, ErrorCode, FileFault, ProjectQuery, Snapshot};
 use dunlin_base::Failure;
 use dunlin_compose as compose;
 use dunlin_compose::{
     Asked, Choice, ComposeError, Packed, PackedFiles, Project, RegularFile, Withheld,
 };
-use dunlin_deploy::{Facts, Kept, OnDisk};
+use dunlin_deploy::{Editable, Facts, Kept, OnDisk};
 use dunlin_runtime::archive::{explain, finish, open};
 use dunlin_state::model::MAX_ITEM_BYTES;
 use tar::{Entry, EntryType};
 
+use super::detached;
+
 /// The placeholder directory for files that are uploaded without one. No host has this path, so it cannot refer to a
 /// host's files.
-pub const NOWHERE: &str = "/<archive>";
+pub(super) const NOWHERE: &str = "/<archive>";
 
 /// Maximum entries in an archive.
 const MAX_ENTRIES: usize = 10_000;
@@ -25,6 +27,8 @@ const MAX_ENTRIES: usize = 10_000;
 pub(super) struct Sent {
     files: PackedFiles,
     withheld: Withheld,
+    /// `None` for an archive.
+    kept: Option<Kept>,
     /// The Compose files and env files, if the request names them.
     compose: Vec<PathBuf>,
     env_files: Vec<PathBuf>,
@@ -60,29 +64,26 @@ impl Sent {
             },
             files,
             withheld: Withheld::default(),
+            kept: None,
             asked: asked.clone(),
         })
     }
 
-    /// Uses files that the cluster has stored, before and after an edit. The request's options override the stored ones.
-    pub(super) fn kept([stored, kept]: [Kept; 2], asked: &ProjectQuery) -> Self {
-        let deployed = Asked {
-            project: stored.project.as_deref(),
-            namespace: stored.namespace.as_deref(),
-            env_files: &stored.env_files,
-            ..Asked::default()
-        };
-        let withheld = Withheld::of(&stored.files(), &stored.compose, &deployed);
+    /// Uses files in the form in which the cluster stores them. The request's options override the stored ones.
+    pub(super) fn kept(Editable { kept, withheld, .. }: Editable, asked: &ProjectQuery) -> Self {
         let files = kept.files();
         let asked = asked.clone();
         Self {
             files,
             withheld,
+            kept: Some(kept.clone()),
             compose: kept.compose,
             env_files: kept.env_files,
             facts: Facts {
                 is_kept: true,
                 home: kept.home,
+                built: kept.built,
+                is_detached: kept.is_detached,
                 ..Facts::default()
             },
             asked: ProjectQuery {
@@ -121,6 +122,11 @@ impl Sent {
             is_look: false,
         };
         let project = self.withheld.load(&self.files, &files, &asked, &variables);
+        if let Some(kept) = &self.kept {
+            let mut project = project.map_err(|faults| detached::refused(faults, kept))?;
+            detached::mount_files(&mut project, kept, &self.files)?;
+            return Ok(project);
+        }
         let project = project.map_err(|faults| refused(&faults))?;
         self.check_name(&project)?;
         Ok(project)
@@ -162,7 +168,13 @@ impl Sent {
             // No file of this host is read, and only its own users learn whether one exists.
             let is_missing =
                 self.facts.is_node && matches!(Path::new(path).try_exists(), Ok(false));
-            return is_missing.then_some(OnDisk::Missing);
+            let is_own = self.facts.is_detached
+                && self
+                    .facts
+                    .home
+                    .iter()
+                    .any(|home| Path::new(path).starts_with(home));
+            return (is_missing || is_own).then_some(OnDisk::Missing);
         };
         Some(match packed {
             Packed::File(file) if file.bytes.len() <= MAX_ITEM_BYTES => OnDisk::File(file.clone()),
@@ -170,8 +182,23 @@ impl Sent {
         })
     }
 
-    /// Refuses services that would bind-mount a path that exists only in the archive.
-    pub(super) fn check_paths(&self, request: &DeployRequest) -> Result<(), Failure> {
+    /// Words a refusal for a user who sees the project's files, but no folder and no command line.
+    pub(super) fn explain(&self, failure: Failure, facts: &Facts) -> Failure {
+        match &self.kept {
+            Some(kept) => detached::explain(failure, kept, facts),
+            None => failure,
+        }
+    }
+
+    /// Refuses services that would bind-mount a path that exists only among these files.
+    pub(super) fn check_paths(
+        &self,
+        request: &DeployRequest,
+        snapshot: &Snapshot,
+    ) -> Result<(), Failure> {
+        if let Some(kept) = self.kept.as_ref().filter(|kept| kept.is_detached) {
+            return detached::check_mounts(request, snapshot, kept, &self.files);
+        }
         for service in &request.services {
             let mut sources = service.spec.volumes.iter().map(|mount| &mount.source);
             let Some(path) = sources.find_map(|source| source.strip_prefix(NOWHERE)) else {
@@ -290,7 +317,7 @@ fn packed(mut entry: Entry<'_, impl std::io::Read>) -> std::io::Result<Packed> {
 }
 
 /// Converts Compose errors to an API error, both as text and as a structured list.
-fn refused(faults: &[ComposeError]) -> Failure {
+pub(super) fn refused(faults: &[ComposeError]) -> Failure {
     let shown: Vec<String> = faults.iter().map(ToString::to_string).collect();
     let each = faults.iter().map(|fault| FileFault {
         file: fault.file.clone(),

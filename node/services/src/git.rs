@@ -1,0 +1,347 @@
+//! Deploys projects from git repositories. [`dunlin_core::git`] decides; the operations here only change records, which
+//! the fetching node follows.
+
+mod attempt;
+mod build;
+mod keys;
+mod poller;
+mod program;
+mod records;
+mod repository;
+
+use std::time::Duration;
+
+use dunlin_api::{
+    ChangeResponse, ErrorBody, ErrorCode, GitLog, NewWebhook, Repository, RepositoryList,
+    RepositoryRequest, Right, op,
+};
+use dunlin_base::clock::wall_millis;
+use dunlin_base::questions::Question;
+use dunlin_base::streams::Destination;
+use dunlin_base::{Answer, Call, Caller, Failure, owner};
+use dunlin_compose::read_variables;
+use dunlin_core::engine::Engine;
+use dunlin_core::git;
+use dunlin_state::model::{GitPhase, GitQuestion, GitRecord, GitSource, ProjectKey};
+
+use self::records::Secrets;
+use crate::Services;
+
+pub(crate) use poller::Shared;
+pub use poller::{follow, poll_here};
+
+/// Each repository takes three of the cluster's secrets.
+const MAX_REPOSITORIES: usize = 100;
+const MAX_PER_NAMESPACE: usize = 10;
+
+const DEFAULT_POLL_MS: u64 = 60_000;
+
+const NO_FETCHER: &str =
+    "no node can fetch it: install git on a node with the role operator or admin";
+
+fn invalid(text: impl Into<String>) -> Failure {
+    Failure::new(ErrorCode::Invalid, text)
+}
+
+fn refused(text: impl ToString) -> Failure {
+    Failure::new(ErrorCode::Refused, text.to_string())
+}
+
+fn unknown(project: &ProjectKey) -> Failure {
+    Failure::new(
+        ErrorCode::NoSuchItem,
+        format!("project '{project}' is not deployed from git"),
+    )
+}
+
+fn shown(engine: &Engine, source: GitSource) -> Repository {
+    let state = git::state(engine.desired(), &source.project);
+    let fetcher = git::fetcher(engine, &source.project).and_then(|node| engine.register(node));
+    let pending = match &state.fault {
+        Some((_, tried)) => *tried != source.request,
+        None => {
+            state.request != source.request
+                || state
+                    .runs
+                    .first()
+                    .is_some_and(|run| !run.phase.has_result())
+        }
+    };
+    Repository {
+        has_webhook: engine
+            .desired()
+            .items
+            .secrets
+            .contains_key(&GitRecord::Webhook.key(&source.project)),
+        fetched_by: fetcher.map(|register| register.report.name.clone()),
+        pending: pending && fetcher.is_some(),
+        fault: fetcher.map_or(Some(NO_FETCHER.to_owned()), |_| {
+            state.fault.map(|(reason, _)| reason)
+        }),
+        deployed: state.deployed.map(|commit| commit.id),
+        runs: state.runs,
+        project: source.project,
+        url: source.url,
+        branch: source.branch,
+        path: source.path,
+        every_ms: source.every_ms,
+        host_access: source.host_access,
+        owner: source.owner.name,
+        deploy_key: source.deploy_key,
+        variables: source.variables,
+    }
+}
+
+pub async fn list(context: &Services, call: Call<op::Repositories>) -> Answer<RepositoryList> {
+    let caller = call.caller;
+    let listed = context.engine.ask(move |engine| {
+        let seen =
+            git::sources(engine.desired()).filter(|source| caller.sees(&source.project.namespace));
+        Vec::from_iter(seen.map(|source| shown(engine, source)))
+    });
+    let mut repositories = listed.await?;
+    repositories.sort_by(|one, other| one.project.cmp(&other.project));
+    Ok(RepositoryList { repositories })
+}
+
+pub async fn set(context: &Services, call: Call<op::SetRepository>) -> Answer<Repository> {
+    let (caller, project, request) = (call.caller, call.target, call.body);
+    let _alone = context.git.changes.lock().await;
+    let all = context
+        .engine
+        .ask(|engine| Vec::from_iter(git::sources(engine.desired())))
+        .await?;
+    let (mut source, mut secrets) = match (
+        all.iter().find(|source| source.project == project),
+        request.existing,
+    ) {
+        (None, Some(true)) => return Err(unknown(&project)),
+        (Some(known), Some(false)) => {
+            return Err(refused(format!(
+                "{project} is deployed from {} already: change its settings instead",
+                known.url
+            )));
+        }
+        (Some(known), _) => (known.clone(), records::secrets(context, &project).await?),
+        (None, _) => {
+            project.check_new().map_err(invalid)?;
+            if project.namespace.starts_with("dunlin-") {
+                return Err(invalid(
+                    "names that begin with 'dunlin-' are the cluster's own",
+                ));
+            }
+            let near = all
+                .iter()
+                .filter(|source| source.project.namespace == project.namespace);
+            if all.len() >= MAX_REPOSITORIES || near.count() >= MAX_PER_NAMESPACE {
+                return Err(refused(format!(
+                    "a cluster has at most {MAX_REPOSITORIES} repositories, and a namespace {MAX_PER_NAMESPACE}"
+                )));
+            }
+            (
+                GitSource {
+                    project,
+                    every_ms: DEFAULT_POLL_MS,
+                    ..GitSource::default()
+                },
+                Secrets::default(),
+            )
+        }
+    };
+    if request.host_access == Some(true) {
+        may_open_hosts(&caller)?;
+    }
+    // Otherwise a person could point another's rights at a repository of their own.
+    source.owner = owner::of(&context.authority, &caller);
+    source.host_access &= caller.confined().is_none();
+    apply(request, &mut source, &mut secrets).await?;
+    request_deploy(context, &caller, source, Some(&secrets)).await
+}
+
+fn may_open_hosts(caller: &Caller) -> Answer<()> {
+    let text = "only an operator of all namespaces may give a repository access to hosts";
+    caller
+        .check(Right::Everywhere, None)
+        .map_err(|_refusal| Failure::new(ErrorCode::Forbidden, text))
+}
+
+async fn apply(
+    request: RepositoryRequest,
+    source: &mut GitSource,
+    secrets: &mut Secrets,
+) -> Answer<()> {
+    if let Some(url) = request.url.filter(|url| *url != source.url) {
+        // Credentials go only to the repository for which they were given.
+        (source.url, source.deploy_key, secrets.token, secrets.key) =
+            (url, None, String::new(), String::new());
+    }
+    for (setting, new) in [
+        (&mut source.branch, request.branch),
+        (&mut source.path, request.path),
+        (&mut secrets.token, request.token),
+    ] {
+        if let Some(new) = new {
+            new.trim().clone_into(setting);
+        }
+    }
+    source.every_ms = request.every_ms.unwrap_or(source.every_ms);
+    source.host_access = request.host_access.unwrap_or(source.host_access);
+    for name in &request.unset {
+        secrets
+            .variables
+            .remove(name)
+            .ok_or_else(|| invalid(format!("the repository has no variable '{name:.80}'")))?;
+    }
+    if request.variables.len() > records::MAX_VARIABLES {
+        return Err(invalid("the variables have more than 16 KiB"));
+    }
+    secrets
+        .variables
+        .extend(read_variables(&request.variables).map_err(invalid)?);
+    source.variables = secrets.variables.keys().cloned().collect();
+    let scheme = source.check().map_err(invalid)?.scheme;
+    if !secrets.token.is_empty() && scheme != "https" {
+        return Err(invalid(
+            "a token needs an address with https://; over SSH, a deploy key takes its place",
+        ));
+    }
+    if secrets.token.contains(char::is_control) {
+        return Err(invalid("a token is one line"));
+    }
+    if scheme != "ssh" && request.private_key.is_some() {
+        return Err(invalid(
+            "a deploy key needs an SSH address, such as git@HOST:PATH",
+        ));
+    }
+    if scheme == "ssh" && (request.private_key.is_some() || secrets.key.is_empty()) {
+        let (private, public) = keys::pair(request.private_key, &source.project)
+            .await
+            .map_err(invalid)?;
+        (secrets.key, source.deploy_key) = (private, Some(public));
+    }
+    Ok(())
+}
+
+async fn request_deploy(
+    context: &Services,
+    caller: &Caller,
+    mut source: GitSource,
+    secrets: Option<&Secrets>,
+) -> Answer<Repository> {
+    source.request = wall_millis().max(source.request.saturating_add(1));
+    records::write_source(context, caller, &source, secrets).await?;
+    poll_now(context, &source.project).await?;
+    Ok(context
+        .engine
+        .ask(move |engine| shown(engine, source))
+        .await?)
+}
+
+pub async fn sync(context: &Services, call: Call<op::SyncRepository>) -> Answer<Repository> {
+    let _alone = context.git.changes.lock().await;
+    let (mut source, state) = records::read(context, &call.target).await?;
+    if let Some(number) = call.body.approve {
+        let waiting = state
+            .runs
+            .first()
+            .filter(|run| run.number == number && run.phase == GitPhase::Waiting);
+        let waiting = waiting.and_then(|run| Some((run.commit.id.clone(), run.question?)));
+        let (commit, question) = waiting.ok_or_else(|| {
+            refused(format!(
+                "deploy {number} of {} does not wait for an approval",
+                call.target
+            ))
+        })?;
+        if question == GitQuestion::HostAccess {
+            may_open_hosts(&call.caller)?;
+            source.host_access = true;
+        }
+        source
+            .approved
+            .retain(|known| known.0 == commit && known.1 != question);
+        source.approved.push((commit, question));
+    } else {
+        source.approved.clear();
+    }
+    request_deploy(context, &call.caller, source, None).await
+}
+
+pub async fn remove(
+    context: &Services,
+    call: Call<op::RemoveRepository>,
+) -> Answer<ChangeResponse> {
+    let _alone = context.git.changes.lock().await;
+    records::read(context, &call.target).await?;
+    records::remove(context, &call.caller, &call.target).await?;
+    Ok(ChangeResponse { changed: true })
+}
+
+pub async fn log(context: &Services, call: Call<op::RepositoryLog>) -> Answer<GitLog> {
+    records::read(context, &call.target).await?;
+    let mut logs = records::logs(context, &call.target).await?;
+    let found = match call.query.run {
+        Some(run) => logs.remove_entry(&run),
+        None => logs.pop_last(),
+    };
+    let text = format!(
+        "{} has no such log: a deploy stores its log when it ends, and only the newest are kept",
+        call.target
+    );
+    found
+        .map(|(run, text)| GitLog { run, text })
+        .ok_or_else(|| Failure::new(ErrorCode::NoSuchItem, text))
+}
+
+pub async fn webhook(context: &Services, call: Call<op::RepositoryWebhook>) -> Answer<NewWebhook> {
+    records::read(context, &call.target).await?;
+    let ProjectKey { namespace, name } = &call.target;
+    let webhook = new_webhook(context, &format!("{namespace}/{name}/git"))?;
+    records::write_webhook(context, &call.caller, &call.target, &webhook.secret).await?;
+    Ok(webhook)
+}
+
+/// An address below `/webhooks/` and a secret, which is not stored yet.
+pub fn new_webhook(context: &Services, path: &str) -> Answer<NewWebhook> {
+    let site = context.authority.directory.view().site;
+    if site.host.is_empty() {
+        let error = ErrorBody::new(
+            ErrorCode::Refused,
+            "webhooks are served beside the panel, which has no host name yet",
+        );
+        return Err(Failure(error.with_hint(
+            "give it one in its settings of domains, or with `dunlin panel publish HOST`",
+        )));
+    }
+    let mut secret = [0; 32];
+    getrandom::fill(&mut secret).map_err(refused)?;
+    Ok(NewWebhook {
+        url: format!("https://{}/webhooks/{path}", site.host),
+        secret: data_encoding::BASE64URL_NOPAD.encode(&secret),
+    })
+}
+
+/// Has the fetching node poll a repository now. Returns whether there is such a node.
+pub async fn poll_now(context: &Services, project: &ProjectKey) -> Answer<bool> {
+    let asked = project.clone();
+    let to = context.engine.ask(move |engine| {
+        engine
+            .register(git::fetcher(engine, &asked)?)
+            .map(|register| Destination::of(register))
+    });
+    match to.await? {
+        None => return Ok(false),
+        Some(to) if to.node == context.node => poll_here(context, project.clone()),
+        Some(to) => {
+            // If the node is lost, the next one begins with a poll.
+            let asked = context.streams.ask::<()>(
+                to.node,
+                to.address,
+                Question::PollRepository,
+                project,
+                Duration::from_secs(2),
+            );
+            let _lost = asked.await;
+        }
+    }
+    Ok(true)
+}

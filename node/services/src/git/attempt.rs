@@ -1,0 +1,313 @@
+//! One poll of a repository, and the deploy of its newest commit. It may be cancelled anywhere: the next one, on any
+//! node, repeats a run that has no result.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use dunlin_api::{DeployedProject, ErrorBody, ErrorCode, ProjectQuery};
+use dunlin_base::clock::wall_millis;
+use dunlin_base::{Answer, Caller, Failure, owner};
+use dunlin_core::engine::Engine;
+use dunlin_core::git::{self, Since};
+use dunlin_outbound::{AddressFilter, Reach};
+use dunlin_state::model::{
+    GitCommit, GitPhase, GitQuestion, GitRecord, GitSource, GitState, ItemKind, ProjectKey,
+    alert_text,
+};
+
+use super::records::{self, Secrets};
+use super::repository::LocalCopy;
+use super::{build, poller, refused};
+use crate::Services;
+use crate::projects::checkout::{Checkout, HOST_ACCESS};
+use crate::projects::planner::{Files, Job};
+use crate::projects::{self, Settled, Terms};
+
+struct Attempt<'a> {
+    context: &'a Services,
+    source: &'a GitSource,
+    secrets: &'a Secrets,
+    caller: Caller,
+    copy: LocalCopy<'a>,
+    head: GitCommit,
+    log: String,
+}
+
+/// An error means that the poll is to be repeated soon.
+pub(super) async fn poll(context: &Services, project: &ProjectKey) -> Answer<()> {
+    let (mut source, before) = records::read(context, project).await?;
+    // An approval counts for the deploy that it has requested.
+    if before.request == source.request {
+        source.approved.clear();
+    }
+    let (secrets, mut state) = (records::secrets(context, project).await, before.clone());
+    let fetched = match &secrets {
+        Ok(secrets) => Attempt::fetch(context, &source, secrets, &mut state).await,
+        Err(failure) => Err(refused(&failure.0)),
+    };
+    let attempt = match fetched {
+        Ok(attempt) => attempt,
+        Err(failure) => {
+            // Errors differ in their times and ports, and each change is replicated.
+            let plain = |text: &str| text.replace(|c: char| c.is_ascii_digit(), "");
+            let reason = reason(&failure.0);
+            if before.fault.as_ref().is_none_or(|(known, tried)| {
+                *tried != source.request || plain(known) != plain(&reason)
+            }) {
+                state.fault = Some((reason, source.request));
+                records::write_state(context, project, [&before, &state], None).await?;
+            }
+            return Err(failure);
+        }
+    };
+    state.fault = None;
+    let known = state.clone();
+    let since = context
+        .engine
+        .ask(move |engine| git::since(engine, &known))
+        .await?;
+    if git::is_due(&source, &state, &attempt.head, since) {
+        attempt.run(&before, state, since).await?;
+    } else if state != before {
+        records::write_state(context, project, [&before, &state], None).await?;
+    }
+    Ok(())
+}
+
+/// The owner with the rights of this moment.
+fn owner_of(context: &Services, source: &GitSource) -> Answer<Caller> {
+    let caller = owner::caller(&context.authority, &source.owner)
+        .filter(|caller| caller.may_write(&source.project.namespace).is_ok());
+    caller.ok_or_else(|| refused(format!("{} may no longer deploy this project; whoever saves the repository's settings takes over", source.owner.name)))
+}
+
+/// One line without the file's content, since viewers and receivers of alerts read it.
+fn reason(error: &ErrorBody) -> String {
+    let text = match error.faults.first() {
+        Some(fault) if fault.line > 0 => {
+            format!("{} has an error in line {}", fault.file, fault.line)
+        }
+        Some(fault) => format!("{} cannot be used", fault.file),
+        None => error.message.clone(),
+    };
+    alert_text(&text.replace(char::is_control, " "))
+}
+
+fn addresses(engine: &Engine) -> Vec<IpAddr> {
+    let reports = engine.observed().map(|register| &register.report);
+    let all = reports.flat_map(|report| {
+        let replicas = report
+            .claims
+            .iter()
+            .flat_map(|claim| &claim.endpoints)
+            .map(|endpoint| endpoint.address);
+        replicas.chain(report.address)
+    });
+    all.map(|address| address.ip().to_canonical()).collect()
+}
+
+impl<'a> Attempt<'a> {
+    async fn fetch(
+        context: &'a Services,
+        source: &'a GitSource,
+        secrets: &'a Secrets,
+        state: &mut GitState,
+    ) -> Answer<Self> {
+        let caller = owner_of(context, source)?;
+        let mut reach = None;
+        if caller.confined().is_some() {
+            let denied = context
+                .engine
+                .ask(addresses)
+                .await?
+                .into_iter()
+                .map(|ip| ip..=ip)
+                .collect();
+            reach = Some(Reach::Filtered(AddressFilter {
+                denied,
+                allowed: Default::default(),
+            }));
+        }
+        let folder = poller::folder(context).join(GitRecord::id(&source.project));
+        let _turn = context.git.fetches.take(&caller).await;
+        let copy = LocalCopy::open(&folder, (source, secrets), &state.known_hosts, reach)
+            .await
+            .map_err(refused)?;
+        let head = copy.fetch().await.map_err(refused)?;
+        state.known_hosts = copy.known_hosts().await;
+        Ok(Self {
+            context,
+            source,
+            secrets,
+            caller,
+            copy,
+            head,
+            log: String::new(),
+        })
+    }
+
+    async fn run(mut self, before: &GitState, mut state: GitState, since: Since) -> Answer<()> {
+        let (context, source, project) = (self.context, self.source, &self.source.project);
+        let number = git::begin(
+            &mut state,
+            self.head.clone(),
+            context.name.clone(),
+            wall_millis(),
+        );
+        let content = records::write_state(context, project, [before, &state], None).await?;
+        let (begun, ancestry) = (
+            state.clone(),
+            self.copy
+                .ancestry(&self.head, state.deployed.as_ref())
+                .await,
+        );
+        self.log = format!("commit {}: {}\n", self.head.id, self.head.subject);
+        // A node that has taken over has changed the state, and may have deployed a newer commit.
+        let terms = Terms {
+            unchanged: Some((ItemKind::Config, GitRecord::State.key(project), content)),
+            ..Terms::default()
+        };
+        let (result, question) = match git::question(source, &state, (&self.head, ancestry), since)
+        {
+            Some((question, why)) => (Err(refused(why)), Some(question)),
+            None => (self.deploy(&terms).await, None),
+        };
+        let phase = self.conclude(&mut state, result, question);
+        if phase.has_result() {
+            state.request = source.request;
+        }
+        records::write_state(
+            context,
+            project,
+            [&begun, &state],
+            Some((number, &self.log)),
+        )
+        .await?;
+        context.record(
+            matches!(phase, GitPhase::Failed | GitPhase::Waiting),
+            format!(
+                "commit {} of {project}: {}",
+                self.head.short(),
+                phase.word()
+            ),
+        );
+        if phase.has_result() {
+            Ok(())
+        } else {
+            Err(refused("the deploy was interrupted"))
+        }
+    }
+
+    /// Writes the result into the state and the log.
+    fn conclude(
+        &mut self,
+        state: &mut GitState,
+        result: Answer<DeployedProject>,
+        question: Option<GitQuestion>,
+    ) -> GitPhase {
+        let run = &mut state.runs[0];
+        match result {
+            Ok(deployed) => {
+                self.log
+                    .extend(deployed.notes.iter().map(|note| format!("{note}\n")));
+                self.log += if deployed.changed {
+                    "the rollout has begun\n"
+                } else {
+                    "the commit changes no service\n"
+                };
+                run.phase = GitPhase::Deployed;
+                state.deployed = Some(self.head.clone());
+                state.revisions = deployed
+                    .services
+                    .into_iter()
+                    .take(100)
+                    .map(|one| (one.service, one.revision))
+                    .collect();
+            }
+            Err(Failure(error)) => {
+                (run.question, run.reason) =
+                    (question.or_else(|| question_of(&error)), reason(&error));
+                run.phase = match error.code {
+                    _ if run.question.is_some() => GitPhase::Waiting,
+                    ErrorCode::Busy | ErrorCode::Unavailable | ErrorCode::NotDurable => {
+                        GitPhase::Interrupted
+                    }
+                    _ => GitPhase::Failed,
+                };
+                let hint = error.hint.iter().filter(|_| run.question.is_none());
+                self.log.extend(
+                    [&error.message]
+                        .into_iter()
+                        .chain(hint)
+                        .map(|line| format!("{line}\n")),
+                );
+            }
+        }
+        run.phase
+    }
+
+    async fn deploy(&mut self, terms: &Terms) -> Answer<DeployedProject> {
+        let source = self.source;
+        let mut checkout = Checkout {
+            project: source.project.clone(),
+            tree: self
+                .copy
+                .check_out(&self.head, &mut self.log)
+                .await
+                .map_err(refused)?,
+            path: source.path.clone(),
+            variables: self.secrets.variables.clone(),
+            built: BTreeMap::new(),
+            // No approval helps an owner who has no such access: the deploy itself is refused.
+            host_access: source.host_access || self.caller.confined().is_some(),
+        };
+        let orders = match self.settle(&checkout, terms).await? {
+            Settled::Done(deployed) => return Ok(*deployed),
+            Settled::Unbuilt(orders) => orders,
+        };
+        checkout.built = build::all(
+            self.context,
+            &self.caller,
+            (&source.project.namespace, &orders),
+            &mut self.log,
+        )
+        .await?;
+        // This node may have been cut off during the build, while another has deployed a newer commit.
+        match self.copy.fetch().await {
+            Ok(head) if head == self.head => self.settle(&checkout, terms).await?.deployed(),
+            Ok(head) => Err(Failure::new(
+                ErrorCode::Busy,
+                format!("commit {} came during the build", head.short()),
+            )),
+            Err(why) => Err(Failure::new(ErrorCode::Busy, why)),
+        }
+    }
+
+    async fn settle(&self, checkout: &Checkout, terms: &Terms) -> Answer<Settled<DeployedProject>> {
+        let source = self.source;
+        let caller = owner_of(self.context, source)?.named(git::author(&self.head, source));
+        let query = ProjectQuery {
+            project_name: Some(source.project.name.clone()),
+            namespace: Some(source.project.namespace.clone()),
+            remove_orphans: true,
+            yes: source.approves(&self.head, GitQuestion::SharedData),
+            ..ProjectQuery::default()
+        };
+        let job = Job {
+            files: Files::Commit(Box::new(checkout.clone())),
+            query,
+        };
+        projects::deploy(self.context, &caller, &job, terms).await
+    }
+}
+
+fn question_of(error: &ErrorBody) -> Option<GitQuestion> {
+    match error.code {
+        ErrorCode::SharedData => Some(GitQuestion::SharedData),
+        _ => error
+            .choices
+            .iter()
+            .any(|choice| choice.parameter == HOST_ACCESS)
+            .then_some(GitQuestion::HostAccess),
+    }
+}

@@ -1,0 +1,318 @@
+//! Reads a project from a checked-out commit, in the planner.
+//!
+//! The project sees the repository at its default folder, which is the same on every node. [`Checkout::real`] is the only
+//! way from there to this host's disk, and refuses every path and link that leads out of the repository.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+
+use dunlin_api::{AnswerChoice, DeployRequest, ErrorBody, ErrorCode, ProjectEdit};
+use dunlin_base::{Answer, Failure};
+use dunlin_compose::{
+    Asked, Build, CONTEXT_OF_SERVICE, Disk, Files, PackedFiles, Project, find_files_in, load_from,
+    write_variables,
+};
+use dunlin_deploy::builds::{name_of, order, words};
+use dunlin_deploy::{Built, Kept};
+use dunlin_state::desired::check_confined;
+use dunlin_state::model::{GitRecord, ProjectKey, ServiceKey};
+use serde::{Deserialize, Serialize};
+
+use super::detached::{self, MAX_MOUNTED};
+
+/// The parameter of the choice that lets services reach beyond their containers.
+pub(crate) const HOST_ACCESS: &str = "host_access";
+
+/// Git needs them to keep an empty folder.
+const PLACEHOLDERS: [&str; 3] = [".gitkeep", ".keep", ".gitignore"];
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct Checkout {
+    pub(crate) project: ProjectKey,
+    /// The work tree, without links in its path.
+    pub(crate) tree: PathBuf,
+    /// The Compose file or its folder.
+    pub(crate) path: String,
+    pub(crate) variables: BTreeMap<String, String>,
+    pub(crate) built: BTreeMap<ServiceKey, Built>,
+    pub(crate) host_access: bool,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct BuildOrder {
+    pub(crate) service: ServiceKey,
+    pub(crate) image: String,
+    /// The build's own tag. With the file's `image:` it could replace an image of other projects.
+    pub(crate) tag: String,
+    /// The arguments of `docker`, and its standard input.
+    pub(crate) words: Vec<String>,
+    pub(crate) input: String,
+}
+
+/// Records the files that the project reads.
+struct Reading<'a> {
+    checkout: &'a Checkout,
+    /// The `.env` that gets the repository's stored variables.
+    env: PathBuf,
+    kept: RefCell<Kept>,
+}
+
+fn normal(path: &Path) -> PathBuf {
+    PackedFiles::new("/").absolute(path).unwrap_or_default()
+}
+
+fn refusal(text: String) -> Failure {
+    Failure::new(ErrorCode::Refused, text)
+}
+
+impl Checkout {
+    fn real(&self, path: &Path) -> io::Result<PathBuf> {
+        // One error for all, so that a commit does not learn which files the host has.
+        let absent = || io::Error::new(ErrorKind::NotFound, "the repository has no such file");
+        let real = normal(path)
+            .strip_prefix(Kept::default_folder(&self.project))
+            .ok()
+            .and_then(|rest| self.tree.join(rest).canonicalize().ok());
+        real.filter(|real| real.starts_with(&self.tree))
+            .ok_or_else(absent)
+    }
+
+    /// Collects the Compose files, and those that they name or mount.
+    pub(super) fn read(&self) -> Answer<Kept> {
+        let named = normal(&Kept::default_folder(&self.project).join(&self.path));
+        let real = self
+            .real(&named)
+            .map_err(|_absent| refusal(format!("the repository has no {}", self.path)))?;
+        let folder = named.parent().filter(|_| real.is_file()).unwrap_or(&named);
+        let reading = Reading {
+            checkout: self,
+            env: folder.join(ProjectEdit::VARIABLES),
+            kept: RefCell::default(),
+        };
+        let none = BTreeMap::new();
+        let compose = match real.is_file() {
+            true => vec![named.clone()],
+            false => find_files_in(&reading, folder, &[], &none),
+        };
+        if !compose
+            .first()
+            .is_some_and(|first| first.starts_with(folder))
+        {
+            return Err(refusal(format!(
+                "the repository has no compose.yaml or docker-compose.yml in ./{}: give the path of its Compose file",
+                self.path
+            )));
+        }
+        let env_files = Vec::from_iter(reading.exists(&reading.env).then(|| reading.env.clone()));
+        let asked = Asked {
+            project: Some(&self.project.name),
+            namespace: Some(&self.project.namespace),
+            env_files: &env_files,
+            ..Asked::default()
+        };
+        reading.kept.borrow_mut().compose.clone_from(&compose);
+        let project = load_from(&reading, &compose, &asked, &none)
+            .map_err(|faults| detached::refused(faults, &reading.kept.borrow()))?;
+        for mount in project
+            .services
+            .iter()
+            .flat_map(|service| &service.spec.volumes)
+        {
+            let read = reading.read_all(Path::new(&mount.source), &mut (4 * MAX_MOUNTED));
+            read.map_err(|error| {
+                refusal(format!(
+                    "cannot mount ./{}: {error}",
+                    reading.kept.borrow().name_of(Path::new(&mount.source))
+                ))
+            })?;
+        }
+        let mut kept = reading.kept.into_inner();
+        (kept.env_files, kept.built) = (env_files, self.built.clone());
+        kept.detach(&Kept::default_folder(&self.project), &self.project);
+        Ok(kept)
+    }
+
+    /// The builds that are still to do, in their order.
+    pub(super) fn builds(&self, project: &Project) -> Answer<Vec<BuildOrder>> {
+        let mut orders = Vec::new();
+        for service in order(project)
+            .into_iter()
+            .map(|index| &project.services[index])
+        {
+            let Some(mut build) = service
+                .build
+                .clone()
+                .filter(|_| !self.built.contains_key(&service.key))
+            else {
+                continue;
+            };
+            let (name, tag) = (&service.written.name, self.tag(&service.written.name));
+            self.confine_build(&mut build)
+                .map_err(|why| refusal(format!("the build of {name} {why}")))?;
+            let (words, input) = (
+                words(&build, &tag),
+                build.dockerfile_inline.unwrap_or_default(),
+            );
+            orders.push(BuildOrder {
+                service: service.key.clone(),
+                image: name_of(project, service),
+                tag,
+                words,
+                input,
+            });
+        }
+        Ok(orders)
+    }
+
+    fn tag(&self, service: &str) -> String {
+        format!("dunlin-build/{}:{service}", GitRecord::id(&self.project))
+    }
+
+    /// Points a build at the work tree, and refuses its ways to the host.
+    fn confine_build(&self, build: &mut Build) -> Result<(), String> {
+        let real = |path: &Path| {
+            let shown = path
+                .strip_prefix(Kept::default_folder(&self.project))
+                .unwrap_or(path)
+                .display();
+            self.real(path)
+                .map(|real| real.display().to_string())
+                .map_err(|_absent| format!("needs {shown}, which is not in the repository"))
+        };
+        let context = PathBuf::from(&build.context);
+        build.context = real(&context)?;
+        if Path::new(&build.context).join(".dockerignore").is_symlink() {
+            real(&context.join(".dockerignore"))?;
+        }
+        if build.dockerfile_inline.is_none() {
+            build.dockerfile = Some(real(
+                &context.join(build.dockerfile.as_deref().unwrap_or("Dockerfile")),
+            )?);
+        }
+        for (name, place) in &mut build.additional_contexts {
+            if name.contains('=') {
+                return Err(format!("has a context with the invalid name '{name}'"));
+            } else if let Some(service) = place.strip_prefix(CONTEXT_OF_SERVICE) {
+                *place = format!("docker-image://{}", self.tag(service));
+            } else if !place.starts_with("docker-image://") {
+                *place = real(Path::new(place))?;
+            }
+        }
+        let has_network = build
+            .network
+            .as_deref()
+            .is_some_and(|network| !matches!(network, "default" | "none"));
+        let listed = ["ssh", "entitlements"].map(|key| (key, build.lists.contains_key(key)));
+        let mut keys = listed.into_iter().chain([
+            ("secrets", !build.secrets.is_empty()),
+            ("network", has_network),
+        ]);
+        if let Some((key, _)) = keys.find(|(_, is_set)| *is_set) {
+            return Err(format!(
+                "has '{key}', which a node does not allow: build this image in a pipeline"
+            ));
+        }
+        // Caches can be folders of the host. Neither they nor further tags change the image.
+        build
+            .lists
+            .retain(|key, _| matches!(*key, "platforms" | "no_cache_filter"));
+        build.args.retain(|_, value| value.is_some());
+        Ok(())
+    }
+
+    /// Whoever can push has no access to hosts until a person allows it.
+    pub(super) fn confine(&self, request: &DeployRequest) -> Answer<()> {
+        for service in request
+            .services
+            .iter()
+            .filter(|service| !self.host_access && !service.stopped)
+        {
+            if let Err(escape) = check_confined(&service.spec) {
+                let escape = escape.to_string();
+                let what = escape.split(';').next().unwrap_or_default();
+                let meaning = "gives this and all later commits access to the hosts";
+                let choice = AnswerChoice {
+                    parameter: HOST_ACCESS.to_owned(),
+                    value: "true".to_owned(),
+                    meaning: meaning.to_owned(),
+                };
+                let text = format!(
+                    "{} needs access to its host: {what}; an approval {meaning}",
+                    service.service.name()
+                );
+                return Err(Failure(ErrorBody {
+                    choices: vec![choice],
+                    ..refusal(text).0
+                }));
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Reading<'_> {
+    /// Reads what the repository has at a path, in at most `left` entries: links can form a circle.
+    fn read_all(&self, path: &Path, left: &mut usize) -> io::Result<()> {
+        *left = left
+            .checked_sub(1)
+            .ok_or_else(|| io::Error::other("it has too many files; build an image with them"))?;
+        match self.checkout.real(path) {
+            Ok(real) if real.is_dir() => real.read_dir()?.try_for_each(|entry| {
+                let name = entry?.file_name();
+                match PLACEHOLDERS.iter().any(|placeholder| name == *placeholder) {
+                    true => Ok(()),
+                    false => self.read_all(&path.join(name), left),
+                }
+            }),
+            Ok(_) => self.read_bytes(path).map(drop),
+            Err(_absent) => Ok(()),
+        }
+    }
+
+    fn has_variables(&self, path: &Path) -> bool {
+        !self.checkout.variables.is_empty() && normal(path) == self.env
+    }
+}
+
+impl Files for Reading<'_> {
+    fn read_bytes(&self, path: &Path) -> io::Result<Vec<u8>> {
+        let (mut bytes, mode) = match self.checkout.real(path) {
+            Err(_absent) if self.has_variables(path) => (Vec::new(), 0),
+            Err(absent) => return Err(absent),
+            Ok(real) => (
+                Disk.read_bytes(&real)?,
+                real.metadata()?.permissions().mode(),
+            ),
+        };
+        if self.has_variables(path) {
+            let stored = write_variables(&self.checkout.variables).into_bytes();
+            // First, since the file may refer to them, and last, since the last value wins.
+            bytes = if bytes.is_empty() {
+                stored
+            } else {
+                [&stored[..], &bytes, b"\n", &stored].concat()
+            };
+        }
+        self.kept.borrow_mut().insert(
+            normal(path),
+            bytes.clone(),
+            if mode & 0o100 == 0 { 0o644 } else { 0o755 },
+        );
+        Ok(bytes)
+    }
+
+    fn exists(&self, path: &Path) -> bool {
+        self.has_variables(path) || self.checkout.real(path).is_ok()
+    }
+
+    fn is_file(&self, path: &Path) -> bool {
+        self.has_variables(path) || self.checkout.real(path).is_ok_and(|real| real.is_file())
+    }
+
+    fn absolute(&self, path: &Path) -> io::Result<PathBuf> {
+        Ok(normal(path))
+    }
+}

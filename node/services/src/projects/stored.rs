@@ -1,0 +1,375 @@
+//! Operations on the files that the cluster stores for each project.
+
+use std::collections::BTreeMap;
+
+use dunlin_api::{
+    DeployReport, DeployedProject, DeployedService, ErrorCode, ProjectEdit, ProjectHistory,
+    ProjectList, ProjectQuery, ProjectSummary, StoredFiles, op,
+};
+use dunlin_base::clock::wall_millis;
+use dunlin_base::views::rollouts::BY;
+use dunlin_base::{Answer, Call, Caller, Failure};
+use dunlin_core::engine::Engine;
+use dunlin_deploy::{Kept, Marks, Versions, mark};
+use dunlin_state::desired::{Command, RolloutChange, Service};
+use dunlin_state::model::{ItemKey, ItemKind, ProjectKey, ServiceKey};
+
+use super::planner::{Files, Job, Message, broken};
+use super::process::Planner;
+use super::{Terms, deploy};
+use crate::Services;
+use crate::items::{Opened, opened};
+
+/// A project at one moment.
+struct Stored {
+    project: ProjectKey,
+    services: BTreeMap<ServiceKey, Service>,
+    marks: Marks,
+    secret: Option<Opened>,
+    versions: Versions,
+}
+
+impl Stored {
+    async fn read(context: &Services, project: &ProjectKey) -> Answer<Self> {
+        let secret = match project.files() {
+            Some(key) => opened(context, &key).await?,
+            None => None,
+        };
+        let asked = project.clone();
+        let own = move |engine: &Engine| {
+            let own = engine.desired().services.iter().filter(|(key, service)| {
+                service.jobs.run.is_none() && asked.has(key, &service.spec)
+            });
+            own.map(|(key, service)| (key.clone(), service.clone()))
+                .collect::<BTreeMap<_, _>>()
+        };
+        let services = context.engine.ask(own).await?;
+        if services.is_empty() && secret.is_none() {
+            return Err(Failure::new(
+                ErrorCode::NoSuchService,
+                format!("there is no project '{project}'"),
+            ));
+        }
+        let marks = services
+            .iter()
+            .map(|(key, service)| (key.clone(), mark(&service.spec)))
+            .collect();
+        let versions = secret
+            .as_ref()
+            .and_then(|secret| secret.value.as_deref())
+            .map(Versions::unpack)
+            .unwrap_or_default();
+        Ok(Self {
+            project: project.clone(),
+            services,
+            marks,
+            secret,
+            versions,
+        })
+    }
+
+    fn history(&self) -> ProjectHistory {
+        let current = self.versions.current(&self.marks);
+        let mut versions = self.versions.listed(current);
+        // Earlier releases recorded no time.
+        if let (Some(newest), Some(secret)) = (
+            versions.first_mut().filter(|newest| newest.at == 0),
+            &self.secret,
+        ) {
+            newest.at = secret.item.updated;
+        }
+        ProjectHistory {
+            versions,
+            current,
+            differing: self.versions.differing(current, &self.marks),
+            can_roll_back: self.versions.previous(&self.marks).is_some(),
+            basis: self.secret.as_ref().map_or_else(String::new, |secret| {
+                format!("{}.{current}", secret.item.content)
+            }),
+        }
+    }
+
+    /// A version's files, or why there are none.
+    fn files(&self, version: usize) -> Answer<Result<Box<Kept>, &'static str>> {
+        Ok(match (self.versions.get(version), &self.secret) {
+            (None, _) if version > 0 => {
+                return Err(Failure::new(
+                    ErrorCode::NoSuchItem,
+                    format!("{} has no stored version {version}", self.project),
+                ));
+            }
+            (None, None) => Err("the cluster has not stored its files"),
+            (None, Some(_)) => {
+                Err("this node cannot decrypt its files; ask one that may change the cluster")
+            }
+            (Some(kept), _) if kept.compose.is_empty() => {
+                Err("its files are too large for the cluster to store them")
+            }
+            (Some(kept), _) => Ok(Box::new(kept.clone())),
+        })
+    }
+
+    fn terms(&self) -> Terms {
+        let stored = self.project.files().zip(self.secret.as_ref());
+        Terms {
+            unchanged: stored.map(|(key, secret)| (ItemKind::Secret, key, secret.item.content)),
+            ..Terms::default()
+        }
+    }
+}
+
+pub(super) fn outdated() -> Failure {
+    Failure::new(
+        ErrorCode::Conflict,
+        "the project was deployed or rolled back in the meantime; nothing was changed",
+    )
+}
+
+/// Adds the stored versions to the packed files of a deploy.
+pub(crate) async fn with_earlier(
+    context: &Services,
+    caller: &Caller,
+    key: &ItemKey,
+    packed: Vec<u8>,
+    restored: Option<usize>,
+) -> Answer<Vec<u8>> {
+    let stored = opened(context, key)
+        .await?
+        .and_then(|secret| secret.value)
+        .unwrap_or_default();
+    let stamp = (wall_millis(), caller.author());
+    let packing = move || {
+        Versions::unpack(&stored)
+            .add(&packed, stamp, restored)
+            .unwrap_or(packed)
+    };
+    tokio::task::spawn_blocking(packing).await.map_err(broken)
+}
+
+pub async fn list(context: &Services, call: Call<op::Projects>) -> Answer<ProjectList> {
+    let mut projects = context.engine.ask(all).await?;
+    projects.retain(|one| call.caller.sees(&one.project.namespace));
+    Ok(ProjectList { projects })
+}
+
+fn all(engine: &Engine) -> Vec<ProjectSummary> {
+    let mut found = BTreeMap::<ProjectKey, ProjectSummary>::new();
+    for removed in engine.removed().services {
+        if let Some(project) =
+            ProjectKey::of(&removed.service, removed.spec.policy.project.as_deref())
+        {
+            let entry = found.entry(project).or_default();
+            entry.removed_at = entry.removed_at.max(Some(removed.at));
+        }
+    }
+    for (key, service) in engine
+        .desired()
+        .services
+        .iter()
+        .filter(|(_, service)| service.jobs.run.is_none())
+    {
+        if let Some(project) = ProjectKey::of(key, service.spec.policy.project.as_deref()) {
+            let entry = found.entry(project).or_default();
+            entry.services.push(key.clone());
+            entry.removed_at = None;
+        }
+    }
+    for source in dunlin_core::git::sources(engine.desired()) {
+        found.entry(source.project).or_default();
+    }
+    found
+        .into_iter()
+        .map(|(project, summary)| ProjectSummary { project, ..summary })
+        .collect()
+}
+
+pub async fn history(
+    context: &Services,
+    call: Call<op::ProjectVersions>,
+) -> Answer<ProjectHistory> {
+    Ok(Stored::read(context, &call.target).await?.history())
+}
+
+pub async fn files(context: &Services, call: Call<op::ProjectSource>) -> Answer<StoredFiles> {
+    let stored = Stored::read(context, &call.target).await?;
+    let history = stored.history();
+    let version = call.query.version.unwrap_or(history.current);
+    let answer = StoredFiles {
+        history,
+        version,
+        ..StoredFiles::default()
+    };
+    let files = match stored.files(version)? {
+        Ok(kept) => Files::Shown(kept),
+        Err(lack) => {
+            return Ok(StoredFiles {
+                lack: Some(lack.to_owned()),
+                ..answer
+            });
+        }
+    };
+    let _turn = context.deploys.take(&call.caller).await;
+    let job = Job {
+        files,
+        query: ProjectQuery::default(),
+    };
+    match Planner::start(&job, &[]).await?.receive().await? {
+        Message::Shown(files, secret_variables) => Ok(StoredFiles {
+            files,
+            secret_variables,
+            ..answer
+        }),
+        Message::Failed(error) => Err(Failure(error)),
+        _ => Err(broken("it does not show the files")),
+    }
+}
+
+fn job(kept: Option<Box<Kept>>, edit: ProjectEdit) -> Job {
+    let query = ProjectQuery {
+        project_name: edit.project.clone(),
+        namespace: edit.namespace.clone(),
+        remove_orphans: edit.remove_orphans,
+        yes: edit.yes,
+        dry_run: edit.dry_run,
+        ..ProjectQuery::default()
+    };
+    Job {
+        files: Files::Edited(kept, Box::new(edit)),
+        query,
+    }
+}
+
+pub async fn edit(context: &Services, call: Call<op::EditProject>) -> Answer<DeployedProject> {
+    let (caller, edit) = (call.caller, call.body);
+    let (mut kept, mut terms) = (
+        None,
+        Terms {
+            is_new: true,
+            ..Terms::default()
+        },
+    );
+    if !edit.basis.is_empty() {
+        let project = ProjectKey::new(
+            edit.namespace.as_deref().unwrap_or_default(),
+            edit.project.as_deref().unwrap_or_default(),
+        );
+        let project = project.map_err(|text| Failure::new(ErrorCode::BadRequest, text))?;
+        caller.may_write(&project.namespace)?;
+        let stored = Stored::read(context, &project).await?;
+        let history = stored.history();
+        if history.basis != edit.basis {
+            return Err(outdated());
+        }
+        (kept, terms) = (
+            stored.files(edit.version.unwrap_or(history.current))?.ok(),
+            stored.terms(),
+        );
+    }
+    deploy(context, &caller, &job(kept, edit), &terms)
+        .await?
+        .deployed()
+}
+
+/// The commands that take services back to `version` or an earlier one, and which that is.
+fn rollbacks(stored: &Stored, mut version: usize, caller: &Caller) -> (usize, Vec<Command>) {
+    let mut commands = Vec::new();
+    for key in stored.versions.differing(version, &stored.marks) {
+        let Service {
+            rollout, revision, ..
+        } = &stored.services[&key];
+        let before = rollout
+            .previous
+            .as_ref()
+            .filter(|_| !rollout.is_rollback)
+            .map(|previous| Marks::from([(key.clone(), mark(&previous.spec))]));
+        // After two bad deploys in a row, a service returns to the last one that worked.
+        if let Some(worked) = before
+            .map(|marks| stored.versions.current(&marks))
+            .filter(|worked| *worked >= version)
+        {
+            version = worked;
+            let change = RolloutChange::Rollback {
+                reason: Some(format!("{BY}{}", caller.author())),
+            };
+            commands.push(Command::Rollout {
+                service: key,
+                revision: Some(revision.clone()),
+                change,
+            });
+        }
+    }
+    (version, commands)
+}
+
+/// First rolls the services back, which keeps their exact images and runs no hooks. A deploy of the earlier files then
+/// restores the rest: secrets, scale, schedules, and which services there are.
+pub async fn roll_back(
+    context: &Services,
+    call: Call<op::RollBackProject>,
+) -> Answer<DeployReport> {
+    let (caller, project) = (call.caller, call.target);
+    let stored = Stored::read(context, &project).await?;
+    let basis = call.query.basis;
+    if basis.is_some_and(|basis| basis != stored.history().basis) {
+        return Err(outdated());
+    }
+    let nothing = || {
+        Failure::new(
+            ErrorCode::Refused,
+            format!(
+                "the cluster has no earlier version of {project}; its services can be rolled back one by one"
+            ),
+        )
+    };
+    let previous = stored
+        .versions
+        .previous(&stored.marks)
+        .ok_or_else(nothing)?;
+    let (version, commands) = rollbacks(&stored, previous, &caller);
+    let changed = !commands.is_empty() && context.engine.propose(&caller, commands).await?;
+    let kept = match stored.files(version)? {
+        Ok(kept) => kept,
+        Err(_) if !changed => return Err(nothing()),
+        Err(lack) => {
+            let services = Stored::read(context, &project).await?.services.into_iter();
+            let services = services
+                .map(|(service, now)| DeployedService {
+                    service,
+                    revision: now.revision,
+                })
+                .collect();
+            return Ok(DeployReport {
+                changed,
+                services,
+                notes: vec![format!("only the services are rolled back: {lack}")],
+            });
+        }
+    };
+    let terms = Terms {
+        restores: Some((version, stored.versions.services(version))),
+        ..stored.terms()
+    };
+    let edit = ProjectEdit {
+        project: Some(project.name),
+        namespace: Some(project.namespace),
+        remove_orphans: true,
+        ..ProjectEdit::default()
+    };
+    let settled = deploy(context, &caller, &job(Some(kept), edit), &terms)
+        .await
+        .map_err(|Failure(mut error)| {
+            if changed {
+                error.message = format!(
+                    "the services are rolled back, but not their secrets and settings: {}",
+                    error.message.replace("; nothing was changed", "")
+                );
+            }
+            error
+        });
+    let deployed = settled?.deployed()?;
+    Ok(DeployReport {
+        changed: changed || deployed.changed,
+        services: deployed.services,
+        notes: Vec::new(),
+    })
+}
