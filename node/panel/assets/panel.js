@@ -16,6 +16,9 @@ function localize(root) {
   }
 }
 
+const subject = (form) =>
+  form.getAttribute("action") + [...form.querySelectorAll("[type=hidden], button")].map((one) => one.name + one.value).join();
+
 // Patches `old` to match `fresh`. Unchanged nodes are kept, which preserves focus, selection and open sections.
 function update(old, fresh) {
   if (old.nodeType !== fresh.nodeType || old.nodeName !== fresh.nodeName || old.id !== fresh.id) {
@@ -26,8 +29,13 @@ function update(old, fresh) {
     if (old.data !== fresh.data) old.data = fresh.data;
     return;
   }
+  // An open question must not come to mean another node or run.
+  if (old.matches("form") && subject(old) !== subject(fresh)) {
+    old.replaceWith(fresh);
+    return;
+  }
   // Leave form fields and a followed log alone.
-  if (old.dataset.keep !== undefined || old.matches("input, select, textarea") || old.isEqualNode(fresh)) return;
+  if (old.dataset.keep !== undefined || old.matches("input:not([type=hidden], [readonly]), select, textarea") || old.isEqualNode(fresh)) return;
   for (const { name } of [...old.attributes]) {
     if (name !== "open" && !fresh.hasAttribute(name)) old.removeAttribute(name);
   }
@@ -39,6 +47,8 @@ function update(old, fresh) {
   after.forEach((child, at) => (at < before.length ? update(before[at], child) : old.append(child)));
   before.slice(after.length).forEach((child) => child.remove());
 }
+
+const showEnd = () => main?.querySelector("[data-end]")?.scrollTo(0, 1e9);
 
 let asking = false;
 let again = false;
@@ -57,7 +67,10 @@ async function refresh() {
       const page = new DOMParser().parseFromString(await answer.text(), "text/html");
       localize(page);
       keepLog(page.querySelector("[data-follow]"));
+      const lines = main.querySelector("[data-end]");
+      const wasAtEnd = !lines || lines.scrollHeight - lines.scrollTop - lines.clientHeight < 20;
       update(main, page.getElementById("main"));
+      if (wasAtEnd) showEnd();
       document.querySelector(".foot").replaceWith(page.querySelector(".foot"));
       document.title = page.title;
       filter();
@@ -94,6 +107,8 @@ if (main?.dataset.live !== undefined) {
   });
   // Ages and resource usage change without any event.
   setInterval(() => document.hidden || refresh(), 30_000);
+  // So do the logs of a project.
+  setInterval(() => document.hidden || asking || (main.querySelector("[data-often]") && refresh()), 2_000);
 }
 
 // Takes the lines that missed the first page load from a later refresh. After that, only new lines are added.
@@ -154,6 +169,31 @@ document.addEventListener("visibilitychange", () => {
   streams.forEach((check) => check());
   if (!document.hidden && main?.dataset.live !== undefined) refresh();
 });
+document.addEventListener("focusin", ({ target }) => target.matches(".copy") && target.select());
+document.addEventListener("keydown", ({ key, target }) => {
+  const question = key === "Escape" && target.closest(".ask[open]");
+  if (!question) return;
+  question.open = false;
+  question.querySelector("summary").focus();
+});
+
+// A deploy or a removal takes a while, and a second press would repeat it.
+document.addEventListener("submit", (event) => {
+  const form = event.target;
+  if (form.dataset.keep !== undefined) event.preventDefault();
+  else if (form.getAttribute("method") === "post") {
+    form.dataset.keep = "";
+    event.submitter?.classList.add("s", "busy");
+    const release = () => {
+      delete form.dataset.keep;
+      event.submitter?.classList.remove("s", "busy");
+    };
+    setTimeout(release, 30_000);
+    addEventListener("pagehide", release, { once: true });
+  }
+});
+
 localize(document);
+showEnd();
 keepLog(log);
 streams.forEach((check) => check());

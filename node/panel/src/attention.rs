@@ -1,12 +1,12 @@
 //! The list of problems that need attention, worst first. Each has a reason, a suggested action and the equivalent CLI
 //! command.
 
-use dunlin_api::{Finding, Node, NodeState, Replica, Volume};
+use dunlin_api::{Finding, Node, NodeState, Replica};
 use dunlin_model::PanelSite;
 use maud::{Markup, Render as _, html};
 
 use crate::frame::Frame;
-use crate::lost_data::{LostData, is_stranded};
+use crate::lost_data::LostData;
 use crate::overview::Overview;
 use crate::parts::{command, node_link, node_path, path};
 use crate::state::{State, of_level};
@@ -26,45 +26,36 @@ pub(crate) struct Item {
 /// Collects all problems, worst first.
 pub(crate) fn find(of: &Overview, frame: &Frame) -> Vec<Item> {
     // A suspect node will soon either answer again or be marked down.
-    let is_settled = |volume: &&Volume| {
-        let mut silent = of.nodes.iter().filter(|n| n.state == NodeState::Suspect);
-        let data = volume.copies.iter().find(|copy| copy.counts);
-        !data.is_some_and(|copy| silent.any(|node| node.id == copy.node))
-    };
-    let away: Vec<_> = of
-        .volumes
-        .iter()
-        .filter(is_settled)
-        .filter(|volume| is_stranded(volume))
-        .collect();
-    let volumes = away
-        .iter()
-        .filter_map(|volume| stranded(volume, &of.volumes, frame));
-    // The item of the data stands for its node, and for the services that wait for it.
-    let has_data = |node: &&Node| {
-        away.iter()
-            .flat_map(|volume| &volume.copies)
-            .any(|copy| copy.counts && copy.node == node.id)
-    };
-    let nodes = of
+    let mut away = LostData::all(&of.volumes);
+    away.retain(|lost| {
+        !of.nodes
+            .iter()
+            .any(|node| node.id == lost.node && node.state == NodeState::Suspect)
+    });
+    let hosts = away
+        .chunk_by(|one, other| one.node == other.node)
+        .map(|lost| stranded(lost, frame));
+    let others = of
         .nodes
         .iter()
-        .filter(|node| !has_data(node))
-        .filter_map(|node| lost(node, of, frame.at));
-    let has_item = |incident: &&Finding| match (incident.rule(), incident.services.first()) {
-        ("service-unready", Some(key)) => away.iter().any(|volume| volume.used_by.contains(key)),
-        (rule, _) => rule == "node-lost",
+        .filter(|node| away.iter().all(|lost| lost.node != node.id));
+    let nodes = others.filter_map(|node| lost(node, of, frame.at));
+    // The item of a host stands for the services that wait for its data.
+    let waiting = Vec::from_iter(away.iter().flat_map(LostData::users));
+    let has_item = |incident: &Finding| {
+        incident.rule() == "node-lost"
+            || (!incident.services.is_empty()
+                && incident
+                    .services
+                    .iter()
+                    .all(|service| waiting.contains(&service)))
     };
     let incidents = of
         .status
         .incidents
         .iter()
         .filter(|incident| !has_item(incident));
-    let mut items: Vec<Item> = incidents
-        .map(incident)
-        .chain(nodes)
-        .chain(volumes)
-        .collect();
+    let mut items: Vec<Item> = hosts.chain(incidents.map(incident)).chain(nodes).collect();
     items.sort_by_key(|item| item.state);
     items
 }
@@ -92,12 +83,16 @@ pub(crate) fn section(items: &[Item]) -> Markup {
 fn incident(finding: &Finding) -> Item {
     let service = finding.services.first().or(finding.affects.first());
     let service = service.filter(|key| !PanelSite::is(key));
-    let link = service.map_or_else(|| "/nodes".to_owned(), path);
+    let (link, label) = match (service, finding.name.strip_prefix("git-failed/")) {
+        (Some(service), _) => (path(service), "See the service"),
+        (None, Some(project)) => (format!("/projects/{project}#git"), "See the project"),
+        (None, None) => ("/nodes".to_owned(), "See nodes"),
+    };
     Item {
         state: of_level(finding.level),
         title: html! { a href=(link) { (sentence(&finding.title).trim_end_matches('.')) } },
         reason: html! { @if !finding.reason.is_empty() { (sentence(&finding.reason)) " " } (details(finding)) },
-        button: html! { a.button href=(link) { @if service.is_some() { "See the service" } @else { "See nodes" } } },
+        button: html! { a.button href=(link) { (label) } },
         command: service.map_or_else(
             || "dunlin status".to_owned(),
             |key| format!("dunlin explain {key}"),
@@ -174,62 +169,18 @@ fn lost(node: &Node, of: &Overview, now: u64) -> Option<Item> {
     }
 }
 
-/// Reports a volume that has its data on an unreachable node.
-fn stranded(volume: &Volume, all: &[Volume], frame: &Frame) -> Option<Item> {
-    let counts = volume.copies.iter().find(|copy| copy.counts)?;
-
-    let (id, users) = (&volume.volume, words::list(&volume.used_by, 3));
-    let lost = words::plain(&counts.node_name);
-    let title =
-        html! { "The data of " a href="/volumes" { (id) } " is on " (lost) ", which is lost" };
-    if let Some(standby) = volume.standbys.iter().find(|standby| standby.reachable) {
-        let node = words::plain(&standby.node_name);
-        return Some(Item {
-            state: State::Fail,
-            title,
-            reason: format!(
-                "{users} cannot start without it. {node} has a copy that is {} old. What was written later is on {lost} only.",
-                words::span(frame.at.saturating_sub(standby.at))
-            ).render(),
-            button: promote(volume, frame).unwrap_or_default(),
-            command: format!(
-                "dunlin volume promote {id} --node {}",
-                words::shell_word(&standby.node_name)
-            ),
-        });
+/// A lost host, with a button for each project that has data on it.
+fn stranded(lost: &[LostData<'_>], frame: &Frame) -> Item {
+    let buttons = html! { @for project in lost { (project.button(frame)) } };
+    Item {
+        state: State::Fail,
+        title: html! { (node_link(lost[0].host)) " is lost" },
+        reason: html! { @for project in lost { (project.reason()) } },
+        button: if buttons.0.is_empty() {
+            html! { a.button href="/volumes" { "See volumes" } }
+        } else {
+            buttons
+        },
+        command: lost[0].command(),
     }
-    let Some(lost_data) = LostData::with(volume, all) else {
-        return Some(Item {
-            state: State::Fail,
-            title,
-            reason: format!(
-                "{users} cannot start without it. No other copy and no backup is known. Start the host again."
-            ).render(),
-            button: html! { a.button href="/volumes" { "See volumes" } },
-            command: format!("dunlin volume history {id}"),
-        });
-    };
-    lost_data.begins_with(volume).then(|| Item {
-state: State::Fail,
-title: html! { "The data of " a href="/volumes" { (lost_data.name()) } " is on " (lost) ", which is lost" },
-reason: format!("{} cannot start without it. Start the host again, or restore the newest backup.", lost_data.users()).render(),
-button: lost_data.button(frame),
-command: lost_data.command(),
-})
-}
-
-/// The button that promotes a reachable standby copy of a volume.
-pub(crate) fn promote(volume: &Volume, frame: &Frame) -> Option<Markup> {
-    let standby = volume.standbys.iter().find(|standby| standby.reachable)?;
-    let may_write = frame.person.may_write_in(volume.volume.namespace());
-    may_write.then(|| {
-        html! {
-            form method="post" action="/volumes" {
-                (frame.token())
-                input type="hidden" name="volume" value=(volume.volume);
-                input type="hidden" name="node" value=(standby.node);
-                button.main name="do" value="promote" { "Start it on " (words::plain(&standby.node_name)) }
-            }
-        }
-    })
 }

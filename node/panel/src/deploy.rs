@@ -1,299 +1,223 @@
-//! The deploy screen: a Compose file editor and the deploy plan.
+//! The editor of a project: its Compose file, variables, mounted files and secrets, beside the plan.
 
-use dunlin_api::routes::escape;
-use dunlin_api::{
-    DeployPlan, DeployedProject, ErrorBody, PlannedChange, PlannedService, PlannedSlot, PlannedStep,
-};
+use dunlin_api::{ErrorBody, FileKind, ProjectEdit, ProjectKey, StoredFile, StoredFiles};
 use maud::{Markup, html};
 
-use crate::frame::{Frame, Screen};
-use crate::parts::{command, empty, failure, service_link, status};
+use crate::forms::{Fields, hidden};
+use crate::frame::{Frame, Screen, Writes};
+use crate::parts::{editor_path, empty, failure, project_path, section, status};
+use crate::plan::Plan;
 use crate::state::State;
-use crate::{spec, words};
+use crate::words;
 
-/// Height of the text area, in lines.
-const ROWS: usize = 32;
+const EXAMPLE: &str = "services:\n  web:\n    image: nginx:1";
 
-/// Initial content of a new file.
-const EXAMPLE: &str =
-    "name: hello\n\nservices:\n  web:\n    image: nginx:1\n    deploy: {replicas: 2}\n";
+const SCHEDULES: [(&str, &str); 4] = [
+    ("0 3 * * *", "Every night at 3:00 UTC"),
+    ("0 */6 * * *", "Every 6 hours"),
+    ("0 * * * *", "Every hour"),
+    ("0 3 * * 0", "Every Sunday at 3:00 UTC"),
+];
 
-/// A Compose project in the cluster.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Application {
-    pub namespace: String,
-    pub project: String,
-}
-
-impl Application {
-    pub fn new(namespace: impl Into<String>, project: impl Into<String>) -> Self {
-        let (namespace, project) = (namespace.into(), project.into());
-        Self { namespace, project }
-    }
-
-    /// The URL path that opens one of the project's Compose files.
-    pub(crate) fn path(&self, file: usize) -> String {
-        let (namespace, project) = (escape(&self.namespace), escape(&self.project));
-        let file = if file == 0 {
-            String::new()
-        } else {
-            format!("&file={file}")
-        };
-        format!("/deploy?namespace={namespace}&project={project}{file}")
-    }
-}
-
-/// The application that is open in the editor.
-#[derive(Debug, Clone)]
-pub struct Opened {
-    pub application: Application,
-    /// Names of its Compose files.
-    pub files: Vec<String>,
-    pub chosen: usize,
-    /// Other files that the Compose files refer to.
-    pub others: Vec<String>,
-    /// Identifies the content of the files.
-    pub basis: String,
-    /// When they were deployed, in milliseconds since the Unix epoch.
-    pub at: u64,
-    pub lack: Option<Unopened>,
-}
-
-/// Why there is no file to show.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Unopened {
-    /// The application has not been deployed since the cluster began to store project files.
-    Unknown,
-    /// This node cannot decrypt the file.
-    Sealed,
-    TooLarge,
-}
-
-impl Unopened {
-    fn text(self) -> &'static str {
-        match self {
-            Self::Unknown => {
-                "An earlier release has deployed it, and did not keep its Compose file."
-            }
-            Self::Sealed => {
-                "This node cannot read its Compose file: only nodes that may change the cluster can. Open the panel on another one."
-            }
-            Self::TooLarge => "Its files are too large for the cluster to keep them.",
-        }
-    }
-}
-
-/// Data for the deploy screen.
-#[derive(Debug, Default)]
+/// Data for the editor.
+#[derive(Default)]
 pub struct Deploy {
-    /// The Compose file, as it was typed.
-    pub compose: String,
-    /// Answers to the questions that the file leaves open, as a query string.
-    pub answers: String,
-    /// The plan, or the result of the deploy.
-    pub answer: Option<Result<DeployedProject, ErrorBody>>,
-    /// Whether it was deployed.
-    pub is_done: bool,
-    /// The application that the file belongs to; `None` for a new application.
-    pub opened: Option<Opened>,
-    /// The applications that can be opened.
-    pub applications: Vec<Application>,
+    /// `None` for a new project.
+    pub project: Option<ProjectKey>,
+    pub stored: StoredFiles,
+    /// The texts: `compose` for the first Compose file, `file:NAME` for others, `secret:NAME` for secret variables.
+    pub fields: Fields,
+    pub answer: Option<Result<Plan, ErrorBody>>,
+    /// Why a press of “Deploy” has only shown the plan again.
+    pub warning: Option<&'static str>,
+    /// The keys of the file's services and volumes.
+    pub services: Vec<String>,
+    pub volumes: Vec<String>,
+    pub backup_targets: Vec<String>,
+    pub is_from_git: bool,
 }
 
 impl Deploy {
+    /// The name of the first Compose file.
+    pub fn main_file(&self) -> &str {
+        self.stored
+            .files
+            .first()
+            .map_or(ProjectEdit::COMPOSE, |file| &file.name)
+    }
+
+    pub fn stored_file(&self, name: &str) -> Option<&StoredFile> {
+        self.stored.files.iter().find(|file| file.name == name)
+    }
+
     pub fn page(&self, frame: &Frame) -> Markup {
-        let title = match (&self.answer, &self.opened) {
-            (None, Some(opened)) => format!("Change {}", opened.application.project),
-            (None, None) => "Deploy a Compose file".to_owned(),
-            (Some(Ok(answer)), _) if self.is_done => format!("{} is deployed", answer.project),
-            (Some(Ok(answer)), _) => format!("Deploy {}", answer.project),
-            (Some(Err(_)), _) => "The file cannot be deployed".to_owned(),
+        let title = match (&self.answer, &self.project) {
+            (Some(Ok(plan)), _) => format!("Deploy {}", plan.project.project),
+            (_, Some(project)) => format!("Edit {project}"),
+            (_, None) => "Deploy a Compose file".to_owned(),
         };
-        let compose = match self.compose.is_empty() && self.opened.is_none() {
-            true => EXAMPLE,
-            false => &self.compose,
+        let plan = html! {
+            @if let Some(warning) = self.warning { p.say role="alert" { (status(State::Wait, warning)) } }
+            @match &self.answer {
+                None => { (empty("“Plan” shows here what would change and where replicas would go.", "")) },
+                Some(Err(error)) => { (fault(error)) },
+                Some(Ok(plan)) => { (plan.show(&self.fields)) },
+            }
         };
         let content = html! {
+            @if let Some(project) = &self.project { p.soft { a href=(project_path(project)) { (project) } } }
             h1 { (title) }
-            p.lead { (self.lead(frame.at)) }
-            (self.choose())
-            form.cols.half method="post" action="/deploy" {
+            p.lead {
+                @if let Some(Ok(plan)) = &self.answer { (plan.summary()) } @else { "Nothing happens before you have seen the plan." }
+                @if self.project.is_none() { " You can also " a href="/git" { "deploy from git" } "." }
+            }
+            @if let Some(project) = &self.project { (self.remarks(project, frame.at)) }
+            form.cols.half.editor.planned[self.answer.is_some()] method="post" action="/deploy" {
                 (frame.token())
-                input type="hidden" name="answers" value=(self.answers);
-                @if let Some(opened) = &self.opened { (opened.fields()) }
-                section aria-labelledby="file" {
-                    div.bar { h2 #file { label for="compose" { "Compose file" } } @if let Some(opened) = &self.opened { (opened.tabs()) } }
-                    @if let Some(lack) = self.opened.as_ref().and_then(|opened| opened.lack) {
-                        div.empty { p { (lack.text()) " Paste it here, or deploy it from its folder." } (command("dunlin deploy")) }
-                    }
-                    // HTML drops the first line break after the opening tag.
-                    textarea #compose name="compose" rows=(ROWS) spellcheck="false" autocapitalize="off" autocomplete="off" required { "\n" (compose) }
-                    div.row.gap { button name="do" value="plan" { "Plan" } " " (command("dunlin plan compose.yaml")) }
-                    @if let Some(opened) = self.opened.as_ref().filter(|opened| !opened.others.is_empty()) {
-                        p.note.soft { "Files that it names are taken as they were deployed: " (words::plain(&words::list(&opened.others, 6))) "." }
-                    }
-                }
-                section aria-labelledby="plan" {
-                    div.bar { h2 #plan { @if self.is_done { "What has changed" } @else { "Plan" } } }
-                    @match &self.answer {
-                        None => { (empty("“Plan” shows here what would change and where replicas would go.", "")) },
-                        Some(Err(error)) => { (self.fault(error)) },
-                        Some(Ok(answer)) => { (self.outcome(answer)) },
-                    }
-                }
+                (section("files", "Files", "", self.files(frame)))
+                (section("plan", "Plan", "", plan))
             }
         };
         frame.page(Some(Screen::Deploy), &title, false, content)
     }
 
-    /// Links to the existing applications.
-    fn choose(&self) -> Markup {
+    fn remarks(&self, project: &ProjectKey, now: u64) -> Markup {
+        let StoredFiles {
+            history,
+            version,
+            lack,
+            ..
+        } = &self.stored;
+        let remark = |text: &str| html! { p.gap { (status(State::Wait, text)) } };
         html! {
-            @if !self.applications.is_empty() {
-                section aria-labelledby="open" {
-                    div.bar { h2 #open { "Change an application" } }
-                    ul.links { @for one in &self.applications { li { a href=(one.path(0)) { (one.project) } } } }
+            @if let Some(lack) = lack { (remark(&format!("{} Paste them here, or deploy from their folder.", words::sentence(lack)))) }
+            @if self.is_from_git { (remark("This project is deployed from git. The next commit replaces what you change here.")) }
+            @if let Some(shown) = history.versions.get(*version).filter(|_| *version != history.current) {
+                (remark(&format!("This is not the version that runs, but the one deployed {}.", words::ago(now, shown.at))))
+            } @else {
+                @if history.current > 0 {
+                    p.gap { "The last deploy was rolled back, so these are the files from before it. " a href={ (editor_path(project)) "&version=0" } { "Open the rolled-back files" } }
+                }
+                @if !history.differing.is_empty() {
+                    (remark(&format!("These files do not describe what runs as {}. The plan shows what a deploy would take back.", words::list(&history.differing, 5))))
                 }
             }
         }
     }
 
-    fn lead(&self, now: u64) -> String {
-        let plan = match &self.answer {
-            Some(Ok(answer)) => answer.plan.as_ref(),
-            Some(Err(_)) | None => None,
-        };
-        match plan {
-            _ if self.is_done => {
-                "It is on this node’s disk and on its way to the others.".to_owned()
-            }
-            None => {
-                let opened = self.opened.as_ref().filter(|opened| opened.lack.is_none());
-                let age = opened.map(|opened| format!("Deployed {}. ", words::ago(now, opened.at)));
-                format!(
-                    "{}Nothing happens before you have seen the plan.",
-                    age.unwrap_or_default()
-                )
-            }
-            Some(plan) => {
-                let count = |change| plan.services.iter().filter(|s| s.change == change).count();
-                let (new, changed) = (count(PlannedChange::Create), count(PlannedChange::Update));
-                format!(
-                    "The plan: {new} new, {changed} changed, {} as before. Nothing happens before you deploy.",
-                    count(PlannedChange::Unchanged)
-                )
-            }
-        }
-    }
-
-    /// Renders an error in the file, or an open question with a button for each answer.
-    fn fault(&self, error: &ErrorBody) -> Markup {
+    fn files(&self, frame: &Frame) -> Markup {
+        let fields = &self.fields;
         html! {
-            (failure(error))
-            @for choice in &error.choices {
-                div.row.gap {
-                    button name="choice" value={ (choice.parameter) "=" (choice.value) } { (choice.parameter) ": " (choice.value) }
-                    span.soft { (words::sentence(&choice.meaning)) }
-                }
-            }
-        }
-    }
-
-    fn outcome(&self, answer: &DeployedProject) -> Markup {
-        html! {
-            @if self.is_done {
-                ul.plan { @for service in &answer.services { li { h3 { (service_link(&service.service)) } } } }
-            } @else if let Some(plan) = &answer.plan {
-                (planned(plan))
-            }
-            @if !answer.notes.is_empty() {
-                div.empty.gap {
-                    h3 { "To know" }
-                    @for note in &answer.notes { p { (words::sentence(note)) } }
-                }
-            }
-            @if !self.is_done {
-                div.row.gap { button.main name="do" value="deploy" { "Deploy" } " " (command("dunlin deploy compose.yaml")) }
-            }
-        }
-    }
-}
-
-impl Opened {
-    /// Hidden form fields that identify the submitted file.
-    fn fields(&self) -> Markup {
-        let Application { namespace, project } = &self.application;
-        html! {
-            input type="hidden" name="namespace" value=(namespace);
-            input type="hidden" name="project" value=(project);
-            input type="hidden" name="file" value=(self.chosen);
-            input type="hidden" name="basis" value=(self.basis);
-        }
-    }
-
-    fn tabs(&self) -> Markup {
-        html! {
-            @if self.files.len() > 1 {
-                ul.links {
-                    @for (at, name) in self.files.iter().enumerate() {
-                        li { a href=(self.application.path(at)) aria-current=[(at == self.chosen).then_some("true")] { (words::plain(name)) } }
+            div.fields {
+                @if let Some(project) = &self.project {
+                    (hidden("namespace", &project.namespace))
+                    (hidden("project", &project.name))
+                    (hidden("basis", &self.stored.history.basis))
+                    (hidden("version", self.stored.version))
+                } @else {
+                    (fields.optional("name", "Project name", "blog"))
+                    @if let Writes::In(namespaces) = &frame.person.writes {
+                        (fields.choose("space", "Namespace", namespaces))
+                    } @else if fields.has("space") {
+                        (fields.optional("space", "Namespace", ""))
                     }
                 }
+                (fields.area("compose", &format!("Compose file ({})", self.main_file()), EXAMPLE, 14))
+                @for (name, _) in fields.below("file:") { (self.file(name)) }
+                @for name in &self.stored.secret_variables {
+                    (fields.area(&format!("secret:{name}"), &format!("Secret variable {name}"), "Hidden. Type here to replace it.", 1))
+                    (fields.tick(&format!("forget:{name}"), &format!("Remove {name}")))
+                }
+            }
+            (self.helper("file", "Add a file or a secret", fields.has("new_text"), html! {
+                (fields.optional("new_name", "Path, as in the Compose file", "config/app.conf"))
+                (fields.area("new_text", "Content", "", 4))
+                p.soft { "The project keeps the files that its Compose file names. A file under " code { "secrets:" } " is not shown again." }
+            }))
+            @if !self.services.is_empty() { (self.helper("host", "Give a service a host name", fields.has("host"), self.host())) }
+            @if !self.volumes.is_empty() { (self.helper("backup", "Schedule backups", fields.has("backup_volume"), self.backup())) }
+            div.row.gap { button.main[self.answer.is_none()] name="do" value="plan" { "Plan" } }
+        }
+    }
+
+    fn file(&self, name: &str) -> Markup {
+        let kind = self.stored_file(name).map(|file| file.kind);
+        let (label, example) = match kind {
+            Some(FileKind::Secret) => (
+                format!("Secret ({name})"),
+                "Hidden. Type here to replace it.",
+            ),
+            Some(FileKind::Binary) => (
+                format!("Binary file ({name})"),
+                "Type here to replace it with text.",
+            ),
+            Some(FileKind::Compose) => (format!("Further Compose file ({name})"), ""),
+            _ if name == StoredFile::SHELL => (
+                "Variables from the shell, which override the others".to_owned(),
+                "",
+            ),
+            _ if kind == Some(FileKind::Variables) || name == ProjectEdit::VARIABLES => {
+                (format!("Variables ({name})"), "NAME=value")
+            }
+            _ => (format!("File ({name})"), ""),
+        };
+        html! {
+            (self.fields.area(&format!("file:{name}"), &label, example, 3))
+            @if kind == Some(FileKind::Compose) { (self.fields.tick(&format!("remove:{name}"), &format!("Remove {name}"))) }
+        }
+    }
+
+    /// Fields that “Plan” writes into the files.
+    fn helper(&self, id: &str, title: &str, is_filled: bool, fields: Markup) -> Markup {
+        html! { details.helper id=(id) open[is_filled || self.fields.get("open") == id] { summary { (title) } div.fields { (fields) } } }
+    }
+
+    fn host(&self) -> Markup {
+        let fields = &self.fields;
+        html! {
+            (fields.choose("host_service", "Service", &self.services))
+            (fields.optional("host", "Host name", "blog.example.org"))
+            (fields.optional("host_port", "Port in the container", "its first port"))
+            p.soft { "Point the name at one of your nodes. Browsers trust it once " a href="/settings/domains" { "public certificates" } " are on." }
+        }
+    }
+
+    fn backup(&self) -> Markup {
+        let (fields, volumes) = (
+            &self.fields,
+            self.volumes
+                .iter()
+                .map(|name| (name.as_str(), name.as_str())),
+        );
+        html! {
+            @if self.backup_targets.is_empty() {
+                p { "First " a href="/settings/backups" { "add a backup target" } "." }
+            } @else {
+                (fields.select("backup_volume", "Volume", [("", "Choose one"), ("*", "All volumes")].into_iter().chain(volumes)))
+                (fields.select("backup_schedule", "When", SCHEDULES))
+                (fields.choose("backup_target", "Target", &self.backup_targets))
+                (fields.optional("backup_keep", "Backups to keep", "14"))
             }
         }
     }
 }
 
-fn planned(plan: &DeployPlan) -> Markup {
-    let same = plan
-        .services
-        .iter()
-        .filter(|service| service.change == PlannedChange::Unchanged);
-    let same: Vec<&str> = same.map(|service| service.service.name()).collect();
-    let changed = plan
-        .services
-        .iter()
-        .filter(|service| service.change != PlannedChange::Unchanged);
+/// Renders an error in the files, with a button for each way out.
+fn fault(error: &ErrorBody) -> Markup {
     html! {
-        ul.plan {
-            @for service in changed { li { (change(service)) } }
-            @if !same.is_empty() { li { p { (words::list(&same, 20)) @if same.len() == 1 { " stays as it is." } @else { " stay as they are." } } } }
+        (failure(error))
+        @for choice in &error.choices {
+            div.row.gap {
+                button.long name="choice" value={ (choice.parameter) "=" (choice.value) } {
+                    @match choice.parameter.as_str() {
+                        ProjectEdit::ADD_FILE => { "Add " (choice.value) },
+                        "project_name" => { "Name it " (choice.value) },
+                        "namespace" => { "Use the namespace " (choice.value) },
+                        _ => { "Allow it" },
+                    }
+                }
+                @if choice.parameter != ProjectEdit::ADD_FILE { span.soft { (words::sentence(&choice.meaning)) } }
+            }
         }
     }
-}
-
-fn change(service: &PlannedService) -> Markup {
-    let is_new = service.change == PlannedChange::Create;
-    html! {
-        h3 { (service.service.name()) " " span { @if is_new { "is new" } @else { "changes" } } }
-        @match &service.before {
-            Some(before) => { (spec::diff(before, &service.after, service.scale_before.map(|before| (before, service.scale_after)))) },
-            None => { code.diff { ins { (words::plain(&spec::workload(&service.after))) } @if service.scale_after != 1 { ins { "replicas: " (service.scale_after) } } } },
-        }
-        @for slot in service.slots.iter().take(12) { (step(service.service.name(), slot)) }
-        @if service.slots.len() > 12 { p { "and " (service.slots.len() - 12) " more" } }
-    }
-}
-
-fn step(service: &str, slot: &PlannedSlot) -> Markup {
-    let name = format!("{service}.{}", slot.slot);
-    let node = slot
-        .node_name
-        .as_deref()
-        .map(words::plain)
-        .unwrap_or_default();
-    let text = match slot.step {
-        PlannedStep::Keep => return html! {},
-        PlannedStep::Start => format!("{name} starts on {node}."),
-        PlannedStep::Update => format!("{name} is replaced on {node}."),
-        PlannedStep::Move => format!(
-            "{name} moves from {} to {node}.",
-            slot.from.as_deref().unwrap_or_default()
-        ),
-        PlannedStep::Stop => format!("{name} stops on {node}."),
-        PlannedStep::Nowhere => {
-            return html! { p { (status(State::Wait, format!("No node would take {name}."))) } };
-        }
-    };
-    html! { p { (words::plain(&text)) } }
 }

@@ -75,7 +75,7 @@ impl Events {
                     input type="search" name="q" value=(self.filter.find) aria-label="Find events" placeholder="Find a service, node or person";
                     select name="kind" aria-label="Kind" {
                         option value="" { "All events" }
-                        option value="warnings" selected[self.filter.warnings] { "What to look at" }
+                        option value="warnings" selected[self.filter.warnings] { "Warnings" }
                     }
                     button { "Show" }
                 }
@@ -99,7 +99,7 @@ impl Events {
     fn receivers(&self, frame: &Frame) -> Markup {
         html! {
             section aria-labelledby="told" {
-                div.bar { h2 #told { "Who is notified" } }
+                div.bar { h2 #told { a href="/settings/receivers" { "Receivers" } } }
                 @if self.alerts.receivers.is_empty() {
                     (empty("No receiver is notified when something is wrong.", "dunlin alert add NAME URL"))
                 } @else {

@@ -11,6 +11,9 @@ use crate::{parts, words};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Screen {
     Overview,
+    Projects,
+    Jobs,
+    Settings,
     Nodes,
     Updates,
     Volumes,
@@ -19,12 +22,15 @@ pub enum Screen {
 }
 
 impl Screen {
-    const LISTED: [(Self, &'static str, &'static str); 5] = [
+    const LISTED: [(Self, &'static str, &'static str); 8] = [
         (Self::Overview, "/", "Overview"),
+        (Self::Projects, "/projects", "Projects"),
+        (Self::Jobs, "/jobs", "Jobs"),
         (Self::Nodes, "/nodes", "Nodes"),
         (Self::Updates, "/updates", "Updates"),
         (Self::Volumes, "/volumes", "Volumes"),
         (Self::Events, "/events", "Events"),
+        (Self::Settings, "/settings", "Settings"),
     ];
 }
 
@@ -126,7 +132,7 @@ impl Frame {
         let content = html! {
             h1 { (title) }
             p.lead { "Keep this page open until it is done." }
-            section aria-label="Progress" { ol.log role="log" { (PreEscaped(NOTES)) } }
+            section aria-label="Progress" aria-live="polite" { ol.log.notes { (PreEscaped(NOTES)) } }
             p.note { a href=(back) { "Back" } }
         };
         let page = self.page(None, title, false, content).into_string();
@@ -135,11 +141,11 @@ impl Frame {
     }
 
     /// An error page.
-    pub fn failure(&self, error: &ErrorBody) -> Markup {
+    pub fn failure(&self, error: &ErrorBody, back: &str) -> Markup {
         let content = html! {
             h1 { "This did not work" }
             section { (parts::failure(error)) }
-            p.note { a href="/" { "Back to the overview" } }
+            p.note { a href=(back) { "Back" } }
         };
         self.page(None, "This did not work", false, content)
     }

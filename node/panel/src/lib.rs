@@ -7,34 +7,51 @@
 mod attention;
 mod deploy;
 mod events;
+mod forms;
 mod frame;
+mod git;
+mod jobs;
 mod login;
 mod logs;
 mod lost_data;
 mod nodes;
 mod overview;
 mod parts;
+mod plan;
+mod project;
+mod projects;
 mod queues;
 mod service;
+mod settings;
 mod spec;
 mod state;
 #[cfg(test)]
 mod tests;
 mod updates;
 mod used;
+mod volume;
 mod volumes;
 pub mod words;
 
-pub use deploy::{Application, Deploy, Opened, Unopened};
+pub use deploy::Deploy;
 pub use events::{EventFilter, Events};
+pub use forms::{Fields, Notice, Outcome};
 pub use frame::{Frame, Person, Screen, Writes, trouble};
+pub use git::GitSettings;
+pub use jobs::{Job, Jobs};
 pub use login::{Login, onward};
 pub use logs::{LogFilter, log_line, note, outcome};
 pub use maud::Markup;
 pub use nodes::Nodes;
 pub use overview::Overview;
+pub use parts::{project_path, volume_path};
+pub use plan::{ChangedFile, Plan};
+pub use project::Project;
+pub use projects::Projects;
 pub use service::{Past, Service};
+pub use settings::{Section, Settings};
 pub use updates::{Found, Updates};
+pub use volume::VolumePage;
 pub use volumes::Volumes;
 
 /// A static file: its name, media type and content.

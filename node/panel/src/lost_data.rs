@@ -1,108 +1,140 @@
-//! Offers to restore, in one step, the volumes that a project has lost with a node.
+//! Offers to recover, in one step, the volumes that a project has lost with a node.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use dunlin_api::Volume;
+use dunlin_api::{Volume, VolumeStandby};
+use dunlin_model::{NodeId, ServiceKey};
 use maud::{Markup, html};
 
+use crate::forms::hidden;
 use crate::frame::Frame;
+use crate::parts::volume_path;
 use crate::volumes::counting;
 use crate::words;
 
-/// Whether services wait for a volume on a node that does not answer.
-pub(crate) fn is_stranded(volume: &Volume) -> bool {
-    !volume.used_by.is_empty() && counting(volume).is_some_and(|copy| !copy.reachable)
-}
-
-/// The time of its newest backup, if only that can bring the volume back.
-fn restorable(volume: &Volume) -> Option<u64> {
-    let has_standby = volume.standbys.iter().any(|standby| standby.reachable);
-    volume
-        .copies
-        .iter()
-        .filter_map(|copy| copy.backed_up)
-        .max()
-        .filter(|_| is_stranded(volume) && !has_standby)
-}
-
+/// The volumes of one namespace for which services wait, on one node that does not answer.
 pub(crate) struct LostData<'a> {
-    /// At least one.
-    volumes: Vec<&'a Volume>,
-    /// Whether the project has no others.
-    is_project: bool,
+    pub(crate) node: NodeId,
+    pub(crate) host: &'a str,
+    namespace: &'a str,
+    volumes: Vec<(&'a Volume, Remedy<'a>)>,
+}
+
+#[derive(Clone, Copy)]
+enum Remedy<'a> {
+    Promote(&'a VolumeStandby),
+    /// With the time of the newest backup.
+    Restore(u64),
+    None,
+}
+
+fn standby(volume: &Volume) -> Option<&VolumeStandby> {
+    volume.standbys.iter().find(|standby| standby.reachable)
+}
+
+/// A promotion takes all volumes of a service, so each of them needs a standby copy.
+fn remedy<'a>(volume: &'a Volume, lost: &[&Volume]) -> Remedy<'a> {
+    let mut together = lost.iter().filter(|other| {
+        !other.volume.is_anonymous()
+            && other
+                .used_by
+                .iter()
+                .any(|user| volume.used_by.contains(user))
+    });
+    match standby(volume).filter(|_| together.all(|other| standby(other).is_some())) {
+        Some(standby) => Remedy::Promote(standby),
+        None => volume
+            .copies
+            .iter()
+            .filter_map(|copy| copy.backed_up)
+            .max()
+            .map_or(Remedy::None, Remedy::Restore),
+    }
 }
 
 impl<'a> LostData<'a> {
-    /// This volume and the others of its namespace and node, if it can be restored.
-    pub(crate) fn with(volume: &Volume, all: &'a [Volume]) -> Option<Self> {
-        restorable(volume)?;
-        let node = |volume| counting(volume).map(|copy| copy.node);
-        let project = all.iter().filter(|other| {
-            other.volume.namespace() == volume.volume.namespace() && !other.used_by.is_empty()
+    pub(crate) fn all(volumes: &'a [Volume]) -> Vec<Self> {
+        let mut groups = BTreeMap::<_, Vec<&Volume>>::new();
+        for volume in volumes.iter().filter(|volume| !volume.used_by.is_empty()) {
+            if let Some(copy) = counting(volume).filter(|copy| !copy.reachable) {
+                groups
+                    .entry((
+                        copy.node,
+                        copy.node_name.as_str(),
+                        volume.volume.namespace(),
+                    ))
+                    .or_default()
+                    .push(volume);
+            }
+        }
+        let all = groups.into_iter().map(|((node, host, namespace), lost)| {
+            // A replica makes its anonymous volumes anew.
+            let each = lost.iter().map(|volume| (*volume, remedy(volume, &lost)));
+            let volumes = each
+                .filter(|(volume, remedy)| {
+                    !volume.volume.is_anonymous() || !matches!(remedy, Remedy::None)
+                })
+                .collect();
+            Self {
+                node,
+                host,
+                namespace,
+                volumes,
+            }
         });
-        let (volumes, others): (Vec<_>, Vec<_>) =
-            project.partition(|other| restorable(other).is_some() && node(other) == node(volume));
-        let is_project = others.iter().all(|other| other.volume.is_anonymous());
-        (!volumes.is_empty()).then_some(Self {
-            volumes,
-            is_project,
-        })
+        all.filter(|lost| !lost.volumes.is_empty()).collect()
     }
 
-    pub(crate) fn begins_with(&self, volume: &Volume) -> bool {
-        self.volumes[0].volume == volume.volume
+    pub(crate) fn users(&self) -> Vec<&'a ServiceKey> {
+        Vec::from_iter(BTreeSet::from_iter(
+            self.volumes.iter().flat_map(|(volume, _)| &volume.used_by),
+        ))
     }
 
-    fn names(&self) -> Vec<String> {
-        match self.is_project {
-            true => vec![self.volumes[0].volume.namespace().to_owned()],
-            false => self
-                .volumes
-                .iter()
-                .map(|lost| lost.volume.to_string())
-                .collect(),
+    pub(crate) fn reason(&self) -> Markup {
+        html! {
+            (words::list(&self.users(), 3)) " cannot start without the data on it. "
+            @for (volume, _) in self.volumes.iter().filter(|(_, remedy)| matches!(remedy, Remedy::None)) {
+                a href=(volume_path(&volume.volume)) { (volume.volume) } " has no copy to recover from: start the host again, or go on without its data. "
+            }
         }
     }
 
-    pub(crate) fn name(&self) -> String {
-        words::list(&self.names(), 3)
-    }
-
     pub(crate) fn command(&self) -> String {
-        format!("dunlin backup restore {}", self.names()[0])
+        match self.volumes[0] {
+            (volume, Remedy::Promote(_)) => format!("dunlin volume promote {}", volume.volume),
+            (_, Remedy::Restore(_)) => format!("dunlin backup restore {}", self.namespace),
+            (volume, Remedy::None) => format!("dunlin volume history {}", volume.volume),
+        }
     }
 
-    pub(crate) fn users(&self) -> String {
-        let users: BTreeSet<_> = self.volumes.iter().flat_map(|lost| &lost.used_by).collect();
-        words::list(&Vec::from_iter(users), 3)
-    }
-
+    /// Empty if nothing can be recovered, or not by this user.
     pub(crate) fn button(&self, frame: &Frame) -> Markup {
-        let first = &self.volumes[0].volume;
-        let also = Vec::from_iter(
-            self.volumes[1..]
-                .iter()
-                .map(|lost| lost.volume.local_name()),
-        );
-        let oldest = self
-            .volumes
-            .iter()
-            .filter_map(|lost| restorable(lost))
-            .min()
-            .unwrap_or(0);
+        let age = |at| words::span(frame.at.saturating_sub(at));
         html! {
-            @if frame.person.may_write_in(first.namespace()) {
-                details {
-                    summary.button { "Restore" }
-                    form method="post" action="/volumes" {
-                        (frame.token())
-                        input type="hidden" name="volume" value=(first);
-                        input type="hidden" name="also" value=(also.join(","));
-                        p {
-                            "Restore " (self.name()) " from the backup made " (words::ago(frame.at, oldest))
-                            "? Later writes stay unused, even if the host returns."
+            @if frame.person.may_write_in(self.namespace) && self.volumes.iter().any(|(_, remedy)| !matches!(remedy, Remedy::None)) {
+                form.recover id={ "recover-" (self.namespace) "-" (self.node.short()) } method="post" action="/recover" {
+                    (frame.token())
+                    details.ask {
+                        summary.button.long { "Recover " (self.namespace) }
+                        @for (volume, remedy) in &self.volumes {
+                            p {
+                                (volume.volume.local_name())
+                                @match remedy {
+                                    Remedy::Promote(standby) => {
+                                        (hidden(&format!("promote:{}", volume.volume), standby.node))
+                                        " goes on from its copy on " (words::plain(&standby.node_name)) ", which is " (age(standby.at)) " old."
+                                    },
+                                    Remedy::Restore(at) => {
+                                        (hidden(&format!("restore:{}", volume.volume), self.node))
+                                        " comes back from its backup, which is " (age(*at)) " old."
+                                    },
+                                    Remedy::None => { " has no copy, so its services keep waiting." },
+                                }
+                            }
                         }
-                        button.main name="do" value="replace" { "Yes, restore" }
+                        p { strong { "You lose what was written since then." } " It stays unused on " (words::plain(self.host)) ", even if that host returns." }
+                        button.main name="do" value="recover" { "Yes, recover" }
                     }
                 }
             }

@@ -116,7 +116,7 @@ impl Nodes {
         }
     }
 
-    fn waiting(&self, frame: &Frame) -> Markup {
+    pub(crate) fn waiting(&self, frame: &Frame) -> Markup {
         html! {
             @if !self.lan.waiting.is_empty() {
                 section aria-labelledby="waiting" {
@@ -249,7 +249,7 @@ impl Nodes {
                         @for (label, value) in &node.labels { dt { (words::plain(label)) } dd { (words::plain(value)) } }
                     }
                 }
-                @if is_lost { (gone(node, frame)) }
+                @if is_lost { (gone(node, frame, self.may_admit)) }
             }
         }
     }
@@ -356,17 +356,23 @@ fn action(node: &Node, person: &Person, frame: &Frame) -> Markup {
         (NodeState::Left, _) => html! {},
         _ if !person.may_manage() => html! {},
         (_, Availability::Active) => form("drain", "Drain"),
-        (_, Availability::Cordoned | Availability::Drained) => form("activate", "Let it work"),
+        (_, Availability::Cordoned | Availability::Drained) => form("activate", "Activate"),
     }
 }
 
-fn gone(node: &Node, frame: &Frame) -> Markup {
+fn gone(node: &Node, frame: &Frame, is_admin: bool) -> Markup {
     let name = words::plain(&node.name);
     html! {
         section aria-labelledby="gone" {
             div.bar { h2 #gone { "If " (name) " does not come back" } }
-            p { "Restore volumes that have their only copy on it. Then remove the node: the cluster refuses its key from then on." }
-            @if !frame.person.may_manage() { p.gap { (status(State::Deny, "Only an admin may remove a node.")) } }
+            p { a href="/volumes" { "Recover its volumes" } " first. Then remove the node: the cluster refuses its key from then on." }
+            @if is_admin {
+                form.gap method="post" action="/nodes" {
+                    (frame.token())
+                    input type="hidden" name="node" value=(node.id);
+                    (confirmed("Remove", "remove", &format!("Remove {name} for good? It cannot return, and neither can data or backups that only it has.")))
+                }
+            } @else { p.gap { (status(State::Deny, "Only an admin may remove a node.")) } }
             p.gap { (command(format!("dunlin remove {}", words::shell_word(&node.name)))) }
         }
     }

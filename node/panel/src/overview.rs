@@ -6,11 +6,11 @@ use dunlin_api::{
     ClusterStatus, Level, Node, NodeState, Replica, ReplicaList, ServiceSummary, StatsRecord,
     Volume,
 };
-use dunlin_model::{QueueStatus, ServiceKey};
+use dunlin_model::{ProjectKey, QueueStatus, ServiceKey};
 use maud::{Markup, html};
 
 use crate::frame::{Frame, Screen};
-use crate::parts::{autoscale, command, empty, node_link, path, pips, status};
+use crate::parts::{autoscale, command, empty, node_link, path, pips, project_path, status};
 use crate::state::{State, of_level, of_node, of_replica};
 use crate::used::{Load, Used};
 use crate::{attention, words};
@@ -250,7 +250,12 @@ fn rows(project: &str, services: &[&Glance<'_>], used: &Used<'_>, with_curves: b
                 @let key = &glance.service.service;
                 @let load = used.service(key);
                 tr id=(key) {
-                    @if at == 0 { th scope="rowgroup" rowspan=(services.len()) { (project) } }
+                    @if at == 0 { th scope="rowgroup" rowspan=(services.len()) {
+                        @match ProjectKey::of(key, glance.service.project.as_deref()) {
+                            Some(known) => { a href=(project_path(&known)) { (project) } },
+                            None => { (project) },
+                        }
+                    } }
                     th scope="row" { a href=(path(key)) { (key.name()) } }
                     td { (status(of_level(glance.level), glance.level.word())) }
                     td.reps title=[glance.service.autoscale.as_ref().map(autoscale)] { (replicas(glance)) }

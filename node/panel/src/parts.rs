@@ -1,7 +1,8 @@
 //! Page components shared by several screens.
 
-use dunlin_api::{AutoscaleStatus, ErrorBody};
-use dunlin_model::ServiceKey;
+use dunlin_api::routes::{escape, fill};
+use dunlin_api::{AutoscaleStatus, ErrorBody, HttpProxyRoute};
+use dunlin_model::{ProjectKey, ServiceKey, VolumeId};
 use maud::{Markup, html};
 
 use crate::state::State;
@@ -55,7 +56,7 @@ pub(crate) fn node_link(name: &str) -> Markup {
 }
 
 pub(crate) fn node_path(name: &str) -> String {
-    format!("/nodes?node={}#one", dunlin_api::routes::escape(name))
+    format!("/nodes?node={}#one", escape(name))
 }
 
 /// A usage bar from 0 to 100, with a tick at the amount that services reserve.
@@ -72,16 +73,108 @@ pub(crate) fn gauge(used: u64, reserved: Option<u64>) -> Markup {
 pub(crate) fn failure(error: &ErrorBody) -> Markup {
     html! {
         div.empty role="alert" {
-            h3.s.fail { span { (words::sentence(&error.message)) } }
+            // The message repeats the faults in the form of a terminal.
+            p.s.fail { strong { @if error.faults.is_empty() { (prose(&error.message)) } @else { "The files have " (words::count(error.faults.len(), "error")) "." } } }
             @for fault in &error.faults {
                 p {
-                    code { (fault.file) @if fault.line > 0 { ":" (fault.line) } @if !fault.path.is_empty() { " " (fault.path) } }
-                    " " (words::sentence(&fault.message))
-                    @if let Some(hint) = &fault.hint { " " (words::sentence(hint)) }
+                    b { (words::plain(&fault.file)) @if fault.line > 0 { ", line " (fault.line) } ": " }
+                    (prose(&fault.message))
+                    @if let Some(hint) = &fault.hint { " " (prose(hint)) }
+                    @if let Some(excerpt) = &fault.excerpt { samp.last { (words::plain(excerpt)) } }
                 }
             }
-            @if let Some(hint) = &error.hint { p { (words::sentence(hint)) } }
+            @if let Some(hint) = error.hint.as_ref().filter(|_| error.choices.is_empty()) { p { (prose(hint)) } }
         }
+    }
+}
+
+/// A sentence of the daemon, with its `commands` as code.
+pub(crate) fn prose(text: &str) -> Markup {
+    html! {
+        @for (at, part) in words::sentence(text).split('`').enumerate() {
+            @if at % 2 == 1 { code { (part) } } @else { (part) }
+        }
+    }
+}
+
+/// A section with its heading, and the command that shows the same.
+pub(crate) fn section(id: &str, title: &str, hint: &str, content: Markup) -> Markup {
+    html! {
+        section id=(id) aria-label=(title) {
+            div.bar { h2 { (title) } @if !hint.is_empty() { " " (command(hint)) } }
+            (content)
+        }
+    }
+}
+
+/// A table whose first column names the rows, or `nothing` without rows. A column without a name holds buttons.
+pub(crate) fn table<const N: usize>(
+    columns: [&str; N],
+    rows: impl IntoIterator<Item = [Markup; N]>,
+    nothing: &str,
+) -> Markup {
+    let rows = Vec::from_iter(rows);
+    html! {
+        @if rows.is_empty() {
+            (empty(nothing, ""))
+        } @else {
+            table.list {
+                thead { tr { @for name in columns { th scope="col" { @if name.is_empty() { span.hide { "Action" } } @else { (name) } } } } }
+                tbody {
+                    @for row in rows {
+                        tr {
+                            @for (at, cell) in row.into_iter().enumerate() {
+                                @if at == 0 {
+                                    th scope="row" { (cell) }
+                                } @else if columns[at].is_empty() {
+                                    td.act { (cell) }
+                                } @else {
+                                    td data-l=(columns[at]) { @if !cell.0.is_empty() { div { (cell) } } }
+                                }
+                            }
+                        }
+                    }
+                }
+            }
+        }
+    }
+}
+
+pub(crate) fn text(text: impl ToString) -> Markup {
+    html! { (words::plain(&text.to_string())) }
+}
+
+pub fn project_path(project: &ProjectKey) -> String {
+    fill("/projects/{}/{}", project)
+}
+
+pub(crate) fn editor_path(project: &ProjectKey) -> String {
+    format!(
+        "/deploy?namespace={}&project={}",
+        escape(&project.namespace),
+        escape(&project.name)
+    )
+}
+
+pub fn volume_path(volume: &VolumeId) -> String {
+    fill("/volumes/{}/{}", volume)
+}
+
+pub(crate) fn route_link(route: &HttpProxyRoute) -> Markup {
+    let is_public = route
+        .certificate
+        .as_ref()
+        .is_some_and(|certificate| certificate.by != "internal");
+    let scheme = if is_public || route.https_only {
+        "https"
+    } else {
+        "http"
+    };
+    let name = format!("{}{}", route.host, route.path);
+    html! {
+        @if route.host.is_empty() { "any host" (name) }
+        @else if route.host.contains('*') { (name) }
+        @else { a href={ (scheme) "://" (name) } rel="noreferrer" { (name) } }
     }
 }
 

@@ -4,11 +4,10 @@ use dunlin_api::{
     Explanation, HistoryEntry, HttpProxyRoute, Level, LogRecord, Replica, RevisionEntry,
     ServiceDetail, ServiceVerdict, StatsRecord, Verdict,
 };
-use dunlin_model::{Mode, Phase, Slot};
+use dunlin_model::{Mode, Phase, ProjectKey, Slot};
 use maud::{Markup, html};
 
 use crate::attention::details;
-use crate::deploy::Application;
 use crate::frame::{Frame, Screen};
 use crate::logs::{LogFilter, log_line};
 use crate::parts::{self, command, node_link, status};
@@ -51,7 +50,10 @@ impl Service {
         let (state, words) = self.state();
         let may_write = frame.person.may_write_in(key.namespace());
         let content = html! {
-            p.soft { a href={ "/?q=" (key.namespace()) "/" } { (key.namespace()) } }
+            p.soft {
+                @if let Some(project) = self.project() { a href=(parts::project_path(&project)) { (project) } }
+                @else { a href={ "/?q=" (key.namespace()) "/" } { (key.namespace()) } }
+            }
             h1 { (key.name()) }
             p.lead { (status(state, &words)) }
             (self.explain())
@@ -72,6 +74,13 @@ impl Service {
             &format!("{key}: {words}"),
             true,
             content,
+        )
+    }
+
+    fn project(&self) -> Option<ProjectKey> {
+        ProjectKey::of(
+            &self.detail.service,
+            self.detail.spec.policy.project.as_deref(),
         )
     }
 
@@ -234,7 +243,7 @@ impl Service {
                                                 form.row method="post" {
                                                     (frame.token())
                                                     input type="hidden" name="revision" value=(before.revision);
-                                                    button name="do" value="back" { "Go back to before this change" } " "
+                                                    (parts::confirmed("Roll back", "back", &format!("Return {key} to its revision before this change?"))) " "
                                                     (command(format!("dunlin rollback {key} --to {}", spec::short(&before.revision))))
                                                 }
                                             }
@@ -276,10 +285,7 @@ impl Service {
                 dl.facts {
                     @for route in &self.routes {
                         dt { "Address" }
-                        dd { @match link(route) {
-                            Some(url) => { a href=(url) rel="noreferrer" { (route.host) (route.path) } },
-                            None => { "any host" (route.path) },
-                        } }
+                        dd { (parts::route_link(route)) }
                     }
                     dt { @if wanted.image.is_empty() { "Program" } @else { "Image" } } dd { (words::plain(&spec::workload(wanted))) }
                     dt { "Revision" } dd { (spec::short(&detail.revision)) (age.unwrap_or_default()) }
@@ -331,17 +337,17 @@ impl Service {
                             }
                         }
                         @if detail.running && detail.spec.job.is_none() {
-                            (act("One replica after the other", "restart", "Restart", format!("dunlin restart --no-pull {key}")))
+                            (act("One replica at a time", "restart", "Restart", format!("dunlin restart --no-pull {key}")))
                         }
-                        @if has_past { (act("To the revision before", "rollback", "Roll back", format!("dunlin rollback {key}"))) }
-                        @if detail.running { (act("Keep it, and run nothing", "stop", "Stop", format!("dunlin stop {key}"))) }
-                        @else { (act("Run it again", "start", "Start", format!("dunlin start {key}"))) }
+                        @if has_past { (act("Previous revision", "rollback", "Roll back", format!("dunlin rollback {key}"))) }
+                        @if detail.running { (act("All replicas", "stop", "Stop", format!("dunlin stop {key}"))) }
+                        @else { (act("All replicas", "start", "Start", format!("dunlin start {key}"))) }
                         (self.shell())
-                        @if let Some(project) = detail.spec.policy.project.as_ref().filter(|name| !name.is_empty()) {
+                        @if let Some(project) = self.project() {
                             li {
                                 div.row {
                                     span { "The Compose file of " (project) } " "
-                                    a.button href=(Application::new(key.namespace(), project).path(0)) { "Change" }
+                                    a.button href=(parts::editor_path(&project)) { "Edit" }
                                 }
                                 (command("dunlin deploy compose.yaml"))
                             }
@@ -460,14 +466,4 @@ fn slot_value(replica: &Replica) -> String {
         Slot::Replica(index) => index.to_string(),
         Slot::Node(_) => replica.node_name.clone(),
     }
-}
-
-fn link(route: &HttpProxyRoute) -> Option<String> {
-    let scheme = match &route.certificate {
-        Some(certificate) if certificate.by != "internal" => "https",
-        _ if route.https_only => "https",
-        Some(_) | None => "http",
-    };
-    let is_one = !route.host.is_empty() && !route.host.contains('*');
-    is_one.then(|| format!("{scheme}://{}{}", route.host, route.path))
 }

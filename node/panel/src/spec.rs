@@ -1,7 +1,7 @@
 //! Renders service specifications: diffs and summaries.
 
 use dunlin_api::differences;
-use dunlin_model::{ImageRef, ServiceSpec};
+use dunlin_model::{FileMount, ImageRef, ServiceSpec};
 use maud::{Markup, html};
 use serde_json::Value;
 
@@ -13,9 +13,28 @@ const MOST: usize = 40;
 /// The lines that a change adds and removes. Empty if no user-visible field differs.
 pub(crate) fn diff(before: &ServiceSpec, after: &ServiceSpec, scale: Option<(u32, u32)>) -> Markup {
     let changes = differences(before, after).unwrap_or_default();
+    // The name of a mounted file's config ends with a hash of its content, which tells a reader nothing.
+    let unnamed = |mount: &FileMount| FileMount {
+        source: mount
+            .source
+            .trim_end_matches(|c: char| c.is_ascii_hexdigit())
+            .to_owned(),
+        ..mount.clone()
+    };
+    let has_same_files = before
+        .configs
+        .iter()
+        .map(unnamed)
+        .eq(after.configs.iter().map(unnamed));
+    let renewed = after
+        .configs
+        .iter()
+        .filter(|mount| has_same_files && !before.configs.contains(mount));
     let changes: Vec<_> = changes
         .into_iter()
-        .filter(|change| change.field != "edition")
+        .filter(|change| {
+            change.field != "edition" && !(has_same_files && change.field == "configs")
+        })
         .collect();
     let scale = scale.filter(|(before, after)| before != after);
     html! {
@@ -31,6 +50,8 @@ pub(crate) fn diff(before: &ServiceSpec, after: &ServiceSpec, scale: Option<(u32
                 }
             }
         }
+        @for mount in renewed { div.soft { (words::plain(mount.target())) " gets other content." } }
+        @if before.edition != after.edition && before.configs == after.configs { div.soft { "A secret or config gets other content." } }
         @if changes.len() > MOST { p.soft { "and " (changes.len() - MOST) " more" } }
     }
 }
@@ -39,6 +60,14 @@ pub(crate) fn diff(before: &ServiceSpec, after: &ServiceSpec, scale: Option<(u32
 fn shown(value: &Value) -> String {
     match value {
         Value::String(text) => words::plain(text).into_owned(),
+        Value::Array(items) if items.iter().all(Value::is_object) => {
+            format!("[{}]", Vec::from_iter(items.iter().map(shown)).join(", "))
+        }
+        Value::Object(fields) => {
+            let set = fields.iter().filter(|(_, value)| !value.is_null());
+            let set = set.map(|(name, value)| format!("{}: {}", words::plain(name), shown(value)));
+            format!("{{{}}}", Vec::from_iter(set).join(", "))
+        }
         other => other.to_string(),
     }
 }

@@ -200,7 +200,7 @@ fn what_is_wrong_comes_first() {
 }
 
 #[test]
-fn the_lost_data_of_a_project_is_one_item_with_one_button() {
+fn a_lost_host_is_one_item_with_one_button_for_each_project() {
     let mut cluster = large();
     cluster.nodes[3].state = NodeState::Down;
     let copy = json!({"node": cluster.nodes[3].id, "node_name": "node3", "reachable": false, "counts": true, "used": true, "generation": 1, "since": 0, "backed_up": 1});
@@ -210,14 +210,26 @@ fn the_lost_data_of_a_project_is_one_item_with_one_button() {
             json!({"volume": name, "used_by": ["project0/service7"], "copies": [copy]}),
         ));
     }
+    let standby =
+        json!({"node": cluster.nodes[4].id, "node_name": "node4", "reachable": true, "at": 2});
+    let mut unsaved = copy.clone();
+    unsaved["backed_up"] = Value::Null;
+    cluster.volumes.extend([
+        read("{}", json!({"volume": "project1/db", "used_by": ["project1/service10"], "copies": [copy], "standbys": [standby]})),
+        read("{}", json!({"volume": "project2/db", "used_by": ["project2/service20"], "copies": [unsaved]})),
+    ]);
     let page = cluster.page(&frame()).into_string();
     let todo = page.split("Needs attention").nth(1).unwrap();
     let todo = todo.split("</section>").next().unwrap();
     assert_eq!(todo.matches("<li>").count(), 1, "{todo}");
+    assert_eq!(todo.matches("<button").count(), 2, "{todo}");
     for part in [
         "backup restore project0",
-        "value=\"project0/db\"",
-        "value=\"files\"",
+        "restore:project0/db",
+        "restore:project0/files",
+        "promote:project1/db",
+        "project2/db</a> has no copy",
+        "You lose what was written since",
     ] {
         assert!(todo.contains(part), "{todo}");
     }

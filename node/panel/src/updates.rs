@@ -6,7 +6,7 @@ use dunlin_api::{ImageContent, ServiceProgress, ServiceSummary};
 use maud::{Markup, html};
 
 use crate::frame::{Frame, Screen};
-use crate::parts::{command, empty, path, service_link};
+use crate::parts::{command, confirmed, empty, path, service_link};
 use crate::state::State;
 use crate::words::{self, sentence};
 
@@ -99,9 +99,9 @@ impl Updates {
                 (frame.token())
                 @match &self.found {
                     Some(found) => { span { "Registries were last asked " (words::ago(frame.at, found.at)) "." } },
-                    None => { span { "Registries were not asked yet what their tags mean now." } },
+                    None => { span { "The registries have not been checked for newer images yet." } },
                 }
-                " " button name="do" value="ask" { "Ask now" }
+                " " button name="do" value="ask" { "Check now" }
             }
         }
     }
@@ -183,7 +183,7 @@ fn rollout(service: &ServiceSummary, progress: &ServiceProgress, frame: &Frame) 
     };
     let why = progress.halted.as_ref().or(progress.reason.as_ref());
     let (other, text, hint) = match progress.halted {
-        Some(_) => ("resume", "Go on", "resume"),
+        Some(_) => ("resume", "Resume", "resume"),
         None => ("pause", "Pause", "pause"),
     };
     html! {
@@ -196,7 +196,7 @@ fn rollout(service: &ServiceSummary, progress: &ServiceProgress, frame: &Frame) 
             form.do method="post" action=(path(key)) {
                 (frame.token())
                 button name="do" value=(other) { (text) } " " (command(format!("dunlin rollout {hint} {key}"))) " "
-                button name="do" value="rollback" { "Go back" } " " (command(format!("dunlin rollout abort {key}")))
+                (confirmed("Roll back", "rollback", &format!("Return {key} to its previous revision?"))) " " (command(format!("dunlin rollout abort {key}")))
             }
         }
     }

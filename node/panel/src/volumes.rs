@@ -4,10 +4,9 @@ use dunlin_api::{Backup, BackupTarget, Volume, VolumeCopy};
 use dunlin_model::VolumeId;
 use maud::{Markup, html};
 
-use crate::attention::promote;
 use crate::frame::{Frame, Screen};
 use crate::lost_data::LostData;
-use crate::parts::{command, empty, status};
+use crate::parts::{command, empty, status, volume_path};
 use crate::state::State;
 use crate::words::{self, ago};
 
@@ -75,10 +74,11 @@ impl Volumes {
         };
         let content = html! {
             h1 { (title) }
-            @if self.targets.is_empty() && !self.volumes.is_empty() { p.lead { "Nothing is backed up: there is no place for backups yet." } }
+            @if self.targets.is_empty() && !self.volumes.is_empty() { p.lead { "Nothing is backed up. First " a href="/settings/backups" { "add a backup target" } "." } }
             @for protection in lapsed {
                 p.gap { (status(State::Wait, words::sentence(&format!("{}: {}", protection.loss, protection.lapses.join("; "))))) }
             }
+            div { @for lost in LostData::all(&self.volumes) { div.gap { p.say { (words::plain(lost.host)) " is lost. " (lost.reason()) } (lost.button(frame)) } } }
             (self.table(frame))
             div.cols.half { (self.restore(frame)) (self.targets()) }
         };
@@ -125,7 +125,7 @@ impl Volumes {
         let may_write = frame.person.may_write_in(id.namespace());
         html! {
             tr {
-                th scope="row" { (id) }
+                th scope="row" { a href=(volume_path(id)) { (id) } }
                 td data-l="Data on" { span { (place(volume)) } }
                 td data-l="Standby copy" {
                     @if let Some(standby) = volume.standbys.first() {
@@ -151,9 +151,7 @@ impl Volumes {
                 } }
                 td.act {
                     @let is_lost = counting(volume).is_some_and(|copy| !copy.reachable);
-                    @if let Some(promote) = promote(volume, frame).filter(|_| is_lost) { (promote) }
-                    @else if let Some(lost) = LostData::with(volume, &self.volumes) { (lost.button(frame)) }
-                    @else if may_write && !is_lost && !self.targets.is_empty() {
+                    @if may_write && !is_lost && !self.targets.is_empty() {
                         form method="post" action="/volumes" {
                             (frame.token())
                             input type="hidden" name="volume" value=(id);
@@ -222,7 +220,7 @@ impl Volumes {
     fn targets(&self) -> Markup {
         html! {
             section aria-labelledby="targets" {
-                div.bar { h2 #targets { "Places for backups" } " " (command("dunlin backup target ls")) }
+                div.bar { h2 #targets { a href="/settings/backups" { "Backup targets" } } " " (command("dunlin backup target ls")) }
                 @if self.targets.is_empty() {
                     (empty("There is none yet: a folder, another node, S3, SFTP or a REST server.", "dunlin backup target add NAME ADDRESS"))
                 } @else {
@@ -239,7 +237,7 @@ pub(crate) fn counting(volume: &Volume) -> Option<&VolumeCopy> {
     volume.copies.iter().find(|copy| copy.counts)
 }
 
-fn place(volume: &Volume) -> Markup {
+pub(crate) fn place(volume: &Volume) -> Markup {
     html! {
         @match counting(volume) {
             Some(copy) if copy.reachable => { (words::plain(&copy.node_name)) },

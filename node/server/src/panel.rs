@@ -10,13 +10,18 @@ mod actions;
 mod ask;
 mod deploy;
 mod follow;
+mod git;
+mod jobs;
 mod login;
 mod openid;
 mod pages;
+mod projects;
 mod reader;
 mod redeem;
+mod settings;
 mod shell;
 mod site;
+mod volumes;
 
 use std::sync::{Arc, LazyLock};
 
@@ -76,7 +81,30 @@ pub(crate) fn router(context: Services, api: Router) -> Router {
         .route("/", get(pages::overview))
         .route("/nodes", get(pages::nodes).post(actions::node))
         .route("/updates", get(pages::updates).post(actions::updates))
-        .route("/volumes", get(pages::volumes).post(actions::volume))
+        .route("/volumes", get(pages::volumes).post(volumes::act_in_list))
+        .route(
+            "/volumes/{namespace}/{name}",
+            get(volumes::show).post(volumes::act),
+        )
+        .route(
+            "/recover",
+            get(async || reader::back("/")).post(volumes::recover),
+        )
+        .route("/projects", get(projects::list))
+        .route(
+            "/projects/{namespace}/{name}",
+            get(projects::show).post(projects::act),
+        )
+        .route(
+            "/projects/{namespace}/{name}/git",
+            get(git::show).post(git::act),
+        )
+        .route("/projects/{namespace}/{name}/git/{run}", get(git::log))
+        .route("/git", get(git::new).post(git::add))
+        .route("/jobs", get(jobs::list))
+        .route("/jobs/{namespace}/{name}", get(jobs::show).post(jobs::act))
+        .route("/settings", get(settings::first))
+        .route("/settings/{page}", get(settings::show).post(settings::act))
         .route("/events", get(pages::events).post(actions::receiver))
         .route("/deploy", get(deploy::show).post(deploy::deploy))
         .route(

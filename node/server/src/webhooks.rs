@@ -15,7 +15,7 @@ use axum::routing::post;
 use data_encoding::HEXLOWER_PERMISSIVE;
 use dunlin_services::Services;
 use dunlin_services::tags::{CALL, Looked, declared, look_now};
-use dunlin_state::model::{PanelSite, Parameters, ServiceKey};
+use dunlin_state::model::{GitRecord, PanelSite, Parameters, ProjectKey, ServiceKey};
 use futures::TryStreamExt as _;
 use hmac::{Hmac, KeyInit as _, Mac as _};
 
@@ -32,11 +32,14 @@ const MAX_BODY: usize = 4 * 1024 * 1024;
 /// Time for the body to arrive. Forges give up sooner.
 const TRANSFER: Duration = Duration::from_secs(30);
 
+const NO_MATCH: (StatusCode, &str) = (StatusCode::UNAUTHORIZED, "no webhook matches this secret\n");
+
 const SCRIPT: &str = "a script";
 
 pub(crate) fn router<S: Clone + Send + Sync + 'static>(context: Services) -> Router<S> {
     Router::new()
         .route("/webhooks/{namespace}/{name}", post(call))
+        .route("/webhooks/{namespace}/{name}/git", post(pushed))
         .with_state(context)
 }
 
@@ -56,19 +59,13 @@ async fn call(
     let secret = key.and_then(|key| context.vault.value(&key));
     let mut verifier = Verifier::new((&headers, &given), secret.as_deref());
     // A caller without the secret must not learn whether the service exists, so every body is read.
-    let read = tokio::time::timeout(TRANSFER, verifier.read(body)).await;
-    let late = (
-        StatusCode::REQUEST_TIMEOUT,
-        "the body has not come within 30 s\n",
-    );
-    if let Err(refusal) = read.unwrap_or(Err(late)) {
+    if let Err(refusal) = verifier.read_in_time(body).await {
         return refusal.into_response();
     }
     let hash = verifier.hash.finalize();
     let is_trigger = events::is_trigger(&headers, &verifier.fields);
     let Some((caller, service)) = verifier.caller().zip(service) else {
-        let text = "no webhook matches this secret\n";
-        return (StatusCode::UNAUTHORIZED, text).into_response();
+        return NO_MATCH.into_response();
     };
     if !is_trigger {
         return format!("{service} has this webhook; the event is no push or successful build\n")
@@ -100,6 +97,35 @@ async fn call(
     }
 }
 
+/// The call only causes a poll of the repository, so neither its event nor its order matters.
+async fn pushed(
+    State(context): State<Services>,
+    Path((namespace, name)): Path<(String, String)>,
+    Query(mut parameters): Query<Parameters>,
+    headers: HeaderMap,
+    body: Body,
+) -> (StatusCode, &'static str) {
+    let (project, given) = (
+        ProjectKey { namespace, name },
+        parameters.remove("secret").unwrap_or_default(),
+    );
+    let secret = context.vault.value(&GitRecord::Webhook.key(&project));
+    let mut verifier = Verifier::new((&headers, &given), secret.as_deref());
+    if let Err(refusal) = verifier.read_in_time(body).await {
+        return refusal;
+    }
+    if verifier.caller().is_none() {
+        return NO_MATCH;
+    }
+    match dunlin_services::git::poll_now(&context, &project).await {
+        Ok(true) => (StatusCode::ACCEPTED, "the repository is being fetched\n"),
+        Ok(false) | Err(_) => (
+            StatusCode::SERVICE_UNAVAILABLE,
+            "no node can fetch the repository now\n",
+        ),
+    }
+}
+
 /// Authenticates a call while its body passes. It keeps only the few words that name the event.
 struct Verifier {
     proof: Option<Proof>,
@@ -121,6 +147,16 @@ impl Verifier {
             hash: blake3::Hasher::new(),
             fields: Fields::new(events::FIELDS),
         }
+    }
+
+    async fn read_in_time(&mut self, body: Body) -> Result<(), (StatusCode, &'static str)> {
+        let late = (
+            StatusCode::REQUEST_TIMEOUT,
+            "the body has not come within 30 s\n",
+        );
+        tokio::time::timeout(TRANSFER, self.read(body))
+            .await
+            .unwrap_or(Err(late))
     }
 
     async fn read(&mut self, body: Body) -> Result<(), (StatusCode, &'static str)> {

@@ -7,20 +7,18 @@ use axum::Form;
 use axum::extract::State;
 use axum::response::{IntoResponse as _, Response};
 use dunlin_api::{
-    AdmitRequest, AdmittedHosts, AvailabilityRequest, BackupOrder, ChangeResponse, DeployReport,
-    ErrorBody, ErrorCode, ImageList, ImageLook, ImageQuestion, ImagesRequest, RestoreOrder,
-    RolloutRequest, RolloutStep, ScaleRequest, ServiceChange, ServiceList, SilenceRequest,
-    UpdateRequest, VolumePromoted, VolumeTarget, op, routes,
+    AdmitRequest, AdmittedHosts, AvailabilityRequest, ChangeResponse, DeployReport, ErrorBody,
+    ErrorCode, ImageList, ImageLook, ImageQuestion, ImagesRequest, RolloutRequest, RolloutStep,
+    ScaleRequest, ServiceChange, ServiceList, SilenceRequest, UpdateRequest, op, routes,
 };
 use dunlin_base::clock::wall_millis;
 use dunlin_panel::Found;
-use dunlin_state::model::{Availability, ImageRef, ItemKey, ServiceKey, VolumeId};
+use dunlin_state::model::{Availability, ImageRef, ItemKey, ServiceKey};
 use serde::Deserialize;
 use serde_json::json;
 
 use super::Panel;
 use super::ask::{Api, lock};
-use super::follow::progress;
 use super::pages::{ServicePath, key};
 use super::reader::{Answer, Reader, back};
 
@@ -39,17 +37,13 @@ pub(super) struct Pressed {
     replicas: Option<u32>,
     revision: String,
     node: String,
-    volume: String,
-    backup: String,
-    also: String,
-    #[serde(rename = "as")]
-    new: String,
+
     receiver: String,
 }
 
 type Done = Result<(), ErrorBody>;
 
-fn unknown(act: &str) -> ErrorBody {
+pub(super) fn unknown(act: &str) -> ErrorBody {
     let shown: String = act.chars().take(40).collect();
     ErrorBody::new(
         ErrorCode::BadRequest,
@@ -199,6 +193,10 @@ pub(super) async fn node(reader: Reader, Form(form): Form<Pressed>) -> Answer<Re
             admitted.map_err(|error| reader.trouble(error))?;
             return Ok(back("/nodes").into_response());
         }
+        "remove" => {
+            reader.or_trouble(reader.api.ask::<op::RemoveNode>(&form.node).await)?;
+            return Ok(back("/nodes").into_response());
+        }
         "drain" => Availability::Drained,
         "activate" => Availability::Active,
         other => return Err(reader.trouble(unknown(other))),
@@ -241,74 +239,4 @@ async fn notify(api: &Api, form: &Pressed) -> Done {
         other => return Err(unknown(other)),
     };
     done.map(drop)
-}
-
-/// Backs up or restores a volume, and streams the progress.
-pub(super) async fn volume(reader: Reader, Form(form): Form<Pressed>) -> Answer<Response> {
-    reader.check(&form.token)?;
-    if form.act == "promote" {
-        let done = promote(&reader.api, &form).await;
-        done.map_err(|error| reader.trouble(error))?;
-        return Ok(back("/volumes").into_response());
-    }
-    let (title, path) = order(&form).map_err(|error| reader.trouble(error))?;
-    progress(reader, &title, &path).await
-}
-
-/// Promotes a standby copy to replace lost data.
-async fn promote(api: &Api, form: &Pressed) -> Done {
-    let volume = volume_id(&form.volume)?;
-    let target = VolumeTarget {
-        node: Some(form.node.clone()),
-        force: false,
-        ..VolumeTarget::default()
-    };
-    let path = routes::fill(op::PromoteVolume::PATH, &volume);
-    let path = routes::with_query(&path, &target);
-    let promoted: Result<VolumePromoted, _> = api.post(&path, &json!({})).await;
-    promoted.map(drop)
-}
-
-fn volume_id(text: &str) -> Result<VolumeId, ErrorBody> {
-    let id = text.parse::<VolumeId>();
-    id.map_err(|bad| ErrorBody::new(ErrorCode::BadRequest, bad.to_string()))
-}
-
-fn order(form: &Pressed) -> Result<(String, String), ErrorBody> {
-    match form.act.as_str() {
-        "backup" => {
-            let volume = volume_id(&form.volume)?;
-            let path = routes::fill(op::BackUpVolume::PATH, &volume);
-            let path = routes::with_query(&path, &BackupOrder::default());
-            Ok((format!("Back up {volume}"), path))
-        }
-        "replace" => {
-            let volume = volume_id(&form.volume)?;
-            let order = RestoreOrder {
-                set: true,
-                also: Some(form.also.clone()).filter(|names| !names.is_empty()),
-                ..RestoreOrder::default()
-            };
-            let path = routes::with_query(&routes::fill(op::RestoreVolume::PATH, &volume), &order);
-            Ok((format!("Restore the data of {}", volume.namespace()), path))
-        }
-        "restore" => {
-            let mut words = form.backup.splitn(3, ' ');
-            let (volume, target, backup) = (words.next(), words.next(), words.next());
-            let volume = volume_id(volume.unwrap_or_default())?;
-            let new = volume_id(form.new.trim())?;
-            let order = RestoreOrder {
-                target: target.map(str::to_owned),
-                id: backup.map(str::to_owned),
-                to: Some(new.to_string()),
-                ..RestoreOrder::default()
-            };
-            let path = routes::fill(op::RestoreVolume::PATH, &volume);
-            Ok((
-                format!("Restore {volume} as {new}"),
-                routes::with_query(&path, &order),
-            ))
-        }
-        other => Err(unknown(other)),
-    }
 }

@@ -9,9 +9,11 @@ use axum::Router;
 use axum::body::{Body, Bytes};
 use axum::http::{Method, Request, header};
 use axum::response::Response;
-use dunlin_api::{ErrorBody, ErrorCode};
+use dunlin_api::routes::Target;
+use dunlin_api::{Empty, ErrorBody, ErrorCode, ItemRequest, Operation};
 use dunlin_base::Caller;
 use dunlin_panel::Found;
+use futures::future::BoxFuture;
 use http_body_util::BodyExt as _;
 use hyper::service::Service as _;
 use hyper_util::service::TowerToHyperService;
@@ -22,8 +24,11 @@ use tokio::time::timeout_at;
 
 use super::shell::Shells;
 
+type Named<O> = <<O as Operation>::Target as Target>::Borrowed;
+type Reply<'a, O> = BoxFuture<'a, Result<<O as Operation>::Response, ErrorBody>>;
+
 /// Capacity of the response cache: a few entries per user.
-const MAX_KEPT: usize = 32;
+const MAX_KEPT: usize = 64;
 
 #[derive(Clone)]
 pub(super) struct Api {
@@ -138,6 +143,53 @@ impl Api {
         read(&whole(sent.await?).await?)
     }
 
+    /// Performs an operation of the table.
+    pub(super) fn call<O: Operation>(
+        &self,
+        target: &Named<O>,
+        query: &O::Query,
+        body: &O::Body,
+    ) -> Reply<'_, O> {
+        let (path, body) = (
+            O::path(target, query),
+            serde_json::to_vec(body).unwrap_or_default(),
+        );
+        let method = O::ROUTE.method.parse().unwrap_or_default();
+        Box::pin(async move {
+            read(
+                &whole(
+                    self.send(method, &path, "application/json", body.into())
+                        .await?,
+                )
+                .await?,
+            )
+        })
+    }
+
+    /// For an operation without a body, with its default query.
+    pub(super) fn ask<O: Operation<Body = Empty, Query: Default>>(
+        &self,
+        target: &Named<O>,
+    ) -> Reply<'_, O> {
+        self.call::<O>(target, &Default::default(), &Empty {})
+    }
+
+    pub(super) fn query<O: Operation<Body = Empty>>(
+        &self,
+        target: &Named<O>,
+        query: &O::Query,
+    ) -> Reply<'_, O> {
+        self.call::<O>(target, query, &Empty {})
+    }
+
+    pub(super) fn submit<O: Operation<Query = Empty>>(
+        &self,
+        target: &Named<O>,
+        body: &O::Body,
+    ) -> Reply<'_, O> {
+        self.call::<O>(target, &Empty {}, body)
+    }
+
     /// A cached request, for pages that cannot wait long. Returns a stale response, or `None`, if no new one arrives in
     /// time. `name` is the cache key: the path without the parts that vary between page loads.
     async fn kept(&self, name: &str, path: &str, patience: Patience) -> Option<Bytes> {
@@ -236,4 +288,14 @@ fn read<T: DeserializeOwned>(body: &[u8]) -> Result<T, ErrorBody> {
 
 pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// The request that stores a secret or config, with at most one label.
+pub(super) fn item(value: &str, label: Option<(&str, String)>) -> ItemRequest {
+    let labels = label.map(|(name, value)| [(name.to_owned(), value)].into());
+    ItemRequest {
+        value: data_encoding::BASE64.encode(value.as_bytes()),
+        labels,
+        existing: None,
+    }
 }

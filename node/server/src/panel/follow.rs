@@ -120,11 +120,16 @@ pub(super) fn pings() -> Body {
 }
 
 /// Starts a long-running API operation and streams its progress messages. Closing the page cancels the operation.
-pub(super) async fn progress(reader: Reader, title: &str, path: &str) -> Answer<Response> {
+pub(super) async fn progress(
+    reader: Reader,
+    title: &str,
+    path: &str,
+    back: &str,
+) -> Answer<Response> {
     let sent = reader.api.send(Method::POST, path, EXEC_TYPE, pings());
     let response = sent.await.map_err(|error| reader.trouble(error))?;
     let api = reader.api.clone();
-    let (before, after) = reader.frame.progress(title, "/volumes");
+    let (before, after) = reader.frame.progress(title, back);
     let notes = unfold(Some((api, Notes::new(response))), |going| async move {
         let (api, mut notes) = going?;
         let (text, is_over) = notes.next().await;

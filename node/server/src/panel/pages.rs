@@ -63,7 +63,7 @@ pub(super) fn key(reader: &Reader, Path((namespace, name)): ServicePath) -> Answ
 }
 
 impl Reader {
-    fn or_trouble<T>(&self, answer: Result<T, ErrorBody>) -> Answer<T> {
+    pub(super) fn or_trouble<T>(&self, answer: Result<T, ErrorBody>) -> Answer<T> {
         answer.map_err(|error| self.trouble(error))
     }
 

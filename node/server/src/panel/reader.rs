@@ -1,16 +1,19 @@
 //! The user of a page, and CSRF protection for actions.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use axum::extract::FromRequestParts;
+use axum::Form;
+use axum::extract::{FromRequest, FromRequestParts, Request};
 use axum::http::request::Parts;
-use axum::http::{HeaderMap, StatusCode, header};
+use axum::http::{HeaderMap, Method, StatusCode, header};
 use axum::response::{IntoResponse, Redirect, Response};
-use dunlin_api::{ErrorBody, ErrorCode};
+use dunlin_api::routes::Target;
+use dunlin_api::{ErrorBody, ErrorCode, Right};
 use dunlin_base::Caller;
 use dunlin_base::clock::wall_millis;
 use dunlin_core::engine::Engine;
-use dunlin_panel::{Frame, Markup, Person, Writes};
+use dunlin_panel::{Fields, Frame, Markup, Person, Writes};
 
 use super::ask::{Api, Patience};
 use super::{EDITION, Panel};
@@ -37,6 +40,8 @@ pub(super) struct Reader {
     pub(super) frame: Frame,
     pub(super) api: Api,
     is_live: bool,
+    /// Where an error page leads: to the page of a form, or to the overview.
+    back: String,
 }
 
 impl FromRequestParts<Panel> for Reader {
@@ -82,13 +87,87 @@ impl FromRequestParts<Panel> for Reader {
         };
         Ok(Self {
             frame,
+            back: if parts.method == Method::POST {
+                parts.uri.path()
+            } else {
+                "/"
+            }
+            .to_owned(),
             is_live: parts.headers.contains_key(LIVE),
             api: Api::new(panel.api.clone(), caller, panel.kept.clone()),
         })
     }
 }
 
+/// A form that has its session's token.
+pub(super) struct Posted(pub(super) Reader, pub(super) Fields);
+
+impl FromRequest<Panel> for Posted {
+    type Rejection = Response;
+
+    async fn from_request(request: Request, panel: &Panel) -> Result<Self, Response> {
+        let (mut parts, body) = request.into_parts();
+        let reader = Reader::from_request_parts(&mut parts, panel).await?;
+        let form =
+            Form::<BTreeMap<String, String>>::from_request(Request::from_parts(parts, body), panel)
+                .await;
+        let unread = |_rejection| {
+            reader
+                .trouble(bad("the form cannot be read, or has more than 2 MB"))
+                .into_response()
+        };
+        // Browsers submit text with CRLF line endings.
+        let fields = Fields(
+            form.map_err(unread)?
+                .0
+                .into_iter()
+                .map(|(name, value)| (name, value.replace("\r\n", "\n")))
+                .collect(),
+        );
+        reader
+            .check(fields.get("token"))
+            .map_err(IntoResponse::into_response)?;
+        Ok(Self(reader, fields))
+    }
+}
+
+pub(super) fn bad(text: impl ToString) -> ErrorBody {
+    ErrorBody::new(ErrorCode::BadRequest, text.to_string())
+}
+
+/// The number in a field, if it is filled in.
+pub(super) fn number(
+    fields: &Fields,
+    name: &str,
+    what: &str,
+    most: u64,
+) -> Result<Option<u64>, ErrorBody> {
+    let read = |text: String| {
+        text.parse()
+            .ok()
+            .filter(|number| (1..=most).contains(number))
+    };
+    fields
+        .given(name)
+        .map(|text| {
+            read(text).ok_or_else(|| bad(format!("{what} must be a number from 1 to {most}")))
+        })
+        .transpose()
+}
+
 impl Reader {
+    /// The project, job or volume that a path names.
+    pub(super) fn target<T: Target>(&self, (namespace, name): &(String, String)) -> Answer<T> {
+        self.or_trouble(T::parse([namespace, name, ""]))
+    }
+
+    pub(super) fn needs(&self, right: Right, namespace: &str) -> Answer<()> {
+        self.api
+            .caller()
+            .check(right, Some(namespace))
+            .map_err(|refusal| self.trouble(refusal.0))
+    }
+
     /// Refuses a request without this session's CSRF token.
     pub(super) fn check(&self, token: &str) -> Result<(), Trouble> {
         let given = blake3::Hash::from_hex(token).ok();
@@ -105,7 +184,10 @@ impl Reader {
 
     /// Builds an error page for the user. The error does not imply that anything has changed.
     pub(super) fn trouble(&self, error: ErrorBody) -> Trouble {
-        Trouble(Box::new(page(&error, self.frame.failure(&error))))
+        Trouble(Box::new(page(
+            &error,
+            self.frame.failure(&error, &self.back),
+        )))
     }
 
     /// How long a page waits for other nodes. The first load returns at once; the next refresh brings the rest.

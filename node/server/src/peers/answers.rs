@@ -57,6 +57,10 @@ async fn answer(subjects: &Subjects, request: &[u8]) -> serde_json::Result<Bytes
         Question::FloatingAddress => {
             done(dunlin_members::addresses::check(members, from_value(query)?).await)
         }
+        Question::PollRepository => {
+            dunlin_services::git::poll_here(&subjects.services, from_value(query)?);
+            done(())
+        }
         Question::LastUse => done(own_last_uses(members)),
         Question::ApiAddress => line(
             &people

@@ -1,0 +1,189 @@
+//! What a deploy would change: lines of files, services, and the places of replicas.
+
+use std::time::Duration;
+
+use dunlin_api::{
+    DeployPlan, DeployedProject, PlannedChange, PlannedService, PlannedSlot, PlannedStep,
+};
+use maud::{Markup, html};
+use similar::{ChangeTag, TextDiff};
+
+use crate::forms::{Fields, hidden};
+use crate::parts::{command, prose, status};
+use crate::state::State;
+use crate::{spec, words};
+
+/// Maximum lines that are shown of one file.
+const MOST_LINES: usize = 200;
+
+pub struct Plan {
+    pub project: DeployedProject,
+    pub files: Vec<ChangedFile>,
+    /// Identifies the edit, so that only what was planned is deployed.
+    pub id: String,
+}
+
+pub struct ChangedFile {
+    pub name: String,
+    /// Before and after; `None` for a secret.
+    pub texts: Option<(String, String)>,
+}
+
+impl Plan {
+    pub(crate) fn summary(&self) -> String {
+        let count = |change| {
+            self.project
+                .plan
+                .iter()
+                .flat_map(|plan| &plan.services)
+                .filter(|one| one.change == change)
+                .count()
+        };
+        let [new, changed, same] = [
+            PlannedChange::Create,
+            PlannedChange::Update,
+            PlannedChange::Unchanged,
+        ]
+        .map(count);
+        format!(
+            "The plan: {new} new, {changed} changed, {same} as before. Nothing happens before you deploy."
+        )
+    }
+
+    pub(crate) fn show(&self, fields: &Fields) -> Markup {
+        let DeployedProject {
+            plan,
+            notes,
+            orphans,
+            ..
+        } = &self.project;
+        let orphans = Vec::from_iter(orphans.iter().map(|orphan| orphan.name()));
+        html! {
+            @if !self.files.is_empty() { ul.plan.files { @for file in &self.files { li { (lines(file)) } } } }
+            @if let Some(plan) = plan { (planned(plan)) }
+            @if !notes.is_empty() {
+                div.empty.gap {
+                    h3 { "To know" }
+                    @for text in notes { (note(text)) }
+                }
+            }
+            @if !orphans.is_empty() {
+                div.empty.gap {
+                    p { (status(State::Wait, format!("This removes {}, which the file no longer has. Volumes stay.", words::list(&orphans, 20)))) }
+                    (fields.tick("keep_orphans", "Keep running what the file no longer has"))
+                }
+            }
+            @if let Some(question) = plan.as_ref().and_then(|plan| plan.question.as_ref()) {
+                div.empty.gap {
+                    p { (status(State::Wait, words::sentence(&question.message))) }
+                    (fields.tick("yes", "Let the replicas write to the same volume"))
+                }
+            }
+            (hidden("planned", &self.id))
+            div.row.gap { button.main name="do" value="deploy" { "Deploy" } " " (command("dunlin deploy")) }
+        }
+    }
+}
+
+/// A warning about a file goes on with its place, and with an excerpt for terminals.
+fn note(text: &str) -> Markup {
+    let (text, rest) = text.split_once("--> ").unwrap_or((text, ""));
+    let mut place = rest.lines().next().unwrap_or_default().split(':');
+    html! {
+        p {
+            @if let (Some(file), Some(line)) = (place.next(), place.next()) { b { (words::plain(file)) ", line " (line) ": " } }
+            (prose(text.trim_start_matches("warning: ")))
+        }
+    }
+}
+
+fn lines(file: &ChangedFile) -> Markup {
+    let name = words::plain(&file.name);
+    let Some((before, after)) = &file.texts else {
+        return html! { h3 { (name) " " span { "is a secret, and changes" } } };
+    };
+    let [before, after] =
+        [before, after].map(|text| String::from_iter(text.lines().flat_map(|line| [line, "\n"])));
+    let diff = TextDiff::configure()
+        .timeout(Duration::from_millis(100))
+        .diff_lines(before.as_str(), after.as_str());
+    let mut shown = Vec::new();
+    for group in diff.grouped_ops(2) {
+        shown.extend(
+            group
+                .first()
+                .map(|first| html! { span.soft { "from line " (first.new_range().start + 1) } }),
+        );
+        for change in group
+            .iter()
+            .flat_map(|step| diff.iter_changes(step))
+            .take(MOST_LINES)
+        {
+            let line = words::plain(change.value().trim_end());
+            shown.push(match change.tag() {
+                ChangeTag::Insert => html! { ins { (line) } },
+                ChangeTag::Delete => html! { del { (line) } },
+                ChangeTag::Equal => html! { span { (line) } },
+            });
+        }
+    }
+    html! {
+        h3 { (name) }
+        code.diff { @for line in shown.iter().take(MOST_LINES) { (line) } }
+        @if shown.len() > MOST_LINES { p { "More lines change than are shown." } }
+    }
+}
+
+fn planned(plan: &DeployPlan) -> Markup {
+    let same = plan
+        .services
+        .iter()
+        .filter(|service| service.change == PlannedChange::Unchanged);
+    let same: Vec<&str> = same.map(|service| service.service.name()).collect();
+    let changed = plan
+        .services
+        .iter()
+        .filter(|service| service.change != PlannedChange::Unchanged);
+    html! {
+        ul.plan.steps {
+            @for service in changed { li { (change(service)) } }
+            @if !same.is_empty() { li { p { (words::list(&same, 20)) @if same.len() == 1 { " stays as it is." } @else { " stay as they are." } } } }
+        }
+    }
+}
+
+fn change(service: &PlannedService) -> Markup {
+    let is_new = service.change == PlannedChange::Create;
+    html! {
+        h3 { (service.service.name()) " " span { @if is_new { "is new" } @else { "changes" } } }
+        @match &service.before {
+            Some(before) => { (spec::diff(before, &service.after, service.scale_before.map(|before| (before, service.scale_after)))) },
+            None => { code.diff { ins { (words::plain(&spec::workload(&service.after))) } @if service.scale_after != 1 { ins { "replicas: " (service.scale_after) } } } },
+        }
+        @for slot in service.slots.iter().take(12) { (step(service.service.name(), slot)) }
+        @if service.slots.len() > 12 { p { "and " (service.slots.len() - 12) " more" } }
+    }
+}
+
+fn step(service: &str, slot: &PlannedSlot) -> Markup {
+    let name = format!("{service}.{}", slot.slot);
+    let node = slot
+        .node_name
+        .as_deref()
+        .map(words::plain)
+        .unwrap_or_default();
+    let text = match slot.step {
+        PlannedStep::Keep => return html! {},
+        PlannedStep::Start => format!("{name} starts on {node}."),
+        PlannedStep::Update => format!("{name} is replaced on {node}."),
+        PlannedStep::Move => format!(
+            "{name} moves from {} to {node}.",
+            slot.from.as_deref().unwrap_or_default()
+        ),
+        PlannedStep::Stop => format!("{name} stops on {node}."),
+        PlannedStep::Nowhere => {
+            return html! { p { (status(State::Wait, format!("No node would take {name}."))) } };
+        }
+    };
+    html! { p { (words::plain(&text)) } }
+}

@@ -1,0 +1,324 @@
+//! The list of projects, a project's page, and its actions.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use axum::extract::Path;
+use axum::response::{IntoResponse, Response};
+use dunlin_api::{
+    ConvergenceQuery, ErrorBody, ErrorCode, LogQuery, LogRecord, Operation as _, ProjectKey,
+    ProjectSummary, RollbackQuery, ServiceQuery, ServiceSummary, SyncRequest, TeardownRequest,
+    UndoRequest, op,
+};
+use dunlin_deploy::{PROJECT_LABEL, ProjectParts};
+use dunlin_panel::{Fields, Notice, Project, Projects, project_path};
+use dunlin_state::model::{ItemKey, ServiceKey};
+use futures::future::join_all;
+
+use super::actions::unknown;
+use super::ask::{Api, item};
+use super::reader::{Answer, Posted, Reader, back, bad, html};
+
+/// The page shows the last lines of this many services, the worst first.
+const LOGGED_SERVICES: usize = 8;
+const LINES: usize = 25;
+
+pub(super) async fn list(reader: Reader) -> Answer<impl IntoResponse> {
+    let api = &reader.api;
+    let all = tokio::try_join!(
+        api.ask::<op::Projects>(&()),
+        api.ask::<op::Status>(&()),
+        api.ask::<op::Repositories>(&())
+    );
+    let (projects, status, from_git) = reader.or_trouble(all)?;
+    Ok(html(
+        Projects {
+            projects: projects.projects,
+            status,
+            repositories: from_git.repositories,
+        }
+        .page(&reader.frame),
+    ))
+}
+
+pub(super) async fn show(
+    reader: Reader,
+    Path(path): Path<(String, String)>,
+) -> Answer<impl IntoResponse> {
+    let project = reader.target(&path)?;
+    let mut screen = reader.or_trouble(gather(&reader.api, project).await)?;
+    let each = Vec::from_iter(
+        screen
+            .verdicts
+            .iter()
+            .take(LOGGED_SERVICES)
+            .map(|verdict| last_lines(&reader, &verdict.service)),
+    );
+    screen.logs = join_all(each).await.concat();
+    screen.logs.sort_by_key(|(_, record)| written_at(record));
+    Ok(html(screen.page(&reader.frame)))
+}
+
+fn written_at(record: &LogRecord) -> u64 {
+    if let LogRecord::Line { at, .. } = record {
+        *at
+    } else {
+        0
+    }
+}
+
+async fn last_lines(reader: &Reader, service: &ServiceKey) -> Vec<(String, LogRecord)> {
+    let path = op::Logs::path(
+        service,
+        &LogQuery {
+            tail: Some(LINES as u32),
+            previous: true,
+            ..LogQuery::default()
+        },
+    );
+    // The state of a rollout must not wait for the logs of a lost node.
+    let mut patience = reader.patience(Duration::from_secs(1));
+    patience.wait = patience.wait.min(Duration::from_millis(500));
+    let mut lines: Vec<LogRecord> = reader.api.lines_kept(&path, &path, patience).await;
+    lines.sort_by_key(written_at);
+    lines
+        .drain(lines.len().saturating_sub(LINES)..)
+        .map(|line| (service.name().to_owned(), line))
+        .collect()
+}
+
+async fn services(api: &Api, project: &ProjectKey) -> Result<Vec<ServiceSummary>, ErrorBody> {
+    let mut services = api
+        .query::<op::Services>(&(), &ServiceQuery::within(Some(project.namespace.clone())))
+        .await?
+        .services;
+    services.retain(|service| service.project.as_ref() == Some(&project.name));
+    Ok(services)
+}
+
+async fn gather(api: &Api, project: ProjectKey) -> Result<Project, ErrorBody> {
+    let services = services(api, &project).await?;
+    let repository = api
+        .ask::<op::Repositories>(&())
+        .await?
+        .repositories
+        .into_iter()
+        .find(|one| one.project == project);
+    if services.is_empty() {
+        let summary = api
+            .ask::<op::Projects>(&())
+            .await?
+            .projects
+            .into_iter()
+            .find(|one| one.project == project);
+        let summary = summary.ok_or_else(|| {
+            ErrorBody::new(
+                ErrorCode::NoSuchService,
+                format!("there is no project '{project}'"),
+            )
+        })?;
+        return Ok(Project {
+            summary,
+            repository,
+            ..Project::default()
+        });
+    }
+    let own = Vec::from_iter(services.iter().map(|service| service.service.clone()));
+    let within = ConvergenceQuery {
+        namespace: Some(project.namespace.clone()),
+        service: None,
+    };
+    let (history, mut status, progress, routes, mut volumes) = tokio::try_join!(
+        api.ask::<op::ProjectVersions>(&project),
+        api.query::<op::Status>(&(), &within),
+        api.query::<op::Convergence>(&(), &within),
+        api.ask::<op::Routing>(&()),
+        api.ask::<op::Volumes>(&()),
+    )?;
+    status
+        .services
+        .retain(|verdict| own.contains(&verdict.service));
+    volumes
+        .volumes
+        .retain(|volume| volume.used_by.iter().any(|user| own.contains(user)));
+    let mut screen = Project {
+        summary: ProjectSummary {
+            project,
+            services: own,
+            removed_at: None,
+        },
+        history,
+        services,
+        verdicts: status.services,
+        progress: progress.services,
+        routes: routes.http_proxy.unwrap_or_default().hosts,
+        volumes: volumes.volumes,
+        repository,
+        ..Project::default()
+    };
+    inspect(api, &mut screen).await?;
+    Ok(screen)
+}
+
+/// Adds backup schedules and external secrets.
+async fn inspect(api: &Api, screen: &mut Project) -> Result<(), ErrorBody> {
+    let secrets = api.ask::<op::Secrets>(&()).await?;
+    let mut external = BTreeSet::new();
+    let is_defined = |key: &ItemKey| {
+        secrets
+            .items
+            .iter()
+            .any(|secret| secret.name == *key && secret.labels.contains_key(PROJECT_LABEL))
+    };
+    for service in screen.summary.services.iter().take(100) {
+        let Ok(detail) = api.ask::<op::Inspect>(service).await else {
+            continue;
+        };
+        external.extend(
+            detail
+                .spec
+                .secrets
+                .iter()
+                .filter_map(|mount| mount.item(service.namespace()).ok())
+                .filter(|key| !is_defined(key)),
+        );
+        let policies = &detail.spec.policy.backups;
+        screen
+            .schedules
+            .extend(screen.volumes.iter().filter_map(|one| {
+                Some((one.volume.clone(), policies.get(one.volume.name())?.clone()))
+            }));
+    }
+    screen.external_secrets = external.iter().map(ToString::to_string).collect();
+    Ok(())
+}
+
+pub(super) async fn act(
+    Path(path): Path<(String, String)>,
+    Posted(reader, fields): Posted,
+) -> Answer<Response> {
+    let project = reader.target(&path)?;
+    let (notes, path) = (
+        reader.or_trouble(perform(&reader.api, &project, &fields).await)?,
+        project_path(&project),
+    );
+    Ok(match notes.is_empty() {
+        true => back(&path).into_response(),
+        false => html(Notice::page(&reader.frame, &notes, &path)).into_response(),
+    })
+}
+
+/// Returns what the project's page would not show.
+async fn perform(
+    api: &Api,
+    project: &ProjectKey,
+    fields: &Fields,
+) -> Result<Vec<String>, ErrorBody> {
+    match fields.get("do") {
+        "rollback" => {
+            return Ok(api
+                .query::<op::RollBackProject>(
+                    project,
+                    &RollbackQuery {
+                        basis: fields.given("subject"),
+                    },
+                )
+                .await?
+                .notes);
+        }
+        "remove" => return remove(api, project, fields.has("volumes")).await,
+        "undo" => {
+            let request = UndoRequest {
+                name: project.name.clone(),
+                namespace: Some(project.namespace.clone()),
+                copy: None,
+            };
+            api.submit::<op::Undo>(&(), &request).await?;
+        }
+        "stop" => {
+            let services = services(api, project)
+                .await?
+                .into_iter()
+                .map(|service| service.service)
+                .collect();
+            api.submit::<op::Teardown>(
+                &(),
+                &TeardownRequest {
+                    services,
+                    ..TeardownRequest::default()
+                },
+            )
+            .await?;
+        }
+        "start" => {
+            for service in services(api, project).await? {
+                api.ask::<op::Start>(&service.service).await?;
+            }
+        }
+        "secret" if !fields.has("value") => return Err(bad("the secret's new value is empty")),
+        "secret" => {
+            let key: ItemKey = fields.get("subject").parse().map_err(bad)?;
+            api.submit::<op::PutSecret>(&key, &item(fields.raw("value"), None))
+                .await?;
+            return Ok(vec![format!(
+                "{key} has the new value. Restart the services that read it only when they start"
+            )]);
+        }
+        "sync" | "approve" => {
+            api.submit::<op::SyncRepository>(
+                project,
+                &SyncRequest {
+                    approve: fields.get("subject").parse().ok(),
+                },
+            )
+            .await?;
+        }
+        other => return Err(unknown(other)),
+    }
+    Ok(Vec::new())
+}
+
+async fn remove(
+    api: &Api,
+    project: &ProjectKey,
+    with_data: bool,
+) -> Result<Vec<String>, ErrorBody> {
+    let (services, secrets, configs, volumes) = tokio::try_join!(
+        services(api, project),
+        api.ask::<op::Secrets>(&()),
+        api.ask::<op::Configs>(&()),
+        api.ask::<op::Volumes>(&())
+    )?;
+    let volumes = if with_data {
+        volumes.volumes
+    } else {
+        Vec::new()
+    };
+    let ProjectParts {
+        services,
+        secrets,
+        configs,
+        volumes,
+        kept,
+    } = ProjectParts::find(
+        &project.name,
+        std::slice::from_ref(&project.namespace),
+        &services,
+        [&secrets.items, &configs.items],
+        &volumes,
+    );
+    let request = TeardownRequest {
+        services,
+        secrets,
+        configs,
+        volumes,
+        remove: true,
+        ..TeardownRequest::default()
+    };
+    let mut notes = api.submit::<op::Teardown>(&(), &request).await?.notes;
+    notes.extend(
+        kept.iter()
+            .map(|volume| format!("{volume} is kept, since it is not named after the project")),
+    );
+    Ok(notes)
+}
