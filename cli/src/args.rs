@@ -11,6 +11,7 @@ use crate::commands::{
     state, stats, status, stop, ticket, token, upgrade, user, version, volume, webhook,
 };
 use crate::commands::{attach, port_forward};
+use crate::commands::{git, project};
 #[cfg(feature = "daemon")]
 use crate::{
     commands::{dns, install, root, systemd, up},
@@ -203,6 +204,10 @@ pub enum Command {
     Image(image::ImageArgs),
     /// Let a Git forge or a script update services after pushing their images
     Webhook(webhook::WebhookArgs),
+    /// Deploy a project from a git repository whenever its branch changes
+    Git(git::GitArgs),
+    /// List projects, fetch their stored files, and roll them back as a whole
+    Project(project::ProjectArgs),
     /// List, inspect and remove volumes, and move their data
     Volume(volume::VolumeArgs),
     /// Back up and restore volumes, even after all nodes are lost

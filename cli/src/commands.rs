@@ -25,6 +25,7 @@ mod end;
 pub mod events;
 pub mod exec;
 pub mod explain;
+pub mod git;
 pub mod history;
 pub mod http_proxy;
 pub mod https;
@@ -51,6 +52,7 @@ mod outside;
 pub mod panel;
 pub mod plan;
 pub mod port_forward;
+pub mod project;
 pub mod ps;
 pub mod queue;
 pub mod rebalance;
@@ -159,6 +161,8 @@ async fn carry_out(command: Command, context: &mut Context) -> Result<Exit, Fail
         Command::Volume(args) => volume::run(&args, context).await,
         Command::Image(args) => image::run(&args, context).await,
         Command::Webhook(args) => webhook::run(&args, context).await,
+        Command::Git(args) => git::run(args, context).await,
+        Command::Project(args) => project::run(args, context).await,
         Command::Explain(args) => explain::run(&args, context).await,
         Command::History(args) => history::run(&args, context).await,
         Command::Diff(args) => diff::run(&args, context).await,

@@ -36,6 +36,8 @@ const GROUPS: [(&str, &[&str]); 6] = [
             "history",
             "rollout",
             "rollback",
+            "project",
+            "git",
         ],
     ),
     (

@@ -1,17 +1,14 @@
 //! `dunlin down`
 
-use std::collections::BTreeSet;
 use std::io::{BufRead, IsTerminal as _, stdin};
 
 use clap::Args;
 use dunlin_api::client::ClientError;
 use dunlin_api::{
-    ErrorBody, ErrorCode, Exit, ItemQuery, ServiceQuery, ServiceSummary, TeardownRequest, Volume,
-    VolumeQuery,
+    ErrorBody, ErrorCode, Exit, ItemQuery, ServiceQuery, TeardownRequest, VolumeQuery,
 };
-use dunlin_deploy::PROJECT_LABEL;
-use dunlin_state::model::{ItemKey, ItemKind, ServiceKey, VolumeId};
-use serde::Serialize;
+use dunlin_deploy::ProjectParts;
+use dunlin_state::model::{ItemKind, ServiceKey, VolumeId};
 
 use super::deploy::{self, FileArgs, FileOptions};
 use super::end;
@@ -46,22 +43,18 @@ pub struct DownArgs {
     pub wait: WaitArgs,
 }
 
-#[derive(Debug, Default, Serialize)]
-struct ProjectItems {
-    services: Vec<ServiceKey>,
-    secrets: Vec<ItemKey>,
-    configs: Vec<ItemKey>,
-    volumes: Vec<VolumeId>,
-    /// Volumes that the project's services use but that have their own name; other services may need them.
-    #[serde(skip)]
-    kept: Vec<VolumeId>,
-}
-
 /// Removes a project: its services, secrets and configs, and on request its data.
 pub async fn run(args: &DownArgs, context: &mut Context) -> Result<Exit, Failure> {
     let (name, namespaces) = project(args, context)?;
     let listed = context.client.services(&ServiceQuery::default()).await?;
-    let parts = find(&name, &namespaces, &listed, args.volumes, context).await?;
+    let all = ItemQuery::default();
+    let secrets = context.client.items(ItemKind::Secret, &all).await?;
+    let configs = context.client.items(ItemKind::Config, &all).await?;
+    let volumes = match args.volumes {
+        true => context.client.volumes(&VolumeQuery::default()).await?,
+        false => Vec::new(),
+    };
+    let parts = ProjectParts::find(&name, &namespaces, &listed, [&secrets, &configs], &volumes);
     if parts.services.is_empty()
         && parts.secrets.is_empty()
         && parts.configs.is_empty()
@@ -133,71 +126,6 @@ fn project(args: &DownArgs, context: &mut Context) -> Result<(String, Vec<String
         ],
     };
     Ok((name, namespaces))
-}
-
-async fn find(
-    name: &str,
-    namespaces: &[String],
-    listed: &[ServiceSummary],
-    with_data: bool,
-    context: &Context,
-) -> Result<ProjectItems, Failure> {
-    let own = ServiceKey::namespace_of(name);
-    let is_here = |namespace: &str| namespaces.iter().any(|n| n == namespace);
-    let services = listed.iter().filter(|service| {
-        let namespace = service.service.namespace();
-        let is_made = match service.project.as_deref() {
-            Some(project) => project == name,
-            // An earlier release created the service in the project's own namespace.
-            None => namespace == own && namespace != ServiceKey::DEFAULT_NAMESPACE,
-        };
-        is_made && is_here(namespace)
-    });
-    let mut parts = ProjectItems {
-        services: services.map(|service| service.service.clone()).collect(),
-        ..ProjectItems::default()
-    };
-    for (kind, found) in [
-        (ItemKind::Secret, &mut parts.secrets),
-        (ItemKind::Config, &mut parts.configs),
-    ] {
-        let items = context.client.items(kind, &ItemQuery::default()).await?;
-        let items = items.into_iter().filter(|item| {
-            let project = item.labels.get(PROJECT_LABEL);
-            project.is_some_and(|project| project == name) && is_here(item.name.namespace())
-        });
-        found.extend(items.map(|item| item.name));
-    }
-    if with_data {
-        let volumes = context.client.volumes(&VolumeQuery::default()).await?;
-        let volumes = volumes.iter().filter(|v| is_here(v.volume.namespace()));
-        for volume in volumes {
-            sort(name, &own, volume, &mut parts);
-        }
-    }
-    Ok(parts)
-}
-
-/// Adds the volume to `volumes`, or to `kept` if other services need it.
-fn sort(name: &str, own: &str, volume: &Volume, parts: &mut ProjectItems) {
-    let services: BTreeSet<&ServiceKey> = parts.services.iter().collect();
-    let id = &volume.volume;
-    let of_project = id
-        .name()
-        .strip_prefix(name)
-        .is_some_and(|rest| rest.starts_with('_'));
-    let is_used = volume.used_by.iter().any(|key| services.contains(key));
-    // An anonymous volume belongs to its service, and is left over once the service is gone.
-    let is_left = id.namespace() == own && volume.used_by.is_empty();
-    let of_service = id.is_anonymous() && (is_used || is_left);
-    let is_free = volume.used_by.iter().all(|key| services.contains(key));
-    // In a namespace with several projects, `shop_x_data` may belong to the project `shop_x`.
-    let is_certain = is_used || id.namespace() == own;
-    if is_free && (of_service || (of_project && is_certain)) {
-        parts.volumes.push(id.clone());
-    } else if is_used {
-        parts.kept.push(id.clone());
-    }
 }
 
 /// Reports that the project is empty; fails if it was named explicitly.

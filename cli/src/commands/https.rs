@@ -13,7 +13,7 @@ use crate::context::Context;
 use crate::failure::Failure;
 use crate::output::{Cell, Table, to_the_second};
 
-pub(super) const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
+pub(super) const LETS_ENCRYPT: &str = AcmeSetting::LETS_ENCRYPT;
 
 /// Arguments of `dunlin https`.
 #[derive(Debug, Args)]
@@ -107,10 +107,7 @@ async fn prepare(
         &args.email,
         args.directory.as_deref().unwrap_or(LETS_ENCRYPT),
     );
-    let is_mail = email
-        .split_once('@')
-        .is_some_and(|(name, domain)| !name.is_empty() && domain.contains('.'));
-    if !is_mail || email.contains(char::is_whitespace) {
+    if !AcmeSetting::is_email(email) {
         return Err(Failure::usage(format!(
             "'{email}' is not an e-mail address"
         )));

@@ -8,7 +8,7 @@ use clap::{Args, Subcommand};
 use dunlin_api::{Exit, ItemQuery, ItemRequest};
 use dunlin_deploy::PROJECT_LABEL;
 use dunlin_state::model::{
-    ItemKey, ItemKind, MAX_ITEM_BYTES, ProjectFiles, Receiver, RegistryLogin,
+    GitRecord, ItemKey, ItemKind, MAX_ITEM_BYTES, ProjectFiles, Receiver, RegistryLogin,
 };
 
 use crate::context::Context;
@@ -160,6 +160,7 @@ async fn list(kind: ItemKind, quiet: bool, context: &mut Context) -> Result<(), 
     items.retain(|item| !item.labels.contains_key(RegistryLogin::LABEL));
     items.retain(|item| !Receiver::is(&item.name, &item.labels));
     items.retain(|item| ProjectFiles::project(&item.name).is_none());
+    items.retain(|item| GitRecord::of(&item.name).is_none());
     if context.json {
         return Ok(context.out.json(&items)?);
     }

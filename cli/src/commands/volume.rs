@@ -79,7 +79,7 @@ pub struct CreateArgs {
     /// The volume
     #[command(flatten)]
     pub name: VolumeName,
-    /// The node to create it on; by default the connected node
+    /// The node to create it on; by default one that can run its services, preferably the connected node
     #[arg(long, value_name = "NODE")]
     pub node: Option<String>,
     /// Create an empty volume; existing data is no longer used

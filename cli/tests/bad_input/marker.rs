@@ -119,6 +119,15 @@ async fn edit(shop: &Client) {
         Vec::new(),
     )
     .await;
+    clean("the editor", page.as_bytes());
+    let files = request(
+        shop,
+        ("GET", "/v1/projects/shop/shop/files", ""),
+        Vec::new(),
+    )
+    .await;
+    assert!(files.contains(r#""secret_variables":["PW"]"#), "{files}");
+    clean("the stored files", files.as_bytes());
     let field = |name: &str| {
         let (_, rest) = page
             .split_once(&format!("name=\"{name}\" value=\""))
@@ -127,7 +136,7 @@ async fn edit(shop: &Client) {
     };
     for compose in [
         "include: [a.txt]",
-        "include: [.env]",
+        "include: [/<secrets>]",
         "include: [tls.key]",
         "services: {web: {image: a, environment: [PW]}}",
     ] {

@@ -18,7 +18,7 @@ pub struct RestoreArgs {
     /// 2026-12-22T15:00:00Z [default: the newest backup]
     #[arg(long, value_name = "TIME|ID")]
     pub at: Option<String>,
-    /// The node to restore to; by default the node that has the volume if it is reachable, else the connected node
+    /// The node to restore to; by default the node that has the volume if it is reachable, else one that can run its services
     #[arg(long, value_name = "NODE")]
     pub node: Option<String>,
     /// Only this file or folder of the volume

@@ -1,0 +1,209 @@
+//! Deploys from a repository that `git daemon` serves. `scripts/sites` has builds, credentials and lost nodes.
+
+use std::fs;
+use std::net::TcpStream;
+use std::os::unix::fs::symlink;
+use std::process::{Child, Stdio};
+
+use tempfile::TempDir;
+
+use crate::daemon::{Daemon, Said, address, base, program, said, until};
+
+const IMAGE: &str =
+    "image: 'a@sha256:0000000000000000000000000000000000000000000000000000000000000000'";
+
+struct Server {
+    home: TempDir,
+    url: String,
+    child: Child,
+}
+
+impl Server {
+    fn start() -> Option<Self> {
+        let Ok(folder) = program("git").arg("--exec-path").output() else {
+            println!("skipped: needs git");
+            return None;
+        };
+        let (home, at) = (tempfile::tempdir().expect("a directory"), address());
+        fs::create_dir(home.path().join("shop")).expect("a directory");
+        // `git daemon` would leave this program running when it is killed.
+        let mut daemon = program(format!(
+            "{}/git-daemon",
+            String::from_utf8_lossy(&folder.stdout).trim()
+        ));
+        daemon.args([
+            "--export-all",
+            "--reuseaddr",
+            &format!("--listen={at}"),
+            &format!("--base-path={}", home.path().display()),
+        ]);
+        let server = Self {
+            home,
+            url: format!("git://{at}/shop"),
+            child: daemon.stderr(Stdio::null()).spawn().expect("it starts"),
+        };
+        server.git("init -q");
+        until("the git server", || {
+            TcpStream::connect((&*at, 9418)).is_ok()
+        });
+        Some(server)
+    }
+
+    fn git(&self, line: &str) -> String {
+        let mut git = program("git");
+        git.current_dir(self.home.path().join("shop"))
+            .args(["-c", "user.name=test", "-c", "user.email=test@example.org"])
+            .args(line.split(' '));
+        said(git).expect(0, &[]).text.trim().to_owned()
+    }
+
+    /// Commits a service with these keys, and returns the commit.
+    fn push(&self, keys: &str) -> String {
+        let text = format!("services: {{web: {{deploy: {{replicas: 0}}, {keys}}}}}\n");
+        fs::write(self.home.path().join("shop/compose.yaml"), text).expect("a file");
+        self.git("add -A");
+        self.git("commit -qm change");
+        self.git("rev-parse --short=10 HEAD")
+    }
+}
+
+impl Drop for Server {
+    fn drop(&mut self) {
+        let _ended = self.child.kill().and_then(|()| self.child.wait());
+    }
+}
+
+fn ask(node: &Daemon, line: &str) -> Said {
+    node.ask(&Vec::from_iter(line.split(' ')))
+}
+
+fn version(number: u32) -> String {
+    format!("{IMAGE}, env_file: .env, environment: [VERSION=version-{number}]")
+}
+
+#[test]
+fn commits_are_deployed_in_their_order_and_questions_wait() {
+    let Some(server) = Server::start() else {
+        return;
+    };
+    let node = Daemon::start("n1", &[]);
+    let first = server.push(&version(1));
+    ask(&node, "git add shop /srv/shop").expect(6, &["address is https://"]);
+    ask(
+        &node,
+        &format!("git add shop {} --every 1s -b none -e KEY=a$b", server.url),
+    )
+    .expect(6, &["no branch 'none'"]);
+    ask(&node, "git update shop --branch=").expect(0, &[&first]);
+    ask(&node, "inspect shop/web").expect(0, &["a$b", "version-1"]);
+    let second = server.push(&version(2));
+    until("the poll", || {
+        ask(&node, "history shop/web")
+            .text
+            .contains(&format!("commit {second}"))
+    });
+
+    server.push("imag: a");
+    ask(&node, "git sync shop").expect(6, &["imag", "error in line 1"]);
+    assert!(
+        ask(&node, "status")
+            .text
+            .contains("of shop was not deployed")
+    );
+    server.git(&format!("reset -q --hard {first}"));
+    ask(&node, "git sync shop").expect(6, &["older than the deployed commit", &second]);
+    ask(&node, "inspect shop/web").expect(0, &["version-2"]);
+    ask(&node, "git approve shop").expect(0, &[]);
+    ask(&node, "inspect shop/web").expect(0, &["version-1"]);
+    ask(&node, "status").expect(0, &[]);
+
+    ask(&node, "down shop").expect(0, &[]);
+    server.push(&version(3));
+    ask(&node, "git sync shop").expect(6, &["the project was removed"]);
+    ask(&node, "git rm shop").expect(0, &[]);
+    until("the copy is gone", || {
+        fs::read_dir(node.directory.join("git"))
+            .expect("a folder")
+            .count()
+            == 0
+    });
+}
+
+// docs/operate/security.md: hostile commits
+#[test]
+fn a_commit_reaches_no_file_of_the_host() {
+    let Some(server) = Server::start() else {
+        return;
+    };
+    let (node, home) = (Daemon::start("n1", &[]), server.home.path());
+    fs::write(home.join("outside"), "A=of-the-host").expect("a file");
+    symlink(home, home.join("shop/link")).expect("a link");
+    ask(&node, &format!("git add shop {}", server.url)).expect(6, &["no commit"]);
+    for (keys, expected) in [
+        ("env_file: link/outside", "the repository has no such file"),
+        ("env_file: @/outside", "the repository has no such file"),
+        (
+            "extends: {file: ../../../../../../../..@/outside, service: a}",
+            "the repository has no such file",
+        ),
+        ("build: link", "not in the repository"),
+        ("build: {dockerfile: link/outside}", "not in the repository"),
+        (
+            "build: {dockerfile_inline: FROM a, additional_contexts: {a: @}}",
+            "not in the repository",
+        ),
+        (
+            "build: {dockerfile_inline: FROM a, network: host}",
+            "has 'network'",
+        ),
+        ("privileged: true", "needs approval"),
+        ("volumes: ['@:/host']", "needs approval"),
+    ] {
+        server.push(&format!(
+            "{IMAGE}, {}",
+            keys.replace('@', &home.display().to_string())
+        ));
+        let said = ask(&node, "git sync shop").expect(6, &[expected]);
+        assert!(!said.text.contains("of-the-host"), "{}", said.text);
+    }
+    ask(&node, "inspect shop/web").expect(5, &[]);
+    ask(&node, "git approve shop").expect(0, &[]);
+    ask(&node, "inspect shop/web").expect(0, &["/host"]);
+}
+
+// docs/operate/security.md: borrowed rights
+#[test]
+fn a_repository_has_the_present_rights_of_its_owner() {
+    let Some(server) = Server::start() else {
+        return;
+    };
+    let listen = format!("{}:7443", address());
+    let node = Daemon::start("n1", &["--api-listen", &listen]);
+    let token = |line| ask(&node, line).expect(0, &[]).text.trim().to_owned();
+    let (wide, narrow) = (
+        token("token create wide --role operator"),
+        token("token create narrow --role operator:shop"),
+    );
+    let remote = |token: &str, line: &str| {
+        let mut command = base(&Vec::from_iter(line.split(' ')));
+        command
+            .env("DUNLIN_TOKEN", token)
+            .env("DUNLIN_HOST", format!("tcp://{listen}"));
+        said(command)
+    };
+    server.push(IMAGE);
+    remote(&narrow, &format!("git add blog {}", server.url)).expect(7, &[]);
+    remote(&wide, &format!("git add shop {}", server.url)).expect(0, &[]);
+    ask(&node, "history shop/web").expect(0, &["for token wide"]);
+    server.push(&format!("{IMAGE}, privileged: true"));
+    remote(&narrow, "git sync shop").expect(6, &["needs approval"]);
+    remote(&narrow, "git approve shop").expect(7, &["operator of all namespaces"]);
+    ask(&node, "token rm wide").expect(0, &[]);
+    ask(&node, "git sync shop").expect(6, &["token wide may no longer deploy"]);
+    let local = server
+        .url
+        .replace("git://", "http://")
+        .replace("/shop", ":9418/shop");
+    remote(&narrow, &format!("git update shop --url {local}"))
+        .expect(6, &["a node or a local address"]);
+}
