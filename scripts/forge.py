@@ -1,0 +1,210 @@
+"""A git server with HTTPS and SSH, and the scenarios of `scripts/sites` that deploy from it."""
+
+import base64
+import contextlib
+import hmac
+import json
+import os
+import ssl
+import statistics
+import subprocess
+import threading
+import time
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+from typing import Any
+
+from clustered import IMAGE, form
+from internet import OPTIONS, Host, all_alive, public, report, require, run, until
+from outages_lab import certificate
+
+ADDRESS = "203.0.113.1"
+TOKEN = "token-of-the-forge"
+URL = f"https://{ADDRESS}/site"
+
+MOUNTED = f"""services:
+  web:
+    image: {IMAGE}
+    command: [httpd, -f, -h, /www]
+    volumes: ['./www:/www:ro']
+    ports: ['8080:80']
+    stop_grace_period: 0s
+"""
+BUILT = MOUNTED.replace(f"image: {IMAGE}", "build: .").replace("volumes: ['./www:/www:ro']", "deploy: {replicas: 3}")
+
+
+class Forge:
+    """Serves one repository with `git http-backend`, and receives alerts. Daemons that start later trust it."""
+
+    def __init__(self) -> None:
+        OPTIONS.internet.ip(f"addr add {ADDRESS}/32 dev lo")
+        self.folder: Path = OPTIONS.work / "forge/site"
+        run("git", "init", "-q", "-b", "main", str(self.folder))
+        self.alerts: list[dict[str, Any]] = []
+        self.messages = 0
+        # A build that asks for /gate waits there until the gate opens.
+        self.at_gate, self.gate = threading.Event(), threading.Event()
+        forge = self
+
+        class Handler(BaseHTTPRequestHandler):
+            def do_GET(self) -> None:
+                body = self.rfile.read(int(self.headers["content-length"] or 0))
+                with contextlib.suppress(OSError):  # Hosts are cut off in the middle of requests.
+                    self.wfile.write(b"HTTP/1.0 " + forge.answer(self, body))
+
+            do_POST = do_GET
+
+        tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        tls.load_cert_chain(certificate(f"IP:{ADDRESS}"))
+        os.environ |= {"SSL_CERT_FILE": str(OPTIONS.work / "ca.pem"), "no_proxy": "*", "NO_PROXY": "*"}
+        secure, plain = (ThreadingHTTPServer((ADDRESS, port), Handler) for port in (443, 80))
+        secure.socket = tls.wrap_socket(secure.socket, server_side=True, do_handshake_on_connect=False)
+        for server in secure, plain:
+            threading.Thread(target=server.serve_forever, daemon=True).start()
+
+    def answer(self, request: BaseHTTPRequestHandler, body: bytes) -> bytes:
+        path, _, query = request.path.partition("?")
+        if path == "/alerts":
+            self.messages += 1
+            self.alerts += json.loads(body)["alerts"]
+        elif path == "/gate":
+            self.at_gate.set()
+            self.gate.wait()
+        elif not base64.b64decode((request.headers["authorization"] or "")[6:]).endswith(f":{TOKEN}".encode()):
+            return b'401 Unauthorized\r\nWWW-Authenticate: Basic realm="git"\r\nContent-Length: 0\r\n\r\n'
+        elif path != "/v2/":
+            cgi = {f"HTTP_{name.upper().replace('-', '_')}": value for name, value in request.headers.items()}
+            cgi |= {"REQUEST_METHOD": request.command, "PATH_INFO": path, "QUERY_STRING": query}
+            cgi |= {"GIT_PROJECT_ROOT": str(self.folder.parent), "GIT_HTTP_EXPORT_ALL": "1"}
+            cgi |= {"CONTENT_TYPE": cgi.get("HTTP_CONTENT_TYPE", ""), "PATH": os.environ["PATH"]}
+            said = subprocess.run(["git", "http-backend"], input=body, env=cgi, capture_output=True).stdout
+            return b"200 OK\r\nContent-Length: %d\r\n%s" % (len(said.partition(b"\r\n\r\n")[2]), said)
+        return b"200 OK\r\nContent-Length: 0\r\n\r\n"
+
+    def serve_ssh(self, allowed: str) -> None:
+        key, keys = OPTIONS.work / "host-key", OPTIONS.work / "authorized"
+        keys.write_text(f'restrict,command="git upload-pack {self.folder}" {allowed}')
+        run("ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", str(key))
+        os.makedirs("/run/sshd", exist_ok=True)
+        options = [f"-oAuthorizedKeysFile={keys}", "-oStrictModes=no", "-oUsePAM=yes", f"-oListenAddress={ADDRESS}"]
+        OPTIONS.internet.spawn("sshd", "/usr/sbin/sshd", "-De", "-f", "/dev/null", "-h", str(key), *options)
+        until("sshd listens", lambda: OPTIONS.internet.connect(22, ADDRESS))
+
+    def push(self, page: str, step: str = "") -> str:
+        """Commits a site that answers `page`. With a step for its Dockerfile, it has to be built."""
+        (self.folder / "www").mkdir(exist_ok=True)
+        (self.folder / "www/index.html").write_text(page)
+        (self.folder / "compose.yaml").write_text(BUILT if step else MOUNTED)
+        (self.folder / "Dockerfile").write_text(f"FROM {IMAGE}\nCOPY www /www\nRUN {step}\n")
+        git = ["git", "-C", str(self.folder), "-c", "user.name=test", "-c", "user.email=test@example.org"]
+        run(*git, "add", "-A")
+        run(*git, "commit", "-qm", f"Show {page}")
+        return run(*git, "rev-parse", "HEAD").strip()
+
+
+def serves(host: Host, page: str) -> float:
+    def holds() -> bool:
+        return all(run("curl", "-sf", "-m2", f"http://{host.uplink.address}:8080/") == page for _ in range(6))
+
+    return until(f"{host.name} serves '{page}'", holds, 120)
+
+
+def repository(host: Host) -> dict[str, Any]:
+    return dict(json.loads(host.ask("git", "show", "site", "--json")))
+
+
+def begin(*flags: str) -> tuple[Forge, Host, list[Host]]:
+    """Deploys a first commit. Returns the node that fetches, and the others."""
+    forge, hosts = Forge(), [public(name) for name in ("one", "two", "three")]
+    form(hosts, hosts)
+    forge.push("first")
+    hosts[0].refuses("give a token", "git", "add", "site", URL, *flags)
+    (token := OPTIONS.work / "token").write_text(TOKEN + "\n")
+    hosts[0].ask("git", "update", "site", "--token-file", str(token))
+    serves(hosts[0], "first")
+    fetcher = repository(hosts[0])["fetched_by"]
+    hosts.sort(key=lambda host: host.name != fetcher)
+    return forge, hosts[0], hosts[1:]
+
+
+def pushes() -> None:
+    """pushes are deployed by webhook, with a token or a deploy key, also when the building node dies"""
+    forge, fetcher, (host, _) = begin("--every", "1h")
+    host.ask("alert", "add", "team", f"http://{ADDRESS}/alerts")
+    host.ask("panel", "publish", "panel.test")
+    webhook = json.loads(host.ask("git", "webhook", "site", "--json"))
+
+    def call(secret: str = webhook["secret"]) -> str:
+        signature = "X-Hub-Signature-256: sha256=" + hmac.new(secret.encode(), b"{}", "sha256").hexdigest()
+        return run("curl", "-sk", "--connect-to", f"::{host.uplink.address}", "-H", signature, "-d{}", webhook["url"])
+
+    def announce(page: str) -> float:
+        commit, start = forge.push(page), time.monotonic()
+        require("being fetched" in call(), "the webhook is refused")
+        until("the history names the commit", lambda: commit[:10] in host.ask("history", "site/web"))
+        took = time.monotonic() - start
+        serves(host, page)
+        return took
+
+    until("the webhook answers", lambda: "no webhook matches" in call("wrong"))
+    times = [announce(f"page {number}") for number in range(5)]
+    report("from a webhook to the rollout: median, worst of 5", f"{statistics.median(times):.2f} s, {max(times):.2f} s")
+
+    before = host.ask("diff", "site/web", "--list", "--json")
+    forge.push("broken", "echo $((6 * 7)) tests fail; exit 3")
+    call()
+    until("the failed build alerts", lambda: "the build of web has failed" in str(forge.alerts))
+    require(host.ask("diff", "site/web", "--list", "--json") == before, "the failed build has changed the service")
+    failed = str(repository(host)["runs"][0]["number"])
+
+    forge.push("built", f"wget -qO- http://{ADDRESS}/gate")
+    call()
+    until("the build is halfway", forge.at_gate.is_set)
+    fetcher.power_off()
+    forge.gate.set()
+    report("from the death of the building node until the commit is served", f"{serves(host, 'built'):.1f} s")
+    runs = [(each["phase"], each["node"] == fetcher.name) for each in repository(host)["runs"][:2]]
+    require(runs == [("deployed", False), ("interrupted", True)], f"the runs are {runs}")
+    require("42 tests fail" in host.ask("git", "log", "site", failed), "the log has gone with its node")
+    until("the alert ends", lambda: any("git-failed" in str(one) and "solved" in str(one) for one in forge.alerts), 120)
+
+    forge.serve_ssh(host.ask("git", "update", "site", "--url", f"root@{ADDRESS}:site"))
+    forge.push("over ssh", "echo again")
+    host.ask("git", "sync", "site")
+    serves(host, "over ssh")
+    host.ask("project", "rollback", "site")
+    serves(host, "built")
+    search = ["grep", "-rlsD", "skip", "-e", TOKEN, "-e", "OPENSSH PRIVATE", "one", "two", "three"]
+    found = subprocess.run(search, cwd=OPTIONS.work, capture_output=True, text=True).stdout
+    require(not found, f"credentials are readable in {found}")
+
+
+def two_fetchers() -> None:
+    """both sides of a partition deploy from git, and the newest commit is what stays"""
+    forge, fetcher, others = begin("--every", "1s")
+    addresses = ", ".join(host.uplink.address for host in others)
+    rule = "table inet %s { chain c { type filter hook %s priority 0; %s drop; }; }"
+    fetcher.nft(rule % ("deaf", "input", f"ip saddr {{ {addresses} }}"))
+    fetcher.nft(rule % ("mute", "output", f"ip daddr {{ {addresses} }}"))
+
+    def deploy(page: str, on: Host) -> None:
+        commit = forge.push(page)
+        until(f"{on.name} deploys '{page}'", lambda: repository(on)["deployed"] == commit)
+
+    # More changes give the older side the higher counters, so that it wins the merge.
+    no_git = (rule % ("nogit", "output", f"ip daddr {ADDRESS}")).replace("drop", "reject")
+    for host in others:
+        host.nft(no_git)
+    for number in range(5):
+        deploy(f"older {number}", fetcher)
+    fetcher.nft(no_git)
+    for host in others:
+        host.nft("delete table inet nogit")
+    deploy("newest", others[0])
+    serves(others[0], "newest")
+    fetcher.nft("delete table inet deaf; delete table inet mute")
+    all_alive(fetcher, *others)
+    until("the sides have merged", lambda: repository(fetcher)["runs"] == repository(others[0])["runs"])
+    fetcher.nft("delete table inet nogit")
+    for host in fetcher, *others:
+        serves(host, "newest")

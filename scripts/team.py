@@ -1,0 +1,376 @@
+"""The scenario of `scripts/sites` in which a team uses only the panel. With SITES_KEEP, it keeps pictures."""
+
+import importlib
+import json
+import os
+import re
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+from typing import Any
+
+from admission import boot
+from clustered import form
+from forge import ADDRESS, TOKEN, URL, Forge
+from internet import OPTIONS, Failure, Host, beside, home, report, require, run, until
+
+TOOLS = os.environ.get("PANEL_TOOLS") or str(Path.home() / ".cache/dunlin/tools/browser")
+WIDTHS = (390, 1360)
+PROJECT = "/projects/guestbook/guestbook"
+
+COMPOSE = """services:
+  web:
+    image: local/tools
+    command: [sh, /start.sh]
+    environment: {GREETING: $GREETING, DB_PASSWORD: $DB_PASSWORD}
+    volumes: ['./start.sh:/start.sh']
+    secrets: [mail]
+    depends_on: [db]
+    stop_grace_period: 0s
+  db:
+    image: local/tools
+    command: [redis-server, --dir, /data, --appendonly, 'yes', --appendfsync, always, --requirepass, '${DB_PASSWORD:?}']
+    volumes: ['data:/data']  # All visits
+    deploy: {placement: {constraints: [node.hostname != one]}}
+volumes:
+  data:
+secrets:
+  mail: {environment: MAIL_KEY}
+"""
+VARIABLES = "# For the database\nDB_PASSWORD=correct-horse\nGREETING=Hello\nMAIL_KEY=first-mail-key\n"
+START = """busybox mkdir -p /www/cgi-bin; cd /www/cgi-bin
+cat >index.cgi <<'END'
+#!/bin/sh
+echo; echo "$GREETING $(REDISCLI_AUTH=$DB_PASSWORD redis-cli -h db $QUERY_STRING visits) $(cat /run/secrets/mail)"
+END
+busybox chmod +x index.cgi
+echo the guestbook is open
+exec httpd -f -h /www
+"""
+JOBS = """name: reports
+x-job: &job {image: local/tools, command: [sh, -c, 'exit $${CODE:-0}'], x-dunlin: {job: {manual: true, retries: 0}}}
+x-done: &done {condition: service_completed_successfully}
+services:
+  orders: *job
+  visits: {<<: *job, secrets: [key]}
+  summary: {<<: *job, depends_on: {orders: *done, visits: *done}}
+secrets: {key: {external: true}}
+"""
+
+
+def install_tools() -> None:
+    if not Path(TOOLS, "playwright").exists():
+        tools = ["playwright==1.*", "axe-playwright-python==0.*"]
+        subprocess.run([sys.executable, "-m", "pip", "install", "--quiet", "--target", TOOLS, *tools], check=True)
+
+
+class Tab:
+    """A user without a mouse."""
+
+    def __init__(self, browser: Any, link: str) -> None:  # noqa: ANN401
+        self.page = browser.new_page(ignore_https_errors=True)
+        self.page.set_default_timeout(60_000)
+        self.faults: list[str] = []
+        self.seen = 0
+        self.page.on("pageerror", lambda error: self.faults.append(str(error)))
+        self.page.goto(link)
+        self.root = "/".join(self.page.url.split("/")[:3])
+
+    def open(self, path: str) -> None:
+        self.page.goto(self.root + path)
+
+    def press(self, *labels: str, within: str = "main") -> None:
+        for label in labels:
+            named = re.compile(f"^{re.escape(label)}$")
+            control = self.page.locator(within).locator(":is(a, button, summary):visible", has_text=named).first
+            if control.evaluate("control => control.matches('summary')"):
+                control.press("Enter")
+            else:
+                with self.page.expect_navigation():
+                    control.press("Enter")
+
+    def fill(self, fields: dict[str, str], within: str = "main") -> None:
+        for name, value in fields.items():
+            field = self.page.locator(f"{within} [name='{name}']:visible")
+            (field.select_option if field.evaluate("field => field.matches('select')") else field.fill)(value)
+
+    def replace(self, name: str, old: str, new: str) -> None:
+        self.fill({name: self.page.input_value(f"[name='{name}']").replace(old, new)})
+
+    def shows(self, text: str, within: str = "main") -> None:
+        self.page.locator(within).filter(has_text=text).first.wait_for()
+
+    def lacks(self, *texts: str) -> None:
+        for text in texts:
+            require(text not in self.page.content(), f"{self.page.url} has '{text}'")
+
+    def add(self, page: str, fields: dict[str, str], button: str = "Add") -> str:
+        """Adds a setting, and returns what is shown only once."""
+        self.open(f"/settings/{page}")
+        self.fill(fields, "#add")
+        self.press(button, within="#add")
+        require(self.page.locator("[role=status]").count(), f"nothing was added to {page}")
+        self.look(page)
+        return " ".join(field.input_value() for field in self.page.locator(".copy").all())
+
+    def deploy(self) -> None:
+        self.press("Plan", "Deploy")
+        self.shows("is up", "h1")
+
+    def look(self, name: str) -> None:
+        axe = importlib.import_module("axe_playwright_python.sync_playwright").Axe()
+        self.seen += 1
+        for width in WIDTHS:
+            self.page.set_viewport_size({"width": width, "height": 800})
+            found = axe.run(self.page).response["violations"]
+            self.faults += [f"{name}, {width}: {one['id']}: {one['nodes'][0]['html']}" for one in found]
+            if (wide := self.page.evaluate("document.documentElement.scrollWidth")) > width:
+                self.faults.append(f"{name} is {wide} pixels wide instead of {width}")
+            if keep := os.environ.get("SITES_KEEP"):
+                self.page.screenshot(path=f"{keep}/week/{width}/{self.seen:02}-{name}.png", full_page=True)
+
+
+def visit(host: Host, expected: str, command: str = "get") -> None:
+    curl = [*host.inside, "curl", "-skL", "-m5", "--connect-to", "::127.0.0.1", f"http://guestbook.test/?{command}"]
+    until(f"the site answers '{expected}'", lambda: run(*curl).strip() == expected)
+
+
+def install(tab: Tab, host: Host) -> None:
+    tab.open("/deploy")
+    tab.look("new")
+    tab.fill({"compose": COMPOSE})
+    tab.press("Plan")
+    tab.shows("needs a name", "#plan")
+    tab.fill({"name": "guestbook"})
+    tab.press("Plan")
+    tab.shows("DB_PASSWORD is required", "#plan")
+    tab.lacks("archive", "/srv/dunlin", "request")
+    tab.look("error")
+    tab.fill({"file:.env": VARIABLES})
+    tab.press("Plan", "Add start.sh")
+    tab.fill({"file:start.sh": START})
+    tab.deploy()
+    tab.shows("the guestbook is open", ".log")
+
+    tab.press("Set a host name")
+    tab.lacks("first-mail-key")
+    tab.fill({"host_service": "web", "host": "guestbook.test", "host_port": "80", "secret:MAIL_KEY": "second-key"})
+    tab.look("editor")
+    tab.press("Plan")
+    tab.shows("guestbook.test", ".files ins")
+    tab.replace("file:.env", "Hello", "Welcome")
+    tab.press("Deploy")
+    tab.shows("changed since the last plan", "#plan")
+    tab.look("plan")
+    tab.deploy()
+    visit(host, "Welcome  second-key")
+    visit(host, "Welcome 1 second-key", "incr")
+
+
+def back_up(tab: Tab) -> None:
+    require(tab.add("backups", {"name": "offsite", "address": "node:one"}), "no passphrase")
+    tab.open(PROJECT)
+    tab.press("Schedule backups")
+    tab.fill({"backup_volume": "*"})
+    tab.deploy()
+    tab.shows("every day at 3:00 UTC, to offsite", "#data")
+    tab.look("project")
+    tab.press("guestbook_data", "Back up now")
+    tab.shows("Done", ".log")
+    tab.press("Back")
+    tab.shows("offsite", "#history")
+    tab.look("volume")
+
+
+def invite(tab: Tab, host: Host) -> None:
+    tab.open("/settings/domains")
+    tab.fill({"host": "panel.test"})
+    tab.press("Publish")
+    tab.fill({"email": "team@example.org", "directory": f"https://{ADDRESS}/acme"})
+    tab.press("Turn on")
+    tab.shows("guestbook.test", "#all")
+    tab.look("domains")
+    tab.press("Turn off", "Yes, turn off")
+    tab.shows("They are off")
+    ticket = tab.add("people", {"name": "colleague", "role": "operator", "only": "guestbook"})
+    curl = [*host.inside, "curl", "-sk", "--connect-to", "::127.0.0.1"]
+    until("the panel is published", lambda: "Log in" in run(*curl, "https://panel.test/login"))
+    other = Tab(tab.page.context.browser, "https://panel.test/login")
+    other.fill({"ticket": ticket})
+    other.press("Log in")
+    other.open("/settings/people")
+    other.shows("may not")
+    other.open(PROJECT)
+    other.press("Edit")
+    other.replace("file:start.sh", "exec httpd", "exec httpdd")
+    other.press("Plan")
+    other.shows("exec httpdd", ".files ins")
+    other.press("Deploy")
+    other.lacks("is up</h1>")
+    other.page.close()
+
+    bearer = ["-H", "Authorization: Bearer " + tab.add("tokens", {"name": "pipeline"}, "Create")]
+    require("guestbook" in run(*curl, *bearer, "https://panel.test/v1/projects"), "the token does not work")
+    tab.press("Remove", "Yes, remove")
+    require("forbidden" in run(*curl, *bearer, "https://panel.test/v1/projects"), "the removed token works")
+
+
+def roll_back(tab: Tab, host: Host) -> None:
+    tab.open(PROJECT)
+    tab.shows("by colleague", ".lead")
+    tab.shows("httpdd: not found", "#wrong")
+    tab.shows("httpdd: not found", ".log")
+    tab.press("Roll back")
+    tab.look("broken")
+    tab.press("Yes, roll back")
+    tab.shows("is up", "h1")
+    visit(host, "Welcome 1 second-key")
+    tab.press("Edit", "Plan")
+    tab.lacks("httpdd")
+    tab.shows("0 new, 0 changed, 2 as before", ".lead")
+
+
+def run_jobs(tab: Tab, host: Host) -> None:
+    tab.open("/deploy")
+    tab.fill({"compose": JOBS})
+    tab.press("Plan", "Deploy")
+    tab.fill({"value": "a key"})
+    tab.press("Save the secret")
+    tab.open("/jobs/reports/summary")
+    tab.page.press("[name=dependencies]", "Space")
+    tab.press("Run now")
+    tab.shows("succeeded", "#runs")
+    tab.shows("after orders and visits", ".graph > li:nth-child(2)")
+    tab.fill({"variables": "CODE=3"})
+    tab.press("Run now")
+    tab.shows("failed", "#runs")
+    tab.look("job")
+    tab.press("Retry")
+    tab.page.locator("#runs tbody tr").nth(2).wait_for()
+    url, secret = tab.add("webhooks", {"subject": "reports/summary"}, "Create").split()
+    said = run(*host.inside, "curl", "-sk", "--connect-to", "::127.0.0.1", "-d{}", f"{url}?secret={secret}")
+    require("runs" in said, f"the webhook answers {said}")
+
+
+def connect(tab: Tab, forge: Forge) -> None:
+    tab.add("receivers", {"name": "team", "address": f"http://{ADDRESS}/alerts"})
+    tab.press("Test")
+    require(forge.messages, "the receiver has got no message")
+    tab.add("registries", {"registry": ADDRESS, "user": "team", "password": TOKEN})
+    tab.shows("accepts the login")
+    tab.lacks(TOKEN)
+    forge.push("a first page", "echo $((6 * 7)) tests pass")
+    tab.open("/git")
+    tab.fill({"name": "site", "url": URL, "access_token": TOKEN, "every": "1", "variables": "A=1"})
+    tab.look("git")
+    tab.press("Connect and deploy")
+    tab.shows("is up", "h1")
+    tab.press("Log")
+    tab.shows("42 tests pass")
+    tab.look("build-log")
+    tab.press("site", "Git settings", "Create a webhook")
+    tab.lacks(TOKEN)
+    tab.look("git-settings")
+    tab.press("site", "Remove", "Yes, remove")
+    forge.push("a second page")
+    tab.press("Approve")
+    tab.look("approval")
+    tab.press("Yes, approve")
+    tab.shows("is up", "h1")
+    tab.look("from-git")
+
+
+def recover(tab: Tab, hosts: list[Host]) -> None:
+    visit(hosts[0], "Welcome 2 second-key", "incr")
+    tab.open(PROJECT)
+    name = tab.page.inner_text("[data-l='Data on']")
+    next(host for host in hosts if host.name == name).power_off()
+    tab.open("/")
+    tab.shows("Recover guestbook")
+    until(
+        "the lost host is one item",
+        lambda: tab.page.locator(".todo > li", has_text=re.compile(f"guestbook|{name}")).count() == 1,
+    )
+    tab.press("Recover guestbook")
+    tab.shows("You lose what was written since", ".todo")
+    tab.look("lost")
+    tab.press("Yes, recover")
+    tab.shows("Done", ".log")
+    tab.look("recovered")
+    visit(hosts[0], "Welcome 1 second-key")
+    tab.open("/nodes")
+    tab.press("Remove", "Yes, remove")
+    tab.shows("All 2 nodes are up", "h1")
+
+    visit(hosts[0], "Welcome 2 second-key", "incr")
+    tab.open(PROJECT)
+    tab.press("Stop", "Yes, stop", "guestbook_data")
+    tab.press("Restore", "Yes, restore", within="tr:has-text('offsite')")
+    tab.shows("Done", ".log")
+    tab.open(PROJECT)
+    tab.press("Start")
+    visit(hosts[0], "Welcome 1 second-key")
+
+
+def remove(tab: Tab, host: Host) -> None:
+    tab.press("Remove")
+    tab.page.press("[name=volumes]", "Space")
+    tab.press("Yes, remove")
+    tab.shows("which cannot be reached")
+    tab.press("Continue")
+    tab.shows("is removed", "h1")
+    tab.look("removed")
+    tab.open("/volumes")
+    tab.shows("There are no volumes", "h1")
+    tab.open(PROJECT)
+    tab.press("Undo the removal")
+    visit(host, "Welcome 1 second-key")
+    tab.press("Edit")
+    tab.shows("# All visits", "textarea")
+
+
+def admit(tab: Tab, host: Host) -> None:
+    host.daemon.terminate()
+    host.daemon.wait()
+    boot(host)
+    boot(beside(host, "four"), "--join", "auto")
+    until("the node is back", host.nodes)
+    tab.open("/settings/hosts")
+    tab.press("Admit")
+    tab.look("hosts")
+    tab.press("Yes, admit")
+    tab.shows("four", ".nodes")
+
+
+def week() -> None:
+    """a team installs, names, backs up, breaks, rolls back, recovers and removes an application in chromium"""
+    forge, first = Forge(), home("one", "port-restricted")
+    hosts = [first, beside(first, "two"), beside(first, "three")]
+    form(hosts, hosts, "redis-server", "redis-cli")
+    first.router.nft(f"add rule inet filter prerouting iifname wan tcp dport 443 dnat ip to {first.router.network}.10")
+    served = subprocess.Popen([OPTIONS.binary, "-H", first.api, "--json", "panel", "--no-open"], stdout=subprocess.PIPE)
+    assert served.stdout
+    sys.path.append(TOOLS)
+    playwright = importlib.import_module("playwright.sync_api")
+    names = f"--host-resolver-rules=MAP panel.test {first.uplink.address}, MAP * ~NOTFOUND, EXCLUDE 127.0.0.1"
+    with playwright.sync_playwright() as tools:
+        browser = tools.chromium.launch(executable_path=shutil.which("chromium"), args=[names, "--no-proxy-server"])
+        tab = Tab(browser, json.loads(served.stdout.readline())["url"])
+        try:
+            install(tab, first)
+            back_up(tab)
+            invite(tab, first)
+            roll_back(tab, first)
+            run_jobs(tab, first)
+            connect(tab, forge)
+            for path in "", "projects", "jobs", "nodes", "updates", "volumes", "events", "services/guestbook/web":
+                tab.open(f"/{path}")
+                tab.look(path.split("/")[0] or "overview")
+            recover(tab, hosts)
+            remove(tab, first)
+            admit(tab, first)
+        except (Failure, playwright.Error) as error:
+            tab.faults.append(f"{error}\n{tab.page.url} shows:\n{tab.page.inner_text('body')}")
+    require(not tab.faults, "\n".join(tab.faults))
+    report("pages that axe-core accepts and that fit, at 390 and 1360 pixels", str(tab.seen))
