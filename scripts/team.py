@@ -322,7 +322,7 @@ def remove(tab: Tab, host: Host) -> None:
     tab.shows("is removed", "h1")
     tab.look("removed")
     tab.open("/volumes")
-    tab.shows("There are no volumes", "h1")
+    tab.shows("–", "[data-l='Data on']")  # It is listed for its old copy on the lost host.
     tab.open(PROJECT)
     tab.press("Undo the removal")
     visit(host, "Welcome 1 second-key")
