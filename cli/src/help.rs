@@ -36,6 +36,8 @@ const GROUPS: [(&str, &[&str]); 7] = [
             "history",
             "rollout",
             "rollback",
+            "project",
+            "git",
         ],
     ),
     (

@@ -297,6 +297,9 @@ fn targets(deployed: impl IntoIterator<Item = DeployedService>) -> Vec<Target> {
 /// Fails if the daemon would refuse the request, and returns whether the user has agreed that replicas share data. Only
 /// the first change of a large deploy is checked, because the daemon limits the size of a request.
 async fn check(request: &DeployRequest, context: &mut Context) -> Result<bool, Failure> {
+    if request.services.is_empty() {
+        return Ok(request.share_data);
+    }
     let mut first = request.clone();
     first.services.truncate(MAX_PART);
     let question = match context.client.plan(&first).await {

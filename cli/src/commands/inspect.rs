@@ -105,19 +105,6 @@ fn lifecycle(replica: &Replica, context: &Context) -> Vec<String> {
 /// The service's settings, without those left at their defaults.
 fn facts(detail: &ServiceDetail) -> Vec<(&'static str, String)> {
     let spec = &detail.spec;
-    let amount = |r: dunlin_state::model::Resources| {
-        let mut parts = Vec::new();
-        if r.cpu_millis > 0 {
-            parts.push(format!("{} cores", cores(r.cpu_millis)));
-        }
-        if r.memory > 0 {
-            parts.push(format!("{} memory", size(r.memory)));
-        }
-        if r.disk > 0 {
-            parts.push(format!("{} disk", size(r.disk)));
-        }
-        parts.join(", ")
-    };
     let constraints = spec.placement.constraints.iter().map(ToString::to_string);
     let pairs = |map: &std::collections::BTreeMap<String, String>| {
         let each: Vec<String> = map.iter().map(|(k, v)| format!("{k}={v}")).collect();
@@ -209,4 +196,18 @@ fn replicas(detail: &ServiceDetail, context: &Context) -> Table {
         ]);
     }
     table
+}
+
+fn amount(r: dunlin_state::model::Resources) -> String {
+    let mut parts = Vec::new();
+    if r.cpu_millis > 0 {
+        parts.push(format!("{} cores", cores(r.cpu_millis)));
+    }
+    if r.memory > 0 {
+        parts.push(format!("{} memory", size(r.memory)));
+    }
+    if r.disk > 0 {
+        parts.push(format!("{} disk", size(r.disk)));
+    }
+    parts.join(", ")
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use clap::Args;
 use dunlin_api::{Exit, KnownService, SnapshotQuery, TeardownRequest};
 use dunlin_deploy::PROJECT_LABEL;
-use dunlin_state::model::{ItemKind, NamedEndpoint, ServiceKey};
+use dunlin_state::model::{ItemKind, Mode, NamedEndpoint, ServiceKey};
 
 use super::deploy::{self, FileArgs, FileOptions};
 use super::docker::{run_as, words};
@@ -252,6 +252,9 @@ pub async fn delete(args: &DeleteArgs, context: &mut Context) -> Result<Exit, Fa
     context
         .namespace
         .get_or_insert_with(|| ServiceKey::DEFAULT_NAMESPACE.to_owned());
+    if matches!(kind, Kind::Workload | Kind::Job) {
+        check_kind(&args.objects, &names, context).await?;
+    }
     let instead = match kind {
         Kind::Workload | Kind::Job => return run_as(vec![words(["rm"], &names)], context).await,
         Kind::Item(noun) => return run_as(vec![words([noun, "rm"], &names)], context).await,
@@ -335,4 +338,41 @@ async fn delete_manifests(args: &DeleteArgs, context: &mut Context) -> Result<Ex
         context.out.json(&serde_json::json!({"services": services, "secrets": removed.secrets, "configs": removed.configs}))?;
     }
     end::report(&left, context)
+}
+
+/// Refuses a name that belongs to another kind of workload, or to a project.
+async fn check_kind(objects: &Objects, names: &[String], context: &Context) -> Result<(), Failure> {
+    let word = objects
+        .words
+        .first()
+        .and_then(|first| first.split('/').next())
+        .unwrap_or_default()
+        .to_ascii_lowercase();
+    let all = known(context).await?;
+    for name in names {
+        let spec = all
+            .iter()
+            .find(|known| known.service.name() == name)
+            .map(|known| &known.spec);
+        let kinds: &[&str] = match spec {
+            None => &[],
+            Some(spec) if spec.job.is_some() => &["job", "cj", "cronjob"],
+            Some(spec) if spec.mode == Mode::Global => &["ds", "daemonset"],
+            Some(spec)
+                if spec
+                    .hostname
+                    .as_ref()
+                    .is_some_and(|host| host.ends_with("{{.Task.Rank}}")) =>
+            {
+                &["sts", "statefulset"]
+            }
+            Some(_) => &["deploy"],
+        };
+        if !kinds.iter().any(|kind| word.starts_with(kind)) {
+            return Err(Failure::usage(format!(
+                "there is no {word} '{name}'; nothing was changed"
+            )));
+        }
+    }
+    Ok(())
 }

@@ -46,11 +46,8 @@ pub(crate) fn read<'a>(workload: &mut Workload<'a>, objects: &[Object<'a>]) -> O
             declare(&mut spec, port.target, port.protocol);
         }
         read_ports(field, &mut spec, workload);
-        let (of, name) = (
-            workload.service.key.clone(),
-            own.container_name().to_owned(),
-        );
-        let key = of.of_companion(&name);
+        let of = workload.service.key.clone();
+        let key = of.of_companion(own.container_name());
         let written = Written {
             name: key.name().to_owned(),
             has_image: true,

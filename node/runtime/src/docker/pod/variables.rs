@@ -26,6 +26,10 @@ pub(super) fn resolve(
                     let text = String::from_utf8(bytes)
                         .ok()
                         .filter(|text| !text.contains('\0'));
+                    // As in Kubernetes, `envFrom` leaves binary data out.
+                    if text.is_none() && item.key.is_none() {
+                        continue;
+                    }
                     let text = text.ok_or_else(|| {
                         format!(
                             "the key '{key}' of {} '{}' is not text, so no variable can hold it",
