@@ -96,6 +96,10 @@ def pod() -> None:
     require("sesame" in host.ask("cp", "-c", "side", "pod:/keys/word", "-"), "cp reads another container")
     host.refuses("it has main, early, init, side", "logs", "-c", "other", "pod")
 
+    host.refuses("there is no job 'pod'", "delete", "job", "pod")
+    host.ask("apply", "-f", manifest(POD.split("---")[0].replace("other: x", "other: z")))
+    until("a Secret alone changes the folder", lambda: inside("side", "cat /keys/other") == ["z"])
+
     main = container("pod")
     host.daemon.kill()
     host.docker("kill", container("pod--c-side"))
