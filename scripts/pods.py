@@ -146,7 +146,7 @@ def load_postgres(hosts: list[Host]) -> None:
     home = max(Path("/usr/lib/postgresql").iterdir())
     programs = [str(home / "bin" / name) for name in ("postgres", "initdb", "psql")]
     libraries = {word for path in programs for word in run("ldd", path).split() if word.startswith("/")}
-    modules = [home / "lib" / name for name in ("plpgsql.so", "dict_snowball.so")]
+    modules = [str(home / "lib" / name) for name in ("plpgsql.so", "dict_snowball.so")]
     image = str(OPTIONS.work / "postgres.tar")
     hosts[0].docker("export", "--output", image, hosts[0].docker("create", IMAGE, "sh").strip())
     with tarfile.open(image, "a", dereference=True) as archive:

@@ -82,6 +82,7 @@ fn a_health_check_is_one_request() {
     };
     let http = |path: &str, host: &str, name: &str, value: &str| {
         check(HealthTest::Http(HttpTest {
+            scheme: None,
             port: None,
             path: path.to_owned(),
             host: Some(host.to_owned()),
