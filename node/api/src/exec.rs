@@ -238,6 +238,7 @@ mod tests {
             columns: 80,
         };
         let start = ExecStart {
+            container: None,
             slot: Some("3".into()),
             command: vec!["sh".into(), "-c".into(), "exit 3".into()],
             stdin: true,

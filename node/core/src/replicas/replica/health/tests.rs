@@ -292,7 +292,7 @@ fn broken_command(monitor: &mut Monitor, end: u64) -> Vec<(u64, Verdict)> {
     while let Some(at) = monitor.poll_timeout().filter(|at| *at < end) {
         for ask in monitor.handle_timeout(at) {
             let result = match ask.test {
-                Test::Exec(_) => bad(),
+                Test::Exec(_) | Test::Sidecar(..) => bad(),
                 Test::Tcp(_) | Test::Open(_) | Test::InTurn(_) | Test::Http(_) => Ok(()),
             };
             let verdict = monitor.handle_probed(ask.check, ask.seq, &result, at, 0);
