@@ -225,7 +225,7 @@ mod tests {
             )
         );
         assert_eq!(answer(&mut monitor, true).2, Verdict::Ready);
-        answer(&mut monitor, false);
+        assert_ne!(answer(&mut monitor, false).2, Verdict::Same);
         assert!(matches!(answer(&mut monitor, false).2, Verdict::Dead(_)));
     }
 
