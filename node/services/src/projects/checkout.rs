@@ -223,7 +223,7 @@ impl Checkout {
         Ok(())
     }
 
-    /// Whoever can push has no access to hosts until a person allows it.
+    /// A commit that asks for host access waits until a person approves it.
     pub(super) fn confine(&self, request: &DeployRequest) -> Answer<()> {
         for service in request
             .services
