@@ -32,8 +32,8 @@ def layer(name: str, content: bytes) -> bytes:
 
 
 class Registry(ThreadingHTTPServer):
-    def __init__(self, certificate: Path | None = None) -> None:
-        super().__init__(("127.0.0.1", 0), Handler)
+    def __init__(self, certificate: Path | None = None, port: int = 0) -> None:
+        super().__init__(("127.0.0.1", port), Handler)
         if certificate:
             tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
             tls.load_cert_chain(certificate)

@@ -7,8 +7,9 @@ use crate::commands::{
     add, address, admit, alert, audit, backup, completions, context, cordon, cp, deploy, diff,
     doctor, down, drain, events, exec, explain, history, https, image, inspect, item, job, join,
     kubectl, label, leave, login, logout, logs, ls, maintenance, man, metrics, namespace, nodes,
-    panel, plan, ps, queue, rebalance, remove, restart, rm, rollout, routes, run, scale, ship,
-    start, state, stats, status, stop, ticket, token, upgrade, user, version, volume, webhook,
+    panel, plan, plugin, ps, queue, rebalance, remove, restart, rm, rollout, routes, run, scale,
+    ship, start, state, stats, status, stop, ticket, token, upgrade, user, version, volume,
+    webhook,
 };
 use crate::commands::{attach, port_forward};
 use crate::commands::{git, project};
@@ -183,6 +184,9 @@ pub enum Command {
     /// Share the cluster among jobs: list queues, set weights, guarantees and maximums
     #[command(visible_alias = "queues")]
     Queue(queue::QueueArgs),
+    /// Manage services that check deploys, watch the cluster or place replicas
+    #[command(visible_alias = "plugins")]
+    Plugin(plugin::PluginArgs),
     /// Show the logs of replicas
     Logs(logs::LogsArgs),
     /// Notify people when something is wrong: by webhook, mail, ntfy, Slack, Discord, Telegram or Gotify

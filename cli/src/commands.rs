@@ -52,6 +52,7 @@ mod operation;
 mod outside;
 pub mod panel;
 pub mod plan;
+pub mod plugin;
 pub mod port_forward;
 pub mod project;
 pub mod ps;
@@ -146,6 +147,7 @@ async fn carry_out(command: Command, context: &mut Context) -> Result<Exit, Fail
         Command::Start(args) => start::run(&args, context).await,
         Command::Restart(args) => restart::run(&args, context).await,
         Command::Rm(args) => rm::run(&args, context).await,
+        Command::Plugin(args) => plugin::run(&args, context).await,
         Command::Queue(args) => queue::run(&args, context).await,
         Command::Job(args) => job::run(&args, context).await,
         Command::Logs(args) => logs::run(&args, context).await,

@@ -70,6 +70,7 @@ const GROUPS: [(&str, &[&str]); 7] = [
             "events",
             "alert",
             "ship",
+            "plugin",
             "routes",
             "https",
             "metrics",

@@ -41,3 +41,14 @@ fn failed(source: io::Error) -> Failure {
         source,
     }
 }
+
+pub fn confirm(question: &str) -> Result<(), Failure> {
+    let answer = line(&format!("{question} [y/N] "), "use --yes in scripts")?;
+    match answer.trim() {
+        "y" | "Y" | "yes" => Ok(()),
+        _ => Err(Failure::Refused {
+            message: "nothing was changed".to_owned(),
+            hint: None,
+        }),
+    }
+}

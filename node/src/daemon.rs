@@ -40,6 +40,7 @@ use dunlin_lb::proxy::node_link::NodeLinkTask;
 use dunlin_members::cluster::{Belonging, ClusterError};
 use dunlin_members::{clones, rejoin};
 use dunlin_monitor::{Monitor, alerts};
+use dunlin_plugins::offers;
 use dunlin_runtime::secrets::{KeyWriter, SecretVault};
 use dunlin_runtime::{OpenError, RuntimesError};
 use dunlin_server::listener::{ApiServer, BindError};
@@ -329,18 +330,22 @@ fn keep_ports(
     sleepers.run(routes.clone(), stop.clone())
 }
 
-/// Returns the background work that records events and resource usage, and sends alerts.
+/// Returns the background work that records events and resource usage, and sends alerts and offers.
 fn notify(
     context: &Monitor,
     driver: &mut Driver,
     stop: &CancellationToken,
 ) -> impl Future<Output = ()> + use<> {
     let (alerts, messages) = mpsc::channel(alerts::QUEUE);
-    driver.notify_through(alerts);
+    let (to_schedulers, offers) = mpsc::channel(offers::QUEUE);
+    driver.notify_through(alerts, to_schedulers);
     let (context, stop) = (context.clone(), stop.clone());
     async move {
         let sending = alerts::send_all(context.clone(), messages, stop.clone());
-        tokio::join!(sending, context.run(stop));
+        let offering = stop
+            .clone()
+            .run_until_cancelled_owned(offers::send_all(&context.plugins, offers));
+        tokio::join!(sending, offering, context.run(stop));
     }
 }
 

@@ -97,7 +97,12 @@ const ALLOWED_IN_TESTS: &[(&str, &[&str])] = &[
 /// The daemon's crates, from the bottom. Each uses only lower layers, so no cycle between subjects can form.
 const LAYERS: &[&[&str]] = &[
     &["dunlin-base"],
-    &["dunlin-images", "dunlin-data", "dunlin-ingress"],
+    &[
+        "dunlin-images",
+        "dunlin-data",
+        "dunlin-ingress",
+        "dunlin-plugins",
+    ],
     &["dunlin-monitor", "dunlin-services"],
     &["dunlin-members", "dunlin-docker"],
     &["dunlin-server"],
@@ -116,8 +121,15 @@ const CALLERS: &[(&str, &[&str])] = &[
         "Caller::certified(",
         &[
             "node/base/src/access.rs",
-            "node/base/src/authority.rs",
             "node/base/src/streams/admission.rs",
+        ],
+    ),
+    (
+        ".key_holder(",
+        &[
+            "node/base/src/access.rs",
+            "node/base/src/authority.rs",
+            "node/plugins/src/replicas/token.rs",
         ],
     ),
     (
@@ -195,6 +207,7 @@ const CRATE_FOLDERS: &[&str] = &[
     "node/images/src",
     "node/data/src",
     "node/ingress/src",
+    "node/plugins/src",
     "node/monitor/src",
     "node/services/src",
     "node/members/src",

@@ -20,7 +20,7 @@ use serde::de::DeserializeOwned;
 use crate::context::{Context, names};
 use crate::failure::Failure;
 use crate::output::{Cell, Table, size, timestamp};
-use crate::prompt;
+use crate::prompt::confirm;
 use crate::words::{self, Since};
 
 /// Arguments of `dunlin backup`.
@@ -410,17 +410,6 @@ fn remarks(backup: &Backup) -> String {
             .filter_map(|(applies, text)| applies.then_some(text)),
     )
     .join(", ")
-}
-
-fn confirm(question: &str) -> Result<(), Failure> {
-    let answer = prompt::line(&format!("{question} [y/N] "), "use --yes in scripts")?;
-    match answer.trim() {
-        "y" | "Y" | "yes" => Ok(()),
-        _ => Err(Failure::Refused {
-            message: "nothing was changed".to_owned(),
-            hint: None,
-        }),
-    }
 }
 
 async fn remove(args: &RmArgs, context: &mut Context) -> Result<Exit, Failure> {

@@ -343,6 +343,7 @@ async fn submit(
                 answer => {
                     return answer.map(|answer| DeployReport {
                         services: answer.services,
+                        notes: answer.notes,
                         ..DeployReport::default()
                     });
                 }

@@ -1,5 +1,7 @@
 //! `dunlin image`: the images on the disks of nodes.
 
+mod permit;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -33,6 +35,8 @@ pub enum ImageCommand {
     Push(PushArgs),
     /// Remove the images that Dunlin fetched and no service needs, on all nodes
     Prune(PruneArgs),
+    /// Show or replace the list of images that services may run
+    Permit(permit::PermitArgs),
 }
 
 /// Arguments of `dunlin image push`.
@@ -60,6 +64,7 @@ pub async fn run(args: &ImageArgs, context: &mut Context) -> Result<Exit, Failur
             let nodes = context.client.stored_images().await?;
             show(&nodes, context)
         }
+        ImageCommand::Permit(args) => permit::run(args, context).await,
         ImageCommand::Push(args) => push(args, context).await,
         ImageCommand::Prune(args) => prune(args, context).await,
     }

@@ -55,6 +55,9 @@ pub async fn run(args: &PlanArgs, context: &mut Context) -> Result<Exit, Failure
         context.out.line(format!("{name}: would be removed"))?;
     }
     context.out.line(summary(&plan))?;
+    for note in &plan.notes {
+        context.out.note(note)?;
+    }
     if let Some(question) = plan.question {
         context
             .out

@@ -105,6 +105,8 @@ fn parts(state: SavedState) -> Result<Vec<SavedState>, Failure> {
     let mut part = SavedState {
         quotas: state.quotas,
         queues: state.queues,
+        images: state.images,
+        plugin_options: state.plugin_options,
         rebalancing: state.rebalancing,
         ..SavedState::default()
     };

@@ -12,9 +12,11 @@ use super::item::{BadItemName, ItemKey};
 use super::spec::ServiceSpec;
 
 mod content;
+mod policy;
 mod range;
 mod unchecked;
 
+pub use policy::ImagePolicy;
 pub use range::TagRange;
 pub use unchecked::UncheckedTag;
 

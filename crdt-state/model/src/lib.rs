@@ -33,6 +33,7 @@ mod openapi;
 mod order;
 mod outputs;
 mod panel;
+mod plugin;
 mod pod;
 mod policy;
 mod port_problem;
@@ -86,7 +87,9 @@ pub use http::{
     MAX_HTTP_ROUTES, http_regex, http_statuses, is_costly_password, is_host,
 };
 pub use ids::{BadName, BadNodeId, NodeId, ServiceKey, Slot, SlotId, check_label};
-pub use image::{DEFAULT_REGISTRY, ImageRef, RegistryLogin, TagRange, UncheckedTag, pin, registry};
+pub use image::{
+    DEFAULT_REGISTRY, ImagePolicy, ImageRef, RegistryLogin, TagRange, UncheckedTag, pin, registry,
+};
 pub use item::{
     BadItemName, ContentId, FileMount, ItemKey, ItemKind, MAX_ITEM_BYTES, is_file_name,
 };
@@ -108,6 +111,7 @@ pub use outputs::{
     BadOutputs, MAX_OUTPUT_BYTES, MAX_OUTPUTS, Outputs, output_variable, variable_part,
 };
 pub use panel::{OpenIdAccount, PanelLogin, PanelSite};
+pub use plugin::{Plugin, PluginApproval, PluginKind};
 pub use pod::{Companion, CompanionRole, Pod, PodMount, PodVolume};
 pub use policy::{MAX_PREEMPTED, Policy, Preempted};
 pub use port_problem::PortProblem;

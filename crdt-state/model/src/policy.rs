@@ -83,6 +83,12 @@ pub struct Policy {
     /// update roll back.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub pauses_on_failure: bool,
+    /// Makes the service a plugin that an admin can enable.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub plugin: Option<Box<super::Plugin>>,
+    /// The name of the plugin that chooses the nodes of its replicas.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub scheduler: Option<String>,
 }
 
 fn project_name<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<String>, D::Error> {

@@ -148,6 +148,8 @@ fn check_policy(policy: &Policy) -> Result<(), Escape> {
         priority: _,
         queue: _,
         preemptible: _,
+        plugin: _,
+        scheduler: _,
         reservations: _,
         stop_isolated_after_ms: _,
         rebalance: _,

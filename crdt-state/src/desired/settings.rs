@@ -8,7 +8,7 @@ use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::model::{FloatingAddress, Queue, Upgrade};
+use crate::model::{FloatingAddress, ImagePolicy, PluginApproval, Queue, ServiceKey, Upgrade};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -18,6 +18,11 @@ pub enum Setting {
     Upgrade(Option<Upgrade>),
     Address(IpAddr, Option<FloatingAddress>),
     Queue(String, Option<Queue>),
+    /// By the name of the plugin's service, without its namespace.
+    Plugin(String, Option<Box<PluginApproval>>),
+    /// Apart from the approval, so that a change of options cannot undo a concurrent `disable`.
+    PluginOptions(ServiceKey, BTreeMap<String, String>),
+    Images(Option<ImagePolicy>),
 }
 
 impl Setting {
@@ -27,6 +32,9 @@ impl Setting {
             Self::Upgrade(_) => "upgrade".to_owned(),
             Self::Address(address, _) => format!("address-{address}"),
             Self::Queue(name, _) => format!("queue-{name}"),
+            Self::Plugin(name, _) => format!("plugin-{name}"),
+            Self::PluginOptions(service, _) => options_name(service),
+            Self::Images(_) => "images".to_owned(),
         }
     }
 }
@@ -72,6 +80,34 @@ impl Settings {
         })
     }
 
+    /// The enabled plugins.
+    pub fn plugins(&self) -> impl Iterator<Item = &PluginApproval> {
+        self.0.values().filter_map(|(_, setting)| match setting {
+            Some(Setting::Plugin(_, approval)) => approval.as_deref(),
+            _ => None,
+        })
+    }
+
+    pub fn plugin(&self, name: &str) -> Option<&PluginApproval> {
+        self.plugins()
+            .find(|approval| approval.service.name() == name)
+    }
+
+    /// The options that an admin has set.
+    pub fn plugin_options(&self, service: &ServiceKey) -> BTreeMap<String, String> {
+        match self.get(&options_name(service)) {
+            Some(Setting::PluginOptions(_, options)) => options.clone(),
+            _ => BTreeMap::new(),
+        }
+    }
+
+    pub fn images(&self) -> Option<&ImagePolicy> {
+        match self.get("images")? {
+            Setting::Images(policy) => policy.as_ref(),
+            _ => None,
+        }
+    }
+
     pub(super) fn get(&self, name: &str) -> Option<&Setting> {
         self.0.get(name)?.1.as_ref()
     }
@@ -98,4 +134,8 @@ impl FromIterator<Setting> for Settings {
                 .collect(),
         )
     }
+}
+
+fn options_name(service: &ServiceKey) -> String {
+    format!("options-{}.{}", service.namespace(), service.name())
 }

@@ -7,6 +7,7 @@ mod files;
 mod health;
 mod job;
 mod placement;
+mod plugin;
 mod pod;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -167,6 +168,8 @@ pub enum SpecFault {
     BadAutoscale(String),
     #[error("{0}")]
     BadPod(String),
+    #[error("{0}")]
+    BadPlugin(String),
     #[error(
         "container options do not apply to a host process; say 'runtime: docker', or remove them"
     )]
@@ -219,6 +222,7 @@ pub fn check_spec(spec: &ServiceSpec) -> Result<(), SpecFault> {
     autoscale::check_autoscale(spec)?;
     container::check_container(spec)?;
     pod::check_pod(spec)?;
+    plugin::check_plugin(spec)?;
     check_list("dependencies", spec.depends_on.len())?;
     check_stop(spec)
 }

@@ -42,6 +42,8 @@ mod namespace;
 mod openapi;
 mod operation;
 mod plan;
+mod plugin;
+mod plugin_call;
 mod project;
 mod rebalance;
 mod role;
@@ -127,6 +129,14 @@ pub use operation::{Empty, Operation, Right, Route, op};
 pub use plan::{
     DeployPlan, OustedReplica, PlannedChange, PlannedService, PlannedSlot, PlannedStep,
     PlannedVolume,
+};
+pub use plugin::{
+    EnablePluginRequest, PermitImagesRequest, PermittedImages, PluginCalls, PluginDetail,
+    PluginList, PluginOptionsRequest, PluginSummary,
+};
+pub use plugin_call::{
+    MonitorBatch, MonitorLine, MonitorLosses, MonitorUsage, PluginStatus, Review, ReviewAnswer,
+    ReviewedService, SchedulerAnswer, SchedulerOffer, SchedulerOffers,
 };
 pub use project::{
     ARCHIVE_TYPE, AnswerChoice, ChangedSecrets, DeployedItem, DeployedProject, FileFault,

@@ -47,6 +47,13 @@ operations!(describe);
 pub fn openapi() -> Value {
     let mut document = Document::default();
     add_all(&mut document);
+    // Nodes exchange these with plugins, so no route has them.
+    document.schema::<Review>();
+    document.schema::<ReviewAnswer>();
+    document.schema::<MonitorBatch>();
+    document.schema::<PluginStatus>();
+    document.schema::<SchedulerOffers>();
+    document.schema::<SchedulerAnswer>();
     json!({
         "openapi": "3.1.0",
         "info": {

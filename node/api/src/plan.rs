@@ -14,6 +14,9 @@ pub struct DeployPlan {
     /// The error that the deploy gets unless it sets `share_data`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub question: Option<crate::ErrorBody>,
+    /// Warnings of admission.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub notes: Vec<String>,
 }
 
 /// The planned changes to one service.

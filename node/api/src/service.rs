@@ -142,6 +142,9 @@ pub struct DeployResponse {
     pub changed: bool,
     /// The services, in request order.
     pub services: Vec<DeployedService>,
+    /// Warnings of admission.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub notes: Vec<String>,
 }
 
 /// A service after a deploy.

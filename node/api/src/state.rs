@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use dunlin_model::{ItemKey, ItemKind, Queue, Quota, Rebalancing, ServiceKey, ServiceSpec};
+use dunlin_model::{
+    ImagePolicy, ItemKey, ItemKind, Queue, Quota, Rebalancing, ServiceKey, ServiceSpec,
+};
 use serde::{Deserialize, Serialize};
 
 /// The desired state of a cluster, without the settings of nodes and members. It holds secrets in plain text.
@@ -20,6 +22,13 @@ pub struct SavedState {
     /// The settings of queues.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub queues: BTreeMap<String, Queue>,
+    /// The list of permitted images.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub images: Option<ImagePolicy>,
+    /// The options that admins have set, by plugin.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[cfg_attr(feature = "openapi", schema(value_type = BTreeMap<String, BTreeMap<String, String>>))]
+    pub plugin_options: BTreeMap<ServiceKey, BTreeMap<String, String>>,
 }
 
 /// A service.

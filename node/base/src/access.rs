@@ -109,7 +109,16 @@ impl Directory {
         self.activity().last_use.insert(id, wall_millis());
         self.changed.notify_one();
         let author = format!("{name} ({role})");
-        Ok(Caller::certified(id, role).named(author))
+        Ok(self.key_holder(id, role).named(author))
+    }
+
+    /// The holder of a key that was found to have this role.
+    pub fn key_holder(&self, key: PublicKey, role: Role) -> Caller {
+        Caller::certified(key, role).guarding_plugins(&self.view.borrow().trust.settings, true)
+    }
+
+    pub fn subscribe(&self) -> watch::Receiver<AccessView> {
+        self.view.subscribe()
     }
 
     pub(crate) fn note_unrecorded(&self, key: PublicKey, chain: &Chain) {

@@ -89,7 +89,7 @@ fn role(authority: &dyn Authority, client: &Presented, now: Seconds) -> Result<C
         );
     }
     match verified.role() {
-        Some(role) => Ok(Caller::certified(client.key, role.clone())),
+        Some(role) => Ok(authority.directory().key_holder(client.key, role.clone())),
         None => Err("your certificate is not a user certificate".to_owned()),
     }
 }

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use dunlin_api::routes::Segments as _;
 use dunlin_api::{ErrorBody, ErrorCode, Operation, Right};
-use dunlin_state::desired::{Command, GrantKind, RolloutChange, TrustCommand};
+use dunlin_state::desired::{Command, GrantKind, RolloutChange, Settings, TrustCommand};
 use dunlin_state::model::{EntryValue, GitRecord, ServiceKey, ServiceSpec};
 use dunlin_trust::{Namespaces, PublicKey, Role};
 use futures::stream::BoxStream;
@@ -23,6 +23,10 @@ pub struct Caller {
     author: String,
     rights: Rights,
     key: Option<PublicKey>,
+    /// The enabled plugins, unless the caller is an admin. Whoever changes their namespaces could take their rights.
+    plugins: Vec<ServiceKey>,
+    /// Whether admission plugins have allowed the whole change of which this caller proposes parts.
+    pub(crate) is_admitted: bool,
 }
 
 #[derive(Debug, Clone)]
@@ -80,6 +84,8 @@ impl Caller {
             author,
             rights,
             key,
+            plugins: Vec::new(),
+            is_admitted: false,
         }
     }
 
@@ -89,19 +95,47 @@ impl Caller {
     }
 
     pub fn certified(key: PublicKey, role: Role) -> Self {
+        let author = format!("{} ({role})", key.short());
         Self {
-            author: format!("{} ({role})", key.short()),
-            rights: Rights::Role(role),
             key: Some(key),
+            ..Self::keyless(author, Rights::Role(role))
         }
     }
 
     /// A caller without any rights; `reason` says why.
     pub fn anonymous(key: Option<PublicKey>, reason: impl Into<String>) -> Self {
         Self {
-            author: "nobody".to_owned(),
-            rights: Rights::None(reason.into()),
             key,
+            ..Self::keyless("nobody".to_owned(), Rights::None(reason.into()))
+        }
+    }
+
+    /// Keeps a caller out of the namespaces of enabled plugins, unless it is an admin and its node may be one.
+    pub(crate) fn guarding_plugins(mut self, settings: &Settings, may_be_admin: bool) -> Self {
+        let is_admin =
+            may_be_admin && matches!(self.rights, Rights::Local | Rights::Role(Role::Admin));
+        self.plugins = settings
+            .plugins()
+            .filter(|_| !is_admin)
+            .map(|approval| approval.service.clone())
+            .collect();
+        self
+    }
+
+    fn check_plugins(&self, namespace: &str) -> Result<(), Failure> {
+        match self
+            .plugins
+            .iter()
+            .find(|plugin| plugin.namespace() == namespace)
+        {
+            Some(plugin) => Err(Failure::new(
+                ErrorCode::Forbidden,
+                format!(
+                    "only admins may change namespace '{namespace}' while its plugin {} is enabled",
+                    plugin.name()
+                ),
+            )),
+            None => Ok(()),
         }
     }
 
@@ -164,7 +198,7 @@ impl Caller {
             Rights::ImageTrigger(_) | Rights::GitRecords | Rights::Login | Rights::None(_) => false,
         };
         match allowed {
-            true => Ok(()),
+            true => self.check_plugins(namespace),
             false => Err(self.refuse(&format!("change namespace '{namespace}'"))),
         }
     }
@@ -207,7 +241,7 @@ impl Caller {
                     ..
                 },
                 Rights::ImageTrigger(own),
-            ) if service == own => return Ok(()),
+            ) if service == own => return self.check_plugins(own.namespace()),
             (
                 Command::PutItem { item, .. } | Command::RemoveItem { item, .. },
                 Rights::GitRecords,
@@ -366,9 +400,8 @@ impl SavedCaller {
             None => Rights::Local,
         };
         Caller {
-            author: self.author,
-            rights,
             key,
+            ..Caller::keyless(self.author, rights)
         }
     }
 }

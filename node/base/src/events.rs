@@ -165,6 +165,22 @@ impl EventLog {
         })
     }
 
+    /// The position after the newest event.
+    pub fn end(&self) -> Cursor {
+        self.cursor(&lock(&self.recent))
+    }
+
+    /// Advances a cursor of this log. Returns the events after it, and the number of those that are no longer in memory.
+    pub fn take(&self, cursor: &mut Cursor) -> (Vec<EventRecord>, u64) {
+        let Past { read, records } = self.follow(&PastQuery {
+            after: Some(*cursor),
+            since: 0,
+        });
+        let lost = read.next.saturating_sub(cursor.next + records.len() as u64);
+        *cursor = read;
+        (records, lost)
+    }
+
     /// The events in memory after the query's cursor.
     fn follow(&self, query: &PastQuery) -> Past {
         let recent = lock(&self.recent);

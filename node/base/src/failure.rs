@@ -39,7 +39,7 @@ impl From<Unanswered> for Failure {
             Unanswered::Outdated(_) => {
                 return Self(ErrorBody::new(ErrorCode::Conflict, message).with_hint("try again"));
             }
-            Unanswered::Forbidden(body) => return Self(body),
+            Unanswered::Forbidden(body) | Unanswered::NotAdmitted(body) => return Self(body),
             Unanswered::Closing => ErrorCode::Unavailable,
             Unanswered::Busy => ErrorCode::Busy,
             Unanswered::Slow => ErrorCode::NotDurable,

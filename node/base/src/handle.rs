@@ -1,13 +1,17 @@
 //! The handle through which the rest of the daemon talks to the engine.
 
+mod admission;
+
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use dunlin_api::{DeployRequest, ErrorBody, KnownProject};
 use dunlin_core::engine::Engine;
 use dunlin_core::handover::Change;
 use dunlin_core::io::{ReportPart, VolumeEvent};
+use dunlin_core::schedulers;
 use dunlin_runtime::MemberAddresses;
 use dunlin_state::desired::{Command, Desired, Rejection, check_commands};
 use dunlin_state::model::{Load, Problem, ServiceKey, StandbyCopy, UncheckedTag};
@@ -18,6 +22,8 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::Caller;
 use crate::rights::NotAllowed;
+
+pub use admission::{Admission, Reviewer, redacted};
 
 /// Capacity of the request queue. The engine answers within milliseconds; a longer queue would only hide a stall.
 pub const QUEUE: usize = 256;
@@ -55,6 +61,7 @@ pub enum Request {
         id: u64,
         delivered: bool,
     },
+    Scheduled(schedulers::Answer),
     Join(SocketAddr),
     /// The address at which other nodes reach this node has changed.
     Moved(SocketAddr),
@@ -140,6 +147,8 @@ pub enum Unanswered {
     NotAllowed(Box<NotAllowed>),
     #[error("{}", .0.message)]
     Forbidden(ErrorBody),
+    #[error("{}", .0.message)]
+    NotAdmitted(ErrorBody),
     #[error(transparent)]
     Rejected(#[from] Rejection),
 }
@@ -148,7 +157,9 @@ pub enum Unanswered {
 pub struct EngineHandle {
     requests: mpsc::Sender<Request>,
     /// Held from the check of a confined caller's change to its write. Concurrent changes could together exceed a share.
-    confined: std::sync::Arc<tokio::sync::Mutex<()>>,
+    confined: Arc<tokio::sync::Mutex<()>>,
+    /// Weak, because the reviewer has a handle itself.
+    reviewer: Arc<OnceLock<Weak<dyn Reviewer>>>,
 }
 
 impl MemberAddresses for EngineHandle {
@@ -161,7 +172,14 @@ impl EngineHandle {
     pub fn new() -> (Self, mpsc::Receiver<Request>) {
         let (requests, queue) = mpsc::channel(QUEUE);
         let confined = Default::default();
-        (Self { requests, confined }, queue)
+        (
+            Self {
+                requests,
+                confined,
+                reviewer: Arc::default(),
+            },
+            queue,
+        )
     }
 
     /// Changes the desired state. Returns once the change is durable on this node, with whether anything changed.
@@ -185,6 +203,7 @@ impl EngineHandle {
             .iter()
             .try_for_each(|command| caller.may_propose(command));
         allowed.map_err(|refusal| Unanswered::Forbidden(refusal.0))?;
+        self.admit(caller, &commands, false).await?;
         let _alone;
         if caller.confined().is_some() {
             _alone = self.confined.lock().await;
@@ -273,6 +292,10 @@ impl EngineHandle {
 
     pub fn notified(&self, id: u64, delivered: bool) -> Result<(), Unanswered> {
         self.send(Request::Notified { id, delivered })
+    }
+
+    pub fn scheduled(&self, answer: schedulers::Answer) -> Result<(), Unanswered> {
+        self.send(Request::Scheduled(answer))
     }
 
     pub fn join(&self, address: SocketAddr) -> Result<(), Unanswered> {

@@ -43,6 +43,8 @@ pub enum Question {
     FloatingAddress,
     /// Has the node poll a git repository now.
     PollRepository,
+    /// How the node's calls of a plugin have gone.
+    PluginCalls,
 }
 
 #[derive(Debug, Error)]

@@ -122,7 +122,7 @@ fn deed(key: &str, is_confined: bool) -> String {
         }
         (Some("trust"), Some("grant" | "ended")) => return "change users and tokens".to_owned(),
         (Some("trust"), Some("setting")) => {
-            return "admit, upgrade or configure hosts, or set queues".to_owned();
+            return "admit, upgrade or configure hosts, or set queues, plugins and permitted images".to_owned();
         }
         (Some("trust"), Some("revoked")) => return "remove members".to_owned(),
         (Some("trust"), _) => return "change what members may do".to_owned(),

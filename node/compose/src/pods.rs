@@ -176,10 +176,12 @@ fn of_whole_replica(
         ("rules for traffic", traffic != usual.traffic),
         ("update_config", written.has_update),
         (
-            "singleton, follow or secret_signal",
+            "singleton, follow, plugin, scheduler or secret_signal",
             spec.policy.is_strict()
                 || spec.policy.chooses_voters
                 || spec.policy.follow_ms.is_some()
+                || spec.policy.plugin.is_some()
+                || spec.policy.scheduler.is_some()
                 || spec.secret_signal.is_some(),
         ),
     ];

@@ -1,5 +1,7 @@
 //! A service's policy: its priority among other services, and its behaviour when its node is isolated.
 
+mod plugin;
+
 use dunlin_state::model::{NodeId, Policy, TagRange, check_label, is_volume_name};
 
 use super::read::View;
@@ -15,6 +17,8 @@ pub(super) fn read(report: &mut Report, name: &str, field: &View<'_>, policy: &m
             policy.stop_isolated_after_ms = report.parsed(field, isolation).unwrap_or_default();
         }
         "queue" => policy.queue = report.parsed(field, queue),
+        "plugin" => policy.plugin = Some(Box::new(plugin::read(report, field))),
+        "scheduler" => policy.scheduler = report.line(field).map(str::to_owned),
         "preemptible" => policy.preemptible = report.flag(field) == Some(true),
         "rebalance" => policy.rebalance = report.flag(field),
         "together" => policy.apart = report.flag(field) == Some(false),

@@ -31,7 +31,7 @@ pub use deploy::{
     ROLLBACK_CONFIG, UPDATE_CONFIG,
 };
 pub use http::HTTP;
-pub use own::{FOLLOW, HOOK, HOOKS, JOB, SCHEDULE, SERVICE_DUNLIN, SINGLETON, SPLIT};
+pub use own::{FOLLOW, HOOK, HOOKS, JOB, PLUGIN, SCHEDULE, SERVICE_DUNLIN, SINGLETON, SPLIT};
 pub use preferences::{PREFERENCE, PREFERRED, SPREAD, WEIGHTS};
 pub use service::SERVICE;
 pub use top::{
@@ -164,6 +164,7 @@ pub const SECTIONS: &[Section] = &[
     HTTP_CHECK,
     HTTP,
     FOLLOW,
+    PLUGIN,
     SINGLETON,
     SPLIT,
     AUTOSCALE,

@@ -21,7 +21,7 @@ use crate::commitments::lease::Memory;
 use crate::placement::Sample;
 use crate::secrets::{Answer, Order};
 use crate::wire::PeerMessage;
-use crate::{alerts, auction, handover};
+use crate::{alerts, auction, handover, schedulers};
 pub use runtime::{
     Adopted, Expected, NeededFiles, Obstacle, Probe, ProbeId, ProbeOrder, Running, RuntimeCommand,
     RuntimeEvent, SidecarProbe, Workload, WorkloadId,
@@ -167,6 +167,8 @@ pub enum Input {
     ClosedPorts(Vec<ClosedPort>),
     /// Problems that this node has detected locally, for the node that sends alerts.
     Problems(Vec<Problem>),
+    /// The answer to [`Effect::Offer`].
+    Scheduled(schedulers::Answer),
     /// The answer to [`Effect::Notify`].
     Notified {
         id: u64,
@@ -239,6 +241,8 @@ pub enum Effect {
     Secret(Order),
     /// Deliver a message to a receiver of alerts; answered by [`Input::Notified`].
     Notify(Box<alerts::Message>),
+    /// Send an offer to the service's scheduler; answered by [`Input::Scheduled`] with this id. Losing it is harmless.
+    Offer(u64, Box<schedulers::Offer>),
     /// A step in transferring data to another node; answered by [`Input::Handover`].
     Handover(handover::Task),
     /// State that readers see has changed: publish new views.

@@ -5,6 +5,7 @@
 //! `replicas`. [`planning`] makes the same decisions without effects. The daemon and the simulator run the same engine;
 //! nothing here reads a clock, opens a socket or uses its own source of randomness.
 
+pub mod admission;
 pub mod alerts;
 pub mod auction;
 pub mod cluster;
@@ -21,6 +22,7 @@ pub mod placement;
 pub mod planning;
 mod queues;
 mod replicas;
+pub mod schedulers;
 pub mod secrets;
 pub mod services;
 mod timers;

@@ -105,6 +105,7 @@ fn reason(obstacle: Obstacle, key: &ServiceKey, view: &ClusterView) -> String {
         Obstacle::None => "it is about to start".to_owned(),
         Obstacle::Evicting => "other replicas are stopped to make room for it".to_owned(),
         Obstacle::Maximum(resource) => format!("the queue is at its maximum of {resource}"),
+        Obstacle::Scheduler => "its scheduler has accepted no offer yet".to_owned(),
         Obstacle::Behind => "an earlier run goes first".to_owned(),
         Obstacle::Collecting(node) => {
             format!("it gets the room that becomes free on {}", view.name(node))
@@ -201,6 +202,10 @@ pub(crate) fn needs_release(command: &Command) -> Option<&'static str> {
             Some("the parameters, instant or order of a run")
         }
         Command::Trust(TrustCommand::Set(Setting::Queue(_, Some(_)))) => Some("queues"),
+        Command::Trust(TrustCommand::Set(Setting::Plugin(_, Some(_)))) => Some("plugins"),
+        Command::Trust(TrustCommand::Set(Setting::Images(Some(_)))) => {
+            Some("the list of permitted images")
+        }
         Command::Deploy { spec, .. } => match spec.job.as_deref()? {
             job if job.gang => Some("'gang'"),
             job => job.concurrency.map(|_| "'concurrency'"),

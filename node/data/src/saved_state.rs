@@ -6,11 +6,12 @@ use data_encoding::BASE64;
 use dunlin_api::{ErrorBody, ErrorCode, SavedItem, SavedService, SavedState};
 use dunlin_base::Caller;
 use dunlin_base::handle::EngineHandle;
+use dunlin_core::admission::forbidden_by;
 use dunlin_core::engine::Engine;
 use dunlin_runtime::SecretVault;
 use dunlin_state::desired::{Command, Desired, MAX_COMMANDS, NewItem, Setting, TrustCommand};
 use dunlin_state::model::{
-    BACKUP_TARGETS, Failover, ItemKey, ItemKind, Rebalancing, ServiceSpec, Standby,
+    BACKUP_TARGETS, Failover, ItemKey, ItemKind, Plugin, Rebalancing, ServiceSpec, Standby,
 };
 
 use crate::targets::RECOVERY;
@@ -45,6 +46,13 @@ pub(crate) fn gather(engine: &Engine) -> SavedState {
         services: services.collect(),
         items: items
             .filter(|item| ![BACKUP_TARGETS, RECOVERY].contains(&item.name.namespace()))
+            .collect(),
+        images: desired.trust.settings.images().cloned(),
+        plugin_options: desired
+            .services
+            .keys()
+            .map(|key| (key.clone(), desired.trust.settings.plugin_options(key)))
+            .filter(|(_, options)| !options.is_empty())
             .collect(),
         quotas: BTreeMap::clone(&desired.quotas),
         queues: queues
@@ -95,10 +103,44 @@ pub(crate) fn items(
             ))));
         }
     }
+    commands.extend(
+        policies(desired, state)?
+            .into_iter()
+            .map(|setting| Command::Trust(TrustCommand::Set(setting))),
+    );
     if desired.rebalancing == Rebalancing::default() && state.rebalancing != desired.rebalancing {
         commands.push(Command::SetRebalancing(state.rebalancing));
     }
     Ok(commands)
+}
+
+/// The options of plugins and the list of permitted images, unless the cluster has its own.
+fn policies(desired: &Desired, state: &SavedState) -> Result<Vec<Setting>, ErrorBody> {
+    let (settings, mut all) = (&desired.trust.settings, Vec::new());
+    let invalid = |why| ErrorBody::new(ErrorCode::Invalid, why);
+    for (plugin, options) in state
+        .plugin_options
+        .iter()
+        .filter(|(plugin, _)| settings.plugin_options(plugin).is_empty())
+    {
+        Plugin::check_options(options).map_err(invalid)?;
+        all.push(Setting::PluginOptions(plugin.clone(), options.clone()));
+    }
+    if let Some(policy) = state
+        .images
+        .as_ref()
+        .filter(|_| settings.images().is_none())
+    {
+        policy.check().map_err(invalid)?;
+        if let Some(why) = forbidden_by(policy, desired, |_| true).first() {
+            return Err(invalid(format!(
+                "the saved list of permitted images forbids a present service: {why}"
+            ))
+            .with_hint("first set a list for all services with `dunlin image permit`"));
+        }
+        all.push(Setting::Images(Some(policy.clone())));
+    }
+    Ok(all)
 }
 
 fn put(vault: &SecretVault, item: &SavedItem) -> Result<Command, ErrorBody> {
@@ -194,4 +236,13 @@ pub(crate) async fn propose(
         commands = rest;
     }
     Ok(())
+}
+
+/// A plugin comes back disabled: until it runs, it would refuse the rest of the recovery.
+pub(crate) fn plugin_note(SavedService { service, spec, .. }: &SavedService) -> Option<String> {
+    spec.policy.plugin.as_ref().map(|_| {
+        format!(
+            "the plugin {service} is disabled until an admin runs `dunlin plugin enable {service}`"
+        )
+    })
 }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use dunlin_api::{ErrorCode, Right};
 use dunlin_base::streams::Stream;
 use dunlin_base::{Answer, Failure};
-use dunlin_state::model::NodeId;
+use dunlin_state::model::{NodeId, PluginKind};
 use dunlin_swarm::{Cluster, Filters, invalid, read_time};
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use http_body_util::combinators::{BoxBody, UnsyncBoxBody};
@@ -151,13 +151,39 @@ impl Exchange {
             ),
             false => caller.check(Right::Everywhere, None).is_ok(),
         };
-        if *has_engine || may_deploy().await {
+        if *has_engine {
             return Ok(());
+        }
+        if may_deploy().await {
+            return self.check_admission().await;
         }
         let text = format!(
             "{} may not use this node's container engine: that takes access to its socket, or the role 'admin' or 'operator'",
             caller.author()
         );
+        Err(Failure::new(ErrorCode::Forbidden, text))
+    }
+
+    /// What the engine starts by itself has no specification that admission could check.
+    async fn check_admission(&self) -> Answer<()> {
+        let (services, caller) = (&self.front.services, &self.access.caller);
+        let settings = &services.authority.directory.view().trust.settings;
+        let is_checked = settings.images().is_some()
+            || settings
+                .plugins()
+                .any(|one| one.plugin.kind == PluginKind::Admission);
+        let is_admin = async || match caller.is_local() {
+            true => services
+                .engine
+                .ask(dunlin_base::nodes::own_role)
+                .await
+                .is_ok_and(|role| role == "admin"),
+            false => caller.check(Right::Admin, None).is_ok(),
+        };
+        if !is_checked || is_admin().await {
+            return Ok(());
+        }
+        let text = "this cluster checks what is deployed, so only admins use a node's container engine; create a service instead";
         Err(Failure::new(ErrorCode::Forbidden, text))
     }
 

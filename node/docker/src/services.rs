@@ -158,11 +158,12 @@ async fn write(
             Call::new(caller, (), Empty {}, plan.request)?,
         )
         .await;
-        deployed.map_err(|Failure(body)| match body.code {
+        let deployed = deployed.map_err(|Failure(body)| match body.code {
             ErrorCode::SharedData => body.with_hint("add the label dunlin.share-data=true if the program shares its files with others of its kind"),
             _ => body,
         })?;
         warnings.extend(plan.warnings);
+        warnings.extend(deployed.notes);
         Ok(Some(warnings).filter(|all| !all.is_empty()))
     };
     exchange

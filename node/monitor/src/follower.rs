@@ -33,7 +33,8 @@ const SAVE_EVERY: Duration = Duration::from_secs(30);
 
 #[derive(Debug)]
 pub(crate) struct Follower {
-    path: PathBuf,
+    /// Where the positions are saved, if they are.
+    path: Option<PathBuf>,
     places: BTreeMap<SlotId, Place>,
     /// The replica that each container belongs to.
     replicas: BTreeMap<SlotId, SlotId>,
@@ -66,9 +67,19 @@ impl Follower {
         let text = fs::read(&path).ok();
         let places = text.and_then(|text| serde_json::from_slice::<Vec<_>>(&text).ok());
         Self {
-            path,
+            path: Some(path),
             is_new: places.is_none(),
             places: places.unwrap_or_default().into_iter().collect(),
+            ..Self::from_now()
+        }
+    }
+
+    /// Skips the existing lines, and saves nothing.
+    pub(crate) fn from_now() -> Self {
+        Self {
+            path: None,
+            is_new: true,
+            places: BTreeMap::new(),
             turns: BTreeMap::new(),
             replicas: BTreeMap::new(),
             saved: Instant::now(),
@@ -84,7 +95,7 @@ impl Follower {
 
     /// Deletes this follower's positions when it is no longer needed.
     pub(crate) fn end(self) {
-        let _none = fs::remove_file(&self.path);
+        let _none = self.path.map(fs::remove_file);
     }
 
     /// Reads the lines since the last accepted batch.
@@ -159,7 +170,10 @@ impl Follower {
 
     /// Saves the positions.
     pub(crate) async fn save(&mut self) {
-        let (path, places) = (self.path.clone(), self.places.clone());
+        let Some(path) = self.path.clone() else {
+            return;
+        };
+        let places = self.places.clone();
         let written = tokio::task::spawn_blocking(move || write(&path, &places));
         if let Ok(Err(error)) | Err(error) = written.await.map_err(io::Error::other) {
             tracing::warn!(%error, "lines of logs may be sent again after a restart");

@@ -10,9 +10,11 @@ mod reach;
 mod shipping;
 
 use std::ops::Deref;
+use std::sync::Arc;
 
 use dunlin_base::Context;
 use dunlin_ingress::Traffic;
+use dunlin_plugins::Plugins;
 use tokio_util::sync::CancellationToken;
 
 use crate::history::History;
@@ -23,6 +25,7 @@ pub struct Monitor {
     context: Context,
     pub traffic: Traffic,
     pub history: History,
+    pub plugins: Arc<Plugins>,
     /// The log targets to which delivery is failing.
     unshipped: Unshipped,
 }
@@ -40,6 +43,7 @@ impl Monitor {
         Self {
             history: History::open(&context.info.data_dir),
             unshipped: Unshipped::default(),
+            plugins: Plugins::new(context.clone(), traffic.routes.clone()),
             traffic,
             context,
         }
@@ -50,6 +54,8 @@ impl Monitor {
             self.events.keep(stop.clone()),
             alerts::watch(self.clone(), stop.clone()),
             shipping::run(self.clone(), stop.clone()),
+            stop.clone()
+                .run_until_cancelled_owned(shipping::monitors::run(self.clone())),
             history::record(self.clone(), stop)
         );
     }

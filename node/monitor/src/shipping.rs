@@ -3,7 +3,9 @@
 //! Each node ships its own logs. Lines count as sent once the target has accepted them. Until then the node retries,
 //! and the logs on disk are the buffer ([`crate::follower`]).
 
+mod backlog;
 mod formats;
+pub(crate) mod monitors;
 mod syslog;
 #[cfg(test)]
 mod tests;

@@ -1,7 +1,10 @@
 //! The cluster's settings, one page for each subject.
 
+mod plugins;
+
 use dunlin_api::{
-    Access, AlertReceiver, BackupTarget, ErrorBody, HttpProxyRoute, ItemSummary, Repository,
+    Access, AlertReceiver, BackupTarget, ErrorBody, HttpProxyRoute, ItemSummary, PermittedImages,
+    PluginSummary, Repository,
 };
 use dunlin_model::{AcmeSetting, PanelSite, RegistryLogin};
 use maud::{Markup, html};
@@ -32,6 +35,11 @@ pub enum Section {
     Registries(Vec<ItemSummary>),
     Receivers(Vec<AlertReceiver>),
     Backups(Vec<BackupTarget>),
+    Plugins {
+        all: Vec<PluginSummary>,
+        images: PermittedImages,
+        is_admin: bool,
+    },
     Webhooks {
         hooked: Vec<String>,
         services: Vec<String>,
@@ -49,7 +57,7 @@ pub struct Settings {
 
 impl Settings {
     /// The last segment of each page's path, and its title.
-    pub const PAGES: [(&str, &str); 8] = [
+    pub const PAGES: [(&str, &str); 9] = [
         ("people", "People"),
         ("tokens", "Tokens"),
         ("hosts", "Waiting hosts"),
@@ -58,6 +66,7 @@ impl Settings {
         ("receivers", "Alert receivers"),
         ("backups", "Backup targets"),
         ("webhooks", "Webhooks"),
+        ("plugins", "Plugins"),
     ];
 
     pub fn page(&self, frame: &Frame) -> Markup {
@@ -80,6 +89,7 @@ impl Settings {
                 Ok(Section::Registries(logins)) => { (self.registries(logins, frame)) },
                 Ok(Section::Receivers(receivers)) => { (self.receivers(receivers, frame)) },
                 Ok(Section::Backups(targets)) => { (self.backups(targets, frame)) },
+                Ok(Section::Plugins { all, images, is_admin }) => { (plugins::page(all, images, *is_admin, frame)) },
                 Ok(Section::Webhooks { hooked, services, repositories }) => { (self.webhooks(hooked, services, repositories, frame)) },
             }
         };

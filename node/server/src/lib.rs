@@ -20,6 +20,7 @@ use dunlin_images::Images;
 use dunlin_ingress::http_proxy::Certificates;
 use dunlin_members::Members;
 use dunlin_monitor::Monitor;
+use dunlin_plugins::Plugins;
 use dunlin_services::Services;
 
 pub struct Subjects {
@@ -41,4 +42,4 @@ macro_rules! subjects {
     )*};
 }
 
-subjects! { Services: services, Data: services.data, Images: services.images, Members: members, Monitor: monitor, Docker: docker }
+subjects! { Services: services, Data: services.data, Images: services.images, Members: members, Monitor: monitor, Plugins: monitor.plugins, Docker: docker }

@@ -1,5 +1,7 @@
 //! The listener for local users: a Unix socket. See [`super::local`] for access control.
 
+mod plugins;
+
 use std::net::SocketAddr;
 use std::os::unix::fs::{FileTypeExt as _, PermissionsExt as _};
 use std::os::unix::net::UnixStream as StdUnixStream;
@@ -11,6 +13,7 @@ use std::{fs, io};
 use dunlin_base::Caller;
 use dunlin_base::authority::Authority;
 use dunlin_lb::publish::Sockets;
+use dunlin_plugins::replicas::attend_all;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use thiserror::Error;
@@ -133,6 +136,11 @@ impl ApiServer {
         let scraped = serve_scrapes(scrapes, Arc::clone(&subjects), stop.clone());
         let context = &subjects.services;
         let api = crate::v1::router(Arc::clone(&subjects));
+        let plugins = attend_all(
+            Arc::clone(&subjects.monitor.plugins),
+            plugins::server(api.clone()),
+        );
+        let plugins = stop.clone().run_until_cancelled_owned(plugins);
         let router = api.clone().merge(panel::router(context.clone(), api));
         let http_proxy = subjects.monitor.traffic.http_proxy.clone();
         if let Some(http_proxy) = &http_proxy {
@@ -148,7 +156,7 @@ impl ApiServer {
         let docker = stop
             .clone()
             .run_until_cancelled_owned(futures::future::OptionFuture::from(docker));
-        let local = async { tokio::join!(local, scraped, upkeep, docker) };
+        let local = async { tokio::join!(local, scraped, upkeep, docker, plugins) };
         let ended = match remote {
             Some((remote, authority)) => {
                 let remote = remote.serve(router, authority, stop);

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use axum::body::Body;
 use axum::extract::{Query, RawPathParams, Request, State};
-use axum::http::{Method, StatusCode, header};
+use axum::http::{HeaderMap, Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodFilter, MethodRouter, get, on};
 use axum::{Extension, Json, RequestExt as _, Router};
@@ -14,6 +14,7 @@ use dunlin_api::{
     Right, op,
 };
 use dunlin_base::{Answer, ByteStream, Call, Caller, Failure};
+use dunlin_trust::Token;
 use futures::TryStreamExt as _;
 use futures::future::BoxFuture;
 
@@ -217,4 +218,16 @@ fn no_route(caller: &Caller, request: &Request, method: Option<&Method>) -> Resp
     };
     let refusal = caller.check(Right::Read, None).err();
     failed(refusal.unwrap_or_else(|| Failure::new(ErrorCode::NoSuchRoute, text)))
+}
+
+pub(crate) fn bearer(headers: &HeaderMap) -> Option<Token> {
+    let (scheme, token) = headers
+        .get(header::AUTHORIZATION)?
+        .to_str()
+        .ok()?
+        .split_once(' ')?;
+    token
+        .parse()
+        .ok()
+        .filter(|_| scheme.eq_ignore_ascii_case("bearer"))
 }

@@ -29,6 +29,7 @@ pub(crate) async fn plan_of(
 ) -> Result<DeployPlan, Failure> {
     backups::check_deploy(&context.data, &commands).await?;
     let question = scaling::shared_data(context, &commands).await?;
+    let notes = context.engine.admit(caller, &commands, true).await?.notes;
     let confined = caller.confined().is_some();
     let services = context
         .engine
@@ -42,7 +43,11 @@ pub(crate) async fn plan_of(
         })
         .await?
         .map_err(Unanswered::Rejected)?;
-    Ok(DeployPlan { services, question })
+    Ok(DeployPlan {
+        services,
+        question,
+        notes,
+    })
 }
 
 fn show(engine: &Engine, plan: ServicePlan) -> PlannedService {

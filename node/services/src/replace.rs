@@ -7,7 +7,7 @@ use dunlin_api::{
     DeployReport, DeployedService, Empty, ErrorBody, ErrorCode, ReplaceRequest, TeardownRequest,
     VolumeInheritance, VolumeTarget, op,
 };
-use dunlin_base::handle::{Assumed, Unanswered};
+use dunlin_base::handle::{Admission, Assumed, Unanswered};
 use dunlin_base::views::{self, rollouts};
 use dunlin_base::{Answer, Call, Caller, Failure};
 use dunlin_core::engine::Engine;
@@ -71,9 +71,11 @@ pub(crate) async fn write(
         .iter()
         .map(|one| one.service.clone());
     let keys: Vec<ServiceKey> = all.collect();
+    let commands = units.concat();
+    let Admission { caller, notes } = &context.engine.admit(caller, &commands, false).await?;
     let entry = context.pending.take_turn(&keys, &request.stops).await?;
     wait_for_removed_writers(context, request).await?;
-    let commands = units.concat();
+
     if !request.deploy.share_data {
         scaling::keep_apart(context, &commands).await?;
     }
@@ -91,7 +93,12 @@ pub(crate) async fn write(
     Ok(DeployReport {
         changed,
         services: after_deploy(context, caller, keys).await?,
-        notes: request.copies.iter().map(copied).collect(),
+        notes: request
+            .copies
+            .iter()
+            .map(copied)
+            .chain(notes.clone())
+            .collect(),
     })
 }
 

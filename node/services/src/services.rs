@@ -24,6 +24,7 @@ pub async fn deploy(context: &Services, call: Call<op::Deploy>) -> Answer<Deploy
     Ok(DeployResponse {
         changed: report.changed,
         services: report.services,
+        notes: report.notes,
     })
 }
 

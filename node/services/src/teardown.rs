@@ -72,6 +72,14 @@ impl Teardown {
         for namespace in services.chain(items).chain(volumes) {
             caller.may_write(namespace)?;
         }
+        // A refusal must come before the first stage is stopped.
+        let stops = Vec::from_iter(
+            request
+                .services
+                .iter()
+                .flat_map(|key| set_running(key.clone(), false)),
+        );
+        context.engine.admit(caller, &stops, true).await?;
         let keys = request.services.clone();
         let revisions = context.engine.ask(move |engine| {
             let revision = |key: ServiceKey| match engine.desired().services.get(&key) {

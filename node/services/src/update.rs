@@ -80,6 +80,7 @@ async fn attempt(
         ..ReplaceRequest::default()
     };
     let report = replace::write(context, caller, &request, &units).await?;
+    notes.extend(report.notes);
     Ok(DeployReport { notes, ..report })
 }
 

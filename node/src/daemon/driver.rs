@@ -29,6 +29,7 @@ use dunlin_gossip::membership;
 use dunlin_gossip::net::{Control, ControlEvent, Datagram, DatagramSender, Reaches, TrustEvent};
 use dunlin_gossip::paths::Reach;
 use dunlin_gossip::replication::PersistId;
+use dunlin_plugins::offers::Numbered;
 use dunlin_runtime::Offer;
 use dunlin_runtime::secrets::SecretVault;
 use dunlin_server::peers::PeerRequest;
@@ -134,6 +135,7 @@ pub(crate) struct Driver {
     ports: LastingPorts,
     /// The queue of outgoing alert messages.
     alerts: Option<mpsc::Sender<Message>>,
+    offers: Option<mpsc::Sender<Numbered>>,
 }
 
 impl Driver {
@@ -165,6 +167,7 @@ impl Driver {
             numbers: ReplicaNumbers::new(dunlin_lb::publish::replica_listeners()),
             ports: LastingPorts::default(),
             alerts: None,
+            offers: None,
         };
         // Publish the recovered routes at once: a DNS query may already be waiting for this daemon.
         driver.publish_routes();
@@ -177,7 +180,12 @@ impl Driver {
         self.publish_routes();
     }
 
-    pub(super) fn notify_through(&mut self, alerts: mpsc::Sender<Message>) {
+    pub(super) fn notify_through(
+        &mut self,
+        alerts: mpsc::Sender<Message>,
+        offers: mpsc::Sender<Numbered>,
+    ) {
+        self.offers = Some(offers);
         self.alerts = Some(alerts);
     }
 
@@ -353,6 +361,7 @@ impl Driver {
             Request::Measured(samples) => self.input(Input::Measured(samples)),
             Request::Problems(problems) => self.input(Input::Problems(problems)),
             Request::Notified { id, delivered } => self.input(Input::Notified { id, delivered }),
+            Request::Scheduled(answer) => self.input(Input::Scheduled(answer)),
             Request::Join(address) => self.input(Input::Join(address)),
             Request::Moved(address) => self.input(Input::Moved(address)),
             Request::Leave => self.input(Input::Leave),

@@ -98,6 +98,9 @@ impl Entry {
             Effect::Secret(_) => {
                 self.kind("secret");
             }
+            Effect::Offer(id, offer) => {
+                self.kind("offer").value(&offer.service).number(*id);
+            }
             Effect::Notify(message) => {
                 self.kind("notify")
                     .value(&message.receiver)

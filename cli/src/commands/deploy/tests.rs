@@ -85,6 +85,7 @@ fn daemon(before: Before) -> FakeDaemon {
                     revision: "r".to_owned(),
                 });
                 Answer::json(&DeployResponse {
+                    notes: Vec::new(),
                     changed: true,
                     services: services.collect(),
                 })

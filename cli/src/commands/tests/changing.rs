@@ -39,6 +39,7 @@ fn growing(wanted: u32) -> FakeDaemon {
                 revision: "r1".into(),
             });
             return Answer::json(&DeployResponse {
+                notes: Vec::new(),
                 changed: true,
                 services: services.collect(),
             });
@@ -241,6 +242,7 @@ async fn run_does_not_overwrite() {
         "revision": "r"
     }]});
     let deployed = DeployResponse {
+        notes: Vec::new(),
         changed: true,
         services: vec![],
     };

@@ -79,6 +79,7 @@ fn example_plan() -> DeployPlan {
         refusals: vec![],
     };
     DeployPlan {
+        notes: Vec::new(),
         services: vec![changed, same],
         question: None,
     }

@@ -141,6 +141,46 @@ macro_rules! service_rows { ($($before:tt)*) => { $crate::operations! { $($befor
         json(target ServiceKey query GraphQuery) -> JobGraph,
         by dunlin_services::runs::graph, client job_graph;
 
+    /// Lists plugins.
+    Plugins: GET "/v1/plugins" in "plugins" needs Read,
+        json() -> PluginList,
+        by dunlin_plugins::manage::list, client plugins;
+
+    /// Shows a plugin, and how its calls have gone.
+    InspectPlugin: GET "/v1/plugins/{namespace}/{name}" in "plugins" needs ReadIn,
+        json(target ServiceKey) -> PluginDetail,
+        by dunlin_plugins::manage::inspect, client inspect_plugin;
+
+    /// Enables a plugin, or approves its changed declaration.
+    EnablePlugin: POST "/v1/plugins/{namespace}/{name}/enable" in "plugins" needs Admin,
+        json(target ServiceKey body EnablePluginRequest) -> ChangeResponse,
+        by dunlin_plugins::manage::enable, client enable_plugin;
+
+    /// Disables a plugin. Its service keeps running.
+    DisablePlugin: POST "/v1/plugins/{namespace}/{name}/disable" in "plugins" needs Admin,
+        json(target ServiceKey) -> ChangeResponse,
+        by dunlin_plugins::manage::disable, client disable_plugin;
+
+    /// Changes options of a plugin.
+    SetPluginOptions: POST "/v1/plugins/{namespace}/{name}/options" in "plugins" needs Admin,
+        json(target ServiceKey body PluginOptionsRequest) -> ChangeResponse,
+        by dunlin_plugins::manage::set_options, client set_plugin_options;
+
+    /// Shows the list of permitted images.
+    ShowPermittedImages: GET "/v1/permitted-images" in "plugins" needs Read,
+        json() -> PermittedImages,
+        by dunlin_plugins::images::show, client permitted_images;
+
+    /// Replaces the list of permitted images.
+    PermitImages: PUT "/v1/permitted-images" in "plugins" needs Admin,
+        json(body PermitImagesRequest) -> ChangeResponse,
+        by dunlin_plugins::images::permit, client permit_images;
+
+    /// Removes the list, which permits all images.
+    PermitAllImages: DELETE "/v1/permitted-images" in "plugins" needs Admin,
+        json() -> ChangeResponse,
+        by dunlin_plugins::images::permit_all, client permit_all_images;
+
     /// Lists queues with their shares and what waits in them.
     Queues: GET "/v1/queues" in "services" needs Read,
         json() -> QueueList,

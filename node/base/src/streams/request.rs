@@ -68,6 +68,12 @@ pub enum StreamRequest {
         parameters: Parameters,
     },
     Certificate(CertificateRequest),
+    /// Call a replica of a plugin; the request follows. Older releases close the stream.
+    Plugin {
+        replica: SlotId,
+        /// Only ask for its status, which works before it is enabled.
+        probe: bool,
+    },
     /// Connections to Docker's API. The sender's role is checked for each request. Older releases close the stream.
     Docker,
     /// A file of the present upgrade, from an offset on.
@@ -257,6 +263,7 @@ impl StreamRequest {
             | Self::Copy { .. }
             | Self::Program { .. }
             | Self::Docker
+            | Self::Plugin { .. }
             | Self::Certificate(_) => Member,
         }
     }

@@ -62,6 +62,14 @@ pub const SERVICE_DUNLIN: Section = Section {
             "the [queue](../guides/queues.md) in which it waits for room",
         ),
         yes(
+            "scheduler",
+            "the [plugin](../guides/plugins.md#schedulers) that chooses its nodes",
+        ),
+        yes(
+            "plugin",
+            "makes it a [plugin](../guides/plugins.md) that an admin can enable",
+        ),
+        yes(
             "preemptible",
             "its replicas may be stopped to return room that their queue has borrowed",
         ),
@@ -146,6 +154,33 @@ pub const FOLLOW: Section = Section {
         yes(
             "tag",
             "a range of versions such as `~1.4`, of which the service gets [the newest](../guides/images.md#newest-version)",
+        ),
+    ],
+};
+
+pub const PLUGIN: Section = Section {
+    path: "services.<name>.x-dunlin.plugin",
+    keys: &[
+        yes("kind", "`admission`, `monitor` or `scheduler`"),
+        yes("port", "the port of `expose` at which it answers HTTP"),
+        yes("description", "one line"),
+        yes("author", "one line"),
+        yes(
+            "options",
+            "names with their defaults, for `dunlin plugin set`",
+        ),
+        yes("rights", "a list of [rights](../guides/plugins.md#rights)"),
+        yes(
+            "timeout",
+            "the time limit of a call: 100ms to 10s, default 2s",
+        ),
+        yes(
+            "on_failure",
+            "what happens to a deploy without a valid answer: `refuse` (the default) or `allow`",
+        ),
+        yes(
+            "takeover",
+            "how long a replica waits for a valid answer: 1s to 1h, default 10s",
         ),
     ],
 };

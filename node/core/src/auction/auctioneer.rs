@@ -1,5 +1,7 @@
 //! The auctioneer, which finds nodes for vacant slots.
 
+mod scheduled;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_state::Now;
@@ -20,6 +22,7 @@ use crate::cluster::volumes;
 use crate::cluster::{ClusterView, Watch};
 use crate::io::{Effect, Event, Outbox};
 use crate::placement::{Reason, reserves_anything};
+use crate::schedulers::Schedulers;
 use crate::services::depend::Gate;
 use crate::timers::Timers;
 
@@ -50,6 +53,7 @@ pub(crate) struct Auctioneer {
     /// Services with slots that no node takes.
     unplaced: BTreeSet<ServiceKey>,
     turns: Turns,
+    schedulers: Schedulers,
     /// For each other node, until when its first bid gets extra time; 0 once it has answered or used that time.
     new_until: BTreeMap<NodeId, u64>,
 }
@@ -68,6 +72,7 @@ impl Auctioneer {
             queued: BTreeSet::new(),
             unplaced: BTreeSet::new(),
             turns: Turns::default(),
+            schedulers: Schedulers::default(),
             new_until: BTreeMap::new(),
         }
     }
@@ -227,6 +232,7 @@ impl Auctioneer {
         nodes.extend(
             homes
                 .into_iter()
+                .chain(self.schedulers.chosen_nodes(service))
                 .filter(answer)
                 .chain(company.iter().copied()),
         );
@@ -416,6 +422,7 @@ impl Auctioneer {
     ) {
         let service = round.service.clone();
         let is_early = company::favour(&mut round, &self.auctions, view);
+        let chosen = self.consult(&mut round, view, now.mono, out);
         let Some(auction) = self.auctions.get_mut(&service) else {
             return round.bidders().for_each(|to| release(to, id, out));
         };
@@ -438,6 +445,7 @@ impl Auctioneer {
         let forbidden = |slot, node| {
             is_early
                 || lacking.contains(&node)
+                || chosen.get(&slot).is_some_and(|chosen| *chosen != node)
                 || watch.holders(Slot::Replica(slot)).any(|(n, _)| n == node)
         };
         let given = auction.pending.iter().map(|(slot, p)| (*slot, p.node));

@@ -52,7 +52,7 @@ pub(super) struct Round {
     outstanding: BTreeSet<NodeId>,
     /// Candidates that get more time.
     awaited: BTreeSet<NodeId>,
-    bids: BTreeMap<NodeId, Vec<i64>>,
+    pub(super) bids: BTreeMap<NodeId, Vec<i64>>,
     refusals: Vec<(NodeId, Vec<Reason>)>,
 }
 

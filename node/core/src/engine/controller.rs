@@ -32,6 +32,7 @@ use crate::planning::prediction::Predictor;
 use crate::planning::rebalance::Rebalancer;
 use crate::queues::Dispatcher;
 use crate::replicas::Reconciler;
+use crate::schedulers;
 use crate::services::Services;
 use crate::timers::Timers;
 pub use views::VolumeCopy;
@@ -196,6 +197,14 @@ impl Controller {
         self.try_open(now, &mut out);
         self.auctioneer.handle_timeout(&self.view, now, &mut out);
         self.look_at_alerts(now, &mut out);
+        self.settle(now, &mut out);
+        out
+    }
+
+    pub fn scheduled(&mut self, answer: &schedulers::Answer, now: Now) -> Outbox {
+        let mut out = self.outbox();
+        self.auctioneer.scheduled(answer, &self.view, now, &mut out);
+        self.dispatcher.scheduled(answer, now, &mut out);
         self.settle(now, &mut out);
         out
     }

@@ -15,7 +15,7 @@ use crate::cluster::voters;
 use crate::io::{Effect, Input, ReportPart, VolumeEvent, Write};
 use crate::secrets::Answer;
 use crate::wire::{PeerMessage, decode};
-use crate::{handover, queues};
+use crate::{handover, queues, schedulers};
 
 /// Minimum milliseconds between warnings about other nodes' messages.
 const COMPLAINT_INTERVAL_MS: u64 = 10_000;
@@ -77,6 +77,7 @@ impl Engine {
             | Input::ClosedPorts(_)
             | Input::Problems(_)
             | Input::Notified { .. }
+            | Input::Scheduled(_)
             | Input::Timeout => None,
         }
     }
@@ -141,6 +142,7 @@ impl Engine {
                 let requests = self.controller.problems_found(problems, now);
                 self.carry_out(requests, out);
             }
+            Input::Scheduled(answer) => self.on_scheduled(&answer, out),
             Input::Notified { id, delivered } => self.on_notified(id, delivered, out),
             Input::Timeout => self.on_timeout(out),
         }
@@ -325,6 +327,11 @@ impl Engine {
             all.push(command);
         }
         all
+    }
+
+    fn on_scheduled(&mut self, answer: &schedulers::Answer, out: &mut Vec<Effect>) {
+        let requests = self.controller.scheduled(answer, self.now);
+        self.carry_out(requests, out);
     }
 
     fn on_timeout(&mut self, out: &mut Vec<Effect>) {

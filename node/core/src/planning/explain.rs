@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 use crate::auction::LastRound;
 use crate::cluster::Cluster;
 use crate::cluster::liveness::NodeHealth;
+use crate::schedulers::scheduler_of;
 use crate::services::depend::Gate;
 
 use crate::placement::{Domains, NodeView, Reason, Verdict, fullness, judge};
@@ -139,6 +140,13 @@ pub(crate) fn explain(key: &ServiceKey, sources: &Sources<'_>) -> Option<Explana
         .or_else(|| impossible(service, &slots))
         .or_else(|| unstartable.clone())
         .or_else(|| sources.queued.clone())
+        .or_else(|| {
+            cause::unaccepted(
+                scheduler_of(&service.spec, sources.desired)?.service.name(),
+                &slots,
+                &nodes,
+            )
+        })
         .or_else(|| cause::cause(&slots, &nodes, Preemptions::of(key, sources).cause()))
         .or(late_update);
     data::keep_apart(service, &slots, &mut nodes);

@@ -13,6 +13,7 @@ use crate::auction::{Message, OFFER_MS, RoundId};
 use crate::cluster::{Cluster, ClusterView};
 use crate::io::Outbox;
 use crate::placement::{Reason, job_of};
+use crate::schedulers::{Answer, Offer, Schedulers};
 
 /// Distinguishes its rounds from those of auctions and moves.
 const QUEUE_ROUND: u64 = 1 << 62;
@@ -46,6 +47,7 @@ pub(crate) struct Dispatcher {
     wanting: BTreeSet<ServiceKey>,
     rounds: BTreeMap<RoundId, Round>,
     avoided: BTreeMap<(ServiceKey, NodeId), u64>,
+    schedulers: Schedulers,
     has_queues: bool,
     rank: Option<usize>,
     leads_others: bool,
@@ -148,7 +150,9 @@ impl Dispatcher {
         if !view.allows_auctions(now) || self.rounds.len() >= MAX_ROUNDS {
             return false;
         }
+        self.schedulers.expire(now.mono, out);
         let given = Circumstances {
+            schedulers: Some(&self.schedulers),
             awarded: self.rounds.values().map(|round| &round.award).collect(),
             avoided: self
                 .avoided
@@ -158,7 +162,8 @@ impl Dispatcher {
             may_evict: self.evicts_at <= now.mono,
             wall: now.wall,
         };
-        let awards = Plan::of(view, &given).awards;
+        let Plan { awards, offers, .. } = Plan::of(view, &given);
+        self.consult(offers.into_values(), view, now.mono, out);
         if !self.has_turn(awards.first(), now.mono) {
             return false;
         }
@@ -179,6 +184,28 @@ impl Dispatcher {
             .into_values()
             .for_each(|award| self.call(award, now.mono, out));
         true
+    }
+
+    /// Only the first rank makes offers: the others cannot tell a declined slot from a neglected one.
+    fn consult(
+        &mut self,
+        offers: impl Iterator<Item = Offer>,
+        view: &ClusterView,
+        now: u64,
+        out: &mut Outbox,
+    ) {
+        for offer in offers.filter(|_| self.rank == Some(0)) {
+            self.schedulers.offer(offer, &view.desired, now, out);
+        }
+        let looks = self
+            .wanting
+            .iter()
+            .map(|service| self.schedulers.next_look(service, now));
+        self.look_at = looks.fold(self.look_at, u64::min);
+    }
+
+    pub(crate) fn scheduled(&mut self, answer: &Answer, now: Now, out: &mut Outbox) {
+        self.has_changed |= self.schedulers.answer(answer, now.mono, out);
     }
 
     fn expire(&mut self, view: &ClusterView, now: u64) {
@@ -223,6 +250,7 @@ impl Dispatcher {
             moved_from: None,
         };
         out.bid(award.node, call);
+        self.schedulers.spend(&award.service, &award.slots);
         self.rounds.insert(
             round,
             Round {

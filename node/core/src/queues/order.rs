@@ -13,7 +13,7 @@ use crate::services::depend::Gate;
 use crate::services::jobs::gangs::MAX_BACKOFF_MS;
 
 /// The most slots of one service that a plan considers. The next plan follows at once.
-const MAX_SLOTS: usize = 256;
+pub(super) const MAX_SLOTS: usize = 256;
 
 /// What is placed in one step: a replica, or all missing members of a gang.
 pub(super) struct Demand<'a> {

@@ -3,6 +3,8 @@
 //! A demand that does not fit yet keeps the room that it needs, so that small runs cannot take each bit as it becomes
 //! free. That room counts for its queue's share, and nothing remembers it: the next plan arrives at the same node.
 
+mod scheduled;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_state::desired::Service;
@@ -13,6 +15,7 @@ use super::packing::{MAX_SIZES, Packing};
 use super::room::{Awaited, Node, Nodes};
 use crate::cluster::{ClusterView, volumes};
 use crate::placement::Shares;
+use crate::schedulers::{Offer, Schedulers};
 
 /// Slots of one service for one node.
 #[derive(Debug, Clone)]
@@ -32,6 +35,7 @@ pub(super) struct Circumstances<'a> {
     /// Nodes that have just refused a job, or not answered.
     pub(super) avoided: BTreeSet<(&'a ServiceKey, NodeId)>,
     pub(super) may_evict: bool,
+    pub(super) schedulers: Option<&'a Schedulers>,
     pub(super) wall: u64,
 }
 
@@ -39,6 +43,7 @@ pub(super) struct Circumstances<'a> {
 pub(super) enum Obstacle {
     None,
     Evicting,
+    Scheduler,
     Maximum(&'static str),
     Behind,
     /// This node keeps the room that becomes free.
@@ -51,6 +56,7 @@ pub(super) enum Obstacle {
 #[derive(Default)]
 pub(super) struct Plan<'a> {
     pub(super) awards: Vec<Award>,
+    pub(super) offers: BTreeMap<&'a ServiceKey, Offer>,
     /// The services with vacant slots in each queue, in order.
     pub(super) waiting: BTreeMap<&'a str, Vec<(&'a ServiceKey, &'a Service, Obstacle)>>,
 }
@@ -187,7 +193,7 @@ impl<'a, 'g> Planner<'a, 'g> {
         }
         let obstacle = self
             .beyond_maximum(demand)
-            .or_else(|| self.place(demand))
+            .or_else(|| self.place_as_chosen(demand))
             .unwrap_or_else(|| self.unplaced(demand));
         let is_fifo = demand
             .queue
@@ -249,20 +255,25 @@ impl<'a, 'g> Planner<'a, 'g> {
         used.exceeds(self.shares.settings(queue).max).is_none()
     }
 
-    /// Finds room for all slots or for none: free, freed by force, or to be waited for.
-    fn place(&mut self, demand: &Demand<'a>) -> Option<Obstacle> {
+    /// Finds room for all slots or for none: free, freed by force, or to be waited for. Slots for which a node
+    /// is `chosen` go there at once or not at all.
+    fn place(&mut self, demand: &Demand<'a>, chosen: &[NodeId]) -> Option<Obstacle> {
         let awaited = if self.collecting.contains(&demand.queue) {
             Awaited::OtherQueues
         } else {
             Awaited::OtherJobs
         };
-        let is_contested = self.sizes.iter().any(|size| self.nodes.have_room(*size));
+        let is_contested =
+            chosen.is_empty() && self.sizes.iter().any(|size| self.nodes.have_room(*size));
         let mut domains = self.nodes.domains(demand);
         let (mut before, mut found, mut evicted, mut waits) =
             (BTreeMap::new(), Vec::new(), Vec::new(), None);
-        for slot in &demand.slots {
+        for (at, slot) in demand.slots.iter().enumerate() {
             let nodes = &self.nodes;
-            let allowed = |node: &Node<'_>| nodes.allows(node, demand, *slot, &domains);
+            let allowed = |node: &Node<'_>| {
+                chosen.get(at).is_none_or(|id| *id == node.view.id)
+                    && nodes.allows(node, demand, *slot, &domains)
+            };
             let willing = |node: &Node<'_>| {
                 allowed(node) && !self.given.avoided.contains(&(demand.job, node.view.id))
             };
@@ -304,6 +315,15 @@ impl<'a, 'g> Planner<'a, 'g> {
         }
         // The next eviction must know the shares that result from this one.
         self.may_evict &= evicted.is_empty();
+        self.award(demand, found);
+        Some(if evicted.is_empty() {
+            Obstacle::None
+        } else {
+            Obstacle::Evicting
+        })
+    }
+
+    fn award(&mut self, demand: &Demand<'a>, found: Vec<(u32, NodeId, bool)>) {
         let awards =
             found
                 .into_iter()
@@ -316,11 +336,6 @@ impl<'a, 'g> Planner<'a, 'g> {
                     by_force,
                 });
         self.plan.awards.extend(awards);
-        Some(if evicted.is_empty() {
-            Obstacle::None
-        } else {
-            Obstacle::Evicting
-        })
     }
 
     fn unplaced(&mut self, demand: &Demand<'a>) -> Obstacle {

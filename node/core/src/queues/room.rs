@@ -1,17 +1,21 @@
 //! The room of the live nodes while a plan fills it.
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_state::desired::Desired;
-use dunlin_state::model::{Amounts, Claim, NodeReport, Resources, ServiceKey, Slot, SlotId};
+use dunlin_state::model::{
+    Amounts, Claim, NodeId, NodeReport, Resources, ServiceKey, Slot, SlotId,
+};
 
-use super::order::Demand;
+use super::order::{Demand, MAX_SLOTS};
 use super::packing::Packing;
 use crate::cluster::liveness::NodeHealth;
 use crate::cluster::{ClusterView, volumes};
 use crate::commitments::preempt;
-use crate::placement::{Domains, NodeView, Shares, Verdict, amounts_of, capacity_of, judge};
+use crate::placement::{
+    Domains, NodeView, Shares, Verdict, amounts_of, capacity_of, judge, marginal_scores,
+};
 
 pub(super) struct Nodes<'a> {
     view: &'a ClusterView,
@@ -129,6 +133,35 @@ impl<'a> Nodes<'a> {
                 .iter()
                 .any(|claim| claim.slot.slot == slot && claim.slot.service == *demand.key)
             && volumes::lacks(cluster, demand.key, demand.spec, slot, id).is_empty()
+    }
+
+    /// What the nodes would bid for the slots of a demand's service.
+    pub(super) fn bids(
+        &self,
+        demand: &Demand<'_>,
+        may: impl Fn(NodeId) -> bool,
+    ) -> BTreeMap<NodeId, Vec<i64>> {
+        let domains = self.domains(demand);
+        let most = self
+            .view
+            .cluster
+            .watch(demand.key)
+            .map_or(1, |watch| watch.vacant().len().min(MAX_SLOTS));
+        let able = self.all.iter().filter(|node| {
+            demand.each.fits_in(node.free())
+                && may(node.view.id)
+                && demand
+                    .slots
+                    .iter()
+                    .any(|slot| self.allows(node, demand, *slot, &domains))
+        });
+        able.filter_map(|node| {
+            Some((
+                node.view.id,
+                marginal_scores(demand.spec, demand.key, &node.view, most as u32).ok()?,
+            ))
+        })
+        .collect()
     }
 
     /// The node that would win an auction, or else the one that a run fills best.

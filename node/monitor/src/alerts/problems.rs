@@ -69,11 +69,16 @@ pub(crate) async fn watch(context: Monitor, stop: CancellationToken) {
         let (mut host, mut before, mut folders) = (Vec::new(), Vec::new(), Vec::new());
         let (mut sites, mut routes, mut checks) =
             (Sites::default(), context.traffic.routes.clone(), 0);
+        let (mut plugins, mut raised) = (context.plugins.problems(), Vec::new());
         loop {
             let has_sites = sites.exist(&routes.borrow_and_update());
             tokio::select! {
                 _ = requests.tick(), if has_sites => sites.look(&context).await,
                 Ok(()) = routes.changed(), if !has_sites => continue,
+                Ok(()) = plugins.changed() => {
+                    let open = plugins.borrow().values().flatten().cloned().collect();
+                    raised = as_before(open, &raised);
+                }
                 _ = tick.tick() => {
                     let rules = (checks % RULES_EVERY == 0).then_some(&mut rules);
                     // Not at the first check, when the engine has not been found yet.
@@ -92,9 +97,11 @@ pub(crate) async fn watch(context: Monitor, stop: CancellationToken) {
                 .iter()
                 .chain(rules.problems())
                 .chain(sites.problems())
+                .chain(&raised)
                 .cloned()
                 .collect();
             found.sort();
+            found.dedup();
             if found != before && context.engine.problems(found.clone()).is_ok() {
                 before = found;
             }

@@ -35,7 +35,7 @@ const AT_ONCE: usize = 8;
 
 #[derive(Debug, Serialize, Deserialize)]
 pub struct UsageQuery {
-    slots: Vec<SlotId>,
+    pub(crate) slots: Vec<SlotId>,
 }
 
 /// Usage of the replicas that run on the asked node.

@@ -1,5 +1,7 @@
 //! The pages of the cluster's settings, and their actions.
 
+mod plugins;
+
 use axum::extract::{Path, State};
 use axum::response::{IntoResponse, Response};
 use dunlin_api::{
@@ -81,6 +83,7 @@ async fn gather(api: &Api, page: &str) -> Result<Section, ErrorBody> {
                 .await
                 .unwrap_or_default(),
         },
+        "plugins" => plugins::gather(api).await?,
         "registries" => Section::Registries(api.ask::<op::Secrets>(&()).await?.items),
         "receivers" => Section::Receivers(api.ask::<op::Alerts>(&()).await?.receivers),
         "backups" => Section::Backups(api.ask::<op::BackupTargets>(&()).await?.targets),
@@ -134,6 +137,7 @@ pub(super) async fn act(
             Err(bad("the name is empty"))
         }
         ("people", _) => people(api, &fields).await,
+        ("plugins", _) => plugins::act(api, &fields).await,
         ("domains", "publish") => publish(api, &fields).await,
         ("domains", _) => certificates(api, &fields).await,
         ("tokens", "add") => add_token(api, &fields).await,

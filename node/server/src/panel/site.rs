@@ -22,7 +22,6 @@ use dunlin_base::{Answer, Caller, Failure};
 use dunlin_lb::http::{Arrival, Site, SiteAnswer, SiteBody};
 use dunlin_members::access::logins::session_id;
 use dunlin_panel::onward;
-use dunlin_trust::Token;
 use futures::StreamExt as _;
 use http_body_util::BodyExt as _;
 use hyper::body::Body as _;
@@ -32,7 +31,7 @@ use hyper_util::service::TowerToHyperService;
 use super::finish;
 use super::login::{self, SESSION, host, value_of};
 use super::reader::{COOKIE, Published, html};
-use crate::v1::failed;
+use crate::v1::{bearer, failed};
 use crate::{Subjects, webhooks};
 
 /// Interval at which a request in progress rechecks its session or token.
@@ -98,10 +97,7 @@ async fn pass(State(gate): State<Gate>, request: Request) -> Response {
 impl Gate {
     /// Cookies count for nothing here, so other sites cannot call the API in a user's name.
     async fn api(self, mut request: Request) -> Answer<Response> {
-        let bearer = request.headers().get(header::AUTHORIZATION);
-        let bearer = bearer.and_then(|value| value.to_str().ok()?.split_once(' '));
-        let bearer = bearer.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"));
-        let token = bearer.and_then(|(_, token)| token.parse::<Token>().ok()).ok_or_else(|| {
+        let token = bearer(request.headers()).ok_or_else(|| {
             let text = "this needs the header `Authorization: Bearer TOKEN`, with a whole token of `dunlin token create`";
             Failure::new(ErrorCode::Forbidden, text)
         })?;

@@ -61,6 +61,7 @@ async fn answer(subjects: &Subjects, request: &[u8]) -> serde_json::Result<Bytes
             dunlin_services::git::poll_here(&subjects.services, from_value(query)?);
             done(())
         }
+        Question::PluginCalls => done(monitor.plugins.calls_of(&from_value(query)?)),
         Question::LastUse => done(own_last_uses(members)),
         Question::ApiAddress => line(
             &people

@@ -135,6 +135,10 @@ async fn dispatch(subjects: Arc<Subjects>, incoming: IncomingStream, stop: Cance
             stream,
             stop,
         ),
+        StreamRequest::Plugin { replica, probe } => {
+            dunlin_plugins::replicas::serve(&subjects.monitor.plugins, stream, replica, probe)
+                .await;
+        }
         StreamRequest::HasImage { image } => image::find(images, stream, &image).await,
         StreamRequest::Certificate(asked) => {
             http_proxy::serve(&subjects.certificates, (stream, from), asked).await

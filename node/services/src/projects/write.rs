@@ -34,6 +34,7 @@ pub(super) async fn plan(
     let services = services.collect();
     let mut answer = answer(decided, services);
     answer.changed |= is_changed;
+    answer.notes.extend_from_slice(&plan.notes);
     answer.plan = Some(plan);
     Ok(answer)
 }
@@ -67,7 +68,7 @@ pub(super) async fn write(
     let DeployReport {
         changed,
         mut services,
-        ..
+        notes,
     } = written.map_err(offer_sharing)?;
     let running = replace::running(&request);
     services.retain(|one| running.contains(&one.service));
@@ -82,6 +83,7 @@ pub(super) async fn write(
     replace::remove_orphans(context, caller, &request).await?;
     let mut answer = answer(decided, services);
     answer.changed |= changed;
+    answer.notes.extend(notes);
     answer.removes_orphans = !request.orphans.is_empty();
     Ok(answer)
 }

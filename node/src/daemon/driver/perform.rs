@@ -7,6 +7,7 @@ use dunlin_base::events::record_event;
 use dunlin_core::io::{Effect, Input, Write};
 use dunlin_core::wire::encode;
 use dunlin_gossip::replication::PersistId;
+use tokio::sync::mpsc;
 
 use super::{Driver, DriverError};
 use crate::daemon::measuring;
@@ -105,15 +106,17 @@ impl Driver {
                 }
                 self.publish_routes();
             }
-            Effect::Notify(message) => {
-                let sent = self.alerts.as_ref().map(|alerts| alerts.try_send(*message));
-                if let Some(Err(error)) = sent {
-                    // The engine times the message out, and another node takes over.
-                    tracing::warn!(%error, "too many alerts are waiting to be sent");
-                }
-            }
+            Effect::Notify(message) => enqueue(self.alerts.as_ref(), *message, "alerts"),
+            Effect::Offer(id, offer) => enqueue(self.offers.as_ref(), (id, offer), "offers"),
             Effect::Event(event) => record_event(&out.events, event),
         }
         Ok(())
+    }
+}
+
+/// The engine times out a message that is dropped here.
+fn enqueue<T>(queue: Option<&mpsc::Sender<T>>, message: T, what: &str) {
+    if let Some(Err(error)) = queue.map(|queue| queue.try_send(message)) {
+        tracing::warn!(%error, "too many {what} are waiting to be sent");
     }
 }

@@ -45,8 +45,9 @@ fn requests() -> Vec<(Value, &'static str, &'static str)> {
         (json!({"blob": {"image": "i", "slot": slot, "digest": "d", "offset": 0}}), "node", "node"),
         (json!({"describe_image": {"image": "i", "slot": slot}}), "node", "node"),
         (json!({"program": {"digest": "d", "offset": 0}}), "node", "node"),
-(json!({"has_image": {"image": "i"}}), "node", "node"),
-(json!("docker"), "node", "node"),
+        (json!({"has_image": {"image": "i"}}), "node", "node"),
+        (json!({"plugin": {"replica": slot, "probe": false}}), "node", "node"),
+        (json!("docker"), "node", "node"),
         (json!({"copy": {"volume": volume, "act": "prepare"}}), "node", "node"),
         (json!({"certificate": {"challenge": "token"}}), "node", "node"),
     ]

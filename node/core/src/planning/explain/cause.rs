@@ -141,3 +141,16 @@ fn weight(reason: &Reason) -> u8 {
         _ => 1,
     }
 }
+
+/// A slot is vacant although a node would take it.
+pub(super) fn unaccepted(
+    scheduler: &str,
+    slots: &[SlotExplanation],
+    nodes: &[NodeExplanation],
+) -> Option<String> {
+    (slots.iter().any(|slot| slot.node.is_none())
+        && nodes
+            .iter()
+            .any(|node| matches!(node.verdict, Verdict::Fit { .. })))
+    .then(|| format!("its scheduler {scheduler} has accepted no offer yet"))
+}

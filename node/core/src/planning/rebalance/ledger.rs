@@ -11,12 +11,14 @@ use serde::{Deserialize, Serialize};
 
 use crate::cluster::liveness::NodeHealth;
 use crate::cluster::{Cluster, quorum};
+use crate::schedulers::scheduler_of;
 
 /// Why no replica of a service is moved.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Stays {
     OptedOut,
+    Scheduled,
     /// It has volumes that could start empty elsewhere, and does not allow leaving them behind.
     Volumes,
     /// It has volumes that pin it to the node with their data.
@@ -33,7 +35,8 @@ pub enum Stays {
 impl fmt::Display for Stays {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::OptedOut => "it says 'rebalance: false'",
+            Self::Scheduled => "a scheduler chooses its nodes",
+Self::OptedOut => "it says 'rebalance: false'",
             Self::Volumes => {
                 "it has volumes, which stay on their nodes; 'rebalance: true' moves it anyway"
             }
@@ -142,6 +145,9 @@ impl<'a> Ledger<'a> {
 
 fn may_move(key: &ServiceKey, service: &Service, desired: &Desired) -> Result<(), Stays> {
     let spec = &service.spec;
+    if scheduler_of(spec, desired).is_some() {
+        return Err(Stays::Scheduled);
+    }
     let with_data = takes_data(key, service, desired);
     match spec.policy.rebalance {
         Some(false) => return Err(Stays::OptedOut),

@@ -16,6 +16,7 @@ use dunlin_state::model::{FailedUpdate, RETRIED_UPDATE, ServiceSpec};
 use super::end::{PERMANENT_DELAY_MS, PERMANENT_TRIES, START_DELAY_MS, is_of_host, remove};
 use super::restart::delay;
 use super::{LocalReplica, Next, Stage, Surroundings};
+use crate::admission::image_refusal;
 use crate::io::{Obstacle, Outbox, RuntimeCommand, WorkloadId};
 use crate::replicas::surroundings::Shared;
 
@@ -128,7 +129,11 @@ impl LocalReplica {
         let Some(next) = &mut self.successor else {
             return;
         };
-        if let Some(lack) = around.lacks_files(&next.spec, &self.claim.slot.service) {
+        let forbidden =
+            image_refusal(&around.view.desired, &next.spec).map(|why| format!("waits: {why}"));
+        if let Some(lack) =
+            forbidden.or_else(|| around.lacks_files(&next.spec, &self.claim.slot.service))
+        {
             let until = now.saturating_add(FILES_MS);
             next.step = Step::Lacking { until };
             self.say_of_update(&format!("its update {lack}"));

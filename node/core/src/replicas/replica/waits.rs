@@ -9,6 +9,7 @@ use dunlin_state::desired::Service;
 use dunlin_state::model::{NodeId, Phase, RuntimeKind, SlotId, VolumeId};
 
 use super::{LocalReplica, Stage, Surroundings};
+use crate::admission::image_refusal;
 use crate::cluster::liveness::NodeHealth;
 use crate::cluster::{ClusterView, volumes};
 use crate::commitments::lease::parts::Fate;
@@ -54,6 +55,7 @@ impl LocalReplica {
     pub(super) fn has_to_wait(&mut self, around: &mut Surroundings<'_>) -> bool {
         self.review_succession(around);
         self.is_barred(around)
+            || self.is_forbidden(around)
             || self.awaits_gang(around)
             || self.lacks_files(around)
             || self.lacks_outputs(around.view, around.now)
@@ -91,6 +93,16 @@ impl LocalReplica {
             "{other} may have switched to a copy of volume {volume}: wait for it, or use the data here with \
              `dunlin volume promote {volume} --node {own} --force`"
         ))
+    }
+
+    /// The node that accepted the deploy may not have known the list of permitted images, or may have ignored it.
+    fn is_forbidden(&mut self, around: &Surroundings<'_>) -> bool {
+        let why = self
+            .spec
+            .as_deref()
+            .and_then(|spec| image_refusal(&around.view.desired, spec));
+        why.inspect(|why| self.wait(why, around.now.mono.saturating_add(FILES_MS)))
+            .is_some()
     }
 
     fn lacks_files(&mut self, around: &Surroundings<'_>) -> bool {

@@ -5,6 +5,7 @@ mod chained;
 mod gangs;
 mod hooks;
 mod outputs;
+mod plugins;
 mod queues;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -17,18 +17,20 @@ use dunlin_state::model::{
     ServiceKey, ServiceSpec, Version,
 };
 
-use crate::alerts;
 use crate::auction::Message;
 use crate::commitments::lease;
 use crate::engine::{Controller, Start};
 use crate::io::{NodeConfig, RuntimeEvent, WorkloadId};
 use crate::secrets;
+use crate::{alerts, schedulers};
 pub(crate) use host::Absence;
 
 /// Milliseconds that a message takes between two nodes.
 pub(crate) const LATENCY: u64 = 2;
 /// Milliseconds that a replica takes to start or to stop.
 pub(crate) const RUNTIME: u64 = 5;
+
+pub(crate) type Scheduler = fn(&schedulers::Offer) -> Option<BTreeMap<u32, NodeId>>;
 
 #[derive(Debug)]
 enum Delivery {
@@ -44,6 +46,7 @@ enum Delivery {
     VolumesWritten,
     PartsWritten,
     Notified(u64, bool),
+    Scheduled(schedulers::Answer),
 }
 
 pub(crate) struct Node {
@@ -120,6 +123,8 @@ pub(crate) struct TestCluster {
     pub(crate) wrong_stops: Vec<String>,
     /// The least number of slots that were served at once, since it was last reset.
     pub(crate) lowest: usize,
+    /// Answers offers. Without it, the scheduler hangs.
+    pub(crate) scheduler: Option<Scheduler>,
 }
 
 pub(crate) fn node_id(index: usize) -> NodeId {
@@ -190,6 +195,7 @@ impl TestCluster {
             reported: Vec::new(),
             wrong_stops: Vec::new(),
             lowest: usize::MAX,
+            scheduler: None,
         };
         for index in 0..count {
             let mut config = config(index);

@@ -91,6 +91,7 @@ impl TestCluster {
             Delivery::PartsWritten => controller.parts_written(true, now),
             Delivery::Vote(from, message) => controller.lease_message(from, message, now),
             Delivery::Answer(answer) => controller.secret_answer(answer, now),
+            Delivery::Scheduled(answer) => controller.scheduled(&answer, now),
             Delivery::Notified(message, delivered) => controller.notified(message, delivered, now),
         };
         self.perform(to, out);
@@ -161,6 +162,16 @@ impl TestCluster {
             Effect::Secret(order) => self.keep_keys(id, order),
             Effect::Runtime(command) => self.run_command(id, command),
             Effect::Event(event) => self.reported.push(event.text),
+            Effect::Offer(number, offer) => {
+                if let Some(scheduler) = self.scheduler {
+                    let answer = crate::schedulers::Answer {
+                        id: number,
+                        accepted: scheduler(&offer),
+                        service: offer.service,
+                    };
+                    self.push(RUNTIME, id, Delivery::Scheduled(answer));
+                }
+            }
             Effect::Notify(message) => {
                 let delivered = !self.offline.contains(&id);
                 self.push(RUNTIME, id, Delivery::Notified(message.id, delivered));

@@ -1,0 +1,3 @@
+ARG PYTHON_IMAGE
+FROM $PYTHON_IMAGE
+COPY lib nearby.py /app/

@@ -1,0 +1,123 @@
+//! Admission. Every front writes through [`EngineHandle::propose_on`], which calls it, so none can pass it by.
+
+use std::sync::{Arc, Weak};
+
+use dunlin_api::{ErrorBody, ErrorCode, Review, ReviewedService};
+use dunlin_core::admission::{self, Planned};
+use dunlin_state::desired::Command;
+use dunlin_state::model::{PluginApproval, PluginKind, ServiceKey, ServiceSpec};
+use dunlin_trust::Role;
+use futures::future::{BoxFuture, try_join_all};
+
+use super::{EngineHandle, Unanswered};
+use crate::Caller;
+
+pub trait Reviewer: Send + Sync {
+    /// Asks one admission plugin. Returns its warnings, or the refusal.
+    fn review<'a>(
+        &'a self,
+        plugin: &'a PluginApproval,
+        review: Review,
+    ) -> BoxFuture<'a, Result<Vec<String>, ErrorBody>>;
+}
+
+pub struct Admission {
+    /// Proposes the admitted commands, also in parts, without asking the plugins again.
+    pub caller: Caller,
+    pub notes: Vec<String>,
+}
+
+impl EngineHandle {
+    /// Sets the reviewer, once, during startup.
+    pub fn review_by(&self, reviewer: Weak<dyn Reviewer>) {
+        self.reviewer.get_or_init(|| reviewer);
+    }
+
+    /// Checks the caller's rights and the list of permitted images, and asks all admission plugins at once.
+    pub async fn admit(
+        &self,
+        caller: &Caller,
+        commands: &[Command],
+        dry_run: bool,
+    ) -> Result<Admission, Unanswered> {
+        let (desired, is_admin) = self
+            .ask(|engine| {
+                let mut roles = engine.credentials().iter().map(|own| own.verified().role());
+                (
+                    Arc::clone(engine.desired()),
+                    roles.any(|role| role == Some(&Role::Admin)),
+                )
+            })
+            .await?;
+        let settings = &desired.trust.settings;
+        let mut caller = caller.clone().guarding_plugins(settings, is_admin);
+        commands
+            .iter()
+            .try_for_each(|command| caller.may_propose(command))
+            .map_err(|refusal| Unanswered::Forbidden(refusal.0))?;
+        if let Some(why) = admission::refusal(&desired, commands) {
+            return Err(Unanswered::NotAdmitted(ErrorBody::new(
+                ErrorCode::Refused,
+                why,
+            )));
+        }
+        let mut reviews = Vec::new();
+        for plugin in settings
+            .plugins()
+            .filter(|one| one.plugin.kind == PluginKind::Admission && !caller.is_admitted)
+        {
+            // A broken plugin must not block its own repair.
+            let others =
+                admission::planned(&desired, commands).filter(|one| *one.service != plugin.service);
+            let review = Review {
+                author: caller.author(),
+                dry_run,
+                services: others.map(reviewed).collect(),
+            };
+            if !review.services.is_empty() {
+                let reviewer = self
+                    .reviewer
+                    .get()
+                    .and_then(Weak::upgrade)
+                    .ok_or(Unanswered::Closing)?;
+                reviews.push(async move { reviewer.review(plugin, review).await });
+            }
+        }
+        let mut warnings = try_join_all(reviews)
+            .await
+            .map_err(Unanswered::NotAdmitted)?
+            .concat();
+        warnings.extend(admission::warnings(&desired, commands));
+        caller.is_admitted = !dry_run;
+        Ok(Admission {
+            caller,
+            notes: warnings
+                .iter()
+                .map(|text| format!("warning: {text}"))
+                .collect(),
+        })
+    }
+}
+
+/// A specification as plugins see it.
+pub fn redacted(service: &ServiceKey, spec: &ServiceSpec) -> ServiceSpec {
+    let mut spec = spec.clone();
+    Caller::member().redact(service, &mut spec);
+    spec
+}
+
+fn reviewed(
+    Planned {
+        service,
+        spec,
+        replicas,
+        before,
+    }: Planned<'_>,
+) -> ReviewedService {
+    ReviewedService {
+        service: service.clone(),
+        spec: redacted(service, spec),
+        replicas,
+        before: before.map(|known| redacted(service, &known.spec)),
+    }
+}
