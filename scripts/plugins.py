@@ -59,6 +59,9 @@ def examples() -> Path:
 
 
 def project(name: str, **services: Json) -> str:
+    for service in services.values():
+        if "image" not in service:
+            service.setdefault("x-dunlin", {})["runtime"] = "process"
     (file := OPTIONS.work / f"{name}.yaml").write_text(json.dumps({"name": name, "services": services}))
     return str(file)
 
@@ -103,6 +106,7 @@ def plugins() -> None:
           {name}:
             image: !reset
             build: !reset
+            x-dunlin: {{runtime: process}}
             command: [{sys.executable}, {folder}/{name}/{name}.py]
             environment: {{PYTHONPATH: {folder}/nearby/lib}}
             deploy: {{placement: {{constraints: [node.hostname==one]}}}}

@@ -42,7 +42,7 @@ fn failed(source: io::Error) -> Failure {
     }
 }
 
-pub fn confirm(question: &str) -> Result<(), Failure> {
+pub(crate) fn confirm(question: &str) -> Result<(), Failure> {
     let answer = line(&format!("{question} [y/N] "), "use --yes in scripts")?;
     match answer.trim() {
         "y" | "Y" | "yes" => Ok(()),

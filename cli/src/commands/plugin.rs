@@ -5,8 +5,8 @@ use std::io;
 use clap::{Args, Subcommand};
 use dunlin_api::client::ClientError;
 use dunlin_api::{
-    EnablePluginRequest, ErrorBody, ErrorCode, Exit, PluginDetail, PluginOptionsRequest,
-    PluginSummary,
+    ChangeResponse, EnablePluginRequest, ErrorBody, ErrorCode, Exit, PluginDetail,
+    PluginOptionsRequest, PluginSummary,
 };
 use dunlin_state::model::{Plugin, PluginKind};
 
@@ -86,20 +86,7 @@ pub async fn run(args: &PluginArgs, context: &mut Context) -> Result<Exit, Failu
         }
         PluginCommand::Enable { plugin, yes } => {
             let found = find(all, plugin, namespace)?;
-            if found.awaits_approval() {
-                review(&found, *yes, context)?;
-            }
-            let request = EnablePluginRequest {
-                fingerprint: Some(found.fingerprint),
-            };
-            (
-                plugin,
-                context
-                    .client
-                    .enable_plugin(&found.service, &request)
-                    .await?,
-                "enabled",
-            )
+            (plugin, enable(found, *yes, context).await?, "enabled")
         }
         PluginCommand::Disable { plugin } => (
             plugin,
@@ -173,6 +160,23 @@ fn find(
         "several plugins are named '{text}': write {}",
         names.join(" or ")
     )))
+}
+
+async fn enable(
+    found: PluginSummary,
+    is_confirmed: bool,
+    context: &mut Context,
+) -> Result<ChangeResponse, Failure> {
+    if found.awaits_approval() {
+        review(&found, is_confirmed, context)?;
+    }
+    let request = EnablePluginRequest {
+        fingerprint: Some(found.fingerprint),
+    };
+    Ok(context
+        .client
+        .enable_plugin(&found.service, &request)
+        .await?)
 }
 
 fn review(one: &PluginSummary, is_confirmed: bool, context: &mut Context) -> Result<(), Failure> {
