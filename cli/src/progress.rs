@@ -432,7 +432,7 @@ impl<'t> Watch<'t> {
             })?;
             return Ok(());
         }
-        if exit == Exit::Ok {
+        if exit == Exit::Ok && !self.targets.is_empty() {
             let names: Vec<String> = self
                 .targets
                 .iter()

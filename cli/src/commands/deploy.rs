@@ -184,6 +184,9 @@ async fn deploy(args: &DeployArgs, context: &mut Context) -> Result<Exit, Failur
         items::keep(deployment.files.as_ref(), &client)
     );
     items::report_kept(kept, context)?;
+    if targets.is_empty() {
+        items::report_stored(&deployment.project.items, context)?;
+    }
     let mut removed = Exit::Ok;
     if args.scope.remove_orphans && !deployment.orphans.is_empty() {
         let names: Vec<&str> = deployment.orphans.iter().map(ServiceKey::name).collect();

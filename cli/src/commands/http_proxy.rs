@@ -4,9 +4,10 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use dunlin_api::{
-    DeployRequest, HttpProxyRoute, HttpProxyStatus, ReplicaRoute, RouteList, RouteQuery, RouteUsage,
+    DeployRequest, DeployService, HttpProxyRoute, HttpProxyStatus, ReplicaRoute, RouteList,
+    RouteQuery, RouteUsage,
 };
-use dunlin_state::model::{HttpCertificate, Level, Protocol, ServiceKey};
+use dunlin_state::model::{HttpCertificate, HttpCondition, HttpRoute, Level, Protocol, ServiceKey};
 use tokio::time::sleep;
 
 use crate::context::Context;
@@ -42,16 +43,15 @@ pub(super) async fn report(
         let name = context.display(&service.service);
         for route in &service.spec.traffic.http {
             let is_it = |known: &&HttpProxyRoute| {
-                known.service == service.service
-                    && (&known.host, &known.path) == (&route.host, &route.path)
+                is_of(known, service) && (&known.host, &known.path) == (&route.host, &route.path)
             };
             match shown.hosts.iter().find(is_it) {
                 Some(known) => {
-                    if let Some(url) = url(&shown, known) {
+                    if let Some(url) = url(&shown, known).map(|url| url + &rest_of_path(route)) {
                         let is_refused =
                             known.level == Some(Level::Down) && url.starts_with("https:");
                         let text = match silence(&list, known) {
-                            None if is_refused || is_down(&known.service) => {
+                            None if is_refused || is_down(&service.service) => {
                                 format!("{name} fails at {url}")
                             }
                             None => format!("{name} answers at {url}"),
@@ -96,6 +96,24 @@ pub(super) async fn report(
         .any(|route| has_bad_secret(request, route)))
 }
 
+/// Whether a route leads to the service, be it through a named endpoint with several members.
+fn is_of(route: &HttpProxyRoute, one: &DeployService) -> bool {
+    let is_it = |name: &String| {
+        ServiceKey::new(one.service.namespace(), name)
+            .is_ok_and(|key| key.of_endpoint() == route.service)
+    };
+    route.service == one.service || one.spec.traffic.endpoints.keys().any(is_it)
+}
+
+/// What a route of an Ingress asks of a path beyond its prefix.
+pub(super) fn rest_of_path(route: &HttpRoute) -> String {
+    match route.when.first().filter(|_| !route.endpoint.is_empty()) {
+        Some(HttpCondition::Path { value, .. }) => format!("{value} (exactly)"),
+        Some(HttpCondition::PathMatches { value, .. }) => format!(" (paths that match {value})"),
+        _ => String::new(),
+    }
+}
+
 fn label(request: &DeployRequest, route: &HttpProxyRoute) -> &'static str {
     match route.level {
         _ if has_bad_secret(request, route) => "error: ",
@@ -109,7 +127,7 @@ fn has_bad_secret(request: &DeployRequest, known: &HttpProxyRoute) -> bool {
     let deployed = request
         .services
         .iter()
-        .filter(|one| one.service == known.service && !one.stopped);
+        .filter(|one| is_of(known, one) && !one.stopped);
     let mut routes = deployed.flat_map(|one| &one.spec.traffic.http);
     known.level == Some(Level::Down)
         && routes.any(|route| {
@@ -124,10 +142,7 @@ async fn routes(request: &DeployRequest, context: &Context) -> Option<RouteList>
         let list = context.client.routes(&RouteQuery::default()).await.ok()?;
         let mut hosts = list.http_proxy.iter().flat_map(|shown| &shown.hosts);
         let waits = hosts.any(|route| {
-            let is_deployed = request
-                .services
-                .iter()
-                .any(|one| one.service == route.service);
+            let is_deployed = request.services.iter().any(|one| is_of(route, one));
             let is_pending = silence(&list, route).is_some()
                 || route.https_only && route.level == Some(Level::Changing);
             looks < LOOKS && is_deployed && is_pending

@@ -2,6 +2,7 @@
 
 use clap::Args;
 use dunlin_api::{Exit, Replica, ServiceDetail};
+use dunlin_state::model::ContainerOptions;
 use serde_json::Value;
 
 use super::{ps, show};
@@ -105,7 +106,14 @@ fn lifecycle(replica: &Replica, context: &Context) -> Vec<String> {
 /// The service's settings, without those left at their defaults.
 fn facts(detail: &ServiceDetail) -> Vec<(&'static str, String)> {
     let spec = &detail.spec;
-    let constraints = spec.placement.constraints.iter().map(ToString::to_string);
+    let constraints = spec.placement.constraints.iter();
+    let constraints = constraints.filter(|one| one.device() != Some(ContainerOptions::FACT));
+    let constraints = constraints.map(ToString::to_string);
+    let project = spec
+        .policy
+        .project
+        .clone()
+        .filter(|_| spec.is_of_kubernetes());
     let pairs = |map: &std::collections::BTreeMap<String, String>| {
         let each: Vec<String> = map.iter().map(|(k, v)| format!("{k}={v}")).collect();
         each.join(" ")
@@ -117,6 +125,7 @@ fn facts(detail: &ServiceDetail) -> Vec<(&'static str, String)> {
     });
     let all = vec![
         ("Service", detail.service.to_string()),
+        ("Project", project.unwrap_or_default()),
         ("Revision", detail.revision.clone()),
         (
             "Replicas",

@@ -1,6 +1,6 @@
 //! `dunlin get`, `describe` and `delete`: kubectl's words for Dunlin's commands.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use clap::Args;
 use dunlin_api::{Exit, KnownService, SnapshotQuery, TeardownRequest};
@@ -57,6 +57,7 @@ enum Kind {
     Workload,
     Job,
     Service,
+    Ingress,
     Item(&'static str),
     /// The command that lists them.
     Other([&'static str; 2]),
@@ -84,7 +85,7 @@ impl Objects {
             "cm" | "configmap" => Kind::Item("config"),
             "no" | "node" => Kind::Other(["nodes", ""]),
             "ns" | "namespace" => Kind::Other(["namespace", "ls"]),
-            "ing" | "ingres" | "ingresse" => Kind::Other(["routes", ""]),
+            "ing" | "ingres" | "ingresse" => Kind::Ingress,
             "pv" | "pvc" | "persistentvolume" | "persistentvolumeclaim" => {
                 Kind::Other(["volume", "ls"])
             }
@@ -139,6 +140,7 @@ pub async fn get(args: &GetArgs, context: &mut Context) -> Result<Exit, Failure>
     let (kind, names) = args.objects.read()?;
     let line = match (kind, names.is_empty()) {
         (Kind::Service, _) => return endpoints(&names, context).await,
+        (Kind::Ingress, _) => return ingresses(context).await,
         (Kind::Pod, _) => words(["ps"], &owners(names, context).await?),
         (Kind::Workload, true) => words(["ls"], &[]),
         (Kind::Job, true) => words(["job", "ls"], &[]),
@@ -186,9 +188,10 @@ async fn endpoints(names: &[String], context: &mut Context) -> Result<Exit, Fail
                 .any(|part| part.headless)
                 .then(|| "headless".to_owned()),
         );
-        let published = Vec::from_iter(
-            ports().filter_map(|port| Some(format!("{}->{}", port.published?, port.port))),
-        );
+        let published =
+            Vec::from_iter(BTreeSet::from_iter(ports().filter_map(|port| {
+                Some(format!("{}->{}", port.published?, port.port))
+            })));
         table.row(
             [
                 key.namespace().to_owned(),
@@ -205,6 +208,44 @@ async fn endpoints(names: &[String], context: &mut Context) -> Result<Exit, Fail
     } else {
         context.out.table(&table)?
     }
+    Ok(Exit::Ok)
+}
+
+async fn ingresses(context: &mut Context) -> Result<Exit, Failure> {
+    let mut rows = BTreeSet::new();
+    for KnownService { service, spec, .. } in known(context).await? {
+        for route in spec
+            .traffic
+            .http
+            .iter()
+            .filter(|route| !route.endpoint.is_empty())
+        {
+            let host = if route.host.is_empty() {
+                "*"
+            } else {
+                &route.host
+            };
+            let path = route.path.clone() + &super::http_proxy::rest_of_path(route);
+            let path = format!("/{}", path.trim_start_matches('/'));
+            rows.insert([service.namespace(), host, &path, &route.endpoint].map(str::to_owned));
+        }
+    }
+    if context.json {
+        let objects = rows.iter().map(|row| {
+            BTreeMap::from_iter(
+                ["namespace", "host", "path", "service"]
+                    .into_iter()
+                    .zip(row),
+            )
+        });
+        context.out.json(&Vec::from_iter(objects))?;
+        return Ok(Exit::Ok);
+    }
+    let mut table = Table::new(["NAMESPACE", "HOST", "PATH", "SERVICE"]);
+    for row in rows {
+        table.row(row.map(Cell::from));
+    }
+    context.out.table(&table)?;
     Ok(Exit::Ok)
 }
 
@@ -254,6 +295,7 @@ pub async fn delete(args: &DeleteArgs, context: &mut Context) -> Result<Exit, Fa
         .get_or_insert_with(|| ServiceKey::DEFAULT_NAMESPACE.to_owned());
     if matches!(kind, Kind::Workload | Kind::Job) {
         check_kind(&args.objects, &names, context).await?;
+        note_last_members(&names, context).await?;
     }
     let instead = match kind {
         Kind::Workload | Kind::Job => return run_as(vec![words(["rm"], &names)], context).await,
@@ -261,7 +303,7 @@ pub async fn delete(args: &DeleteArgs, context: &mut Context) -> Result<Exit, Fa
         Kind::Pod => {
             "`dunlin restart SERVICE` replaces its replicas, and `dunlin rm SERVICE` removes them"
         }
-        Kind::Service | Kind::Other(["routes", _]) => {
+        Kind::Service | Kind::Ingress => {
             "take it out of the manifests, and deploy them with --remove-orphans"
         }
         Kind::Other(_) => "use `dunlin volume rm`, `dunlin down` or `dunlin remove`",
@@ -373,6 +415,22 @@ async fn check_kind(objects: &Objects, names: &[String], context: &Context) -> R
                 "there is no {word} '{name}'; nothing was changed"
             )));
         }
+    }
+    Ok(())
+}
+
+/// Kubernetes would keep a Service without pods.
+async fn note_last_members(names: &[String], context: &mut Context) -> Result<(), Failure> {
+    let (mut lost, mut kept) = (BTreeSet::new(), BTreeSet::new());
+    for KnownService { service, spec, .. } in known(context).await? {
+        let leaves = names.iter().any(|name| name == service.name());
+        let list = if leaves { &mut lost } else { &mut kept };
+        list.extend(spec.traffic.endpoints.into_keys());
+    }
+    for name in lost.difference(&kept) {
+        context.out.note(format!(
+            "Service '{name}' and its routes go with their last workload"
+        ))?;
     }
     Ok(())
 }

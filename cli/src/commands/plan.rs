@@ -29,7 +29,13 @@ pub async fn run(args: &PlanArgs, context: &mut Context) -> Result<Exit, Failure
     let mut decider = args.scope.decider(options, context).await?;
     let deployment = decider.decide(context).await?;
     let deployment = decider.foresee(deployment, context).await?;
-    let mut plan = context.client.plan(&deployment.request).await?;
+    let mut plan = match deployment.request.services.is_empty() {
+        true => DeployPlan {
+            services: Vec::new(),
+            question: None,
+        },
+        false => context.client.plan(&deployment.request).await?,
+    };
     if context.json {
         context.out.json(&plan)?;
         return Ok(Exit::Ok);

@@ -7,7 +7,9 @@
 use std::fmt::Display;
 
 use dunlin_api::client::ClientError;
-use dunlin_api::{ErrorBody, ErrorCode, ItemQuery, ServiceQuery, ServiceSummary, VolumeQuery};
+use dunlin_api::{
+    ErrorBody, ErrorCode, ItemQuery, ServiceQuery, ServiceSummary, SnapshotQuery, VolumeQuery,
+};
 use dunlin_compose::{closest, label};
 use dunlin_state::model::{BadVolumeName, ItemKey, ItemKind, ServiceKey, VolumeId};
 
@@ -130,9 +132,33 @@ impl Context {
             (true, None) => "`dunlin ls` lists the services of all namespaces".to_owned(),
             (false, _) => format!("did you mean {}?", near.join(" or ")),
         };
+        let hint = self.part_of_pod(key.name()).await.unwrap_or(hint);
         let message = format!("no service is named '{text}'");
         let body = ErrorBody::new(ErrorCode::NoSuchService, message);
         ClientError::Answered(body.with_hint(hint)).into()
+    }
+
+    /// A hint for the name of a sidecar, or the host name of a pod.
+    async fn part_of_pod(&self, name: &str) -> Option<String> {
+        let snapshot = self.client.snapshot(&SnapshotQuery::default()).await.ok()?;
+        let mut pods = snapshot
+            .services
+            .iter()
+            .filter(|known| known.spec.pod.is_some());
+        pods.find_map(|known| {
+            let service = &known.service;
+            if matches!(known.spec.companion(service, name), Ok(Some(_))) {
+                return Some(format!(
+                    "it is a container of '{service}': write `-c {name} {service}`"
+                ));
+            }
+            let slot: u32 = name
+                .strip_prefix(service.name())?
+                .strip_prefix('-')?
+                .parse()
+                .ok()?;
+            Some(format!("did you mean the replica '{service}.{slot}'?"))
+        })
     }
 
     /// Expands each project name to the names of its services, including jobs if `with_jobs` is set.

@@ -108,7 +108,7 @@ pub use outputs::{
     BadOutputs, MAX_OUTPUT_BYTES, MAX_OUTPUTS, Outputs, output_variable, variable_part,
 };
 pub use panel::{OpenIdAccount, PanelLogin, PanelSite};
-pub use pod::{Companion, CompanionRole, Pod, PodMount, PodVolume};
+pub use pod::{ChartEvent, Companion, CompanionRole, Pod, PodMount, PodVolume};
 pub use policy::{MAX_PREEMPTED, Policy, Preempted};
 pub use port_problem::PortProblem;
 pub use ports::{MAX_PORT_ENTRIES, MAX_PORTS, PortRange};

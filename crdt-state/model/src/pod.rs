@@ -113,6 +113,17 @@ pub enum PodVolume {
     Folder(Vec<Entry>),
 }
 
+/// What a deploy is to the hooks of a Helm chart.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum ChartEvent {
+    /// The first deploy, and its repetitions until its hooks have succeeded.
+    Install,
+    /// Any later one.
+    Upgrade,
+}
+
 fn without_defaults<S: Serializer>(spec: &ServiceSpec, serializer: S) -> Result<S::Ok, S::Error> {
     let json = |spec: &ServiceSpec| serde_json::to_value(spec).map_err(serde::ser::Error::custom);
     let (mut fields, usual) = (json(spec)?, json(&ServiceSpec::default())?);
@@ -219,6 +230,16 @@ impl ServiceSpec {
     /// Whether a node of an earlier release has written a pod's specification, and left out what it did not know.
     pub fn has_lost_pod(&self) -> bool {
         self.pod.is_none() && self.placement.constraints.contains(&Pod::constraint())
+    }
+
+    /// Keeps a chart's hook from starting by itself. Returns whether it would have.
+    pub fn skip_hook(&mut self) -> bool {
+        let job = self.job.as_mut().filter(|_| self.policy.hook.is_some());
+        job.is_some_and(|job| !std::mem::replace(&mut job.manual, true))
+    }
+
+    pub fn is_skipped_hook(&self) -> bool {
+        self.policy.hook.is_some() && self.job.as_ref().is_some_and(|job| job.manual)
     }
 
     pub fn is_of_kubernetes(&self) -> bool {

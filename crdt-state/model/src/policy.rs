@@ -83,6 +83,10 @@ pub struct Policy {
     /// update roll back.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub pauses_on_failure: bool,
+    /// Set for a job that is a hook of a chart: the kind of deploy that last changed it. A hook that was not due is
+    /// manual, and no service waits for it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub hook: Option<super::ChartEvent>,
 }
 
 fn project_name<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<String>, D::Error> {

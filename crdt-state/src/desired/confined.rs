@@ -164,6 +164,7 @@ fn check_policy(policy: &Policy) -> Result<(), Escape> {
         follow_ms: _,
         follow_tag: _,
         pauses_on_failure: _,
+        hook: _,
     } = policy;
     let mut volumes = backups.keys().chain(standby.keys());
     match volumes.find(|volume| volume.contains('/')) {

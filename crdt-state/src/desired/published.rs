@@ -28,7 +28,8 @@ impl PublishedPorts {
 
     /// A port in `spec` that another service already publishes, and that service. Every node serves the published
     /// ports, so each port belongs to one service; only the two sides of a partition can assign one twice. Two services
-    /// may publish the same port in host mode, because placement keeps them on different nodes.
+    /// may publish the same port in host mode, because placement keeps them on different nodes. The members of a named
+    /// endpoint share its ports.
     pub fn clash<'a>(
         &'a self,
         desired: &Desired,
@@ -39,8 +40,13 @@ impl PublishedPorts {
             let holder = holders.find(|other| {
                 // An earlier command may have removed the port from that service.
                 let held = desired.services.get(*other);
+                let is_shared = other.namespace() == service.namespace()
+                    && spec.endpoint_at(port).is_some_and(|name| {
+                        held.is_some_and(|held| held.spec.endpoint_at(port) == Some(name))
+                    });
                 let mut held = held.into_iter().flat_map(|held| publications(&held.spec));
                 *other != service
+                    && !is_shared
                     && held.any(|(held, place, other)| {
                         held == port && meet((&wanted, mode), (&place, other))
                     })

@@ -254,7 +254,7 @@ impl Service {
     }
 
     /// Whether the service is a job and its run for this revision ended without success.
-    pub(super) fn has_failed(&self) -> bool {
+    pub fn has_failed(&self) -> bool {
         let run = RunId::Revision(self.revision.clone());
         let run = self.jobs.runs.get(&run).filter(|_| self.is_job());
         let result = run.and_then(|run| run.result.as_ref());

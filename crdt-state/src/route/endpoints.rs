@@ -57,7 +57,7 @@ fn differs_from_member(members: &Members) -> bool {
             .any(|part| part.slot.is_some() || part.sticky)
 }
 
-/// Takes over the published ports and HTTP routes that a member holds for the whole endpoint.
+/// Takes over the published ports and HTTP routes that each member holds for the whole endpoint.
 fn take_entrances(
     name: &str,
     part: &NamedEndpoint,
@@ -70,7 +70,9 @@ fn take_entrances(
         });
         for mut http in through {
             http.port = Some(named.port);
-            route.traffic.http.push(http);
+            if !route.traffic.http.contains(&http) {
+                route.traffic.http.push(http);
+            }
         }
         let is = |port: &PortSpec, number| (port.target, port.protocol) == (number, named.protocol);
         if let Some(published) = named.published

@@ -193,7 +193,7 @@ fn labels_of_the_cluster_win_and_addresses_come_from_the_range() {
 #[test]
 fn named_endpoint_maps_ports_and_shares_a_published_one_among_its_members() {
     let mut desired = desired(true);
-    for (name, published) in [("canary", Some(30_080)), ("web", None)] {
+    for (name, published) in [("canary", Some(30_080)), ("web", Some(30_080))] {
         let mut service = desired.services.get(&key("web")).unwrap().clone();
         let spec = Arc::make_mut(&mut service.spec);
         spec.ports[0].published = published;

@@ -57,6 +57,12 @@ pub struct KnownService {
     /// The nodes on which a container of it runs with an address that other hosts do not reach.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub local_on: Vec<NodeId>,
+    /// Whether it is a job of which any run has succeeded.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_succeeded: bool,
+    /// Whether it is a job whose run for this revision has failed. A deploy repeats that run.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_failed: bool,
 }
 
 impl Snapshot {

@@ -87,7 +87,7 @@ pub use names::label;
 pub use naming::name_in;
 pub use networks::Membership;
 pub use packed::{Packed, PackedFiles, RegularFile};
-pub use pods::{Part, folded};
+pub use pods::{ChartHook, HookStage, Part, folded};
 pub use pre_start::Step;
 pub use project::{Origin, parse};
 pub use sources::Sources;
@@ -178,6 +178,7 @@ pub struct Written {
     pub step_of: Option<ServiceKey>,
     /// Set if this is no service of its own, but a container in the replicas of another.
     pub part: Option<Part>,
+    pub hook: Option<ChartHook>,
     /// Containers of other projects, each with its local alias: `CONTAINER[:ALIAS]`.
     pub external_links: Vec<String>,
     /// The service's networks, keyed as in the file.

@@ -23,6 +23,21 @@ pub struct Part {
     pub role: CompanionRole,
 }
 
+/// When a job of a Helm chart runs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ChartHook {
+    pub install: Option<HookStage>,
+    pub upgrade: Option<HookStage>,
+    pub weight: i32,
+}
+
+/// Whether a hook runs before or after the chart's other objects are applied.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum HookStage {
+    Pre,
+    Post,
+}
+
 /// The services as the cluster gets them, each with its further containers.
 pub fn folded(services: &[ProjectService]) -> Vec<ProjectService> {
     let mut parts: BTreeMap<&ServiceKey, Vec<Companion>> = BTreeMap::new();

@@ -168,6 +168,8 @@ pub(crate) fn deploy(saved: SavedService) -> [Command; 2] {
         running,
     } = saved;
     spec.original = None;
+    // The restored data has seen it already.
+    spec.skip_hook();
 
     let constraints = &mut spec.placement.constraints;
     constraints.retain(|constraint| !constraint.is_about_names());

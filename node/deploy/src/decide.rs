@@ -178,6 +178,7 @@ fn request(
     }
     let contents = Contents::after(project, facts, snapshot);
     contents.follow(&mut services, snapshot);
+    manifests::hooks::schedule(&mut services, project, snapshot, notes);
     let waiting = earlier::recognize(&mut services, &contents, snapshot);
     if !waiting.is_empty() {
         let names = waiting.iter().map(|key| shown(key, project));

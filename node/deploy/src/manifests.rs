@@ -1,9 +1,10 @@
 //! The parts of Kubernetes' manifests whose meaning depends on the cluster.
 
+pub(crate) mod hooks;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_api::{ChangedSecrets, ItemSummary, Snapshot};
 use dunlin_compose::{Project, ProjectService};
@@ -27,7 +28,71 @@ pub(crate) fn settle(
     guard_secrets(project, (options, facts), snapshot, notes)?;
     find_items(project, snapshot, notes)?;
     publish(project, snapshot, notes);
+    note_other_users(project, facts, snapshot, notes);
+    check_other_members(project, options, snapshot, notes)
+}
+
+/// Workloads outside the deploy keep their copies of a Service and its routes.
+fn check_other_members(
+    project: &Project,
+    options: &Options,
+    snapshot: &Snapshot,
+    notes: &mut Vec<String>,
+) -> Result<(), Refusal> {
+    let staying = snapshot.services.iter().filter(|known| {
+        known.service.namespace() == project.namespace
+            && project.services.iter().all(|own| own.key != known.service)
+            && (!options.remove_orphans || project.origin.left_out.contains(&known.service))
+    });
+    for known in staying {
+        let (other, specs) = (known.service.name(), || {
+            project.services.iter().map(|own| &own.spec)
+        });
+        if let Some(name) = specs().find_map(|spec| spec.disputed_endpoint(&known.spec)) {
+            let text = format!(
+                "'{other}' is behind Service '{name}' too, and would keep other ports or routes for it; nothing was changed"
+            );
+            return Err(Refusal::new(text).hint("deploy all files of the application together; `--remove-orphans` removes what they lack"));
+        }
+        for name in known.spec.traffic.endpoints.keys() {
+            if specs().any(|spec| spec.traffic.endpoints.contains_key(name)) {
+                notes.push(format!(
+                    "warning: '{other}' is not in this deploy, and stays behind Service '{name}'"
+                ));
+            }
+        }
+    }
     Ok(())
+}
+
+/// A deploy replaces only its own workloads.
+fn note_other_users(
+    project: &Project,
+    facts: &Facts,
+    snapshot: &Snapshot,
+    notes: &mut Vec<String>,
+) {
+    for item in &project.items {
+        let (kind, name) = (item.kind, item.key.name());
+        let changed = stored(snapshot, kind).iter().filter(|known| {
+            known.name == item.key
+                && facts
+                    .content_of(item)
+                    .is_some_and(|content| content != known.content)
+        });
+        let users = changed
+            .flat_map(|known| &known.used_by)
+            .filter_map(|key| snapshot.service(key))
+            .filter(|user| {
+                user.running
+                    && user.spec.job.is_none()
+                    && project.services.iter().all(|own| own.key != user.service)
+            });
+        let users = Vec::from_iter(users.map(|user| user.service.to_string())).join(" ");
+        if !users.is_empty() {
+            notes.push(format!("warning: workloads outside this deploy keep the old values of {kind} '{name}' in their variables until `dunlin restart {users}`"));
+        }
+    }
 }
 
 fn stored(snapshot: &Snapshot, kind: ItemKind) -> &[ItemSummary] {
@@ -262,7 +327,7 @@ fn find_items(
 
 /// Gives NodePorts and LoadBalancers the ports that they had, or else free ones.
 fn publish(project: &mut Project, snapshot: &Snapshot, notes: &mut Vec<String>) {
-    let mut taken = taken_ports(project, snapshot);
+    let (mut taken, mut settled) = (taken_ports(project, snapshot), BTreeMap::new());
     let near = snapshot
         .services
         .iter()
@@ -298,10 +363,14 @@ fn publish(project: &mut Project, snapshot: &Snapshot, notes: &mut Vec<String>) 
                     .chain(port.node_ports(name))
                     .filter(is_new),
             );
-            let chosen = wishes
-                .find(|number| !port.movable || taken.insert((*number, protocol)))
-                .filter(|_| port.movable)
-                .unwrap_or(wish);
+            let of_all_members = settled.entry((name.clone(), port.port, protocol));
+            let is_free = |number: &u16| taken.insert((*number, protocol));
+            let chosen = *of_all_members.or_insert_with(|| {
+                port.movable
+                    .then(|| wishes.find(is_free))
+                    .flatten()
+                    .unwrap_or(wish)
+            });
             port.published = Some(chosen);
             let own = spec
                 .ports
@@ -316,11 +385,12 @@ fn publish(project: &mut Project, snapshot: &Snapshot, notes: &mut Vec<String>) 
                 .filter(|number| **number == wish)
                 .take(1)
                 .for_each(|number| *number = chosen);
-            notes.push(format!(
-                "port {} of Service '{name}' is port {chosen}/{protocol} of every node",
-                port.port
-            ));
         }
+    }
+    for ((name, port, protocol), chosen) in settled {
+        notes.push(format!(
+            "port {port} of Service '{name}' is port {chosen}/{protocol} of every node"
+        ));
     }
 }
 
@@ -332,17 +402,24 @@ fn taken_ports(project: &Project, snapshot: &Snapshot) -> BTreeSet<(u16, Protoco
         .filter(|known| project.services.iter().all(|own| own.key != known.service));
     let specs = Vec::from_iter(
         others
-            .map(|known| (&known.spec, false))
+            .map(|known| (&known.spec, known.service.namespace() == project.namespace))
             .chain(project.services.iter().map(|own| (&own.spec, true))),
     );
+    let names = BTreeSet::from_iter(
+        project
+            .services
+            .iter()
+            .flat_map(|own| own.spec.traffic.endpoints.keys()),
+    );
     let mut taken = BTreeSet::new();
-    for (spec, is_own) in specs {
+    for (spec, is_near) in specs {
         let movable = spec
             .traffic
             .endpoints
-            .values()
-            .flat_map(|endpoint| &endpoint.ports)
-            .filter(|port| is_own && port.movable);
+            .iter()
+            .filter(|(name, _)| names.contains(name) && is_near)
+            .flat_map(|(_, endpoint)| &endpoint.ports)
+            .filter(|port| port.movable);
         let movable: BTreeSet<_> = movable
             .filter_map(|port| Some((port.published?, port.protocol)))
             .collect();

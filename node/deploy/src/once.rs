@@ -50,6 +50,7 @@ fn alter(service: &mut ProjectService, once: &Once) -> Result<(), Refusal> {
     let key = ServiceKey::new(service.key.namespace(), &name);
     service.key = key.map_err(|bad| Refusal::of_request(bad.to_string()))?;
     service.replicas = None;
+    service.written.hook = None;
     let spec = &mut service.spec;
     if let Some(entrypoint) = &once.entrypoint {
         entrypoint.clone_into(&mut spec.entrypoint);

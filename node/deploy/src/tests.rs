@@ -37,6 +37,8 @@ pub(crate) fn known_service(name: &str, spec: ServiceSpec) -> KnownService {
         changed_at: None,
         earlier_configs: Vec::new(),
         local_on: Vec::new(),
+        has_succeeded: false,
+        has_failed: false,
     }
 }
 

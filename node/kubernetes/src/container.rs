@@ -8,7 +8,7 @@ use dunlin_state::model::{
 use crate::field::Field;
 use crate::objects::Object;
 use crate::workload::Workload;
-use crate::{pod, variables, volumes};
+use crate::{variables, volumes};
 
 const PROFILES: [&str; 2] = ["RuntimeDefault", "Unconfined"];
 
@@ -185,7 +185,7 @@ fn probe(container: &Field<'_>, key: &str, spec: &mut ServiceSpec) -> Option<Hea
                 "a number, or the name of one of the container's ports",
                 |text| text.parse().ok(),
             )?;
-        Some(pod::declare(spec, number, Protocol::Tcp).target)
+        Some(spec.declare(number, Protocol::Tcp).target)
     };
     let test = if let Some(exec) = field.get("exec").given() {
         HealthTest::Exec(exec.get("command").required().texts())

@@ -66,7 +66,7 @@ pub(crate) fn read_all(objects: &[Object<'_>], workloads: &mut [Workload<'_>]) {
             for path in rule.at("http.paths").list() {
                 attach(
                     &path.get("backend").required(),
-                    routes(object, &path, base.clone()),
+                    &routes(object, &path, base.clone()),
                     objects,
                     workloads,
                 );
@@ -89,8 +89,8 @@ pub(crate) fn read_all(objects: &[Object<'_>], workloads: &mut [Workload<'_>]) {
                     route.host == *host && route.path.is_empty() && route.when.is_empty()
                 })
             });
-            let routes = open.map(of_host).collect();
-            attach(&backend, routes, objects, workloads);
+            let routes = Vec::from_iter(open.map(of_host));
+            attach(&backend, &routes, objects, workloads);
         }
     }
 }
@@ -259,10 +259,10 @@ fn routes(object: &Object<'_>, field: &Field<'_>, mut base: HttpRoute) -> Vec<Ht
     }
 }
 
-/// Gives the routes to the first member of a Service. The proxies share its requests with the others.
+/// Gives the routes to every member of a Service.
 fn attach(
     backend: &Field<'_>,
-    routes: Vec<HttpRoute>,
+    routes: &[HttpRoute],
     objects: &[Object<'_>],
     workloads: &mut [Workload<'_>],
 ) {
@@ -298,12 +298,13 @@ fn attach(
                 member,
             ))
         });
-    let Some((target, member)) = members.min_by_key(|(_, member)| member.key.clone()) else {
+    let members = Vec::from_iter(members);
+    if members.is_empty() {
         return backend.refuse(
             format!("no pod of these manifests is behind this port of Service '{name:.64}'"),
             "check the name and the port, and deploy all files of the application together",
         );
-    };
+    }
     // GKE's way to say that a port speaks TLS.
     let protocols = service.map_or("", |one| {
         one.annotation("cloud.google.com/app-protocols")
@@ -314,16 +315,16 @@ fn attach(
         all.get(&label.unwrap_or_default())
             .is_some_and(|protocol| protocol != "HTTP")
     });
-    let known = &mut member.spec.traffic.http;
-    for mut route in routes
-        .into_iter()
-        .take((MAX_HTTP_ROUTES + 1).saturating_sub(known.len()))
-    {
-        (route.port, route.endpoint) = (Some(target), name.to_owned());
-        route.steps.extend(is_secure.then_some(HttpStep::Secure));
-        if let Err(fault) = route.check() {
-            backend.refuse(fault, "");
+    for (target, member) in members {
+        let known = &mut member.spec.traffic.http;
+        let room = (MAX_HTTP_ROUTES + 1).saturating_sub(known.len());
+        for mut route in routes.iter().take(room).cloned() {
+            (route.port, route.endpoint) = (Some(target), name.to_owned());
+            route.steps.extend(is_secure.then_some(HttpStep::Secure));
+            if let Err(fault) = route.check() {
+                return backend.refuse(fault, "");
+            }
+            known.push(route);
         }
-        known.push(route);
     }
 }

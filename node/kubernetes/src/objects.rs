@@ -161,7 +161,10 @@ fn section(object: &Object<'_>) -> Option<&'static str> {
     match row.treatment {
         Treatment::Honoured if VERSIONS.contains(&version.str()) => return Some(section),
         Treatment::Honoured => version.refuse(
-            format!("a {kind} of '{:.64}' is not supported", version.str()),
+            format!(
+                "the version '{:.64}' of {kind} is not supported",
+                version.str()
+            ),
             &format!("write its current version; or {}", object.skip_hint()),
         ),
         Treatment::Needless => {}

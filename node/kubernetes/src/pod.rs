@@ -2,7 +2,7 @@
 
 use dunlin_compose::{Part, ProjectService, Written};
 use dunlin_state::model::{
-    CompanionRole, ContainerOptions, NetworkMode, Pod, PortSpec, Protocol, PublishMode, ServiceSpec,
+    CompanionRole, ContainerOptions, NetworkMode, Pod, Protocol, PublishMode, ServiceSpec,
 };
 
 use crate::container;
@@ -43,7 +43,7 @@ pub(crate) fn read<'a>(workload: &mut Workload<'a>, objects: &[Object<'a>]) -> O
         let (mut own, options) = container::read(field, workload, objects);
         options.put_into(&mut own);
         for port in std::mem::take(&mut own.ports) {
-            declare(&mut spec, port.target, port.protocol);
+            spec.declare(port.target, port.protocol);
         }
         read_ports(field, &mut spec, workload);
         let of = workload.service.key.clone();
@@ -89,9 +89,7 @@ fn role_of_init(container: &Field<'_>) -> CompanionRole {
         return CompanionRole::Init;
     };
     policy.choice(["Always"]);
-    if let Some(probe) = container.get("startupProbe").given() {
-        probe.warn("the next container starts without waiting for the startupProbe of a sidecar");
-    }
+
     CompanionRole::EarlySidecar
 }
 
@@ -101,26 +99,6 @@ pub(crate) fn protocol(port: &Field<'_>) -> Protocol {
     } else {
         Protocol::Udp
     }
-}
-
-/// A port of the specification, which is added if it is new.
-pub(crate) fn declare(spec: &mut ServiceSpec, target: u16, protocol: Protocol) -> &mut PortSpec {
-    // Sorted, so that the order of the objects does not change the revision.
-    let index = spec
-        .ports
-        .binary_search_by_key(&(target, protocol), |port| (port.target, port.protocol))
-        .unwrap_or_else(|index| {
-            spec.ports.insert(
-                index,
-                PortSpec {
-                    target,
-                    protocol,
-                    ..PortSpec::default()
-                },
-            );
-            index
-        });
-    &mut spec.ports[index]
 }
 
 fn read_ports(container: &Field<'_>, spec: &mut ServiceSpec, workload: &mut Workload<'_>) {
@@ -134,7 +112,7 @@ fn read_ports(container: &Field<'_>, spec: &mut ServiceSpec, workload: &mut Work
             .entry(field.get("name").str().to_owned())
             .or_insert(number);
         let (port, of_host) = (
-            declare(spec, number, protocol(&field)),
+            spec.declare(number, protocol(&field)),
             field.get("hostPort"),
         );
         if is_on_host || !of_host.is_empty() {

@@ -2,9 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dunlin_state::model::{
-    NamedEndpoint, NamedPort, Protocol, Publication, PublishMode, ServiceKey,
-};
+use dunlin_state::model::{NamedEndpoint, NamedPort, Protocol, PublishMode, ServiceKey};
 
 use crate::field::Field;
 use crate::objects::{Object, of_kind};
@@ -48,13 +46,13 @@ fn read(
             field.get("targetPort"),
         ))
     });
-    let mut ports = Vec::from_iter(ports);
-    let mut members = Vec::from_iter(
+    let ports = Vec::from_iter(ports);
+    let members = Vec::from_iter(
         workloads
             .iter_mut()
             .filter_map(|workload| Some((selects(&selector, workload)?, workload))),
     );
-    members.sort_by_key(|(_, workload)| workload.service.key.clone());
+
     if members.is_empty() {
         return spec.get("selector").warn(format!(
             "{} selects no lasting pod of these manifests, and is left out",
@@ -78,7 +76,7 @@ fn read(
             slot,
             ..endpoint.clone()
         };
-        map_ports(&mut ports, workload, &mut part);
+        map_ports(&ports, workload, &mut part);
         workload
             .service
             .spec
@@ -226,9 +224,9 @@ pub(crate) fn check_policy(object: &Object<'_>) {
     }
 }
 
-/// Gives a member the ports that it has targets for. The first such member publishes a port.
+/// Gives a member the ports that it has targets for.
 fn map_ports(
-    ports: &mut [(NamedPort, Field<'_>)],
+    ports: &[(NamedPort, Field<'_>)],
     workload: &mut Workload<'_>,
     part: &mut NamedEndpoint,
 ) {
@@ -240,27 +238,22 @@ fn map_ports(
             continue;
         };
         let (own, published) = (
-            pod::declare(&mut workload.service.spec, target, port.protocol),
-            port.published.take(),
+            workload.service.spec.declare(target, port.protocol),
+            port.published,
         );
-        match (published, own.published) {
-            (None, _) => {}
-            (Some(_), _) if own.publish_mode == PublishMode::Host => field.refuse(
+        match published {
+            None => {}
+            Some(_) if own.publish_mode == PublishMode::Host => field.refuse(
                 format!("port {target} is a port of the host already"),
                 "make the Service a ClusterIP",
             ),
-            (Some(_), None) => own.published = published,
-            (Some(port), Some(_)) => own.also.push(Publication {
-                port,
-                host_ip: None,
-            }),
+            Some(port) => own.publish(port),
         }
         // Clients of a headless Service connect to the pods themselves.
         let number = if part.headless { target } else { port.port };
         part.ports.push(NamedPort {
             port: number,
             target,
-            published,
             ..port.clone()
         });
     }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dunlin_compose::{ProjectService, Written};
+use dunlin_compose::{ChartHook, HookStage, ProjectService, Written};
 use dunlin_state::desired::MAX_REPLICAS;
 use dunlin_state::model::{
     CatchUp, Condition, Dependency, Job, MAX_JOB_NAME, Mode, Overlap, RestartCondition, Schedule,
@@ -22,8 +22,6 @@ pub(crate) struct Workload<'a> {
     pub(crate) service: ProjectService,
     pub(crate) parts: Vec<ProjectService>,
     pub(crate) named_ports: BTreeMap<String, u16>,
-    /// For a hook of Helm: whether it follows the other workloads, and its weight.
-    hook: Option<(bool, i32)>,
 }
 
 impl Workload<'_> {
@@ -60,7 +58,7 @@ pub(crate) fn read_all<'a>(objects: &[Object<'a>], namespace: &str) -> Vec<Workl
             "rename one of them",
         );
     }
-    order_hooks(&mut workloads);
+    require_hooks(&mut workloads);
     workloads
 }
 
@@ -120,7 +118,6 @@ fn read<'a>(object: &Object<'a>, objects: &[Object<'a>], namespace: &str) -> Opt
         service,
         parts: Vec::new(),
         named_ports: BTreeMap::new(),
-        hook: None,
     };
     pod::read(&mut workload, objects)?;
     match job {
@@ -202,8 +199,20 @@ fn make_job(workload: &mut Workload<'_>, object: &Object<'_>, mut job: Job) {
         .str()
         .parse()
         .unwrap_or(0);
-    if hooks.contains(&"post-install") || hooks.contains(&"pre-install") {
-        workload.hook = Some((hooks.contains(&"post-install"), weight));
+    let stage = |event: &str| {
+        [("pre", HookStage::Pre), ("post", HookStage::Post)]
+            .into_iter()
+            .rfind(|(word, _)| hooks.contains(&format!("{word}-{event}").as_str()))
+            .map(|(_, stage)| stage)
+    };
+    let (install, upgrade) = (stage("install"), stage("upgrade"));
+    if install.or(upgrade).is_some() {
+        let runs_once = !job.manual && job.schedule.is_none();
+        workload.service.written.hook = runs_once.then_some(ChartHook {
+            install,
+            upgrade,
+            weight,
+        });
     } else if !hooks.is_empty() {
         job.manual = true;
         let name = workload.service.key.name();
@@ -289,27 +298,24 @@ fn make_lasting(workload: &mut Workload<'_>, fields: &Field<'_>) {
     }
 }
 
-/// Chains the hooks by weight; other workloads follow those before the install. As in Helm, the hooks after it do not
-/// wait for pods, whose init containers may wait for them.
-fn order_hooks(workloads: &mut [Workload<'_>]) {
-    let mut hooks = Vec::from_iter(
-        workloads
-            .iter()
-            .filter_map(|one| Some((one.hook?, one.service.key.clone()))),
-    );
-    hooks.sort();
-    let on = |service: &ServiceKey, condition| Dependency {
-        service: service.clone(),
-        condition,
+/// Makes a deploy of single workloads include the hooks that may precede them. The deploy decides which are due.
+fn require_hooks(workloads: &mut [Workload<'_>]) {
+    let services = workloads.iter().map(|one| &one.service);
+    let early = services.filter(|one| {
+        one.written
+            .hook
+            .is_some_and(|hook| [hook.install, hook.upgrade].contains(&Some(HookStage::Pre)))
+    });
+    let early = Vec::from_iter(early.map(|one| Dependency {
+        service: one.key.clone(),
+        condition: Condition::ServiceCompletedSuccessfully,
         required: true,
-    };
-    for Workload { service, hook, .. } in workloads {
-        let place = (hook.unwrap_or((true, i32::MIN)), service.key.clone());
-        let before = hooks.iter().rfind(|other| **other < place);
-        service
-            .spec
-            .depends_on
-            .extend(before.map(|(_, key)| on(key, Condition::ServiceCompletedSuccessfully)));
+    }));
+    for one in workloads
+        .iter_mut()
+        .filter(|one| one.service.written.hook.is_none())
+    {
+        one.service.spec.depends_on.clone_from(&early);
     }
 }
 

@@ -91,6 +91,8 @@ fn known(
         changed_at,
         earlier_configs: configs.into_iter().collect(),
         local_on: Vec::new(),
+        has_succeeded: service.is_job() && service.jobs.last_outputs.is_some(),
+        has_failed: service.has_failed(),
     }
 }
 
@@ -101,4 +103,35 @@ fn nodes_of_services(engine: &Engine, caller: &Caller) -> BTreeMap<ServiceKey, B
         nodes.entry(slot.service).or_default().insert(node);
     }
     nodes
+}
+
+/// The earlier specifications with bind mounts of a namespace's present and removed services, newest first.
+pub(crate) fn former(engine: &Engine, namespace: &str) -> Vec<KnownService> {
+    let removed = engine.removed().services;
+    let keys = engine
+        .desired()
+        .services
+        .keys()
+        .chain(removed.iter().map(|old| &old.service));
+    let mut all = Vec::new();
+    for key in keys.filter(|key| key.namespace() == namespace) {
+        let past = rollouts::trace(engine.history(key), None).into_iter();
+        all.extend(
+            past.filter(|old| old.spec.volumes.iter().any(|mount| mount.is_bind()))
+                .map(|old| KnownService {
+                    service: key.clone(),
+                    spec: old.spec,
+                    revision: old.revision,
+                    running: false,
+                    nodes: Vec::new(),
+                    changed_at: Some(old.at),
+                    earlier_configs: Vec::new(),
+                    local_on: Vec::new(),
+                    has_succeeded: false,
+                    has_failed: false,
+                }),
+        );
+    }
+    all.sort_by_key(|old| std::cmp::Reverse(old.changed_at));
+    all
 }

@@ -146,9 +146,8 @@ async fn derive(
                     format!("`dunlin diff {key} --list` shows those that are"),
                 )
             })?;
-            let project = spec.policy.project.take();
-            *spec = earlier.spec;
-            spec.policy.project = project;
+            let present = std::mem::replace(spec, earlier.spec);
+            spec.prepare_rollback(&present);
             Ok(None)
         }
     }

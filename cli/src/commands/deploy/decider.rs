@@ -113,8 +113,8 @@ impl Decider {
         context: &mut Context,
     ) -> Result<Deployment, Failure> {
         let mut new = deployment.project.items.iter();
-        if new.any(|item| items::may_replace(item, &self.snapshot)) {
-            // Plan first, so that a refused deploy leaves the secrets and configs of running services as they are.
+        if new.any(|item| items::may_change(item, &self.snapshot)) {
+            // Plan first, so that a refused deploy stores no secret or config.
             self.options.share_data = super::check(&deployment.request, context).await?;
             deployment.request.share_data = self.options.share_data;
         }

@@ -10,13 +10,13 @@ use dunlin_state::model::{ContentId, ItemKey, ItemKind};
 use crate::context::Context;
 use crate::failure::Failure;
 
-/// Whether storing the item may overwrite other content. A secret is encrypted, so its content cannot be compared.
-pub(super) fn may_replace(item: &ProjectItem, snapshot: &Snapshot) -> bool {
+/// Whether storing the item may change anything. A secret is encrypted, so its content cannot be compared.
+pub(super) fn may_change(item: &ProjectItem, snapshot: &Snapshot) -> bool {
     match item.kind {
-        ItemKind::Secret => snapshot.secrets.iter().any(|known| known.name == item.key),
+        ItemKind::Secret => true,
         ItemKind::Config => {
             let known = snapshot.configs.iter().find(|known| known.name == item.key);
-            known.is_some_and(|known| known.content != ContentId::of(&item.value))
+            known.is_none_or(|known| known.content != ContentId::of(&item.value))
         }
     }
 }
@@ -106,4 +106,12 @@ pub(super) async fn sweep(configs: &[ItemKey], context: &Context) {
         // A rollback may have just selected it again.
         let _used = context.client.remove_item(ItemKind::Config, config).await;
     }
+}
+
+/// The result of a deploy without services.
+pub(super) fn report_stored(items: &[ProjectItem], context: &mut Context) -> Result<(), Failure> {
+    for ProjectItem { kind, key, .. } in items.iter().filter(|_| !context.json) {
+        context.out.line(format!("{kind} {key} is up to date"))?;
+    }
+    Ok(())
 }

@@ -56,6 +56,8 @@ async fn known(
     let configs = past.iter().flat_map(|entry| &entry.spec.configs);
     Ok(KnownService {
         local_on: Vec::new(),
+        has_succeeded: false,
+        has_failed: false,
         service: detail.service,
         revision: detail.revision,
         running: detail.running,

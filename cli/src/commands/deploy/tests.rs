@@ -34,6 +34,8 @@ fn known((name, spec, on): &(&str, ServiceSpec, &str)) -> KnownService {
     let on = nodes.iter().filter(|node| node.name == *on);
     KnownService {
         local_on: Vec::new(),
+        has_succeeded: false,
+        has_failed: false,
         service: format!("p/{name}").parse().unwrap(),
         spec: spec.clone(),
         revision: "r".to_owned(),
@@ -78,6 +80,10 @@ fn daemon(before: Before) -> FakeDaemon {
                 ..Snapshot::default()
             }),
             ("GET", "/v1/configs" | "/v1/secrets") => Answer::json(&ItemList::default()),
+            (_, "/v1/plan") => Answer::json(&dunlin_api::DeployPlan {
+                services: Vec::new(),
+                question: None,
+            }),
             (_, "/v1/deploy") => {
                 let deploy: DeployRequest = serde_json::from_str(&asked.body).unwrap();
                 let services = deploy.services.into_iter().map(|s| DeployedService {

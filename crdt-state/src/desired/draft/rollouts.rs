@@ -172,8 +172,11 @@ impl Draft {
         // Rolling back a rollback counts as deploying the undone revision again.
         let is_rollback = !service.rollout.is_rollback;
         let mut spec = voters::keep(ServiceSpec::clone(&previous.spec), service);
-        // A service's project does not depend on its revision.
-        spec.policy.project.clone_from(&service.spec.policy.project);
+        spec.prepare_rollback(&service.spec);
+        if (&spec.ports, &spec.job) != (&previous.spec.ports, &previous.spec.job) {
+            // Replicas that still have the previous revision must stay.
+            spec = crate::desired::in_place::revise(&previous.spec, spec, true);
+        }
         self.specify(key, &spec, None)?;
         let service = self.existing(key)?;
         if service.revision == undone {

@@ -166,6 +166,9 @@ impl<'a> Gate<'a> {
         let Some(service) = self.desired.services.get(key) else {
             return State::Failed("there is no such service".to_owned());
         };
+        if service.spec.is_skipped_hook() {
+            return State::Met;
+        }
         if !service.running {
             return State::Waiting("it is stopped".to_owned());
         }

@@ -31,13 +31,20 @@ pub(crate) fn problems(cluster: &Cluster, key: &ServiceKey, service: &Service) -
     if !service.running || !service.spec.ports.iter().any(|p| p.published.is_some()) {
         return Vec::new();
     }
+    let names = service.spec.traffic.endpoints.keys();
+    let named = Vec::from_iter(
+        names.filter_map(|name| Some(ServiceKey::new(key.namespace(), name).ok()?.of_endpoint())),
+    );
     let mut alive = 0;
     let mut closed: BTreeMap<(u16, Protocol), Vec<(PortFault, &str)>> = BTreeMap::new();
     let registers = cluster.registers();
     for register in registers.filter(|r| cluster.health(r.node) == NodeHealth::Alive) {
         alive += 1;
         let report = &register.report;
-        let own = report.closed_ports.iter().filter(|c| c.service == *key);
+        let own = report
+            .closed_ports
+            .iter()
+            .filter(|c| c.service == *key || named.contains(&c.service));
         for port in own.filter(|port| is_published(service, port)) {
             let nodes = closed.entry((port.port, port.protocol)).or_default();
             // A port may be published on several addresses.

@@ -1,6 +1,7 @@
 //! Restores removed services, with their secrets, configs and data.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use dunlin_api::{ErrorBody, ErrorCode, UndoRequest, Undone, op};
 use dunlin_base::streams::BackupRequest;
@@ -36,7 +37,13 @@ pub async fn undo(context: &Data, call: Call<op::Undo>) -> Answer<Undone> {
         undone.items.push(format!("{kind} {item}"));
         commands.push(Command::PutItem { kind, item, new });
     }
-    for removed in found.services {
+    for mut removed in found.services {
+        if Arc::make_mut(&mut removed.spec).skip_hook() {
+            undone.notes.push(format!(
+                "the hook {0} does not run again; `dunlin job run {0}` runs it",
+                removed.service
+            ));
+        }
         undone.services.push(removed.service.clone());
         commands.extend(again(removed));
     }
@@ -64,6 +71,9 @@ fn find(engine: &Engine, request: &UndoRequest) -> Result<Found, Failure> {
         None => choose(removed.services, request)?,
     };
     let desired = engine.desired();
+    services
+        .iter()
+        .try_for_each(|removed| check_endpoints(engine, removed))?;
     let is_needed = |item: &RemovedItem| {
         services.iter().any(|removed| {
             let namespace = removed.service.namespace();
@@ -141,6 +151,27 @@ fn choose(
         .position(|pair| pair[0].at - pair[1].at > TOGETHER);
     parts.truncate(gap.map_or(parts.len(), |at| at + 1));
     Ok(parts)
+}
+
+/// A workload would bring back the ports and routes that its Service had then.
+fn check_endpoints(
+    engine: &Engine,
+    RemovedService { service, spec, .. }: &RemovedService,
+) -> Answer<()> {
+    let mut near = engine
+        .desired()
+        .services
+        .iter()
+        .filter(|(key, _)| key.namespace() == service.namespace());
+    let Some(name) = near.find_map(|(_, other)| spec.disputed_endpoint(&other.spec)) else {
+        return Ok(());
+    };
+    let text =
+        format!("Service '{name}' has changed since {service} was removed; nothing was changed");
+    Err(Failure(
+        ErrorBody::new(ErrorCode::Refused, text)
+            .with_hint("deploy the manifests with this workload"),
+    ))
 }
 
 fn again(removed: RemovedService) -> [Command; 2] {

@@ -20,12 +20,15 @@ pub type Marks = BTreeMap<ServiceKey, String>;
 /// Like the revision, but a restart or a newer image of the same tag does not change it.
 pub fn mark(spec: &ServiceSpec) -> String {
     let image = ImageRef::shown(&spec.image).to_owned();
-    let mut mark = revision_of(&ServiceSpec {
+    let mut spec = ServiceSpec {
         image,
         restarts: 0,
         original: None,
         ..spec.clone()
-    });
+    };
+    // The files do not say whether a hook is due.
+    spec.skip_hook();
+    let mut mark = revision_of(&spec);
     mark.truncate(10);
     mark
 }

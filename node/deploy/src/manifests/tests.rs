@@ -1,3 +1,5 @@
+mod lifecycle;
+
 use dunlin_compose::Asked;
 use dunlin_state::model::ContentId;
 
@@ -151,4 +153,20 @@ fn node_of_an_earlier_release_writes_no_pod() {
         )
         .is_err()
     );
+}
+
+#[test]
+fn changed_secret_names_its_users_outside_the_deploy() {
+    let mut snapshot = deployed(SHOP);
+    snapshot.secrets[0].used_by = vec!["db".parse().unwrap()];
+    let facts = Facts {
+        sealed: [(snapshot.secrets[0].name.clone(), ContentId::of(b"new"))].into(),
+        ..Facts::default()
+    };
+    let (mut project, mut notes) = (read(SHOP), Vec::new());
+    note_other_users(&project, &facts, &snapshot, &mut notes);
+    assert!(notes.is_empty());
+    project.services.clear();
+    note_other_users(&project, &facts, &snapshot, &mut notes);
+    assert!(notes[0].contains("`dunlin restart default/db`"));
 }

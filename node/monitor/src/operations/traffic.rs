@@ -149,6 +149,19 @@ impl TrafficView<'_> {
         for view in self.ports.iter().filter(|view| view.port.service == *key) {
             views.extend(view.targets.iter().map(|target| (view, target)));
         }
+        if key.name().contains("--")
+            && self
+                .table
+                .endpoints
+                .keys()
+                .any(|name| name.of_endpoint() == *key)
+        {
+            return route
+                .backends
+                .iter()
+                .map(|backend| self.member(backend, route, &views))
+                .collect();
+        }
         let mut all = Vec::new();
         let reported = self.known.replicas.iter().filter(|r| r.service == *key);
         for replica in reported {
@@ -166,6 +179,49 @@ impl TrafficView<'_> {
         }
         all.sort_by_key(|replica| (replica.slot, replica.node));
         all
+    }
+
+    /// A backend of a named endpoint. Nodes report its replica under the name of its service.
+    fn member(
+        &self,
+        backend: &Backend,
+        route: &ServiceRoute,
+        views: &[(&PortView, &TargetView)],
+    ) -> ReplicaRoute {
+        let ends = backend.endpoints.iter().map(|end| {
+            let mut shown = RouteEnd {
+                target: end.target,
+                protocol: end.protocol,
+                address: end.address,
+                usage: RouteUsage::Used,
+                open: 0,
+                connect_us: None,
+                ejected_for_ms: None,
+            };
+            for (view, target) in views {
+                if (
+                    view.port.target,
+                    view.port.protocol,
+                    target.target.node,
+                    target.target.address,
+                ) == (end.target, end.protocol, backend.node, end.address)
+                {
+                    self.add_load(&mut shown, view, target, route);
+                }
+            }
+            shown
+        });
+        let name = self.known.names.get(&backend.node).cloned();
+        ReplicaRoute {
+            slot: backend.slot,
+            node: backend.node,
+            node_name: name.unwrap_or_else(|| backend.node.short()),
+            addresses: Vec::new(),
+            phase: Some(Phase::Running),
+            ready: true,
+            usage: RouteUsage::Used,
+            ends: ends.collect(),
+        }
     }
 
     fn reported(

@@ -1,0 +1,123 @@
+//! Decides which hooks of a Helm chart a deploy runs, and in which order.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use dunlin_api::{DeployService, KnownService, Snapshot};
+use dunlin_compose::{ChartHook, HookStage, Project};
+use dunlin_state::model::{ChartEvent, Condition, Dependency, ServiceKey, ServiceSpec};
+
+use crate::kept::mark;
+
+type Hooks<'p> = BTreeMap<&'p ServiceKey, ChartHook>;
+
+/// `services` must be final otherwise, since any change of them is an upgrade.
+pub(crate) fn schedule(
+    services: &mut [DeployService],
+    project: &Project,
+    snapshot: &Snapshot,
+    notes: &mut Vec<String>,
+) {
+    let hooks: Hooks<'_> = project
+        .services
+        .iter()
+        .filter_map(|one| Some((&one.key, one.written.hook?)))
+        .collect();
+    if hooks.is_empty() {
+        return;
+    }
+    let event = event(project, snapshot);
+    let others = services
+        .iter()
+        .filter(|one| !hooks.contains_key(&one.service))
+        .map(|one| &one.spec);
+    let left_out = project
+        .origin
+        .left_out
+        .iter()
+        .filter_map(|key| snapshot.service(key))
+        .map(|known| &known.spec)
+        .filter(|spec| spec.policy.hook.is_none());
+    let release = String::from_iter(BTreeSet::from_iter(others.chain(left_out).map(mark)));
+    for DeployService { service, spec, .. } in services.iter_mut() {
+        let Some(hook) = hooks.get(service) else {
+            continue;
+        };
+        spec.policy.hook = Some(event);
+        if hook.upgrade.is_some() {
+            spec.follow(&release);
+        }
+        let known = snapshot.service(service);
+        if let Some(known) = known.filter(|known| is_settled(known, spec)) {
+            spec.policy.hook = known.spec.policy.hook;
+            spec.job.clone_from(&known.spec.job);
+        } else if stage(hook, event).is_none()
+            || (hook.upgrade.is_none() && known.is_some_and(|known| known.has_succeeded))
+        {
+            spec.skip_hook();
+            if known.is_none() && hook.upgrade.is_none() {
+                notes.push(format!("the hook {service} is for an install, and this is an upgrade; `dunlin job run {service}` runs it"));
+            }
+        }
+    }
+    order(services, &hooks);
+}
+
+fn event(project: &Project, snapshot: &Snapshot) -> ChartEvent {
+    let keys = project
+        .services
+        .iter()
+        .map(|one| &one.key)
+        .chain(&project.origin.left_out);
+    let known = Vec::from_iter(keys.filter_map(|key| snapshot.service(key)));
+    let is_owed = |one: &&KnownService| {
+        one.spec.policy.hook == Some(ChartEvent::Install)
+            && !one.spec.is_skipped_hook()
+            && !one.has_succeeded
+    };
+    match known.is_empty() || known.iter().any(is_owed) {
+        true => ChartEvent::Install,
+        false => ChartEvent::Upgrade,
+    }
+}
+
+/// Whether an earlier deploy has decided about the same hook, so that a repeated deploy changes nothing.
+fn is_settled(known: &KnownService, spec: &ServiceSpec) -> bool {
+    known.spec.policy.hook.is_some()
+        && !known.has_failed
+        && known.spec.image == spec.image
+        && mark(&known.spec) == mark(spec)
+}
+
+fn stage(hook: &ChartHook, event: ChartEvent) -> Option<HookStage> {
+    match event {
+        ChartEvent::Install => hook.install,
+        ChartEvent::Upgrade => hook.upgrade,
+    }
+}
+
+/// As in Helm without `--wait`, the later hooks do not wait for pods, which may need them in order to start.
+fn order(services: &mut [DeployService], hooks: &Hooks<'_>) {
+    let place = |one: &DeployService| {
+        let hook = hooks
+            .get(&one.service)
+            .filter(|_| !one.spec.is_skipped_hook())?;
+        Some((
+            stage(hook, one.spec.policy.hook?)?,
+            hook.weight,
+            one.service.clone(),
+        ))
+    };
+    let due = BTreeSet::from_iter(services.iter().filter_map(place));
+    for one in services {
+        let own = place(one);
+        let earlier = due.iter().filter(|other| match &own {
+            Some(own) => *other < own,
+            None => other.0 == HookStage::Pre && !hooks.contains_key(&one.service),
+        });
+        one.spec.depends_on = Vec::from_iter(earlier.map(|(.., key)| Dependency {
+            service: key.clone(),
+            condition: Condition::ServiceCompletedSuccessfully,
+            required: true,
+        }));
+    }
+}
