@@ -132,8 +132,8 @@ pub(crate) async fn answer(exchange: &mut Exchange, name: &str, rest: &[&str]) -
     let (id, service) = (task.container().unwrap_or_default(), &task.listed.name);
     let enters = match (method.as_str(), rest) {
         ("GET", ["json" | "logs" | "stats" | "changes"]) | ("POST", ["wait"]) => false,
-        // `ps e` shows variables.
-        ("GET", ["top"]) => !exchange.request.uri().query().unwrap_or_default().is_empty(),
+        // `ps e` shows variables, and a pod's arguments may hold secrets.
+        ("GET", ["top"]) => task.spec().is_of_kubernetes() || !exchange.request.uri().query().unwrap_or_default().is_empty(),
         ("GET" | "HEAD" | "PUT", ["archive"]) | ("GET", ["export"] | ["attach", "ws"]) | ("POST", ["exec" | "attach" | "resize" | "kill" | "stop" | "restart"]) => true,
         ("DELETE", []) if exchange.flag("force") => true,
         ("POST", ["start"]) if task.runs() => return Ok(empty(304)),
@@ -159,6 +159,12 @@ pub(crate) async fn answer(exchange: &mut Exchange, name: &str, rest: &[&str]) -
         ["json"] if !is_peer(exchange) => {
             let mut shown = read(answer).await?;
             cluster.inspected(&task, &mut shown);
+            ok(shown)
+        }
+        // The asking node may have no right to the secrets.
+        ["json"] if answer.status().is_success() => {
+            let mut shown = read(answer).await?;
+            task.hide_secrets(&mut shown);
             ok(shown)
         }
         ["stats"] if !is_peer(exchange) && answer.status().is_success() => {

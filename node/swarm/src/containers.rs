@@ -43,6 +43,26 @@ impl Task<'_> {
         }
     }
 
+    /// Edits the engine's description of a pod's container.
+    pub fn hide_secrets(&self, shown: &mut Value) {
+        let spec = self.spec();
+        if spec.is_of_kubernetes() {
+            // The engine has these with secrets filled in.
+            shown.set(
+                &["Config", "Env"],
+                Vec::from_iter(
+                    spec.environment
+                        .iter()
+                        .map(|(name, value)| format!("{name}={value}")),
+                ),
+            );
+            shown.set(&["Config", "Entrypoint"], spec.entrypoint.clone());
+            shown.set(&["Config", "Cmd"], spec.command.clone());
+            shown.set(&["Args"], spec.command.clone());
+            shown.set(&["Path"], spec.entrypoint.join(" "));
+        }
+    }
+
     pub fn runs(&self) -> bool {
         self.state != "orphaned" && self.claim.is_some_and(|claim| claim.workload.is_some())
     }
@@ -189,22 +209,7 @@ impl Cluster {
         shown.set(&["Config", "Image"], derive::image(task.spec()));
         shown.set(&["Config", "Healthcheck"], derive::health(task.spec()));
         task.label(&mut shown["Config"]["Labels"]);
-        let spec = task.spec();
-        if spec.is_of_kubernetes() {
-            // The engine has these with secrets filled in.
-            shown.set(
-                &["Config", "Env"],
-                Vec::from_iter(
-                    spec.environment
-                        .iter()
-                        .map(|(name, value)| format!("{name}={value}")),
-                ),
-            );
-            shown.set(&["Config", "Entrypoint"], spec.entrypoint.clone());
-            shown.set(&["Config", "Cmd"], spec.command.clone());
-            shown.set(&["Args"], spec.command.clone());
-            shown.set(&["Path"], spec.entrypoint.join(" "));
-        }
+        task.hide_secrets(shown);
         self.redact(shown, "/Config/Env");
         if task.health() != "none" {
             shown.set(
