@@ -3,13 +3,16 @@
 import io
 import json
 import re
+import subprocess
 import tarfile
 import threading
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
 from clustered import EXAMPLES, IMAGE, form
 from internet import OPTIONS, Host, public, require, run, until
+from swarm import docker, refused, serve
 
 # What the official image does at its first start.
 POSTGRES = """#!/bin/sh -e
@@ -33,19 +36,26 @@ metadata: {name: pod}
 spec:
   terminationGracePeriodSeconds: 0
   securityContext: {runAsUser: 7, fsGroup: 8}
-  volumes: [{name: work}, {name: keys, secret: {secretName: keys, defaultMode: 0400}}]
+  volumes:
+    - {name: work}
+    - {name: fast, emptyDir: {medium: Memory, sizeLimit: 1Mi}}
+    - {name: keys, secret: {secretName: keys, defaultMode: 0400}}
   initContainers:
-    - {name: early, image: busybox, restartPolicy: Always, command: [httpd, -f, -p, "81", -h, /etc]}
+    - name: early
+      image: busybox
+      restartPolicy: Always
+      command: [sh, -c, 'sleep 1; exec httpd -f -p 81 -h /etc']
+      startupProbe: {tcpSocket: {port: 81}}
     - name: init
       image: busybox
-      command: [sh, -c, 'until wget -qO- 127.0.0.1:81/hostname; do :; done | tee -a /work/runs']
+      command: [sh, -c, 'wget -qO- 127.0.0.1:81/hostname | tee -a /work/runs']
       volumeMounts: [{name: work, mountPath: /work, subPath: a/b}]
   containers:
     - name: main
       image: busybox
       command: [sleep, "9999"]
       env: [{name: A, valueFrom: {secretKeyRef: {name: keys, key: word}}}, {name: B, value: open-$(A)}]
-      volumeMounts: [{name: work, mountPath: /work, subPath: a/b}]
+      volumeMounts: [{name: work, mountPath: /work, subPath: a/b}, {name: fast, mountPath: /fast}]
     - {name: side, image: busybox, command: [sleep, "9999"], volumeMounts: [{name: keys, mountPath: /keys}]}
 """
 
@@ -96,6 +106,8 @@ def pod() -> None:
     require("sesame" in host.ask("cp", "-c", "side", "pod:/keys/word", "-"), "cp reads another container")
     host.refuses("it has main, early, init, side", "logs", "-c", "other", "pod")
 
+    host.refuses("-c side default/pod", "logs", "side")
+    host.refuses("default/pod.0", "exec", "pod-0", "ls")
     host.refuses("there is no job 'pod'", "delete", "job", "pod")
     host.ask("apply", "-f", manifest(POD.split("---")[0].replace("other: x", "other: z")))
     until("a Secret alone changes the folder", lambda: inside("side", "cat /keys/other") == ["z"])
@@ -106,11 +118,13 @@ def pod() -> None:
     host.restart()
     until("the next daemon restarts the sidecar", lambda: inside("side", "cat /keys/word"))
     require(container("pod") == main, "the main container has restarted with its sidecar")
+    inside("main", "echo kept >/fast/file")
     host.docker("kill", main)
     until("the pod has restarted", lambda: container("pod") not in ("", main) and replicas(host, "pod")[0]["ready"])
     require(inside("main", "cat /work/runs") == ["pod"], "the init container has run again, or its files are lost")
+    require({"kept", "1024"} <= set(inside("main", "cat /fast/file; df -k /fast")), "memory is lost or has no limit")
 
-    host.refuses("exited with code 3: no", "apply", "-f", manifest(POD.replace("until wget", "echo no; exit 3 #")))
+    host.refuses("exited with code 3: no", "apply", "-f", manifest(POD.replace("wget", "echo no; exit 3 #")))
     host.ask("delete", "-f", manifest(POD))
     until("nothing is left", lambda: not host.docker("ps", "-aq") and not any(OPTIONS.work.glob("*/scratch/*")))
 
@@ -126,6 +140,9 @@ def sidecars() -> None:
         for each in replicas(hosts[0], "side")
     }
     require(len(joined) == 4, f"four sidecars have joined {len(joined)} replicas")
+    hosts[0].compose(COMPOSE.replace("web: {", "web: {environment: {V: two}, "))
+    for slot in range(4):
+        require("eth0" in hosts[0].ask("exec", f"side.{slot}", "cat", "/proc/net/dev"), "a replica has no network")
 
 
 def stateful() -> None:
@@ -162,9 +179,9 @@ def load_postgres(hosts: list[Host]) -> None:
         host.docker("load", "--input", image)
 
 
-def page(host: Host) -> str:
+def page(host: Host, port: int = 80) -> str:
     try:
-        with host.connect(80, timeout=20) as connection:
+        with host.connect(port, timeout=20) as connection:
             connection.sendall(b"GET / HTTP/1.0\r\nHost: shop.localhost\r\n\r\n")
             return connection.makefile().read()
     except OSError as error:
@@ -207,3 +224,130 @@ def shop() -> None:
     first.refuses("--keep-secrets", *second)
     first.ask(*second, "--keep-secrets")
     until("the row is still there", lambda: sql("select * from kept").strip() == "42")
+
+
+def workload(name: str, script: str, pod: str = "", container: str = "", metadata: str = "") -> str:
+    """A Pod whose containers can add lines to the claim's /log/lines."""
+    return f"""---
+apiVersion: v1
+kind: Pod
+metadata: {{{metadata} name: {name}}}
+spec: {{{pod} terminationGracePeriodSeconds: 0, volumes: [{{name: log, persistentVolumeClaim: {{claimName: log}}}}],
+  containers: [{step("main", script, container)}]}}
+"""
+
+
+def step(name: str, script: str, more: str = "") -> str:
+    mounts = "volumeMounts: [{name: log, mountPath: /log}]"
+    return f"{{{more} name: {name}, image: busybox, {mounts}, command: [sh, -c, '{script}']}}"
+
+
+SERVICE = """---
+{apiVersion: v1, kind: Service, metadata: {name: w},
+  spec: {type: NodePort, selector: {app: w}, ports: [{port: 8, targetPort: 80, nodePort: 30080}]}}
+---
+{apiVersion: networking.k8s.io/v1, kind: Ingress, metadata: {name: w},
+  spec: {defaultBackend: {service: {name: w, port: {number: 8}}}}}
+"""
+
+
+def chart() -> None:
+    """hooks run at their events only, and a Service outlives the removal and the rollback of a workload"""
+    form([host := public("a")], [host])
+
+    def apply(version: int, selector: str = "app: w") -> None:
+        text = SERVICE.replace("app: w", selector)
+        for name in "blue", "green":
+            serves = f"mkdir /w; echo {name} >/w/index.html; exec httpd -f -h /w"
+            text += workload(name, serves, metadata=f"labels: {{app: w, is: {name}}},")
+        for event in "pre-install", "post-install", "pre-upgrade":
+            hook = f"annotations: {{helm.sh/hook: {event}}},"
+            text += workload(event, f"echo {event}-{version} >>/log/lines", "restartPolicy: Never,", metadata=hook)
+        host.ask("apply", "-p", "blog", "-f", manifest(text))
+
+    def ran(*hooks: str) -> None:
+        lines = host.ask("exec", "green", "cat", "/log/lines").split()
+        require(lines == ["pre-install-1", "post-install-1", *hooks], f"these hooks have run: {lines}")
+
+    def answer(*names: str) -> None:
+        def check(port: int) -> bool:
+            # A single client would always get the faster replica.
+            with ThreadPoolExecutor(10) as clients:
+                seen = {text.strip().rpartition("\n")[2] for text in clients.map(page, [host] * 20, [port] * 20)}
+            require(seen == set(names), f"port {port} answers {seen}")
+            return True
+
+        until(f"{names} answer", lambda: check(80) and check(30080), 20)
+
+    apply(1)
+    apply(1)
+    ran()
+    answer("blue", "green")
+    require("no replica" not in host.ask("routes"), "the Service shows no replicas")
+    require(len(json.loads(host.ask("get", "ing", "-o", "json"))) == 1, "the Ingress is not listed once")
+    host.ask("delete", "deploy", "blue")
+    answer("green")
+    apply(2, "is: blue")
+    apply(3, "is: green")
+    host.ask("project", "rollback", "default/blog")
+    answer("blue")
+    apply(4, "is: green")
+    for name in "green", "blue":
+        host.ask("rollback", name)
+        answer("green")
+    host.ask("down", "blog")
+    host.ask("rollback", "blog")
+    answer("green")
+    ran("pre-upgrade-2", "pre-upgrade-3", "pre-upgrade-4")
+
+
+def inits() -> None:
+    """an init container that has succeeded runs once although the daemon crashes, and a failed one is named"""
+    form([host := public("a")], [host])
+    waits = "echo two >>/log/lines; until [ -e /log/go ]; do sleep 0.1; done"
+    steps = f"initContainers: [{step('one', 'echo one >>/log/lines')}, {step('two', waits)}],"
+    host.ask("apply", "-d", "-f", manifest(workload("slow", "sleep 999", steps)))
+    until("the second one runs", lambda: "'two' runs" in host.ask("ps"))
+    host.daemon.kill()
+    second = host.docker("ps", "-q").strip()
+    host.docker("exec", "-d", second, "touch", "/log/go")
+    host.docker("wait", second)
+    host.restart()
+    until("the pod runs", lambda: replicas(host, "slow")[0]["ready"])
+    require(host.ask("exec", "slow", "cat", "/log/lines").split() == ["one", "two"], "init containers have run again")
+
+    steps = f"initContainers: [{step('bad', 'echo no; exit 1')}],"
+    host.refuses("'bad' exited", "apply", "-f", manifest(workload("job", ":", f"restartPolicy: Never, {steps}")))
+    status = [OPTIONS.binary, "--host", host.api, "status"]
+    until("the advice names it", lambda: b"job -c bad" in subprocess.run(status, capture_output=True).stdout)
+    host.ask("rm", "job")
+    host.refuses("its run did not succeed", "rollback", "job", "--timeout", "60s")
+    host.ask("apply", "-d", "-f", manifest(workload("loop", ":", steps)))
+    until("it has failed twice", lambda: host.ask("logs", "-c", "bad", "loop").count("no") > 1)
+    require(host.ask("logs", "-c", "bad", "--tail", "1", "loop").count("no") == 1, "--tail counts for each attempt")
+
+
+def pod_roles() -> None:
+    """a viewer sees no secret in arguments, a label makes no hook, and a refused deploy stores nothing"""
+    form([host := public("a")], [host])
+    host.restart("--api-listen", f"{host.uplink.address}:7443")
+    until("the daemon answers", host.alive)
+    viewer, secret = serve(host, host, "eye", "viewer"), POD.split("---")[0]
+    hook = json.dumps([{"command": ["sh", "-c", ": >/log/hook"], "privileged": True}])
+    labels, variables = f"labels: {{io.dunlin.pre_stop: '{hook}'}},", "envFrom: [{secretRef: {name: keys}}],"
+    text = workload("pod", "sleep 999; : $(word)", container=variables, metadata=labels)
+    host.ask("apply", "-f", manifest(secret + text.replace("Seconds: 0", "Seconds: 2")))
+    container = replicas(host, "pod")[0]["workload"]
+    require("sesame" in docker(host, f"top {container}"), "the secret is not among the arguments")
+    refused("may not", viewer, f"top {container}")
+    for words in f"inspect {container}", "ps --no-trunc":
+        require("sesame" not in docker(viewer, words), f"`docker {words}` shows the secret")
+    host.ask("restart", "pod")
+    require("hook" not in host.ask("exec", "pod", "sh", "-c", "echo /log/*"), "the label has run as a hook")
+
+    token = host.ask("token", "create", "op", "--role", "operator:op").strip()
+    as_op = ["env", f"DUNLIN_TOKEN={token}", OPTIONS.binary, "--host", f"tcp://{host.uplink.address}:7443", "-n", "op"]
+    path = manifest(secret + workload("mighty", ":", "hostPID: true,"))
+    done = subprocess.run([*host.inside, *as_op, "apply", "-f", path], capture_output=True, text=True)
+    require(done.returncode == 7 and "mighty" in done.stderr, done.stderr)
+    require("keys" not in host.ask("-n", "op", "secret", "ls"), "a refused deploy has stored its Secret")

@@ -123,22 +123,24 @@ services:
 """
 
 
+def serve(one: Host, two: Host, name: str, role: str) -> str:
+    """A socket on `two` that reaches `one` with this role."""
+    token, path = one.ask("token", "create", name, "--role", role).strip(), OPTIONS.work / name
+    words = [OPTIONS.binary, "--host", f"tcp://{one.uplink.address}:7443", "docker", "serve", str(path)]
+    two.spawn(name, "env", f"DUNLIN_TOKEN={token}", *words)
+    until("the socket answers", lambda: docker(f"unix://{path}", "version"))
+    return f"unix://{path}"
+
+
 def docker_roles() -> None:
     """only those who may deploy a replica enter it through Docker's API"""
     (one, two), worker = pair(), public("worker")
-    one.restart("--api-listen", address := f"{one.uplink.address}:7443")
+    one.restart("--api-listen", f"{one.uplink.address}:7443")
     all_alive(one, two)
     worker.start("--join", one.ask("ticket", "--role", "node").split()[-1])
     all_alive(one, two, worker)
 
-    def serve(name: str, role: str) -> str:
-        token, path = one.ask("token", "create", name, "--role", role).strip(), OPTIONS.work / name
-        words = [OPTIONS.binary, "--host", f"tcp://{address}", "docker", "serve", str(path)]
-        two.spawn(name, "env", f"DUNLIN_TOKEN={token}", *words)
-        until("the socket answers", lambda: docker(f"unix://{path}", "version"))
-        return f"unix://{path}"
-
-    viewer, shop = serve("eye", "viewer"), serve("ci", "operator:shop")
+    viewer, shop = serve(one, two, "eye", "viewer"), serve(one, two, "ci", "operator:shop")
     for node in "one", "two":
         flags = f"--constraint node.hostname=={node} -e KEY=marker -l com.docker.stack.namespace="
         own, other = (create(one, f"{stack}_{node}", flags + stack) for stack in ("shop", "bank"))

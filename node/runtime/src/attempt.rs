@@ -189,6 +189,8 @@ impl Attempt {
         };
         let mut listening = self.listening(&running, runtime.choice());
         let mut ports = None;
+        let docker = shared.docker.as_ref();
+        let mut detached = docker.map(|docker| docker.detached(running.workload.clone()));
         let mut gone: Option<BoxFuture<'_, ()>> = None;
         let mut stopping: Option<BoxFuture<'_, ()>> =
             stop.map(|(signal, grace)| end(signal, grace));
@@ -223,6 +225,10 @@ impl Attempt {
                     stopping = Some(end(kill, 0));
                 }
                 () = wait_for(&mut stopping), if stopping.is_some() => stopping = None,
+                () = wait_for(&mut detached) => {
+                    detached = None;
+                    self.send(RuntimeEvent::Detached(id.clone())).await;
+                }
                 () = wait_for(&mut gone), if gone.is_some() => {
                     self.shared.docker.iter().for_each(|docker| docker.doubt());
                     return Some(Ending::Lost);

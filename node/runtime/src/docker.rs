@@ -28,7 +28,7 @@ use bollard::query_parameters::ListContainersOptions;
 use dunlin_core::io::{Workload, WorkloadId};
 use dunlin_state::model::{self, ServiceKey, ServiceSpec, SlotId};
 use futures::future::{BoxFuture, FutureExt as _};
-use tokio::sync::{Mutex, Notify, Semaphore, watch};
+use tokio::sync::{Mutex, Notify, Semaphore, broadcast, watch};
 
 use super::exec::{ExecOrder, ExecStdio};
 use super::execute::Executed;
@@ -173,6 +173,8 @@ struct Inner {
     fences: Fences,
     pods: pod::Pods,
     partners: join::Partners,
+    /// Announces containers that are being stopped because one that they have joined has ended.
+    detached: broadcast::Sender<String>,
     front: front::Front,
     /// Held while GPUs are chosen for a container.
     gpus: Mutex<()>,
@@ -232,6 +234,7 @@ impl DockerRuntime {
                 resolver: config.resolver.clone(),
                 pods: pod::Pods::new(&config.data_dir, &files),
                 partners: join::Partners::default(),
+                detached: broadcast::Sender::new(256),
                 files,
                 outputs: OutputFiles::below(&config.data_dir),
                 volumes: VolumeRoot::below(&config.data_dir),

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dunlin_core::io::{Probe, ProbeOrder, RuntimeEvent, SidecarProbe, WorkloadId};
-use dunlin_state::model::HttpScheme;
+use dunlin_state::model::{HttpScheme, HttpTest};
 use tokio::net::TcpStream;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::{AbortHandle, Id, JoinError, JoinSet};
@@ -118,28 +118,34 @@ async fn patiently(order: &ProbeOrder, shared: &Shared) -> Result<(), String> {
 
 async fn attempt(order: &ProbeOrder, shared: &Shared) -> Result<(), String> {
     let limit = Duration::from_millis(order.timeout_ms);
+    let id = &order.id.workload;
+    match &order.probe {
+        Probe::Tcp(address) => call(*address, None, limit).await,
+        Probe::Http { address, test } => call(*address, Some(test), limit).await,
+        Probe::Sidecar(name, probe) => shared.probe_sidecar(id, name, probe, limit).await,
+        // The command enforces the time limit itself, and kills all its descendants.
+        Probe::Exec(command) => shared.execute(id, command, limit).await,
+    }
+}
+
+/// Connects, and sends the request if there is one.
+pub(super) async fn call(
+    address: SocketAddr,
+    request: Option<&HttpTest>,
+    limit: Duration,
+) -> Result<(), String> {
     let call = async {
-        match &order.probe {
-            Probe::Tcp(address) => connect(*address).await.map(drop),
-            Probe::Http { address, test } if test.scheme == Some(HttpScheme::Grpc) => {
-                grpc::check(*address, test.path.trim_start_matches('/')).await
+        match request {
+            None => connect(address).await.map(drop),
+            Some(test) if test.scheme == Some(HttpScheme::Grpc) => {
+                grpc::check(address, test.path.trim_start_matches('/')).await
             }
-            Probe::Sidecar(name, probe) => {
-                shared
-                    .probe_sidecar(&order.id.workload, name, probe, limit)
-                    .await
-            }
-            Probe::Http { address, test } => http::get(*address, test).await,
-            // The command enforces the time limit itself, and kills all its descendants.
-            Probe::Exec(command) => shared.execute(&order.id.workload, command, limit).await,
+            Some(test) => http::get(address, test).await,
         }
     };
-    match &order.probe {
-        Probe::Exec(_) | Probe::Sidecar(..) => call.await,
-        Probe::Tcp(_) | Probe::Http { .. } => tokio::time::timeout(limit, call)
-            .await
-            .unwrap_or_else(|_elapsed| Err(no_answer(limit))),
-    }
+    tokio::time::timeout(limit, call)
+        .await
+        .unwrap_or_else(|_elapsed| Err(no_answer(limit)))
 }
 
 pub(super) fn no_answer(limit: Duration) -> String {

@@ -35,7 +35,7 @@ struct Args {
     seed: Option<u64>,
     /// Only this scenario: calm, crash, partition, lossy, disk, runtime, clock, drain, full, health,
     /// rollout, liar, depend, jobs, ranks, strict, standby, projects, churn, volumes, autoscale, rebalance, quota, forget,
-    /// far, site, evacuation, scale, placement, tenants.
+    /// far, site, evacuation, pods, scale, placement, tenants.
     #[arg(long)]
     scenario: Option<String>,
     /// Simulated hours of faults in each run of 'lossy', 'far' and 'site', instead of a minute.

@@ -7,7 +7,7 @@ use dunlin_core::engine::Engine;
 use dunlin_core::io::{Effect, NodeConfig};
 use dunlin_gossip::membership::{MemberId, Profile};
 use dunlin_state::Now;
-use dunlin_state::model::{Cidr, Facts, NodeId, PacketFacts, Resources};
+use dunlin_state::model::{Cidr, ContainerOptions, Facts, NodeId, PacketFacts, Resources};
 use dunlin_state::observed::SharedSecret;
 
 use super::disk::Disk;
@@ -22,6 +22,7 @@ const CLUSTER_SECRET: [u8; 32] = [0x5e; 32];
 
 /// A host: its disk and its workloads outlive the daemon on it.
 pub struct Host {
+    pub(super) knows_pods: bool,
     pub index: usize,
     pub id: NodeId,
     pub engine: Option<Engine>,
@@ -135,6 +136,7 @@ fn zone(index: usize) -> String {
 impl Host {
     pub(super) fn new(index: usize, seed: u64, temper: Temper) -> Self {
         Self {
+            knows_pods: false,
             index,
             id: identity(index, seed),
             engine: None,
@@ -169,6 +171,12 @@ impl Host {
         let boot = self.disk.next_boot();
         let mut config = config(self.index, self.id, boot, salt);
         config.facts.packets = packets(self.index);
+        if self.knows_pods {
+            config
+                .facts
+                .devices
+                .insert(ContainerOptions::FACT.to_owned(), 5);
+        }
         let mut recovered = self.disk.recover();
         recovered.note_data(|volume| self.runtime.data(volume).is_some());
         if recovered.forgot {

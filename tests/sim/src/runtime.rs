@@ -6,7 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
 use dunlin_core::io::{
-    Adopted, Obstacle, Probe, Running, RuntimeCommand, RuntimeEvent, Workload, WorkloadId,
+    Adopted, Obstacle, Probe, Running, RuntimeCommand, RuntimeEvent, SidecarProbe, Workload,
+    WorkloadId,
 };
 use dunlin_state::model::{
     BadOutputs, Endpoint, HostPort, Outputs, Segment, ServiceSpec, Slot, SlotId, VolumeId,
@@ -170,12 +171,15 @@ impl Runtime {
                 let process = self.processes.get(&id.workload);
                 let at = now + delay;
                 let well = process.is_some_and(|p| match order.probe {
+                    Probe::Sidecar(_, SidecarProbe::Restart) => p.exited.is_none(),
                     Probe::Exec(_) | Probe::Sidecar(..) => p.is_well(at),
                     Probe::Tcp(_) | Probe::Http { .. } => p.answers(at),
                 });
                 // An unhealthy workload refuses the probe or lets it time out.
-                let hangs = !well && rng.random_bool(0.5);
-                let delay = if hangs {
+                let is_watch = matches!(order.probe, Probe::Sidecar(_, SidecarProbe::Watch));
+                let hangs = !well && !is_watch && rng.random_bool(0.5);
+
+                let delay = if hangs || (well && is_watch) {
                     order.timeout_ms * 1_000
                 } else {
                     delay

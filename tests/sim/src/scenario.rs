@@ -42,6 +42,8 @@ pub enum Scenario {
     Full,
     /// Workloads stop responding for a while, or die.
     Health,
+    /// Like `Health`, with sidecars and init containers. Daemons crash too, and one node knows no pods.
+    Pods,
     /// Services are updated repeatedly, sometimes to specifications that cannot run. In half of the runs, nodes die and
     /// the network splits meanwhile.
     Rollout,
@@ -89,7 +91,7 @@ pub enum Scenario {
 
 impl Scenario {
     /// The scenarios that run without `--scenario`.
-    pub const ALL: [Self; 27] = [
+    pub const ALL: [Self; 28] = [
         Self::Calm,
         Self::Crash,
         Self::Partition,
@@ -117,6 +119,7 @@ impl Scenario {
         Self::Far,
         Self::Site,
         Self::Evacuation,
+        Self::Pods,
     ];
 
     /// Its name on the command line.
@@ -132,6 +135,7 @@ impl Scenario {
             Self::Drain => "drain",
             Self::Full => "full",
             Self::Health => "health",
+            Self::Pods => "pods",
             Self::Rollout => "rollout",
             Self::Liar => "liar",
             Self::Depend => "depend",
@@ -182,6 +186,7 @@ impl Scenario {
             | Self::Clock
             | Self::Drain
             | Self::Full
+            | Self::Pods
             | Self::Health
             | Self::Rollout
             | Self::Depend
@@ -214,6 +219,7 @@ impl Scenario {
             | Self::Clock
             | Self::Drain
             | Self::Full
+            | Self::Pods
             | Self::Health
             | Self::Rollout
             | Self::Depend
@@ -256,6 +262,7 @@ impl Scenario {
             Self::Full => Variety::Large,
             Self::Runtime => Variety::Missing,
             Self::Health => Variety::Checked,
+            Self::Pods => Variety::Pods,
             Self::Rollout => Variety::Rolling,
             Self::Depend => Variety::Chained,
             Self::Jobs => Variety::Jobs,
@@ -295,6 +302,9 @@ impl Scenario {
         // own claims has given them up.
         watch.epochs_are_kept = !matches!(self, Self::Disk | Self::Volumes | Self::Forget);
         watch.worst_case = self == Self::Standby;
+        for host in &mut world.hosts {
+            host.knows_pods = self == Self::Pods && host.index != 1;
+        }
         world.standby.is_scheduled = self == Self::Evacuation;
         world.ops.crash_on_accept = self == Self::Disk;
         self.choose_half(world);

@@ -155,6 +155,8 @@ pub(super) enum Variety {
     Following,
     /// Services with health checks, which control traffic and restarts for some and only traffic for others.
     Checked,
+    /// Pods whose sidecars have health checks too.
+    Pods,
 }
 
 /// The values that were written to one register.

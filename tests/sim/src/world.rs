@@ -285,6 +285,7 @@ impl Simulation {
             RuntimeEvent::Adopted(_)
             | RuntimeEvent::Preparing(_)
             | RuntimeEvent::Fetched(..)
+            | RuntimeEvent::Detached(_)
             | RuntimeEvent::Initializing(..)
             | RuntimeEvent::Prepared { .. }
             | RuntimeEvent::Listening { .. }
@@ -587,7 +588,7 @@ fn describe(event: &RuntimeEvent) -> String {
             format!("{} #{} exits {code}", id.slot, id.attempt)
         }
         RuntimeEvent::Resized { id, .. } => format!("resizes {}", id.slot),
-        RuntimeEvent::Lost(id) => format!("{} is lost", id.slot),
+        RuntimeEvent::Detached(id) | RuntimeEvent::Lost(id) => format!("{} is lost", id.slot),
         RuntimeEvent::Listening { id, learned, .. } => {
             format!("{} listens on {} further ports", id.slot, learned.len())
         }

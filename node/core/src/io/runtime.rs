@@ -187,6 +187,8 @@ pub enum RuntimeEvent {
     Fetched(WorkloadId, u64),
     /// The init container of this name runs.
     Initializing(WorkloadId, String),
+    /// A container whose network or processes it shares has ended. The runtime is stopping it.
+    Detached(WorkloadId),
     /// The result of preparing an attempt.
     Prepared {
         id: WorkloadId,

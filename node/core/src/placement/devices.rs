@@ -72,8 +72,18 @@ fn lacks_gpu(need: &GpuNeed, node: &NodeView) -> Option<Reason> {
 
 /// Describes a failed device constraint, such as `has no NVIDIA GPU`.
 pub(super) fn in_words(constraint: &Constraint, actual: Option<&str>) -> Option<String> {
+    if *constraint == ContainerOptions::with_subpaths() {
+        return Some(format!(
+            "needs Docker {} to mount a subpath of a volume, has {}",
+            constraint.value(),
+            actual.unwrap_or("none")
+        ));
+    }
     let kind = constraint.device()?;
-    if constraint.op() != ConstraintOp::AtLeast || kind == ContainerOptions::FACT {
+    if kind == ContainerOptions::FACT {
+        return Some("needs a newer release of Dunlin".to_owned());
+    }
+    if constraint.op() != ConstraintOp::AtLeast {
         return None;
     }
     let wanted: u32 = constraint.value().parse().ok()?;
@@ -95,8 +105,12 @@ pub(super) fn in_words(constraint: &Constraint, actual: Option<&str>) -> Option<
 }
 
 pub(super) fn fix(constraint: &Constraint) -> Option<&'static str> {
+    if *constraint == ContainerOptions::with_subpaths() {
+        return Some("upgrade the node's container engine");
+    }
     let kind = constraint.device()?;
     Some(match kind {
+        ContainerOptions::FACT => "upgrade Dunlin on the node",
         _ if constraint.is_about_free_gpus() => {
             "stop a service that reserves one, or write `count: all` for those that share them"
         }
@@ -115,4 +129,20 @@ pub(crate) fn nowhere(reason: &str) -> Option<String> {
         _ => return None,
     };
     Some(format!("no node has {article}{what}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn constraints_that_no_user_wrote_ask_for_an_upgrade() {
+        for (constraint, program) in [
+            (ContainerOptions::constraint(5), "Dunlin"),
+            (ContainerOptions::with_subpaths(), "Docker 26"),
+        ] {
+            assert!(in_words(&constraint, Some("4")).unwrap().contains(program));
+            assert!(fix(&constraint).unwrap().starts_with("upgrade"));
+        }
+    }
 }

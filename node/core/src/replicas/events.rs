@@ -39,6 +39,7 @@ impl Reconciler {
             RuntimeEvent::Adopted(found) => self.on_adopted(found, view, now, out),
             RuntimeEvent::Preparing(ref id)
             | RuntimeEvent::Fetched(ref id, _)
+            | RuntimeEvent::Detached(ref id)
             | RuntimeEvent::Initializing(ref id, _) => {
                 if let Some((replica, mut around)) = self.find(&id.slot, view, now, out) {
                     replica.on_progress(id, &event, &mut around);

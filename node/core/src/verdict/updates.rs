@@ -188,8 +188,16 @@ pub(super) fn job(key: &ServiceKey, job: &Service, wall: u64) -> Option<Fault> {
         );
         fault.finding.title = format!("job {key} has failed");
         fault.after = (wall <= last.at.saturating_add(JOB_RECENT_MS)).then_some(0);
+        let reason = last.reason.as_deref().unwrap_or_default();
+        let mut names = job
+            .spec
+            .companions()
+            .iter()
+            .map(|one| one.spec.container_name());
+        let failed = names.find(|name| reason.contains(&format!("container '{name}'")));
+        let flag = failed.map(|name| format!(" -c {name}")).unwrap_or_default();
         fault.next(format!(
-            "read `dunlin logs {key}`, then `dunlin job run {key}`"
+            "read `dunlin logs {key}{flag}`, then `dunlin job run {key}`"
         ))
     })
 }

@@ -224,8 +224,10 @@ pub async fn stream(context: &Monitor, call: Call<op::Logs>) -> Answer<ByteStrea
 struct Reader {
     /// The name under which runtimes keep the log: that of the service, or of a container of its pod.
     source: ServiceKey,
-    /// Whether that is an init container, which may be gone already.
+    /// Whether that is among the init containers, which may be gone already.
     is_init: bool,
+    /// Follows the reason for a missing log: the containers that may have kept the main one from starting.
+    hint: String,
     context: Monitor,
     service: ServiceKey,
     asked: Asked,
@@ -245,6 +247,7 @@ impl Reader {
         Ok(Self {
             source: service.clone(),
             is_init: false,
+            hint: String::new(),
             context,
             service,
             asked,
@@ -256,22 +259,31 @@ impl Reader {
     }
 
     async fn choose_container(&mut self) -> Result<(), Failure> {
-        let Some(name) = &self.asked.container else {
-            return Ok(());
-        };
         let key = self.service.clone();
         let spec = self
             .context
             .engine
             .ask(move |engine| Some(Arc::clone(&engine.desired().services.get(&key)?.spec)))
             .await?;
+        let Some(name) = &self.asked.container else {
+            let early = spec
+                .iter()
+                .flat_map(|spec| spec.companions())
+                .filter(|one| one.role != CompanionRole::Sidecar);
+            let flags =
+                Vec::from_iter(early.map(|one| format!("`-c {}`", one.spec.container_name())));
+            if !flags.is_empty() {
+                self.hint = format!("; {} shows what runs before it", flags.join(" or "));
+            }
+            return Ok(());
+        };
         let spec = spec.ok_or_else(|| Failure::no_such_service(&self.service))?;
         if let Some(one) = spec
             .companion(&self.service, name)
             .map_err(|text| Failure::new(ErrorCode::BadRequest, text))?
         {
             self.source = self.service.of_companion(name);
-            self.is_init = one.role == CompanionRole::Init;
+            self.is_init = one.role != CompanionRole::Sidecar;
             self.asked.previous |= self.is_init;
         }
         Ok(())
@@ -311,11 +323,15 @@ impl Reader {
     /// The next lines, ordered by time; `None` at the end.
     async fn next(&mut self) -> Option<Bytes> {
         loop {
-            if std::mem::take(&mut self.asked.previous) {
+            let adds_previous = std::mem::take(&mut self.asked.previous);
+            if adds_previous {
                 self.earlier = self.previous().await;
             }
             let (mut records, more) = self.round().await;
             self.add_earlier(&mut records, more);
+            if let Some(tail) = self.asked.tail.filter(|_| adds_previous && self.is_init) {
+                previous::keep_last(&mut records, tail);
+            }
             if !records.is_empty() {
                 return Some(records.iter().flat_map(|r| line(r).to_vec()).collect());
             }
@@ -466,7 +482,7 @@ impl Reader {
             PeerError::Refused(reason) => LogRecord::Skipped {
                 slot: holder.slot,
                 node,
-                reason,
+                reason: reason + &self.hint,
             },
         })
     }

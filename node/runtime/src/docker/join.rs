@@ -167,7 +167,7 @@ impl Inner {
         let (Some(container), false) = (found.id.clone(), others.is_empty()) else {
             return ended;
         };
-        let client = engine.client.clone();
+        let (client, detached) = (engine.client.clone(), self.detached.clone());
         async move {
             let mut ended = ended;
             tokio::select! {
@@ -179,6 +179,7 @@ impl Inner {
                 container,
                 "the container that it has joined has ended, so it is ended too"
             );
+            let _unwatched = detached.send(container.clone());
             let options = StopContainerOptions {
                 t: Some(GRACE_S),
                 ..StopContainerOptions::default()
@@ -209,6 +210,20 @@ impl Inner {
         let networks: BTreeMap<String, EndpointSettings> = networks.into_iter().collect();
         let mut addresses = networks.into_values().filter_map(|end| end.ip_address);
         addresses.find_map(|address| address.parse().ok())
+    }
+}
+
+impl super::DockerRuntime {
+    /// Completes when a container that this one has joined has ended.
+    pub(crate) fn detached(&self, container: String) -> BoxFuture<'static, ()> {
+        // The sender keeps the channel open.
+        let sender = self.inner.detached.clone();
+        let mut all = sender.subscribe();
+        async move {
+            while all.recv().await.as_ref() != Ok(&container) {}
+            drop(sender);
+        }
+        .boxed()
     }
 }
 

@@ -7,6 +7,8 @@
 //! take the replica's addresses in turn.
 
 mod disk;
+mod init;
+mod memory;
 mod plain;
 mod variables;
 
@@ -16,7 +18,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use bollard::models::ContainerSummary;
-use dunlin_core::io::{Running, RuntimeEvent, Workload, WorkloadId};
+use dunlin_core::io::{Running, Workload, WorkloadId};
 use dunlin_state::model::{CompanionRole, ServiceKey, ServiceSpec};
 use futures::future::{BoxFuture, join_all};
 use serde::{Deserialize, Serialize};
@@ -192,23 +194,25 @@ impl Inner {
         for companion in spec.companions() {
             let one = &companion.spec;
             match companion.role {
-                CompanionRole::Init if !place.is_initialized => {
+                CompanionRole::Init
+                    if !place.is_done(&id.of_companion(one.container_name())).await =>
+                {
                     let live = start(one, owner.as_ref())
                         .await
                         .map_err(|error| about(one, error))?;
-                    self.initialize(id, one.container_name(), live, context)
+                    self.initialize(id, one.container_name(), live, &place, context)
                         .await?;
                 }
                 CompanionRole::EarlySidecar => {
                     let live = start(one, owner.as_ref())
                         .await
                         .map_err(|error| about(one, error))?;
-                    owner.get_or_insert(live.running);
+                    let owner = owner.get_or_insert_with(|| live.running.clone());
+                    self.await_startup(id, one, live, owner, context).await?;
                 }
                 CompanionRole::Init | CompanionRole::Sidecar => {}
             }
         }
-        place.set_initialized().await?;
         let mut main = start(spec, owner.as_ref()).await?;
         let owner = owner.unwrap_or_else(|| main.running.clone());
         take_network(&mut main.running, &owner);
@@ -254,31 +258,6 @@ impl Inner {
             self.halt(&other, Duration::from_millis(spec.stop_grace_ms()))
                 .await;
             self.end_companions(&other).await;
-        }
-    }
-
-    async fn initialize(
-        self: &Arc<Self>,
-        id: &WorkloadId,
-        name: &str,
-        live: Live,
-        context: StartContext<'_>,
-    ) -> Result<(), StartError> {
-        let _closed = context
-            .events
-            .send(RuntimeEvent::Initializing(id.clone(), name.to_owned()))
-            .await;
-        match context
-            .cancel
-            .run_until_cancelled(live.ended)
-            .await
-            .ok_or(StartError::Cancelled)?
-        {
-            Ending::Exited { code: 0, .. } => Ok(()),
-            ending => Err(StartError::transient(format!(
-                "init container '{name}' {}",
-                self.describe(&live.running.id, ending).await
-            ))),
         }
     }
 
@@ -376,7 +355,7 @@ impl Inner {
         self: &Arc<Self>,
         all: Vec<(Found, Option<Label>)>,
     ) -> Vec<Found> {
-        let (mut mains, mut owners) = (Vec::new(), BTreeMap::new());
+        let (mut mains, mut owners, mut succeeded) = (Vec::new(), BTreeMap::new(), Vec::new());
         let mut pods: BTreeMap<WorkloadId, Members> = BTreeMap::new();
         for (found, label) in all {
             let id = &found.adopted.running.id;
@@ -387,6 +366,8 @@ impl Inner {
                 members.kubernetes |= label.kubernetes;
                 if *id != whole {
                     members.companions.push(id.clone());
+                    succeeded
+                        .extend(matches!(found.adopted.exited, Some((0, _))).then(|| id.clone()));
                     members
                         .sidecars
                         .extend(found.ended.is_some().then(|| id.clone()));
@@ -414,7 +395,7 @@ impl Inner {
             {
                 entry.insert(members);
                 if main.as_ref().is_none_or(|main| main.exited.is_some()) {
-                    ended.push(self.clear_up(id, main.is_none()));
+                    ended.push(self.clear_up(id, main.is_none(), &succeeded));
                 }
             }
         }
@@ -423,7 +404,15 @@ impl Inner {
         mains
     }
 
-    async fn clear_up(self: &Arc<Self>, id: WorkloadId, is_gone: bool) {
+    async fn clear_up(self: &Arc<Self>, id: WorkloadId, is_gone: bool, succeeded: &[WorkloadId]) {
+        if is_gone {
+            self.pods
+                .scratch
+                .lock()
+                .await
+                .resume(&id.slot, succeeded)
+                .await;
+        }
         self.end_companions(&id).await;
         let removed = is_gone.then(|| self.pods.attempts().remove(&id)).flatten();
         for companion in removed.unwrap_or_default().companions {

@@ -57,6 +57,7 @@ fn holds(host: &Host, constraint: &Constraint) -> bool {
         ("node.labels.zone", ConstraintOp::In) => value.split(", ").any(|v| host.zone() == v),
         ("node.labels.zone", ConstraintOp::NotIn) => value.split(", ").all(|v| host.zone() != v),
         ("node.hostname", ConstraintOp::Matches) => value == SMALL_NUMBERS && host.index < 5,
+        ("node.devices.container-options", ConstraintOp::AtLeast) => host.knows_pods,
         ("node.kernel", ConstraintOp::AtLeast) => {
             let patch = value
                 .strip_prefix("6.1.")

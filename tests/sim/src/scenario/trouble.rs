@@ -22,6 +22,10 @@ pub(super) fn plan_trouble(world: &mut Simulation, scenario: Scenario, ends: u64
         Scenario::Disk => plan_disks(world),
         Scenario::Runtime => plan_deaths(world),
         Scenario::Health => plan_illness(world),
+        Scenario::Pods => {
+            plan_illness(world);
+            plan_crashes(world, 3);
+        }
         Scenario::Rollout
         | Scenario::Jobs
         | Scenario::Ranks

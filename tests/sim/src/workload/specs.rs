@@ -1,10 +1,10 @@
 //! The specifications of the simulated services, derived from variety and service number.
 
 use dunlin_state::model::{
-    Aim, Autoscale, CatchUp, Condition, Constraint, ConstraintOp, Dependency, Failover,
-    FailureAction, HealthCheck, HealthTest, Hook, Hooks, HttpTest, Job, Metric, Mode, PortSpec,
-    PublishMode, Resources, Schedule, ServiceSpec, SpreadRule, Standby, UpdateOrder, UpdatePolicy,
-    VolumeMount, VolumeScope,
+    Aim, Autoscale, CatchUp, Companion, CompanionRole, Condition, Constraint, ConstraintOp,
+    Dependency, Failover, FailureAction, HealthCheck, HealthTest, Hook, Hooks, HttpTest, Job,
+    Metric, Mode, PortSpec, PublishMode, Resources, Schedule, ServiceSpec, SpreadRule, Standby,
+    UpdateOrder, UpdatePolicy, VolumeMount, VolumeScope,
 };
 
 use super::{DEAF_IMAGE, MISSING_IMAGE, Variety, service};
@@ -38,6 +38,7 @@ pub(super) fn spec(number: usize, version: u32, variety: Variety) -> ServiceSpec
     match variety {
         Variety::Plain | Variety::Missing | Variety::Bounded => {}
         Variety::Checked => check_health(&mut spec, number),
+        Variety::Pods => add_containers(&mut spec, number),
         Variety::Chained => chain(&mut spec, number),
         Variety::Jobs => work(&mut spec, number),
         Variety::Strict => inherit(&mut spec, number),
@@ -323,4 +324,31 @@ fn vary(spec: &mut ServiceSpec, number: usize) {
         5 => spec.placement.max_per_node = Some(2),
         _ => {}
     }
+}
+
+fn add_containers(spec: &mut ServiceSpec, number: usize) {
+    check_health(spec, number);
+    let roles = [
+        ("early", CompanionRole::EarlySidecar),
+        ("init", CompanionRole::Init),
+        ("side", CompanionRole::Sidecar),
+    ];
+    let companions = roles.map(|(name, role)| {
+        let check = HealthCheck {
+            test: HealthTest::Exec(vec!["check".to_owned()]),
+            interval_ms: 1_000,
+            timeout_ms: 500,
+            ..HealthCheck::default()
+        };
+        let mut spec = ServiceSpec {
+            image: spec.image.clone(),
+            reservation: spec.reservation,
+            liveness: (role != CompanionRole::Init).then_some(check),
+            ..ServiceSpec::default()
+        };
+        spec.pod_mut(name);
+        Companion { role, spec }
+    });
+    spec.absorb("main", companions.into());
+    spec.pod_mut("main").ordered = number.is_multiple_of(2);
 }

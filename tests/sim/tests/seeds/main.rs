@@ -25,3 +25,11 @@ fn data_leaves_a_lost_host_and_a_drained_one() {
     assert_eq!(outcome.violations, Vec::<String>::new(), "{story}");
     assert!(outcome.promoted > 0 && outcome.moved_volumes > 1, "{story}");
 }
+
+#[test]
+fn pods_recover_from_failing_containers_and_daemons() {
+    let outcome = run(Scenario::Pods, 4, 2, 1, None);
+    let story = outcome.trace.join("\n");
+    assert_eq!(outcome.violations, Vec::<String>::new(), "{story}");
+    assert!(outcome.faults > 0, "{story}");
+}

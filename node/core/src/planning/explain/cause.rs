@@ -123,7 +123,10 @@ fn main_reason(nodes: &[NodeExplanation]) -> Option<(String, usize)> {
         let Verdict::Refused(reasons) = &node.verdict else {
             continue;
         };
-        if let Some(first) = reasons.iter().max_by_key(|r| weight(r)) {
+        // What else a node lacks does not matter if the service names another one.
+        let is_other = reasons.iter().any(|r| weight(r) == 1);
+        let relevant = reasons.iter().filter(|r| !is_other || weight(r) != 2);
+        if let Some(first) = relevant.max_by_key(|r| weight(r)) {
             let entry = counts.entry(first.to_string()).or_default();
             *entry = (weight(first), entry.1 + 1);
         }
@@ -135,9 +138,37 @@ fn main_reason(nodes: &[NodeExplanation]) -> Option<(String, usize)> {
 /// How much a refusal says about the service rather than the node.
 fn weight(reason: &Reason) -> u8 {
     match reason {
-        Reason::DataElsewhere(_) => 3,
-        Reason::FailedHere { .. } => 2,
+        Reason::DataElsewhere(_) => 4,
+        Reason::FailedHere { .. } => 3,
         Reason::Gone | Reason::Unavailable(_) => 0,
-        _ => 1,
+        // The reason of the named node says more.
+        Reason::Constraint { constraint, .. } if constraint.key() == "node.hostname" => 1,
+        _ => 2,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use dunlin_state::model::{Constraint, ConstraintOp, ContainerOptions, NodeId};
+
+    use super::*;
+
+    #[test]
+    fn named_node_gives_the_reason() {
+        let named = Constraint::new("node.hostname", ConstraintOp::Equal, "n2");
+        let nodes = [named.clone(), named, ContainerOptions::with_subpaths()].map(|constraint| {
+            NodeExplanation {
+                node: NodeId::from_bytes([1; 32]),
+                name: String::new(),
+                health: NodeHealth::Alive,
+                silent_since: None,
+                verdict: Verdict::Refused(vec![Reason::Constraint {
+                    constraint,
+                    actual: None,
+                }]),
+                full_ppm: 0,
+            }
+        });
+        assert!(main_reason(&nodes).unwrap().0.contains("Docker 26"));
     }
 }

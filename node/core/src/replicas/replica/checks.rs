@@ -96,6 +96,12 @@ impl LocalReplica {
         self.set_timer(around);
     }
 
+    pub(super) fn on_detached(&mut self, id: &WorkloadId, around: &mut Surroundings<'_>) {
+        if self.id() == *id && matches!(self.stage, Stage::Running { .. }) {
+            self.withdraw("the container that it has joined has ended", around);
+        }
+    }
+
     /// Takes it out of the routes.
     fn withdraw(&mut self, why: &str, around: &mut Surroundings<'_>) {
         let was_ready = std::mem::replace(&mut self.claim.ready, false);

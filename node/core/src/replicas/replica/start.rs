@@ -174,6 +174,7 @@ impl LocalReplica {
         match event {
             RuntimeEvent::Fetched(_, bytes) => self.on_fetched(id, *bytes, around),
             RuntimeEvent::Initializing(_, name) => self.on_initializing(id, name, around),
+            RuntimeEvent::Detached(_) => self.on_detached(id, around),
             _ => self.on_preparing(id, around),
         }
     }

@@ -1,6 +1,6 @@
 //! Logs of replicas that no longer exist.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use dunlin_api::{LogRecord, LogStream, NodeState};
 use dunlin_base::nodes::members;
@@ -104,4 +104,21 @@ fn record(from: &Destination, (slot, line): (Slot, Line)) -> LogRecord {
         at: line.at,
         text: line.text,
     }
+}
+
+/// Keeps this many lines of each slot, over all its attempts.
+pub(super) fn keep_last(records: &mut Vec<LogRecord>, tail: u32) {
+    let mut counts = BTreeMap::new();
+    records.reverse();
+    records.retain(|record| match record {
+        LogRecord::Line { slot, .. } => {
+            *counts
+                .entry(*slot)
+                .and_modify(|count| *count += 1)
+                .or_insert(1)
+                <= tail
+        }
+        LogRecord::Unreachable { .. } | LogRecord::Skipped { .. } => true,
+    });
+    records.reverse();
 }

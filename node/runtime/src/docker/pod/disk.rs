@@ -2,22 +2,30 @@
 //!
 //! Containers write to these folders, so every step below a volume's root uses descriptors and follows no link.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, DirBuilder, File};
 use std::io;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
-use dunlin_core::io::Workload;
+use dunlin_core::io::{Workload, WorkloadId};
 use dunlin_state::model::{PodVolume, SlotId};
 use rustix::fs::{Mode, OFlags};
 
+use super::memory;
 use crate::StartError;
-use crate::files::Files;
+use crate::files::{Files, leaf};
 
-/// The file that names the replica whose init containers have run. No volume's name begins with a dot.
-const STAMP: &str = ".initialized";
+/// The file that names the replica to which the volumes belong. No volume's name begins with a dot.
+const STAMP: &str = ".replica";
+
+/// The content of an init container's [`record`] after its success. Until then it names the attempt.
+const DONE: &str = "done";
+
+/// How long the volumes of a start that the daemon's end has interrupted wait for the next attempt.
+const RESUME_WITHIN: Duration = Duration::from_secs(120);
 
 /// Each level of folders holds two descriptors.
 const MAX_DEPTH: usize = 200;
@@ -26,15 +34,14 @@ const MAX_DEPTH: usize = 200;
 pub(super) struct Scratch {
     root: PathBuf,
     files: Files,
+    interrupted: BTreeMap<SlotId, Instant>,
 }
 
 /// The scratch volumes of one replica.
 #[derive(Clone)]
 pub(super) struct Place {
     disk: PathBuf,
-    memory: Option<PathBuf>,
-    stamp: String,
-    pub(super) is_initialized: bool,
+    pub(super) memory: Option<PathBuf>,
 }
 
 pub(super) async fn blocking<T: Send + 'static>(
@@ -56,16 +63,37 @@ fn folder(slot: &SlotId) -> String {
     )
 }
 
+/// The file with the progress of an init container.
+fn record(folder: &Path, init: &WorkloadId) -> PathBuf {
+    folder.join(format!(".{}", init.slot.service.name()))
+}
+
 impl Scratch {
     pub(super) fn new(data_dir: &Path, files: &Files) -> Self {
         Self {
             root: data_dir.join("scratch"),
             files: files.clone(),
+            interrupted: BTreeMap::new(),
         }
     }
 
-    /// Empties the slot's volumes, unless this replica has initialized them and none was lost in a reboot.
-    pub(super) async fn open(&self, workload: &Workload) -> Result<Place, StartError> {
+    /// Keeps the progress of a start that an earlier daemon began. `succeeded` are containers that have ended well.
+    pub(super) async fn resume(&mut self, slot: &SlotId, succeeded: &[WorkloadId]) {
+        self.interrupted.insert(slot.clone(), Instant::now());
+        for id in succeeded {
+            let path = record(&self.root.join(folder(slot)), id);
+            if tokio::fs::read_to_string(&path)
+                .await
+                .is_ok_and(|known| known == leaf(id))
+            {
+                let _runs_again = tokio::fs::write(path, DONE).await;
+            }
+        }
+    }
+
+    /// Empties the slot's volumes, unless they are this replica's and none was lost in a reboot.
+    pub(super) async fn open(&mut self, workload: &Workload) -> Result<Place, StartError> {
+        self.interrupted.remove(&workload.id.slot);
         let name = folder(&workload.id.slot);
         let in_memory = workload
             .spec
@@ -77,30 +105,37 @@ impl Scratch {
             .then(|| self.files.scratch(true))
             .transpose()
             .map_err(StartError::permanent)?;
+        let may_mount = workload.spec.containers().any(memory::is_wanted);
+        let memory = memory.or_else(|| may_mount.then(|| self.files.scratch(true).ok())?);
         let (disk, memory) = (self.root.join(&name), memory.map(|root| root.join(&name)));
         let stamp = format!("{} {}", workload.id.epoch, workload.revision);
         blocking(move || {
-            let is_initialized = fs::read_to_string(disk.join(STAMP))
-                .is_ok_and(|known| known == stamp)
+            let is_own = fs::read_to_string(disk.join(STAMP)).is_ok_and(|known| known == stamp)
                 && memory.iter().all(|path| path.exists());
-            for path in memory.iter().chain([&disk]).filter(|_| !is_initialized) {
+            for path in memory.iter().chain([&disk]).filter(|_| !is_own) {
                 if path.exists() {
-                    fs::remove_dir_all(path)?;
+                    memory::remove(path)?;
                 }
                 DirBuilder::new().recursive(true).mode(0o700).create(path)?;
             }
-            Ok(Place {
-                disk,
-                memory,
-                stamp,
-                is_initialized,
-            })
+            if !is_own {
+                fs::write(disk.join(STAMP), stamp)?;
+            }
+            Ok(Place { disk, memory })
         })
         .await
     }
 
     pub(super) async fn keep_only(&self, slots: &[SlotId]) {
-        let keep: BTreeSet<_> = slots.iter().map(folder).collect();
+        let waiting = self
+            .interrupted
+            .iter()
+            .filter(|(_, since)| since.elapsed() < RESUME_WITHIN);
+        let keep: BTreeSet<_> = waiting
+            .map(|(slot, _)| slot)
+            .chain(slots)
+            .map(folder)
+            .collect();
         let roots = Vec::from_iter(
             self.files
                 .scratch(false)
@@ -111,7 +146,7 @@ impl Scratch {
             for root in roots {
                 for entry in fs::read_dir(&root).into_iter().flatten().flatten() {
                     if !keep.contains(&*entry.file_name().to_string_lossy()) {
-                        fs::remove_dir_all(entry.path())?;
+                        memory::remove(&entry.path())?;
                     }
                 }
                 let _in_use = fs::remove_dir(root);
@@ -135,9 +170,26 @@ impl Place {
         fs::create_dir_all(&path).map(|()| path)
     }
 
-    pub(super) async fn set_initialized(&self) -> Result<(), StartError> {
-        let (path, stamp) = (self.disk.join(STAMP), self.stamp.clone());
-        blocking(move || fs::write(path, stamp)).await
+    pub(super) async fn is_done(&self, init: &WorkloadId) -> bool {
+        tokio::fs::read_to_string(record(&self.disk, init))
+            .await
+            .is_ok_and(|known| known == DONE)
+    }
+
+    pub(super) async fn set_running(&self, init: &WorkloadId) -> Result<(), StartError> {
+        let (path, attempt) = (record(&self.disk, init), leaf(init));
+        blocking(move || fs::write(path, attempt)).await
+    }
+
+    pub(super) async fn set_done(&self, init: &WorkloadId) -> Result<(), StartError> {
+        let path = record(&self.disk, init);
+        blocking(move || fs::write(path, DONE)).await
+    }
+
+    /// Gives the next attempt empty volumes, and so all init containers.
+    pub(super) async fn start_over(&self) -> Result<(), StartError> {
+        let path = self.disk.join(STAMP);
+        blocking(move || fs::remove_file(path)).await
     }
 }
 

@@ -9,7 +9,7 @@ use dunlin_state::model::{
 };
 
 use super::disk::{self, Place};
-use super::{Inner, variables};
+use super::{Inner, memory, variables};
 use crate::{StartContext, StartError, environment};
 
 impl Inner {
@@ -80,6 +80,9 @@ impl Inner {
                     options.map_or("", |options| &options.subpath),
                     pod.fs_group.filter(|_| !mount.read_only),
                 )?;
+            }
+            if let Some(folder) = place.memory.as_ref().filter(|_| memory::is_wanted(&spec)) {
+                memory::take_over(&mut spec, folder, &engine.place);
             }
             mount_scratch(&mut spec, &pod, &place).map(|()| spec)
         });

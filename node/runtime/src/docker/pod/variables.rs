@@ -136,4 +136,36 @@ mod tests {
         );
         assert!(result.unwrap_err().contains("more than 2 MiB"));
     }
+
+    #[test]
+    fn binary_keys_are_left_out_unless_they_are_named() {
+        let resolved = |key: Option<&str>| {
+            let item = ItemRef {
+                kind: dunlin_state::model::ItemKind::Config,
+                name: "c".to_owned(),
+                key: key.map(str::to_owned),
+                optional: false,
+            };
+            let pod = Pod {
+                variables: vec![Entry {
+                    name: "P_".to_owned(),
+                    value: EntryValue::Item(item),
+                    mode: None,
+                }],
+                ..Pod::default()
+            };
+            let keys = [("A", b"x"), ("bin", b"\xff"), ("nul", b"\0")]
+                .map(|(key, bytes)| (key.to_owned(), bytes.to_vec()));
+            let mut spec = ServiceSpec::default();
+            resolve(&mut spec, &pod, &|_| Ok(Keys(keys.clone().into())), &|_| {
+                Ok(String::new())
+            })
+            .map(|()| spec.environment)
+        };
+        assert_eq!(
+            resolved(None),
+            Ok([("P_A".to_owned(), "x".to_owned())].into())
+        );
+        assert!(resolved(Some("bin")).unwrap_err().contains("not text"));
+    }
 }
