@@ -98,7 +98,7 @@ pub(crate) fn place(
                 },
             }
         }
-        found.note_home(service, home, &own);
+        found.note_home(service, home, (facts, &own));
         if let Some(home) = home {
             home.keep(&mut service.spec);
         }
@@ -151,6 +151,19 @@ fn homes(
             None => new.push(service),
         }
     }
+    // A renamed or returning service finds the folder where the project has left it.
+    for service in &new {
+        let mut earlier = snapshot.services.iter().chain(&facts.former).filter(|old| {
+            old.service.namespace() == project.namespace && old.project() == Some(&project.name)
+        });
+        let writer = earlier
+            .find(|old| has_written(&old.spec, &service.spec) && cluster.has_node_of(&old.spec));
+        if shared(project, service, &homes).is_none()
+            && let Some(home) = cluster.known(&service.spec, writer)?
+        {
+            homes.insert(service.key.clone(), home);
+        }
+    }
     // Two passes, because a service without a node may share files with one that is placed after it.
     for service in new.iter().chain(&new) {
         if homes.contains_key(&service.key) {
@@ -189,6 +202,22 @@ fn must_exist(spec: &ServiceSpec, mount: &VolumeMount) -> bool {
     let options = spec.container.as_ref();
     let special = options.and_then(|options| options.mounts.get(&mount.target));
     special.is_some_and(|special| special.must_exist)
+}
+
+fn has_written(old: &ServiceSpec, new: &ServiceSpec) -> bool {
+    let volumes = old
+        .volumes
+        .iter()
+        .filter(|mount| !mount.read_only)
+        .cloned()
+        .collect();
+    share_files(
+        &ServiceSpec {
+            volumes,
+            ..ServiceSpec::default()
+        },
+        new,
+    )
 }
 
 fn share_files(one: &ServiceSpec, other: &ServiceSpec) -> bool {
@@ -235,7 +264,12 @@ impl Found {
         }
     }
 
-    fn note_home(&mut self, service: &ProjectService, home: Option<&Home>, own: &[&Path]) {
+    fn note_home(
+        &mut self,
+        service: &ProjectService,
+        home: Option<&Home>,
+        (facts, own): (&Facts, &[&Path]),
+    ) {
         if let Some(home) = home.filter(|home| home.renamed)
             && let Some(written) = &home.written
         {
@@ -253,7 +287,12 @@ impl Found {
         let paths: Vec<&str> = tied.map(|mount| mount.source.as_str()).collect();
         let (name, node) = (service.key.name(), &home.names);
         let paths = paths.join(", ");
-        let text = format!("{name} stays on {node}, which has its files: {paths}");
+        let has = if facts.is_detached {
+            "will keep"
+        } else {
+            "has"
+        };
+        let text = format!("{name} stays on {node}, which {has} its files: {paths}");
         self.notes.push(text);
     }
 

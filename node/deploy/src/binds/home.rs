@@ -191,6 +191,11 @@ impl Cluster<'_> {
         }
     }
 
+    /// Whether the specification is pinned to a node that is still a member.
+    pub(super) fn has_node_of(&self, spec: &ServiceSpec) -> bool {
+        naming(spec).is_some_and(|said| !self.meeting(said).is_empty())
+    }
+
     fn this(&self) -> Option<&Node> {
         self.0.nodes.iter().find(|node| node.this)
     }

@@ -405,3 +405,37 @@ fn a_service_that_follows_a_range_keeps_the_version_that_it_has_got() {
     let other = deploy(&file("1.4.2").replace("team/web", "team/shop"), &then);
     assert_eq!(spec(&other, "web").image, "team/shop:1.4.2@sha256:11");
 }
+
+#[test]
+fn a_renamed_or_returning_service_goes_to_the_node_of_its_folder() {
+    let file =
+        |name: &str| format!("services: {{{name}: {{image: a, volumes: ['./data:/data']}}}}");
+    let first = deploy(&file("db"), &cluster());
+    let pin = &spec(&first, "db").placement.constraints;
+    let mut then = after(&first, cluster());
+    then.nodes
+        .iter_mut()
+        .for_each(|node| node.this = !node.this);
+    assert_eq!(
+        &spec(&deploy(&file("rows"), &then), "rows")
+            .placement
+            .constraints,
+        pin
+    );
+    let facts = Facts {
+        former: std::mem::take(&mut then.services),
+        ..Facts::default()
+    };
+    let again = |snapshot: &Snapshot| {
+        with(
+            &shop(&file("db")),
+            &Options::default(),
+            facts.clone(),
+            snapshot,
+        )
+        .unwrap()
+    };
+    assert_eq!(&spec(&again(&then), "db").placement.constraints, pin);
+    then.nodes.remove(0);
+    assert_ne!(&spec(&again(&then), "db").placement.constraints, pin);
+}
