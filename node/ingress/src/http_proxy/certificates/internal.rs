@@ -20,6 +20,9 @@ use super::{Certificates, LASTS, now};
 /// Seconds until the next attempt if the admin nodes did not answer or do not have the certificate yet.
 const AGAIN: u64 = 5;
 
+/// Attempts, a second apart, in which the admin nodes may still be learning of a new host or creating the authority.
+const QUIET: u32 = 10;
+
 /// The retry interval while the current certificate is far from expiry.
 const RELAXED: u64 = 300;
 
@@ -169,6 +172,7 @@ impl Certificates {
         let found = |reply: &Reply| reply.bundle.as_ref().is_some_and(fits);
         let admins = plan::order(name, membership.admins.iter().copied(), 0);
         let mut answers = replies(self.asking(&plan::asked(&admins, me), &asked), found).await;
+        let has_admin = admins.contains(&me) || !answers.is_empty();
         let is_good = known.as_ref().is_some_and(|known| {
             let is_lost = membership.has_lost(known);
             !is_lost && fits(known)
@@ -188,8 +192,13 @@ impl Certificates {
         if ready.is_some_and(|ready| ready.until > now() + LASTS) {
             return Outcome::wait(name, RELAXED, None);
         }
-        // This node is about to create the authority.
-        if admins == [me] {
+        let attempts = self.with_state(|state| {
+            let trouble = state.troubles.entry(name.to_owned()).or_default();
+            trouble.unanswered = trouble.unanswered.saturating_add(1);
+            trouble.unanswered
+        });
+        // The only admin node is about to create the authority.
+        if admins == [me] || (has_admin && attempts <= QUIET) {
             return Outcome::wait(name, 1, None);
         }
         Outcome::wait(name, AGAIN, Some(self.without_admins(&admins)))
