@@ -90,11 +90,11 @@ class Forge:
         OPTIONS.internet.spawn("sshd", "/usr/sbin/sshd", "-De", "-f", "/dev/null", "-h", str(key), *options)
         until("sshd listens", lambda: OPTIONS.internet.connect(22, ADDRESS))
 
-    def push(self, page: str, step: str = "") -> str:
+    def push(self, page: str, step: str = "", compose: str = MOUNTED) -> str:
         """Commits a site that answers `page`. With a step for its Dockerfile, it has to be built."""
         (self.folder / "www").mkdir(exist_ok=True)
         (self.folder / "www/index.html").write_text(page)
-        (self.folder / "compose.yaml").write_text(BUILT if step else MOUNTED)
+        (self.folder / "compose.yaml").write_text(BUILT if step else compose)
         (self.folder / "Dockerfile").write_text(f"FROM {IMAGE}\nCOPY www /www\nRUN {step}\n")
         git = ["git", "-C", str(self.folder), "-c", "user.name=test", "-c", "user.email=test@example.org"]
         run(*git, "add", "-A")
@@ -178,33 +178,84 @@ def pushes() -> None:
     found = subprocess.run(search, cwd=OPTIONS.work, capture_output=True, text=True).stdout
     require(not found, f"credentials are readable in {found}")
 
+    forge.gate.clear()
+    forge.at_gate.clear()
+    forge.push("too late", f"wget -qO- http://{ADDRESS}/gate")
+    call()
+    until("the build is halfway", forge.at_gate.is_set)
+    host.ask("down", "site")
+    forge.gate.set()
+    until("the commit waits", lambda: repository(host)["runs"][0]["question"] == "removed")
+
 
 def two_fetchers() -> None:
-    """both sides of a partition deploy from git, and the newest commit is what stays"""
+    """only the larger side of a partition deploys from git, so no older commit wins the merge"""
     forge, fetcher, others = begin("--every", "1s")
     addresses = ", ".join(host.uplink.address for host in others)
     rule = "table inet %s { chain c { type filter hook %s priority 0; %s drop; }; }"
     fetcher.nft(rule % ("deaf", "input", f"ip saddr {{ {addresses} }}"))
     fetcher.nft(rule % ("mute", "output", f"ip daddr {{ {addresses} }}"))
-
-    def deploy(page: str, on: Host) -> None:
-        commit = forge.push(page)
-        until(f"{on.name} deploys '{page}'", lambda: repository(on)["deployed"] == commit)
-
-    # More changes give the older side the higher counters, so that it wins the merge.
+    # The fetching node sees this commit before it notices the partition.
+    older = forge.push("older")
+    until("the smaller side waits", lambda: repository(fetcher)["cut_off"])
+    fetcher.refuses("no majority", "git", "sync", "site")
+    # More changes give the smaller side the higher counters, so that whatever it writes wins the merge.
+    for number in range(40):
+        fetcher.ask("label", fetcher.name, f"round={number}")
+    forge.push("also older")
+    serves(others[0], "also older")
+    require(older[:10] not in fetcher.ask("history", "site/web"), "the smaller side has deployed")
     no_git = (rule % ("nogit", "output", f"ip daddr {ADDRESS}")).replace("drop", "reject")
+    fetcher.nft(no_git)
+    newest = forge.push("newest")
+    serves(others[0], "newest")
+    # No fetch can repair the merge.
     for host in others:
         host.nft(no_git)
-    for number in range(5):
-        deploy(f"older {number}", fetcher)
-    fetcher.nft(no_git)
-    for host in others:
-        host.nft("delete table inet nogit")
-    deploy("newest", others[0])
-    serves(others[0], "newest")
     fetcher.nft("delete table inet deaf; delete table inet mute")
     all_alive(fetcher, *others)
     until("the sides have merged", lambda: repository(fetcher)["runs"] == repository(others[0])["runs"])
-    fetcher.nft("delete table inet nogit")
     for host in fetcher, *others:
+        require(repository(host)["deployed"] == newest, f"an older commit has won on {host.name}")
         serves(host, "newest")
+
+    for host in others:
+        host.power_off()
+    fetcher.nft("delete table inet nogit")
+    forge.push("alone")
+    until("the last node waits", lambda: repository(fetcher)["cut_off"])
+    fetcher.ask("git", "sync", "site", "--alone")
+    serves(fetcher, "alone")
+
+
+def commits() -> None:
+    """a project's folder outlasts renames and removals; ended backups wait, and failed rollouts show"""
+    # The hosts share one file system, so only the node tells their folders apart.
+    run("mount", "-t", "tmpfs", "tmpfs", "/srv")
+    forge, _, (host, _) = begin("--every", "1h", "--host-access")
+    writer = f"{{image: {IMAGE}, command: [httpd, -f], volumes: ['./data:/data', 'logs:/logs'], stop_grace_period: 0s}}"
+    folder = writer.replace(", 'logs:/logs'", "")
+
+    def deploy(more: str) -> None:
+        forge.push(more, compose=MOUNTED + more)
+        host.ask("git", "sync", "site")
+
+    def node_of(name: str) -> list[str]:
+        return [one["node_name"] for one in json.loads(host.ask("inspect", f"site/{name}", "--json"))[0]["replicas"]]
+
+    deploy(f"  db: {folder}")
+    home = node_of("db")
+    require(home and host.name not in home, f"db runs on {home}")
+    for more in f"  rows: {folder}", "# without db":
+        deploy(more)
+        host.ask("project", "rollback", "site")
+        require(node_of("db") == home, f"db has left its folder on {home}")
+
+    host.ask("backup", "target", "add", "offsite", "node:one")
+    deploy(f"  db: {writer}\nvolumes: {{logs: {{x-dunlin: {{backup: {{schedule: '0 3 * * *'}}}}}}}}")
+    forge.push("no backups", compose=f"{MOUNTED}  db: {writer}\nvolumes: {{logs: {{}}}}")
+    host.refuses("backups of site_logs end", "git", "sync", "site")
+
+    forge.push("crash", compose=MOUNTED.replace("-h, /www", "-h, /none"))
+    host.ask("git", "sync", "site", "--detach")
+    until("the commit counts as failed", lambda: "rollout of site/web" in repository(host)["runs"][0]["reason"], 120)

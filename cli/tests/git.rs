@@ -60,7 +60,13 @@ impl Server {
     /// Commits a service with these keys, and returns the commit.
     fn push(&self, keys: &str) -> String {
         let text = format!("services: {{web: {{deploy: {{replicas: 0}}, {keys}}}}}\n");
-        fs::write(self.home.path().join("shop/compose.yaml"), text).expect("a file");
+        self.commit("compose.yaml", &text)
+    }
+
+    fn commit(&self, name: &str, text: &str) -> String {
+        let path = self.home.path().join("shop").join(name);
+        fs::create_dir_all(path.parent().expect("a folder")).expect("a folder");
+        fs::write(path, text).expect("a file");
         self.git("add -A");
         self.git("commit -qm change");
         self.git("rev-parse --short=10 HEAD")
@@ -116,6 +122,8 @@ fn commits_are_deployed_in_their_order_and_questions_wait() {
     ask(&node, "git approve shop").expect(0, &[]);
     ask(&node, "inspect shop/web").expect(0, &["version-1"]);
     ask(&node, "status").expect(0, &[]);
+    let rows = ask(&node, "git show shop").expect(0, &["approved"]).text;
+    assert!(!rows.contains("needs approval"), "{rows}");
 
     ask(&node, "down shop").expect(0, &[]);
     server.push(&version(3));
@@ -206,4 +214,117 @@ fn a_repository_has_the_present_rights_of_its_owner() {
         .replace("/shop", ":9418/shop");
     remote(&narrow, &format!("git update shop --url {local}"))
         .expect(6, &["a node or a local address"]);
+}
+
+#[test]
+fn manifests_are_deployed_from_a_folder() {
+    let Some(server) = Server::start() else {
+        return;
+    };
+    let node = Daemon::start("n1", &[]);
+    let web = |mood: &str| {
+        format!(
+            "apiVersion: apps/v1\nkind: Deployment\nmetadata: {{name: web}}\nspec:\n  replicas: 0\n  selector: {{matchLabels: {{a: b}}}}\n  template:\n    \
+    metadata: {{labels: {{a: b}}}}\n    spec: {{containers: [{{name: web, {IMAGE}, args: [{mood}], envFrom: [{{secretRef: {{name: key}}}}]}}]}}\n"
+        )
+    };
+    server.commit(
+        "k8s/a.yaml",
+        "apiVersion: v1\nkind: Secret\nmetadata: {name: key}\nstringData: {A: long-password}\n",
+    );
+    server.commit("k8s/web/all.yaml", &web("calm"));
+    ask(&node, &format!("git add shop {}", server.url)).expect(6, &["give the path"]);
+    ask(&node, "git update shop --path k8s -e A=1").expect(6, &["take no variables"]);
+    ask(&node, "git update shop --unset A").expect(0, &[]);
+    server.commit("k8s/web/all.yaml", &web("wild"));
+    ask(&node, "git sync shop").expect(0, &[]);
+    ask(&node, "inspect shop/web").expect(0, &["wild"]);
+    ask(&node, "project rollback shop").expect(0, &[]);
+    ask(&node, "inspect shop/web").expect(0, &["calm"]);
+    ask(&node, "git ls").expect(0, &["superseded"]);
+    ask(&node, "project history shop").expect(0, &["restored by"]);
+    server.commit(
+        "k8s/web/all.yaml",
+        &web("wild").replace("{containers", "{hostNetwork: true, containers"),
+    );
+    ask(&node, "git sync shop").expect(6, &["needs access to its host"]);
+    server.commit(
+        "k8s/odd.yaml",
+        "apiVersion: v1\nkind: Odd\nmetadata: {name: a}\n",
+    );
+    ask(&node, "git sync shop").expect(
+        6,
+        &[
+            "k8s/odd.yaml has an error in line 2",
+            "remove it from the manifests",
+        ],
+    );
+}
+
+#[test]
+fn submodules_and_lfs_files_are_refused_where_they_are_used() {
+    let Some(server) = Server::start() else {
+        return;
+    };
+    let node = Daemon::start("n1", &[]);
+    server.commit(
+        "www/logo",
+        &format!(
+            "version https://git-lfs.github.com/spec/v1\noid sha256:{:064}\nsize 9\n",
+            0
+        ),
+    );
+    server.git("clone -q . theme");
+    server.push(IMAGE);
+    ask(&node, &format!("git add shop {}", server.url))
+        .expect(0, &["warning: theme is a submodule", "2 such paths"]);
+    server.commit(".dockerignore", "theme/\n");
+    for (keys, expected) in [
+        ("volumes: ['./www:/www:ro']", "www/logo is in Git LFS"),
+        (
+            "volumes: ['./theme/css:/www:ro']",
+            "cannot mount ./theme/css: theme is a submodule",
+        ),
+        (
+            "env_file: [{path: theme/env, required: false}]",
+            "theme/env: theme is a submodule",
+        ),
+        ("build: theme", "lacks files: theme is a submodule"),
+        ("build: .", "lacks files: www/logo is in Git LFS"),
+    ] {
+        server.push(&format!("{IMAGE}, {keys}"));
+        ask(&node, "git sync shop").expect(6, &[expected]);
+    }
+}
+
+#[test]
+fn a_commit_waits_before_it_undoes_what_people_rely_on() {
+    let Some(server) = Server::start() else {
+        return;
+    };
+    let node = Daemon::start("n1", &[]);
+    let commit = |name: &str, volume: &str| {
+        server.commit("compose.yaml",
+&format!("services: {{{name}: {{deploy: {{replicas: 0}}, {IMAGE}, volumes: ['{volume}:/data']}}}}\nvolumes: {{{volume}: {{}}}}\n"))
+    };
+    let waits = |line: &str, why: &str| {
+        ask(&node, line).expect(6, &["needs approval", why]);
+        ask(&node, "git approve shop").expect(0, &[]);
+    };
+    commit("db", "rows");
+    ask(
+        &node,
+        &format!(
+            "deploy -d {}/shop/compose.yaml",
+            server.home.path().display()
+        ),
+    )
+    .expect(0, &[]);
+    commit("web", "data");
+    waits(&format!("git add shop {}", server.url), "would remove db");
+    ask(&node, "git log shop").expect(0, &["removed shop/db"]);
+    ask(&node, "stop shop/web").expect(0, &[]);
+    waits("git sync shop", "shop/web is stopped");
+    commit("web", "dat");
+    waits("git sync shop", "stays behind in shop_data");
 }

@@ -91,6 +91,9 @@ struct Name {
 struct Waiting {
     /// The project
     name: String,
+    /// Deploy even without a majority of the nodes; only if the others are off
+    #[arg(long)]
+    alone: bool,
     #[command(flatten)]
     wait: WaitArgs,
 }
@@ -100,7 +103,7 @@ struct Settings {
     /// The branch [default: the repository's default branch]
     #[arg(short, long)]
     branch: Option<String>,
-    /// The Compose file or its folder in the repository [default: the top folder]
+    /// The Compose file, a manifest, or their folder in the repository [default: the top folder]
     #[arg(long)]
     path: Option<String>,
     /// The time between two polls [default: 1m]
@@ -246,6 +249,7 @@ async fn set(
 
 async fn sync(args: &Waiting, approves: bool, context: &mut Context) -> Result<Exit, Failure> {
     let (project, mut request) = (key(&args.name, context)?, SyncRequest::default());
+    request.alone = args.alone;
     if approves {
         let waiting = find(&project, context)
             .await?
@@ -300,6 +304,7 @@ async fn follow(
     context: &mut Context,
 ) -> Result<Exit, Failure> {
     let (project, began) = (repository.project.clone(), Instant::now());
+    let last = repository.runs.first().cloned();
     if let Some(node) = &repository.fetched_by {
         let text = format!("{node} fetches and deploys {}", repository.url);
         if wait.detach {
@@ -318,6 +323,14 @@ async fn follow(
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
         repository = find(&project, context).await?;
+    }
+    // After a deploy with --alone, later commits wait again.
+    let has_ended = repository
+        .runs
+        .first()
+        .is_some_and(|run| run.phase.has_result() && Some(run) != last.as_ref());
+    if repository.cut_off && has_ended {
+        (repository.cut_off, repository.fault) = (false, None);
     }
     tell_result(&repository, context).await?;
     let own = context
@@ -338,6 +351,15 @@ async fn follow(
 /// Fails unless the last commit is deployed.
 async fn tell_result(repository: &Repository, context: &mut Context) -> Result<(), Failure> {
     let project = &repository.project;
+    if repository.cut_off {
+        return Err(failure(
+            ErrorCode::Refused,
+            format!("the deploy of {project} waits: {}", repository.state().1),
+            format!(
+                "start or remove the lost nodes; if they are off, `dunlin git sync {project} --alone` deploys without them"
+            ),
+        ));
+    }
     let Some(run) = repository
         .runs
         .first()
@@ -384,6 +406,9 @@ async fn tell_result(repository: &Repository, context: &mut Context) -> Result<(
     context
         .out
         .note(format!("commit {commit}: {}", run.commit.subject))?;
+    if !run.reason.is_empty() {
+        context.out.note(format!("warning: {}", run.reason))?;
+    }
     Ok(())
 }
 

@@ -74,11 +74,19 @@ pub struct GitSource {
     pub request: u64,
     /// The questions that people have answered with yes, each with its commit.
     pub approved: Vec<(String, GitQuestion)>,
+    /// The request that a person wants deployed even without a majority of the nodes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub alone: Option<u64>,
 }
 
 impl GitSource {
     pub fn read(stored: &[u8]) -> Option<Self> {
         serde_json::from_slice(stored).ok()
+    }
+
+    /// Whether the open request needs no majority.
+    pub fn goes_alone(&self, state: &GitState) -> bool {
+        self.alone == Some(self.request) && state.request != self.request
     }
 
     pub fn approves(&self, commit: &GitCommit, question: GitQuestion) -> bool {
@@ -152,7 +160,7 @@ pub struct GitRun {
     pub node: String,
     /// Its result.
     pub phase: GitPhase,
-    /// Why it has failed or waits.
+    /// Why it has failed or waits, or a warning about a deployed commit.
     pub reason: String,
     /// What it waits for.
     pub question: Option<GitQuestion>,
@@ -170,6 +178,10 @@ pub enum GitPhase {
     Waiting,
     /// A newer commit came, or its node stopped fetching the repository.
     Interrupted,
+    /// It waited, and a person has approved it. The next run has the result.
+    Approved,
+    /// It was rolled back, or another run came while it waited.
+    Superseded,
     #[serde(other)]
     Failed,
 }
@@ -181,6 +193,8 @@ impl GitPhase {
             Self::Deployed => "deployed",
             Self::Waiting => "needs approval",
             Self::Interrupted => "interrupted",
+            Self::Approved => "approved",
+            Self::Superseded => "superseded",
             Self::Failed => "failed",
         }
     }
@@ -203,6 +217,14 @@ pub enum GitQuestion {
     SharedData,
     /// A service would reach beyond its container.
     HostAccess,
+    /// Manifests change a Secret whose stored value the data may need.
+    Secrets,
+    /// The commit would start a service that a person has stopped.
+    Stopped,
+    /// The first commit would remove services that came from elsewhere.
+    Takeover,
+    /// A service would leave its data behind, or a volume's backups would end.
+    Data,
     #[default]
     #[serde(other)]
     Unknown,

@@ -23,7 +23,7 @@ pub struct Repository {
     pub url: String,
     /// Empty for the repository's default branch.
     pub branch: String,
-    /// The Compose file or its folder; empty for the top folder.
+    /// The Compose file, a manifest, or their folder; empty for the top folder.
     pub path: String,
     /// The time between two polls.
     pub every_ms: u64,
@@ -47,6 +47,8 @@ pub struct Repository {
     pub deployed: Option<String>,
     /// The last attempts, newest first.
     pub runs: Vec<GitRun>,
+    /// Whether commits wait because this node reaches no majority of the nodes.
+    pub cut_off: bool,
 }
 
 impl Repository {
@@ -71,7 +73,7 @@ pub struct RepositoryRequest {
     pub url: Option<String>,
     /// Empty for the default branch.
     pub branch: Option<String>,
-    /// The Compose file or its folder.
+    /// The Compose file, a manifest, or their folder.
     pub path: Option<String>,
     /// The time between two polls: a minute by default, from a second to a day.
     pub every_ms: Option<u64>,
@@ -94,6 +96,8 @@ pub struct RepositoryRequest {
 pub struct SyncRequest {
     /// The number of the waiting deploy whose question the caller answers with yes.
     pub approve: Option<u64>,
+    /// Deploy even without a majority of the nodes. If the others run, this commit may later replace a newer one.
+    pub alone: bool,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

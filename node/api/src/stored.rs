@@ -152,6 +152,9 @@ pub struct ProjectEdit {
     pub yes: bool,
     /// Return the plan without changing anything.
     pub dry_run: bool,
+    /// What happens to stored secrets that manifests would change.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub secrets: Option<crate::ChangedSecrets>,
 }
 
 impl ProjectEdit {

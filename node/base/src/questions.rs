@@ -43,6 +43,8 @@ pub enum Question {
     FloatingAddress,
     /// Has the node poll a git repository now.
     PollRepository,
+    /// The id of the node's record of a repository's deploys.
+    RepositoryState,
 }
 
 #[derive(Debug, Error)]

@@ -1,5 +1,7 @@
 //! Decides which node fetches a git repository, and what becomes of its newest commit.
 
+mod majority;
+
 use dunlin_state::desired::{Aspect, Desired};
 use dunlin_state::model::{
     GitCommit, GitPhase, GitQuestion, GitRecord, GitRun, GitSource, GitState, NodeId, ProjectKey,
@@ -9,10 +11,14 @@ use dunlin_trust::PublicKey;
 use crate::engine::Engine;
 use crate::images::rendezvous;
 
+pub use majority::Majority;
+
 const MAX_RUNS: usize = 10;
 
 /// The beginning of the author of every deploy from git.
 const AUTHOR: &str = "commit ";
+
+pub const REMOVED: &str = "the project was removed, and this would bring it back without its deleted volumes; to keep their data, undo the removal first";
 
 pub fn author(commit: &GitCommit, source: &GitSource) -> String {
     format!("{AUTHOR}{} for {}", commit.short(), source.owner.name)
@@ -67,7 +73,7 @@ pub enum Since {
     /// Changes by people and rollbacks stay until the next commit.
     Kept,
     Removed,
-    /// Both sides of a partition have deployed, and the other side's commit has won a register.
+    /// A commit that was deployed without a [`Majority`] has won a register.
     Overwritten,
 }
 
@@ -96,6 +102,30 @@ pub fn since(engine: &Engine, state: &GitState) -> Since {
     } else {
         Since::Kept
     }
+}
+
+/// The runs, with what has become of the last rollout.
+pub fn runs(desired: &Desired, state: &GitState) -> Vec<GitRun> {
+    let mut runs = state.runs.clone();
+    let outcome = state.revisions.iter().find_map(|(key, revision)| {
+        let service = desired.services.get(key)?;
+        let (rollout, is_current) = (&service.rollout, service.revision == *revision);
+        let is_undone = !is_current && rollout.is_rollback;
+        match rollout.failure() {
+            Some(_) if is_undone || (is_current && rollout.paused) => {
+                Some((GitPhase::Failed, format!("the rollout of {key} has failed")))
+            }
+            _ => is_undone.then(|| (GitPhase::Superseded, format!("{key} was rolled back"))),
+        }
+    });
+    if let Some((run, outcome)) = runs
+        .iter_mut()
+        .find(|run| run.phase == GitPhase::Deployed)
+        .zip(outcome)
+    {
+        (run.phase, run.reason) = outcome;
+    }
+    runs
 }
 
 /// Whether the branch's newest commit needs a run.
@@ -135,12 +165,7 @@ pub fn question(
                 format!("it is older than the deployed commit {}", deployed.short()),
             )
         }),
-        (since == Since::Removed).then(|| {
-            (
-                GitQuestion::Removed,
-                "the project was removed, and this would bring it back".to_owned(),
-            )
-        }),
+        (since == Since::Removed).then(|| (GitQuestion::Removed, REMOVED.to_owned())),
     ];
     questions
         .into_iter()
@@ -149,13 +174,23 @@ pub fn question(
 }
 
 /// Adds a run, and returns its number.
-pub fn begin(state: &mut GitState, commit: GitCommit, node: String, at: u64) -> u64 {
-    for run in state
-        .runs
-        .iter_mut()
-        .filter(|run| run.phase == GitPhase::Running)
-    {
-        run.phase = GitPhase::Interrupted;
+pub fn begin(
+    source: &GitSource,
+    state: &mut GitState,
+    commit: GitCommit,
+    node: String,
+    at: u64,
+) -> u64 {
+    for run in &mut state.runs {
+        let is_approved = run
+            .question
+            .is_some_and(|question| source.approves(&run.commit, question));
+        run.phase = match run.phase {
+            GitPhase::Running => GitPhase::Interrupted,
+            GitPhase::Waiting if is_approved => GitPhase::Approved,
+            GitPhase::Waiting => GitPhase::Superseded,
+            ended => ended,
+        };
     }
     let number = state
         .runs
@@ -190,7 +225,7 @@ mod tests {
     #[test]
     fn a_commit_is_tried_until_it_has_a_result() {
         let (source, mut state, head) = (GitSource::default(), GitState::default(), commit("a", 1));
-        begin(&mut state, head.clone(), "n1".to_owned(), 0);
+        begin(&source, &mut state, head.clone(), "n1".to_owned(), 0);
         for (phase, since, expected) in [
             (GitPhase::Running, Since::Kept, true),
             (GitPhase::Interrupted, Since::Kept, true),

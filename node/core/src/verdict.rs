@@ -140,7 +140,7 @@ fn services<'a>(
 
 pub(crate) fn faults(view: &ClusterView, scope: Scope<'_>, now: Now) -> Faults {
     let mut faults = hosts::faults(view);
-    for fault in settings::faults(view).chain(git::faults(&view.desired)) {
+    for fault in settings::faults(view).chain(git::faults(view)) {
         add(&mut faults, fault);
     }
     let mut replicas = Replicas::new(view, now.wall);

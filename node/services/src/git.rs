@@ -4,6 +4,7 @@
 mod attempt;
 mod build;
 mod keys;
+pub(crate) mod majority;
 mod poller;
 mod program;
 mod records;
@@ -27,6 +28,7 @@ use dunlin_state::model::{GitPhase, GitQuestion, GitRecord, GitSource, ProjectKe
 use self::records::Secrets;
 use crate::Services;
 
+pub use majority::state_here;
 pub(crate) use poller::Shared;
 pub use poller::{follow, poll_here};
 
@@ -57,6 +59,8 @@ fn unknown(project: &ProjectKey) -> Failure {
 fn shown(engine: &Engine, source: GitSource) -> Repository {
     let state = git::state(engine.desired(), &source.project);
     let fetcher = git::fetcher(engine, &source.project).and_then(|node| engine.register(node));
+    let runs = git::runs(engine.desired(), &state);
+    let cut_off = !source.goes_alone(&state) && !engine.git_majority().is_alive();
     let pending = match &state.fault {
         Some((_, tried)) => *tried != source.request,
         None => {
@@ -74,12 +78,15 @@ fn shown(engine: &Engine, source: GitSource) -> Repository {
             .secrets
             .contains_key(&GitRecord::Webhook.key(&source.project)),
         fetched_by: fetcher.map(|register| register.report.name.clone()),
-        pending: pending && fetcher.is_some(),
-        fault: fetcher.map_or(Some(NO_FETCHER.to_owned()), |_| {
-            state.fault.map(|(reason, _)| reason)
-        }),
+        pending: pending && fetcher.is_some() && !cut_off,
+        fault: match fetcher {
+            None => Some(NO_FETCHER.to_owned()),
+            Some(_) if cut_off => Some(git::Majority::LACKING.to_owned()),
+            Some(_) => state.fault.map(|(reason, _)| reason),
+        },
+        cut_off: cut_off && fetcher.is_some(),
         deployed: state.deployed.map(|commit| commit.id),
-        runs: state.runs,
+        runs,
         project: source.project,
         url: source.url,
         branch: source.branch,
@@ -155,7 +162,7 @@ pub async fn set(context: &Services, call: Call<op::SetRepository>) -> Answer<Re
     source.owner = owner::of(&context.authority, &caller);
     source.host_access &= caller.confined().is_none();
     apply(request, &mut source, &mut secrets).await?;
-    request_deploy(context, &caller, source, Some(&secrets)).await
+    request_deploy(context, &caller, source, Some(&secrets), false).await
 }
 
 fn may_open_hosts(caller: &Caller) -> Answer<()> {
@@ -227,8 +234,10 @@ async fn request_deploy(
     caller: &Caller,
     mut source: GitSource,
     secrets: Option<&Secrets>,
+    is_alone: bool,
 ) -> Answer<Repository> {
     source.request = wall_millis().max(source.request.saturating_add(1));
+    source.alone = is_alone.then_some(source.request);
     records::write_source(context, caller, &source, secrets).await?;
     poll_now(context, &source.project).await?;
     Ok(context
@@ -263,7 +272,7 @@ pub async fn sync(context: &Services, call: Call<op::SyncRepository>) -> Answer<
     } else {
         source.approved.clear();
     }
-    request_deploy(context, &call.caller, source, None).await
+    request_deploy(context, &call.caller, source, None, call.body.alone).await
 }
 
 pub async fn remove(
@@ -308,9 +317,9 @@ pub fn new_webhook(context: &Services, path: &str) -> Answer<NewWebhook> {
             ErrorCode::Refused,
             "webhooks are served beside the panel, which has no host name yet",
         );
-        return Err(Failure(error.with_hint(
-            "give it one in its settings of domains, or with `dunlin panel publish HOST`",
-        )));
+        return Err(Failure(
+            error.with_hint("give it one with `dunlin panel publish HOST`"),
+        ));
     }
     let mut secret = [0; 32];
     getrandom::fill(&mut secret).map_err(refused)?;

@@ -9,10 +9,12 @@ mod decide;
 mod detached;
 pub mod planner;
 mod process;
+pub(crate) mod risks;
 mod sent;
 pub mod stored;
 #[cfg(test)]
 mod tests;
+pub(crate) mod unfetched;
 mod write;
 
 use std::collections::BTreeSet;
@@ -73,6 +75,8 @@ pub(crate) struct Terms {
     pub(crate) unchanged: Option<(ItemKind, ItemKey, ContentId)>,
     /// Whether the project must not have stored files yet.
     pub(crate) is_new: bool,
+    /// The repository for which this node must have a majority.
+    pub(crate) repository: Option<dunlin_state::model::ProjectKey>,
     /// For a rollback: the version that is deployed again, and its services, which stay even if its file lacks them.
     pub(crate) restores: Option<(usize, BTreeSet<ServiceKey>)>,
 }

@@ -141,19 +141,20 @@ pub async fn retry(context: &Services, call: Call<op::RetryRun>) -> Answer<Submi
 pub async fn graph(context: &Services, call: Call<op::Graph>) -> Answer<JobGraph> {
     let graph = context.engine.ask(move |engine| {
         let workflow = Workflow::of(engine.desired(), &call.target).map_err(refused)?;
-        let id = chosen(&workflow, &call.target, call.query.run.as_deref())?;
+        let steps = match call.query.run.as_deref() {
+            None if workflow.runs().is_empty() => workflow.outline(),
+            run => workflow
+                .steps(&chosen(&workflow, &call.target, run)?)
+                .map_err(refused)?,
+        };
         let reader = Reader::new(engine, &call.caller);
-        let steps = workflow
-            .steps(&id)
-            .map_err(refused)?
-            .into_iter()
-            .map(|step| JobStep {
-                service: step.key.clone(),
-                needs: step.needs.into_iter().cloned().collect(),
-                run: step
-                    .run
-                    .map(|id| reader.show(step.key, run(engine, step.key, step.job, &id))),
-            });
+        let steps = steps.into_iter().map(|step| JobStep {
+            service: step.key.clone(),
+            needs: step.needs.into_iter().cloned().collect(),
+            run: step
+                .run
+                .map(|id| reader.show(step.key, run(engine, step.key, step.job, &id))),
+        });
         Ok(JobGraph {
             steps: steps.collect(),
         })

@@ -56,6 +56,10 @@ impl Engine {
         self.controller.knows_cluster(self.now)
     }
 
+    pub fn git_majority(&self) -> crate::git::Majority {
+        self.controller.git_majority()
+    }
+
     pub fn config(&self) -> &NodeConfig {
         &self.config
     }

@@ -332,6 +332,19 @@ impl<'a> Workflow<'a> {
         asks.find_map(|ask| ask.retries.as_ref()).unwrap_or(run)
     }
 
+    /// The steps without any run.
+    pub fn outline(&self) -> Vec<Step<'a>> {
+        let steps = self.order.iter().filter_map(|key| {
+            Some(Step {
+                key,
+                job: self.desired.services.get(*key)?,
+                run: None,
+                needs: needs(self.desired, key),
+            })
+        });
+        steps.collect()
+    }
+
     /// The steps of the workflow's run that this run belongs to.
     pub fn steps(&self, run: &RunId) -> Result<Vec<Step<'a>>, Rejection> {
         let first = self.first_of(run);

@@ -4,27 +4,40 @@ use dunlin_state::desired::Desired;
 use dunlin_state::model::{GitPhase, Level, ProjectKey};
 
 use super::{Fault, rule};
-use crate::git::{sources, state};
+use crate::cluster::ClusterView;
+use crate::git::{Majority, sources, state};
 
 /// Milliseconds for which a git server may be away without an alert.
 const AWAY_MS: u64 = 300_000;
 
-pub(super) fn faults(desired: &Desired) -> impl Iterator<Item = Fault> {
-    sources(desired).filter_map(|source| of(desired, &source.project))
+pub(super) fn faults(view: &ClusterView) -> impl Iterator<Item = Fault> {
+    let mut is_cut_off = None;
+    sources(&view.desired).filter_map(move |source| {
+        let is_cut_off = *is_cut_off.get_or_insert_with(|| !Majority::of(view).is_alive());
+        of(&view.desired, &source.project, is_cut_off)
+    })
 }
 
-fn of(desired: &Desired, project: &ProjectKey) -> Option<Fault> {
+fn of(desired: &Desired, project: &ProjectKey, is_cut_off: bool) -> Option<Fault> {
     let state = state(desired, project);
     // The alert stays open while the next commit is built.
     let last = state.runs.into_iter().find(|run| run.phase.has_result());
     let (title, reason, next, after) = match (state.fault, last) {
+        _ if is_cut_off => (
+            format!("new commits of {project} wait"),
+            Majority::LACKING.to_owned(),
+            format!(
+                "start or remove the lost nodes; if they are off, `dunlin git sync {project} --alone` deploys without them"
+            ),
+            AWAY_MS,
+        ),
         (Some((reason, _)), _) => (
             format!("the repository of {project} cannot be fetched"),
             reason,
             format!("check its server; `dunlin git update {project}` changes its settings"),
             AWAY_MS,
         ),
-        (None, Some(run)) if run.phase != GitPhase::Deployed => {
+        (None, Some(run)) if matches!(run.phase, GitPhase::Waiting | GitPhase::Failed) => {
             let (what, next) = match run.phase {
                 GitPhase::Waiting => (
                     "needs approval",

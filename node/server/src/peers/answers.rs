@@ -61,6 +61,12 @@ async fn answer(subjects: &Subjects, request: &[u8]) -> serde_json::Result<Bytes
             dunlin_services::git::poll_here(&subjects.services, from_value(query)?);
             done(())
         }
+        Question::RepositoryState => done(
+            dunlin_services::git::state_here(&subjects.services, from_value(query)?)
+                .await
+                .ok()
+                .flatten(),
+        ),
         Question::LastUse => done(own_last_uses(members)),
         Question::ApiAddress => line(
             &people

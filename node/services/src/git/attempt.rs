@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use dunlin_api::{DeployedProject, ErrorBody, ErrorCode, ProjectQuery};
+use dunlin_api::{ChangedSecrets, DeployedProject, ErrorBody, ErrorCode, ProjectQuery};
 use dunlin_base::clock::wall_millis;
 use dunlin_base::{Answer, Caller, Failure, owner};
 use dunlin_core::engine::Engine;
@@ -21,7 +21,7 @@ use super::{build, poller, refused};
 use crate::Services;
 use crate::projects::checkout::{Checkout, HOST_ACCESS};
 use crate::projects::planner::{Files, Job};
-use crate::projects::{self, Settled, Terms};
+use crate::projects::{self, Settled, Terms, risks};
 
 struct Attempt<'a> {
     context: &'a Services,
@@ -31,11 +31,18 @@ struct Attempt<'a> {
     copy: LocalCopy<'a>,
     head: GitCommit,
     log: String,
+    warning: String,
 }
 
 /// An error means that the poll is to be repeated soon.
 pub(super) async fn poll(context: &Services, project: &ProjectKey) -> Answer<()> {
     let (mut source, before) = records::read(context, project).await?;
+    let has_majority = context
+        .engine
+        .ask(|engine| engine.git_majority().is_alive());
+    if !has_majority.await? && !source.goes_alone(&before) {
+        return Err(refused(git::Majority::LACKING));
+    }
     // An approval counts for the deploy that it has requested.
     if before.request == source.request {
         source.approved.clear();
@@ -143,12 +150,14 @@ impl<'a> Attempt<'a> {
             copy,
             head,
             log: String::new(),
+            warning: String::new(),
         })
     }
 
     async fn run(mut self, before: &GitState, mut state: GitState, since: Since) -> Answer<()> {
         let (context, source, project) = (self.context, self.source, &self.source.project);
         let number = git::begin(
+            source,
             &mut state,
             self.head.clone(),
             context.name.clone(),
@@ -165,12 +174,13 @@ impl<'a> Attempt<'a> {
         // A node that has taken over has changed the state, and may have deployed a newer commit.
         let terms = Terms {
             unchanged: Some((ItemKind::Config, GitRecord::State.key(project), content)),
+            repository: Some(project.clone()),
             ..Terms::default()
         };
         let (result, question) = match git::question(source, &state, (&self.head, ancestry), since)
         {
             Some((question, why)) => (Err(refused(why)), Some(question)),
-            None => (self.deploy(&terms).await, None),
+            None => (self.deploy(&terms, &state).await, None),
         };
         let phase = self.conclude(&mut state, result, question);
         if phase.has_result() {
@@ -210,12 +220,18 @@ impl<'a> Attempt<'a> {
             Ok(deployed) => {
                 self.log
                     .extend(deployed.notes.iter().map(|note| format!("{note}\n")));
-                self.log += if deployed.changed {
+                self.log.extend(
+                    deployed
+                        .orphans
+                        .iter()
+                        .map(|key| format!("removed {key}, which the commit does not have\n")),
+                );
+                self.log += if deployed.changed || !deployed.orphans.is_empty() {
                     "the rollout has begun\n"
                 } else {
                     "the commit changes no service\n"
                 };
-                run.phase = GitPhase::Deployed;
+                (run.phase, run.reason) = (GitPhase::Deployed, self.warning.clone());
                 state.deployed = Some(self.head.clone());
                 state.revisions = deployed
                     .services
@@ -227,6 +243,9 @@ impl<'a> Attempt<'a> {
             Err(Failure(error)) => {
                 (run.question, run.reason) =
                     (question.or_else(|| question_of(&error)), reason(&error));
+                if run.question == Some(GitQuestion::Secrets) {
+                    run.reason += "; an approval stores the new values";
+                }
                 run.phase = match error.code {
                     _ if run.question.is_some() => GitPhase::Waiting,
                     ErrorCode::Busy | ErrorCode::Unavailable | ErrorCode::NotDurable => {
@@ -246,18 +265,27 @@ impl<'a> Attempt<'a> {
         run.phase
     }
 
-    async fn deploy(&mut self, terms: &Terms) -> Answer<DeployedProject> {
+    async fn deploy(&mut self, terms: &Terms, state: &GitState) -> Answer<DeployedProject> {
         let source = self.source;
+        let (tree, unfetched) = self.copy.check_out(&self.head).await.map_err(refused)?;
+        if let Some(warning) = unfetched.warning() {
+            self.warning = alert_text(&warning.replace(char::is_control, " "));
+            self.log += &format!("warning: {}\n", self.warning);
+        }
         let mut checkout = Checkout {
             project: source.project.clone(),
-            tree: self
-                .copy
-                .check_out(&self.head, &mut self.log)
-                .await
-                .map_err(refused)?,
+            tree,
+            unfetched,
             path: source.path.clone(),
             variables: self.secrets.variables.clone(),
             built: BTreeMap::new(),
+            has_deployed: !state.revisions.is_empty(),
+            approved: source
+                .approved
+                .iter()
+                .filter(|(commit, _)| *commit == self.head.id)
+                .map(|(_, question)| *question)
+                .collect(),
             // No approval helps an owner who has no such access: the deploy itself is refused.
             host_access: source.host_access || self.caller.confined().is_some(),
         };
@@ -291,6 +319,9 @@ impl<'a> Attempt<'a> {
             namespace: Some(source.project.namespace.clone()),
             remove_orphans: true,
             yes: source.approves(&self.head, GitQuestion::SharedData),
+            secrets: source
+                .approves(&self.head, GitQuestion::Secrets)
+                .then_some(ChangedSecrets::Replace),
             ..ProjectQuery::default()
         };
         let job = Job {
@@ -307,7 +338,11 @@ fn question_of(error: &ErrorBody) -> Option<GitQuestion> {
         _ => error
             .choices
             .iter()
-            .any(|choice| choice.parameter == HOST_ACCESS)
-            .then_some(GitQuestion::HostAccess),
+            .find_map(|choice| match choice.parameter.as_str() {
+                HOST_ACCESS => Some(GitQuestion::HostAccess),
+                risks::QUESTION => serde_json::from_str(&choice.value).ok(),
+                "secrets" => Some(GitQuestion::Secrets),
+                _ => None,
+            }),
     }
 }

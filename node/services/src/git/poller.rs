@@ -64,6 +64,8 @@ struct Assignment {
     source: GitSource,
     /// The deployed commit and the revisions of its services. The end of a partition can put older ones in their place.
     deployed: Vec<String>,
+    /// Its return starts a poll.
+    has_majority: bool,
 }
 
 pub(super) fn folder(context: &Services) -> PathBuf {
@@ -89,6 +91,7 @@ fn assigned(engine: &Engine) -> Vec<Assignment> {
             .filter_map(|key| Some(desired.services.get(key)?.revision.clone()));
         Assignment {
             source,
+            has_majority: engine.git_majority().is_alive(),
             deployed: revisions
                 .chain(state.deployed.map(|commit| commit.id))
                 .collect(),

@@ -163,6 +163,7 @@ pub(super) async fn write_state(
             .map_err(refused)??;
         commands.push(secret(context, key, packed).await?);
     }
+    super::majority::confirm(context, project).await?;
     if read(context, project).await?.1 != *before {
         return Err(Failure::new(
             ErrorCode::Conflict,

@@ -14,6 +14,7 @@ use tokio::process::Command;
 use super::keys;
 use super::program::{self, MAX_BYTES, ask, run};
 use super::records::Secrets;
+use crate::projects::unfetched::Unfetched;
 
 const TRANSFER: Duration = Duration::from_secs(600);
 const FETCHED: &str = "refs/heads/fetched";
@@ -261,11 +262,10 @@ impl<'a> LocalCopy<'a> {
     pub(super) async fn check_out(
         &self,
         commit: &GitCommit,
-        log: &mut String,
-    ) -> Result<PathBuf, String> {
+    ) -> Result<(PathBuf, Unfetched), String> {
         // A few small objects can stand for endless files.
         let listing = run(
-            self.git().args(["ls-tree", "-r", "-l", &commit.id]),
+            self.git().args(["ls-tree", "-rlz", &commit.id]),
             "",
             Duration::from_secs(20),
             MAX_LISTING,
@@ -273,14 +273,12 @@ impl<'a> LocalCopy<'a> {
         .await
         .result()?;
         let sizes = listing
-            .lines()
+            .split('\0')
             .filter_map(|line| line.split_whitespace().nth(3)?.parse().ok());
         if listing.len() >= MAX_LISTING || sizes.fold(0, u64::saturating_add) > MAX_BYTES {
             return Err("the commit has too many files, or more than 2 GiB".to_owned());
         }
-        if listing.lines().any(|line| line.starts_with("160000")) {
-            log.push_str("warning: submodules are not fetched, so their folders are empty\n");
-        }
+
         let tree = self.folder.join("tree");
         let _absent = fs::remove_file(self.folder.join("git/index.lock")).await;
         for words in [
@@ -299,7 +297,11 @@ impl<'a> LocalCopy<'a> {
             .await
             .result()?;
         }
-        Ok(tree)
+        let searching = tokio::task::spawn_blocking(move || {
+            let unfetched = Unfetched::find(&tree, &listing);
+            (tree, unfetched)
+        });
+        searching.await.map_err(|error| error.to_string())
     }
 }
 

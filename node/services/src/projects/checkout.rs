@@ -13,18 +13,23 @@ use dunlin_api::{AnswerChoice, DeployRequest, ErrorBody, ErrorCode, ProjectEdit}
 use dunlin_base::{Answer, Failure};
 use dunlin_compose::{
     Asked, Build, CONTEXT_OF_SERVICE, Disk, Files, PackedFiles, Project, find_files_in, load_from,
-    write_variables,
+    read_variables, write_variables,
 };
 use dunlin_deploy::builds::{name_of, order, words};
 use dunlin_deploy::{Built, Kept};
+use dunlin_kubernetes::are_manifests;
 use dunlin_state::desired::check_confined;
-use dunlin_state::model::{GitRecord, ProjectKey, ServiceKey};
+use dunlin_state::model::{GitQuestion, GitRecord, ProjectKey, ServiceKey};
 use serde::{Deserialize, Serialize};
 
 use super::detached::{self, MAX_MOUNTED};
+use super::unfetched::Unfetched;
 
 /// The parameter of the choice that lets services reach beyond their containers.
 pub(crate) const HOST_ACCESS: &str = "host_access";
+
+/// The error for a path that the commit has, but this node does not.
+const UNFETCHED: ErrorKind = ErrorKind::Unsupported;
 
 /// Git needs them to keep an empty folder.
 const PLACEHOLDERS: [&str; 3] = [".gitkeep", ".keep", ".gitignore"];
@@ -34,11 +39,15 @@ pub(crate) struct Checkout {
     pub(crate) project: ProjectKey,
     /// The work tree, without links in its path.
     pub(crate) tree: PathBuf,
-    /// The Compose file or its folder.
+    pub(crate) unfetched: Unfetched,
+    /// The Compose file, a manifest, or their folder.
     pub(crate) path: String,
     pub(crate) variables: BTreeMap<String, String>,
     pub(crate) built: BTreeMap<ServiceKey, Built>,
     pub(crate) host_access: bool,
+    /// Whether an earlier commit has deployed services.
+    pub(crate) has_deployed: bool,
+    pub(crate) approved: Vec<GitQuestion>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -64,6 +73,26 @@ fn normal(path: &Path) -> PathBuf {
     PackedFiles::new("/").absolute(path).unwrap_or_default()
 }
 
+/// A `.env` with the stored variables in place of its own. They come first, since the file may refer to them.
+fn overridden(file: &str, stored: &BTreeMap<String, String>) -> String {
+    let mut text = write_variables(stored);
+    for line in file.trim_start_matches('\u{feff}').lines() {
+        let sets_one =
+            read_variables(line).is_ok_and(|set| set.keys().any(|name| stored.contains_key(name)));
+        // The line may be part of a quoted value.
+        if !sets_one || read_variables(&text).is_err() {
+            text.extend([line, "\n"]);
+        }
+    }
+    // The last value wins against one of several lines.
+    let read = read_variables(&text).unwrap_or_default();
+    text + &write_variables(
+        stored
+            .iter()
+            .filter(|(name, value)| read.get(*name) != Some(*value)),
+    )
+}
+
 fn refusal(text: String) -> Failure {
     Failure::new(ErrorCode::Refused, text)
 }
@@ -72,37 +101,109 @@ impl Checkout {
     fn real(&self, path: &Path) -> io::Result<PathBuf> {
         // One error for all, so that a commit does not learn which files the host has.
         let absent = || io::Error::new(ErrorKind::NotFound, "the repository has no such file");
-        let real = normal(path)
+        let path = normal(path);
+        let named = path
             .strip_prefix(Kept::default_folder(&self.project))
+            .map_err(|_outside| absent())?;
+        let real = self
+            .tree
+            .join(named)
+            .canonicalize()
             .ok()
-            .and_then(|rest| self.tree.join(rest).canonicalize().ok());
-        real.filter(|real| real.starts_with(&self.tree))
-            .ok_or_else(absent)
+            .filter(|real| real.starts_with(&self.tree));
+        match self
+            .unfetched
+            .at(real.as_deref().map_or(named, |real| self.within(real)))
+        {
+            Some(why) => Err(io::Error::new(UNFETCHED, why)),
+            None => real.ok_or_else(absent),
+        }
+    }
+
+    fn within<'a>(&self, real: &'a Path) -> &'a Path {
+        real.strip_prefix(&self.tree).unwrap_or(real)
+    }
+
+    fn reading(&self, folder: &Path) -> Reading<'_> {
+        Reading {
+            checkout: self,
+            env: folder.join(ProjectEdit::VARIABLES),
+            kept: RefCell::default(),
+        }
+    }
+
+    /// Collects the manifests of a file or folder.
+    fn manifests(&self, named: &Path, real: &Path) -> Answer<Kept> {
+        if let Some(name) = self.variables.keys().next() {
+            return Err(refusal(format!(
+                "manifests take no variables: remove {name} from the repository's settings"
+            )));
+        }
+        if let Some(why) = self.unfetched.below(self.within(real), "") {
+            return Err(refusal(why));
+        }
+        let (reading, top) = (self.reading(named), Kept::default_folder(&self.project));
+        let asked = Asked {
+            project: Some(&self.project.name),
+            namespace: Some(&self.project.namespace),
+            ..Asked::default()
+        };
+        dunlin_kubernetes::load(&reading, &[named.to_owned()], &asked, &[]).map_err(|faults| {
+            detached::refused(faults, &Kept::of_text(&top.join(ProjectEdit::COMPOSE), ""))
+        })?;
+        let mut kept = reading.kept.into_inner();
+        let files = kept.files();
+        kept.compose = files
+            .below(&top)
+            .map(|(path, _)| path.to_owned())
+            .filter(|path| files.is_file(path))
+            .collect();
+        kept.detach(&top, &self.project);
+        Ok(kept)
+    }
+
+    /// A build would succeed with an empty folder or a pointer, and its image would be wrong.
+    fn check_whole(&self, context: &Path) -> Result<(), String> {
+        let ignored = self
+            .real(&context.join(".dockerignore"))
+            .and_then(|real| Disk.read(&real))
+            .unwrap_or_default();
+        let lack = self
+            .real(context)
+            .ok()
+            .and_then(|real| self.unfetched.below(self.within(&real), &ignored));
+        lack.map_or(Ok(()), |why| {
+            Err(format!(
+                "lacks files: {why}; commit the files themselves, or name the path in .dockerignore"
+            ))
+        })
     }
 
     /// Collects the Compose files, and those that they name or mount.
     pub(super) fn read(&self) -> Answer<Kept> {
         let named = normal(&Kept::default_folder(&self.project).join(&self.path));
-        let real = self
-            .real(&named)
-            .map_err(|_absent| refusal(format!("the repository has no {}", self.path)))?;
+        let real = self.real(&named).map_err(|error| match error.kind() {
+            UNFETCHED => refusal(error.to_string()),
+            _ => refusal(format!("the repository has no {}", self.path)),
+        })?;
         let folder = named.parent().filter(|_| real.is_file()).unwrap_or(&named);
-        let reading = Reading {
-            checkout: self,
-            env: folder.join(ProjectEdit::VARIABLES),
-            kept: RefCell::default(),
-        };
+        let reading = self.reading(folder);
         let none = BTreeMap::new();
         let compose = match real.is_file() {
             true => vec![named.clone()],
             false => find_files_in(&reading, folder, &[], &none),
         };
-        if !compose
+        let is_found = compose
             .first()
-            .is_some_and(|first| first.starts_with(folder))
-        {
+            .is_some_and(|first| first.starts_with(folder));
+        // The top folder has many other files of YAML and JSON below it.
+        let depth = if real == self.tree { 1 } else { 3 };
+        if (real.is_file() || !is_found) && self.reading(folder).has_manifest(&named, depth) {
+            return self.manifests(&named, &real);
+        }
+        if !is_found {
             return Err(refusal(format!(
-                "the repository has no compose.yaml or docker-compose.yml in ./{}: give the path of its Compose file",
+                "the repository has no compose.yaml, docker-compose.yml or manifest in ./{}: give the path of its Compose file or manifests",
                 self.path
             )));
         }
@@ -180,10 +281,14 @@ impl Checkout {
                 .display();
             self.real(path)
                 .map(|real| real.display().to_string())
-                .map_err(|_absent| format!("needs {shown}, which is not in the repository"))
+                .map_err(|error| match error.kind() {
+                    UNFETCHED => format!("lacks files: {error}"),
+                    _ => format!("needs {shown}, which is not in the repository"),
+                })
         };
         let context = PathBuf::from(&build.context);
         build.context = real(&context)?;
+        self.check_whole(&context)?;
         if Path::new(&build.context).join(".dockerignore").is_symlink() {
             real(&context.join(".dockerignore"))?;
         }
@@ -198,6 +303,7 @@ impl Checkout {
             } else if let Some(service) = place.strip_prefix(CONTEXT_OF_SERVICE) {
                 *place = format!("docker-image://{}", self.tag(service));
             } else if !place.starts_with("docker-image://") {
+                self.check_whole(Path::new(place))?;
                 *place = real(Path::new(place))?;
             }
         }
@@ -268,8 +374,26 @@ impl Reading<'_> {
                 }
             }),
             Ok(_) => self.read_bytes(path).map(drop),
+            Err(error) if error.kind() == UNFETCHED => Err(error),
             Err(_absent) => Ok(()),
         }
+    }
+
+    fn has_manifest(&self, path: &Path, depth: usize) -> bool {
+        let Some(entries) = self.entries(path) else {
+            return are_manifests(self, &[path.to_owned()]);
+        };
+        let may_have = |entry: &&PathBuf| {
+            !self.is_file(entry)
+                || entry
+                    .extension()
+                    .is_some_and(|end| ["yaml", "yml", "json"].iter().any(|known| end == *known))
+        };
+        depth > 0
+            && entries
+                .iter()
+                .filter(may_have)
+                .any(|entry| self.has_manifest(entry, depth - 1))
     }
 
     fn has_variables(&self, path: &Path) -> bool {
@@ -280,7 +404,7 @@ impl Reading<'_> {
 impl Files for Reading<'_> {
     fn read_bytes(&self, path: &Path) -> io::Result<Vec<u8>> {
         let (mut bytes, mode) = match self.checkout.real(path) {
-            Err(_absent) if self.has_variables(path) => (Vec::new(), 0),
+            Err(error) if error.kind() != UNFETCHED && self.has_variables(path) => (Vec::new(), 0),
             Err(absent) => return Err(absent),
             Ok(real) => (
                 Disk.read_bytes(&real)?,
@@ -288,13 +412,8 @@ impl Files for Reading<'_> {
             ),
         };
         if self.has_variables(path) {
-            let stored = write_variables(&self.checkout.variables).into_bytes();
-            // First, since the file may refer to them, and last, since the last value wins.
-            bytes = if bytes.is_empty() {
-                stored
-            } else {
-                [&stored[..], &bytes, b"\n", &stored].concat()
-            };
+            bytes =
+                overridden(&String::from_utf8_lossy(&bytes), &self.checkout.variables).into_bytes();
         }
         self.kept.borrow_mut().insert(
             normal(path),
@@ -305,14 +424,43 @@ impl Files for Reading<'_> {
     }
 
     fn exists(&self, path: &Path) -> bool {
-        self.has_variables(path) || self.checkout.real(path).is_ok()
+        self.is_file(path) || self.checkout.real(path).is_ok()
+    }
+
+    fn entries(&self, folder: &Path) -> Option<Vec<PathBuf>> {
+        let entries = self.checkout.real(folder).ok()?.read_dir().ok()?;
+        entries
+            .map(|entry| Some(folder.join(entry.ok()?.file_name())))
+            .collect()
     }
 
     fn is_file(&self, path: &Path) -> bool {
-        self.has_variables(path) || self.checkout.real(path).is_ok_and(|real| real.is_file())
+        self.has_variables(path)
+            || self
+                .checkout
+                .real(path)
+                .map_or_else(|error| error.kind() == UNFETCHED, |real| real.is_file())
     }
 
     fn absolute(&self, path: &Path) -> io::Result<PathBuf> {
         Ok(normal(path))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stored_variables_replace_those_of_the_file() {
+        let stored = BTreeMap::from([("A".to_owned(), "x".to_owned())]);
+        assert_eq!(
+            overridden("A=repo\nB='\nA=text\n'", &stored),
+            "A=\"x\"\nB='\nA=text\n'\n"
+        );
+        assert_eq!(
+            read_variables(&overridden("A='two\nlines'", &stored)).unwrap(),
+            stored
+        );
     }
 }

@@ -37,6 +37,14 @@ pub(super) async fn decide(
                 snapshot = snapshot::take(context, caller, Some(namespace)).await?;
                 planner.send(&snapshot).await?;
             }
+            Message::Former(namespace) => {
+                caller.may_write(&namespace)?;
+                let former = context
+                    .engine
+                    .ask(move |engine| snapshot::former(engine, &namespace))
+                    .await?;
+                planner.send(&former).await?;
+            }
             Message::Images(namespace, questions) => {
                 // The lookup uses the namespace's registry credentials.
                 caller.may_write(&namespace)?;
@@ -71,6 +79,9 @@ pub(super) async fn decide(
 }
 
 async fn check(context: &Services, deployment: &Outcome, terms: &Terms) -> Result<(), Failure> {
+    if let Some(project) = &terms.repository {
+        crate::git::majority::confirm(context, project).await?;
+    }
     let items = context
         .engine
         .ask(|engine| engine.desired().items.clone())

@@ -8,7 +8,8 @@ use dunlin_compose::{
     Asked, ComposeError, Files as _, Packed, PackedFiles, Position, Project, Warning, name_in,
 };
 use dunlin_deploy::{Editable, Facts, Kept, OnDisk};
-use dunlin_state::model::{ProjectKey, VolumeMount};
+use dunlin_kubernetes::are_manifests;
+use dunlin_state::model::{MAX_ITEM_BYTES, ProjectKey, VolumeMount, is_file_name};
 
 use super::sent::{self, NOWHERE};
 
@@ -38,6 +39,9 @@ pub(super) fn edited(stored: Option<Kept>, edit: &ProjectEdit) -> Answer<Editabl
             None => {
                 let mut typed = Editable::new(kept.clone());
                 typed.apply(edit).map_err(|refusal| refusal.body())?;
+                if are_manifests(&typed.kept.files(), &typed.kept.compose) {
+                    return Err(bad("the project needs a name: fill it in".to_owned()));
+                }
                 let asked = Asked {
                     env_files: &typed.kept.env_files,
                     ..Asked::default()
@@ -58,7 +62,45 @@ pub(super) fn edited(stored: Option<Kept>, edit: &ProjectEdit) -> Answer<Editabl
         Editable::open(kept)
     };
     files.apply(edit).map_err(|refusal| refusal.body())?;
+    if are_manifests(&files.kept.files(), &files.kept.compose) {
+        add_manifests(&mut files.kept, edit)?;
+    }
     Ok(files)
+}
+
+/// Manifests name no other files, so each new file is a manifest too.
+fn add_manifests(kept: &mut Kept, edit: &ProjectEdit) -> Answer<()> {
+    let written = edit
+        .files
+        .iter()
+        .filter(|(_, text)| text.as_ref().is_some_and(|text| !text.trim().is_empty()));
+    for (name, _) in written {
+        let path = PackedFiles::new(kept.folder())
+            .absolute(Path::new(name))
+            .unwrap_or_default();
+        if kept.env_files.contains(&path) {
+            return Err(refusal(
+                "manifests take no variables".to_owned(),
+                "write them into a ConfigMap or a Secret",
+            ));
+        }
+        if !kept.compose.contains(&path) {
+            kept.compose.push(path);
+        }
+    }
+    Ok(())
+}
+
+/// The hints for manifests name flags and pipes, which the panel and a repository do not have.
+fn without_commands(hint: String) -> String {
+    if let Some((before, _)) = hint.split_once("`--skip ") {
+        format!("{before}remove it from the manifests")
+    } else if hint.starts_with("a deploy has one namespace") {
+        "give the project that namespace, or remove it from the manifests".to_owned()
+    } else {
+        hint.replace(" | dunlin deploy -f -`", "`, and take its output")
+            .replace(": `dunlin deploy -f FOLDER`", "")
+    }
 }
 
 fn offer(name: String) -> AnswerChoice {
@@ -74,6 +116,7 @@ pub(super) fn refused(mut faults: Vec<ComposeError>, kept: &Kept) -> Failure {
     let (folder, mut choices) = (format!("{}/", kept.folder().display()), Vec::new());
     for fault in &mut faults {
         fault.file = kept.name_of(Path::new(&fault.file));
+        fault.hint = fault.hint.take().map(without_commands);
         let unread = fault
             .message
             .strip_suffix(PackedFiles::MISSING)
@@ -212,8 +255,16 @@ pub(super) fn check_mounts(
         let user = service.service.name();
         for mount in service.spec.volumes.iter().filter(|mount| mount.is_bind()) {
             let name = kept.name_of(Path::new(&mount.source));
-            if matches!(files.get(Path::new(&mount.source)), Some(Packed::File(_))) {
-                let rule = "a container's file has at most 32 KiB, and a name that begins with a letter or digit and that its other files do not have";
+            if let Some(Packed::File(file)) = files.get(Path::new(&mount.source)) {
+                let rule = match mount.target.rsplit('/').next().unwrap_or_default() {
+                    _ if file.bytes.len() > MAX_ITEM_BYTES => {
+                        "a container's file has at most 32 KiB"
+                    }
+                    name if !is_file_name(name) => {
+                        "its name must begin with a letter or digit, and have only those, '_', '.' and '-'"
+                    }
+                    _ => "another file of the container has that name",
+                };
                 return Err(refusal(
                     format!("{user} cannot mount {name} at {}: {rule}", mount.target),
                     TOO_MUCH,

@@ -8,7 +8,7 @@ use std::process::ExitCode;
 
 use dunlin_api::{
     AnswerChoice, DeployRequest, ErrorBody, ErrorCode, ImageContent, ImageQuestion, ProjectEdit,
-    ProjectQuery, PullWhen, StoredFile, VolumeInheritance,
+    ProjectQuery, PullWhen, Snapshot, StoredFile, VolumeInheritance,
 };
 use dunlin_base::Failure;
 use dunlin_compose::{Project, ProjectItem};
@@ -24,8 +24,8 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::checkout::{BuildOrder, Checkout};
-use super::detached;
 use super::sent::Sent;
+use super::{detached, risks};
 
 /// The hidden argument that makes the program a planner.
 pub const SUBCOMMAND: &str = "__plan";
@@ -64,6 +64,7 @@ pub(crate) enum Files {
 #[derive(Serialize, Deserialize)]
 pub(super) enum Message {
     Snapshot(String),
+    Former(String),
     Images(String, Vec<ImageQuestion>),
     Seal(ItemKey, Vec<u8>),
     Decided(Box<Outcome>),
@@ -127,19 +128,23 @@ fn work() -> Result<Message, Failure> {
         Files::Archive { length, is_local } => {
             let mut archive = vec![0; length];
             io::stdin().read_exact(&mut archive).map_err(broken)?;
-            plan(&Sent::unpack(&archive, &query, is_local)?)?
+            plan(&Sent::unpack(&archive, &query, is_local)?)?.0
         }
-        Files::Edited(stored, edit) => plan(&Sent::kept(
-            detached::edited(stored.map(|kept| *kept), &edit)?,
-            &query,
-        ))?,
+        Files::Edited(stored, edit) => {
+            plan(&Sent::kept(
+                detached::edited(stored.map(|kept| *kept), &edit)?,
+                &query,
+            ))?
+            .0
+        }
         Files::Commit(checkout) => {
             let sent = Sent::kept(Editable::new(checkout.read()?), &query);
             let orders = checkout.builds(&sent.read(query.namespace.as_deref())?)?;
             if !orders.is_empty() {
                 return Ok(Message::Unbuilt(orders));
             }
-            let deployment = plan(&sent)?;
+            let (deployment, snapshot) = plan(&sent)?;
+            risks::check(&checkout, &deployment, &snapshot)?;
             checkout.confine(&deployment.request)?;
             deployment
         }
@@ -154,17 +159,25 @@ fn work() -> Result<Message, Failure> {
     Ok(Message::Decided(Box::new(deployment.into())))
 }
 
-fn plan(sent: &Sent) -> Result<Deployment, Failure> {
+fn plan(sent: &Sent) -> Result<(Deployment, Snapshot), Failure> {
     let mut options = options(sent);
     let mut project = sent.read(sent.asked().namespace.as_deref())?;
     let mut facts = sent.facts(&project);
+    let mut mounts = project.services.iter().flat_map(|one| &one.spec.volumes);
+    if facts.is_kept && mounts.any(|mount| mount.is_bind() && !mount.read_only) {
+        facts.former = ask(&Message::Former(project.namespace.clone()))?;
+    }
     for _ in 0..MAX_ROUNDS {
         let snapshot = ask(&Message::Snapshot(project.namespace.clone()))?;
         match decide(&project, &options, &facts, &snapshot) {
-            Ok(deployment) => {
+            Ok(mut deployment) => {
                 if !seal(&deployment.project.items, &mut facts)? {
                     sent.check_paths(&deployment.request, &snapshot)?;
-                    return Ok(deployment);
+                    let risks = risks::for_data(&deployment, &snapshot);
+                    deployment
+                        .notes
+                        .extend(risks.iter().map(|risk| format!("warning: {risk}")));
+                    return Ok((deployment, snapshot));
                 }
             }
             Err(Undecided::Elsewhere(place)) => {

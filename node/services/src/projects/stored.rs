@@ -20,6 +20,8 @@ use super::{Terms, deploy};
 use crate::Services;
 use crate::items::{Opened, opened};
 
+const RESTORED: &str = ", restored by ";
+
 /// A project at one moment.
 struct Stored {
     project: ProjectKey,
@@ -137,10 +139,21 @@ pub(crate) async fn with_earlier(
         .await?
         .and_then(|secret| secret.value)
         .unwrap_or_default();
-    let stamp = (wall_millis(), caller.author());
+    let mut author = caller.author();
     let packing = move || {
-        Versions::unpack(&stored)
-            .add(&packed, stamp, restored)
+        let versions = Versions::unpack(&stored);
+        // The version keeps the name of its commit.
+        if let Some(old) = restored
+            .and_then(|index| versions.listed(0).into_iter().nth(index))
+            .filter(|old| !old.author.is_empty())
+        {
+            author = format!(
+                "{}{RESTORED}{author}",
+                old.author.split(RESTORED).next().unwrap_or_default()
+            );
+        }
+        versions
+            .add(&packed, (wall_millis(), author), restored)
             .unwrap_or(packed)
     };
     tokio::task::spawn_blocking(packing).await.map_err(broken)
@@ -230,6 +243,7 @@ fn job(kept: Option<Box<Kept>>, edit: ProjectEdit) -> Job {
         namespace: edit.namespace.clone(),
         remove_orphans: edit.remove_orphans,
         yes: edit.yes,
+        secrets: edit.secrets,
         dry_run: edit.dry_run,
         ..ProjectQuery::default()
     };

@@ -41,6 +41,10 @@ impl Controller {
         self.view.is_whole(now)
     }
 
+    pub(crate) fn git_majority(&self) -> crate::git::Majority {
+        crate::git::Majority::of(&self.view)
+    }
+
     pub(crate) fn cluster(&self) -> &Cluster {
         &self.view.cluster
     }
