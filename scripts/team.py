@@ -40,8 +40,8 @@ secrets:
 """
 VARIABLES = "# For the database\nDB_PASSWORD=correct-horse\nGREETING=Hello\nMAIL_KEY=first-mail-key\n"
 START = """busybox mkdir -p /www/cgi-bin; cd /www/cgi-bin
-cat >index.cgi <<'END'
-#!/bin/sh
+echo '#!/bin/sh' >index.cgi
+cat >>index.cgi <<'END'
 echo; echo "$GREETING $(REDISCLI_AUTH=$DB_PASSWORD redis-cli -h db $QUERY_STRING visits) $(cat /run/secrets/mail)"
 END
 busybox chmod +x index.cgi
@@ -57,6 +57,26 @@ services:
   summary: {<<: *job, depends_on: {orders: *done, visits: *done}}
 secrets: {key: {external: true}}
 """
+MANIFESTS = """apiVersion: apps/v1
+kind: StatefulSet
+metadata: {name: notes}
+spec:
+  selector: {matchLabels: {app: notes}}
+  volumeClaimTemplates: [{metadata: {name: data}}]
+  template:
+    metadata: {labels: {app: notes}}
+    spec:
+      terminationGracePeriodSeconds: 0
+      containers:
+      - name: notes
+        image: local/tools
+        imagePullPolicy: IfNotPresent
+        command: [sh, -c, 'echo "first has ${#KEY} letters"; exec httpd -f']
+        envFrom: [{secretRef: {name: key}}]
+        volumeMounts: [{name: data, mountPath: /data}]
+        resources: {limits: {memory: 64Mi}}
+"""
+SECRET = "---\napiVersion: v1\nkind: Secret\nmetadata: {name: key}\nstringData: {KEY: %s}\n"
 
 
 def install_tools() -> None:
@@ -137,6 +157,8 @@ def visit(host: Host, expected: str, command: str = "get") -> None:
 
 
 def install(tab: Tab, host: Host) -> None:
+    tab.open("/projects/guestbook")
+    tab.shows("no such page")
     tab.open("/deploy")
     tab.look("new")
     tab.fill({"compose": COMPOSE})
@@ -166,6 +188,9 @@ def install(tab: Tab, host: Host) -> None:
     tab.deploy()
     visit(host, "Welcome  second-key")
     visit(host, "Welcome 1 second-key", "incr")
+    tab.open("/events")
+    tab.shows("guestbook/web")
+    tab.lacks("o certificate for")
 
 
 def back_up(tab: Tab) -> None:
@@ -221,6 +246,7 @@ def roll_back(tab: Tab, host: Host) -> None:
     tab.shows("by colleague", ".lead")
     tab.shows("httpdd: not found", "#wrong")
     tab.shows("httpdd: not found", ".log")
+    require(not tab.page.locator("#wrong p code").count(), "a hint names a command")
     tab.press("Roll back")
     tab.look("broken")
     tab.press("Yes, roll back")
@@ -238,10 +264,11 @@ def run_jobs(tab: Tab, host: Host) -> None:
     tab.fill({"value": "a key"})
     tab.press("Save the secret")
     tab.open("/jobs/reports/summary")
+    tab.shows("after orders and visits", ".graph > li:nth-child(2)")
     tab.page.press("[name=dependencies]", "Space")
     tab.press("Run now")
     tab.shows("succeeded", "#runs")
-    tab.shows("after orders and visits", ".graph > li:nth-child(2)")
+    tab.shows("succeeded", ".graph > li:nth-child(2)")
     tab.fill({"variables": "CODE=3"})
     tab.press("Run now")
     tab.shows("failed", "#runs")
@@ -251,6 +278,29 @@ def run_jobs(tab: Tab, host: Host) -> None:
     url, secret = tab.add("webhooks", {"subject": "reports/summary"}, "Create").split()
     said = run(*host.inside, "curl", "-sk", "--connect-to", "::127.0.0.1", "-d{}", f"{url}?secret={secret}")
     require("runs" in said, f"the webhook answers {said}")
+
+
+def paste_manifests(tab: Tab) -> None:
+    tab.open("/deploy")
+    tab.fill({"name": "notes", "compose": MANIFESTS + SECRET % "opensesame"})
+    tab.deploy()
+    tab.shows("first has 10 letters", ".log")
+    tab.press("Edit")
+    tab.lacks("opensesame", "Variables")
+    tab.replace("compose", "64Mi", "96Mi")
+    tab.press("Plan")
+    tab.shows("is resized on", "#plan")
+    tab.fill({"compose": MANIFESTS.replace("first", "second") + SECRET % "abc"})
+    tab.press("Plan", "Store the new values")
+    tab.look("manifests")
+    tab.press("Deploy")
+    tab.shows("second has 3 letters", ".log")
+    tab.shows("Its Secrets and the data", "#actions")
+    tab.press("Roll back", "Yes, roll back")
+    tab.shows("first has 3 letters", ".log")
+    tab.press("Remove")
+    tab.page.press("[name=volumes]", "Space")
+    tab.press("Yes, remove")
 
 
 def connect(tab: Tab, forge: Forge) -> None:
@@ -278,6 +328,8 @@ def connect(tab: Tab, forge: Forge) -> None:
     tab.look("approval")
     tab.press("Yes, approve")
     tab.shows("is up", "h1")
+    tab.shows("approved", "#git")
+    tab.lacks("needs approval")
     tab.look("from-git")
 
 
@@ -322,7 +374,9 @@ def remove(tab: Tab, host: Host) -> None:
     tab.shows("is removed", "h1")
     tab.look("removed")
     tab.open("/volumes")
-    tab.shows("–", "[data-l='Data on']")  # It is listed for its old copy on the lost host.
+    tab.shows("Old copies of 1 removed volume are left", "h1")
+    tab.shows("(lost)", "[data-l='Data on']")
+    tab.lacks("healthy")
     tab.open(PROJECT)
     tab.press("Undo the removal")
     visit(host, "Welcome 1 second-key")
@@ -363,6 +417,7 @@ def week() -> None:
             invite(tab, first)
             roll_back(tab, first)
             run_jobs(tab, first)
+            paste_manifests(tab)
             connect(tab, forge)
             for path in "", "projects", "jobs", "nodes", "updates", "volumes", "events", "services/guestbook/web":
                 tab.open(f"/{path}")

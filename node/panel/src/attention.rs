@@ -1,14 +1,15 @@
 //! The list of problems that need attention, worst first. Each has a reason, a suggested action and the equivalent CLI
 //! command.
 
-use dunlin_api::{Finding, Node, NodeState, Replica};
+use dunlin_api::{Finding, Level, Node, NodeState, Replica};
 use dunlin_model::PanelSite;
 use maud::{Markup, Render as _, html};
 
 use crate::frame::Frame;
+use crate::hints::linked;
 use crate::lost_data::LostData;
 use crate::overview::Overview;
-use crate::parts::{command, node_link, node_path, path};
+use crate::parts::{command, node_link, node_path, path, prose};
 use crate::state::{State, of_level};
 use crate::words::{self, sentence};
 
@@ -34,7 +35,7 @@ pub(crate) fn find(of: &Overview, frame: &Frame) -> Vec<Item> {
     });
     let hosts = away
         .chunk_by(|one, other| one.node == other.node)
-        .map(|lost| stranded(lost, frame));
+        .map(|lost| stranded(lost, of, frame));
     let others = of
         .nodes
         .iter()
@@ -91,7 +92,7 @@ fn incident(finding: &Finding) -> Item {
     Item {
         state: of_level(finding.level),
         title: html! { a href=(link) { (sentence(&finding.title).trim_end_matches('.')) } },
-        reason: html! { @if !finding.reason.is_empty() { (sentence(&finding.reason)) " " } (details(finding)) },
+        reason: html! { @if !finding.reason.is_empty() { (prose(&finding.reason)) " " } (details(finding)) },
         button: html! { a.button href=(link) { (label) } },
         command: service.map_or_else(
             || "dunlin status".to_owned(),
@@ -109,9 +110,7 @@ pub(crate) fn details(finding: &Finding) -> Markup {
         }
         @if let Some(next) = &finding.next {
             "Next: "
-            @for (at, part) in words::plain(next).split('`').enumerate() {
-                @if at % 2 == 1 { code { (part) } } @else { (part) }
-            }
+            (linked(&words::plain(next)))
             "."
         }
     }
@@ -170,12 +169,29 @@ fn lost(node: &Node, of: &Overview, now: u64) -> Option<Item> {
 }
 
 /// A lost host, with a button for each project that has data on it.
-fn stranded(lost: &[LostData<'_>], frame: &Frame) -> Item {
+fn stranded(lost: &[LostData<'_>], of: &Overview, frame: &Frame) -> Item {
+    let named = Vec::from_iter(lost.iter().flat_map(LostData::users));
+    let ran_there = |key| {
+        of.replicas
+            .replicas
+            .iter()
+            .any(|replica| replica.node == lost[0].node && &replica.service == key)
+    };
+    let down = of
+        .status
+        .services
+        .iter()
+        .filter(|verdict| verdict.level == Level::Down)
+        .map(|verdict| &verdict.service);
+    let others = Vec::from_iter(down.filter(|key| !named.contains(key) && ran_there(*key)));
     let buttons = html! { @for project in lost { (project.button(frame)) } };
     Item {
         state: State::Fail,
         title: html! { (node_link(lost[0].host)) " is lost" },
-        reason: html! { @for project in lost { (project.reason()) } },
+        reason: html! {
+            @for project in lost { (project.reason()) br; }
+            @if !others.is_empty() { "Also down: " (words::list(&others, 10)) ". Mounted folders of that host have no copy." }
+        },
         button: if buttons.0.is_empty() {
             html! { a.button href="/volumes" { "See volumes" } }
         } else {

@@ -12,6 +12,9 @@ use crate::words;
 
 const EXAMPLE: &str = "services:\n  web:\n    image: nginx:1";
 
+const KEEP: &str = "Keep the stored values";
+const REPLACE: &str = "Store the new values";
+
 const SCHEDULES: [(&str, &str); 4] = [
     ("0 3 * * *", "Every night at 3:00 UTC"),
     ("0 */6 * * *", "Every 6 hours"),
@@ -46,6 +49,13 @@ impl Deploy {
             .map_or(ProjectEdit::COMPOSE, |file| &file.name)
     }
 
+    fn has_manifests(&self) -> bool {
+        self.fields
+            .raw("compose")
+            .lines()
+            .any(|line| line.starts_with("apiVersion:") || line.starts_with("  \"apiVersion\":"))
+    }
+
     pub fn stored_file(&self, name: &str) -> Option<&StoredFile> {
         self.stored.files.iter().find(|file| file.name == name)
     }
@@ -69,7 +79,7 @@ impl Deploy {
             h1 { (title) }
             p.lead {
                 @if let Some(Ok(plan)) = &self.answer { (plan.summary()) } @else { "Nothing happens before you have seen the plan." }
-                @if self.project.is_none() { " You can also " a href="/git" { "deploy from git" } "." }
+                @if self.project.is_none() { " Kubernetes' manifests work too. You can also " a href="/git" { "deploy from git" } "." }
             }
             @if let Some(project) = &self.project { (self.remarks(project, frame.at)) }
             form.cols.half.editor.planned[self.answer.is_some()] method="post" action="/deploy" {
@@ -91,7 +101,7 @@ impl Deploy {
         let remark = |text: &str| html! { p.gap { (status(State::Wait, text)) } };
         html! {
             @if let Some(lack) = lack { (remark(&format!("{} Paste them here, or deploy from their folder.", words::sentence(lack)))) }
-            @if self.is_from_git { (remark("This project is deployed from git. The next commit replaces what you change here.")) }
+            @if self.is_from_git { (remark("This project is deployed from git. The next commit replaces what you change here, so also commit the lines that the plan shows.")) }
             @if let Some(shown) = history.versions.get(*version).filter(|_| *version != history.current) {
                 (remark(&format!("This is not the version that runs, but the one deployed {}.", words::ago(now, shown.at))))
             } @else {
@@ -118,26 +128,43 @@ impl Deploy {
                     (fields.optional("name", "Project name", "blog"))
                     @if let Writes::In(namespaces) = &frame.person.writes {
                         (fields.choose("space", "Namespace", namespaces))
-                    } @else if fields.has("space") {
+                    } @else if fields.has("space") || self.has_manifests() {
                         (fields.optional("space", "Namespace", ""))
                     }
                 }
-                (fields.area("compose", &format!("Compose file ({})", self.main_file()), EXAMPLE, 14))
-                @for (name, _) in fields.below("file:") { (self.file(name)) }
+                @let kind = if self.has_manifests() { "Manifests" } else { "Compose file" };
+                (fields.area("compose", &format!("{kind} ({})", self.main_file()), EXAMPLE, 14))
+                @for (name, text) in fields.below("file:") {
+                    @if !(self.has_manifests() && name == ProjectEdit::VARIABLES && text.is_empty()) { (self.file(name)) }
+                }
+                @if fields.has("secrets") { (fields.select("secrets", "Changed Secrets", [("keep", KEEP), ("replace", REPLACE)])) }
                 @for name in &self.stored.secret_variables {
                     (fields.area(&format!("secret:{name}"), &format!("Secret variable {name}"), "Hidden. Type here to replace it.", 1))
                     (fields.tick(&format!("forget:{name}"), &format!("Remove {name}")))
                 }
             }
-            (self.helper("file", "Add a file or a secret", fields.has("new_text"), html! {
-                (fields.optional("new_name", "Path, as in the Compose file", "config/app.conf"))
-                (fields.area("new_text", "Content", "", 4))
-                p.soft { "The project keeps the files that its Compose file names. A file under " code { "secrets:" } " is not shown again." }
-            }))
+            @if self.has_manifests() {
+                p.gap.soft #host { "Secrets are not shown again: paste one to change it. An Ingress gives a service a host name. Only a Compose file can schedule backups." }
+            } @else { (self.new_file()) }
             @if !self.services.is_empty() { (self.helper("host", "Give a service a host name", fields.has("host"), self.host())) }
             @if !self.volumes.is_empty() { (self.helper("backup", "Schedule backups", fields.has("backup_volume"), self.backup())) }
             div.row.gap { button.main[self.answer.is_none()] name="do" value="plan" { "Plan" } }
         }
+    }
+
+    fn new_file(&self) -> Markup {
+        let fields = &self.fields;
+        let content = html! {
+            (fields.optional("new_name", "Path, as in the Compose file", "config/app.conf"))
+            (fields.area("new_text", "Content", "", 4))
+            p.soft { "The project keeps the files that its Compose file names. A file under " code { "secrets:" } " is not shown again." }
+        };
+        self.helper(
+            "file",
+            "Add a file or a secret",
+            fields.has("new_text"),
+            content,
+        )
     }
 
     fn file(&self, name: &str) -> Markup {
@@ -151,6 +178,7 @@ impl Deploy {
                 format!("Binary file ({name})"),
                 "Type here to replace it with text.",
             ),
+            Some(FileKind::Compose) if self.has_manifests() => (format!("Manifests ({name})"), ""),
             Some(FileKind::Compose) => (format!("Further Compose file ({name})"), ""),
             _ if name == StoredFile::SHELL => (
                 "Variables from the shell, which override the others".to_owned(),
@@ -213,6 +241,7 @@ fn fault(error: &ErrorBody) -> Markup {
                         ProjectEdit::ADD_FILE => { "Add " (choice.value) },
                         "project_name" => { "Name it " (choice.value) },
                         "namespace" => { "Use the namespace " (choice.value) },
+                        "secrets" => { (if choice.value == "keep" { KEEP } else { REPLACE }) },
                         _ => { "Allow it" },
                     }
                 }

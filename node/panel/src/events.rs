@@ -4,9 +4,9 @@ use dunlin_api::{AlertList, AlertReceiver, EventRecord, OpenAlert};
 use maud::{Markup, html};
 
 use crate::frame::{Frame, Screen};
-use crate::parts::{command, empty, status};
+use crate::parts::{command, empty, prose, status};
 use crate::state::State;
-use crate::words::{self, ago, sentence};
+use crate::words::{self, ago};
 
 /// Maximum number of events on a page.
 const MOST: usize = 200;
@@ -118,7 +118,7 @@ fn alerts(open: &[OpenAlert], now: u64) -> Markup {
             ul.todo {
                 @for alert in open {
                     li {
-                        h3.s.fail { span { (sentence(&alert.text)) } }
+                        h3.s.fail { span { (prose(&alert.text)) } }
                         p { "Since " (words::date(alert.since)) ", " (ago(now, alert.since)) ". " (words::plain(&alert.receiver)) " is notified." }
                         div.do { a.button href="#told" { "See receivers" } " " (command(format!("dunlin alert silence {} --for 2h", words::shell_word(&alert.receiver)))) }
                     }

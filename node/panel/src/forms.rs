@@ -31,11 +31,11 @@ impl Notice {
     /// A page with the notes of an action, since a live page would drop them.
     pub fn page(frame: &Frame, notes: &[String], back: &str) -> Markup {
         let content = html! {
-            h1 { "Done" }
+            h1 { "Before you go on" }
             @for note in notes { p.gap { (prose(note)) } }
             p.note { a.button href=(back) { "Continue" } }
         };
-        frame.page(None, "Done", false, content)
+        frame.page(None, "Before you go on", false, content)
     }
 
     #[must_use]

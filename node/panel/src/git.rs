@@ -14,7 +14,7 @@ pub(crate) fn phase(phase: GitPhase) -> Markup {
         GitPhase::Running => State::Busy,
         GitPhase::Deployed => State::Ok,
         GitPhase::Waiting => State::Wait,
-        GitPhase::Interrupted => State::Off,
+        GitPhase::Interrupted | GitPhase::Approved | GitPhase::Superseded => State::Off,
         GitPhase::Failed => State::Fail,
     };
     status(state, phase.word())
@@ -48,12 +48,17 @@ pub(crate) fn deploys(repository: &Repository, frame: &Frame) -> Markup {
         p.say { (url) ", " @if branch.is_empty() { "default branch" } @else { "branch " (branch) } ". Commits are deployed with the rights of " (words::plain(&repository.owner)) "." }
         div {
             @if repository.pending { p.say { (status(State::Busy, "The newest commit is on its way.")) } }
+            @else if repository.cut_off { p.say { (status(State::Wait, "New commits wait, because this node reaches no majority of the nodes. Start or remove the lost ones.")) } }
             @else if let Some(fault) = &repository.fault { p.say { (status(State::Fail, format!("Cannot fetch: {fault}"))) } }
         }
         div { @if let Some(key) = repository.deploy_key.as_ref().filter(|_| runs.is_empty() || repository.fault.is_some()) { div.say { (deploy_key(key)) } } }
         @if may_write {
             div.links.say {
-                (button(frame, ("sync", "Deploy the newest commit"), "", ""))
+                @if repository.cut_off {
+                    @let approved = waiting.map(|run| run.number.to_string()).unwrap_or_default();
+                    @let also = waiting.map(|run| format!(" This also approves it: {}.", run.reason)).unwrap_or_default();
+                    (button(frame, ("alone", "Deploy anyway"), approved, &format!("Are the lost nodes off? If they still run, this commit may later replace a newer one.{also}")))
+                } @else { (button(frame, ("sync", "Deploy the newest commit"), "", "")) }
                 a.button href=(settings) { "Git settings" }
                 @if let Some(run) = waiting {
                     div id={ "approve-" (run.number) } {
@@ -110,10 +115,11 @@ impl GitSettings {
             @if self.repository.is_none() {
                 (fields.required("name", "Project name", "shop"))
                 @if let Writes::In(namespaces) = &frame.person.writes { (fields.choose("space", "Namespace", namespaces)) }
+                @else { (fields.optional("space", "Namespace", "the project's name")) }
             }
             div.whole { (fields.required("url", "Address. With SSH, you get a deploy key", "https://example.org/team/shop.git")) }
             (fields.optional("branch", "Branch", "the default branch"))
-            (fields.optional("path", "Compose file or its folder", "compose.yaml"))
+            (fields.optional("path", "Compose file, manifest or folder", "compose.yaml"))
             (fields.password("access_token", if self.repository.is_some() { "New token for HTTPS" } else { "Token for HTTPS, if it is private" }))
             (fields.optional("every", "Seconds between polls", "60"))
             (fields.area("variables", "Variables to set, as if they were in its .env", "NAME=value", 4))

@@ -20,7 +20,7 @@ pub struct Job {
     pub graph: JobGraph,
 }
 
-fn job_path(job: &ServiceKey) -> String {
+pub(crate) fn job_path(job: &ServiceKey) -> String {
     fill("/jobs/{}/{}", job)
 }
 
@@ -84,7 +84,6 @@ impl Job {
         let may_write = frame.person.may_write_in(key.namespace());
         let fields = html! {
             (none.area("variables", "Variables of this run", "NAME=value", 2))
-            // There is no graph before the first run.
             @if self.graph.steps.iter().all(|step| step.service != *key || !step.needs.is_empty()) { (none.tick("dependencies", "First run any jobs that it needs")) }
         };
         let content = html! {

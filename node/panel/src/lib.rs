@@ -10,6 +10,7 @@ mod events;
 mod forms;
 mod frame;
 mod git;
+mod hints;
 mod jobs;
 mod login;
 mod logs;

@@ -4,6 +4,7 @@ use dunlin_api::{ErrorBody, LogRecord};
 use dunlin_model::Slot;
 use maud::{Markup, html};
 
+use crate::parts::prose;
 use crate::words;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -65,7 +66,7 @@ pub fn log_line(record: &LogRecord) -> Markup {
 
 /// A line from Dunlin itself, not from a replica.
 pub fn note(text: &str) -> Markup {
-    html! { li { span {} " " span {} " " span { (words::sentence(text)) } } }
+    html! { li { span {} " " span {} " " span { (prose(text)) } } }
 }
 
 /// The final line of a progress page: success or the error.
@@ -73,7 +74,7 @@ pub fn outcome(done: Result<(), &ErrorBody>) -> Markup {
     match done {
         Ok(()) => note("Done"),
         Err(error) => html! {
-            li.err { span {} " " span {} " " span { (words::sentence(&error.message)) @if let Some(hint) = &error.hint { " " (words::sentence(hint)) } } }
+            li.err { span {} " " span {} " " span { (prose(&error.message)) @if let Some(hint) = &error.hint { " " (prose(hint)) } } }
         },
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dunlin_api::{Volume, VolumeStandby};
+use dunlin_api::{Volume, VolumeCopy, VolumeStandby};
 use dunlin_model::{NodeId, ServiceKey};
 use maud::{Markup, html};
 
@@ -23,6 +23,8 @@ pub(crate) struct LostData<'a> {
 #[derive(Clone, Copy)]
 enum Remedy<'a> {
     Promote(&'a VolumeStandby),
+    /// Data that a move or promotion has left on another node, with the latest time that it can have.
+    Older(&'a VolumeCopy, u64),
     /// With the time of the newest backup.
     Restore(u64),
     None,
@@ -32,23 +34,50 @@ fn standby(volume: &Volume) -> Option<&VolumeStandby> {
     volume.standbys.iter().find(|standby| standby.reachable)
 }
 
+fn backed_up(volume: &Volume) -> Option<u64> {
+    volume.copies.iter().filter_map(|copy| copy.backed_up).max()
+}
+
+/// The newest data that a reachable node has kept.
+pub(crate) fn left_behind(volume: &Volume) -> Option<&VolumeCopy> {
+    volume
+        .copies
+        .iter()
+        .filter(|copy| copy.reachable && copy.used && !copy.counts)
+        .max_by_key(|copy| copy.generation)
+}
+
+/// That data, unless a backup may be newer.
+fn older(volume: &Volume) -> Option<(&VolumeCopy, u64)> {
+    let (copy, active) = (left_behind(volume)?, counting(volume)?);
+    let is_previous = copy.generation.saturating_add(1) == active.generation;
+    backed_up(volume)
+        .is_none_or(|at| is_previous && at < active.since)
+        .then_some((copy, active.since))
+}
+
 /// A promotion takes all volumes of a service, so each of them needs a standby copy.
 fn remedy<'a>(volume: &'a Volume, lost: &[&Volume]) -> Remedy<'a> {
-    let mut together = lost.iter().filter(|other| {
+    let together = lost.iter().filter(|other| {
         !other.volume.is_anonymous()
             && other
                 .used_by
                 .iter()
                 .any(|user| volume.used_by.contains(user))
     });
-    match standby(volume).filter(|_| together.all(|other| standby(other).is_some())) {
-        Some(standby) => Remedy::Promote(standby),
-        None => volume
-            .copies
-            .iter()
-            .filter_map(|copy| copy.backed_up)
-            .max()
-            .map_or(Remedy::None, Remedy::Restore),
+    if let Some(standby) =
+        standby(volume).filter(|_| together.clone().all(|other| standby(other).is_some()))
+    {
+        return Remedy::Promote(standby);
+    }
+    let is_whole = |node| {
+        together
+            .clone()
+            .all(|other| older(other).is_some_and(|(copy, _)| copy.node == node))
+    };
+    match older(volume).filter(|(copy, _)| is_whole(copy.node)) {
+        Some((copy, at)) => Remedy::Older(copy, at),
+        None => backed_up(volume).map_or(Remedy::None, Remedy::Restore),
     }
 }
 
@@ -95,7 +124,9 @@ impl<'a> LostData<'a> {
         html! {
             (words::list(&self.users(), 3)) " cannot start without the data on it. "
             @for (volume, _) in self.volumes.iter().filter(|(_, remedy)| matches!(remedy, Remedy::None)) {
-                a href=(volume_path(&volume.volume)) { (volume.volume) } " has no copy to recover from: start the host again, or go on without its data. "
+                a href=(volume_path(&volume.volume)) { (volume.volume) }
+                @if left_behind(volume).is_some() || standby(volume).is_some() { " has a copy, but not all volumes of its services do: start the host again, or see its history. " }
+                @else { " has no copy to recover from: start the host again, or go on without its data. " }
             }
         }
     }
@@ -104,7 +135,9 @@ impl<'a> LostData<'a> {
         match self.volumes[0] {
             (volume, Remedy::Promote(_)) => format!("dunlin volume promote {}", volume.volume),
             (_, Remedy::Restore(_)) => format!("dunlin backup restore {}", self.namespace),
-            (volume, Remedy::None) => format!("dunlin volume history {}", volume.volume),
+            (volume, Remedy::Older(..) | Remedy::None) => {
+                format!("dunlin volume history {}", volume.volume)
+            }
         }
     }
 
@@ -125,11 +158,15 @@ impl<'a> LostData<'a> {
                                         (hidden(&format!("promote:{}", volume.volume), standby.node))
                                         " goes on from its copy on " (words::plain(&standby.node_name)) ", which is " (age(standby.at)) " old."
                                     },
+                                    Remedy::Older(copy, at) => {
+                                        (hidden(&format!("promote:{}", volume.volume), copy.node))
+                                        " goes on from its older copy on " (words::plain(&copy.node_name)) ", which is at least " (age(*at)) " old."
+                                    },
                                     Remedy::Restore(at) => {
                                         (hidden(&format!("restore:{}", volume.volume), self.node))
                                         " comes back from its backup, which is " (age(*at)) " old."
                                     },
-                                    Remedy::None => { " has no copy, so its services keep waiting." },
+                                    Remedy::None => { " is not recovered, so its services keep waiting." },
                                 }
                             }
                         }

@@ -185,7 +185,7 @@ impl Overview {
             section aria-labelledby="services" {
                 div.bar {
                     h2 #services { "Services" }
-                    p { (ready) " of " (words::count(wanted, "replica")) " are ready." }
+                    p { (ready) " of " (words::count(wanted, "replica")) @if wanted == 1 { " is ready." } @else { " are ready." } }
                     form role="search" { input type="search" name="q" value=(self.filter) data-filter="services" aria-label="Filter services" placeholder="Filter services"; }
                 }
                 @if glances.is_empty() {

@@ -5,6 +5,7 @@ use dunlin_api::{AutoscaleStatus, ErrorBody, HttpProxyRoute};
 use dunlin_model::{ProjectKey, ServiceKey, VolumeId};
 use maud::{Markup, html};
 
+use crate::hints::linked;
 use crate::state::State;
 use crate::words;
 
@@ -13,7 +14,8 @@ const MAX_PIPS: usize = 12;
 
 /// A status icon with its text.
 pub(crate) fn status(state: State, text: impl AsRef<str>) -> Markup {
-    html! { span class={ "s " (state.class()) } { (words::plain(text.as_ref())) } }
+    let text = words::plain(text.as_ref());
+    html! { span class={ "s " (state.class()) } { @if text.contains('`') { span { (linked(&text)) } } @else { (text) } } }
 }
 
 /// The equivalent CLI command. One click selects it.
@@ -88,13 +90,9 @@ pub(crate) fn failure(error: &ErrorBody) -> Markup {
     }
 }
 
-/// A sentence of the daemon, with its `commands` as code.
+/// A sentence of the daemon, with links or code for its `commands`.
 pub(crate) fn prose(text: &str) -> Markup {
-    html! {
-        @for (at, part) in words::sentence(text).split('`').enumerate() {
-            @if at % 2 == 1 { code { (part) } } @else { (part) }
-        }
-    }
+    linked(&words::sentence(text))
 }
 
 /// A section with its heading, and the command that shows the same.

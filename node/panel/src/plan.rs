@@ -175,6 +175,9 @@ fn step(service: &str, slot: &PlannedSlot) -> Markup {
     let text = match slot.step {
         PlannedStep::Keep => return html! {},
         PlannedStep::Start => format!("{name} starts on {node}."),
+        PlannedStep::Update if slot.resizes => {
+            format!("{name} is resized on {node}, and keeps running.")
+        }
         PlannedStep::Update => format!("{name} is replaced on {node}."),
         PlannedStep::Move => format!(
             "{name} moves from {} to {node}.",

@@ -33,6 +33,7 @@ pub struct Project {
     /// The names of the secrets that its services mount and its files do not define.
     pub external_secrets: Vec<String>,
     pub repository: Option<Repository>,
+    pub has_manifests: bool,
     /// With the names of their services, oldest first.
     pub logs: Vec<(String, LogRecord)>,
 }
@@ -208,7 +209,7 @@ impl Project {
             @if !self.volumes.is_empty() {
                 (section("data", "Volumes", "dunlin volume ls", html! {
                     (table(["Volume", "Data on", "Backups", "Newest backup"], rows, ""))
-                    @if may_write { p.gap { a.button href={ (editor_path(&self.summary.project)) "&open=backup#backup" } { "Schedule backups" } } }
+                    @if may_write && !self.has_manifests { p.gap { a.button href={ (editor_path(&self.summary.project)) "&open=backup#backup" } { "Schedule backups" } } }
                 }))
             }
         }
@@ -218,7 +219,7 @@ impl Project {
         let project = &self.summary.project;
         let rows = self.history.versions.iter().enumerate().map(|(index, version)| {
             [
-                html! { @if version.at > 0 { (words::date(version.at)) } @else { "Earlier" } },
+                html! { @if version.at > 0 { (words::date(version.at)) small { (words::clock(version.at)) } } @else { "Earlier" } },
                 text(&version.author),
                 text(if index == self.history.current { "current" } else if version.rolled_back { "rolled back" } else { "replaced" }),
                 html! { @if may_write { a.button href={ (editor_path(project)) "&version=" (index) } { "Open" } } },
@@ -238,9 +239,17 @@ impl Project {
 
     fn actions(&self, frame: &Frame) -> Markup {
         let project = &self.summary.project;
-        let back = format!(
-            "Return all services, files and secrets of {project} to the version before? The data in its volumes stays as it is."
-        );
+        let (what, stays) = match self.has_manifests {
+            true => (
+                "services and files",
+                "Its Secrets and the data in its volumes stay as they are.",
+            ),
+            false => (
+                "services, files and secrets",
+                "The data in its volumes stays as it is.",
+            ),
+        };
+        let back = format!("Return all {what} of {project} to the version before? {stays}");
         let content = html! {
             ul.acts {
                 li {

@@ -9,8 +9,9 @@ use maud::{Markup, html};
 
 use crate::attention::details;
 use crate::frame::{Frame, Screen};
+use crate::hints::linked;
 use crate::logs::{LogFilter, log_line};
-use crate::parts::{self, command, node_link, status};
+use crate::parts::{self, command, node_link, prose, status};
 use crate::state::{State, of_level, of_replica};
 use crate::used::Used;
 use crate::{spec, words};
@@ -129,7 +130,7 @@ impl Service {
             } @else {
                 section aria-labelledby="explain" {
                     div.bar { h2 #explain { "What is wrong" } " " (command(format!("dunlin explain {key}"))) }
-                    @for finding in findings { p.say { (words::sentence(finding.summary())) " " (details(finding)) } }
+                    @for finding in findings { p.say { (prose(finding.summary())) " " (details(finding)) } }
                     @if let Some(explanation) = unplaced { (verdicts(explanation)) }
                 }
             }
@@ -417,8 +418,8 @@ fn verdicts(explanation: &Explanation) -> Markup {
                     tr {
                         th scope="row" { (node_link(&node.name)) }
                         td data-l="Can run another" { @if node.verdict == Verdict::Fits { "yes" } @else { "no" } }
-                        td data-l="Reason" { span { (reasons.collect::<Vec<_>>().join(" ")) } }
-                        td data-l="Would help" { span { (fixes.collect::<Vec<_>>().join(" ")) } }
+                        td data-l="Reason" { span { (linked(&reasons.collect::<Vec<_>>().join(" "))) } }
+                        td data-l="Would help" { span { (linked(&fixes.collect::<Vec<_>>().join(" "))) } }
                     }
                 }
             }

@@ -214,6 +214,9 @@ fn a_lost_host_is_one_item_with_one_button_for_each_project() {
         json!({"node": cluster.nodes[4].id, "node_name": "node4", "reachable": true, "at": 2});
     let mut unsaved = copy.clone();
     unsaved["backed_up"] = Value::Null;
+    let moved = json!({"node": cluster.nodes[4].id, "node_name": "node4", "reachable": true, "counts": false, "used": true, "generation": 0, "since": 0});
+    cluster.volumes.push(read("{}", json!({"volume": "project1/moved", "used_by": ["project1/service11"], "copies": [unsaved, moved]})));
+    cluster.status.services[3].level = Level::Down;
     cluster.volumes.extend([
         read("{}", json!({"volume": "project1/db", "used_by": ["project1/service10"], "copies": [copy], "standbys": [standby]})),
         read("{}", json!({"volume": "project2/db", "used_by": ["project2/service20"], "copies": [unsaved]})),
@@ -228,9 +231,39 @@ fn a_lost_host_is_one_item_with_one_button_for_each_project() {
         "restore:project0/db",
         "restore:project0/files",
         "promote:project1/db",
+        "promote:project1/moved",
+        "Also down: project0/service3.",
         "project2/db</a> has no copy",
         "You lose what was written since",
     ] {
         assert!(todo.contains(part), "{todo}");
+    }
+}
+
+#[test]
+fn a_volume_without_reachable_data_is_not_healthy() {
+    for (counts, users, title) in [
+        (false, json!([]), "Old copies of 1 removed volume are left"),
+        (
+            false,
+            json!(["shop/db"]),
+            "Services wait for 1 removed volume",
+        ),
+        (true, json!([]), "The data of 1 volume is out of reach"),
+    ] {
+        let copy = json!({"node": NodeId::from_bytes([1; 32]), "node_name": "n1", "reachable": false, "counts": counts, "used": true, "generation": 1, "since": 0});
+        let volumes = vec![read(
+            "{}",
+            json!({"volume": "shop/db", "used_by": users, "copies": [copy]}),
+        )];
+        let screen = crate::Volumes {
+            volumes,
+            targets: Vec::new(),
+            backups: Vec::new(),
+            faults: Vec::new(),
+            is_reading: false,
+        };
+        let page = screen.page(&frame()).into_string();
+        assert!(page.contains(title), "{page}");
     }
 }

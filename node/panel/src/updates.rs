@@ -6,9 +6,9 @@ use dunlin_api::{ImageContent, ServiceProgress, ServiceSummary};
 use maud::{Markup, html};
 
 use crate::frame::{Frame, Screen};
-use crate::parts::{command, confirmed, empty, path, service_link};
+use crate::parts::{command, confirmed, empty, path, prose, service_link};
 use crate::state::State;
-use crate::words::{self, sentence};
+use crate::words::{self};
 
 /// The results of the registry lookups for the tags that services use.
 #[derive(Debug, Clone, Default)]
@@ -165,7 +165,7 @@ impl Updates {
                     div.bar { h2 #fault { "Could not ask" } }
                     @for (reason, services) in faults {
                         div.empty.gap {
-                            h3.s.fail { span { (sentence(reason)) } }
+                            h3.s.fail { span { (prose(reason)) } }
                             p { (words::list(&services, 5)) " go on with the images that they have." }
                         }
                     }
@@ -190,7 +190,7 @@ fn rollout(service: &ServiceSummary, progress: &ServiceProgress, frame: &Frame) 
         h3 class={ "s " (state.class()) } { span { (service_link(key)) " updates" } }
         p {
             (progress.updated) " of " (words::count(progress.wanted, "replica")) " run the new revision and are ready."
-            @if let Some(why) = why { " " (sentence(why)) }
+            @if let Some(why) = why { " " (prose(why)) }
         }
         @if frame.person.may_write_in(key.namespace()) {
             form.do method="post" action=(path(key)) {

@@ -64,7 +64,9 @@ impl VolumePage {
         let content = html! {
             p.soft { a href="/volumes" { "Volumes" } @if let Some(project) = &self.project { " · " a href=(project_path(project)) { (project) } } }
             h1 { (id) }
-            @if let Some(protection) = &volume.protection { p.lead { (prose(&protection.loss)) @for lapse in &protection.lapses { " " (prose(lapse)) } } }
+            @if let Some(copy) = crate::lost_data::left_behind(volume).filter(|_| self.is_lost()) {
+                p.lead { "Its host is lost. " (words::plain(&copy.node_name)) " has an older copy, which you can restore below." }
+            } @else if let Some(protection) = &volume.protection { p.lead { (prose(&protection.loss)) @for lapse in &protection.lapses { " " (prose(lapse)) } } }
             dl.facts.gap {
                 dt { "Data on" } dd { (place(volume)) }
                 dt { "Used by" } dd { @for user in &volume.used_by { (service_link(user)) " " } @if volume.used_by.is_empty() { "no service" } }
@@ -74,7 +76,7 @@ impl VolumePage {
                 div.links.gap {
                     @if self.is_lost() {
                         (button(frame, ("empty", "Start without the data"), "", "Its services start with an empty volume. All present data stays unused, even if the host returns."))
-                    } @else { (button(frame, ("backup", "Back up now"), "", "")) }
+                    } @else if counting(volume).is_some() { (button(frame, ("backup", "Back up now"), "", "")) }
                     @if let Some(project) = &self.project { a.button href={ (editor_path(project)) "&open=backup#backup" } { "Schedule backups" } }
                     @if volume.used_by.is_empty() { (button(frame, ("delete", "Delete"), "", "Delete the volume and its data? Its backups stay.")) }
                 }

@@ -40,10 +40,18 @@ impl Volumes {
             .volumes
             .iter()
             .filter(|volume| !volume.used_by.is_empty());
-        let lost = used
+        let removed = self.volumes.iter().filter(|volume| is_removed(volume));
+        let needed = removed
             .clone()
-            .filter(|volume| counting(volume).is_some_and(|copy| !copy.reachable))
+            .filter(|volume| !volume.used_by.is_empty())
             .count();
+        let (removed, lost) = (
+            removed.count(),
+            self.volumes
+                .iter()
+                .filter(|volume| counting(volume).is_some_and(|copy| !copy.reachable))
+                .count(),
+        );
         let unsaved = used
             .filter(|volume| self.newest(volume).is_none_or(|at| at + OLD < frame.at))
             .count();
@@ -60,6 +68,10 @@ impl Volumes {
                 "The data of {} is out of reach",
                 words::count(lost, "volume")
             ),
+            _ if needed > 0 => format!(
+                "Services wait for {}",
+                words::count(needed, "removed volume")
+            ),
             _ if !lapsed.is_empty() => format!(
                 "The protection of {} has lapsed",
                 words::count(lapsed.len(), "volume")
@@ -69,6 +81,10 @@ impl Volumes {
                 let lack = if unsaved == 1 { "lacks" } else { "lack" };
                 format!("{unsaved} of {all} volumes {lack} a new backup")
             }
+            _ if removed > 0 => format!(
+                "Old copies of {} are left",
+                words::count(removed, "removed volume")
+            ),
             (1, 0, _) => "The volume is healthy".to_owned(),
             (all, 0, _) => format!("All {all} volumes are healthy"),
         };
@@ -150,8 +166,8 @@ impl Volumes {
                     } }
                 } }
                 td.act {
-                    @let is_lost = counting(volume).is_some_and(|copy| !copy.reachable);
-                    @if may_write && !is_lost && !self.targets.is_empty() {
+                    @let has_data = counting(volume).is_some_and(|copy| copy.reachable);
+                    @if may_write && has_data && !self.targets.is_empty() {
                         form method="post" action="/volumes" {
                             (frame.token())
                             input type="hidden" name="volume" value=(id);
@@ -237,11 +253,20 @@ pub(crate) fn counting(volume: &Volume) -> Option<&VolumeCopy> {
     volume.copies.iter().find(|copy| copy.counts)
 }
 
+/// Whether only outdated copies are left of it.
+fn is_removed(volume: &Volume) -> bool {
+    counting(volume).is_none() && !volume.copies.is_empty()
+}
+
 pub(crate) fn place(volume: &Volume) -> Markup {
     html! {
         @match counting(volume) {
             Some(copy) if copy.reachable => { (words::plain(&copy.node_name)) },
             Some(copy) => { (status(State::Lost, format!("{}, lost", copy.node_name))) },
+            None if is_removed(volume) => {
+                @let nodes = volume.copies.iter().map(|copy| format!("{}{}", copy.node_name, if copy.reachable { "" } else { " (lost)" }));
+                (status(State::Off, format!("removed; an old copy is on {}", words::list(&Vec::from_iter(nodes), 3))))
+            },
             None => { "–" },
         }
     }

@@ -117,6 +117,7 @@ pub(crate) fn router(context: Services, api: Router) -> Router {
         .route("/shells/{id}", post(shell::write))
         .route("/live", get(follow::changes))
         .route("/assets/{edition}/{name}", get(asset))
+        .fallback(pages::unknown)
         .layer(from_fn(finish))
         .with_state(panel);
     Router::new().nest("/panel", pages)

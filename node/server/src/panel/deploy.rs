@@ -118,6 +118,7 @@ pub(super) async fn deploy(Posted(reader, fields): Posted) -> Answer<Response> {
         }
         Some(("project_name", name)) => screen.fields.set("name", name),
         Some(("namespace", name)) => screen.fields.set("space", name),
+        Some(("secrets", verb)) => screen.fields.set("secrets", verb),
         Some(("yes", _)) => screen.fields.set("yes", "on"),
         _ => {}
     }
@@ -202,6 +203,7 @@ fn edit_of(screen: &Deploy) -> ProjectEdit {
             .map(set)
             .chain(fields.below("forget:").map(unset))
             .collect(),
+        secrets: serde_json::from_value(json!(fields.get("secrets"))).ok(),
         ..ProjectEdit::default()
     }
 }

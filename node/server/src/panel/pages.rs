@@ -306,3 +306,10 @@ pub(super) async fn shell(
     let key = key(&reader, path)?;
     Ok(html(Service::shell_page(&reader.frame, &key, &asked.slot)))
 }
+
+pub(super) async fn unknown(reader: Reader) -> Trouble {
+    reader.trouble(ErrorBody::new(
+        dunlin_api::ErrorCode::NoSuchRoute,
+        "the panel has no such page",
+    ))
+}

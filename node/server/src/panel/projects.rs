@@ -182,6 +182,7 @@ async fn inspect(api: &Api, screen: &mut Project) -> Result<(), ErrorBody> {
                 .filter_map(|mount| mount.item(service.namespace()).ok())
                 .filter(|key| !is_defined(key)),
         );
+        screen.has_manifests |= detail.spec.is_of_kubernetes();
         let policies = &detail.spec.policy.backups;
         screen
             .schedules
@@ -264,10 +265,11 @@ async fn perform(
                 "{key} has the new value. Restart the services that read it only when they start"
             )]);
         }
-        "sync" | "approve" => {
+        act @ ("sync" | "approve" | "alone") => {
             api.submit::<op::SyncRepository>(
                 project,
                 &SyncRequest {
+                    alone: act == "alone",
                     approve: fields.get("subject").parse().ok(),
                 },
             )
