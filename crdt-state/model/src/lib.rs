@@ -112,7 +112,7 @@ pub use outputs::{
 };
 pub use panel::{OpenIdAccount, PanelLogin, PanelSite};
 pub use plugin::{Plugin, PluginApproval, PluginKind};
-pub use pod::{Companion, CompanionRole, Pod, PodMount, PodVolume};
+pub use pod::{ChartEvent, Companion, CompanionRole, Pod, PodMount, PodVolume};
 pub use policy::{MAX_PREEMPTED, Policy, Preempted};
 pub use port_problem::PortProblem;
 pub use ports::{MAX_PORT_ENTRIES, MAX_PORTS, PortRange};

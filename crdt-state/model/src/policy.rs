@@ -89,6 +89,10 @@ pub struct Policy {
     /// The name of the plugin that chooses the nodes of its replicas.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub scheduler: Option<String>,
+    /// Set for a job that is a hook of a chart: the kind of deploy that last changed it. A hook that was not due is
+    /// manual, and no service waits for it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub hook: Option<super::ChartEvent>,
 }
 
 fn project_name<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<String>, D::Error> {

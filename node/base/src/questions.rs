@@ -45,6 +45,8 @@ pub enum Question {
     PollRepository,
     /// How the node's calls of a plugin have gone.
     PluginCalls,
+    /// The id of the node's record of a repository's deploys.
+    RepositoryState,
 }
 
 #[derive(Debug, Error)]

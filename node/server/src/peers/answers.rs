@@ -62,6 +62,12 @@ async fn answer(subjects: &Subjects, request: &[u8]) -> serde_json::Result<Bytes
             done(())
         }
         Question::PluginCalls => done(monitor.plugins.calls_of(&from_value(query)?)),
+        Question::RepositoryState => done(
+            dunlin_services::git::state_here(&subjects.services, from_value(query)?)
+                .await
+                .ok()
+                .flatten(),
+        ),
         Question::LastUse => done(own_last_uses(members)),
         Question::ApiAddress => line(
             &people
