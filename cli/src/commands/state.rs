@@ -105,7 +105,7 @@ fn parts(state: SavedState) -> Result<Vec<SavedState>, Failure> {
     let mut part = SavedState {
         quotas: state.quotas,
         queues: state.queues,
-        images: state.images,
+
         plugin_options: state.plugin_options,
         rebalancing: state.rebalancing,
         ..SavedState::default()
@@ -126,6 +126,7 @@ fn parts(state: SavedState) -> Result<Vec<SavedState>, Failure> {
             bytes = 0;
         }
     }
+    part.images = state.images;
     parts.push(part);
     Ok(parts)
 }

@@ -27,7 +27,7 @@ pub struct ReviewedService {
     pub service: ServiceKey,
     /// Its new specification.
     pub spec: ServiceSpec,
-    /// Its new scale.
+    /// Its new scale; the maximum, if it scales automatically.
     pub replicas: u32,
     /// Its present specification, unless it is new.
     pub before: Option<ServiceSpec>,

@@ -2,8 +2,10 @@
 //!
 //! The engine's own changes, such as healing and automatic rollbacks, do not pass here.
 
-use dunlin_state::desired::{Command, Desired, RolloutChange, Service};
-use dunlin_state::model::{ImagePolicy, ServiceKey, ServiceSpec};
+use std::collections::BTreeMap;
+
+use dunlin_state::desired::{Command, Desired, RolloutChange, Service, mounted_items};
+use dunlin_state::model::{ImagePolicy, ImageRef, ItemKey, RegistryLogin, ServiceKey, ServiceSpec};
 
 use crate::schedulers;
 
@@ -11,6 +13,7 @@ use crate::schedulers;
 pub struct Planned<'a> {
     pub service: &'a ServiceKey,
     pub spec: &'a ServiceSpec,
+    /// The maximum, if it scales automatically.
     pub replicas: u32,
     pub before: Option<&'a Service>,
 }
@@ -55,7 +58,13 @@ pub fn planned<'a>(
         Some(Planned {
             service,
             spec,
-            replicas: replicas.or(before.map(|known| known.replicas)).unwrap_or(1),
+            replicas: spec
+                .autoscale
+                .as_ref()
+                .map(|autoscale| autoscale.max)
+                .or(replicas)
+                .or(before.map(|known| known.replicas))
+                .unwrap_or(1),
             before,
         })
     })
@@ -72,15 +81,51 @@ pub fn refusal(desired: &Desired, commands: &[Command]) -> Option<String> {
         let name = service.name();
         (desired.trust.settings.plugin(name)?.service == *service).then(|| format!("{service} is an enabled plugin, and must keep running as one; run `dunlin plugin disable {name}` first"))
     });
+    // The specification of a deploy replaces the present one of a service that it starts.
+    let started = commands.iter().filter_map(|command| match command {
+        Command::SetRunning {
+            service,
+            running: true,
+        }
+        | Command::AskRun { service, .. } => Some((service, &*desired.services.get(service)?.spec)),
+        _ => None,
+    });
     ends_plugin.or_else(|| {
-        planned(desired, commands).find_map(|one| {
-            Some(format!(
-                "{}: {}",
-                one.service,
-                image_refusal(desired, one.spec)?
-            ))
+        desired.trust.settings.images()?;
+        let mut specs: BTreeMap<_, _> = started.collect();
+        for one in planned(desired, commands) {
+            specs.remove(one.service);
+        }
+        let mut all = planned(desired, commands)
+            .map(|one| (one.service, one.spec))
+            .chain(specs);
+        all.find_map(|(service, spec)| {
+            Some(format!("{service}: {}", image_refusal(desired, spec)?))
         })
     })
+}
+
+/// An enabled plugin whose code or files the command would change, possibly from another namespace.
+pub fn touched_plugin<'a>(desired: &'a Desired, command: &Command) -> Option<&'a ServiceKey> {
+    let (Command::PutItem { kind, item, .. } | Command::RemoveItem { kind, item }) = command else {
+        return None;
+    };
+    let is_item = |used: ItemKey| used == *item;
+    desired
+        .trust
+        .settings
+        .plugins()
+        .map(|one| &one.service)
+        .find(|plugin| {
+            desired.services.get(*plugin).is_some_and(|known| {
+                let pushed = known.spec.containers().filter_map(|spec| {
+                    ImageRef::pushed_key(RegistryLogin::EVERYWHERE, &spec.image).ok()
+                });
+                mounted_items(&known.spec, plugin.namespace(), *kind)
+                    .chain(pushed)
+                    .any(is_item)
+            })
+        })
 }
 
 /// Why no node starts a replica with this specification.

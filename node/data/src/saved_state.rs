@@ -11,7 +11,8 @@ use dunlin_core::engine::Engine;
 use dunlin_runtime::SecretVault;
 use dunlin_state::desired::{Command, Desired, MAX_COMMANDS, NewItem, Setting, TrustCommand};
 use dunlin_state::model::{
-    BACKUP_TARGETS, Failover, ItemKey, ItemKind, Plugin, Rebalancing, ServiceSpec, Standby,
+    BACKUP_TARGETS, Failover, ImagePolicy, ItemKey, ItemKind, Plugin, Rebalancing, ServiceSpec,
+    Standby,
 };
 
 use crate::targets::RECOVERY;
@@ -104,7 +105,7 @@ pub(crate) fn items(
         }
     }
     commands.extend(
-        policies(desired, state)?
+        plugin_options(desired, state)?
             .into_iter()
             .map(|setting| Command::Trust(TrustCommand::Set(setting))),
     );
@@ -114,8 +115,8 @@ pub(crate) fn items(
     Ok(commands)
 }
 
-/// The options of plugins and the list of permitted images, unless the cluster has its own.
-fn policies(desired: &Desired, state: &SavedState) -> Result<Vec<Setting>, ErrorBody> {
+/// The options of plugins, unless the cluster has its own.
+fn plugin_options(desired: &Desired, state: &SavedState) -> Result<Vec<Setting>, ErrorBody> {
     let (settings, mut all) = (&desired.trust.settings, Vec::new());
     let invalid = |why| ErrorBody::new(ErrorCode::Invalid, why);
     for (plugin, options) in state
@@ -126,21 +127,43 @@ fn policies(desired: &Desired, state: &SavedState) -> Result<Vec<Setting>, Error
         Plugin::check_options(options).map_err(invalid)?;
         all.push(Setting::PluginOptions(plugin.clone(), options.clone()));
     }
-    if let Some(policy) = state
-        .images
-        .as_ref()
-        .filter(|_| settings.images().is_none())
-    {
-        policy.check().map_err(invalid)?;
-        if let Some(why) = forbidden_by(policy, desired, |_| true).first() {
-            return Err(invalid(format!(
-                "the saved list of permitted images forbids a present service: {why}"
-            ))
-            .with_hint("first set a list for all services with `dunlin image permit`"));
-        }
-        all.push(Setting::Images(Some(policy.clone())));
-    }
     Ok(all)
+}
+
+/// Restores the list of permitted images, after the services, unless the cluster has its own. Returns a note.
+pub(crate) async fn restore_images(
+    engine: &EngineHandle,
+    policy: Option<ImagePolicy>,
+    caller: &Caller,
+) -> Result<Option<String>, ErrorBody> {
+    let desired = engine
+        .ask(|engine| engine.desired().clone())
+        .await
+        .map_err(unanswered)?;
+    let Some(policy) = policy.filter(|_| desired.trust.settings.images().is_none()) else {
+        return Ok(None);
+    };
+    let list = Vec::from_iter(policy.in_words()).join(", ");
+    if let Some(why) = policy
+        .check()
+        .err()
+        .or_else(|| forbidden_by(&policy, &desired, |_| true).pop())
+    {
+        return Ok(Some(format!(
+            "all images are permitted until you run `dunlin image permit`: the saved list ({list}) does not fit: {why}"
+        )));
+    }
+    propose(
+        engine,
+        vec![Command::Trust(TrustCommand::Set(Setting::Images(Some(
+            policy,
+        ))))],
+        caller,
+    )
+    .await?;
+    Ok(Some(format!(
+        "the saved list of permitted images is in force: {list}"
+    )))
 }
 
 fn put(vault: &SecretVault, item: &SavedItem) -> Result<Command, ErrorBody> {

@@ -44,6 +44,8 @@ pub enum Scenario {
     Health,
     /// Like `Health`, with sidecars and init containers. Daemons crash too, and one node knows no pods.
     Pods,
+    /// An unreliable plugin places the services, half of them from a queue. Nodes crash and the network splits.
+    Scheduled,
     /// Services are updated repeatedly, sometimes to specifications that cannot run. In half of the runs, nodes die and
     /// the network splits meanwhile.
     Rollout,
@@ -136,6 +138,7 @@ impl Scenario {
             Self::Full => "full",
             Self::Health => "health",
             Self::Pods => "pods",
+            Self::Scheduled => "scheduled",
             Self::Rollout => "rollout",
             Self::Liar => "liar",
             Self::Depend => "depend",
@@ -162,7 +165,7 @@ impl Scenario {
     pub fn named(name: &str) -> Option<Self> {
         Self::ALL
             .into_iter()
-            .chain([Self::Scale, Self::Placement, Self::Tenants])
+            .chain([Self::Scale, Self::Placement, Self::Tenants, Self::Scheduled])
             .find(|s| s.name() == name)
     }
 
@@ -187,6 +190,7 @@ impl Scenario {
             | Self::Drain
             | Self::Full
             | Self::Pods
+            | Self::Scheduled
             | Self::Health
             | Self::Rollout
             | Self::Depend
@@ -220,6 +224,7 @@ impl Scenario {
             | Self::Drain
             | Self::Full
             | Self::Pods
+            | Self::Scheduled
             | Self::Health
             | Self::Rollout
             | Self::Depend
@@ -263,6 +268,7 @@ impl Scenario {
             Self::Runtime => Variety::Missing,
             Self::Health => Variety::Checked,
             Self::Pods => Variety::Pods,
+            Self::Scheduled => Variety::Scheduled,
             Self::Rollout => Variety::Rolling,
             Self::Depend => Variety::Chained,
             Self::Jobs => Variety::Jobs,

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use dunlin_core::io::Effect;
+use dunlin_core::io::{Effect, RuntimeEvent};
 
 use super::digest::Digest;
 use super::report::Outcome;
@@ -60,5 +60,37 @@ impl Story {
         outcome.simulated_s = now as f64 / SECOND as f64;
         outcome.digest = self.digest.end();
         outcome
+    }
+}
+
+pub(super) fn describe(event: &RuntimeEvent) -> String {
+    match event {
+        RuntimeEvent::Adopted(found) => format!("finds {} workloads", found.len()),
+        RuntimeEvent::Preparing(id)
+        | RuntimeEvent::Fetched(id, _)
+        | RuntimeEvent::Initializing(id, _) => {
+            format!("prepares {}", id.slot)
+        }
+        RuntimeEvent::Prepared { id, result, .. } => match result {
+            Ok(()) => format!("has all for {} #{}", id.slot, id.attempt),
+            Err(obstacle) => format!("cannot prepare {}: {}", id.slot, obstacle.reason),
+        },
+        RuntimeEvent::Started(running) => {
+            format!("runs {} #{}", running.id.slot, running.id.attempt)
+        }
+        RuntimeEvent::StartFailed { id, reason, .. } => {
+            format!("cannot start {}: {reason}", id.slot)
+        }
+        RuntimeEvent::Exited { id, code, .. } => {
+            format!("{} #{} exits {code}", id.slot, id.attempt)
+        }
+        RuntimeEvent::Resized { id, .. } => format!("resizes {}", id.slot),
+        RuntimeEvent::Detached(id) | RuntimeEvent::Lost(id) => format!("{} is lost", id.slot),
+        RuntimeEvent::Listening { id, learned, .. } => {
+            format!("{} listens on {} further ports", id.slot, learned.len())
+        }
+        RuntimeEvent::Probed { id, .. } => {
+            format!("{} passes check {}", id.workload.slot, id.check)
+        }
     }
 }

@@ -55,6 +55,7 @@ pub(super) enum Op {
         replicas: Option<u64>,
     },
     Rebalance,
+    EnableScheduler,
     /// Hand over all work of a host, or take work again.
     Drain {
         host: usize,
@@ -157,6 +158,7 @@ pub(super) enum Variety {
     Checked,
     /// Pods whose sidecars have health checks too.
     Pods,
+    Scheduled,
 }
 
 /// The values that were written to one register.

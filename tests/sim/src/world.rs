@@ -3,6 +3,7 @@
 mod ends;
 mod lies;
 mod moves;
+mod scheduler;
 mod standby;
 pub(crate) mod timers;
 mod transport;
@@ -28,7 +29,7 @@ use super::node::{Host, address};
 use super::queue::Queue;
 use super::report::Outcome;
 use super::runtime::{End, Temper, lasts};
-use super::story::{MAX_VIOLATIONS, Story};
+use super::story::{MAX_VIOLATIONS, Story, describe};
 use super::workload::{Op, Ops};
 use transport::{Packet, pair};
 
@@ -91,11 +92,11 @@ enum Next {
         boot: u64,
         message: Box<Message>,
     },
-    /// The sender gets the receiver's acknowledgement.
-    Acknowledged {
+    /// A node gets the answer of a receiver or a scheduler.
+    Answered {
         host: usize,
         boot: u64,
-        id: u64,
+        input: Box<Input>,
     },
     Ends {
         host: usize,
@@ -361,10 +362,9 @@ impl Simulation {
                 boot,
                 message,
             } => self.take_message(host, boot, *message),
-            Next::Acknowledged { host, boot, id } => {
+            Next::Answered { host, boot, input } => {
                 if self.hosts[host].boot == boot {
-                    let delivered = true;
-                    self.deliver(host, Input::Notified { id, delivered });
+                    self.deliver(host, *input);
                 }
             }
             Next::Timer { host, boot, due } => {
@@ -386,9 +386,10 @@ impl Simulation {
             return;
         }
         let after = self.rng.random_range(5_000..50_000);
-        let id = message.id;
+        let (id, delivered) = (message.id, true);
+        let input = Box::new(Input::Notified { id, delivered });
         self.notified.push((self.now, message));
-        let next = Next::Acknowledged { host, boot, id };
+        let next = Next::Answered { host, boot, input };
         self.queue.push(self.now + after, next);
     }
 
@@ -402,7 +403,7 @@ impl Simulation {
             | Next::Probed { host, .. }
             | Next::Ends { host, .. }
             | Next::Notified { host, .. }
-            | Next::Acknowledged { host, .. }
+            | Next::Answered { host, .. }
             | Next::Timer { host, .. } => *host,
             Next::Moves(moves::Step::Change { host, .. }) => *host,
             Next::Moves(moves::Step::TakeOver { host, .. }) => *host,
@@ -480,6 +481,7 @@ impl Simulation {
                     };
                     self.queue.push(self.now + after, next);
                 }
+                Effect::Offer(id, offer) => self.answer_offer(host, id, *offer),
                 Effect::Handover(task) => self.hand_over(host, task),
                 Effect::Changed(changed) => self.changed(host, changed),
                 Effect::Event(event) => {
@@ -562,38 +564,6 @@ impl Simulation {
         for (after, event) in answers {
             self.queue
                 .push(self.now + after, Next::Runtime { host, boot, event });
-        }
-    }
-}
-
-fn describe(event: &RuntimeEvent) -> String {
-    match event {
-        RuntimeEvent::Adopted(found) => format!("finds {} workloads", found.len()),
-        RuntimeEvent::Preparing(id)
-        | RuntimeEvent::Fetched(id, _)
-        | RuntimeEvent::Initializing(id, _) => {
-            format!("prepares {}", id.slot)
-        }
-        RuntimeEvent::Prepared { id, result, .. } => match result {
-            Ok(()) => format!("has all for {} #{}", id.slot, id.attempt),
-            Err(obstacle) => format!("cannot prepare {}: {}", id.slot, obstacle.reason),
-        },
-        RuntimeEvent::Started(running) => {
-            format!("runs {} #{}", running.id.slot, running.id.attempt)
-        }
-        RuntimeEvent::StartFailed { id, reason, .. } => {
-            format!("cannot start {}: {reason}", id.slot)
-        }
-        RuntimeEvent::Exited { id, code, .. } => {
-            format!("{} #{} exits {code}", id.slot, id.attempt)
-        }
-        RuntimeEvent::Resized { id, .. } => format!("resizes {}", id.slot),
-        RuntimeEvent::Detached(id) | RuntimeEvent::Lost(id) => format!("{} is lost", id.slot),
-        RuntimeEvent::Listening { id, learned, .. } => {
-            format!("{} listens on {} further ports", id.slot, learned.len())
-        }
-        RuntimeEvent::Probed { id, .. } => {
-            format!("{} passes check {}", id.workload.slot, id.check)
         }
     }
 }

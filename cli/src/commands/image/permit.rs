@@ -17,7 +17,7 @@ pub struct PermitArgs {
     #[arg(long, requires = "images")]
     local: bool,
     /// Also permit services that run as processes of the host
-    #[arg(long, requires = "images")]
+    #[arg(long, conflicts_with = "all")]
     processes: bool,
     /// Set the list although present services could not start again
     #[arg(short, long, requires = "images")]
@@ -28,14 +28,14 @@ pub struct PermitArgs {
 }
 
 pub(super) async fn run(args: &PermitArgs, context: &mut Context) -> Result<Exit, Failure> {
-    if context.namespace.is_some() && (args.all || !args.images.is_empty()) {
+    if context.namespace.is_some() && (args.all || args.processes || !args.images.is_empty()) {
         return Err(Failure::usage(
             "the list of permitted images is for the whole cluster; name no namespace",
         ));
     }
     if args.all {
         context.client.permit_all_images().await?;
-    } else if !args.images.is_empty() {
+    } else if args.processes || !args.images.is_empty() {
         let policy = ImagePolicy {
             permitted: args.images.clone(),
             local: args.local,

@@ -58,7 +58,7 @@ impl ImagePolicy {
             }
             if tag.is_some() && digest.is_none() {
                 return Err(format!(
-                    "'{entry:.200}' has a tag, which any image can be given: write '{name:.200}', or add a digest"
+                    "'{entry:.200}' has a tag, which any image can be given: write '{name:.200}' or add a digest; for a registry with a port, add '/*'"
                 ));
             }
         }

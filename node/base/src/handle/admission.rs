@@ -6,11 +6,11 @@ use dunlin_api::{ErrorBody, ErrorCode, Review, ReviewedService};
 use dunlin_core::admission::{self, Planned};
 use dunlin_state::desired::Command;
 use dunlin_state::model::{PluginApproval, PluginKind, ServiceKey, ServiceSpec};
-use dunlin_trust::Role;
 use futures::future::{BoxFuture, try_join_all};
 
 use super::{EngineHandle, Unanswered};
 use crate::Caller;
+use crate::nodes::own_role;
 
 pub trait Reviewer: Send + Sync {
     /// Asks one admission plugin. Returns its warnings, or the refusal.
@@ -41,13 +41,7 @@ impl EngineHandle {
         dry_run: bool,
     ) -> Result<Admission, Unanswered> {
         let (desired, is_admin) = self
-            .ask(|engine| {
-                let mut roles = engine.credentials().iter().map(|own| own.verified().role());
-                (
-                    Arc::clone(engine.desired()),
-                    roles.any(|role| role == Some(&Role::Admin)),
-                )
-            })
+            .ask(|engine| (Arc::clone(engine.desired()), own_role(engine) == "admin"))
             .await?;
         let settings = &desired.trust.settings;
         let mut caller = caller.clone().guarding_plugins(settings, is_admin);
@@ -55,6 +49,20 @@ impl EngineHandle {
             .iter()
             .try_for_each(|command| caller.may_propose(command))
             .map_err(|refusal| Unanswered::Forbidden(refusal.0))?;
+        if let Some(plugin) = commands
+            .iter()
+            .find_map(|command| admission::touched_plugin(&desired, command))
+            && caller.may_write(plugin.namespace()).is_err()
+        {
+            let text = format!(
+                "only admins may change the secrets, configs and images that the enabled plugin {} uses",
+                plugin.name()
+            );
+            return Err(Unanswered::Forbidden(ErrorBody::new(
+                ErrorCode::Forbidden,
+                text,
+            )));
+        }
         if let Some(why) = admission::refusal(&desired, commands) {
             return Err(Unanswered::NotAdmitted(ErrorBody::new(
                 ErrorCode::Refused,
@@ -66,9 +74,9 @@ impl EngineHandle {
             .plugins()
             .filter(|one| one.plugin.kind == PluginKind::Admission && !caller.is_admitted)
         {
-            // A broken plugin must not block its own repair.
-            let others =
-                admission::planned(&desired, commands).filter(|one| *one.service != plugin.service);
+            // Broken plugins must not block their own repair, or each other's.
+            let others = admission::planned(&desired, commands)
+                .filter(|one| !settings.plugins().any(|any| any.service == *one.service));
             let review = Review {
                 author: caller.author(),
                 dry_run,

@@ -7,7 +7,9 @@ mod source;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
-use dunlin_api::{Backup, ErrorBody, RecoverOrder, Recovered, RestoredVolume, SavedService};
+use dunlin_api::{
+    Backup, ErrorBody, RecoverOrder, Recovered, RestoredVolume, SavedService, SavedState,
+};
 use dunlin_base::Caller;
 use dunlin_base::clock::wall_millis;
 use dunlin_base::streams::Restore;
@@ -23,7 +25,7 @@ use super::restore::restore;
 use super::state::Document;
 use super::{Listing, names, note, patiently, unknown};
 use crate::Data;
-use crate::saved_state::{adapt, deploy, items, plugin_note, propose};
+use crate::saved_state::{adapt, deploy, items, plugin_note, propose, restore_images};
 use crate::targets::addresses;
 use crate::volume::{failed, unanswered};
 
@@ -103,7 +105,7 @@ pub(super) async fn recover(
         run.restore(listing.backups_of(set), to).await;
     }
     run.report.lacking.extend(run.lacks.values().cloned());
-    patiently(to, run.deploy(document.state.services, &desired)).await?;
+    patiently(to, run.finish(document.state, &desired)).await?;
     Ok(run.report)
 }
 
@@ -126,6 +128,14 @@ fn needed_by(saved: &SavedService) -> BTreeSet<VolumeId> {
 }
 
 impl Run<'_> {
+    async fn finish(&mut self, state: SavedState, desired: &Desired) -> Result<(), ErrorBody> {
+        self.deploy(state.services, desired).await?;
+        let images = state.images.filter(|_| !self.is_dry);
+        let note = restore_images(&self.server.engine, images, self.caller).await?;
+        self.report.notes.extend(note);
+        Ok(())
+    }
+
     async fn propose(&self, commands: Vec<Command>) -> Result<(), ErrorBody> {
         match self.is_dry {
             true => Ok(()),

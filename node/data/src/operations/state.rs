@@ -5,7 +5,9 @@ use dunlin_base::{Answer, Call, Failure};
 
 use super::backups;
 use crate::Data;
-use crate::saved_state::{adapt, deploy, fill, gather, items, plugin_note, propose};
+use crate::saved_state::{
+    adapt, deploy, fill, gather, items, plugin_note, propose, restore_images,
+};
 
 pub async fn export(context: &Data, _call: Call<op::State>) -> Answer<SavedState> {
     let mut state = context.engine.ask(gather).await?;
@@ -35,16 +37,21 @@ pub async fn import(context: &Data, call: Call<op::ImportState>) -> Answer<State
         notes.extend(plugin_note(saved));
         notes.extend(adapt(&context.engine, saved).await.map_err(Failure)?);
     }
-    let imported = StateImported {
+    let mut imported = StateImported {
         notes,
         services: services.iter().map(|saved| saved.service.clone()).collect(),
         items: new_items.len(),
     };
     let commands: Vec<_> = services.into_iter().flat_map(deploy).collect();
     backups::check_deploy(context, &commands).await?;
+    // A refusal must come before the secrets are stored.
+    context.engine.admit(&caller, &commands, true).await?;
     for commands in [new_items, commands] {
         let proposed = propose(&context.engine, commands, &caller).await;
         proposed.map_err(Failure)?;
     }
+    imported
+        .notes
+        .extend(restore_images(&context.engine, state.images, &caller).await?);
     Ok(imported)
 }

@@ -170,6 +170,7 @@ async fn look(
     });
     let mut found = disks.await.unwrap_or_default();
     found.extend(context.engine.ask(unverified).await.unwrap_or_default());
+    found.extend(context.engine.ask(forbidden).await.unwrap_or_default());
     found.extend(unshipped(context, &node));
     found.extend(late);
     found
@@ -231,6 +232,35 @@ fn unverified(engine: &Engine) -> Vec<Problem> {
         )
     });
     failed.collect()
+}
+
+/// Finds services on this node that the list of permitted images would keep from healing.
+fn forbidden(engine: &Engine) -> Vec<Problem> {
+    let desired = engine.desired();
+    let Some(policy) = desired.trust.settings.images() else {
+        return Vec::new();
+    };
+    let here = BTreeSet::from_iter(
+        engine
+            .report()
+            .claims
+            .into_iter()
+            .map(|claim| claim.slot.service),
+    );
+    let problems = here.into_iter().filter_map(|key| {
+        let why = policy.refusal(&desired.services.get(&key)?.spec)?;
+        let found = problem(
+            format!("image-forbidden/{key}"),
+            Some(key.namespace().to_owned()),
+            &format!("no node would start {key} again: {why}"),
+        );
+        Some(found.affecting(
+            vec![key],
+            Level::Warning,
+            "deploy what `dunlin image permit` lists, or change that list",
+        ))
+    });
+    problems.collect()
 }
 
 /// Finds log targets to which this node cannot deliver.

@@ -22,6 +22,7 @@ pub(super) fn plan_trouble(world: &mut Simulation, scenario: Scenario, ends: u64
         Scenario::Disk => plan_disks(world),
         Scenario::Runtime => plan_deaths(world),
         Scenario::Health => plan_illness(world),
+        Scenario::Scheduled => plan_scheduler(world),
         Scenario::Pods => {
             plan_illness(world);
             plan_crashes(world, 3);
@@ -333,4 +334,10 @@ fn plan_cordons(world: &mut Simulation) {
     // The window closes either while users still make changes or while the cluster settles.
     let opens_in = world.rng.random_range(-50_000..5_000);
     world.plan_op(FORMED + 12 * SECOND, Op::Maintain { host, opens_in });
+}
+
+fn plan_scheduler(world: &mut Simulation) {
+    world.plan_op(world.now, Op::EnableScheduler);
+    plan_crashes(world, 3);
+    plan_splits(world);
 }

@@ -1,7 +1,9 @@
 //! Translates user operations into commands.
 
-use dunlin_state::desired::{Command, RolloutChange};
-use dunlin_state::model::{Availability, Opens, Quota, Rebalancing, Window};
+use dunlin_state::desired::{Command, RolloutChange, Setting, TrustCommand};
+use dunlin_state::model::{
+    Availability, Opens, Plugin, PluginApproval, PluginKind, Quota, Rebalancing, Window,
+};
 
 use super::specs::spec;
 use super::{Change, Op, Variety, service};
@@ -45,6 +47,7 @@ pub(super) fn order(world: &Simulation, host: usize, op: Op) -> (Change, Command
             cpu_millis,
             replicas,
         } => (Change::Quota, bound(cpu_millis, replicas)),
+        Op::EnableScheduler => (Change::Other, enable_scheduler()),
         Op::Rebalance => {
             let asked = Some(world.hosts[host].now(world.now).wall);
             let rules = Rebalancing {
@@ -161,4 +164,19 @@ fn deploy(
         replicas,
     };
     (change, command)
+}
+
+fn enable_scheduler() -> Command {
+    let approval = PluginApproval {
+        service: "own/own".parse().expect("the name of a service"),
+        plugin: Plugin {
+            kind: PluginKind::Scheduler,
+            takeover_ms: 3_000,
+            ..Plugin::default()
+        },
+    };
+    Command::Trust(TrustCommand::Set(Setting::Plugin(
+        "own".to_owned(),
+        Some(Box::new(approval)),
+    )))
 }

@@ -38,6 +38,12 @@ pub(super) fn spec(number: usize, version: u32, variety: Variety) -> ServiceSpec
     match variety {
         Variety::Plain | Variety::Missing | Variety::Bounded => {}
         Variety::Checked => check_health(&mut spec, number),
+        Variety::Scheduled => {
+            spec.policy.scheduler = Some("own".to_owned());
+            spec.policy.queue = number
+                .is_multiple_of(2)
+                .then(|| super::service(number).namespace().to_owned());
+        }
         Variety::Pods => add_containers(&mut spec, number),
         Variety::Chained => chain(&mut spec, number),
         Variety::Jobs => work(&mut spec, number),
