@@ -264,9 +264,54 @@ def megabytes(host: Host) -> int:
 def plugin_faults() -> None:
     """plugins that hang, crash, answer nonsense or fall behind delay nothing for long, and grow no daemon"""
     hosts = with_operator()
+    detours(hosts)
     faulty_admission(hosts)
     faulty_scheduler(hosts)
     slow_monitor(hosts)
+
+
+def detours(hosts: list[Host]) -> None:
+    """Nobody changes a plugin from another namespace, and nothing that is refused is stored."""
+    (one, two), file = hosts, str(OPTIONS.work / "marker")
+    Path(file).write_text("a long passphrase")
+    one.ask("config", "create", "shared", file)
+    unruly(one, "admission")
+    (more := OPTIONS.work / "more.yaml").write_text(
+        "services: {admission: {configs: [shared]}}\nconfigs: {shared: {external: true}}"
+    )
+    one.ask("deploy", "-f", f"{OPTIONS.work}/admission.yaml", "-f", str(more))
+    change(hosts, "enable", "admission", "--yes")
+    two.refuses("only admins", "config", "update", "shared", str(more))
+    two.ask(
+        "plan",
+        web := project(
+            "early",
+            web={
+                "command": SLEEP,
+                "x-dunlin": {"autoscale": {"min": 5, "max": 6, "targets": {"connections": 5}}},
+                "expose": [80],
+            },
+        ),
+    )
+    require(calls("admission.review")[-1]["request"]["services"][0]["replicas"] == 6, "autoscaling hides the scale")
+    change(hosts, "set", "admission", "mood=error")
+    more.write_text(f"services: {{web: {{secrets: [left]}}}}\nsecrets: {{left: {{file: {file}}}}}")
+    two.refuses("must check", "deploy", "-f", web, "-f", str(more))
+    require("left" not in two.ask("secret", "ls"), "a refused deploy has stored a secret")
+    change(hosts, "disable", "admission")
+    change(hosts, "set", "admission", "mood=well")
+
+    sealed = [str(OPTIONS.work / "state"), "--passphrase-file", file]
+    for flag, note in ("--processes", "is in force"), ("--force", "does not fit"):
+        one.ask("image", "permit", "nginx", flag)
+        if flag == "--force":
+            until("the status names the service", lambda: "no node would start" in said(one, "status"))
+            one.refuses("not permitted", "start", "admission/admission")
+        Path(sealed[0]).unlink(missing_ok=True)
+        one.ask("state", "export", *sealed)
+        one.ask("image", "permit", "--all")
+        one.ask("rm", "admission/admission")
+        require(note in (notes := said(one, "state", "import", *sealed)) and "plugin enable" in notes, notes)
 
 
 def faulty_admission(hosts: list[Host]) -> None:

@@ -31,6 +31,7 @@ pub async fn run(args: &PlanArgs, context: &mut Context) -> Result<Exit, Failure
     let deployment = decider.foresee(deployment, context).await?;
     let mut plan = match deployment.request.services.is_empty() {
         true => DeployPlan {
+            notes: Vec::new(),
             services: Vec::new(),
             question: None,
         },

@@ -81,6 +81,7 @@ fn daemon(before: Before) -> FakeDaemon {
             }),
             ("GET", "/v1/configs" | "/v1/secrets") => Answer::json(&ItemList::default()),
             (_, "/v1/plan") => Answer::json(&dunlin_api::DeployPlan {
+                notes: Vec::new(),
                 services: Vec::new(),
                 question: None,
             }),

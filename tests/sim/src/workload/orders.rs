@@ -88,6 +88,7 @@ pub(super) fn reach(op: &Op) -> Option<Command> {
         | Op::Scale { .. }
         | Op::Remove { .. }
         | Op::Quota { .. }
+        | Op::EnableScheduler
         | Op::Rebalance
         | Op::Drain { .. }
         | Op::Cordon { .. }

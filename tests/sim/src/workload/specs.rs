@@ -42,7 +42,7 @@ pub(super) fn spec(number: usize, version: u32, variety: Variety) -> ServiceSpec
             spec.policy.scheduler = Some("own".to_owned());
             spec.policy.queue = number
                 .is_multiple_of(2)
-                .then(|| super::service(number).namespace().to_owned());
+                .then(|| service(number).namespace().to_owned());
         }
         Variety::Pods => add_containers(&mut spec, number),
         Variety::Chained => chain(&mut spec, number),

@@ -61,6 +61,19 @@ pub(super) fn cause(
     (!parts.is_empty()).then(|| parts.join("; "))
 }
 
+/// A slot is vacant although a node would take it.
+pub(super) fn unaccepted(
+    scheduler: &str,
+    slots: &[SlotExplanation],
+    nodes: &[NodeExplanation],
+) -> Option<String> {
+    (slots.iter().any(|slot| slot.node.is_none())
+        && nodes
+            .iter()
+            .any(|node| matches!(node.verdict, Verdict::Fit { .. })))
+    .then(|| format!("its scheduler {scheduler} has accepted no offer yet"))
+}
+
 /// Why a slot stays vacant until a user changes something: every eligible node has tried to start the service and
 /// reported a permanent failure.
 pub(super) fn unstartable(slots: &[SlotExplanation], nodes: &[NodeExplanation]) -> Option<String> {
@@ -171,17 +184,4 @@ mod tests {
         });
         assert!(main_reason(&nodes).unwrap().0.contains("Docker 26"));
     }
-}
-
-/// A slot is vacant although a node would take it.
-pub(super) fn unaccepted(
-    scheduler: &str,
-    slots: &[SlotExplanation],
-    nodes: &[NodeExplanation],
-) -> Option<String> {
-    (slots.iter().any(|slot| slot.node.is_none())
-        && nodes
-            .iter()
-            .any(|node| matches!(node.verdict, Verdict::Fit { .. })))
-    .then(|| format!("its scheduler {scheduler} has accepted no offer yet"))
 }
