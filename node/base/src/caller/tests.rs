@@ -80,7 +80,8 @@ fn outsiders_and_nodes_have_nothing_but_the_health_probe() {
 // docs/operate/security.md: exposed API
 #[test]
 fn a_path_with_a_namespace_needs_a_right_in_it() {
-    for route in op::ALL {
+    // An admin has every right in every namespace.
+    for route in op::ALL.iter().filter(|route| route.right != Right::Admin) {
         let is_scoped = matches!(route.right, Right::ReadIn | Right::WriteIn);
         assert_eq!(route.path.contains("{namespace}"), is_scoped, "{route:?}");
     }
