@@ -68,7 +68,8 @@ def address() -> None:
     port_of = f"link set port{10 + hosts.index(old)}"
     first.router.ip(f"{port_of} nomaster")
     until("both sides hold it", lambda: len(holders(hosts, V6)) == 2 and serves(client, V6, port))
-    until("the lone host knows it", lambda: old.alive() == {old.name})
+    # After a cut so short that the others were only suspected, either holder may keep the address.
+    until("the lone host knows it", lambda: sum(n["state"] in ("alive", "suspect") for n in old.nodes().values()) == 1)
     # As a client has it that was on the lone host's side.
     client.ip(f"neigh replace {V6} lladdr {old.sh('ip -brief link show wan').split()[2]} dev wan nud reachable")
     first.router.ip(f"{port_of} master lan")
