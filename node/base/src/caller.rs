@@ -23,7 +23,7 @@ pub struct Caller {
     author: String,
     rights: Rights,
     key: Option<PublicKey>,
-    /// The enabled plugins, unless the caller is an admin. Whoever changes their namespaces could take their rights.
+    /// The enabled plugins, unless the caller is an admin. The caller may not change their namespaces.
     plugins: Vec<ServiceKey>,
     /// Whether admission plugins have allowed the whole change of which this caller proposes parts.
     pub(crate) is_admitted: bool,

@@ -18,7 +18,7 @@ pub struct Planned<'a> {
     pub before: Option<&'a Service>,
 }
 
-/// The commands that bring a specification or more replicas. Nobody needs consent to run less.
+/// The commands that bring a specification or more replicas. Scaling down needs no admission.
 pub fn planned<'a>(
     desired: &'a Desired,
     commands: &'a [Command],

@@ -19,7 +19,7 @@ impl Reviewer for Plugins {
     ) -> BoxFuture<'a, Result<Vec<String>, ErrorBody>> {
         Box::pin(async move {
             let verdict = verdict(plugin, self.call(plugin, &review, |_| Ok(())).await);
-            // Nobody reads the answer to a followed tag. A deploy ends at the refusal of its dry run.
+            // Automatic updates report only through events. A refused dry run counts too, since it ends a deploy.
             let said = match &verdict {
                 Ok(_) if review.dry_run => &[],
                 Ok(warnings) => warnings.as_slice(),
