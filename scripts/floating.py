@@ -9,6 +9,10 @@ from concurrent.futures import ThreadPoolExecutor
 from internet import OPTIONS, POWER_OFF, Host, all_alive, answering_node, beside, cluster, home, report, until
 
 V4, V6, VRRP = "192.168.1.50", "2001:db8::50", "192.168.1.60"
+NO_REPORTS = """table inet late {
+  chain in { type filter hook input priority 0; th dport 7401 drop; th sport 7401 drop; }
+  chain out { type filter hook output priority 0; th dport 7401 drop; th sport 7401 drop; }
+}"""
 KEEPALIVED = """vrrp_instance one {
   interface wan
   virtual_router_id 51
@@ -42,7 +46,7 @@ def serves(client: Host, address: str, port: int) -> str:
 
 
 def address() -> None:
-    """one node holds an address through a drain, a partition and a dead daemon; an address in use is refused"""
+    """one node holds an address through a drain, two partitions and a dead daemon; an address in use is refused"""
     hosts, client, port = form()
     first = hosts[0]
     for wrong, why in ("192.168.1.13", "in use by the device"), ("2001:db8::4", "in use by the device"):
@@ -60,21 +64,32 @@ def address() -> None:
         report(f"one holder serves {what} after", f"{until(what, lambda: holds(V4) and holds(V6), 20):.1f} s")
         return holders(hosts, V4)[0]
 
-    old = settled("the new addresses")
+    def partition(is_short: bool) -> Host:
+        [old] = holders(hosts, V6)
+        port_of = f"link set port{10 + hosts.index(old)}"
+        first.router.ip(f"{port_of} nomaster")
+        until("both sides hold it", lambda: len(holders(hosts, V6)) == 2 and serves(client, V6, port))
+        present = ("alive",) if is_short else ("alive", "suspect")
+        until("the lone host knows it", lambda: sum(node["state"] in present for node in old.nodes().values()) == 1)
+        # As a client has it that was on the lone host's side.
+        client.ip(f"neigh replace {V6} lladdr {old.sh('ip -brief link show wan').split()[2]} dev wan nud reachable")
+        if is_short:
+            old.nft(NO_REPORTS)
+        first.router.ip(f"{port_of} master lan")
+        if is_short:
+            # Membership recovers at once, while connections may wait this long for their next retransmission.
+            time.sleep(3)
+            old.nft("delete table inet late")
+        new = settled(f"when a {'short' if is_short else 'long'} partition has healed", without=old)
+        all_alive(*hosts)
+        return new
+
+    settled("the new addresses")
+    old = partition(is_short=True)
     first.ask("drain", old.name)
     settled("in a drain", without=old)
     first.ask("uncordon", old.name)
-    [old] = holders(hosts, V6)
-    port_of = f"link set port{10 + hosts.index(old)}"
-    first.router.ip(f"{port_of} nomaster")
-    until("both sides hold it", lambda: len(holders(hosts, V6)) == 2 and serves(client, V6, port))
-    # After a cut so short that the others were only suspected, either holder may keep the address.
-    until("the lone host knows it", lambda: sum(n["state"] in ("alive", "suspect") for n in old.nodes().values()) == 1)
-    # As a client has it that was on the lone host's side.
-    client.ip(f"neigh replace {V6} lladdr {old.sh('ip -brief link show wan').split()[2]} dev wan nud reachable")
-    first.router.ip(f"{port_of} master lan")
-    old = settled("when the partition has healed", without=old)
-    all_alive(*hosts)
+    old = partition(is_short=False)
     old.daemon.kill()
     new = settled("when the daemon is dead", without=old)
     old.start()

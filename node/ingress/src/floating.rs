@@ -1,4 +1,4 @@
-//! Takes, keeps and releases floating addresses, as [`Peers::step`] decides.
+//! Takes, keeps and releases floating addresses, as [`Holder::step`] decides.
 
 mod lease;
 mod neighbours;
@@ -9,8 +9,9 @@ use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use dunlin_base::Context;
+use dunlin_base::clock::Clock;
 use dunlin_base::host::subnets::{self, Subnet};
-use dunlin_core::hosts::floating::{Peers, Step};
+use dunlin_core::hosts::floating::{Holder, Peers, Step};
 use dunlin_core::io::ReportPart;
 use dunlin_state::model::{FloatingReport, hardware_address};
 use rustix::thread::{CapabilitySet, capabilities};
@@ -19,7 +20,6 @@ use tokio::task::{JoinHandle, spawn_blocking};
 
 const TICK: Duration = Duration::from_millis(100);
 const RENEW: Duration = Duration::from_secs(1);
-const FRESH_REPORT: Duration = Duration::from_secs(2);
 /// For how long a new holder announces the address with each renewal, since a broadcast may be lost.
 const ANNOUNCE: Duration = Duration::from_secs(5);
 /// Interval at which a holder looks for another device with its address, and at which a failed node tries again.
@@ -112,7 +112,7 @@ pub async fn run(context: &Context) {
                 Some(state) if state.subnet == subnet => state,
                 _ => State::adopt(address, subnet).await,
             };
-            reports.extend(state.follow(context, &peers, &subnets).await);
+            reports.extend(state.follow(context, peers, &subnets).await);
             states.insert(address, state);
         }
         for state in before.values_mut() {
@@ -141,8 +141,8 @@ struct State {
     rival: Option<([u8; 6], Instant)>,
     failed: Option<Instant>,
     peers_alive: usize,
-    /// Since when another holder ranks before this one.
-    outranked: Option<Instant>,
+    holder: Holder,
+    clock: Clock,
 }
 
 impl State {
@@ -160,7 +160,8 @@ impl State {
             rival: None,
             failed: None,
             peers_alive: 0,
-            outranked: None,
+            holder: Holder::default(),
+            clock: Clock::start(),
         }
     }
 
@@ -168,7 +169,7 @@ impl State {
     async fn follow(
         &mut self,
         context: &Context,
-        peers: &Peers,
+        mut peers: Peers,
         subnets: &[Subnet],
     ) -> Option<FloatingReport> {
         if self.failed.is_some_and(|at| at.elapsed() < RECHECK) {
@@ -180,7 +181,8 @@ impl State {
         if std::mem::replace(&mut self.peers_alive, peers.alive()) < peers.alive() {
             self.announce_until = Instant::now() + ANNOUNCE;
         }
-        let step = self.step(peers);
+        let (holds, now) = (self.renewed.is_some(), self.clock.now().mono);
+        let step = self.holder.step(&mut peers, holds, now);
         if let Err(error) = self.perform(context, step, subnets).await {
             context.record(
                 true,
@@ -203,17 +205,6 @@ impl State {
             cut_off: peers.cut_off,
             conflict,
         })
-    }
-
-    /// A node that returns is alive a moment before its new report arrives, and the old one still claims the address.
-    fn step(&mut self, peers: &Peers) -> Step {
-        let step = peers.step(self.renewed.is_some());
-        let is_outranked = step == Step::Release && self.renewed.is_some() && !peers.yields;
-        self.outranked = is_outranked.then(|| self.outranked.unwrap_or_else(Instant::now));
-        match self.outranked {
-            Some(since) if since.elapsed() < FRESH_REPORT => Step::Hold { contested: false },
-            _ => step,
-        }
     }
 
     async fn perform(

@@ -12,6 +12,12 @@ use crate::engine::Engine;
 use crate::hashing::{mix, node_hash, text_hash};
 use crate::liveness::NodeHealth;
 
+/// Milliseconds by which the report of a returning node may follow its first sign of life, over a new connection.
+const FRESH_REPORT_MS: u64 = 2_000;
+/// The same over a connection that has outlived a short partition. It retransmits with a growing backoff, and ends only
+/// after 9 s of silence.
+const LATE_REPORT_MS: u64 = 10_000;
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Step {
     /// Another node holds the address or is about to.
@@ -97,6 +103,54 @@ impl Peers {
     }
 }
 
+/// What a holder remembers of a partition, until the reports of the other side have arrived. Times are milliseconds of
+/// the monotonic clock.
+#[derive(Debug, Default)]
+pub struct Holder {
+    cut_off_until: u64,
+    /// Until when another node's claim may date from before that node was cut off.
+    doubts_until: u64,
+    /// Since when another holder ranks before this one.
+    outranked: Option<u64>,
+}
+
+impl Holder {
+    /// [`Peers::step`] for reports that may be late. It sets `peers.cut_off` to the value that this node must report.
+    pub fn step(&mut self, peers: &mut Peers, holds: bool, now: u64) -> Step {
+        if !holds {
+            *self = Self::default();
+            return peers.step(false);
+        }
+        if peers.cut_off {
+            self.cut_off_until = now + LATE_REPORT_MS;
+        }
+        peers.cut_off = now < self.cut_off_until;
+        let has_majority = 2 * peers.alive() >= peers.reports.len();
+        let mut reports = peers.reports.iter();
+        if peers.cut_off {
+            self.doubts_until = 0;
+        } else if has_majority
+            && reports.any(|(_, health, report)| report.holds && *health != NodeHealth::Alive)
+        {
+            // Once the wait has begun, a holder that stays away must not prolong it.
+            self.doubts_until = self.outranked.unwrap_or(now) + LATE_REPORT_MS;
+        }
+        match peers.step(true) {
+            Step::Release if !peers.yields => {
+                let since = *self.outranked.get_or_insert(now);
+                match now < self.doubts_until.max(since + FRESH_REPORT_MS) {
+                    true => Step::Hold { contested: false },
+                    false => Step::Release,
+                }
+            }
+            Step::Hold { contested } => Step::Hold {
+                contested: self.outranked.take().is_some() || contested,
+            },
+            step => step,
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -155,6 +209,65 @@ mod tests {
     fn of_two_holders_the_one_that_was_cut_off_gives_way() {
         for other in 0..3 {
             assert_eq!(step(3, 8 | 1 << other, 0, 0), Step::Release);
+        }
+    }
+
+    /// Two of `nodes` hold the address, and `lone` was cut off from the others until the time 0. Its engine says so for
+    /// `noticed` ms more, and reports flow after `delay` ms. Returns the node that gives way, and when.
+    fn heal(nodes: u8, lone: u8, noticed: u64, delay: u64) -> Option<(u8, u64)> {
+        let address = IpAddr::from([192, 0, 2, 50]);
+        let (mut holders, mut reported) = (<[Holder; 2]>::default(), [false; 2]);
+        let mut turns = (0..30_000)
+            .step_by(100)
+            .flat_map(|now| [(0, now), (1, now)]);
+        turns.find(|&(me, now)| {
+            let reports = (0..nodes).filter(|node| *node != me).map(|node| {
+                let health = match now == 0 && [me, node].contains(&lone) {
+                    true => NodeHealth::Suspect,
+                    false => NodeHealth::Alive,
+                };
+                let is_new = node < 2 && now >= delay;
+                let report = FloatingReport {
+                    address,
+                    holds: node == lone || is_new,
+                    yields: false,
+                    cut_off: is_new && reported[usize::from(node)],
+                    conflict: None,
+                };
+                (NodeId::from_bytes([node; 32]), health, report)
+            });
+            let mut peers = Peers {
+                me: NodeId::from_bytes([me; 32]),
+                address,
+                yields: false,
+                cut_off: me == lone && now < noticed,
+                reports: reports.collect(),
+            };
+            let step = holders[usize::from(me)].step(&mut peers, true, now);
+            reported[usize::from(me)] = peers.cut_off;
+            step == Step::Release
+        })
+    }
+
+    #[test]
+    fn the_larger_side_keeps_the_address_although_reports_are_late() {
+        for lone in [0, 1] {
+            for delay in [100, 1_500, 2_500, 5_000, 9_500] {
+                assert_eq!(
+                    heal(3, lone, 3_000, delay),
+                    Some((lone, delay + FRESH_REPORT_MS))
+                );
+            }
+        }
+    }
+
+    #[test]
+    fn one_holder_gives_way_also_if_neither_knows_that_it_was_cut_off() {
+        for lone in [0, 1] {
+            for (nodes, limit) in [(2, 100 + FRESH_REPORT_MS), (3, LATE_REPORT_MS)] {
+                let (_, at) = heal(nodes, lone, 0, 100).unwrap();
+                assert!(at <= limit, "{nodes} nodes: {at} ms");
+            }
         }
     }
 
