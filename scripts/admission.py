@@ -10,6 +10,9 @@ from typing import Any
 from internet import OPTIONS, Host, beside, home, report, require, run, until
 
 EXAMPLES = Path(__file__).resolve().parent.parent / "examples"
+LOSE_ANSWERS = """table ip lossy {
+  chain in { type filter hook input priority 0; ip saddr 192.168.1.10 udp dport 5353 counter drop; }
+}"""
 
 
 def lan(*names: str) -> list[Host]:
@@ -42,12 +45,17 @@ def named(host: Host) -> int:
 
 
 def rack() -> None:
-    """five empty hosts with --join auto become members by one command"""
+    """five empty hosts with --join auto become members by one command, also one that misses mDNS answers"""
     first, *others = lan("first", "a", "b", "c", "d", "e")
+    unlucky = others[-1]
+    unlucky.nft(LOSE_ANSWERS)
     boot(first)
     for host in others:
         boot(host, "--join", "auto")
-    until("all five wait", lambda: len(waiting(first)) == 5)
+    until("four wait, and one searches", lambda: len(waiting(first)) == 4 and "found no cluster" in unlucky.log())
+    require("packets 0 " not in unlucky.sh("nft list table ip lossy"), "no answer was lost")
+    unlucky.nft("delete table ip lossy")
+    report("the fifth finds the cluster after", f"{until('all five wait', lambda: len(waiting(first)) == 5):.1f} s")
     require(first.alive() == {"first"}, "a host has joined without being admitted")
     code = listing(others[0])["search"]["code"]
     require(code in first.ask("nodes"), "the two sides show different codes")

@@ -4,7 +4,7 @@
 //! proves the dialer's address. Earlier releases do not know this message and refuse the connection.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
@@ -13,6 +13,8 @@ use futures::future;
 use libp2p::core::muxing::StreamMuxerExt;
 use libp2p::core::transport::{DialOpts, PortUse};
 use libp2p::core::{Endpoint, Transport};
+use libp2p::mdns::IPV4_MDNS_MULTICAST_ADDRESS;
+use tokio::net::UdpSocket;
 use tokio::sync::{mpsc, oneshot};
 
 use super::{gate, identity, transport};
@@ -22,6 +24,9 @@ const MAX_FOUND: usize = 1_024;
 const MAX_QUEUED: usize = 32;
 /// A few round trips on a LAN, between busy hosts.
 const DEADLINE: Duration = Duration::from_millis(1_500);
+const MDNS_PORT: u16 = 5353;
+/// A DNS header with one question, for the PTR records of libp2p's service.
+const QUERY: &[u8] = b"\0\0\0\0\0\x01\0\0\0\0\0\0\x04_p2p\x04_udp\x05local\0\0\x0c\0\x01";
 
 pub struct Visit {
     /// Authenticated, but not a member.
@@ -42,6 +47,19 @@ impl Lan {
     /// The control addresses that mDNS has announced. Any device can announce one.
     pub fn found(&self) -> BTreeSet<SocketAddr> {
         self.lock().keys().copied().collect()
+    }
+
+    /// Asks the daemons on the link of this host's address `own` to announce themselves. They answer by multicast, so
+    /// they appear in [`Self::found`].
+    ///
+    /// libp2p has no call for this. After an answer from any peer it sends no query for five minutes, even if it has
+    /// not sent its first one yet.
+    pub async fn query(own: Ipv4Addr) -> std::io::Result<()> {
+        let socket = UdpSocket::bind((own, 0)).await?;
+        socket
+            .send_to(QUERY, (IPV4_MDNS_MULTICAST_ADDRESS, MDNS_PORT))
+            .await?;
+        Ok(())
     }
 
     /// Begins to accept visits. Only the first caller gets them.

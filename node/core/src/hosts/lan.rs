@@ -17,6 +17,10 @@ const EAGER_MS: u64 = 500;
 const IDLE_MS: u64 = 5_000;
 /// Milliseconds between two visits to a daemon that does not matter now.
 const RARE_MS: u64 = 30_000;
+/// Milliseconds between two mDNS queries: at first, and at most with and without consent. Every daemon answers each.
+const QUERY_FIRST_MS: u64 = 500;
+const QUERY_EAGER_MS: u64 = 8_000;
+const QUERY_IDLE_MS: u64 = 60_000;
 const MAX_VISITS: usize = 8;
 /// Entries of one address, so that a single device cannot fill the list.
 const MAX_OF_ADDRESS: usize = 4;
@@ -94,9 +98,27 @@ pub struct Search {
     neighbours: BTreeMap<SocketAddr, Neighbour>,
     /// When the first of them appeared. The network may come up long after the daemon.
     since: Option<u64>,
+    /// When the last mDNS query was sent, and the pause after it.
+    query: Option<(u64, u64)>,
 }
 
 impl Search {
+    /// Whether to send an mDNS query now. A cluster in sight does not end the queries: the answer of a second one may
+    /// have been lost.
+    pub fn take_query(&mut self, consent: Consent, now: u64) -> bool {
+        let longest = match consent {
+            Consent::None => QUERY_IDLE_MS,
+            Consent::Any | Consent::Only(_) => QUERY_EAGER_MS,
+        };
+        let pause = match self.query {
+            Some((sent, pause)) if now < sent + pause => return false,
+            Some((_, pause)) => longest.min(2 * pause),
+            None => QUERY_FIRST_MS,
+        };
+        self.query = Some((now, pause));
+        true
+    }
+
     /// Takes the daemons that mDNS knows, and returns those to visit now.
     pub fn due(
         &mut self,
@@ -107,6 +129,9 @@ impl Search {
         self.neighbours.retain(|address, _| found.contains(address));
         for address in found {
             self.neighbours.entry(*address).or_default();
+        }
+        if self.since.is_none() && !found.is_empty() {
+            self.query = None;
         }
         self.since = self.since.or(Some(now)).filter(|_| !found.is_empty());
         let contacts: BTreeSet<_> = self
@@ -152,6 +177,7 @@ impl Search {
 
     /// Visits all daemons anew, so that they learn of a change of consent, and this host of theirs.
     pub fn hurry(&mut self) {
+        self.query = None;
         for neighbour in self.neighbours.values_mut() {
             neighbour.asked = None;
         }
@@ -282,6 +308,43 @@ mod tests {
             assert_eq!(choice.is_some(), joins, "{daemons:?} {consent}");
         }
         assert_eq!(seeing(&[open]).choice(Consent::Any, SETTLE_MS - 1), None);
+    }
+
+    fn queries(search: &mut Search, consent: Consent, from: u64, span: u64) -> Vec<u64> {
+        let ticks = (0..span).step_by(250);
+        ticks
+            .filter(|tick| search.take_query(consent, from + tick))
+            .collect()
+    }
+
+    #[test]
+    fn queries_go_on_whatever_has_answered() {
+        for (daemons, consent, longest) in [
+            (vec![], Consent::Any, 8_000),
+            (vec![(1, Stage::Joining, false)], Consent::Any, 8_000),
+            (vec![(1, Stage::InUse, false)], Consent::Any, 8_000),
+            (vec![(1, Stage::Empty, false)], Consent::None, 60_000),
+        ] {
+            let sent = queries(&mut seeing(&daemons), consent, 0, 600_000);
+            assert_eq!(sent[..5], [0, 500, 1_500, 3_500, 7_500], "{daemons:?}");
+            assert!(sent[7..].windows(2).all(|two| two[1] - two[0] == longest));
+        }
+    }
+
+    #[test]
+    fn a_late_network_or_a_new_consent_causes_two_quick_queries() {
+        let first_answer = |search: &mut Search| {
+            search.due(&[at(1)].into(), Consent::Any, 100_000);
+        };
+        for event in [first_answer, Search::hurry] {
+            let mut search = Search::default();
+            queries(&mut search, Consent::None, 0, 100_000);
+            event(&mut search);
+            assert_eq!(
+                queries(&mut search, Consent::Any, 100_000, SETTLE_MS),
+                [0, 500]
+            );
+        }
     }
 
     #[test]

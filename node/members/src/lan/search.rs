@@ -1,6 +1,6 @@
 //! Visits the daemons on the LAN while this node is alone and empty, and joins when both sides have agreed.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -140,6 +140,7 @@ pub(super) async fn run(context: &Members) {
             .search
             .lock()
             .due(&found, consent(context), clock.now().mono);
+        query_if_due(context, clock.now().mono).await;
         let answers = join_all(due.iter().map(|at| visit(context, *at))).await;
         for (at, answer) in due.into_iter().zip(answers) {
             context.search.lock().answered(at, answer, clock.now().mono);
@@ -173,6 +174,19 @@ pub(super) async fn run(context: &Members) {
                 Err(error) => tracing::error!(%error, "cannot join cluster {cluster}"),
             }
             tokio::time::sleep(TICK_IN_USE).await;
+        }
+    }
+}
+
+async fn query_if_due(context: &Members, now: u64) {
+    if !context.search.lock().take_query(consent(context), now) {
+        return;
+    }
+    for subnet in subnets::list().await.unwrap_or_default() {
+        if let IpAddr::V4(own) = subnet.own
+            && let Err(error) = Lan::query(own).await
+        {
+            tracing::debug!(%error, %own, "cannot send an mDNS query");
         }
     }
 }
