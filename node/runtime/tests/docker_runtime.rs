@@ -204,6 +204,8 @@ async fn commands_run_inside_containers_and_are_killed_when_they_hang() {
         while lab.probe(&running.id, left.clone(), 10_000).await.is_err() {
             assert!(Instant::now() < deadline, "the command is still there");
         }
+    } else {
+        eprintln!("skipped: only root can kill a command in a container");
     }
     lab.stop_all().await;
 }
@@ -399,6 +401,18 @@ async fn reports_what_runs_in_an_engine_that_comes_late() {
         }
         other => panic!("{other:?}"),
     }
+
+    // A busy engine has its socket, and answers only after the daemon has stopped waiting.
+    way.cut().await;
+    let busy = tokio::net::UnixListener::bind(&way.socket).unwrap();
+    let mut lab = lab.restart().await;
+    assert!(lab.adopt().await.is_empty());
+    way.serve(busy);
+    match lab.next().await {
+        RuntimeEvent::Adopted(found) => assert_eq!(found[0].running, running),
+        other => panic!("{other:?}"),
+    }
+    wait_for_offer(&lab, true).await;
     docker(&["kill", &running.workload]);
     lab.expect_exit(&running.id, 137).await;
 }

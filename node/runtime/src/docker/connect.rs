@@ -6,7 +6,7 @@ use std::time::Duration;
 use bollard::{API_DEFAULT_VERSION, BollardRequest, Docker};
 use hyper::Uri;
 use hyper::header::HeaderValue;
-use tracing::debug;
+use tracing::{debug, info};
 
 use super::super::RuntimesConfig;
 use super::Engine;
@@ -56,13 +56,23 @@ impl Places {
     /// are candidates too.
     pub(super) async fn connect(&self, limit: Duration, may_change: bool) -> Option<Engine> {
         let used = self.used.get().clone().filter(|_| !may_change);
-        for place in loyal(places(self.named.as_deref()), used) {
+        self.first_of(loyal(places(self.named.as_deref()), used), limit)
+            .await
+    }
+
+    async fn first_of(&self, places: Vec<String>, limit: Duration) -> Option<Engine> {
+        for place in places {
             match tokio::time::timeout(limit, try_connect(&place)).await {
                 Ok(Ok(engine)) => {
                     self.used.change(|used| *used = Some(place)).await;
                     return Some(engine);
                 }
                 Ok(Err(error)) => debug!(%place, %error, "no container engine"),
+                // The node stays with its first engine, so a busy one must get the long timeout before the next is tried.
+                Err(_) if limit < LATER => {
+                    info!(%place, "the container engine is slow; the daemon starts, and keeps asking it");
+                    return None;
+                }
                 Err(_) => debug!(%place, "the container engine does not answer in time"),
             }
         }
@@ -173,7 +183,28 @@ fn versioned(uri: &Uri, version: &str) -> Option<Uri> {
 
 #[cfg(test)]
 mod tests {
-    use super::{candidates, loyal, versioned};
+    use std::os::unix::net::UnixListener;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn the_start_passes_over_an_absent_engine_but_not_a_busy_one() {
+        let folder = tempfile::tempdir().unwrap();
+        let sockets =
+            ["absent", "busy", "other"].map(|name| format!("{}/{name}", folder.path().display()));
+        let listeners = [1, 2].map(|at| UnixListener::bind(&sockets[at]).unwrap());
+        let places = Places {
+            named: None,
+            used: Kept::read(folder.path(), FILE),
+        };
+        let found = places.first_of(sockets.to_vec(), Duration::from_millis(200));
+        assert!(found.await.is_none());
+        let was_asked = listeners.map(|listener| {
+            listener.set_nonblocking(true).unwrap();
+            listener.accept().is_ok()
+        });
+        assert_eq!(was_asked, [true, false]);
+    }
 
     #[test]
     fn every_request_says_which_version_it_means() {

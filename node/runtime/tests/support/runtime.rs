@@ -173,17 +173,19 @@ impl Lab {
         let needs_engine = config.allowed == RuntimeKind::Docker
             && config.docker_socket.is_none()
             && std::env::var_os("DUNLIN_REQUIRE_DOCKER").is_some();
-        let mut tries = 0..if needs_engine { 10 } else { 0 };
-        // An engine that is busy with other tests may take longer than a daemon waits at its start.
-        let (runtimes, handle) = loop {
-            let (runtimes, handle) = Runtimes::open(config.clone()).await.unwrap();
-            if handle.watch().borrow().engine.is_some() || tries.next().is_none() {
-                break (runtimes, handle);
-            }
-        };
+        let (runtimes, handle) = Runtimes::open(config.clone()).await.unwrap();
         let (commands, orders) = mpsc::channel(16);
         let (event, events) = mpsc::channel(16);
         let task = tokio::spawn(async move { runtimes.run(orders, event).await.unwrap() });
+        if needs_engine {
+            // A daemon starts without a busy engine, and its node starts no container until the offer has one.
+            let mut offers = handle.watch();
+            let there = offers.wait_for(|offer| offer.engine.is_some());
+            let waited = tokio::time::timeout(Duration::from_secs(60), there).await;
+            waited
+                .expect("the daemon does not find its engine")
+                .unwrap();
+        }
         Self {
             handle,
             live,

@@ -39,7 +39,11 @@ impl Way {
     }
 
     pub(super) fn mend(&mut self) {
-        let (listener, lag) = (UnixListener::bind(&self.socket).unwrap(), self.lag);
+        self.serve(UnixListener::bind(&self.socket).unwrap());
+    }
+
+    pub(super) fn serve(&mut self, listener: UnixListener) {
+        let lag = self.lag;
         self.task = Some(tokio::spawn(async move {
             let mut connections = JoinSet::new();
             while let Ok((mut near, _)) = listener.accept().await {
