@@ -108,6 +108,15 @@ mod tests {
 
     #[test]
     fn a_program_runs_on_without_its_pages() {
+        // Other tests would map pages meanwhile, so this one gets a process of its own.
+        const ALONE: &str = "DUNLIN_TEST_ALONE";
+        if std::env::var_os(ALONE).is_none() {
+            let mut itself = std::process::Command::new(std::env::current_exe().unwrap());
+            itself.arg("a_program_runs_on_without_its_pages");
+            let ended = itself.env(ALONE, "1").output().unwrap();
+            let output = String::from_utf8_lossy(&ended.stdout);
+            return assert!(output.contains("ok. 1 passed"), "{ended:?}");
+        }
         let mapped = || {
             let status =
                 std::fs::read_to_string("/proc/self/status").expect("this process's status");
@@ -115,12 +124,8 @@ mod tests {
             let kb = line.and_then(|line| line.split_whitespace().nth(1)?.parse::<u64>().ok());
             kb.expect("how much of files is mapped")
         };
-        // Other tests of this process map pages meanwhile.
-        let shrinks = |_| {
-            let before = mapped();
-            unmap_program().expect("code that can be unmapped");
-            mapped() < before
-        };
-        assert!((0..100).any(shrinks));
+        let before = mapped();
+        unmap_program().expect("code that can be unmapped");
+        assert!(mapped() < before, "{before} kB were mapped");
     }
 }
