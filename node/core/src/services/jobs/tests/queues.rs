@@ -200,6 +200,15 @@ fn runs_start_once_after_a_long_wait_and_on_slow_nodes() {
 }
 
 #[test]
+fn a_full_cluster_keeps_large_gaps_for_large_runs() {
+    let mut cluster = TestCluster::new(4);
+    let jobs = [("a/work", task(1_000, 1)), ("b/work", task(4_000, 1))];
+    submit(&mut cluster, &jobs, 16);
+    // If the small runs were spread, no node would be left for the second large one.
+    assert_eq!(settled(&mut cluster), (8, 2));
+}
+
+#[test]
 fn a_full_cluster_is_packed_to_within_one_run() {
     let mut cluster = TestCluster::new(5);
     let jobs = [
