@@ -489,6 +489,8 @@ mod tests {
         if std::env::var_os("DUNLIN_HOST").is_none() {
             let config = read("dunlin up --data-dir /second").unwrap();
             assert_eq!(config.api, Some(PathBuf::from("/second/api.sock")));
+        } else {
+            eprintln!("skipped: DUNLIN_HOST is set");
         }
         let config = read("dunlin up --data-dir /second -H unix:///a.sock").unwrap();
         assert_eq!(config.api, Some(PathBuf::from("/a.sock")));

@@ -223,6 +223,8 @@ mod tests {
         let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).unwrap();
         if socket.connect("198.51.100.7:9").is_ok() {
             assert!(is_of_this_host(socket.local_addr().unwrap().ip()));
+        } else {
+            eprintln!("skipped: this host has no default route");
         }
     }
 

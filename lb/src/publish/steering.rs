@@ -202,7 +202,7 @@ mod tests {
     #[test]
     fn connections_are_led_past_a_program_that_listens_on_all_addresses() {
         let Ok(steering) = Steering::start(&mut Sockets::new()) else {
-            return;
+            return eprintln!("skipped: needs the right to load BPF programs");
         };
         let program_of_host = StdTcpListener::bind("0.0.0.0:0").unwrap();
         let port = program_of_host.local_addr().unwrap().port();
@@ -230,7 +230,7 @@ mod tests {
     #[test]
     fn what_is_handed_over_goes_on_leading() {
         let Ok(steering) = Steering::start(&mut Sockets::new()) else {
-            return;
+            return eprintln!("skipped: needs the right to load BPF programs");
         };
         let listener = StdTcpListener::bind("127.45.0.9:0").unwrap();
         let to = SocketAddr::from(([127, 45, 0, 9], 9));
@@ -248,7 +248,7 @@ mod tests {
     #[tokio::test]
     async fn many_sockets_need_one_port() {
         let Ok(mut steering) = Steering::start(&mut Sockets::new()) else {
-            return;
+            return eprintln!("skipped: needs the right to load BPF programs");
         };
         let places = [
             ([127, 45, 1, 1], 80),
@@ -272,7 +272,7 @@ mod tests {
             Steering::start(&mut Sockets::new()),
             StdTcpListener::bind("[::1]:0"),
         ) else {
-            return;
+            return eprintln!("skipped: needs IPv6 and the right to load BPF programs");
         };
         let to: SocketAddr = "[::1]:9".parse().unwrap();
         steering.lead(to, &listener).unwrap();

@@ -78,8 +78,7 @@ fn systemd_understands_the_unit() {
         .arg(&unit)
         .output();
     let Ok(verified) = verified else {
-        println!("there is no systemd-analyze on this host");
-        return;
+        return eprintln!("skipped: needs systemd-analyze");
     };
     let said = String::from_utf8_lossy(&verified.stderr).into_owned();
     let complaints: Vec<&str> = said

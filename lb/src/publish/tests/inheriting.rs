@@ -32,6 +32,8 @@ async fn a_virtual_address_of_an_earlier_release_frees_its_port_and_loses_no_cli
         let host = StdTcpListener::bind(("0.0.0.0", address.port())).unwrap();
         assert_eq!(call(address).await.unwrap(), 7);
         drop(host);
+    } else {
+        eprintln!("skipped: needs the right to load BPF programs");
     }
     stop.cancel();
     task.await.unwrap().unwrap();

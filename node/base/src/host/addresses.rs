@@ -377,6 +377,8 @@ mod tests {
         if let Some(Found { ip, .. }) = find(None, &[]).await {
             assert!(!ip.is_loopback() && !ip.is_unspecified(), "{ip}");
             UdpSocket::bind((ip, 0)).unwrap();
+        } else {
+            eprintln!("skipped: this host has no address but loopback");
         }
     }
 }

@@ -160,6 +160,8 @@ fn sparse_files_pipes_and_attributes_are_kept() {
         let mut value = [0; 16];
         let count = fgetxattr(fs::File::open(path).unwrap(), "user.origin", &mut value[..]);
         assert_eq!(&value[..count.unwrap()], b"here");
+    } else {
+        eprintln!("skipped: this file system has no extended attributes");
     }
 }
 

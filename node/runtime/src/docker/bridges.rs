@@ -583,7 +583,7 @@ mod tests {
     async fn a_seal_that_others_have_removed_is_put_back() {
         let device = "dltest00001";
         if rules::seal(device, false).await.is_err() {
-            return;
+            return eprintln!("skipped: needs the right to add routing rules");
         }
         rules::unseal(device).await;
         assert_eq!(rules::tests::seals(device).await, 0);

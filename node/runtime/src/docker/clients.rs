@@ -284,7 +284,7 @@ mod tests {
         let _alone = rules::tests::ALONE.lock().await;
         let container = Ipv4Addr::new(192, 0, 2, 83);
         if rules::bring_back(container, 80).await.is_err() {
-            return;
+            return eprintln!("skipped: needs the right to add routing rules");
         }
         let ports = [80, 81].map(|port| (Protocol::Tcp, port));
         let known = Return {

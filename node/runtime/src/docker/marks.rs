@@ -70,7 +70,7 @@ mod tests {
     async fn marks_stay_as_long_as_their_container() {
         let (one, other) = (Ipv4Addr::new(192, 0, 2, 91), Ipv4Addr::new(192, 0, 2, 92));
         if !add(one).await {
-            return;
+            return eprintln!("skipped: needs root, and iptables that can mark packets");
         }
         assert!(add(one).await && add(other).await);
         let count = async |address: Ipv4Addr| {

@@ -288,7 +288,7 @@ mod tests {
             .is_empty();
         if is_wide || !change("-A", &rule) {
             runtime.block_on(close_firewall());
-            return;
+            return eprintln!("skipped: needs root, and iptables that can match sockets");
         }
         assert!(change("-A", &keeps_out));
         let of_service = TcpListener::bind((own, 0)).unwrap();

@@ -248,7 +248,7 @@ pub(super) mod tests {
     async fn a_bridge_is_sealed_once_and_unsealed() {
         let device = "dltest00000";
         if seal(device, false).await.is_err() {
-            return;
+            return eprintln!("skipped: needs the right to add routing rules");
         }
         seal(device, false).await.unwrap();
         assert_eq!(seals(device).await, 1);
@@ -261,7 +261,7 @@ pub(super) mod tests {
         let (one, other) = (Ipv4Addr::new(192, 0, 2, 81), Ipv4Addr::new(192, 0, 2, 82));
         let _alone = ALONE.lock().await;
         if bring_back(one, 80).await.is_err() {
-            return;
+            return eprintln!("skipped: needs the right to add routing rules");
         }
         bring_back(one, 80).await.unwrap();
         bring_back(other, 80).await.unwrap();

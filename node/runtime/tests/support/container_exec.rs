@@ -144,6 +144,8 @@ async fn a_command_in_a_container_ends_with_its_wires() {
     assert!(ended.is_err(), "{ended:?}");
     if rustix::process::geteuid().is_root() {
         lab.wait_until(|_| !is_there("987654")).await;
+    } else {
+        eprintln!("skipped: only root can kill a command in a container");
     }
     lab.stop_all().await;
 }

@@ -261,7 +261,7 @@ mod tests {
     #[test]
     fn an_ipv6_socket_says_whether_it_takes_ipv4_too() {
         let Ok(listener) = TcpListener::bind("[::]:0") else {
-            return;
+            return eprintln!("skipped: this host has no IPv6");
         };
         let port = listener.local_addr().unwrap().port();
         let found = on(&own(), Protocol::Tcp, port);
