@@ -6,8 +6,10 @@
 //! deterministically ([`mutate`]); the binary `fuzz` does so for a given time; and `fuzz/` has one cargo-fuzz target
 //! for each, which runs the same functions guided by coverage.
 
+pub mod kubernetes;
 pub mod mutate;
 pub mod seeds;
+pub mod swarm;
 mod targets;
 mod uploads;
 

@@ -81,7 +81,9 @@ const ALLOWED: &[(&str, &[&str])] = &[
             // Their decoders are fed with hostile input.
             "dunlin-dns",
             "dunlin-files",
+            "dunlin-kubernetes",
             "dunlin-lb",
+            "dunlin-swarm",
         ],
     ),
     ("dunlin-bench", &["dunlin-api", "dunlin-tests"]),

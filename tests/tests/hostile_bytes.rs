@@ -1,7 +1,9 @@
 //! Runs every decoder of remote bytes over its corpus and over deterministic mutations of it.
 
 use dunlin_tests::fuzz::mutate::{Mutator, inflate};
-use dunlin_tests::fuzz::{MAX_MEMORY, TARGETS, Target, corpus, corpus_directory, seeds, target};
+use dunlin_tests::fuzz::{
+    MAX_MEMORY, TARGETS, Target, corpus, corpus_directory, kubernetes, seeds, swarm, target,
+};
 
 /// Mutations per corpus; all take seconds with debug assertions.
 const MUTATIONS: usize = 2_000;
@@ -27,6 +29,29 @@ fn no_upload_multiplies_itself_in_memory() {
                 run(target(name).unwrap(), &inflate(&seed, long, repeated));
             }
         }
+    }
+}
+
+/// Seeds that a reader refuses would fuzz only its first checks.
+#[test]
+fn manifests_and_specifications_are_fuzzed_to_the_end_of_their_readers() {
+    const INPUTS: usize = 300;
+    for (name, read) in ["kubernetes", "swarm"]
+        .into_iter()
+        .zip([kubernetes::read, swarm::read])
+    {
+        let seeds = Vec::from_iter(
+            seeds::of(name)
+                .into_iter()
+                .map(|seed| (String::new(), seed)),
+        );
+        let faults = Vec::from_iter(seeds.iter().filter_map(|(_, seed)| read(seed).err()));
+        assert!(faults.is_empty(), "{name}: {faults:#?}");
+        let mut mutator = Mutator::new(0);
+        let accepted = (0..INPUTS)
+            .filter(|_| read(&mutator.reworded(&seeds)).is_ok())
+            .count();
+        assert!(accepted > INPUTS / 20, "{name} accepts {accepted} inputs");
     }
 }
 
@@ -86,5 +111,26 @@ fn every_target_has_a_target_of_cargo_fuzz() {
         assert!(manifest.contains(&path), "{path} is not in fuzz/Cargo.toml");
         let text = std::fs::read_to_string(format!("{root}/{path}")).unwrap();
         assert!(text.contains(&format!("\"{}\"", target.name)), "{path}");
+    }
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn no_manifest_or_specification_multiplies_itself_in_memory() {
+        for name in ["kubernetes", "swarm"] {
+            for seed in seeds::of(name) {
+                let lines = Vec::from_iter(str::from_utf8(&seed).unwrap().lines());
+                let is_copied =
+                    |at: &usize| ["text: long", "value: text"].contains(&lines[*at].trim());
+                for long in (0..lines.len()).filter(is_copied).chain([usize::MAX]) {
+                    // Only lines with a counter give distinct entries.
+                    for repeated in (0..lines.len()).filter(|at| lines[*at].contains('1')) {
+                        run(target(name).unwrap(), &inflate(&seed, long, repeated));
+                    }
+                }
+            }
+        }
     }
 }

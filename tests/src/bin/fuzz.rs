@@ -40,12 +40,16 @@ fn main() -> ExitCode {
 
 fn run(target: &'static Target, words: &Words) -> Result<(), String> {
     let corpus = corpus(target).map_err(|error| error.to_string())?;
+    let is_text = corpus
+        .iter()
+        .any(|(_, bytes)| str::from_utf8(bytes).is_ok());
     let mut mutator = Mutator::new(words.seed);
     let (start, end) = (Instant::now(), Duration::from_secs(words.seconds));
     let (mut runs, mut slowest) = (0_u64, Duration::ZERO);
     while start.elapsed() < end {
         let input = match runs % 1_000 {
             0 => mutator.inflated(&corpus),
+            turn if is_text && turn % 2 == 1 => mutator.reworded(&corpus),
             _ => mutator.next(&corpus),
         };
         let begun = Instant::now();

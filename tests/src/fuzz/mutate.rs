@@ -9,6 +9,15 @@ const MAX_BYTES: usize = 256 * 1024;
 /// Byte values at which lengths and counts often go wrong.
 const EDGES: [u8; 8] = [0, 1, 0x7f, 0x80, 0xff, 0xfe, 0x20, 0x5f];
 
+/// Values at which readers of JSON and YAML often go wrong.
+#[rustfmt::skip]
+const NUMBERS: &[&str] = &[
+    "0", "-1", "0.5", "65535", "65536", "2147483647", "4294967295", "4294967296", "9223372036854775807",
+    "-9223372036854775808", "18446744073709551615", "1e308",
+];
+#[rustfmt::skip]
+const WORDS: &[&str] = &["", "null", "true", "[]", "{}", "[{}]", "é", "aéééééééééééééééééééééééééééééééé", "..", "/", "-", "$(", "{{"];
+
 #[derive(Debug)]
 pub struct Mutator {
     rng: ChaCha8Rng,
@@ -29,6 +38,39 @@ impl Mutator {
         }
         bytes.truncate(MAX_BYTES);
         bytes
+    }
+
+    /// One of the corpus with up to three numbers or words replaced. Unlike changed bytes, that mostly leaves JSON and
+    /// YAML well-formed, so the input gets past the parser.
+    pub fn reworded(&mut self, corpus: &[(String, Vec<u8>)]) -> Vec<u8> {
+        let is_word = |byte: &u8| byte.is_ascii_alphanumeric();
+        let seed = self.pick(corpus);
+        let mut parts =
+            Vec::from_iter(seed.chunk_by(|a, b| {
+                is_word(a) == is_word(b) && a.is_ascii_digit() == b.is_ascii_digit()
+            }));
+        let is_key = |at: usize| {
+            parts
+                .get(at + 1)
+                .is_some_and(|next| next.starts_with(b":") || next.starts_with(b"\":"))
+        };
+        let values =
+            Vec::from_iter((0..parts.len()).filter(|at| is_word(&parts[*at][0]) && !is_key(*at)));
+        for _ in 0..self.rng.random_range(1..=3).min(values.len()) {
+            let at = self.choose(&values);
+            let is_number = parts[at].first().is_some_and(u8::is_ascii_digit);
+            parts[at] = match self.rng.random_range(0..6) {
+                0 => self.choose(WORDS).as_bytes(),
+                _ if is_number => self.choose(NUMBERS).as_bytes(),
+                1 | 2 => parts[self.choose(&values)],
+                _ => self.choose(WORDS).as_bytes(),
+            };
+        }
+        parts.concat()
+    }
+
+    fn choose<T: Copy>(&mut self, all: &[T]) -> T {
+        all[self.rng.random_range(0..all.len())]
     }
 
     /// One of the corpus, [inflated](inflate) at random lines.

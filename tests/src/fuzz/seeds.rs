@@ -201,6 +201,8 @@ pub fn of(target: &str) -> Vec<Vec<u8>> {
         "compose" => of_compose(),
         "dotenv" => super::uploads::dotenv_seeds(),
         "image" => super::uploads::image_seeds(),
+        "kubernetes" => super::kubernetes::SEEDS.map(Vec::from).to_vec(),
+        "swarm" => super::swarm::SEEDS.map(Vec::from).to_vec(),
         other => panic!("no seeds for {other}"),
     }
 }

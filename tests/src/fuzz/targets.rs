@@ -17,7 +17,7 @@ use dunlin_state::observed::{Envelope, Proof, Register, Seal};
 use dunlin_state::route::RouteTable;
 use dunlin_trust::{Chain, ContentKey, Keyring, SealedKey, Signed, Ticket};
 
-use super::{seeds, uploads};
+use super::{kubernetes, seeds, swarm, uploads};
 
 /// A decoder that reads untrusted bytes.
 #[derive(Debug)]
@@ -48,6 +48,8 @@ pub const TARGETS: &[Target] = &[
     target("compose", compose_file),
     target("dotenv", uploads::dotenv),
     target("image", uploads::image),
+    target("kubernetes", |bytes| drop(kubernetes::read(bytes))),
+    target("swarm", |bytes| drop(swarm::read(bytes))),
 ];
 
 const fn target(name: &'static str, run: fn(&[u8])) -> Target {
