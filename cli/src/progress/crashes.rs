@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use dunlin_api::client::Client;
 use dunlin_api::{Replica, ReplicaQuery};
-use dunlin_state::model::{Phase, RETRIED_UPDATE, ServiceKey};
+use dunlin_state::model::{Phase, Phrase, ServiceKey};
 use tokio::time::Instant;
 
 /// The interval of polling replicas; progress is polled more often.
@@ -102,7 +102,7 @@ fn crash(replicas: &[Replica]) -> Option<Crash> {
     let missing: Vec<&Replica> = missing.collect();
     let Some(first) = missing.first() else {
         let mut messages = replicas.iter().filter_map(|r| r.message.as_ref());
-        let why = messages.find(|text| text.starts_with(RETRIED_UPDATE))?;
+        let why = messages.find(|text| Phrase::RetriedUpdate.is_in(text))?;
         return Some(Crash {
             why: why.clone(),
             next: Next::Update,
@@ -183,7 +183,7 @@ mod tests {
     fn an_update_that_lacks_its_image_is_not_waited_for() {
         let node = node("n1", 1);
         let mut serving = replica(0, &node);
-        serving.message = Some(format!("{RETRIED_UPDATE}: no such host"));
+        serving.message = Some(format!("{}: no such host", Phrase::RetriedUpdate));
         let crash_of = |replicas: &[Replica]| crash(replicas).map(|crash| crash.next);
         assert_eq!(
             crash_of(&[replica(1, &node), serving.clone()]),

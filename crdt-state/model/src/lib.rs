@@ -14,6 +14,7 @@ mod daily;
 mod depend;
 pub mod devices;
 mod docker;
+mod feature;
 mod floating;
 mod git;
 mod http;
@@ -33,6 +34,7 @@ mod openapi;
 mod order;
 mod outputs;
 mod panel;
+mod phrase;
 mod plugin;
 mod pod;
 mod policy;
@@ -78,6 +80,7 @@ pub use container::{
 pub use daily::{DailyUse, Hours, ReservationBounds, advised_reservation};
 pub use depend::{Condition, Dependency};
 pub use docker::DockerRecord;
+pub use feature::Feature;
 pub use floating::{FloatingAddress, FloatingReport, hardware_address};
 pub use git::{
     GitCommit, GitOwner, GitPhase, GitQuestion, GitRecord, GitRemote, GitRun, GitSource, GitState,
@@ -111,6 +114,7 @@ pub use outputs::{
     BadOutputs, MAX_OUTPUT_BYTES, MAX_OUTPUTS, Outputs, output_variable, variable_part,
 };
 pub use panel::{OpenIdAccount, PanelLogin, PanelSite};
+pub use phrase::Phrase;
 pub use plugin::{Plugin, PluginApproval, PluginKind};
 pub use pod::{ChartEvent, Companion, CompanionRole, Pod, PodMount, PodVolume};
 pub use policy::{MAX_PREEMPTED, Policy, Preempted};
@@ -126,8 +130,7 @@ pub use quota::{Excess, Quota, QuotaOf, Usage, share};
 pub use rebalancing::Rebalancing;
 pub use report::{
     Claim, Endpoint, ExitReport, Facts, FailedUpdate, Health, MAX_HISTORY, MAX_LAST_WORDS,
-    MAX_LAST_WORDS_BYTES, NodeRegister, NodeReport, Phase, PhaseChange, RETRIED_UPDATE, Trial,
-    Version,
+    MAX_LAST_WORDS_BYTES, NodeRegister, NodeReport, Phase, PhaseChange, Trial, Version,
 };
 pub use resources::Resources;
 pub use spec::{

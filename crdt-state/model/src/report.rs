@@ -40,6 +40,8 @@ pub struct NodeReport {
     /// Not enforced to be unique.
     pub name: String,
     pub dunlin_version: String,
+    /// Read it with [`Self::supports`]. Zero from releases that report none.
+    pub feature_level: u32,
     /// The node's membership address; the control plane listens on the next port.
     pub address: Option<SocketAddr>,
     pub facts: Facts,
@@ -51,7 +53,7 @@ pub struct NodeReport {
     pub runtimes: Vec<String>,
     /// Whether the disk accepts writes; a node that cannot write takes no new work.
     pub disk_ok: bool,
-    /// Whether its release knows queues, gangs and the parameters of runs.
+    /// Shows [`super::Feature::Queues`] to releases that read no feature level.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub queues: bool,
     pub claims: Vec<Claim>,
@@ -217,10 +219,6 @@ pub struct Claim {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expected: Option<Arc<super::DailyUse>>,
 }
-
-/// Prefix of a claim's message when the old replica keeps running because its update hit a transient failure. Commands
-/// that wait for the update look for this prefix.
-pub const RETRIED_UPDATE: &str = "the old version runs on, and the update is tried again";
 
 /// An update that failed before it stopped the old replica.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::document::Document;
 use super::keys::{Aspect, Key};
 use super::register::{Register, Stamp, newest};
-use crate::model::ServiceKey;
+use crate::model::{Phrase, ServiceKey};
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct HistoryEntry {
@@ -185,7 +185,7 @@ fn summary(aspect: Aspect, register: &Register, base: Option<&Register>) -> Stri
     match (aspect, &register.value) {
         (Aspect::Scale, Value::Number(n)) if n.as_u64() == Some(1) => "1 replica".to_owned(),
         (Aspect::Scale, Value::Number(n)) => format!("{n} replicas"),
-        (Aspect::Image, Value::String(image)) if image.is_empty() => "no image".to_owned(),
+        (Aspect::Image, Value::String(image)) if image.is_empty() => Phrase::NoImage.to_string(),
         (Aspect::Image, Value::String(image)) => {
             format!("image {}", image.chars().take(200).collect::<String>())
         }

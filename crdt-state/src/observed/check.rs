@@ -283,6 +283,7 @@ pub(super) fn host_of(report: &NodeReport) -> NodeReport {
     NodeReport {
         name: report.name.clone(),
         dunlin_version: report.dunlin_version.clone(),
+        feature_level: report.feature_level,
         address: report.address,
         facts: report.facts.clone(),
         labels: report.labels.clone(),

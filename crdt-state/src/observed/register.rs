@@ -402,6 +402,7 @@ fn same_host(a: &NodeReport, b: &NodeReport) -> bool {
     let NodeReport {
         name,
         dunlin_version,
+        feature_level,
         address,
         facts,
         labels,
@@ -429,6 +430,7 @@ fn same_host(a: &NodeReport, b: &NodeReport) -> bool {
     } = a;
     *name == b.name
         && *dunlin_version == b.dunlin_version
+        && *feature_level == b.feature_level
         && *address == b.address
         && *facts == b.facts
         && *labels == b.labels

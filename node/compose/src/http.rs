@@ -262,11 +262,7 @@ fn said(spec: &ServiceSpec, middlewares: &Middlewares) -> Said {
     let mut said = traefik::routes(&spec.labels, middlewares);
     said.choose(lowest);
     // A route that is private in one proxy's settings must not become public through another proxy's settings.
-    let is_left_out = said
-        .notes
-        .iter()
-        .any(|note| note.starts_with(traefik::ROUTER));
-    if said.routes.is_empty() && !is_left_out {
+    if said.routes.is_empty() && !said.has_faulty_router {
         let mut variables = virtual_host::routes(&spec.environment, &spec.labels);
         variables.choose(lowest.map(|_| 80));
         said.routes = variables.routes;
@@ -280,6 +276,8 @@ fn said(spec: &ServiceSpec, middlewares: &Middlewares) -> Said {
 struct Said {
     routes: Vec<Ranked>,
     notes: Vec<String>,
+    /// Whether a router of Traefik was left out, in whole or in part.
+    has_faulty_router: bool,
 }
 
 impl Said {

@@ -28,7 +28,8 @@ use std::sync::Arc;
 
 use dunlin_state::desired::Desired;
 use dunlin_state::model::{
-    Claim, DailyUse, HeldVolume, NodeId, NodeRegister, NodeReport, Phase, ServiceKey, Slot, SlotId,
+    Claim, DailyUse, Feature, HeldVolume, NodeId, NodeRegister, NodeReport, Phase, ServiceKey,
+    Slot, SlotId,
 };
 
 use filter::Filter;
@@ -301,14 +302,6 @@ impl Cluster {
             .any(|node| self.health(*node).holds_claims())
     }
 
-    /// Nodes of releases without queues, also those that may return.
-    pub(crate) fn earlier(&self) -> impl Iterator<Item = NodeId> {
-        self.earlier
-            .iter()
-            .copied()
-            .filter(|node| self.health(*node) != NodeHealth::Left)
-    }
-
     pub(crate) fn knows_use(&self) -> bool {
         self.knows_use
     }
@@ -437,7 +430,7 @@ impl Cluster {
     ) -> RegisterChange {
         let node = register.node;
         self.missing.remove(&node);
-        match register.report.queues {
+        match register.report.supports(Feature::Queues) {
             true => self.earlier.remove(&node),
             false => self.earlier.insert(node),
         };

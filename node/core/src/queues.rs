@@ -13,7 +13,7 @@ mod room;
 use std::collections::BTreeMap;
 
 use dunlin_state::desired::{Command, Service, Setting, TrustCommand};
-use dunlin_state::model::{Amounts, Availability, QueuePlace, QueueStatus, ServiceKey};
+use dunlin_state::model::{Amounts, Availability, Phrase, QueuePlace, QueueStatus, ServiceKey};
 
 pub(crate) use dispatcher::Dispatcher;
 
@@ -22,10 +22,15 @@ use crate::cluster::ClusterView;
 use crate::cluster::liveness::NodeHealth;
 use crate::placement::{NodeView, Shares, job_of, marginal_scores};
 
-const REFUSED: &str = "no node takes it now";
+const NEVER: Phrase<'_> = Phrase::NeverStarts;
 
 /// Every queue that has settings or work.
 pub(crate) fn status(view: &ClusterView) -> Vec<QueueStatus> {
+    survey(view, |_| {})
+}
+
+/// For each queue that has settings or work: the requests that have no run yet.
+fn held_back(view: &ClusterView) -> BTreeMap<&str, i64> {
     let desired = &*view.desired;
     let mut held_back: BTreeMap<&str, i64> = desired
         .trust
@@ -53,6 +58,12 @@ pub(crate) fn status(view: &ClusterView) -> Vec<QueueStatus> {
             }
         };
     }
+    held_back
+}
+
+/// As [`status`]. Calls `refused` for each service that waits only because no node takes it.
+fn survey(view: &ClusterView, mut refused: impl FnMut(&ServiceKey)) -> Vec<QueueStatus> {
+    let held_back = held_back(view);
     if held_back.is_empty() {
         return Vec::new();
     }
@@ -76,6 +87,10 @@ pub(crate) fn status(view: &ClusterView) -> Vec<QueueStatus> {
             let never = too_large
                 .entry(job_of(key, service))
                 .or_insert_with(|| never_fits(key, service, view));
+            if never.is_none() && view.cluster.has_queues() && matches!(obstacle, Obstacle::Refused)
+            {
+                refused(key);
+            }
             let reason = never.clone().unwrap_or_else(|| reason(obstacle, key, view));
             QueuePlace {
                 service: key.clone(),
@@ -111,7 +126,7 @@ fn reason(obstacle: Obstacle, key: &ServiceKey, view: &ClusterView) -> String {
             format!("it gets the room that becomes free on {}", view.name(node))
         }
         Obstacle::Room => "it waits for room".to_owned(),
-        Obstacle::Refused => format!("{REFUSED}; `dunlin explain {key}` says why"),
+        Obstacle::Refused => format!("no node takes it now; `dunlin explain {key}` says why"),
     }
 }
 
@@ -122,7 +137,8 @@ pub(crate) fn explain(key: &ServiceKey, view: &ClusterView) -> Option<String> {
     if !service.is_job() && view.cluster.watch(key)?.vacant().is_empty() {
         return None;
     }
-    let queue = status(view)
+    let mut is_refused = false;
+    let queue = survey(view, |refused| is_refused |= refused == key)
         .into_iter()
         .find(|queue| queue.name == service.queue(key, &view.desired))?;
     queue
@@ -132,7 +148,7 @@ pub(crate) fn explain(key: &ServiceKey, view: &ClusterView) -> Option<String> {
             Some(run) if run.job == *key => {
                 Some(format!("its run {} has {}", run.id, queue.describe(place)))
             }
-            _ => (place.service == *key && !place.reason.starts_with(REFUSED))
+            _ => (place.service == *key && !is_refused)
                 .then(|| format!("it has {}", queue.describe(place))),
         })
 }
@@ -158,7 +174,7 @@ pub(crate) fn never_fits(
         .unwrap_or_default();
     if let Some(resource) = Amounts::of(spec).times(size as usize).exceeds(max) {
         return Some(format!(
-            "it can never start: it needs more {resource} than the maximum of queue {queue}"
+            "it {NEVER}: it needs more {resource} than the maximum of queue {queue}"
         ));
     }
     let (mut room, mut refusal) = (0, None);
@@ -190,8 +206,12 @@ pub(crate) fn never_fits(
     }
     let knows_all = view.cluster.is_complete() && view.isolation.absent.is_empty();
     knows_all.then(|| match refusal {
-        Some(refusal) if room == 0 => format!("it can never start: no node could run it even if it were empty ({refusal})"),
-        _ => format!("it can never start: all nodes together have room for {room} of the {size} members of its gang"),
+        Some(refusal) if room == 0 => {
+            format!("it {NEVER}: no node could run it even if it were empty ({refusal})")
+        }
+        _ => format!(
+            "it {NEVER}: all nodes together have room for {room} of the {size} members of its gang"
+        ),
     })
 }
 

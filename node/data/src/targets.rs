@@ -205,7 +205,7 @@ pub(crate) fn addresses(engine: &Engine) -> BTreeMap<String, String> {
         .collect()
 }
 
-pub(crate) fn has_left(engine: &Engine, node: NodeId) -> bool {
+fn has_left(engine: &Engine, node: NodeId) -> bool {
     engine.health(node) == NodeHealth::Left
         || engine
             .desired()
@@ -366,6 +366,18 @@ impl Backups {
         open: fn(&Address, &Access, &Network) -> Result<Repository, Fault>,
         act: impl FnOnce(Repository) -> Result<T, Fault> + Send + 'static,
     ) -> Result<T, ErrorBody> {
+        let done = self.try_run(target, is_long, open, act).await?;
+        done.map_err(|fault| explain(&fault))
+    }
+
+    /// As [`Self::run`], for a caller that tells the repository's faults apart.
+    pub(crate) async fn try_run<T: Send + 'static>(
+        &self,
+        target: &Target,
+        is_long: bool,
+        open: fn(&Address, &Access, &Network) -> Result<Repository, Fault>,
+        act: impl FnOnce(Repository) -> Result<T, Fault> + Send + 'static,
+    ) -> Result<Result<T, Fault>, ErrorBody> {
         let failed = |error: &dyn std::fmt::Display| {
             ErrorBody::new(
                 ErrorCode::Refused,
@@ -387,8 +399,7 @@ impl Backups {
             let _turn = turn;
             act(open(&address, &access, &network)?)
         });
-        let done = work.await.map_err(|panic| failed(&panic))?;
-        done.map_err(|fault| explain(&fault))
+        work.await.map_err(|panic| failed(&panic))
     }
 
     fn network(&self, target: &Target, patient: bool) -> Network {

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use dunlin_api::{KnownService, Snapshot};
 use dunlin_compose::Project;
-use dunlin_state::model::{ContainerOptions, Pod};
+use dunlin_state::model::Feature;
 
 use crate::Refusal;
 
@@ -22,12 +22,7 @@ pub(crate) fn with_parts<'s>(
         return Ok(whole);
     }
     for node in snapshot.nodes.iter().filter(|node| node.this) {
-        let generation = node
-            .facts
-            .devices
-            .get(ContainerOptions::FACT)
-            .map(ToString::to_string);
-        if !Pod::constraint().holds(generation.as_deref()) {
+        if !node.facts.show(Feature::Pods) {
             return Err(Refusal::new(format!(
                 "{} runs a release without pods; nothing was changed",
                 node.name

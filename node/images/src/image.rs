@@ -21,7 +21,7 @@ use dunlin_runtime::{
     BorrowedImage, ImageDescription, ImageNotLent, ImagePeers, ImagePiles, LentImage,
     RegistryAccess, SharedImage,
 };
-use dunlin_state::model::{Facts, ImageRef, NodeId, NodeRegister, ServiceSpec, SlotId};
+use dunlin_state::model::{Facts, Feature, NodeId, NodeRegister, ServiceSpec, SlotId};
 use futures::StreamExt as _;
 use futures::future::{BoxFuture, FutureExt as _};
 use futures::stream::{self, BoxStream};
@@ -522,7 +522,7 @@ pub(crate) fn lenders(engine: &Engine) -> impl Iterator<Item = &Arc<NodeRegister
     engine.observed().filter(move |register| {
         let facts = &register.report.facts;
         register.node != me
-            && facts.devices.contains_key(ImageRef::FACT)
+            && register.report.supports(Feature::SharedImages)
             && facts.engine.is_some()
             && engine.health(register.node) == NodeHealth::Alive
     })

@@ -11,7 +11,7 @@ use dunlin_base::{Answer, ByteStream, Call, Caller, Failure, Upload};
 use dunlin_core::engine::Engine;
 use dunlin_core::images::tags::pushed;
 use dunlin_runtime::{FoundImage, LoginVerdict as Verdict, LookAtImage, RuntimesHandle};
-use dunlin_state::model::ImageRef;
+use dunlin_state::model::{Feature, ImageRef};
 use futures::{FutureExt as _, StreamExt as _, stream};
 
 use crate::image::may_be_elsewhere;
@@ -104,10 +104,9 @@ fn are_alike(engine: &Engine) -> bool {
 
 /// Whether all nodes find images by content digest. Older releases use their container engine's image ids.
 fn all_find_by_content(engine: &Engine) -> bool {
-    let mut facts = engine.observed().map(|register| &register.report.facts);
-    facts.all(|facts| {
-        let known = facts.devices.get(ImageRef::FACT);
-        known.is_none_or(|known| *known >= ImageRef::GENERATION)
+    let mut reports = engine.observed().map(|register| &register.report);
+    reports.all(|report| {
+        report.supports(Feature::ImagesByContent) || !report.supports(Feature::SharedImages)
     })
 }
 

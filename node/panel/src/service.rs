@@ -4,7 +4,7 @@ use dunlin_api::{
     Explanation, HistoryEntry, HttpProxyRoute, Level, LogRecord, Replica, RevisionEntry,
     ServiceDetail, ServiceVerdict, StatsRecord, Verdict,
 };
-use dunlin_model::{Mode, Phase, ProjectKey, Slot};
+use dunlin_model::{Mode, Phase, Phrase, ProjectKey, Slot};
 use maud::{Markup, html};
 
 use crate::attention::details;
@@ -437,7 +437,7 @@ fn headline(changes: &[HistoryEntry]) -> Markup {
     let what = changes
         .iter()
         .filter_map(|change| match change.aspect.as_str() {
-            "image" if change.summary == "no image" => None,
+            "image" if Phrase::NoImage.is_in(&change.summary) => None,
             "image" => Some(words::plain(spec::short_digest(&change.summary)).into_owned()),
             _ => Some(words::plain(&change.summary).into_owned()),
         });

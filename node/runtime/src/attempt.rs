@@ -160,18 +160,19 @@ impl Attempt {
     }
 
     async fn not_started(&self, error: StartError) -> Option<Ending> {
-        match error {
-            StartError::Cancelled => Some(Ending::Lost),
-            StartError::Failed { reason, permanent } => {
-                self.send(RuntimeEvent::StartFailed {
-                    id: self.id.clone(),
-                    reason,
-                    permanent,
-                })
-                .await;
-                None
-            }
-        }
+        let (reason, permanent, of_program) = match error {
+            StartError::Cancelled => return Some(Ending::Lost),
+            StartError::Failed { reason, permanent } => (reason, permanent, false),
+            StartError::Init(reason) => (reason, false, true),
+        };
+        self.send(RuntimeEvent::StartFailed {
+            id: self.id.clone(),
+            reason,
+            permanent,
+            of_program,
+        })
+        .await;
+        None
     }
 
     async fn watch(

@@ -186,6 +186,9 @@ enum StartError {
         /// Whether trying the same again on this node is pointless.
         permanent: bool,
     },
+    /// An init container has run and failed. The text quotes its output.
+    #[error("{0}")]
+    Init(String),
     #[error("it was asked to stop before it had started")]
     Cancelled,
 }

@@ -131,7 +131,7 @@ impl Shared {
 pub(super) fn prepared(workload: &Workload, result: Result<(), StartError>) -> RuntimeEvent {
     let result = result.map_err(|error| match error {
         StartError::Failed { reason, permanent } => Obstacle { reason, permanent },
-        StartError::Cancelled => Obstacle {
+        StartError::Init(_) | StartError::Cancelled => Obstacle {
             reason: error.to_string(),
             permanent: false,
         },

@@ -15,7 +15,7 @@ use axum::routing::post;
 use data_encoding::HEXLOWER_PERMISSIVE;
 use dunlin_services::Services;
 use dunlin_services::tags::{CALL, Looked, declared, look_now};
-use dunlin_state::model::{GitRecord, PanelSite, Parameters, ProjectKey, ServiceKey};
+use dunlin_state::model::{GitRecord, PanelSite, Parameters, Phrase, ProjectKey, ServiceKey};
 use futures::TryStreamExt as _;
 use hmac::{Hmac, KeyInit as _, Mac as _};
 
@@ -224,10 +224,10 @@ fn proof((headers, given): (&HeaderMap, &str), secret: &[u8]) -> Option<Proof> {
 /// event gets the same author. Scripts may call as often as they like.
 fn author(caller: &str, body: blake3::Hash) -> String {
     match caller {
-        SCRIPT => format!("webhook of {caller}"),
+        SCRIPT => format!("{}{caller}", Phrase::Webhook),
         _ => {
             let call = body.to_hex();
-            format!("webhook of {caller}{CALL}{}", &call[..16])
+            format!("{}{caller}{CALL}{}", Phrase::Webhook, &call[..16])
         }
     }
 }

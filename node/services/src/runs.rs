@@ -8,7 +8,7 @@ use dunlin_base::{Answer, Call, Caller, Failure};
 use dunlin_core::engine::Engine;
 use dunlin_core::services::workflow::{Requests, Submission, Workflow};
 use dunlin_state::desired::{ASKS_PER_CHANGE, Command, Rejection};
-use dunlin_state::model::{RunId, ServiceKey};
+use dunlin_state::model::{Feature, RunId, ServiceKey};
 
 use crate::Services;
 use crate::jobs::{Reader, run_named};
@@ -188,7 +188,7 @@ fn commands(requests: Requests, run: &RunId) -> Vec<Command> {
 
 /// Earlier releases read the number of a run as a time.
 fn first_number(engine: &Engine) -> u64 {
-    match engine.earlier_node() {
+    match engine.node_without(Feature::Queues) {
         Some(_) => wall_millis(),
         None => RunId::first_number(wall_millis(), getrandom::u64().unwrap_or_default()),
     }

@@ -17,7 +17,7 @@ use dunlin_core::images::choice::Choice;
 use dunlin_core::images::tags::{TagQuery, hindrance, poller};
 use dunlin_images::updates::{Newest, decide, resolve};
 use dunlin_state::desired::{Ask, AuditRecord, Command, Rejection, RolloutChange, Service};
-use dunlin_state::model::{ImageRef, Parameters, ServiceKey, ServiceSpec};
+use dunlin_state::model::{Feature, ImageRef, Parameters, ServiceKey, ServiceSpec};
 use tokio::io::AsyncWriteExt as _;
 use tokio::time::timeout;
 
@@ -129,7 +129,10 @@ pub async fn declared(
             parameters,
             ..Ask::default()
         };
-        if let Some(node) = engine.earlier_node().filter(|_| !ask.is_plain()) {
+        if let Some(node) = engine
+            .node_without(Feature::Queues)
+            .filter(|_| !ask.is_plain())
+        {
             return Err(Rejection::BadRun {
                 service: key,
                 why: format!("{node} is of an earlier release, which knows no parameters"),

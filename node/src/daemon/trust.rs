@@ -445,4 +445,22 @@ mod tests {
         let transient = "this node has not been let in itself yet";
         assert!(!is_final(transient, Some(member), &[member]));
     }
+
+    #[test]
+    fn final_refusals_keep_their_released_words() {
+        use dunlin_trust::{ClusterId, Refusal};
+
+        let member = SocketAddr::from(([10, 0, 0, 1], 7400));
+        for (refusal, expected) in [
+            (Refusal::ForeignTicket(ClusterId([1; 16])), true),
+            (Refusal::BadProof, true),
+            (Refusal::ExpiredTicket(1), true),
+            (Refusal::RevokedTicket, true),
+            (Refusal::UsedUp(1), true),
+            (Refusal::UnknownTicket, false),
+        ] {
+            let text = refusal.to_string();
+            assert_eq!(is_final(&text, Some(member), &[member]), expected, "{text}");
+        }
+    }
 }

@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_state::desired::Service;
 use dunlin_state::model::{
-    Claim, Health, Mode, NodeId, Phase, RunId, ServiceKey, ServiceSpec, Slot, SlotId, VipRange,
+    Claim, Health, Mode, NodeId, Phase, Phrase, RunId, ServiceKey, ServiceSpec, Slot, SlotId,
+    VipRange,
 };
 use serde_json::{Value, json};
 
@@ -106,10 +107,7 @@ impl<'a> Task<'a> {
     }
 
     fn ended(self, exit: Option<i32>, message: Option<&String>) -> Self {
-        let (state, error) = match (
-            exit,
-            message.filter(|text| !text.starts_with("exited with")),
-        ) {
+        let (state, error) = match (exit, message.filter(|text| !Phrase::Exited.is_in(text))) {
             (Some(0), None) => ("complete", None),
             (Some(code), None) => ("failed", Some(format!("task: non-zero exit ({code})"))),
             (_, message) => ("failed", message.cloned()),

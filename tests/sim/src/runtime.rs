@@ -452,6 +452,7 @@ impl Runtime {
                     id,
                     reason,
                     permanent: true,
+                    of_program: false,
                 },
             ));
             return answers;
@@ -464,6 +465,7 @@ impl Runtime {
                     id,
                     reason,
                     permanent: false,
+                    of_program: false,
                 },
             ));
             return answers;

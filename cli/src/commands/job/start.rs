@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::Args;
 use dunlin_api::{Exit, GraphQuery, JobQuery, JobRun, RunResponse, SubmitRequest, Submitted};
 use dunlin_state::desired::{MAX_ASKS, Outcome};
-use dunlin_state::model::ServiceKey;
+use dunlin_state::model::{Phrase, ServiceKey};
 
 use super::graph::GraphArgs;
 use super::{complete, one, page, parameters, state};
@@ -16,8 +16,6 @@ use crate::words::{self, Since};
 
 /// The interval of polling for a run's end; a user would not notice a shorter one.
 const LOOK_EVERY: Duration = Duration::from_millis(300);
-/// In the reason of a run that would not fit into the empty cluster.
-const NEVER: &str = "can never start";
 /// The largest matrix needs hundreds of writes to the node's disk.
 const SUBMISSION: Duration = Duration::from_secs(600);
 
@@ -199,7 +197,7 @@ async fn follow(
         for (job, runs) in &mut open {
             let (next, reason) = next_ended(job, runs, context).await?;
             if let Some(reason) =
-                reason.filter(|reason| reason.contains(NEVER) && warned.insert(*job))
+                reason.filter(|reason| Phrase::NeverStarts.is_in(reason) && warned.insert(*job))
             {
                 let job = context.display(job);
                 context.out.note(format!("{job}: {reason}; it waits for a change of the cluster, or for `dunlin stop {job}`"))?;

@@ -6,7 +6,7 @@ use data_encoding::BASE64;
 use dunlin_api::tls::{Presented, Proof};
 use dunlin_api::{ErrorCode, ExecFrame, Right};
 use dunlin_core::engine::Engine;
-use dunlin_state::model::{ItemKey, NodeId, PanelSite, ServiceKey};
+use dunlin_state::model::{ItemKey, NodeId, PanelSite, Phrase, ServiceKey};
 use dunlin_trust::{Chain, Credential, PublicKey, Role};
 use tokio::io::AsyncWriteExt as _;
 
@@ -87,7 +87,7 @@ fn webhook(
     author: String,
     has_secret: impl Fn(&ItemKey) -> bool,
 ) -> Answer<Caller> {
-    if author.starts_with("webhook of ")
+    if Phrase::Webhook.is_in(&author)
         && PanelSite::webhook(&service).is_ok_and(|key| has_secret(&key))
     {
         return Ok(Caller::image_trigger(service, author));

@@ -6,7 +6,7 @@ use dunlin_api::{JobRun, JobSummary};
 use dunlin_core::engine::Engine;
 use dunlin_core::services::scheduled_at;
 use dunlin_state::desired::{Outcome, RunState, Service};
-use dunlin_state::model::{Mode, Outputs, Phase, RunId, ServiceKey};
+use dunlin_state::model::{Feature, Mode, Outputs, Phase, RunId, ServiceKey};
 use dunlin_state::timetable::Timetable;
 
 use crate::clock::wall_millis;
@@ -84,7 +84,7 @@ pub fn impossible_gang(engine: &Engine, key: &ServiceKey) -> Option<String> {
     };
     job.gang.then(|| {
         engine
-            .earlier_node()
+            .node_without(Feature::Queues)
             .map(earlier)
             .or_else(|| engine.never_fits(key))
     })?

@@ -13,8 +13,7 @@ pub(crate) fn halted(service: &Service) -> Option<String> {
 /// Whether a rollout is paused because replicas failed, and not by a user.
 pub fn has_failed(service: &Service) -> bool {
     let rollout = &service.rollout;
-    let reason = rollout.reason.as_deref();
-    rollout.paused && reason.is_some_and(|reason| !reason.starts_with(BY))
+    rollout.paused && rollout.failure().is_some()
 }
 
 pub(crate) fn undone(service: &Service) -> Option<String> {
@@ -24,8 +23,7 @@ pub(crate) fn undone(service: &Service) -> Option<String> {
 
 /// Describes an automatic rollback. A rollback that a user requested is not reported.
 pub(crate) fn fell_back(service: &Service) -> Option<String> {
-    let reason = service.rollout.reason.as_deref();
-    let wanted = reason.is_some_and(|reason| reason.starts_with(BY));
+    let wanted = service.rollout.reason.is_some() && service.rollout.failure().is_none();
     undone(service).filter(|_| !wanted)
 }
 

@@ -127,6 +127,7 @@ pub(super) fn routes(labels: &BTreeMap<String, String>, middlewares: &Middleware
             Ok(router) => routers.push(router),
             Err(reason) => notes.push(format!("{LEFT_OUT}: {reason}")),
         }
+        said.has_faulty_router |= !notes.is_empty();
         let notes = notes.into_iter();
         let notes = notes.map(|note| format!("{ROUTER} '{name}': {note}"));
         said.notes.extend(notes);

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use dunlin_state::model::{
-    Finding, Impact, ItemKey, NodeId, Notice, NoticeStage, Receiver, ServiceKey,
+    Finding, Impact, ItemKey, NodeId, Notice, NoticeStage, Phrase, Receiver, ServiceKey,
 };
 use dunlin_trust::PublicKey;
 
@@ -283,7 +283,9 @@ fn closing(notice: &Notice, view: &ClusterView) -> Option<String> {
         let node = subject.parse::<NodeId>().ok()?;
         if has_left(node, view) {
             // Its register, and so its name, may be gone.
-            let node = notice.text.split(" does not answer").next()?;
+            let (node, _) = Phrase::NodeLost
+                .around(&notice.text)
+                .unwrap_or((&notice.text, ""));
             return Some(format!("{node} is no longer a member"));
         }
         return (view.cluster.health(node) == NodeHealth::Alive).then(|| notice.text.clone());

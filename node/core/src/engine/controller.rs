@@ -18,7 +18,7 @@ use std::sync::Arc;
 use dunlin_state::Now;
 use dunlin_state::desired::Desired;
 use dunlin_state::model::{
-    Claim, HeldVolume, Mode, NodeId, NodeRegister, NodeReport, Notice, ServiceKey, Version,
+    Claim, Feature, HeldVolume, Mode, NodeId, NodeRegister, NodeReport, Notice, ServiceKey, Version,
 };
 use dunlin_trust::PublicKey;
 
@@ -564,6 +564,7 @@ fn host(config: &NodeConfig, now: Now) -> NodeReport {
         nominees: BTreeMap::new(),
         name: config.name.clone(),
         dunlin_version: config.dunlin_version.clone(),
+        feature_level: Feature::LEVEL,
         address: Some(config.member.address),
         facts: config.facts.clone(),
         labels: config.labels.clone(),

@@ -7,7 +7,7 @@ use dunlin_gossip::membership::{self, MemberEvent};
 use dunlin_gossip::{overlay, replication};
 use dunlin_state::Now;
 use dunlin_state::desired::{Command, Rejection, Rules};
-use dunlin_state::model::{ClosedPort, Load, NodeId, ServiceKey, StandbyCopy};
+use dunlin_state::model::{ClosedPort, Feature, Load, NodeId, Phrase, ServiceKey, StandbyCopy};
 
 use super::{Engine, FORGET_GONE_MS, FORGET_LEFT_MS, OWN_PERSIST, STALL_MS, note};
 use crate::cluster::liveness::NodeHealth;
@@ -282,9 +282,8 @@ impl Engine {
         author: String,
         out: &mut Vec<Effect>,
     ) {
-        if let Some((node, what)) = self
-            .earlier_node()
-            .zip(commands.iter().find_map(queues::needs_release))
+        if let Some(what) = commands.iter().find_map(queues::needs_release)
+            && let Some(node) = self.node_without(Feature::Queues)
         {
             let result = Err(Rejection::EarlierRelease { node, what });
             return out.push(Effect::Proposed { id, result });
@@ -475,7 +474,7 @@ impl Engine {
         out.push(note(
             node,
             true,
-            format!("node {name} was removed from the cluster"),
+            format!("{}{name} was removed from the cluster", Phrase::NodeEvent),
         ));
         self.changed.members = true;
         self.changed.observed = true;

@@ -7,7 +7,7 @@ use dunlin_gossip::membership::MemberEvent;
 use dunlin_gossip::replication::ProposalId;
 use dunlin_gossip::{membership, overlay, replication};
 use dunlin_state::desired::{Command, Rejection};
-use dunlin_state::model::{NodeId, NodeRegister};
+use dunlin_state::model::{NodeId, NodeRegister, Phrase};
 
 use super::OWN_PROPOSAL;
 use super::{Engine, MAX_PEERS, PEERS_INTERVAL_MS, note, warning};
@@ -271,10 +271,14 @@ impl Engine {
         let register = self.replication.observed().get(node);
         let name = register.map_or_else(|| node.short(), |r| r.report.name.clone());
         match health {
-            NodeHealth::Alive => note(node, false, format!("node {name} is alive")),
-            NodeHealth::Suspect => note(node, true, format!("node {name} misses its probes")),
-            NodeHealth::Gone => note(node, true, format!("node {name} is gone")),
-            NodeHealth::Left => note(node, false, format!("node {name} has left")),
+            NodeHealth::Alive => note(node, false, format!("{}{name} is alive", Phrase::NodeEvent)),
+            NodeHealth::Suspect => note(
+                node,
+                true,
+                format!("{}{name} misses its probes", Phrase::NodeEvent),
+            ),
+            NodeHealth::Gone => note(node, true, format!("{}{name} is gone", Phrase::NodeEvent)),
+            NodeHealth::Left => note(node, false, format!("{}{name} has left", Phrase::NodeEvent)),
         }
     }
 

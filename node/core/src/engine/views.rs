@@ -12,8 +12,8 @@ use dunlin_state::desired::{
     Removed, Service, ServiceVersion,
 };
 use dunlin_state::model::{
-    BackupPolicy, ClusterStatus, ItemKey, NodeId, NodeRegister, NodeReport, Phase, PortProblem,
-    QueueStatus, ScaleDecision, ServiceKey, ServiceSpec, SlotId, VolumeId,
+    BackupPolicy, ClusterStatus, Feature, ItemKey, NodeId, NodeRegister, NodeReport, Phase,
+    PortProblem, QueueStatus, ScaleDecision, ServiceKey, ServiceSpec, SlotId, VolumeId,
 };
 use dunlin_state::route::RouteTable;
 use dunlin_trust::Credential;
@@ -283,9 +283,9 @@ impl Engine {
         self.controller.never_fits(job)
     }
 
-    /// The name of a member whose release has no queues.
-    pub fn earlier_node(&self) -> Option<String> {
-        self.controller.earlier_node()
+    /// The name of a member whose release lacks the feature.
+    pub fn node_without(&self, feature: Feature) -> Option<String> {
+        self.controller.node_without(feature)
     }
 
     pub fn rebalance_forecast(&self) -> Forecast {

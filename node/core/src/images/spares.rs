@@ -3,7 +3,9 @@
 //! If that host is lost while the registry is down or rejects the credentials, the service can still start elsewhere.
 //! Every node derives the spare's location from shared state, so no messages are needed.
 
-use dunlin_state::model::{ImageRef, NodeId, NodeRegister, Phase, RuntimeKind, ServiceKey, SlotId};
+use dunlin_state::model::{
+    Feature, ImageRef, NodeId, NodeRegister, Phase, RuntimeKind, ServiceKey, SlotId,
+};
 
 use super::rendezvous;
 use crate::engine::Engine;
@@ -58,7 +60,7 @@ pub fn spare(engine: &Engine, service: &ServiceKey) -> Option<NodeId> {
         let facts = &register.report.facts;
         register.node != holder
             && facts.engine.is_some()
-            && facts.devices.contains_key(ImageRef::FACT)
+            && register.report.supports(Feature::SharedImages)
             && platform(register) == needed
     });
     rendezvous(&service.to_string(), others.map(|other| other.node))

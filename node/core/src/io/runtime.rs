@@ -208,6 +208,8 @@ pub enum RuntimeEvent {
         /// Whether retrying on this node is pointless (no such image, no such program), so that the slot should go to
         /// another node.
         permanent: bool,
+        /// Whether the reason quotes a program of the replica, and so says nothing about the host.
+        of_program: bool,
     },
     Exited {
         id: WorkloadId,

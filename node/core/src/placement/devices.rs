@@ -120,20 +120,42 @@ pub(super) fn fix(constraint: &Constraint) -> Option<&'static str> {
     })
 }
 
-/// Rewords such a description for the case that no node qualifies: `no node has an NVIDIA GPU`.
-pub(crate) fn nowhere(reason: &str) -> Option<String> {
-    let what = reason.strip_prefix("has no ")?;
-    let article = match what {
-        "NVIDIA GPU" | "AMD GPU" => "an ",
-        path if path.starts_with('/') => "",
+/// Describes a missing device for the case that no node qualifies: `no node has an NVIDIA GPU`.
+pub(crate) fn nowhere(reason: &Reason) -> Option<String> {
+    let Reason::Constraint { constraint, actual } = reason else {
+        return None;
+    };
+    let has_none = constraint.op() == ConstraintOp::AtLeast && actual.as_deref() == Some("0");
+    let what = match constraint.device().filter(|_| has_none)? {
+        "nvidia" => "an NVIDIA GPU",
+        "amd" => "an AMD GPU",
+        path if path.starts_with('/') => path,
         _ => return None,
     };
-    Some(format!("no node has {article}{what}"))
+    Some(format!("no node has {what}"))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_an_absent_device_is_nowhere() {
+        for (device, has, expected) in [
+            ("nvidia", "0", Some("no node has an NVIDIA GPU")),
+            ("amd", "0", Some("no node has an AMD GPU")),
+            ("/dev/kvm", "0", Some("no node has /dev/kvm")),
+            ("nvidia", "1", None),
+            (ContainerOptions::FACT, "0", None),
+        ] {
+            let key = format!("{}{device}", Constraint::DEVICE_PREFIX);
+            let reason = Reason::Constraint {
+                constraint: Constraint::new(key, ConstraintOp::AtLeast, "2"),
+                actual: Some(has.to_owned()),
+            };
+            assert_eq!(nowhere(&reason).as_deref(), expected);
+        }
+    }
 
     #[test]
     fn constraints_that_no_user_wrote_ask_for_an_upgrade() {

@@ -59,12 +59,14 @@ impl Reconciler {
             }
             RuntimeEvent::StartFailed {
                 id,
-                reason,
+                reason: why,
                 permanent,
+                of_program,
             } => {
                 let random = self.shared.random();
                 if let Some((replica, mut around)) = self.current(&id, view, now, out) {
-                    let next = replica.on_start_failed(&reason, permanent, random, &mut around);
+                    let next =
+                        replica.on_start_failed(&why, permanent, of_program, random, &mut around);
                     self.go_on(&id.slot, next, view, now, out);
                 }
             }

@@ -4,7 +4,9 @@
 //! due comes before it. Moves that have begun come first, then drains, then updates; then the names decide.
 
 use dunlin_state::desired::Service;
-use dunlin_state::model::{Availability, Claim, NodeId, Phase, ServiceKey, Slot, SlotId, Trial};
+use dunlin_state::model::{
+    Availability, Claim, NodeId, Phase, Phrase, ServiceKey, Slot, SlotId, Trial,
+};
 
 use crate::cluster::liveness::NodeHealth;
 use crate::cluster::{ClusterView, quorum};
@@ -12,7 +14,7 @@ use crate::placement::{NodeView, Verdict, judge};
 use crate::services::depend::Gate;
 
 /// Begins the message of a claim that waits.
-pub(super) const WAITS: &str = "waits for its quorum";
+const WAITS: Phrase<'_> = Phrase::AwaitsQuorum;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Disruption {

@@ -14,8 +14,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_state::Now;
 use dunlin_state::model::{
-    BackupMark, Cause, ContainerOptions, Given, HeldVolume, Lineage, MAX_VOLUMES, NodeId,
-    NodeReport, ServiceKey, ServiceSpec, Slot, SlotId, VolumeId,
+    BackupMark, Cause, Feature, Given, HeldVolume, Lineage, MAX_VOLUMES, NodeId, ServiceKey,
+    ServiceSpec, Slot, SlotId, VolumeId,
 };
 
 use super::handovers::Handovers;
@@ -556,9 +556,7 @@ fn most(view: &ClusterView) -> usize {
         .nodes()
         .filter(|(_, known)| known.health.holds_claims());
     let mut reports = members.filter_map(|(_, known)| Some(&known.register.as_ref()?.report));
-    let is_earlier =
-        |report: &NodeReport| !report.facts.devices.contains_key(ContainerOptions::FACT);
-    match reports.any(is_earlier) {
+    match reports.any(|report| !report.supports(Feature::ManyVolumes)) {
         true => MAX_VOLUMES_BEFORE,
         false => MAX_VOLUMES,
     }

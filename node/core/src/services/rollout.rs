@@ -22,14 +22,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_state::desired::{Desired, RolloutChange, Service};
 use dunlin_state::model::{
-    Availability, Claim, FailureAction, Mode, NodeId, Phase, ServiceKey, Slot, Trial, UpdateOrder,
-    UpdatePolicy,
+    Availability, Claim, FailureAction, Mode, NodeId, Phase, Phrase, ServiceKey, Slot, Trial,
+    UpdateOrder, UpdatePolicy,
 };
 
 use crate::cluster::Cluster;
-
-/// Precedes the failed version's last lines in the reason of a rollback.
-pub(crate) const LOG_ENDS: &str = "; its log ends with: ";
 
 /// Characters of a rollout's reason that desired state keeps.
 const MAX_REASON: usize = 300;
@@ -300,10 +297,7 @@ impl<'a> Rollout<'a> {
         let exit = crashed.and_then(|claim| {
             let exit = claim.last_exit.as_ref()?;
             let is_own = claim.restarts_since_update() > 0
-                || claim
-                    .message
-                    .as_ref()?
-                    .contains(&format!("code {}", exit.code));
+                || Phrase::ExitCode(exit.code).is_in(claim.message.as_ref()?);
             (is_own || exit.oom).then_some(exit)
         });
         with_lines(text, exit.map_or(&[], |exit| &exit.last_words))
@@ -350,7 +344,7 @@ impl<'a> Rollout<'a> {
 
 /// Appends as many of the last lines as fit, or the beginning of the last one.
 fn with_lines(reason: String, lines: &[String]) -> String {
-    let from = |first: usize| format!("{reason}{LOG_ENDS}{}", lines[first..].join(" / "));
+    let from = |first: usize| format!("{reason}{}{}", Phrase::LogEnds, lines[first..].join(" / "));
     let fits = |first: &usize| first + 1 == lines.len() || from(*first).len() <= MAX_REASON;
     match (0..lines.len()).find(fits) {
         Some(first) => from(first).chars().take(MAX_REASON).collect(),

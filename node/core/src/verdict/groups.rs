@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_state::desired::Desired;
-use dunlin_state::model::{Finding, ImageRef};
+use dunlin_state::model::{Finding, ImageRef, Phrase};
 
 use super::{Fault, Faults, rule};
 use crate::images::tags::is_missing_tag;
@@ -34,7 +34,7 @@ pub(super) fn gather(desired: &Desired, faults: &mut Faults) {
                 (source, title)
             }
             rule::CERTIFICATE_ENDING | rule::CERTIFICATE_INVALID
-                if finding.next.as_ref()?.starts_with("`dunlin https enable") =>
+                if Phrase::EnableHttps.is_in(finding.next.as_ref()?) =>
             {
                 ("https-off".to_owned(), "public HTTPS is off".to_owned())
             }
@@ -49,8 +49,8 @@ pub(super) fn gather(desired: &Desired, faults: &mut Faults) {
 /// last until its own service is well.
 pub(super) fn gather_pulls(desired: &Desired, faults: &mut Faults) {
     group(faults, 2, |finding| {
-        let is_pull = rule::OUTAGES.contains(&finding.rule())
-            && finding.reason.contains("cannot fetch image");
+        let is_pull =
+            rule::OUTAGES.contains(&finding.rule()) && Phrase::PullFailed.is_in(&finding.reason);
         let registry = image(desired, finding).filter(|_| is_pull)?.registry();
         Some(Cause {
             name: format!("{}/{registry}", rule::PULLS),

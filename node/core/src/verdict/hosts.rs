@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 
 use dunlin_state::desired::Service;
 use dunlin_state::model::{
-    Availability, Claim, Finding, Level, MAX_PROBLEMS, NodeId, NodeReport, Problem, ServiceKey,
+    Availability, Claim, Finding, Level, MAX_PROBLEMS, NodeId, NodeReport, Phrase, Problem,
+    ServiceKey,
 };
 
 use super::{Fault, Faults, LATER_MS, add, rule, split};
@@ -64,7 +65,7 @@ fn of_node(view: &ClusterView, node: NodeId, report: &NodeReport) -> Option<Faul
     let is_worked_on = intent.is_some_and(|i| i.availability == Availability::Drained);
     match view.cluster.health(node) {
         NodeHealth::Gone if !is_worked_on => {
-            let title = format!("node {name} does not answer");
+            let title = format!("node {name}{}", Phrase::NodeLost);
             let mut fault = Fault::new(
                 format!("{}/{node}", rule::NODE_LOST),
                 Level::Degraded,

@@ -1,13 +1,12 @@
 //! Judges a service by its rollout, its registry and its runs.
 
 use dunlin_state::desired::Service;
-use dunlin_state::model::{ImageRef, Level, Outcome, RETRIED_UPDATE, ServiceKey};
+use dunlin_state::model::{ImageRef, Level, Outcome, Phrase, ServiceKey};
 
 use super::replicas::Replica;
 use super::{Fault, LATER_MS, SOON_MS, rule};
 use crate::cluster::ClusterView;
 use crate::images::updates::{self, UpdateFaultKind};
-use crate::services::rollout::LOG_ENDS;
 
 /// Milliseconds for which a registry may be unreachable without an alert.
 const UNREACHABLE_MS: u64 = 3_600_000;
@@ -27,7 +26,7 @@ pub(super) fn rollout<'a>(
     let replicas: Vec<_> = replicas.collect();
     let mut fault = unfinished(key, service, replicas.iter().copied())?;
     let finding = &mut fault.finding;
-    if let Some((reason, lines)) = finding.reason.split_once(LOG_ENDS) {
+    if let Some((reason, lines)) = Phrase::LogEnds.around(&finding.reason) {
         finding.last_lines = vec![lines.to_owned()];
         finding.reason = reason.to_owned();
     } else if finding.level.is_wrong() {
@@ -79,7 +78,7 @@ fn unfinished<'a>(
         r.claim
             .message
             .as_ref()
-            .filter(|text| text.starts_with(RETRIED_UPDATE))
+            .filter(|text| Phrase::RetriedUpdate.is_in(text))
     });
     let changing =
         |reason: &str| Fault::of_service(rule::UPDATING, key, Level::Changing, reason.to_owned());
@@ -194,7 +193,7 @@ pub(super) fn job(key: &ServiceKey, job: &Service, wall: u64) -> Option<Fault> {
             .companions()
             .iter()
             .map(|one| one.spec.container_name());
-        let failed = names.find(|name| reason.contains(&format!("container '{name}'")));
+        let failed = names.find(|name| Phrase::Container(name).is_in(reason));
         let flag = failed.map(|name| format!(" -c {name}")).unwrap_or_default();
         fault.next(format!(
             "read `dunlin logs {key}{flag}`, then `dunlin job run {key}`"

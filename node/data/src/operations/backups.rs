@@ -18,7 +18,7 @@ use dunlin_core::data::moves::new_home;
 use dunlin_core::data::promote::check_no_newer_standby;
 use dunlin_core::engine::Engine;
 use dunlin_core::liveness::NodeHealth;
-use dunlin_state::model::VolumeId;
+use dunlin_state::model::{Feature, VolumeId};
 use tokio::time::timeout;
 
 pub use self::guard::{check_deploy, check_start};
@@ -292,7 +292,7 @@ async fn check_upgraded(context: &Data, to: &Destination, act: &str) -> Answer<(
     let is_older = context.engine.ask(move |engine| {
         engine
             .register(node)
-            .is_some_and(|known| targets::is_older(known))
+            .is_some_and(|known| !known.report.supports(Feature::BackupSets))
     });
     match is_older.await? {
         true => Err(Failure::new(

@@ -11,7 +11,7 @@ use dunlin_base::nodes::members;
 use dunlin_base::questions::Question;
 use dunlin_base::streams::Destination;
 use dunlin_base::{Answer, ByteStream, Call, Caller};
-use dunlin_state::model::NodeId;
+use dunlin_state::model::{NodeId, Phrase};
 use futures::StreamExt as _;
 use futures::stream::{iter, unfold};
 use tokio::time::sleep;
@@ -151,7 +151,7 @@ fn is_first(record: &mut EventRecord, names: &BTreeMap<NodeId, String>, seen: &m
     const SAME_MS: u64 = 30_000;
     let Some(node) = record
         .node
-        .filter(|_| record.text.starts_with("node ") && !record.missing)
+        .filter(|_| Phrase::NodeEvent.is_in(&record.text) && !record.missing)
     else {
         return true;
     };

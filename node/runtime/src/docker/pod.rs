@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 
 use bollard::models::ContainerSummary;
 use dunlin_core::io::{Running, Workload, WorkloadId};
-use dunlin_state::model::{CompanionRole, ServiceKey, ServiceSpec};
+use dunlin_state::model::{CompanionRole, Phrase, ServiceKey, ServiceSpec};
 use futures::future::{BoxFuture, join_all};
 use serde::{Deserialize, Serialize};
 
@@ -136,10 +136,10 @@ impl Pods {
 fn about(spec: &ServiceSpec, error: StartError) -> StartError {
     match error {
         StartError::Failed { reason, permanent } => StartError::Failed {
-            reason: format!("container '{}': {reason}", spec.container_name()),
+            reason: format!("{}: {reason}", Phrase::Container(spec.container_name())),
             permanent,
         },
-        StartError::Cancelled => StartError::Cancelled,
+        StartError::Init(_) | StartError::Cancelled => error,
     }
 }
 

@@ -186,6 +186,7 @@ async fn what_cannot_be_started_says_why() {
                 id: found,
                 reason,
                 permanent,
+                of_program: false,
             } => {
                 assert_eq!(found, id);
                 assert!(reason.contains(part), "{reason}");

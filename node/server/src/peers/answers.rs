@@ -15,6 +15,7 @@ use crate::panel::{Redeem, SignIn};
 
 pub(super) async fn answer_peer(subjects: &Subjects, request: &[u8]) -> Bytes {
     answer(subjects, request).await.unwrap_or_else(|error| {
+        // Released nodes look for "does not understand".
         let reason = format!("this node does not understand the request: {error}");
         line(&Err::<(), _>(reason))
     })

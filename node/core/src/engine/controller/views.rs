@@ -6,8 +6,9 @@ use std::sync::Arc;
 use dunlin_state::Now;
 use dunlin_state::desired::{Command, Desired, Rejection};
 use dunlin_state::model::{
-    BackupPolicy, Claim, HeldVolume, ItemKey, NodeId, NodeRegister, NodeReport, QueueStatus,
-    Resources, ScaleDecision, ServiceKey, ServiceSpec, SlotId, Trial, VipRange, VolumeId,
+    BackupPolicy, Claim, Feature, HeldVolume, ItemKey, NodeId, NodeRegister, NodeReport,
+    QueueStatus, Resources, ScaleDecision, ServiceKey, ServiceSpec, SlotId, Trial, VipRange,
+    VolumeId,
 };
 use dunlin_state::route::{self, Contact, RouteTable};
 
@@ -147,15 +148,15 @@ impl Controller {
         queues::never_fits(key, self.view.desired.services.get(key)?, &self.view)
     }
 
-    /// The name of a member whose release has no queues.
-    pub fn earlier_node(&self) -> Option<String> {
-        let removed = &self.view.desired.trust.revoked;
-        let node = self
-            .view
-            .cluster
-            .earlier()
-            .find(|node| !removed.keys().any(|key| key.0 == *node.as_bytes()))?;
-        Some(self.view.name(node))
+    /// The name of a member whose release lacks the feature. One that is down counts, since it may return.
+    pub fn node_without(&self, feature: Feature) -> Option<String> {
+        let (cluster, removed) = (&self.view.cluster, &self.view.desired.trust.revoked);
+        let lacking = cluster.registers().find(|known| {
+            !known.report.supports(feature)
+                && cluster.health(known.node) != NodeHealth::Left
+                && !removed.keys().any(|key| key.0 == *known.node.as_bytes())
+        })?;
+        Some(self.view.name(lacking.node))
     }
 
     /// Whether the current specification of a service has proven itself everywhere.

@@ -33,7 +33,7 @@ pub(super) fn cause(
         let text = counted(vacant, "replica", "replicas");
         let mut text = format!("{text} cannot be placed on any node");
         if let Some((reason, count)) = main_reason(nodes) {
-            let nowhere = nowhere(&reason).filter(|_| count == nodes.len());
+            let nowhere = nowhere(reason).filter(|_| count == nodes.len());
             text.push_str(&match nowhere {
                 Some(nowhere) => format!(": {nowhere}"),
                 None if count == nodes.len() => format!(": {reason}"),
@@ -130,8 +130,8 @@ fn counted(count: usize, one: &str, many: &str) -> String {
 
 /// The most informative reason, and how many nodes give it. In order: data on another node, a failed start, any other
 /// missing requirement, and nodes that accept no replicas at all. Ties go to the most common reason.
-fn main_reason(nodes: &[NodeExplanation]) -> Option<(String, usize)> {
-    let mut counts: BTreeMap<String, (u8, usize)> = BTreeMap::new();
+fn main_reason(nodes: &[NodeExplanation]) -> Option<(&Reason, usize)> {
+    let mut counts: BTreeMap<String, (&Reason, usize)> = BTreeMap::new();
     for node in nodes {
         let Verdict::Refused(reasons) = &node.verdict else {
             continue;
@@ -140,12 +140,12 @@ fn main_reason(nodes: &[NodeExplanation]) -> Option<(String, usize)> {
         let is_other = reasons.iter().any(|r| weight(r) == 1);
         let relevant = reasons.iter().filter(|r| !is_other || weight(r) != 2);
         if let Some(first) = relevant.max_by_key(|r| weight(r)) {
-            let entry = counts.entry(first.to_string()).or_default();
-            *entry = (weight(first), entry.1 + 1);
+            counts.entry(first.to_string()).or_insert((first, 0)).1 += 1;
         }
     }
-    let (reason, (_, count)) = counts.into_iter().max_by_key(|(_, rank)| *rank)?;
-    Some((reason, count))
+    counts
+        .into_values()
+        .max_by_key(|(reason, count)| (weight(reason), *count))
 }
 
 /// How much a refusal says about the service rather than the node.
@@ -182,6 +182,12 @@ mod tests {
                 full_ppm: 0,
             }
         });
-        assert!(main_reason(&nodes).unwrap().0.contains("Docker 26"));
+        assert!(
+            main_reason(&nodes)
+                .unwrap()
+                .0
+                .to_string()
+                .contains("Docker 26")
+        );
     }
 }

@@ -2,8 +2,8 @@
 
 use dunlin_state::desired::Service;
 use dunlin_state::model::{
-    BadOutputs, ExitReport, MAX_LAST_WORDS, MAX_LAST_WORDS_BYTES, Outputs, Phase, RestartCondition,
-    RestartPolicy, SlotId, Trial,
+    BadOutputs, ExitReport, MAX_LAST_WORDS, MAX_LAST_WORDS_BYTES, Outputs, Phase, Phrase,
+    RestartCondition, RestartPolicy, SlotId, Trial,
 };
 
 use super::restart::{CRASH_LOOP_FAILURES, Sequel, delay, sequel};
@@ -46,6 +46,7 @@ impl LocalReplica {
         &mut self,
         reason: &str,
         permanent: bool,
+        of_program: bool,
         random: u64,
         around: &mut Surroundings<'_>,
     ) -> Next {
@@ -62,7 +63,7 @@ impl LocalReplica {
         self.set_dead();
         self.say(reason);
         self.failures = self.failures.saturating_add(1);
-        let of_host = is_of_host(reason);
+        let of_host = !of_program && is_of_host(reason);
         let permanent = permanent || of_host;
         self.permanent_failures = match permanent {
             true => self.permanent_failures + 1,
@@ -333,10 +334,6 @@ pub(super) fn is_of_host(reason: &str) -> bool {
         "stale file handle",
         "transport endpoint is not connected",
     ];
-    // Such a reason quotes the program, not the host.
-    if reason.starts_with("init container") {
-        return false;
-    }
     let reason = reason.to_lowercase();
     // A missing mount point in the container's own root is the same on every node.
     let of_image = ["mountpoint", "rootfs"]
@@ -355,11 +352,11 @@ fn describe_exit(exit: Option<&ExitReport>) -> String {
         // Engines report 255 for a container that a power cut has ended.
         Some(exit) if (129..=128 + LAST_SIGNAL).contains(&exit.code) => {
             format!(
-                "was ended by signal {} (exit code {})",
+                "was ended by signal {} (exit {})",
                 exit.code - 128,
-                exit.code
+                Phrase::ExitCode(exit.code)
             )
         }
-        Some(exit) => format!("exited with code {}", exit.code),
+        Some(exit) => format!("{} {}", Phrase::Exited, Phrase::ExitCode(exit.code)),
     }
 }

@@ -1,7 +1,7 @@
 //! Carries out the decision for a replica: keep, hand over, halt, replace or stop it.
 
 use dunlin_state::desired::Service;
-use dunlin_state::model::{Phase, ServiceKey, ServiceSpec};
+use dunlin_state::model::{Phase, Phrase, ServiceKey, ServiceSpec};
 
 use super::decision::Decision;
 use super::{LocalReplica, Next, Stage, Surroundings, Then};
@@ -9,7 +9,6 @@ use crate::cluster::ClusterView;
 use crate::cluster::liveness::NodeHealth;
 use crate::commitments::lease::FENCE_GRACE_MS;
 use crate::io::RuntimeCommand;
-use crate::replicas::quorum;
 
 /// Milliseconds before rechecking an update that waits for offers to expire.
 pub(crate) const REPLACE_SOON_MS: u64 = 200;
@@ -91,7 +90,7 @@ impl LocalReplica {
         match decision {
             Decision::AwaitQuorum(why) if said == why => return,
             Decision::AwaitQuorum(why) => self.say(why),
-            _ if said.starts_with(quorum::WAITS) => self.claim.message = None,
+            _ if Phrase::AwaitsQuorum.is_in(said) => self.claim.message = None,
             _ => return,
         }
         around.report();

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use dunlin_state::Now;
 use dunlin_state::desired::Service;
-use dunlin_state::model::{FailedUpdate, RETRIED_UPDATE, ServiceSpec};
+use dunlin_state::model::{FailedUpdate, Phrase, ServiceSpec};
 
 use super::end::{PERMANENT_DELAY_MS, PERMANENT_TRIES, START_DELAY_MS, is_of_host, remove};
 use super::restart::delay;
@@ -227,7 +227,7 @@ impl LocalReplica {
         }
         let what = match (self.serves(), lasts) {
             (true, true) => "the old version runs on",
-            (true, false) => RETRIED_UPDATE,
+            (true, false) => &Phrase::RetriedUpdate.to_string(),
             (false, true) => "its update has failed",
             (false, false) => "its update is tried again",
         };

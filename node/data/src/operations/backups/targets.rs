@@ -5,16 +5,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use dunlin_api::{
     BackupTarget, BackupTargetAdded, BackupTargetList, ChangeResponse, ErrorBody, ErrorCode, op,
 };
-use dunlin_backup::{Access, Address, Repository, new_passphrase};
+use dunlin_backup::{Access, Address, Fault, Repository, new_passphrase};
 use dunlin_base::{Answer, Call, Caller, Failure, nodes};
 use dunlin_core::engine::Engine;
 use dunlin_state::desired::Command;
-use dunlin_state::model::{BACKUP_TARGETS, ItemKind, NodeId, NodeRegister};
+use dunlin_state::model::{BACKUP_TARGETS, Feature, ItemKind, NodeId};
 
 use super::save_state;
 use crate::Data;
 use crate::backup::unknown;
-use crate::targets::{ADDRESS, RecoveryKey, Target, addresses, key, random, recovery_secret};
+use crate::targets::{
+    ADDRESS, RecoveryKey, Target, addresses, explain, key, random, recovery_secret,
+};
 
 /// Begins the passphrase that `rekey` makes. It tells a recovery, beyond the reach of members, that only sealed states
 /// count in an older repository.
@@ -72,7 +74,7 @@ pub async fn add(context: &Data, call: Call<op::AddBackupTarget>) -> Answer<Back
     let has_older = context.engine.ask(older_node).await?.is_some();
     let opened = context
         .backups
-        .run(&target, false, Repository::create, move |open| {
+        .try_run(&target, false, Repository::create, move |open| {
             let key = open.member_key()?;
             if has_older {
                 // Older nodes take the key for a passphrase.
@@ -82,7 +84,8 @@ pub async fn add(context: &Data, call: Call<op::AddBackupTarget>) -> Answer<Back
         });
     let (key, is_marked, backups) = opened
         .await
-        .map_err(|body| with_passphrase(body, is_made))?;
+        .map_err(Failure)?
+        .map_err(|fault| with_passphrase(&fault, is_made))?;
     target.access.passphrase = key;
     target.sealed_only = is_marked || passphrase.starts_with(REKEYED);
     store(context, &caller, &target, &passphrase, false).await?;
@@ -129,16 +132,9 @@ pub async fn rekey(context: &Data, call: Call<op::RekeyBackupTarget>) -> Answer<
     })
 }
 
-pub(super) fn is_older(node: &NodeRegister) -> bool {
-    node.report.dunlin_version.starts_with("0.1.")
-}
-
 /// The name of a member that runs release 0.1.0.
 fn older_node(engine: &Engine) -> Option<String> {
-    let mut older = engine.observed().filter(|node| is_older(node));
-    older
-        .find(|node| !crate::targets::has_left(engine, node.node))
-        .map(|node| node.report.name.clone())
+    engine.node_without(Feature::BackupSets)
 }
 
 /// Stores the target for every member, and its passphrase for the nodes that may read all secrets.
@@ -231,8 +227,9 @@ fn internal(error: &dyn std::fmt::Display) -> Failure {
 }
 
 /// Adds a hint if the repository already exists and the caller did not give its passphrase.
-fn with_passphrase(body: ErrorBody, is_new: bool) -> Failure {
-    match is_new && body.message.contains("passphrase") {
+fn with_passphrase(fault: &Fault, is_new: bool) -> Failure {
+    let body = explain(fault);
+    match is_new && matches!(fault, Fault::Passphrase(_)) {
         true => Failure(body.with_hint(
             "give the passphrase of the repository that is there with --passphrase-file",
         )),

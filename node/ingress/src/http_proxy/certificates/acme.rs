@@ -7,6 +7,7 @@ mod https;
 use std::time::Duration;
 
 use dunlin_outbound::Client;
+use dunlin_state::model::Phrase;
 use instant_acme::{
     Account, AuthorizationStatus, CertificateIdentifier, ChallengeType, ExternalAccountKey,
     Identifier, NewAccount, NewOrder, Order, OrderStatus, RetryPolicy,
@@ -27,9 +28,6 @@ use crate::http_proxy::AcmeConfig;
 pub(super) const ACCOUNT: &str = "(account) ";
 
 pub(super) const BY: &str = "acme";
-
-/// Follows the directory in the reason of an order that got no answer.
-pub(super) const UNREACHABLE: &str = "cannot be reached";
 
 /// Overall timeout of an order. Authorities answer within seconds but may be slow under load.
 const PATIENCE: Duration = Duration::from_secs(120);
@@ -90,7 +88,11 @@ pub(super) async fn order(
     };
     ordered.map_err(|error| match error {
         instant_acme::Error::Other(cause) if cause.is::<dunlin_outbound::Error>() => {
-            format!("{} {UNREACHABLE}: {cause}", config.directory)
+            format!(
+                "{} {}: {cause}",
+                config.directory,
+                Phrase::AuthorityUnreachable
+            )
         }
         error => format!("{} refused: {error}", config.directory),
     })

@@ -1,8 +1,7 @@
 //! Judges the certificate that this node presents for a host.
 
-use dunlin_state::model::{HttpRoute, Level};
+use dunlin_state::model::{HttpRoute, Level, Phrase};
 
-use super::acme::UNREACHABLE;
 use super::wanted::Source;
 use super::{Certificates, Shown, authority, now};
 
@@ -90,7 +89,7 @@ impl Certificates {
             None if is_staging => {
                 return "choose the production authority: `dunlin https enable EMAIL`, and no `--acme-directory` on daemons".to_owned();
             }
-            Some(why) if why.contains(UNREACHABLE) => {
+            Some(why) if Phrase::AuthorityUnreachable.is_in(&why) => {
                 "check the authority's address and `--root`, and that the nodes can connect to it"
                     .to_owned()
             }
@@ -118,7 +117,10 @@ impl Certificates {
             }
             // The verdict gathers the faults whose next step begins with this command.
             Source::Public => {
-                "`dunlin https enable EMAIL` orders certificates from Let's Encrypt".to_owned()
+                format!(
+                    "{} EMAIL` orders certificates from Let's Encrypt",
+                    Phrase::EnableHttps
+                )
             }
             Source::Internal | Source::Fallback => {
                 "start a node with the role admin, which signs it".to_owned()

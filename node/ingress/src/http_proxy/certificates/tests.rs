@@ -227,7 +227,7 @@ async fn a_staging_certificate_is_a_fault_whose_next_step_fits_the_last_order() 
     };
     for (reason, step) in [
         (None, "production authority"),
-        (Some(acme::UNREACHABLE), "can connect"),
+        (Some("cannot be reached"), "can connect"),
         (Some("urn:ietf:params:acme:error:rateLimited"), "wait until"),
         (Some("urn:ietf:params:acme:error:connection"), "point shop"),
     ] {

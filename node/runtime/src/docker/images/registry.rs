@@ -8,7 +8,7 @@ use bollard::errors::Error;
 use bollard::query_parameters::{CreateImageOptions, RemoveImageOptions};
 use dunlin_core::images::choice::Manifest;
 use dunlin_core::images::tags::TagError;
-use dunlin_state::model::{DEFAULT_REGISTRY, ImageRef, RegistryLogin};
+use dunlin_state::model::{DEFAULT_REGISTRY, ImageRef, Phrase, RegistryLogin};
 use futures::StreamExt as _;
 
 use super::super::super::StartError;
@@ -74,7 +74,7 @@ impl Refusal {
             ),
         };
         StartError::Failed {
-            reason: format!("cannot fetch image '{shown}': {reason}{remedy}"),
+            reason: format!("{} '{shown}': {reason}{remedy}", Phrase::PullFailed),
             permanent: self.is_final,
         }
     }

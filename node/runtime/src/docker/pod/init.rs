@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use dunlin_core::io::{Running, RuntimeEvent, WorkloadId};
-use dunlin_state::model::{HealthCheck, HealthTest, Protocol, ServiceSpec};
+use dunlin_state::model::{HealthCheck, HealthTest, Phrase, Protocol, ServiceSpec};
 use tokio::time::sleep;
 
 use super::super::Inner;
@@ -31,8 +31,9 @@ impl Inner {
             .await;
         let error = match context.cancel.run_until_cancelled(live.ended).await {
             Some(Ending::Exited { code: 0, .. }) => return place.set_done(own).await,
-            Some(ending) => StartError::transient(format!(
-                "init container '{name}' {}",
+            Some(ending) => StartError::Init(format!(
+                "init {} {}",
+                Phrase::Container(name),
                 self.describe(own, ending).await
             )),
             None => StartError::Cancelled,
@@ -74,7 +75,7 @@ impl Inner {
             ending = live.ended => Err(self.describe(own, ending).await),
             () = context.cancel.cancelled() => return Err(StartError::Cancelled),
         };
-        result.map_err(|how| StartError::transient(format!("init container '{name}' {how}")))
+        result.map_err(|how| StartError::Init(format!("init {} {how}", Phrase::Container(name))))
     }
 
     async fn probe(

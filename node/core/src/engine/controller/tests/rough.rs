@@ -49,6 +49,20 @@ fn what_a_full_disk_keeps_from_starting_starts_elsewhere() {
     assert!(!cluster.desired.services[&key("web")].rollout.paused);
 }
 
+#[test]
+fn the_output_of_an_init_container_does_not_blame_its_host() {
+    let mut cluster = TestCluster::new(3);
+    cluster.full_nodes.insert(node_id(1));
+    cluster.init_complains = true;
+    cluster.deploy("web", process_spec(), 6);
+    cluster.run(20_000);
+    assert!(
+        cluster
+            .claims()
+            .any(|(node, claim)| node == node_id(1) && claim.restarts > 2)
+    );
+}
+
 /// As in an upgrade. Voters are restarted, and so is the holder.
 #[test]
 fn a_singleton_is_not_disturbed_while_all_daemons_are_restarted() {

@@ -80,6 +80,8 @@ pub(crate) struct TestCluster {
     pub(crate) broken_nodes: BTreeSet<NodeId>,
     /// Nodes with a full disk, on which starts currently fail.
     pub(crate) full_nodes: BTreeSet<NodeId>,
+    /// Whether it is an init container that complains on the full nodes.
+    pub(crate) init_complains: bool,
     /// The delay in milliseconds with which each busy node gets its inputs.
     pub(crate) busy: BTreeMap<NodeId, u64>,
     /// Attempts that fail their health checks.
@@ -171,6 +173,7 @@ impl TestCluster {
             absent: BTreeMap::new(),
             broken_nodes: BTreeSet::new(),
             full_nodes: BTreeSet::new(),
+            init_complains: false,
             busy: BTreeMap::new(),
             unwell: BTreeSet::new(),
             listening: false,

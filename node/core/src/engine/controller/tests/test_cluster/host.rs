@@ -175,6 +175,7 @@ impl TestCluster {
                 id: workload.id,
                 reason: "its image is not there".to_owned(),
                 permanent: true,
+                of_program: false,
             };
         }
         let broken = self.broken.contains(&workload.spec.image);
@@ -183,12 +184,14 @@ impl TestCluster {
                 id: workload.id,
                 reason: "write /blobs/sha256: no space left on device".to_owned(),
                 permanent: false,
+                of_program: self.init_complains,
             }
         } else if broken || self.broken_nodes.contains(&id) {
             RuntimeEvent::StartFailed {
                 id: workload.id,
                 reason: "no such program".to_owned(),
                 permanent: true,
+                of_program: false,
             }
         } else {
             let node = self.nodes.get_mut(&id).unwrap();

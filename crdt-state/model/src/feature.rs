@@ -1,0 +1,128 @@
+//! What the release of a node can do. No other code interprets a node's version or the marks of its release.
+
+use super::{ContainerOptions, Facts, ImageRef, NodeReport};
+
+/// An ability that some releases lack. What a host lacks, such as an engine or `git`, is in its [`Facts`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Feature {
+    /// Accepts registers with up to [`super::MAX_VOLUMES`] volumes.
+    ManyVolumes,
+    /// Exchanges images with other nodes.
+    SharedImages,
+    /// Finds images by their content, not by the ids of its engine.
+    ImagesByContent,
+    /// Takes a role without joining again, and rejects changes signed with a lowered one.
+    RoleChanges,
+    /// Restores and verifies sets of backups, and keeps a target's passphrase from plain nodes.
+    BackupSets,
+    /// Queues, gangs and the parameters of runs.
+    Queues,
+    Pods,
+}
+
+impl Feature {
+    /// The level that this release reports.
+    pub const LEVEL: u32 = 1;
+
+    /// The first level that has the feature.
+    fn level(self) -> u32 {
+        match self {
+            Self::ManyVolumes
+            | Self::SharedImages
+            | Self::ImagesByContent
+            | Self::RoleChanges
+            | Self::BackupSets
+            | Self::Queues
+            | Self::Pods => 1,
+        }
+    }
+}
+
+impl NodeReport {
+    /// Whether the node is known to have the feature.
+    pub fn supports(&self, feature: Feature) -> bool {
+        match (self.feature_level, feature) {
+            (0, Feature::Queues) => self.queues,
+            // Late builds of 0.1.0 change roles too, but their reports do not show it.
+            (0, Feature::RoleChanges | Feature::BackupSets) => self.dunlin_version == "0.2.0",
+            (0, _) => self.facts.show(feature),
+            (level, _) => level >= feature.level(),
+        }
+    }
+}
+
+impl Facts {
+    /// Whether the marks that placement constraints test prove the feature. This is for clients of the API, which get
+    /// no report; nodes ask [`NodeReport::supports`].
+    pub fn show(&self, feature: Feature) -> bool {
+        let (mark, least) = match feature {
+            Feature::ManyVolumes => (ContainerOptions::FACT, 1),
+            Feature::Pods => (ContainerOptions::FACT, 5),
+            Feature::SharedImages => (ImageRef::FACT, 1),
+            Feature::ImagesByContent => (ImageRef::FACT, 2),
+            _ => return false,
+        };
+        self.devices.get(mark).is_some_and(|has| *has >= least)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Feature::*;
+    use super::*;
+
+    /// In the order of their releases.
+    const ALL: [Feature; 7] = [
+        ManyVolumes,
+        SharedImages,
+        ImagesByContent,
+        RoleChanges,
+        BackupSets,
+        Queues,
+        Pods,
+    ];
+
+    fn features(report: &NodeReport) -> Vec<Feature> {
+        ALL.into_iter()
+            .filter(|one| report.supports(*one))
+            .collect()
+    }
+
+    #[test]
+    fn a_release_without_a_level_is_known_by_its_marks() {
+        for (version, options, images, queues, count) in [
+            ("", 0, 0, false, 0),
+            ("0.1.0", 0, 0, false, 0),
+            ("0.1.0", 1, 0, false, 1),
+            ("0.1.0", 2, 1, false, 2),
+            ("0.1.0", 4, 2, false, 3),
+            ("0.2.0", 4, 2, false, 5),
+            ("0.2.0", 4, 2, true, 6),
+            ("0.2.0", 5, 2, true, 7),
+        ] {
+            let mut report = NodeReport {
+                dunlin_version: version.to_owned(),
+                queues,
+                ..NodeReport::default()
+            };
+            for (mark, value) in [("container-options", options), ("images", images)] {
+                report
+                    .facts
+                    .devices
+                    .extend((value > 0).then(|| (mark.to_owned(), value)));
+            }
+            assert_eq!(features(&report), ALL[..count], "{report:?}");
+        }
+    }
+
+    #[test]
+    fn this_level_and_later_ones_need_no_marks() {
+        for feature_level in [Feature::LEVEL, Feature::LEVEL + 1] {
+            let report = NodeReport {
+                feature_level,
+                ..NodeReport::default()
+            };
+            assert_eq!(features(&report), ALL);
+        }
+    }
+}
