@@ -5,6 +5,7 @@
 //! The lists are exact. A listed dependency that is no longer used also fails the test, so the lists describe the real
 //! structure.
 
+mod releases;
 mod workspace;
 
 use std::collections::{BTreeMap, BTreeSet};

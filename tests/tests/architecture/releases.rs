@@ -1,0 +1,103 @@
+//! Keeps guesses about releases, and decisions by the words of messages, out of the product.
+
+use std::collections::BTreeSet;
+
+use super::workspace::{root, sources};
+use super::{CRATE_FOLDERS, assert_same, code, of_tests, set};
+
+/// Files that read the sentences of other programs: engines, git, the kernel, libraries.
+const FOREIGN_WORDS: &[&str] = &[
+    "cli/src/commands/deploy/takeover/docker.rs",
+    "cli/src/commands/doctor/managers.rs",
+    "cli/src/commands/https.rs",
+    "cli/src/registries.rs",
+    "node/backup/src/fault.rs",
+    "node/outbound/src/error.rs",
+    "node/runtime/src/docker/bridges.rs",
+    "node/runtime/src/docker/images/registry.rs",
+    "node/runtime/src/docker/previous.rs",
+    "node/runtime/src/docker/reach.rs",
+    "node/runtime/src/docker/start.rs",
+    "node/services/src/git/repository.rs",
+    "node/src/daemon/closed.rs",
+];
+
+/// Files that still read Dunlin's own sentences, beside `Phrase`. Add none.
+const OWN_WORDS: &[&str] = &[
+    // Released nodes refuse a ticket with a text only.
+    "node/src/daemon/trust.rs",
+    // Rewords the faults of a project for readers without a command line.
+    "node/services/src/projects/detached.rs",
+];
+
+fn files_with(is_found: impl Fn(&str) -> bool) -> BTreeSet<String> {
+    let product = CRATE_FOLDERS
+        .iter()
+        .filter(|folder| !folder.starts_with("tests/"));
+    let files = product.flat_map(|folder| sources(folder));
+    let found = files.filter_map(|(path, text)| {
+        let path = path.strip_prefix(root()).ok()?;
+        (!of_tests(path) && is_found(&code(&text))).then(|| path.display().to_string())
+    });
+    found.collect()
+}
+
+/// Whether the code searches a text for a literal of several words.
+fn matches_words(code: &str) -> bool {
+    let searches = [
+        "contains(",
+        "_with(",
+        "strip_prefix(",
+        "strip_suffix(",
+        "split(",
+        "split_once(",
+        "== ",
+        "!= ",
+    ];
+    let mut rests = searches
+        .iter()
+        .flat_map(|search| code.split(search).skip(1));
+    rests.any(|rest| {
+        let literal = rest
+            .trim_start()
+            .strip_prefix('"')
+            .and_then(|rest| rest.split(['"', '\n']).next());
+        let words = literal.unwrap_or_default().split(' ');
+        words
+            .filter(|word| word.contains(char::is_alphabetic))
+            .count()
+            > 1
+    })
+}
+
+#[test]
+fn no_further_code_decides_by_words() {
+    assert!(matches_words(r#"why.contains("does not understand")"#));
+    assert!(!matches_words(r#"line.strip_prefix("cpu ")"#));
+    let listed = set(&[FOREIGN_WORDS, OWN_WORDS].concat());
+    assert_same("matching of sentences", &files_with(matches_words), &listed);
+}
+
+#[test]
+fn only_features_interpret_a_release() {
+    let signs = [
+        "version.starts_with(",
+        "version==\"",
+        "report.queues",
+        "report.feature_level",
+        "get(ImageRef::FACT",
+        "key(ImageRef::FACT",
+        "get(ContainerOptions::FACT",
+        "key(ContainerOptions::FACT",
+    ];
+    let found = files_with(|code| {
+        let code: String = code.split_whitespace().collect();
+        signs.iter().any(|sign| code.contains(sign))
+    });
+    // The second only copies the fields.
+    let listed = set(&[
+        "crdt-state/model/src/feature.rs",
+        "crdt-state/src/observed/check.rs",
+    ]);
+    assert_same("guessing a release", &found, &listed);
+}
