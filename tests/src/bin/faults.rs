@@ -14,14 +14,13 @@ use clap::Parser;
 /// The environment variable that names the active fault.
 const SWITCH: &str = "DUNLIN_FAULT";
 
-/// Code that is added to the copied sources, to switch faults on.
-const SWITCHES: &str = r#"
-/// Whether a planted fault is on.
-pub fn fault(name: &str) -> bool {
-    static ON: std::sync::OnceLock<Option<String>> = std::sync::OnceLock::new();
-    ON.get_or_init(|| std::env::var("DUNLIN_FAULT").ok()).as_deref() == Some(name)
-}
-"#;
+/// What `FAULT` becomes. It needs only the standard library, so a fault can be in any crate.
+const IS_ON: &str = r#"({
+    static ON: std::sync::OnceLock<bool> = std::sync::OnceLock::new();
+    *ON.get_or_init(|| std::env::var("DUNLIN_FAULT").as_deref() == Ok("NAME"))
+})"#;
+
+const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 
 /// Plant faults and check that the simulator finds them.
 #[derive(Debug, Parser)]
@@ -57,11 +56,15 @@ fn main() -> ExitCode {
 }
 
 fn run(args: &Args) -> Result<bool, String> {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+    let root = Path::new(ROOT);
     let list = read(&root.join("tests/faults.txt"))?;
     let mut faults = parse(&list)?;
+    let is_known = |name: &String| faults.iter().any(|fault| fault.name == *name);
+    if let Some(name) = args.names.iter().find(|name| !is_known(name)) {
+        return Err(format!("tests/faults.txt has no fault '{name}'"));
+    }
     let tree = args.directory.join("tree");
-    copy(&root, &tree, &faults)?;
+    copy(root, &tree, &faults)?;
     let simulator = build(&args.directory, &tree)?;
     faults.retain(|fault| args.names.is_empty() || args.names.contains(&fault.name));
     let mut all_found = true;
@@ -146,11 +149,11 @@ fn parse(list: &str) -> Result<Vec<Fault>, String> {
     Ok(faults)
 }
 
-/// Copies the files tracked by git and plants the faults. Unchanged files are not rewritten, so that a second build is
+/// Copies the sources and plants the faults. Unchanged files are not rewritten, so that a second build is
 /// quick.
 fn copy(root: &Path, tree: &Path, faults: &[Fault]) -> Result<(), String> {
     let listed = Command::new("git")
-        .args(["ls-files", "-z"])
+        .args(["ls-files", "-z", "-co", "--exclude-standard"])
         .current_dir(root)
         .output();
     let listed = listed.map_err(|e| format!("git ls-files: {e}"))?.stdout;
@@ -160,9 +163,6 @@ fn copy(root: &Path, tree: &Path, faults: &[Fault]) -> Result<(), String> {
         };
         for fault in faults.iter().filter(|fault| fault.file == name) {
             content = plant(fault, &content)?;
-        }
-        if name == "crdt-state/src/lib.rs" {
-            content.extend_from_slice(SWITCHES.as_bytes());
         }
         let path = tree.join(name);
         if fs::read(&path).is_ok_and(|known| known == content) {
@@ -185,9 +185,7 @@ fn plant(fault: &Fault, content: &[u8]) -> Result<Vec<u8>, String> {
             "{name}: '{from}' stands {count} times in {file}; it has to be there once"
         ));
     }
-    let here = fault.file.starts_with("crdt-state/");
-    let owner = if here { "crate" } else { "dunlin_state" };
-    let switch = format!("{owner}::fault(\"{}\")", fault.name);
+    let switch = IS_ON.replace("NAME", &fault.name);
     let to = fault.to.join("\n").replace("FAULT", &switch);
     Ok(text.replacen(&from, &to, 1).into_bytes())
 }
@@ -208,6 +206,9 @@ fn build(directory: &Path, tree: &Path) -> Result<PathBuf, String> {
         ])
         .arg(&target)
         .env_remove("CARGO_TARGET_DIR")
+        .env_remove("CARGO_BUILD_BUILD_DIR")
+        // CI lints through this wrapper, and planted code is not tidy.
+        .env_remove("RUSTC_WORKSPACE_WRAPPER")
         .current_dir(tree)
         .status();
     match status {
@@ -220,4 +221,39 @@ fn build(directory: &Path, tree: &Path) -> Result<PathBuf, String> {
 
 fn read(path: &Path) -> Result<String, String> {
     fs::read_to_string(path).map_err(|e| format!("{}: {e}", path.display()))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::*;
+
+    /// Faults of one file are planted on top of each other, as in a real run.
+    #[test]
+    fn every_fault_matches_the_sources() {
+        let source = |name: &str| read(&Path::new(ROOT).join(name)).unwrap();
+        let faults = parse(&source("tests/faults.txt")).unwrap();
+        assert!(!faults.is_empty());
+        let (mut files, mut stale) = (BTreeMap::new(), Vec::new());
+        for fault in &faults {
+            assert!(fault.to.concat().contains("FAULT"), "{fault:?}");
+            let content = files
+                .entry(&fault.file)
+                .or_insert_with(|| source(&fault.file).into_bytes());
+            match plant(fault, content) {
+                Ok(planted) => *content = planted,
+                Err(error) => stale.push(error),
+            }
+        }
+        assert!(stale.is_empty(), "update tests/faults.txt: {stale:#?}");
+    }
+
+    #[test]
+    fn a_pattern_has_to_match_exactly_once() {
+        let faults = parse("fault x: y\nin a.rs, calm 1-2\n- ready\n+ ready || FAULT").unwrap();
+        for (source, matches) in [("up", false), ("ready", true), ("ready && ready", false)] {
+            assert_eq!(plant(&faults[0], source.as_bytes()).is_ok(), matches);
+        }
+    }
 }
