@@ -35,9 +35,12 @@ struct Args {
     seed: Option<u64>,
     /// Only this scenario: calm, crash, partition, lossy, disk, runtime, clock, drain, full, health,
     /// rollout, liar, depend, jobs, ranks, strict, standby, projects, churn, volumes, autoscale, rebalance, quota, forget,
-    /// far, site, evacuation, pods, scale, placement, tenants.
+    /// far, site, evacuation, pods, scale, placement, tenants, scheduled.
     #[arg(long)]
     scenario: Option<String>,
+    /// Print the scenarios that run only when they are named.
+    #[arg(long)]
+    list: bool,
     /// Simulated hours of faults in each run of 'lossy', 'far' and 'site', instead of a minute.
     #[arg(long)]
     hours: Option<f64>,
@@ -54,6 +57,10 @@ struct Args {
 
 fn main() -> ExitCode {
     let args = Args::parse();
+    if args.list {
+        println!("{}", Scenario::ON_REQUEST.map(Scenario::name).join("\n"));
+        return ExitCode::SUCCESS;
+    }
     let scenarios = match args
         .scenario
         .as_deref()

@@ -124,6 +124,10 @@ impl Scenario {
         Self::Pods,
     ];
 
+    /// The scenarios that run only when they are named.
+    pub const ON_REQUEST: [Self; 4] =
+        [Self::Scale, Self::Placement, Self::Tenants, Self::Scheduled];
+
     /// Its name on the command line.
     pub const fn name(self) -> &'static str {
         match self {
@@ -165,7 +169,7 @@ impl Scenario {
     pub fn named(name: &str) -> Option<Self> {
         Self::ALL
             .into_iter()
-            .chain([Self::Scale, Self::Placement, Self::Tenants, Self::Scheduled])
+            .chain(Self::ON_REQUEST)
             .find(|s| s.name() == name)
     }
 

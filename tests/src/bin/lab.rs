@@ -11,11 +11,12 @@ use dunlin_tests::lab::{Figures, Lab, LabError, Workloads};
 #[derive(Debug, Parser)]
 #[command(name = "lab")]
 struct Args {
-    /// Scenarios: deploy, kill, partition, isolated, blackout, removed, hostile, moved, roaming, behind, rough, spread, names, certificates,
-    /// docker-deploy, docker-kill, docker-names, docker-stack,
-    /// docker-clients, docker-images, load, https, idle, images, small-disk, siege, torture, upgrade; `ci` for all but the last eight.
-    #[arg(required = true)]
+    /// The scenarios to run, in one lab.
+    #[arg(required_unless_present = "list")]
     scenarios: Vec<String>,
+    /// Print the names of all scenarios.
+    #[arg(long)]
+    list: bool,
     /// Hosts in the lab.
     #[arg(long, default_value_t = 3)]
     hosts: usize,
@@ -41,16 +42,17 @@ struct Args {
 
 fn main() -> ExitCode {
     let args = Args::parse();
+    if args.list {
+        println!("{}", Scenario::ALL.map(Scenario::name).join("\n"));
+        return ExitCode::SUCCESS;
+    }
     let mut scenarios = Vec::new();
     for name in &args.scenarios {
-        match (name.as_str(), Scenario::named(name)) {
-            ("ci", _) => scenarios.extend(Scenario::CI),
-            (_, Some(scenario)) => scenarios.push(scenario),
-            (_, None) => {
-                eprintln!("error: there is no scenario '{name}'; see --help");
-                return ExitCode::from(2);
-            }
-        }
+        let Some(scenario) = Scenario::named(name) else {
+            eprintln!("error: there is no scenario '{name}'; see --list");
+            return ExitCode::from(2);
+        };
+        scenarios.push(scenario);
     }
     let runtime = match tokio::runtime::Builder::new_current_thread()
         .enable_all()

@@ -114,8 +114,7 @@ pub enum Scenario {
 }
 
 impl Scenario {
-    /// The scenarios that CI runs, in this order.
-    pub const CI: [Self; 20] = [
+    pub const ALL: [Self; 28] = [
         Self::Deploy,
         Self::Kill,
         Self::Partition,
@@ -136,6 +135,14 @@ impl Scenario {
         Self::DockerClients,
         Self::DockerStack,
         Self::DockerImages,
+        Self::Idle,
+        Self::Load,
+        Self::Https,
+        Self::Siege,
+        Self::Images,
+        Self::SmallDisk,
+        Self::Torture,
+        Self::Upgrade,
     ];
 
     /// Its name on the command line.
@@ -206,11 +213,7 @@ impl Scenario {
     }
 
     pub fn named(name: &str) -> Option<Self> {
-        Self::CI
-            .into_iter()
-            .chain([Self::Idle, Self::Load, Self::Https, Self::Siege])
-            .chain([Self::Images, Self::SmallDisk, Self::Torture, Self::Upgrade])
-            .find(|s| s.name() == name)
+        Self::ALL.into_iter().find(|s| s.name() == name)
     }
 
     pub async fn run(

@@ -133,7 +133,7 @@ async fn wrong_clock(lab: &mut Lab) -> Result<(), LabError> {
     lab.hosts[last].power_off();
     lab.hosts[last].with_own_hardware()?;
     if !lab.hosts[last].has_clock() {
-        println!("rough: no wrong clock without libfaketime");
+        println!("skipped: a wrong clock needs libfaketime");
     }
     lab.hosts[last].set_clock(BEHIND)?;
     lab.hosts[last].start(None)?;
