@@ -5,4 +5,3 @@ mod architecture;
 mod client_only;
 mod hostile_bytes;
 mod licences;
-mod summary;

@@ -1,6 +1,6 @@
 //! Tests of whole simulated runs.
 
-mod long;
+mod past;
 
 use dunlin_sim::{Scenario, run};
 

@@ -1,0 +1,118 @@
+"""Runs the tests and labs of tests/list.txt, and ends with a summary: passed, failed, skipped and why.
+
+  scripts/test             the parts that CI runs
+  scripts/test data pods   these subjects with their long parts; the name of a part selects that part
+  scripts/test --all       all parts that have not yet passed on these sources, so it continues a stopped run
+  scripts/test --list      the parts, their subjects and durations, and what has passed on which commit
+
+As root on Debian, it installs missing packages and starts a Docker engine for the run. A test that lacks root, an
+engine or a program is skipped. Logs and results are in target/test-logs; delete that folder to start --all anew.
+The exit code is 1 if a test failed or none passed, 2 if the run could not start, and 130 if it was stopped.
+"""
+
+import argparse
+import asyncio
+import fcntl
+import os
+import signal
+import subprocess
+import sys
+from pathlib import Path
+
+import machine
+import report
+from history import History, Record, commits_since, revision
+from parts import LIST, Part, Problem, assign, parse, select
+from results import Result
+from runner import Runner
+
+
+def arguments() -> argparse.Namespace:
+    parser = argparse.ArgumentParser("scripts/test", description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
+    parser.add_argument("words", nargs="*", metavar="SUBJECT")
+    parser.add_argument("--all", action="store_true", help="run what has not passed; with subjects, only theirs")
+    parser.add_argument("--since", metavar="COMMIT", help="as --all, and keep what passed on this or a later commit")
+    parser.add_argument("--list", action="store_true", help="run nothing")
+    parser.add_argument("--jobs", type=int, default=1, metavar="N", help="labs at once [1]")
+    parser.add_argument("--no-lab", action="store_true", help="skip the labs, which create network namespaces")
+    # Accepted for older callers: every run includes the tests of the benchmark program.
+    parser.add_argument("--bench", action="store_true", help=argparse.SUPPRESS)
+    options = parser.parse_intermixed_args()
+    if options.jobs < 1:
+        parser.error("--jobs must be at least 1")
+    options.all |= options.since is not None
+    return options
+
+
+def reason_to_skip(part: Part, options: argparse.Namespace) -> str:
+    if options.no_lab and {"net", "docker"} & set(part.needs):
+        return "--no-lab was given"
+    return next(filter(None, map(machine.lacks, part.needs)), "")
+
+
+def lock(folder: Path) -> None:
+    """Keeps other runs from the logs until this process ends."""
+    folder.mkdir(parents=True, exist_ok=True)
+    descriptor = os.open(folder, os.O_RDONLY)
+    try:
+        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except BlockingIOError:
+        print("waiting for another scripts/test in this folder")
+        fcntl.flock(descriptor, fcntl.LOCK_EX)
+
+
+def run(listed: list[Part], chosen: list[Part], history: History, options: argparse.Namespace) -> bool:
+    earlier = set() if options.since is None else commits_since(options.since)
+    lock(history.folder)
+    now = revision()
+    valid = {now, *earlier} if options.all else set()
+    records = {part: record for part in chosen if (record := history.passed_on(part.name, valid))}
+    if len(records) == len(chosen):
+        print("all parts have passed before")
+        return report.summary(chosen, records, history)
+    machine.install(long=any(part.is_long for part in chosen))
+    programs = machine.build()
+    tests = assign(listed, (f"{name}::{test}" for name in sorted(programs) for test in programs[name].tests()))
+    with machine.engine(history.log("dockerd")):
+        print(f"==> testing {now}: {len(chosen) - len(records)} of {len(listed)} parts")
+        for part in chosen:
+            if part not in records and (reason := reason_to_skip(part, options)):
+                records[part] = Record(now, 0, Result(skipped={part.name: reason}))
+                # What the part did when it last ran says more.
+                if not history.get(part.name):
+                    history.put(part.name, records[part])
+        runner = Runner(history, now, programs, tests, records)
+        try:
+            asyncio.run(runner.run_all([part for part in chosen if part not in records], options.jobs))
+        finally:
+            succeeded = report.summary(chosen, records, history)
+    return succeeded
+
+
+def main() -> int:
+    options = arguments()
+    # A shell ignores SIGINT for what it starts in the background. asyncio ends its tasks in order only on that signal.
+    signal.signal(signal.SIGINT, signal.default_int_handler)
+    for other in signal.SIGTERM, signal.SIGHUP:
+        if signal.getsignal(other) != signal.SIG_IGN:
+            signal.signal(other, lambda *_: signal.raise_signal(signal.SIGINT))
+    history = History(Path(os.environ.get("CARGO_TARGET_DIR", "target"), "test-logs"))
+    os.environ["PYTHONUNBUFFERED"] = "1"
+    try:
+        listed = parse(LIST.read_text())
+        chosen = select(listed, options.words) or [p for p in listed if options.all or options.list or not p.is_long]
+        if options.list:
+            signal.signal(signal.SIGPIPE, signal.SIG_DFL)
+            report.listing(chosen, history)
+            return 0
+        return 0 if run(listed, chosen, history, options) else 1
+    except (Problem, OSError, subprocess.CalledProcessError) as error:
+        print(f"error: {error}", file=sys.stderr)
+        return 2
+    except KeyboardInterrupt:
+        print("stopped; the same command continues" if options.all else "stopped", file=sys.stderr)
+        return 130
+
+
+if __name__ == "__main__":
+    sys.exit(main())

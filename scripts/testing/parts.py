@@ -1,0 +1,76 @@
+"""Reads tests/list.txt, and chooses parts from it."""
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+from pathlib import Path
+
+LIST = Path("tests/list.txt")
+NEEDS = {"net", "docker", "browser", "debian", "former", "cpu"}
+
+
+class Problem(Exception):
+    """Keeps a run from starting."""
+
+
+@dataclass(frozen=True)
+class Part:
+    name: str
+    subjects: tuple[str, ...]
+    is_long: bool
+    seconds: int
+    needs: tuple[str, ...]
+    command: str
+
+    @property
+    def prefixes(self) -> list[str]:
+        first, *others = self.command.split()
+        return others if first == "rust" else []
+
+
+def parse(text: str) -> list[Part]:
+    parts: list[Part] = []
+    for number, line in enumerate(text.splitlines(), 1):
+        if not line.strip() or line.startswith("#"):
+            continue
+        place = f"{LIST}, line {number}"
+        match line.split(None, 5):
+            case [name, subjects, "ci" | "long" as when, seconds, needs, command] if seconds.isdecimal():
+                needed = () if needs == "-" else tuple(needs.split(","))
+            case _:
+                raise Problem(f"{place}: expected a name, subjects, ci or long, seconds, needs and a command")
+        if unknown := set(needed) - NEEDS:
+            raise Problem(f"{place}: unknown need '{unknown.pop()}'; the needs are {', '.join(sorted(NEEDS))}")
+        if any(part.name == name for part in parts):
+            raise Problem(f"{place}: '{name}' is listed twice")
+        parts.append(Part(name, tuple(subjects.split(",")), when == "long", int(seconds), needed, command))
+    return parts
+
+
+def select(parts: list[Part], words: list[str]) -> list[Part]:
+    """The parts with these names or subjects, in the order of the words."""
+    chosen: list[Part] = []
+    for word in words:
+        if not (found := [part for part in parts if word in (part.name, *part.subjects)]):
+            subjects = ", ".join(sorted({subject for part in parts for subject in part.subjects}))
+            raise Problem(f"no subject or part is named '{word}'; --list shows the parts. The subjects: {subjects}")
+        chosen += found
+    return list(dict.fromkeys(chosen))
+
+
+def assign(parts: list[Part], tests: Iterable[str]) -> dict[Part, list[str]]:
+    """Gives each Rust test to the part with the longest matching prefix."""
+    owners = {prefix: part for part in parts for prefix in part.prefixes}
+    assigned: dict[Part, list[str]] = {part: [] for part in parts if part.prefixes}
+    used = set()
+    for test in tests:
+        prefix = test
+        while prefix and prefix not in owners:
+            prefix = prefix.rpartition("::")[0]
+        if not prefix:
+            raise Problem(f"the test {test} is in no part of {LIST}; add its program to a `rust` line")
+        assigned[owners[prefix]].append(test)
+        used.add(prefix)
+    # A crate may be listed before it has tests.
+    if stale := [prefix for prefix in owners if "::" in prefix and prefix not in used]:
+        raise Problem(f"no test matches {', '.join(stale)}; correct {LIST}")
+    return assigned
