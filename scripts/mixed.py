@@ -239,9 +239,12 @@ def mixed() -> None:
     site.traffic.require_no_errors()
     report("acknowledged rows", f"{len(site.traffic.acknowledged)}")
 
-    one.power_off()
+    one.uplink.cut()
     until("the host with the data is lost", lambda: one.name not in two.alive() | three.alive())
     until("the former release promotes its copy", lambda: ask(three, "volume", "promote", VOLUME, "--node", three.name))
     require(copied <= rows(three), "the standby copy lacks rows")
+    one.uplink.cut(False)
+    all_alive(*site.hosts)
+    until("the returned host stops its database", lambda: not one.docker("ps", "--quiet", "--filter", "name=p.db"))
     restore(three, *by_new)
     restore(two, *by_former)
