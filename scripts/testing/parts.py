@@ -19,12 +19,10 @@ class Part:
     is_long: bool
     seconds: int
     needs: tuple[str, ...]
+    # Of the Rust tests that belong to this part.
+    prefixes: tuple[str, ...]
+    # Empty if the runner starts those tests itself.
     command: str
-
-    @property
-    def prefixes(self) -> list[str]:
-        first, *others = self.command.split()
-        return others if first == "rust" else []
 
 
 def parse(text: str) -> list[Part]:
@@ -42,7 +40,9 @@ def parse(text: str) -> list[Part]:
             raise Problem(f"{place}: unknown need '{unknown.pop()}'; the needs are {', '.join(sorted(NEEDS))}")
         if any(part.name == name for part in parts):
             raise Problem(f"{place}: '{name}' is listed twice")
-        parts.append(Part(name, tuple(subjects.split(",")), when == "long", int(seconds), needed, command))
+        tests, _, command = command.partition(" by ") if command.startswith("rust ") else ("", "", command)
+        prefixes = tuple(tests.split()[1:])
+        parts.append(Part(name, tuple(subjects.split(",")), when == "long", int(seconds), needed, prefixes, command))
     return parts
 
 

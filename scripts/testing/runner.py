@@ -2,11 +2,11 @@
 
 import asyncio
 import contextlib
-import itertools
 import os
 import re
 import signal
 import time
+from collections import defaultdict
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -72,18 +72,27 @@ class Runner:
                     _, left = await asyncio.wait(running, return_when=asyncio.FIRST_COMPLETED)
                     running = {task: running[task] for task in left}
 
-    async def run(self, part: Part) -> None:
-        log, begun, result = self.history.log(part.name), time.monotonic(), Result()
-        log.write_text("")
+    async def result_of(self, part: Part, log: Path) -> Result:
         nice = ["nice", "-n", "19"] if "cpu" in part.needs else []
-        if not part.prefixes:
+        by_program = defaultdict(list)
+        for test in self.tests.get(part, []):
+            name, _, path = test.partition("::")
+            by_program[name].append(path)
+        if part.command:
             # Without IFS, a space in the path of a program splits no word.
             words = [*nice, "sh", "-c", f"IFS=; exec {part.command}"]
-            result = results.read(part.name, *await execute(words, Path(), log))
-        for name, tests in itertools.groupby(self.tests.get(part, []), lambda test: test.partition("::")[0]):
-            program, names = self.programs[name], [test.partition("::")[2] for test in tests]
-            words = [*nice, program.path, "--show-output", "--color=never", "--exact", *names]
-            result.add(results.read(name, *await execute(words, program.crate, log), names))
+            expected = [test for tests in by_program.values() for test in tests]
+            return results.read(part.name, *await execute(words, Path(), log), expected)
+        result = Result()
+        for name, tests in by_program.items():
+            words = [*nice, self.programs[name].path, "--show-output", "--color=never", "--exact", *tests]
+            result.add(results.read(name, *await execute(words, self.programs[name].crate, log), tests))
+        return result
+
+    async def run(self, part: Part) -> None:
+        log, begun = self.history.log(part.name), time.monotonic()
+        log.write_text("")
+        result = await self.result_of(part, log)
         if revision() != self.revision != UNKNOWN:
             print("note: the sources have changed, so further results are recorded without a commit")
             self.revision = UNKNOWN

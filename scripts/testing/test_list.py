@@ -32,7 +32,7 @@ class ListIsComplete(unittest.TestCase):
         self.assert_listed("$LAB", output(os.environ["LAB"], "--list").split())
 
     def test_scenarios_of_the_simulator(self) -> None:
-        self.assert_listed("$SIM --scenario", output(os.environ["SIM"], "--list").split())
+        self.assert_listed("--scenario", output(os.environ["SIM"], "--list").split())
 
     def test_labs_of_sites(self) -> None:
         epilog = output("scripts/sites", "--help").rpartition("\n\n")[2]

@@ -28,9 +28,9 @@ const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 struct Args {
     /// Only these faults; all by default.
     names: Vec<String>,
-    /// The folder in which to build the copy and keep the result.
-    #[arg(long, default_value = "target/faults")]
-    directory: PathBuf,
+    /// Cargo's target directory. The copy is kept in its folder `faults`.
+    #[arg(long, env = "CARGO_TARGET_DIR", default_value = "target")]
+    target: PathBuf,
 }
 
 #[derive(Debug, Default)]
@@ -63,9 +63,9 @@ fn run(args: &Args) -> Result<bool, String> {
     if let Some(name) = args.names.iter().find(|name| !is_known(name)) {
         return Err(format!("tests/faults.txt has no fault '{name}'"));
     }
-    let tree = args.directory.join("tree");
+    let tree = args.target.join("faults");
     copy(root, &tree, &faults)?;
-    let simulator = build(&args.directory, &tree)?;
+    let simulator = build(&args.target, &tree)?;
     faults.retain(|fault| args.names.is_empty() || args.names.contains(&fault.name));
     let mut all_found = true;
     println!("| fault | scenario, seed | what it said |\n|---|---|---|");
@@ -190,25 +190,16 @@ fn plant(fault: &Fault, content: &[u8]) -> Result<Vec<u8>, String> {
     Ok(text.replacen(&from, &to, 1).into_bytes())
 }
 
-/// Builds the copy's simulator in a separate target directory. Otherwise cargo would mistake the copy's crates for the
-/// project's and build the faults into release binaries.
-fn build(directory: &Path, tree: &Path) -> Result<PathBuf, String> {
-    let target = directory.join("build");
+/// Builds the copy's simulator with the dependencies of the project's release build.
+fn build(target: &Path, tree: &Path) -> Result<PathBuf, String> {
     let target = std::path::absolute(target).map_err(|e| e.to_string())?;
     let status = Command::new("cargo")
-        .args([
-            "build",
-            "--release",
-            "--locked",
-            "-p",
-            "dunlin-sim",
-            "--target-dir",
-        ])
-        .arg(&target)
-        .env_remove("CARGO_TARGET_DIR")
-        .env_remove("CARGO_BUILD_BUILD_DIR")
-        // CI lints through this wrapper, and planted code is not tidy.
-        .env_remove("RUSTC_WORKSPACE_WRAPPER")
+        .args(["build", "--release", "--locked", "-p", "dunlin-sim"])
+        .env("CARGO_TARGET_DIR", "target")
+        .env("CARGO_BUILD_BUILD_DIR", target)
+        // Cargo keeps apart the crates that it builds through a wrapper. Without one it would take the copy's crates
+        // for the project's, and build the faults into release binaries.
+        .env("RUSTC_WORKSPACE_WRAPPER", "/usr/bin/env")
         .current_dir(tree)
         .status();
     match status {
@@ -216,7 +207,7 @@ fn build(directory: &Path, tree: &Path) -> Result<PathBuf, String> {
         Ok(status) => return Err(format!("the copy with the faults does not build: {status}")),
         Err(error) => return Err(format!("cargo: {error}")),
     }
-    Ok(target.join("release/sim"))
+    Ok(tree.join("target/release/sim"))
 }
 
 fn read(path: &Path) -> Result<String, String> {
