@@ -6,4 +6,3 @@ mod client_only;
 mod hostile_bytes;
 mod licences;
 mod saved_seeds;
-mod summary;
