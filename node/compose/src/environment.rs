@@ -29,7 +29,8 @@ pub(super) fn environment(
         }
         let value = value.or_else(|| scope.variables.get(&name).cloned());
         if value.is_none() {
-            report.warn_key(&item, left_out(&name));
+            let text = format!("{name} has no value and is not set here, so it was left out");
+            report.unset(item.key_at, &item.path, &name, text);
         }
         // If a name appears twice, the later value wins.
         values.insert(name, value);
@@ -51,10 +52,6 @@ pub(super) fn environment(
         }
     }
     variables
-}
-
-pub(super) fn left_out(name: &str) -> String {
-    format!("{name} has no value and is not set here, so it was left out")
 }
 
 pub(super) fn label_files(report: &mut Report, scope: &Scope<'_>, view: &View<'_>) -> Variables {
@@ -131,8 +128,7 @@ fn env_file(
         Err(error) => {
             let missing = error.kind() == std::io::ErrorKind::NotFound;
             if wanted.required || !missing {
-                let text = format!("cannot read {}: {error}", full.display());
-                report.fault(view, text);
+                report.unreadable(view.at(), &view.path, &full, &error);
             }
             return;
         }

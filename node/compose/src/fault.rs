@@ -1,6 +1,7 @@
 //! Faults and warnings with their source positions, and how they are displayed.
 
 use std::fmt;
+use std::path::PathBuf;
 
 use serde::Serialize;
 
@@ -45,6 +46,9 @@ pub struct ComposeError {
     /// The file of `related`, if it is a different file.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub related_file: Option<String>,
+    /// The file that does not exist, if that is the fault.
+    #[serde(skip)]
+    pub missing: Option<PathBuf>,
 }
 
 /// A setting that can be deployed, but not exactly as written.

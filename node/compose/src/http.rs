@@ -18,6 +18,7 @@ use hickory_proto::rr::Name;
 pub use self::borrowed::{borrow_middlewares, lacks_middlewares, routes_of};
 use self::order::Ranked;
 use self::traefik::Middlewares;
+use super::ProjectService;
 use super::deploy::labels;
 use super::read::View;
 use super::report::Report;
@@ -224,7 +225,7 @@ pub(super) fn of_other_proxies(report: &mut Report, services: &mut [Read]) {
     let specs = specs.map(|spec| Some(spec).filter(|spec| spec.traffic.http.is_empty()));
     let all = meaning(specs, &middlewares);
     for (read, said) in services.iter_mut().zip(all) {
-        let Some((routes, notes)) = said else {
+        let Some(said) = said else {
             let spec = &read.service.spec;
             if spec.traffic.http.is_empty() && !self::said(spec, &middlewares).routes.is_empty() {
                 let text = "VIRTUAL_HOST and Traefik's labels make no route for a process; name the host in `x-dunlin.http`";
@@ -232,8 +233,7 @@ pub(super) fn of_other_proxies(report: &mut Report, services: &mut [Read]) {
             }
             continue;
         };
-        read.service.spec.traffic.http = routes;
-        for note in notes {
+        for note in said.apply(&mut read.service) {
             report.warn(read.at, &read.path, note);
         }
     }
@@ -243,7 +243,7 @@ pub(super) fn of_other_proxies(report: &mut Report, services: &mut [Read]) {
 fn meaning<'s>(
     specs: impl Iterator<Item = Option<&'s ServiceSpec>>,
     middlewares: &Middlewares,
-) -> Vec<Option<(Vec<HttpRoute>, Vec<String>)>> {
+) -> Vec<Option<Checked>> {
     let specs = specs.map(|spec| spec.filter(|spec| spec.runtime != RuntimeKind::Process));
     let all = specs.map(|spec| spec.map(|spec| said(spec, middlewares)));
     let mut all: Vec<Option<Said>> = all.collect();
@@ -278,6 +278,24 @@ struct Said {
     notes: Vec<String>,
     /// Whether a router of Traefik was left out, in whole or in part.
     has_faulty_router: bool,
+    lacks_middlewares: bool,
+}
+
+/// The part of [`Said`] that can be served, and notes about the rest.
+#[derive(Debug, Default)]
+struct Checked {
+    routes: Vec<HttpRoute>,
+    notes: Vec<String>,
+    lacks_middlewares: bool,
+}
+
+impl Checked {
+    /// Gives the service its routes, and returns the notes.
+    fn apply(self, service: &mut ProjectService) -> Vec<String> {
+        service.spec.traffic.http = self.routes;
+        service.written.without_middlewares = self.lacks_middlewares.then(|| self.notes.clone());
+        self.notes
+    }
 }
 
 impl Said {
@@ -288,8 +306,7 @@ impl Said {
         }
     }
 
-    /// Returns the routes that can be served, and notes about the others.
-    fn checked(self) -> (Vec<HttpRoute>, Vec<String>) {
+    fn checked(self) -> Checked {
         let (mut routes, mut notes) = (Vec::new(), self.notes);
         for Ranked { route, .. } in self.routes {
             let fault = match routes.len() < MAX_HTTP_ROUTES {
@@ -309,6 +326,10 @@ impl Said {
                 None => routes.push(route),
             }
         }
-        (routes, notes)
+        Checked {
+            routes,
+            notes,
+            lacks_middlewares: self.lacks_middlewares,
+        }
     }
 }

@@ -14,6 +14,8 @@ pub(super) struct Finding {
     pub(super) dollar: usize,
     pub(super) text: String,
     pub(super) hint: Option<String>,
+    /// The variable that was replaced by nothing.
+    pub(super) unset: Option<String>,
 }
 
 pub(super) type Variables = BTreeMap<String, String>;
@@ -26,11 +28,6 @@ pub(super) fn interpolate(
     unset: &mut Vec<Finding>,
 ) -> Result<String, Finding> {
     interpolate_among(text, &[variables], unset)
-}
-
-/// The warning about a variable that has no value.
-pub(super) fn unset_warning(name: &str) -> String {
-    format!("the variable {name} is not set and was replaced by nothing")
 }
 
 /// Like [`interpolate`], with the value from the first set of variables that has the name.
@@ -92,6 +89,7 @@ impl<'a> Run<'a> {
                 dollar: start,
                 text: "'${' is not closed".to_owned(),
                 hint: Some("add '}', or write '$$' for a literal dollar sign".to_owned()),
+                unset: None,
             });
         }
         Ok(out)
@@ -127,6 +125,7 @@ impl<'a> Run<'a> {
             dollar,
             text,
             hint: hint.map(str::to_owned),
+            unset: None,
         };
         if depth >= MAX_DEPTH {
             let text = format!("defaults are nested more than {MAX_DEPTH} deep");
@@ -212,8 +211,9 @@ impl<'a> Run<'a> {
         }
         self.unset.push(Finding {
             dollar: self.dollars - 1,
-            text: unset_warning(name),
+            text: format!("the variable {name} is not set and was replaced by nothing"),
             hint: None,
+            unset: Some(name.to_owned()),
         });
         String::new()
     }
@@ -239,6 +239,7 @@ impl<'a> Run<'a> {
             dollar: self.dollars.saturating_sub(1),
             text,
             hint: None,
+            unset: None,
         }
     }
 }

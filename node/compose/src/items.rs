@@ -173,6 +173,10 @@ fn file(
     };
     match read {
         Ok(bytes) => Some(bytes),
+        Err(error) if !context.files.may_lack() => {
+            report.unreadable(view.at(), &view.path, &path, &error);
+            None
+        }
         Err(error) => {
             let text = format!("cannot read {}: {error}", path.display());
             lacking(report, context, view, text)

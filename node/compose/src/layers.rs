@@ -110,7 +110,7 @@ impl Loading<'_> {
         let text = match self.files.read(path) {
             Ok(text) => text,
             Err(error) => {
-                report.error(at, "", format!("cannot read {name}: {error}"));
+                report.unreadable(at, "", Path::new(&name), &error);
                 return None;
             }
         };

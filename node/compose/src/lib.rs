@@ -204,6 +204,8 @@ pub struct Written {
     pub roles: Vec<String>,
     /// Dependencies that restart this service when they change.
     pub restarts_with: BTreeSet<ServiceKey>,
+    /// Set if its labels name middlewares that the project does not define: the warnings about its routes.
+    pub without_middlewares: Option<Vec<String>>,
 }
 
 struct Scope<'a> {

@@ -144,8 +144,7 @@ fn read(
     let file = if stdin { "standard input" } else { &name };
     let whole = |error: Error| {
         let source = Source::new(file, "");
-        let text = format!("cannot read {file}: {error}");
-        vec![source.error(Position::default(), "", text)]
+        vec![source.unreadable(Position::default(), "", Path::new(file), &error)]
     };
     let text = files.read(path).map_err(whole)?;
     let full = files.absolute(path).map_err(whole)?;
@@ -202,8 +201,7 @@ fn add_variables(
 ) -> Result<(), Vec<ComposeError>> {
     let name = path.display().to_string();
     let text = files.read_project_variables(path).map_err(|error| {
-        let text = format!("cannot read {name}: {error}");
-        vec![Source::new(&name, "").error(Position::default(), "", text)]
+        vec![Source::new(&name, "").unreadable(Position::default(), "", path, &error)]
     })?;
     let source = Source::new(&name, &text);
     let mut report = Report::new(&source);

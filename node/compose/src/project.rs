@@ -52,6 +52,7 @@ pub(super) fn parse_merged(
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     let source = Source::new(context.file, text);
     let mut report = Report::new(&source);
+    report.guard = Some(context.files);
     let named = naming::find(text, overrides, context);
     let variables = named.among(context.variables);
     let context = Context {

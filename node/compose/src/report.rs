@@ -1,10 +1,13 @@
 //! Collects every fault and warning of one file, so that a person sees all of them at once.
 
+use std::io;
+use std::path::Path;
 use std::rc::Rc;
 
 use super::choice::Focus;
 use super::fault::{ComposeError, Position, Warning};
 use super::source::Source;
+use super::{Files, withheld};
 
 /// Maximum number of faults, and of warnings, that are kept. Users would not read more, and a hostile file must not
 /// fill memory with them.
@@ -18,6 +21,8 @@ pub(super) struct Report<'s> {
     dropped: usize,
     /// The parts of the file to report on. `None` means all.
     focus: Option<Focus>,
+    /// Knows the variables that only secrets may use.
+    pub(super) guard: Option<&'s dyn Files>,
 }
 
 impl<'s> Report<'s> {
@@ -28,6 +33,7 @@ impl<'s> Report<'s> {
             warnings: Vec::new(),
             dropped: 0,
             focus: None,
+            guard: None,
         }
     }
 
@@ -58,6 +64,10 @@ impl<'s> Report<'s> {
 
     pub(super) fn error(&mut self, at: Position, path: &str, message: impl Into<String>) {
         self.push(self.source(at.file).error(at, path, message));
+    }
+
+    pub(super) fn unreadable(&mut self, at: Position, path: &str, file: &Path, error: &io::Error) {
+        self.push(self.source(at.file).unreadable(at, path, file, error));
     }
 
     pub(super) fn error_hint(
@@ -100,6 +110,19 @@ impl<'s> Report<'s> {
 
     pub(super) fn warn(&mut self, at: Position, path: &str, text: impl Into<String>) {
         self.push_warning(self.source(at.file).warning(at, path, text));
+    }
+
+    pub(super) fn withholds(&self, variable: &str) -> bool {
+        self.guard
+            .is_some_and(|files| files.confidential_variable(variable).is_some())
+    }
+
+    /// Warns of a variable without a value. A withheld one is a fault, since the user counts on its value.
+    pub(super) fn unset(&mut self, at: Position, path: &str, variable: &str, warning: String) {
+        match self.withholds(variable) {
+            true => self.error(at, path, format!("{variable} {}", withheld::ONLY)),
+            false => self.warn(at, path, warning),
+        }
     }
 
     pub(super) fn push_warning(&mut self, warning: Warning) {

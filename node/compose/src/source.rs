@@ -1,7 +1,9 @@
 //! A source text with an index of its lines.
 
 use std::borrow::Cow;
+use std::io;
 use std::ops::Range;
+use std::path::Path;
 
 use super::fault::{ComposeError, Position, Warning};
 
@@ -68,6 +70,20 @@ impl<'a> Source<'a> {
             excerpt: self.excerpt(at),
             related: None,
             related_file: None,
+            missing: None,
+        }
+    }
+
+    pub(super) fn unreadable(
+        &self,
+        at: Position,
+        path: &str,
+        file: &Path,
+        error: &io::Error,
+    ) -> ComposeError {
+        ComposeError {
+            missing: (error.kind() == io::ErrorKind::NotFound).then(|| file.to_owned()),
+            ..self.error(at, path, format!("cannot read {}: {error}", file.display()))
         }
     }
 

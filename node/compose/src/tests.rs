@@ -83,7 +83,7 @@ fn parse_text(text: &str) -> Result<Project, Vec<ComposeError>> {
 
 /// The project, or a panic that shows the faults as a person sees them.
 #[track_caller]
-fn good(text: &str) -> Project {
+pub(crate) fn good(text: &str) -> Project {
     match parse_text(text) {
         Ok(project) => project,
         Err(errors) => panic!("{}", shown(&errors)),

@@ -346,9 +346,15 @@ impl Loader<'_, '_> {
         let mut unset = Vec::new();
         let result = interpolate(&text, self.variables, &mut unset);
         let path = self.path();
-        for finding in unset.into_iter().take(self.report.room_for_warnings()) {
+        let (withheld, mut others): (Vec<_>, Vec<_>) = unset
+            .into_iter()
+            .partition(|finding| finding.unset.iter().any(|name| self.report.withholds(name)));
+        others.truncate(self.report.room_for_warnings());
+        let refused = withheld.into_iter().find(|_| !self.report.is_full());
+        for finding in others.into_iter().chain(refused) {
             let place = dollar_place(self.source, at, &text, finding.dollar);
-            self.report.warn(place, &path, finding.text);
+            let name = finding.unset.unwrap_or_default();
+            self.report.unset(place, &path, &name, finding.text);
         }
         let value = match result {
             Ok(value) => value,

@@ -10,14 +10,13 @@ use std::path::{Path, PathBuf};
 use dunlin_state::model::ItemKind;
 
 use super::dotenv::{read_variables, without};
-use super::interpolate::{Variables, unset_warning};
+use super::interpolate::Variables;
 use super::load::all_variables;
-use super::source::Source;
 use super::{
     Asked, ComposeError, Files, Packed, PackedFiles, Project, is_named_like_secret, load_from,
 };
 
-const ONLY: &str = "may hold a secret, so only 'secrets:' can use it here; `dunlin deploy` with your own files can change that";
+pub(super) const ONLY: &str = "may hold a secret, so only 'secrets:' can use it here; `dunlin deploy` with your own files can change that";
 
 /// The files and variables that only secrets may use.
 #[derive(Clone, Default)]
@@ -172,21 +171,7 @@ impl Withheld {
         asked: &Asked<'_>,
         environment: &Variables,
     ) -> Result<Project, Vec<ComposeError>> {
-        let project = load_from(&Guarded(self, files), paths, asked, environment)?;
-        // Otherwise the service would be deployed with an empty value.
-        for name in self.variables.keys() {
-            let unset = [unset_warning(name), super::environment::left_out(name)];
-            if let Some(used) = project.warnings.iter().find(|w| unset.contains(&w.text)) {
-                let error = Source::new(&used.file, "").error(
-                    used.at,
-                    &used.path,
-                    format!("{name} {ONLY}"),
-                );
-                let excerpt = used.excerpt.clone();
-                return Err(vec![ComposeError { excerpt, ..error }]);
-            }
-        }
-        Ok(project)
+        load_from(&Guarded(self, files), paths, asked, environment)
     }
 }
 
@@ -276,6 +261,15 @@ secrets: {a: {file: a.txt}, b: {environment: B}}";
         let values: Vec<_> = project.items.iter().map(|item| &item.value[..]).collect();
         assert_eq!(values, [b"MARKER a", b"MARKER-b"]);
         assert_eq!(project.sources.files.len(), 4);
+    }
+
+    #[test]
+    fn many_warnings_do_not_hide_the_use_of_a_withheld_variable() {
+        let noise = String::from_iter((0..150).map(|number| format!("$UNSET{number}")));
+        for used in ["B", "PASSWORD=$B"] {
+            let text = format!("services: {{db: {{image: a, environment: [A={noise}, {used}]}}}}");
+            assert_eq!(edited(&text).unwrap_err()[0].message, format!("B {ONLY}"));
+        }
     }
 
     // docs/operate/security.md: secrets in errors and plans

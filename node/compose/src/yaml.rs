@@ -1,6 +1,8 @@
 //! The YAML tree, its limits and its faults, for the readers of other formats.
 
 use std::collections::BTreeMap;
+use std::io;
+use std::path::Path;
 use std::rc::Rc;
 
 pub use crate::naming::fitting as project_name;
@@ -40,6 +42,10 @@ impl Documents {
             "" => self.report.error(at, path, message),
             hint => self.report.error_hint(at, path, message, hint),
         }
+    }
+
+    pub fn unreadable(&mut self, file: &Path, error: &io::Error) {
+        self.report.unreadable(Position::default(), "", file, error);
     }
 
     pub fn warn(&mut self, at: Position, path: &str, text: String) {

@@ -70,7 +70,10 @@ pub(crate) fn read(files: &dyn Files, paths: &[PathBuf], findings: &Findings) ->
         let text = match files.read(&path) {
             Ok(text) => text.trim_start_matches('\u{feff}').to_owned(),
             Err(error) => {
-                findings.refuse(format!("cannot read {name}: {error}"), "");
+                findings
+                    .documents
+                    .borrow_mut()
+                    .unreadable(Path::new(&name), &error);
                 continue;
             }
         };

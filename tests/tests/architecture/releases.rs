@@ -26,7 +26,7 @@ const FOREIGN_WORDS: &[&str] = &[
 const OWN_WORDS: &[&str] = &[
     // Released nodes refuse a ticket with a text only.
     "node/src/daemon/trust.rs",
-    // Rewords the faults of a project for readers without a command line.
+    // Rewords the hints of faults for readers without a command line.
     "node/services/src/projects/detached.rs",
 ];
 

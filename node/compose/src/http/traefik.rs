@@ -23,12 +23,6 @@ use super::{Said, as_sent, whole};
 
 const PREFIX: &str = "traefik.http.";
 
-/// Part of the note about a middleware that is defined elsewhere.
-pub(super) const UNDEFINED: &str = "is not defined in this file";
-
-/// Prefix of notes about a router.
-pub(super) const ROUTER: &str = "the label for Traefik's router";
-
 /// Part of the note about a router that cannot be translated.
 const LEFT_OUT: &str = "its route was left out";
 
@@ -127,9 +121,10 @@ pub(super) fn routes(labels: &BTreeMap<String, String>, middlewares: &Middleware
             Ok(router) => routers.push(router),
             Err(reason) => notes.push(format!("{LEFT_OUT}: {reason}")),
         }
+        said.lacks_middlewares |= middlewares.lacks(list(&options, "middlewares"));
         said.has_faulty_router |= !notes.is_empty();
         let notes = notes.into_iter();
-        let notes = notes.map(|note| format!("{ROUTER} '{name}': {note}"));
+        let notes = notes.map(|note| format!("the label for Traefik's router '{name}': {note}"));
         said.notes.extend(notes);
     }
     said.routes = ranked(routers);

@@ -138,7 +138,7 @@ impl Loading<'_> {
                 }
                 Err(error) if !required && error.kind() == std::io::ErrorKind::NotFound => {}
                 Err(error) => {
-                    report.error(at, "include", format!("cannot read {name}: {error}"));
+                    report.unreadable(at, "include", Path::new(&name), &error);
                     return None;
                 }
             }

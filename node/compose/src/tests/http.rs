@@ -440,7 +440,8 @@ fn other_projects_define_middlewares_too() {
     assert!(none.is_empty());
     let owners = borrow_middlewares(&mut project, &[guard("auth")]);
     assert_eq!(owners["sso"].to_string(), "auth/authelia");
-    assert!(!lacks_middlewares(&project), "{:?}", project.warnings);
+    assert!(!lacks_middlewares(&project));
+    assert_eq!(project.warnings, []);
     let route = &project.services[0].spec.traffic.http[0];
     let HttpStep::ForwardAuth { address, .. } = &route.steps[0] else {
         panic!("{route:?}");

@@ -117,14 +117,10 @@ pub(super) fn refused(mut faults: Vec<ComposeError>, kept: &Kept) -> Failure {
     for fault in &mut faults {
         fault.file = kept.name_of(Path::new(&fault.file));
         fault.hint = fault.hint.take().map(without_commands);
-        let unread = fault
-            .message
-            .strip_suffix(PackedFiles::MISSING)
-            .and_then(|text| text.strip_suffix(": "));
-        if let Some((_, path)) = unread.and_then(|text| text.split_once("cannot read ")) {
+        if let Some(path) = &fault.missing {
             let name = kept.name_of(
                 &PackedFiles::new(kept.folder())
-                    .absolute(Path::new(path))
+                    .absolute(path)
                     .unwrap_or_default(),
             );
             (fault.message, fault.hint) = (format!("the project has no file {name}"), None);

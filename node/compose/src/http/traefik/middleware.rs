@@ -2,12 +2,12 @@
 
 mod headers;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_state::model::{Cidr, HttpAddress, HttpStep, ServiceKey, ServiceSpec, http_regex};
 
 use self::headers::headers;
-use super::{Options, UNDEFINED, flag, list, options_of};
+use super::{Options, flag, list, options_of};
 use crate::units::duration_ms;
 
 const MAX_CHAIN: usize = 8;
@@ -85,15 +85,31 @@ impl Middlewares {
         self.follow(name, 0)
     }
 
-    fn follow(&self, name: &str, depth: usize) -> Result<Vec<Meaning>, String> {
+    /// Whether one of these middlewares, or of those in their chains, is not defined.
+    pub(super) fn lacks(&self, mut names: Vec<String>) -> bool {
+        let mut seen = BTreeSet::new();
+        while let Some(name) = names.pop() {
+            let Some(options) = self.find(&name) else {
+                return true;
+            };
+            if seen.insert(name) {
+                names.extend(list(options, "chain.middlewares"));
+            }
+        }
+        false
+    }
+
+    fn find(&self, name: &str) -> Option<&Options> {
         let (bare, provider) = name.split_once('@').unwrap_or((name, "docker"));
-        let known = self
-            .known
+        self.known
             .get(bare)
-            .filter(|_| matches!(provider, "docker" | "swarm"));
-        let Some(options) = known else {
+            .filter(|_| matches!(provider, "docker" | "swarm"))
+    }
+
+    fn follow(&self, name: &str, depth: usize) -> Result<Vec<Meaning>, String> {
+        let Some(options) = self.find(name) else {
             return Err(format!(
-                "the middleware '{name}' {UNDEFINED}, and may restrict access"
+                "the middleware '{name}' is not defined in this file, and may restrict access"
             ));
         };
         let mut kinds: Vec<&str> = options.keys().map(|key| kind_of(key)).collect();
