@@ -34,6 +34,7 @@ CHECKS = {
     "debian": {"grep -x ID=debian /etc/os-release": "needs Debian"},
     "former": {"scripts/former --commit": "needs the former release's commit; run `git fetch --unshallow`"},
     "cpu": {},
+    "alone": {},
 }
 
 

@@ -26,6 +26,8 @@ def may_start(part: Part, running: Sequence[Part], jobs: int) -> bool:
     if "cpu" in part.needs:
         return not any("cpu" in other.needs for other in running)
     waiting = [other for other in running if "cpu" not in other.needs]
+    if any("alone" in each.needs for each in (part, *waiting)):
+        return not waiting
     # All labs of $LAB use the same addresses, and Rust tests share the host's engine and loopback.
     clashes = ("$LAB" in part.command and "$LAB" in o.command or part.prefixes and o.prefixes for o in waiting)
     return len(waiting) < jobs and not any(clashes)

@@ -67,3 +67,6 @@ class Listing(unittest.TestCase):
         lab, script, computing = parse("a s ci 1 net $LAB a\nb s ci 1 net script\nc s ci 1 cpu $SIM")
         self.assertEqual([may_start(part, [lab], 1) for part in (script, computing)], [False, True])
         self.assertEqual([may_start(p, [lab, computing], 2) for p in (lab, script, computing)], [False, True, False])
+        [greedy] = parse("d s ci 1 net,alone script")
+        self.assertEqual([may_start(greedy, [other], 2) for other in (lab, computing)], [False, True])
+        self.assertFalse(may_start(lab, [greedy], 2))
