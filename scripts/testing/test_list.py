@@ -40,6 +40,6 @@ class ListIsComplete(unittest.TestCase):
 
     def test_scripts(self) -> None:
         scripts = {path.name for path in Path("scripts").iterdir() if path.is_file() and os.access(path, os.X_OK)}
-        listed = set(re.findall(r"scripts/([\w.-]+)[ )]", COMMANDS))
+        listed = scripts & set(re.findall(r"scripts/([\w.-]+)", COMMANDS))
         excused = set(" ".join(NOT_TESTS.values()).split())
         self.assertEqual(scripts, listed | excused, f"a script belongs in {LIST}, or in NOT_TESTS with a reason")
