@@ -12,8 +12,8 @@ use std::path::{Path, PathBuf};
 use dunlin_api::{AnswerChoice, DeployRequest, ErrorBody, ErrorCode, ProjectEdit};
 use dunlin_base::{Answer, Failure};
 use dunlin_compose::{
-    Asked, Build, CONTEXT_OF_SERVICE, Disk, Files, PackedFiles, Project, find_files_in, load_from,
-    read_variables, write_variables,
+    Asked, Build, CONTEXT_OF_SERVICE, ComposeError, Disk, Files, PackedFiles, Project,
+    find_files_in, load_from, read_variables, write_variables,
 };
 use dunlin_deploy::builds::{name_of, order, words};
 use dunlin_deploy::{Built, Kept};
@@ -97,6 +97,14 @@ fn refusal(text: String) -> Failure {
     Failure::new(ErrorCode::Refused, text)
 }
 
+/// Offers to add no missing file, since only a commit can do that.
+fn refused(mut faults: Vec<ComposeError>, kept: &Kept) -> Failure {
+    for fault in &mut faults {
+        fault.missing = None;
+    }
+    detached::refused(faults, kept)
+}
+
 impl Checkout {
     fn real(&self, path: &Path) -> io::Result<PathBuf> {
         // One error for all, so that a commit does not learn which files the host has.
@@ -149,7 +157,7 @@ impl Checkout {
             ..Asked::default()
         };
         dunlin_kubernetes::load(&reading, &[named.to_owned()], &asked, &[]).map_err(|faults| {
-            detached::refused(faults, &Kept::of_text(&top.join(ProjectEdit::COMPOSE), ""))
+            refused(faults, &Kept::of_text(&top.join(ProjectEdit::COMPOSE), ""))
         })?;
         let mut kept = reading.kept.into_inner();
         let files = kept.files();
@@ -216,7 +224,7 @@ impl Checkout {
         };
         reading.kept.borrow_mut().compose.clone_from(&compose);
         let project = load_from(&reading, &compose, &asked, &none)
-            .map_err(|faults| detached::refused(faults, &reading.kept.borrow()))?;
+            .map_err(|faults| refused(faults, &reading.kept.borrow()))?;
         for mount in project
             .services
             .iter()
