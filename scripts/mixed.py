@@ -159,7 +159,14 @@ class Site:
 
     def move(self, to: Host) -> None:
         with self.traffic.interrupted(f"the database moves to {to.name}"):
-            ask(to, "volume", "move", VOLUME, "--node", to.name)
+            [sender] = (host for host in self.hosts if ("db", host.name) in {each[:2] for each in to.replicas()})
+            try:
+                ask(to, "volume", "move", VOLUME, "--node", to.name)
+            except Failure as failure:
+                # The former release gives up a move that meets a refresh of the standby copy.
+                if not (runs(sender, OPTIONS.work / "former") and "changed since it was listed" in str(failure)):
+                    raise
+                ask(to, "volume", "move", VOLUME, "--node", to.name)
         require(("db", to.name) in {each[:2] for each in to.replicas()}, f"the database is not on {to.name}")
 
     def await_standby_copies(self) -> set[int]:

@@ -29,6 +29,8 @@ use crate::{Data, copies};
 /// Maximum copies for which this node caches the listing. A listing takes about 100 bytes per file and 24 per 16 KiB
 /// block.
 const MAX_KEPT: usize = 64;
+/// How often one transfer lists a copy again because it has changed.
+const MAX_CONFLICTS: u32 = 3;
 
 /// Time to wait for another transfer to end, and the poll interval.
 const BUSY: Duration = Duration::from_secs(30);
@@ -107,13 +109,13 @@ impl Sender {
         limit: Option<u64>,
     ) -> Result<u64, ErrorBody> {
         let until = Instant::now() + BUSY;
+        let mut conflicts = 0;
         loop {
-            let is_known = volumes
-                .iter()
-                .any(|volume| self.lock().contains_key(&(volume.clone(), to.node)));
             match self.try_bring(to, volumes, pace, limit).await {
-                // A copy has changed since it was listed.
-                Err(body) if is_known && body.code == ErrorCode::Conflict => {}
+                // A cached listing is outdated, or a refresh has changed the copy after a move had listed it.
+                Err(body) if body.code == ErrorCode::Conflict && conflicts < MAX_CONFLICTS => {
+                    conflicts += 1
+                }
                 Err(body) if body.code == ErrorCode::Busy && Instant::now() < until => {
                     sleep(LOOK_AGAIN).await;
                 }
