@@ -193,14 +193,18 @@ fn plant(fault: &Fault, content: &[u8]) -> Result<Vec<u8>, String> {
 /// Builds the copy's simulator with the dependencies of the project's release build.
 fn build(target: &Path, tree: &Path) -> Result<PathBuf, String> {
     let target = std::path::absolute(target).map_err(|e| e.to_string())?;
+    let tree = std::path::absolute(tree).map_err(|e| e.to_string())?;
     let status = Command::new("cargo")
         .args(["build", "--release", "--locked", "-p", "dunlin-sim"])
-        .env("CARGO_TARGET_DIR", "target")
+        .arg("--manifest-path")
+        .arg(tree.join("Cargo.toml"))
+        .env("CARGO_TARGET_DIR", tree.join("target"))
         .env("CARGO_BUILD_BUILD_DIR", target)
         // Cargo keeps apart the crates that it builds through a wrapper. Without one it would take the copy's crates
         // for the project's, and build the faults into release binaries.
         .env("RUSTC_WORKSPACE_WRAPPER", "/usr/bin/env")
-        .current_dir(tree)
+        // In the copy, cargo would add its flags to those of the project around it, and build everything again.
+        .current_dir(ROOT)
         .status();
     match status {
         Ok(status) if status.success() => {}
