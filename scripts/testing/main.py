@@ -40,6 +40,8 @@ def arguments() -> argparse.Namespace:
     options = parser.parse_intermixed_args()
     if options.jobs < 1:
         parser.error("--jobs must be at least 1")
+    if options.list and (options.no_lab or options.since is not None):
+        parser.error("--list takes only subjects")
     options.all |= options.since is not None
     return options
 
