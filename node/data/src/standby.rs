@@ -6,6 +6,7 @@
 pub(crate) mod folders;
 mod keep;
 mod send;
+mod turns;
 
 use std::collections::BTreeSet;
 use std::io;

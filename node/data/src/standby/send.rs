@@ -22,6 +22,7 @@ use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::turns::Turns;
 use super::{Listed, folders};
 use crate::volume::{failed, unanswered};
 use crate::{Data, copies};
@@ -29,8 +30,6 @@ use crate::{Data, copies};
 /// Maximum copies for which this node caches the listing. A listing takes about 100 bytes per file and 24 per 16 KiB
 /// block.
 const MAX_KEPT: usize = 64;
-/// How often one transfer lists a copy again because it has changed.
-const MAX_CONFLICTS: u32 = 3;
 
 /// Time to wait for another transfer to end, and the poll interval.
 const BUSY: Duration = Duration::from_secs(30);
@@ -70,6 +69,7 @@ pub(crate) struct Sender {
     volumes: VolumeRoot,
     copies: Copies,
     kept: Arc<Mutex<BTreeMap<(VolumeId, NodeId), Kept>>>,
+    turns: Arc<Turns>,
 }
 
 pub(crate) fn destination(engine: &Engine, node: NodeId) -> Destination {
@@ -86,6 +86,7 @@ impl Sender {
             volumes: server.volumes.clone(),
             copies: server.copies.clone(),
             kept: Arc::default(),
+            turns: Arc::default(),
         }
     }
 
@@ -109,13 +110,13 @@ impl Sender {
         limit: Option<u64>,
     ) -> Result<u64, ErrorBody> {
         let until = Instant::now() + BUSY;
-        let mut conflicts = 0;
         loop {
+            let is_known = volumes
+                .iter()
+                .any(|volume| self.lock().contains_key(&(volume.clone(), to.node)));
             match self.try_bring(to, volumes, pace, limit).await {
-                // A cached listing is outdated, or a refresh has changed the copy after a move had listed it.
-                Err(body) if body.code == ErrorCode::Conflict && conflicts < MAX_CONFLICTS => {
-                    conflicts += 1
-                }
+                // A copy has changed since it was listed.
+                Err(body) if is_known && body.code == ErrorCode::Conflict => {}
                 Err(body) if body.code == ErrorCode::Busy && Instant::now() < until => {
                     sleep(LOOK_AGAIN).await;
                 }
@@ -131,6 +132,10 @@ impl Sender {
         pace: Pace,
         limit: Option<u64>,
     ) -> Result<u64, ErrorBody> {
+        let Some(_turn) = self.turns.take(volumes, to.node) else {
+            let text = "another transfer is still updating this copy";
+            return Err(ErrorBody::new(ErrorCode::Busy, text));
+        };
         let cached: Vec<_> = volumes
             .iter()
             .map(|volume| self.lock().remove(&(volume.clone(), to.node)))
