@@ -349,3 +349,10 @@ fn writes_to_a_rival_copy_are_reported() {
 fn a_promotion_that_was_cut_short_can_be_completed() {
     assert_holds_in(Scenario::Standby, (4, 3), 48);
 }
+
+/// A replica with another's address left the routes, which gave it the turn of an update. Waiting for that update put it
+/// back, and the engine never returned.
+#[test]
+fn a_replica_with_a_taken_address_stops_during_a_rollout() {
+    assert_holds_in(Scenario::Scheduled, (5, 4), 11);
+}

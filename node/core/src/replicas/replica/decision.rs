@@ -69,8 +69,10 @@ impl LocalReplica {
                 | Decision::Replace
                 | Decision::ReplaceSoon,
             ) if self.may_run() => Decision::Halt(why, urgent),
-            (_, Decision::Keep | Decision::AwaitQuorum(_) | Decision::Leave(_))
-                if self.may_run()
+            // An update that is not prepared yet would keep the replica, and so undo the halt again and again.
+            (_, decision)
+                if !matches!(decision, Decision::Stop(_))
+                    && self.may_run()
                     && let Some(why) = self.address_conflict(view) =>
             {
                 Decision::Halt(why.to_owned(), false)
