@@ -88,6 +88,28 @@ const ALLOWED: &[(&str, &[&str])] = &[
         ],
     ),
     ("dunlin-bench", &["dunlin-api", "dunlin-tests"]),
+    (
+        "dunlin-sequences",
+        &[
+            "dunlin-api",
+            "dunlin-base",
+            "dunlin-compose",
+            "dunlin-core",
+            "dunlin-data",
+            "dunlin-deploy",
+            "dunlin-docker",
+            "dunlin-gossip",
+            "dunlin-images",
+            "dunlin-ingress",
+            "dunlin-kubernetes",
+            "dunlin-lb",
+            "dunlin-monitor",
+            "dunlin-runtime",
+            "dunlin-services",
+            "dunlin-state",
+            "dunlin-trust",
+        ],
+    ),
 ];
 
 /// Additional workspace crates that each crate uses in its tests. A crate with test-only features lists itself.
@@ -221,6 +243,7 @@ const CRATE_FOLDERS: &[&str] = &[
     "cli/src",
     "tests/sim/src",
     "tests/bench/src",
+    "tests/sequences/src",
     "tests/src",
 ];
 

@@ -19,11 +19,13 @@ pub use request::{
 
 use std::io;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use dunlin_api::ErrorCode;
 use dunlin_gossip::net::{Control, RpcError};
 use dunlin_state::model::{NodeId, NodeRegister};
+use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::sync::mpsc;
@@ -71,10 +73,24 @@ pub struct IncomingStream {
     pub stream: Stream,
 }
 
+/// Opens streams to other nodes. A cluster within one process needs no sockets for that.
+pub trait Opener: Send + Sync {
+    fn open(&self, node: NodeId, address: SocketAddr) -> BoxFuture<'_, Result<Stream, RpcError>>;
+}
+
+impl Opener for Control {
+    fn open(&self, node: NodeId, address: SocketAddr) -> BoxFuture<'_, Result<Stream, RpcError>> {
+        Box::pin(
+            async move { Ok(Box::new(self.open_stream(node, address, OPEN).await?) as Stream) },
+        )
+    }
+}
+
 #[derive(Clone)]
 pub struct Streams {
     pub node: NodeId,
     pub control: Control,
+    pub opener: Arc<dyn Opener>,
     pub engine: EngineHandle,
     pub server: mpsc::Sender<IncomingStream>,
 }
@@ -168,8 +184,8 @@ impl Streams {
         let Some(address) = to.address else {
             return Err(unreachable(to, &"its address is not known").into());
         };
-        match self.control.open_stream(to.node, address, OPEN).await {
-            Ok(stream) => Ok(Box::new(stream)),
+        match self.opener.open(to.node, address).await {
+            Ok(stream) => Ok(stream),
             Err(error @ RpcError::Disconnected) => Err(NotOpened::Lost(unreachable(to, &error))),
             Err(error @ RpcError::Unavailable) => {
                 let failure = Failure::new(ErrorCode::Busy, error.to_string());

@@ -39,7 +39,7 @@ pub enum Origin {
 /// A connection that leaves HTTP, and the stream to which it then leads.
 pub(crate) type Hijack = (OnUpgrade, Stream);
 
-pub(crate) async fn serve(front: Docker, access: Access, stream: Stream) {
+pub async fn serve(front: Docker, access: Access, stream: Stream) {
     let (hijack, mut hijacked) = mpsc::channel::<Hijack>(1);
     let service = service_fn(move |request| {
         let exchange = Exchange::new(front.clone(), access.clone(), request, hijack.clone());

@@ -35,7 +35,7 @@ use dunlin_services::Services;
 use dunlin_swarm::{Cluster, Member, id_of};
 use tokio::sync::Mutex;
 
-pub use connection::{Access, Origin};
+pub use connection::{Access, Origin, serve};
 
 #[derive(Clone)]
 pub struct Docker(Arc<Parts>);

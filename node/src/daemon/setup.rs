@@ -305,6 +305,7 @@ fn assemble(
         info: Arc::new(info),
         streams: Streams {
             node,
+            opener: Arc::new(net.control.clone()),
             control: net.control.clone(),
             engine: handle.clone(),
             server: incoming,

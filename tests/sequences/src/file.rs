@@ -1,0 +1,155 @@
+//! The user's project: a database and an application, as a Compose file or as manifests.
+
+use serde_json::{Value, json};
+
+pub(crate) const APP: &str = "app";
+const COMMAND: [&str; 2] = ["sleep", "9999"];
+
+/// The kind of the application.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Kind {
+    Replicated,
+    /// As many replicas as nodes, and at most one on each.
+    Spread,
+    Global,
+    Scheduled,
+    Process,
+    /// Both services are pods from manifests.
+    Pod,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct File {
+    pub(crate) project: String,
+    pub(crate) image: String,
+    pub(crate) kind: Kind,
+    pub(crate) database: &'static str,
+    pub(crate) volume: &'static str,
+    pub(crate) writers: u32,
+    pub(crate) version: u32,
+    pub(crate) starts_first: bool,
+    pub(crate) has_backup: bool,
+    pub(crate) has_login: bool,
+    pub(crate) has_secret: bool,
+    /// The value of the label `dunlin.accept`.
+    pub(crate) accept: String,
+}
+
+impl File {
+    pub(crate) fn is_stack(&self) -> bool {
+        matches!(self.kind, Kind::Replicated | Kind::Spread | Kind::Global)
+    }
+
+    pub(crate) fn key(&self, service: &str) -> String {
+        format!("{}/{service}", self.project)
+    }
+
+    /// Docker's name for a part of the project.
+    pub(crate) fn prefixed(&self, name: &str) -> String {
+        format!("{}_{name}", self.project)
+    }
+
+    pub(crate) fn texts(&self) -> Vec<(&'static str, String)> {
+        let main = match self.kind {
+            Kind::Pod => self.manifests(),
+            _ => format!("{:#}", self.compose()),
+        };
+        vec![
+            ("compose.yaml", main),
+            ("password.txt", "sesame".to_owned()),
+        ]
+    }
+
+    fn service(&self) -> Value {
+        let mut service = json!({
+            "image": self.image, "command": COMMAND, "environment": {"VERSION": self.version.to_string()},
+            "stop_grace_period": "0s", "deploy": {"labels": {}, "replicas": 1},
+        });
+        if self.starts_first {
+            service["deploy"]["update_config"] = json!({"order": "start-first"});
+        }
+        if !self.accept.is_empty() {
+            service["deploy"]["labels"]["dunlin.accept"] = json!(self.accept);
+        }
+        service
+    }
+
+    pub(crate) fn compose(&self) -> Value {
+        let (mut database, mut app) = (self.service(), self.service());
+        let mut file = json!({"version": "3.8", "volumes": {self.volume: {}}});
+        database["command"] = json!(["sleep", "8888"]);
+        database["volumes"] = json!([format!("{}:/data", self.volume)]);
+        database["deploy"]["replicas"] = json!(self.writers);
+        if self.has_backup {
+            database["deploy"]["labels"]["dunlin.backup.schedule"] = json!("0 3 1 1 *");
+        }
+        if self.has_secret {
+            database["secrets"] = json!(["password"]);
+            file["secrets"] = json!({"password": {"file": "password.txt"}});
+        }
+        if self.is_stack() {
+            self.publish(&mut app["deploy"]["labels"]);
+        }
+        match self.kind {
+            Kind::Replicated | Kind::Pod => {}
+            Kind::Spread => {
+                app["deploy"]["replicas"] = json!(3);
+                app["deploy"]["placement"] = json!({"max_replicas_per_node": 1});
+            }
+            Kind::Global => {
+                app["deploy"] = json!({"mode": "global", "labels": app["deploy"]["labels"]})
+            }
+            Kind::Scheduled => {
+                app["deploy"] = json!({"mode": "replicated-job"});
+                app["x-dunlin"] = json!({"schedule": "0 3 1 1 *"});
+            }
+            Kind::Process => {
+                app = json!({"command": COMMAND, "environment": app["environment"], "x-dunlin": {"runtime": "process"}})
+            }
+        }
+        file["services"] = json!({self.database: database, APP: app});
+        file
+    }
+
+    fn publish(&self, labels: &mut Value) {
+        labels["dunlin.proxy"] = json!("true");
+        labels["traefik.http.routers.app.rule"] = json!(format!("Host(`{}.test`)", self.project));
+        labels["traefik.http.services.app.loadbalancer.server.port"] = json!("8000");
+        if self.has_login {
+            labels["traefik.http.routers.app.middlewares"] = json!("staff");
+            labels["traefik.http.middlewares.staff.ipallowlist.sourcerange"] =
+                json!("192.0.2.0/24");
+        }
+    }
+
+    fn manifests(&self) -> String {
+        let project = &self.project;
+        let workload = |name: &str, replicas: u32, mounts: Value, volumes: Value| {
+            let container = json!({
+                "name": name, "image": self.image, "args": COMMAND, "volumeMounts": mounts,
+                "env": [{"name": "VERSION", "value": self.version.to_string()}],
+            });
+            let pod = json!({"containers": [container], "volumes": volumes, "terminationGracePeriodSeconds": 0});
+            let spec = json!({
+                "replicas": replicas, "selector": {"matchLabels": {"app": name}},
+                "template": {"metadata": {"labels": {"app": name}}, "spec": pod},
+            });
+            format!(
+                "apiVersion: apps/v1\nkind: Deployment\nmetadata: {{name: {name}, namespace: {project}}}\nspec: {spec}\n"
+            )
+        };
+        let mounts = json!([{"name": "data", "mountPath": "/data"}]);
+        let volumes =
+            json!([{"name": "data", "persistentVolumeClaim": {"claimName": self.volume}}]);
+        let claim = format!(
+            "apiVersion: v1\nkind: PersistentVolumeClaim\nmetadata: {{name: {}, namespace: {project}}}\nspec: {{accessModes: [ReadWriteOnce]}}\n",
+            self.volume
+        );
+        [
+            claim,
+            workload(self.database, self.writers, mounts, volumes),
+            workload(APP, 1, json!([]), json!([])),
+        ]
+        .join("---\n")
+    }
+}

@@ -1,0 +1,241 @@
+//! What a user expects of every command. The rules compare what ran before and after it, and know nothing of its front.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use dunlin_api::KnownService;
+use dunlin_state::model::networks_of;
+
+use crate::cluster::{Replica, Said};
+use crate::file::{APP, File, Kind};
+use crate::steps::{Act, Edit, Front, Step};
+
+pub(crate) struct Violation {
+    pub(crate) rule: &'static str,
+    pub(crate) step: String,
+    pub(crate) seen: String,
+}
+
+pub(crate) type Verdict = Result<(), Violation>;
+
+pub(crate) fn require(rule: &'static str, holds: bool, seen: impl std::fmt::Debug) -> Verdict {
+    match holds {
+        true => Ok(()),
+        false => Err(Violation {
+            rule,
+            step: String::new(),
+            seen: format!("{seen:?}"),
+        }),
+    }
+}
+
+/// The project once it has come to rest.
+#[derive(Default, Clone)]
+pub(crate) struct Seen {
+    pub(crate) services: BTreeMap<String, KnownService>,
+    pub(crate) replicas: Vec<Replica>,
+    pub(crate) items: Vec<String>,
+    /// Why services are not as wanted.
+    pub(crate) lagging: Vec<String>,
+}
+
+/// The versions and images of a service's replicas.
+pub(crate) type Programs = BTreeSet<(String, String)>;
+
+impl Seen {
+    pub(crate) fn programs(&self, service: &str) -> Programs {
+        let own = self.replicas.iter().filter(|one| one.service == service);
+        own.map(|one| (one.version.clone(), one.image.clone()))
+            .collect()
+    }
+
+    pub(crate) fn databases(&self) -> impl Iterator<Item = &KnownService> {
+        self.services
+            .values()
+            .filter(|known| known.service.name() != APP)
+    }
+
+    /// Whether the application is behind its login; `None` if it has no route.
+    pub(crate) fn has_login(&self) -> Option<bool> {
+        Some(
+            !self
+                .services
+                .get(APP)?
+                .spec
+                .traffic
+                .http
+                .first()?
+                .steps
+                .is_empty(),
+        )
+    }
+
+    fn has_backup(&self) -> bool {
+        self.databases()
+            .any(|known| !known.spec.policy.backups.is_empty())
+    }
+
+    /// The fields in which the services differ. Docker's record only says how a client has spelled them.
+    pub(crate) fn differences(&self, other: &Self) -> Vec<String> {
+        let [ours, theirs] = [self, other].map(|seen| {
+            let mut fields = BTreeSet::new();
+            for (name, known) in &seen.services {
+                let mut spec = known.spec.clone();
+                spec.policy.docker = None;
+                let spec = serde_json::json!(spec);
+                fields.extend(
+                    spec.as_object()
+                        .into_iter()
+                        .flatten()
+                        .map(|(field, value)| format!("{name}.{field}={value}").replace('"', "")),
+                );
+                fields.insert(format!(
+                    "{name} {} running={}",
+                    known.revision, known.running
+                ));
+            }
+            fields
+        });
+        let lost = ours.difference(&theirs).map(|field| format!("-{field}"));
+        lost.chain(theirs.difference(&ours).map(|field| format!("+{field}")))
+            .collect()
+    }
+}
+
+pub(crate) struct Outcome<'a> {
+    pub(crate) step: Step,
+    pub(crate) file: &'a File,
+    pub(crate) said: &'a Said,
+    pub(crate) accepted: &'a [&'a str],
+    pub(crate) before: &'a Seen,
+    pub(crate) after: &'a Seen,
+    /// Whether all nodes take replicas.
+    pub(crate) is_whole: bool,
+}
+
+impl Outcome<'_> {
+    pub(crate) fn check(&self) -> Verdict {
+        let Self {
+            step,
+            before,
+            after,
+            ..
+        } = *self;
+        let writers = Vec::from_iter(after.replicas.iter().filter(|one| one.data.is_some()));
+        require("a database has one writer", writers.len() <= 1, &writers)?;
+        for (name, known) in &before.services {
+            let is_started =
+                !known.running && after.services.get(name).is_some_and(|now| now.running);
+            require(
+                "stopped stays stopped",
+                !is_started || step.starts(name),
+                name,
+            )?;
+        }
+        let is_opened = before.has_login() == Some(true) && after.has_login() == Some(false);
+        require(
+            "a route keeps its protection",
+            !is_opened || self.accepted.contains(&"open-route"),
+            APP,
+        )?;
+        let networks = BTreeSet::from_iter(
+            after
+                .services
+                .values()
+                .map(|known| networks_of(&known.service, &known.spec.networks)),
+        );
+        require(
+            "the services share their network",
+            networks.len() <= 1,
+            networks,
+        )?;
+        require(
+            "success means that it runs",
+            !self.is_whole || after.lagging.is_empty(),
+            &after.lagging,
+        )?;
+        match self.said {
+            Ok(notes) => self.check_success(notes),
+            Err(error) => self.check_refusal(error),
+        }
+    }
+
+    fn check_success(&self, notes: &str) -> Verdict {
+        let Self {
+            step,
+            before,
+            after,
+            file,
+            ..
+        } = *self;
+        let ends = before.has_backup()
+            && !after.has_backup()
+            && after.databases().any(|known| known.running);
+        require(
+            "backups do not end silently",
+            !ends || notes.contains("backups") || matches!(step, Step::Service(Act::Remove, _)),
+            notes,
+        )?;
+        match step {
+            Step::Deploy(..) if self.is_whole => {
+                for name in [file.database, APP] {
+                    let versions = Vec::from_iter(
+                        after.programs(name).into_iter().map(|(version, _)| version),
+                    );
+                    let is_idle = name == APP
+                        && (file.kind == Kind::Scheduled || notes.contains("stays stopped"));
+                    require(
+                        "success means that it runs",
+                        is_idle || versions == [file.version.to_string()],
+                        (name, &versions),
+                    )?;
+                }
+                let has_all = (!file.has_backup || after.has_backup())
+                    && after.has_login() == Some(file.has_login);
+                require("the labels take effect", has_all || !file.is_stack(), file)
+            }
+            Step::Down => require(
+                "down leaves nothing but data",
+                after.services.is_empty() && after.items.is_empty(),
+                &after.items,
+            ),
+            _ => Ok(()),
+        }
+    }
+
+    fn check_refusal(&self, error: &str) -> Verdict {
+        let Self {
+            step,
+            before,
+            after,
+            file,
+            ..
+        } = *self;
+        let is_harmless = match step {
+            Step::Deploy(Edit::SecondWriter, _)
+            | Step::Deploy(_, Front::Stack { prune: false }) => false,
+            Step::Deploy(..) => !error.contains("accept"),
+            Step::Service(Act::Stop | Act::DockerLabel, name) => {
+                before.services.contains_key(name)
+                    && (name != APP || !matches!(file.kind, Kind::Process | Kind::Scheduled))
+            }
+            Step::Save => !before.programs(file.database).is_empty(),
+            Step::Down | Step::RemoveStack | Step::Drain(_) => true,
+            _ => false,
+        };
+        require(
+            "a harmless command works",
+            !is_harmless || !self.is_whole,
+            error,
+        )?;
+        // Docker's client deploys the services one by one.
+        let (is_stack, changes) = (
+            matches!(step, Step::Deploy(_, Front::Stack { .. })),
+            before.differences(after),
+        );
+        require(
+            "a refusal changes nothing",
+            is_stack || changes.is_empty(),
+            changes,
+        )
+    }
+}

@@ -1,0 +1,485 @@
+//! Performs a sequence, and remembers what the user has written and seen.
+
+use std::collections::BTreeMap;
+use std::fs;
+
+use dunlin_api::{NodeState, op};
+use dunlin_services::services;
+use rand::{RngExt as _, SeedableRng as _};
+use rand_chacha::ChaCha8Rng;
+use serde_json::json;
+
+use crate::cluster::{Cluster, NODES, Said, archive};
+use crate::file::{APP, File, Kind};
+use crate::rules::{Outcome, Programs, Seen, Verdict, Violation, require};
+use crate::steps::{self, Act, Edit, Front, Step, Subject, pick};
+use crate::{fronts, stack};
+
+/// The seconds after which a cluster with all its nodes has failed to come to rest.
+const PATIENCE: usize = 120;
+/// With a node away it may never come to rest, so the sequence goes on after these seconds.
+const WITHOUT_A_NODE: usize = 8;
+
+struct User<'a, C> {
+    cluster: &'a C,
+    rng: ChaCha8Rng,
+    story: &'a mut Vec<String>,
+    file: File,
+    is_from_swarm: bool,
+    seen: Seen,
+    /// What the database must read; `None` after the user has accepted other data.
+    rows: Option<String>,
+    /// The volume of the last backup, and its rows.
+    saved: Option<(String, Option<String>)>,
+    /// What a rollback of each service must bring back, where the last command makes that certain.
+    earlier: BTreeMap<String, Programs>,
+    /// The services that have gone back from the newest image.
+    rejected: Vec<&'static str>,
+    drained: Option<usize>,
+    lost: Option<usize>,
+}
+
+pub(crate) async fn run(
+    cluster: &impl Cluster,
+    seed: u64,
+    steps: usize,
+    story: &mut Vec<String>,
+) -> Verdict {
+    let mut rng = ChaCha8Rng::seed_from_u64(seed);
+    let process = if cluster.has_processes() {
+        Kind::Process
+    } else {
+        Kind::Replicated
+    };
+    let file = File {
+        project: format!("p{seed}"),
+        image: cluster.image().to_owned(),
+        kind: pick(
+            &mut rng,
+            &[
+                Kind::Replicated,
+                Kind::Replicated,
+                Kind::Replicated,
+                Kind::Replicated,
+                Kind::Spread,
+                Kind::Global,
+                Kind::Scheduled,
+                process,
+                Kind::Pod,
+            ],
+        ),
+        database: "db",
+        volume: "data",
+        writers: 1,
+        version: 1,
+        starts_first: rng.random_bool(0.3),
+        has_backup: rng.random_bool(0.3),
+        has_login: rng.random(),
+        has_secret: rng.random_bool(0.3),
+        accept: String::new(),
+    };
+    story.push(format!("{file:?}"));
+    let mut user = User {
+        cluster,
+        rng,
+        story,
+        file,
+        is_from_swarm: false,
+        seen: Seen::default(),
+        rows: Some(String::new()),
+        saved: None,
+        earlier: BTreeMap::new(),
+        rejected: Vec::new(),
+        drained: None,
+        lost: None,
+    };
+    let verdict = user.run(steps).await;
+    let origin = if user.is_from_swarm {
+        ", with data from Swarm"
+    } else {
+        ""
+    };
+    verdict.map_err(|violation| Violation {
+        step: violation.step + origin,
+        ..violation
+    })
+}
+
+impl<C: Cluster> User<'_, C> {
+    async fn run(&mut self, steps: usize) -> Verdict {
+        let mut first = steps::front(&mut self.rng, &self.file);
+        let _unsupported = self.cluster.push(&self.file.project, 0).await;
+        self.is_from_swarm = self.file.is_stack() && self.rng.random();
+        if self.is_from_swarm {
+            let node = self.rng.random_range(0..NODES.len());
+            let folder = self
+                .cluster
+                .leave_volume(
+                    node,
+                    &self.file.project,
+                    &self.file.prefixed(self.file.volume),
+                )
+                .await;
+            fs::write(folder.join("rows"), self.rows.insert("swarm".to_owned()))
+                .expect("the engine's volume is writable");
+            self.story
+                .push(format!("Swarm has left the volume on {}", NODES[node]));
+            first = pick(&mut self.rng, &[first, Front::Stack { prune: true }]);
+        }
+        self.step(Step::Deploy(Edit::Nothing, first)).await?;
+        let subjects = Vec::from_iter(
+            (0..self.rng.random_range(1..=4)).map(|_| pick(&mut self.rng, &Subject::ALL)),
+        );
+        let app_share = pick(&mut self.rng, &[0.0, 0.3, 1.0]);
+        for _ in 1..steps {
+            let step = self.draw(&subjects, app_share);
+            self.step(step).await?;
+        }
+        if !self.is_whole() {
+            self.step(Step::Return).await?;
+        }
+        Ok(())
+    }
+
+    fn is_whole(&self) -> bool {
+        self.lost.or(self.drained).is_none()
+    }
+
+    fn draw(&mut self, subjects: &[Subject], app_share: f64) -> Step {
+        let service = if self.rng.random_bool(app_share) {
+            APP
+        } else {
+            self.file.database
+        };
+        let step = pick(&mut self.rng, subjects).draw(&mut self.rng, &self.file, service);
+        let database = self.seen.services.get(self.file.database);
+        let again = Step::Deploy(Edit::Nothing, steps::front(&mut self.rng, &self.file));
+        match step {
+            Step::Drain(_) | Step::Lose(_) if !self.is_whole() => Step::Return,
+            Step::Return if self.is_whole() => again,
+            // A new service may have several writers, since its file says so.
+            Step::Deploy(Edit::SecondWriter, _) if database.is_none() => again,
+            // Beside the old one, a service with another name and volume is a second database.
+            Step::Deploy(_, Front::Stack { prune: false })
+                if self
+                    .volume()
+                    .is_none_or(|name| !name.ends_with(self.file.volume)) =>
+            {
+                again
+            }
+            Step::Deploy(..) | Step::Undo => step,
+            _ if self.seen.services.is_empty() => again,
+            Step::Restore if self.saved.is_none() => Step::Save,
+            _ => step,
+        }
+    }
+
+    /// Performs a step. The user accepts half of the risks that a refusal names, and repeats some commands.
+    async fn step(&mut self, step: Step) -> Verdict {
+        let named = |violation| Violation {
+            step: step.kind(),
+            ..violation
+        };
+        let (accepts, repeats) = (self.rng.random(), self.rng.random_bool(0.3));
+        let again = Step::Deploy(Edit::Nothing, steps::front(&mut self.rng, &self.file));
+        let mut said = self.attempt(step, &[]).await.map_err(named)?;
+        let accept = Vec::from_iter(
+            ["other-data", "open-route"]
+                .into_iter()
+                .filter(|risk| said.as_ref().is_err_and(|error| error.contains(risk))),
+        );
+        if accepts && !accept.is_empty() {
+            said = self.attempt(step, &accept).await.map_err(named)?;
+        }
+        let is_done = said.is_ok_and(|notes| !notes.contains("stays stopped"))
+            && self.seen.databases().count() == 1;
+        if repeats && is_done && accept.is_empty() && step.is_repeatable() && self.is_whole() {
+            let before = self.seen.clone();
+            let said = self
+                .attempt(
+                    if matches!(step, Step::Deploy(..)) {
+                        again
+                    } else {
+                        step
+                    },
+                    &[],
+                )
+                .await
+                .map_err(named)?;
+            let changes = before.differences(&self.seen);
+            require(
+                "a repeated command changes nothing",
+                said.is_ok() && changes.is_empty() && before.replicas == self.seen.replicas,
+                changes,
+            )
+            .map_err(named)?;
+        }
+        Ok(())
+    }
+
+    async fn attempt(&mut self, step: Step, accepted: &[&str]) -> Result<Said, Violation> {
+        let said = Box::pin(self.perform(step, accepted)).await;
+        self.story.push(format!(
+            "{step:?} {}: {:.400}",
+            accepted.join(","),
+            format!("{said:?}")
+                .replace(['\\', '"'], "")
+                .replace("null", "")
+        ));
+        let after = self.rest().await;
+        let before = std::mem::replace(&mut self.seen, after);
+        if accepted.contains(&"other-data") {
+            self.rows = None;
+        }
+        Outcome {
+            step,
+            file: &self.file,
+            said: &said,
+            accepted,
+            before: &before,
+            after: &self.seen,
+            is_whole: self.is_whole(),
+        }
+        .check()?;
+        self.read_and_write()?;
+        self.check_rollback(step, said.is_ok(), &before)?;
+        Ok(said)
+    }
+
+    /// The volume of the deployed database, under the name that its file gives it.
+    fn volume(&self) -> Option<String> {
+        let known = self
+            .seen
+            .services
+            .get(self.file.database)
+            .filter(|_| self.seen.databases().count() == 1)?;
+        Some(
+            self.file.key(
+                known
+                    .spec
+                    .volumes
+                    .first()?
+                    .source
+                    .trim_start_matches("docker-volume."),
+            ),
+        )
+    }
+
+    async fn perform(&mut self, step: Step, accept: &[&str]) -> Said {
+        let (cluster, project) = (self.cluster, &self.file.project.clone());
+        match step {
+            Step::Deploy(edit, front) => {
+                let file = edit.applied(&self.file);
+                let said = fronts::deploy(cluster, front, &file, accept).await?;
+                self.file = file;
+                Ok(said)
+            }
+            Step::Service(act, name) => fronts::act(cluster, &self.file, name, act, accept).await,
+            Step::RollBackProject => fronts::roll_back_project(cluster, &self.file, accept).await,
+            Step::Down => fronts::down(cluster, project).await,
+            Step::RemoveStack => stack::remove(cluster, project).await,
+            Step::Undo => fronts::undo(cluster, project, accept).await,
+            Step::Import { .. } | Step::Save | Step::Restore | Step::Move(_) => match self.volume()
+            {
+                Some(volume) => self.handle_data(step, volume).await,
+                None => Ok("there is no single database".to_owned()),
+            },
+            Step::Drain(node) => {
+                self.drained = Some(node);
+                self.set_availability(node, "drain").await
+            }
+            Step::Lose(node) => self.set_away(node, true).await,
+            Step::Return => match (self.drained.take(), self.lost) {
+                (Some(node), _) => self.set_availability(node, "active").await,
+                (None, lost) => self.set_away(lost.unwrap_or_default(), false).await,
+            },
+        }
+    }
+
+    async fn set_availability(&self, node: usize, word: &str) -> Said {
+        stack::update(
+            self.cluster,
+            &format!("/nodes/{}", NODES[node]),
+            "",
+            |spec| spec["Availability"] = json!(word),
+        )
+        .await
+    }
+
+    async fn set_away(&mut self, node: usize, is_away: bool) -> Said {
+        self.lost = is_away.then_some(node);
+        self.cluster.set_away(node, is_away).await;
+        let wanted = if is_away {
+            NodeState::Down
+        } else {
+            NodeState::Alive
+        };
+        for _ in 0..PATIENCE {
+            self.cluster.wait().await;
+            if fronts::look(self.cluster)
+                .await
+                .nodes
+                .iter()
+                .any(|known| known.name == NODES[node] && known.state == wanted)
+            {
+                return Ok(String::new());
+            }
+        }
+        Err("the cluster does not notice".to_owned())
+    }
+
+    /// Stops the database around an import, a backup or a restore.
+    async fn handle_data(&mut self, step: Step, volume: String) -> Said {
+        let (cluster, name) = (self.cluster, self.file.database);
+        if let Step::Move(node) = step {
+            return cluster.relocate(&volume, node).await;
+        }
+        fronts::act(cluster, &self.file, name, Act::Stop, &[]).await?;
+        self.rest().await;
+        let said = match (step, self.saved.clone().filter(|(of, _)| *of == volume)) {
+            (Step::Import { force }, _) => cluster
+                .import(&volume, archive(&[("rows", "import".to_owned())]), force)
+                .await
+                .inspect(|_| self.rows = Some("import".to_owned())),
+            (Step::Restore, Some((_, rows))) => {
+                cluster.restore(&volume).await.inspect(|_| self.rows = rows)
+            }
+            _ => cluster
+                .save(&volume)
+                .await
+                .inspect(|_| self.saved = Some((volume, self.rows.clone()))),
+        };
+        if self.seen.services[name].running {
+            fronts::act(cluster, &self.file, name, Act::Start, &[]).await?;
+        }
+        said
+    }
+
+    async fn rest(&self) -> Seen {
+        let (cluster, project) = (self.cluster, &self.file.project);
+        let mut seen = Seen::default();
+        for _ in 0..if self.is_whole() {
+            PATIENCE
+        } else {
+            WITHOUT_A_NODE
+        } {
+            let progress = fronts::call::<op::Convergence>(
+                cluster,
+                services::convergence,
+                "",
+                json!({"namespace": project}),
+            )
+            .await;
+            let progress = progress.expect("the first node answers").services;
+            seen.replicas.clear();
+            for node in (0..NODES.len()).filter(|node| Some(*node) != self.lost) {
+                seen.replicas.extend(cluster.replicas(project, node).await);
+            }
+            let lagging = progress
+                .iter()
+                .filter(|one| !(one.converged && one.settled && one.proven));
+            seen.lagging = lagging.map(|one| format!("{one:?}")).collect();
+            if progress
+                .iter()
+                .map(|one| one.wanted as usize)
+                .sum::<usize>()
+                != seen.replicas.len()
+            {
+                seen.lagging
+                    .push(format!("{} replicas run", seen.replicas.len()));
+            }
+            if seen.lagging.is_empty() {
+                break;
+            }
+            cluster.wait().await;
+        }
+        let known = fronts::look(cluster).await;
+        let own = known
+            .services
+            .into_iter()
+            .filter(|one| one.service.namespace() == project);
+        seen.services = own
+            .map(|one| (one.service.name().to_owned(), one))
+            .collect();
+        let items = known
+            .secrets
+            .iter()
+            .chain(&known.configs)
+            .map(|item| &item.name);
+        seen.items = items
+            .filter(|key| key.namespace() == project && !key.name().starts_with("image."))
+            .map(ToString::to_string)
+            .collect();
+        seen.replicas.sort();
+        seen
+    }
+
+    fn read_and_write(&mut self) -> Verdict {
+        // A replica that is about to be replaced or moved may end in the middle of a write.
+        if self.seen.lagging.iter().any(|text| {
+            self.seen
+                .databases()
+                .any(|known| text.contains(known.service.as_str()))
+        }) {
+            return Ok(());
+        }
+        for file in self
+            .seen
+            .replicas
+            .iter()
+            .filter_map(|one| Some(one.data.as_ref()?.join("rows")))
+        {
+            let read = fs::read_to_string(&file).unwrap_or_default();
+            require(
+                "written data is still read",
+                self.rows.as_ref().is_none_or(|rows| *rows == read),
+                (&read, "in place of", &self.rows),
+            )?;
+            let written = fs::write(
+                &file,
+                self.rows.insert(format!("{read} {}", self.story.len())),
+            );
+            require("written data is still read", written.is_ok(), written)?;
+        }
+        Ok(())
+    }
+
+    fn check_rollback(&mut self, step: Step, is_ok: bool, before: &Seen) -> Verdict {
+        const RULE: &str = "a rollback restores what ran";
+        let (earlier, rejected) = (
+            std::mem::take(&mut self.earlier),
+            std::mem::take(&mut self.rejected),
+        );
+        match step {
+            _ if !is_ok || !self.is_whole() => {}
+            Step::Service(Act::RollBack | Act::DockerRollBack, name)
+                if let Some(ran) = earlier.get(name) =>
+            {
+                require(
+                    RULE,
+                    self.seen.programs(name) == *ran,
+                    (ran, self.seen.programs(name)),
+                )?;
+                let image = |programs: &Programs| programs.first().map(|(_, image)| image.clone());
+                self.rejected
+                    .extend((image(ran) != image(&before.programs(name))).then_some(name));
+            }
+            Step::Service(Act::Poll, name) if rejected.contains(&name) => require(
+                RULE,
+                self.seen.programs(name) == before.programs(name),
+                "the image is back",
+            )?,
+            Step::Deploy(..) | Step::Service(Act::Push(_) | Act::Poll, _) => {
+                let ran = before
+                    .services
+                    .keys()
+                    .map(|name| (name.clone(), before.programs(name)));
+                self.earlier = ran
+                    .filter(|(name, ran)| !ran.is_empty() && *ran != self.seen.programs(name))
+                    .collect();
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+}
