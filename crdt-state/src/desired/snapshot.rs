@@ -158,9 +158,14 @@ impl Service {
         const UNATTENDED_MS: u64 = 15_000;
         let (set, rollout) = (self.update().monitor_ms, &self.rollout);
         let is_on_trial = rollout.unattended && !rollout.is_rollback && !rollout.done;
-        match is_on_trial && set == UpdatePolicy::default().monitor_ms {
+        let monitor = match is_on_trial && set == UpdatePolicy::default().monitor_ms {
             true => UNATTENDED_MS,
             false => set,
+        };
+        // The next slot waits for this one, so a crash during the delay between them fails the update too.
+        match rollout.previous.is_some() && !rollout.done {
+            true => monitor.saturating_add(self.update().delay_ms),
+            false => monitor,
         }
     }
 

@@ -42,7 +42,7 @@ use boot::Boot;
 pub(crate) use handovers::Handovers;
 use keys::Keys;
 use replica::{LocalReplica, Next, REPLACE_SOON_MS};
-pub(crate) use replica::{forbids_update, runs_again};
+pub(crate) use replica::{forbids_update, is_closed, runs_again};
 use surroundings::{Shared, Surroundings};
 pub(crate) use volumes::Volumes;
 use votes::Votes;

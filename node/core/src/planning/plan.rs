@@ -21,7 +21,7 @@ use crate::cluster::Cluster;
 use crate::cluster::volumes;
 use crate::placement::together::ProjectData;
 use crate::placement::{Domains, Reason, Verdict, judge};
-use crate::replicas::{forbids_update, runs_again};
+use crate::replicas::{forbids_update, is_closed, runs_again};
 use crate::services::jobs::stand_in;
 use data::Data;
 pub use data::VolumePlan;
@@ -305,8 +305,19 @@ impl Planner<'_, '_> {
                 .is_some_and(|old| is_resize(old, spec))
             && !spec.policy.is_strict()
             && volumes::pin(self.key, spec, claim.slot.slot).is_none();
+        let has_place = || {
+            self.room.nodes().into_iter().any(|other| {
+                other != node
+                    && self
+                        .room
+                        .judge(other, spec, self.key)
+                        .is_some_and(|verdict| !is_closed(&verdict))
+            })
+        };
         match view.map(|view| judge(spec, self.key, &view)) {
-            Some(Verdict::Fit { .. }) => !(serves && start_first && self.room.alive() > 1),
+            Some(Verdict::Fit { .. }) => {
+                !(serves && start_first && self.room.alive() > 1 && has_place())
+            }
             Some(Verdict::Refused(reasons)) => !reasons.iter().any(forbids_update),
             None => false,
         }

@@ -52,8 +52,8 @@ use super::surroundings::Surroundings;
 use crate::cluster::volumes::files;
 use crate::io::{Running, WorkloadId};
 use crate::placement::Meter;
-pub(crate) use decision::forbids_update;
 pub(super) use decision::{done, unwanted};
+pub(crate) use decision::{forbids_update, is_closed};
 pub(super) use end::{End, cut_words, remove};
 use health::{Monitor, Plan};
 pub(crate) use settings::runs_again;
@@ -86,8 +86,6 @@ pub(crate) struct LocalReplica {
     round: u32,
     /// Whether it has replaced an earlier revision on this node.
     in_place: bool,
-    /// Since when the rollout has allowed this slot to change.
-    turn_since: Option<u64>,
     /// Since when it has been continuously ready.
     ready_since: Option<u64>,
     /// Why a health check ended the replica.
@@ -206,7 +204,6 @@ impl LocalReplica {
             monitor_ms: 0,
             round: 0,
             in_place: false,
-            turn_since: None,
             ready_since: None,
             condemned: None,
             waits_for_files: false,

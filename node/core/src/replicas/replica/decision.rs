@@ -303,7 +303,48 @@ fn goes_elsewhere(held: &LocalReplica, service: &Service, view: &ClusterView) ->
         )
         .is_none()
         && !service.spec.policy.is_strict()
-        && view.cluster.alive().len() > 1
+        && has_another_place(&held.claim.slot, service, view)
+}
+
+/// Whether another node has the slot's successor, or its rules allow one. Otherwise a start-first update would never end.
+fn has_another_place(slot: &SlotId, service: &Service, view: &ClusterView) -> bool {
+    let mut others = view
+        .cluster
+        .nodes()
+        .filter(|(node, known)| *node != view.me() && known.health == NodeHealth::Alive);
+    others.any(|(node, known)| {
+        let Some(register) = &known.register else {
+            return true;
+        };
+        let mut claims = register
+            .report
+            .claims
+            .iter()
+            .filter(|claim| claim.slot.service == slot.service);
+        // A predecessor that is stopping there is about to make room.
+        claims.any(|claim| claim.slot == *slot || (claim.leaving && !claim.ready))
+            || !is_closed(&judge(
+                &service.spec,
+                &slot.service,
+                &NodeView::of_report(node, &register.report, known.health, &view.desired),
+            ))
+    })
+}
+
+/// Whether a node refuses one more replica for a reason that waiting does not remove.
+pub(crate) fn is_closed(verdict: &Verdict) -> bool {
+    let lasts = |reason: &Reason| {
+        matches!(
+            reason,
+            Reason::Constraint { .. }
+                | Reason::Runtime(_)
+                | Reason::Unavailable(_)
+                | Reason::MaxPerNode(_)
+                | Reason::HostPort(_)
+                | Reason::AntiAffinity(_)
+        )
+    };
+    matches!(verdict, Verdict::Refused(reasons) if reasons.iter().any(lasts))
 }
 
 /// Why a replica of a run, or of a service that runs once, need not run any more.

@@ -106,7 +106,7 @@ impl LocalReplica {
         self.claim.updated_at_restart = Some(self.attempt);
         self.spec = Some(resize.spec);
         self.ready_since = self.ready_since.and(Some(around.now.mono));
-        (self.in_place, self.trial_since, self.turn_since) = (true, None, None);
+        (self.in_place, self.trial_since) = (true, None);
         around.save();
         Next::Review
     }

@@ -32,9 +32,7 @@ impl LocalReplica {
     pub(crate) fn carry_out(&mut self, decision: Decision, around: &mut Surroundings<'_>) -> Next {
         let view = around.view;
         let service = view.desired.services.get(&self.claim.slot.service);
-        if decision != Decision::Replace {
-            self.turn_since = None;
-        }
+
         self.say_of_quorum(&decision, around);
         match (decision, service) {
             (Decision::AwaitQuorum(_), _) => {
@@ -183,22 +181,17 @@ impl LocalReplica {
     }
 
     fn replace(&mut self, service: &Service, around: &mut Surroundings<'_>) {
-        let is_early = self.is_too_early(service, around);
         if self.may_resize(service) {
-            if !is_early {
-                self.resize(service, around);
-            }
+            self.resize(service, around);
             return self.keep(around);
         }
         if !self.is_prepared(service, around) {
             // The replica keeps running until the update is prepared.
             return self.keep(around);
         }
-        if is_early {
-            return;
-        }
+
         let (revision, spec) = service.target(self.claim.slot.slot);
-        self.turn_since = None;
+
         self.claim.leaving = false;
         around.save();
         match &mut self.stage {
@@ -225,22 +218,6 @@ impl LocalReplica {
                 self.hurry(around);
             }
         }
-    }
-
-    /// Whether the rollout's delay before this update has not passed yet.
-    fn is_too_early(&mut self, service: &Service, around: &mut Surroundings<'_>) -> bool {
-        // A replica that does not serve need not wait, and the update may be what fixes it.
-        if !self.serves() {
-            return false;
-        }
-        let now = around.now.mono;
-        let since = *self.turn_since.get_or_insert(now);
-        let at = since.saturating_add(service.update().delay_ms);
-        if at <= now {
-            return false;
-        }
-        around.revisit(&self.claim.slot, at);
-        true
     }
 
     /// Takes it out of the routes, and stops it when its connections had time to end.

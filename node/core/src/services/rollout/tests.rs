@@ -377,3 +377,45 @@ fn a_rollout_that_is_over_is_not_undone_by_what_fails_later() {
     assert!(cluster.run_until(400_000, |f| f.is_exact("web")).is_some());
     assert_eq!(updated(&cluster).len(), 2);
 }
+
+#[test]
+fn replicas_stop_first_when_every_node_has_its_maximum() {
+    let mut cluster = proven(2, 2);
+    let mut spec = version(2);
+    spec.update.order = UpdateOrder::StartFirst;
+    spec.placement.max_per_node = Some(1);
+    roll(&mut cluster, spec, |_| {});
+    let all = |f: &TestCluster| updated(f).len() == 2 && f.is_exact("web");
+    assert!(cluster.run_until(60_000, all).is_some());
+    assert_eq!(cluster.lowest, 1);
+}
+
+#[test]
+fn a_crash_during_the_delay_fails_the_update() {
+    let mut cluster = proven(2, 2);
+    let mut spec = version(2);
+    spec.update.delay_ms = 20_000;
+    roll(&mut cluster, spec, |_| {});
+    assert!(
+        cluster
+            .run_until(60_000, |f| updated(f).len() == 1)
+            .is_some()
+    );
+    cluster.run(8_000);
+    let first = updated(&cluster);
+    let (node, workload) = cluster
+        .running()
+        .into_iter()
+        .find(|(_, id)| id.slot.slot == first[0])
+        .unwrap();
+    cluster.exit(node, workload, 1);
+    assert!(
+        cluster
+            .run_until(5_000, |f| trials(f)
+                .iter()
+                .any(|trial| matches!(trial, Trial::Failed(..))))
+            .is_some()
+    );
+    cluster.run(60_000);
+    assert_eq!(updated(&cluster), first);
+}
