@@ -1,4 +1,4 @@
-//! The fields of Swarm's specifications that Dunlin honours. Any other field that is set is refused by its name.
+//! The fields of Swarm's specifications that Dunlin honours. Docker's other fields are refused by their names.
 
 use serde_json::{Map, Value, json};
 
@@ -21,6 +21,16 @@ pub(crate) enum Shape {
     /// Zero differs from absent.
     Kept(&'static Shape),
 }
+
+/// The other fields of these objects, up to version 1.52 of Docker's API. Docker ignores a field that it does not know,
+/// and clients rely on that.
+#[rustfmt::skip]
+const UNSUPPORTED: [&str; 21] = [
+    "AuxiliaryAddresses", "ClusterOptions", "ConfigFrom", "ConfigOnly", "CredentialSpec", "Driver", "DriverOpts",
+    "EnableIPv6", "ImageOptions", "Ingress", "MemorySwappiness", "NamedResourceSpec", "NetworkAttachmentSpec",
+    "NonRecursive", "Options", "PluginSpec", "ReadOnlyForceRecursive", "ReadOnlyNonRecursive", "Runtime", "SwapBytes",
+    "Templating",
+];
 
 const TEXTS: Shape = List(&Text);
 const COUNT: Shape = Kept(&Number);
@@ -198,7 +208,11 @@ fn read_fields(known: &[(&str, Shape)], fields: &Map<String, Value>, path: &str)
             .iter()
             .find(|(known, _)| known.eq_ignore_ascii_case(name))
         else {
-            match value.is_blank() {
+            match value.is_blank()
+                || !UNSUPPORTED
+                    .iter()
+                    .any(|known| known.eq_ignore_ascii_case(name))
+            {
                 true => continue,
                 false => {
                     return Err(invalid(format!(
