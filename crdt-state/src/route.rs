@@ -17,14 +17,18 @@ pub use self::numbers::ReplicaNumbers;
 pub use self::replicas::{Contact, add_replicas, lacks_replicas, valid_addresses};
 use crate::desired::Desired;
 use crate::model::{
-    Claim, HttpRoute, Mode, NodeId, NodeRegister, Phase, ServiceKey, Slot, TrafficPolicy, Vip,
-    VipRange, networks_of,
+    Claim, DockerRecord, HttpRoute, Mode, NodeId, NodeRegister, Phase, ServiceKey, ServiceSpec,
+    Slot, TrafficPolicy, Vip, VipRange, networks_of,
 };
 use crate::observed::ObservedTable;
 
 /// A table of all services, without replicas.
 pub fn of_services(desired: &Desired, range: VipRange) -> RouteTable {
     let own = desired.cluster_hosts();
+    let has_own_proxy = desired
+        .services
+        .values()
+        .any(|service| is_proxy_of_stack(&service.spec));
     let lasting = desired
         .services
         .iter()
@@ -34,6 +38,13 @@ pub fn of_services(desired: &Desired, range: VipRange) -> RouteTable {
         // An older node, or one beyond a partition, may have accepted such a route.
         let mut traffic = service.spec.traffic.clone();
         traffic.http.retain(|route| !own.contains_key(&route.host));
+        // Earlier releases routed stacks unasked, past the logins that only the other proxy's own settings have.
+        if has_own_proxy
+            && service.spec.is_of_swarm()
+            && !service.spec.mentions(DockerRecord::PROXY)
+        {
+            traffic.http.retain(|route| !route.yields);
+        }
         let route = ServiceRoute {
             ports: service.spec.ports.clone(),
             learned: 0,
@@ -99,12 +110,22 @@ pub fn add_node(table: &mut RouteTable, register: &NodeRegister, desired: &Desir
         of_cluster.or_else(|| report.labels.get(name))
     };
     let weight = label(WEIGHT_LABEL).and_then(|w| w.parse::<u16>().ok());
+    let host_ports = report.claims.iter().flat_map(|claim| {
+        let key = &claim.slot.service;
+        desired
+            .services
+            .get(key)
+            .into_iter()
+            .flat_map(|service| service.spec.host_ports())
+            .map(|port| (port, key.clone()))
+    });
     let route = NodeRoute {
         name: report.name.clone(),
         address: report.address,
         zone: label(ZONE_LABEL).cloned(),
         weight: weight.map_or(1, |w| w.min(MAX_WEIGHT)),
         serving,
+        host_ports: host_ports.collect(),
     };
     table.nodes.insert(register.node, route);
     let claims = report.claims.iter().filter(|_| serving);
@@ -171,6 +192,11 @@ fn fits(mode: Mode, slot: Slot) -> bool {
         (Mode::Replicated, Slot::Replica(_)) | (Mode::Global, Slot::Node(_)) => true,
         (Mode::Replicated, Slot::Node(_)) | (Mode::Global, Slot::Replica(_)) => false,
     }
+}
+
+fn is_proxy_of_stack(spec: &ServiceSpec) -> bool {
+    let mut published = spec.ports.iter().flat_map(|port| port.publications());
+    spec.is_of_swarm() && published.any(|place| [80, 443].contains(&place.port))
 }
 
 #[cfg(test)]

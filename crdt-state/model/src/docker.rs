@@ -38,9 +38,74 @@ impl DockerRecord {
     pub const ENGINE_VOLUME: &str = "dunlin-engine";
     /// The device that the nodes of admins and operators have. Earlier releases reject a new constraint key.
     pub const MANAGER: &str = "manager";
+    /// The prefix of the source of a mount with the driver [`Self::ENGINE_VOLUME`]. Nodes report it, and it must not pass
+    /// for the cluster's data.
+    pub const OF_ENGINE: &str = "docker-volume.";
+    /// Stacks exist only as this label.
+    pub const STACK: &str = "com.docker.stack.namespace";
+    /// The label with which a service of a stack lets Dunlin's proxy follow the labels of other proxies.
+    pub const PROXY: &str = "dunlin.proxy";
+    /// The beginning of the edition of a service whose update was forced.
+    pub const FORCED: &str = "forced ";
+    /// A label that only `docker stack deploy` sets.
+    pub const STACK_IMAGE: &str = "com.docker.stack.image";
+    /// The label of a secret or config with the name that Docker's client has given.
+    pub const ITEM_NAME: &str = "dunlin.docker-name";
+    /// The prefix of the names of the configs that record overlay networks.
+    pub const NETWORK: &str = "overlay-network.";
+}
+
+/// Compose and Swarm read the same file differently. A project keeps the reading of its first deploy.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Dialect {
+    Compose,
+    Swarm,
+}
+
+impl Dialect {
+    /// The dialect of the project with these services. Earlier releases could mix both, and then Swarm's wins.
+    pub fn of<'a>(services: impl Iterator<Item = &'a ServiceSpec>) -> Option<Self> {
+        let dialects = services.filter_map(|spec| match spec.mentions(DockerRecord::STACK_IMAGE) {
+            true => Some(Self::Swarm),
+            false => (!spec.is_of_swarm() && !spec.is_of_kubernetes()).then_some(Self::Compose),
+        });
+        dialects.max()
+    }
 }
 
 impl ServiceSpec {
+    /// Swarm keeps the labels of a service apart from those of its containers. This has both.
+    pub fn all_labels(&self) -> BTreeMap<String, String> {
+        #[derive(Deserialize)]
+        #[serde(rename_all = "PascalCase")]
+        struct Sent {
+            labels: BTreeMap<String, String>,
+        }
+        let sent = self
+            .policy
+            .docker
+            .iter()
+            .filter_map(|record| serde_json::from_str::<Sent>(&record.sent).ok());
+        self.labels
+            .clone()
+            .into_iter()
+            .chain(sent.flat_map(|sent| sent.labels))
+            .collect()
+    }
+
+    /// Whether a client of Docker's API has sent this label. It is quicker than [`Self::all_labels`].
+    pub fn mentions(&self, label: &str) -> bool {
+        self.policy
+            .docker
+            .as_ref()
+            .is_some_and(|record| record.sent.contains(&format!("\"{label}\":")))
+    }
+
+    /// The driver of a mount whose data the container engine manages.
+    pub fn driver_of(&self, mount: &super::VolumeMount) -> Option<&super::VolumeDriver> {
+        self.container.as_ref()?.volume_drivers.get(&mount.source)
+    }
+
     /// Whether the service was created through Docker's API, so that Swarm's defaults apply.
     pub fn is_of_swarm(&self) -> bool {
         self.policy

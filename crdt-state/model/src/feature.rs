@@ -18,11 +18,13 @@ pub enum Feature {
     /// Queues, gangs and the parameters of runs.
     Queues,
     Pods,
+    /// Takes over the volumes of its container engine.
+    Adoption,
 }
 
 impl Feature {
     /// The level that this release reports.
-    pub const LEVEL: u32 = 1;
+    pub const LEVEL: u32 = 2;
 
     /// The first level that has the feature.
     fn level(self) -> u32 {
@@ -34,6 +36,7 @@ impl Feature {
             | Self::BackupSets
             | Self::Queues
             | Self::Pods => 1,
+            Self::Adoption => 2,
         }
     }
 }
@@ -72,7 +75,7 @@ mod tests {
     use super::*;
 
     /// In the order of their releases.
-    const ALL: [Feature; 7] = [
+    const ALL: [Feature; 8] = [
         ManyVolumes,
         SharedImages,
         ImagesByContent,
@@ -80,6 +83,7 @@ mod tests {
         BackupSets,
         Queues,
         Pods,
+        Adoption,
     ];
 
     fn features(report: &NodeReport) -> Vec<Feature> {

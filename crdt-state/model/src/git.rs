@@ -225,6 +225,10 @@ pub enum GitQuestion {
     Takeover,
     /// A service would leave its data behind, or a volume's backups would end.
     Data,
+    /// A route would lose its login or its list of clients.
+    OpenRoute,
+    /// A service would leave the network of its project.
+    OtherNetwork,
     #[default]
     #[serde(other)]
     Unknown,

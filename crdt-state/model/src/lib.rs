@@ -48,6 +48,7 @@ mod quota;
 mod rebalancing;
 mod report;
 mod resources;
+mod risk;
 pub mod route;
 mod sharing;
 mod spec;
@@ -79,7 +80,7 @@ pub use container::{
 };
 pub use daily::{DailyUse, Hours, ReservationBounds, advised_reservation};
 pub use depend::{Condition, Dependency};
-pub use docker::DockerRecord;
+pub use docker::{Dialect, DockerRecord};
 pub use feature::Feature;
 pub use floating::{FloatingAddress, FloatingReport, hardware_address};
 pub use git::{
@@ -133,6 +134,8 @@ pub use report::{
     MAX_LAST_WORDS_BYTES, NodeRegister, NodeReport, Phase, PhaseChange, Trial, Version,
 };
 pub use resources::Resources;
+pub use risk::{Consent, Risk, RiskKind};
+pub use sharing::both_write;
 pub use spec::{
     Availability, FailureAction, HealthCheck, HealthTest, HostPort, HttpScheme, HttpTest, Mode,
     Placement, PortSpec, Protocol, Publication, PublishMode, RestartCondition, RestartPolicy,

@@ -55,10 +55,13 @@ pub enum Cause {
     Failover,
     Restore,
     Rollback,
+    /// The data is still in the volume of the container engine that it was taken over from.
+    Adopt,
 }
 
 impl Cause {
-    const NAMES: [(Self, &str); 7] = [
+    const NAMES: [(Self, &str); 8] = [
+        (Self::Adopt, "adopt"),
         (Self::Create, "create"),
         (Self::Import, "import"),
         (Self::Move, "move"),

@@ -107,6 +107,16 @@ fn project_name<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Str
 }
 
 impl Policy {
+    /// Keeps the backups and standby copies of a mount whose source is spelled anew.
+    pub fn rename_volume(&mut self, old: &str, new: &str) {
+        if let Some(backup) = self.backups.remove(old) {
+            self.backups.insert(new.to_owned(), backup);
+        }
+        if let Some(standby) = self.standby.remove(old) {
+            self.standby.insert(new.to_owned(), standby);
+        }
+    }
+
     /// The greatest priority, in either direction.
     pub const MAX_PRIORITY: i32 = 1_000;
 

@@ -78,6 +78,8 @@ pub struct NodeRoute {
     pub weight: u16,
     /// Whether the node's replicas get traffic: the node responds and its report is up to date.
     pub serving: bool,
+    /// The ports that its replicas bind themselves, ready or not.
+    pub host_ports: BTreeMap<crate::HostPort, ServiceKey>,
 }
 
 impl Default for NodeRoute {
@@ -88,6 +90,7 @@ impl Default for NodeRoute {
             zone: None,
             weight: 1,
             serving: true,
+            host_ports: BTreeMap::new(),
         }
     }
 }

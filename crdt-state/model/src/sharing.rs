@@ -55,6 +55,16 @@ fn is_for_one(mount: &VolumeMount) -> bool {
     !is_shared && !of_settings && !OF_HOST.iter().any(|place| path.starts_with(place))
 }
 
+/// Whether two services would write to one place while each expects exclusive access. Host sockets and the like are
+/// meant to be shared.
+pub fn both_write(one: &VolumeMount, other: &VolumeMount) -> bool {
+    let is_shared = |mount: &VolumeMount| {
+        mount.read_only || mount.scope == VolumeScope::Replica || mount.source.ends_with(".sock")
+    };
+    let same_use = !one.is_bind() || one.target == other.target;
+    one.source == other.source && same_use && !is_shared(one) && !is_shared(other)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -369,7 +369,7 @@ impl Default for RestartPolicy {
 pub struct UpdatePolicy {
     /// How many slots change at a time, at least one.
     pub parallelism: u32,
-    /// Milliseconds between a slot's turn and its change.
+    /// Milliseconds after `monitor` until the next slot changes. The new replica stays on trial meanwhile.
     pub delay_ms: u64,
     /// Whether the old replica or the new one goes first.
     pub order: UpdateOrder,

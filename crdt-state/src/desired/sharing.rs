@@ -6,10 +6,8 @@
 
 use std::fmt;
 
-use super::command::Command;
 use super::history::HistoryEntry;
 use super::keys::Aspect;
-use super::snapshot::Desired;
 use crate::model::{Mode, ServiceKey, ServiceSpec};
 
 /// Replicas that would write to the same data at the same time.
@@ -33,27 +31,15 @@ impl SharedData {
         })
     }
 
-    /// Like [`Self::of`], for a command that changes a service that has had at most one replica so far. `history` looks
-    /// up a service's history.
-    pub fn by(
-        command: &Command,
-        current: &Desired,
-        history: impl FnOnce(&ServiceKey) -> Vec<HistoryEntry>,
+    /// Like [`Self::of`], for the change of a service that has had at most one replica so far.
+    pub fn between(
+        key: &ServiceKey,
+        old: &super::Service,
+        new: &super::Service,
+        history: impl FnOnce() -> Vec<HistoryEntry>,
     ) -> Option<Self> {
-        let (key, spec, replicas) = match command {
-            Command::Scale { service, replicas } => (service, None, Some(*replicas)),
-            Command::Deploy {
-                service,
-                spec,
-                replicas,
-            } => (service, Some(&**spec), *replicas),
-            _ => return None,
-        };
-        let known = current.services.get(key)?;
-        let spec = spec.unwrap_or(&known.spec);
-        let replicas = replicas.unwrap_or(known.replicas);
-        let had_one = || most(&known.spec, known.replicas) <= 1 && !had_several(history(key));
-        Self::of(key, spec, replicas).filter(|_| had_one())
+        let had_one = || most(&old.spec, old.replicas) <= 1 && !had_several(history());
+        Self::of(key, &new.spec, new.replicas).filter(|_| had_one())
     }
 
     /// Advice for a user who wants more replicas of such a service.

@@ -24,8 +24,11 @@ fn replicated(spec: ServiceSpec, replicas: u32) -> Command {
 }
 
 fn asks(document: &Document, command: &Command) -> bool {
-    let history = |key: &ServiceKey| document.history(key);
-    SharedData::by(command, &document.snapshot(), history).is_some()
+    let before = document.snapshot();
+    let after = preview(&before, std::slice::from_ref(command)).unwrap();
+    before.services.iter().any(|(key, old)| {
+        SharedData::between(key, old, &after.services[key], || document.history(key)).is_some()
+    })
 }
 
 #[test]
