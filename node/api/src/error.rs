@@ -27,6 +27,23 @@ pub struct ErrorBody {
 }
 
 impl ErrorBody {
+    /// Whether the request would pass with this consent.
+    pub fn is_accepted(&self, consent: &dunlin_model::Consent) -> bool {
+        self.risks()
+            .is_some_and(|risks| risks.split(',').all(|risk| consent.names(risk)))
+    }
+
+    /// The value of `accept` with which the refused request would pass.
+    pub fn risks(&self) -> Option<&str> {
+        let named = self
+            .choices
+            .iter()
+            .find(|choice| choice.parameter == dunlin_model::Consent::PARAMETER);
+        let shared = (self.code == ErrorCode::SharedData)
+            .then_some(dunlin_model::RiskKind::SharedData.name());
+        named.map(|choice| choice.value.as_str()).or(shared)
+    }
+
     pub fn new(code: ErrorCode, message: impl Into<String>) -> Self {
         Self {
             code,

@@ -128,7 +128,7 @@ pub use openapi::openapi;
 pub use operation::{Empty, Operation, Right, Route, op};
 pub use plan::{
     DeployPlan, OustedReplica, PlannedChange, PlannedService, PlannedSlot, PlannedStep,
-    PlannedVolume,
+    PlannedVolume, StackCheck,
 };
 pub use plugin::{
     EnablePluginRequest, PermitImagesRequest, PermittedImages, PluginCalls, PluginDetail,
@@ -145,10 +145,10 @@ pub use project::{
 pub use rebalance::{NodeUse, PlannedMove, RebalancePlan, RebalanceRequest, StayingService};
 pub use role::{RoleRequest, RoleResponse};
 pub use service::{
-    AutoscaleStatus, ChangeResponse, DeployRequest, DeployResponse, DeployService, DeployedService,
-    KnownProject, RemoveRequest, Replica, ReplicaList, ReplicaQuery, RevisionEntry, RevisionList,
-    RolloutRequest, RolloutStatus, RolloutStep, ScaleRequest, ServiceDetail, ServiceList,
-    ServiceQuery, ServiceSummary, UndoRequest, Undone, WaitingService,
+    AutoscaleStatus, ChangeReport, ChangeResponse, DeployRequest, DeployResponse, DeployService,
+    DeployedService, KnownProject, RemoveRequest, Replica, ReplicaList, ReplicaQuery,
+    RevisionEntry, RevisionList, RolloutRequest, RolloutStatus, RolloutStep, ScaleRequest,
+    ServiceDetail, ServiceList, ServiceQuery, ServiceSummary, UndoRequest, Undone, WaitingService,
 };
 pub use snapshot::{KnownService, Snapshot, SnapshotQuery};
 pub use state::{SavedItem, SavedService, SavedState, StateImported};

@@ -22,6 +22,9 @@ pub struct ReplaceRequest {
     pub at_once: bool,
     /// The longest wait for replicas to stop; by default their `stop_grace_period` and 20 s.
     pub timeout_ms: Option<u64>,
+    /// Whether new volumes begin empty, even if Swarm has left volumes of their names.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub fresh: bool,
 }
 
 /// A volume to copy into a new one on the same node, once its replica has stopped.
@@ -107,6 +110,10 @@ pub struct UpdateRequest {
     /// Allow several replicas to write to data that only one has used so far.
     #[serde(default)]
     pub share_data: bool,
+    /// The risks that the caller accepts, separated by commas: `other-data`, `open-route`, `shared-data`, or the value of
+    /// a refusal's choice.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub accept: String,
 }
 
 /// A change of one service.

@@ -11,7 +11,7 @@ use crate::NodeVerdict;
 pub struct DeployPlan {
     /// In the order of the request.
     pub services: Vec<PlannedService>,
-    /// The error that the deploy gets unless it sets `share_data`.
+    /// The error that the deploy gets unless it sets `accept` or `share_data`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub question: Option<crate::ErrorBody>,
     /// Warnings of admission.
@@ -129,4 +129,14 @@ pub enum PlannedStep {
     Stop,
     /// The replica cannot be placed on any node.
     Nowhere,
+}
+
+/// Whether a stack can move from Swarm.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct StackCheck {
+    /// What must be mended before the stack is removed from Swarm.
+    pub obstacles: Vec<String>,
+    /// What the move will do.
+    pub notes: Vec<String>,
 }

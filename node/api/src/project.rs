@@ -61,6 +61,10 @@ pub struct ProjectQuery {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", param(inline))]
     pub secrets: Option<ChangedSecrets>,
+    /// The risks that the caller accepts, separated by commas: `other-data`, `open-route`, `shared-data`, or the value of
+    /// a refusal's choice.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub accept: String,
 }
 
 /// What a deploy of manifests does with secrets that the cluster has already.

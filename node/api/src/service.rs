@@ -32,6 +32,10 @@ pub struct DeployRequest {
     /// The project that this request was planned for. If it has got another service by now, nothing changes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub project: Option<KnownProject>,
+    /// The risks that the caller accepts, separated by commas: `other-data`, `open-route`, `shared-data`, or the value of
+    /// a refusal's choice.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub accept: String,
 }
 
 impl DeployRequest {
@@ -116,6 +120,10 @@ pub struct UndoRequest {
     /// For a volume: the copy's id in its history.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub copy: Option<String>,
+    /// The risks that the caller accepts, separated by commas: `other-data`, `open-route`, `shared-data`, or the value of
+    /// a refusal's choice.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub accept: String,
 }
 
 /// The restored objects.
@@ -181,11 +189,15 @@ pub enum RolloutStep {
 }
 
 /// Controls a rollout.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct RolloutRequest {
     /// The action.
     pub step: RolloutStep,
+    /// The risks that the caller accepts, separated by commas: `other-data`, `open-route`, `shared-data`, or the value of
+    /// a refusal's choice.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub accept: String,
 }
 
 /// The progress of a rollout.
@@ -489,4 +501,15 @@ pub struct Replica {
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[cfg_attr(feature = "openapi", schema(value_type = BTreeMap<String, String>))]
     pub addresses: BTreeMap<String, Ipv4Addr>,
+}
+
+/// The result of a change that may have warnings.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct ChangeReport {
+    /// Whether anything has changed.
+    pub changed: bool,
+    /// Warnings for the user.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub notes: Vec<String>,
 }

@@ -71,6 +71,10 @@ pub struct VersionQuery {
 pub struct RollbackQuery {
     /// If the project has another basis by now, nothing changes.
     pub basis: Option<String>,
+    /// The risks that the caller accepts, separated by commas: `other-data`, `open-route`, `shared-data`, or the value of
+    /// a refusal's choice.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub accept: String,
 }
 
 /// One version of a project's files.
@@ -155,6 +159,10 @@ pub struct ProjectEdit {
     /// What happens to stored secrets that manifests would change.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub secrets: Option<crate::ChangedSecrets>,
+    /// The risks that the caller accepts, separated by commas: `other-data`, `open-route`, `shared-data`, or the value of
+    /// a refusal's choice.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub accept: String,
 }
 
 impl ProjectEdit {

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use dunlin_api::routes::Segments as _;
 use dunlin_api::{ErrorBody, ErrorCode, Operation, Right};
 use dunlin_state::desired::{Command, GrantKind, RolloutChange, Settings, TrustCommand};
+use dunlin_state::model::Consent;
 use dunlin_state::model::{EntryValue, GitRecord, ServiceKey, ServiceSpec};
 use dunlin_trust::{Namespaces, PublicKey, Role};
 use futures::stream::BoxStream;
@@ -27,6 +28,8 @@ pub struct Caller {
     plugins: Vec<ServiceKey>,
     /// Whether admission plugins have allowed the whole change of which this caller proposes parts.
     pub(crate) is_admitted: bool,
+    /// The risks that the caller accepts with this request.
+    pub consent: Consent,
 }
 
 #[derive(Debug, Clone)]
@@ -86,12 +89,21 @@ impl Caller {
             key,
             plugins: Vec::new(),
             is_admitted: false,
+            consent: Consent::default(),
         }
     }
 
     /// A node that passes on a user's request keeps its own rights; only the name is the user's.
     pub fn named(self, author: String) -> Self {
         Self { author, ..self }
+    }
+
+    #[must_use]
+    pub fn accepting(&self, accept: &str, share_data: bool) -> Self {
+        Self {
+            consent: self.consent.clone().and(accept, share_data),
+            ..self.clone()
+        }
     }
 
     pub fn certified(key: PublicKey, role: Role) -> Self {

@@ -88,6 +88,21 @@ impl Context {
         );
     }
 
+    /// Like [`Self::change`], for commands that may have warnings.
+    pub async fn change_with_notes(
+        &self,
+        caller: &Caller,
+        commands: Vec<Command>,
+    ) -> Answer<dunlin_api::ChangeReport> {
+        let notes = self.engine.warnings(caller, commands.clone()).await;
+        // Its refusal comes first, since it also checks the caller's rights.
+        let changed = self.engine.propose(caller, commands).await?;
+        Ok(dunlin_api::ChangeReport {
+            changed,
+            notes: notes.unwrap_or_default(),
+        })
+    }
+
     pub async fn change(&self, caller: &Caller, command: Command) -> Answer<ChangeResponse> {
         let changed = self.engine.propose(caller, vec![command]).await?;
         Ok(ChangeResponse { changed })

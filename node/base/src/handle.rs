@@ -1,6 +1,7 @@
 //! The handle through which the rest of the daemon talks to the engine.
 
 mod admission;
+pub mod risks;
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -11,6 +12,7 @@ use dunlin_api::{DeployRequest, ErrorBody, KnownProject};
 use dunlin_core::engine::Engine;
 use dunlin_core::handover::Change;
 use dunlin_core::io::{ReportPart, VolumeEvent};
+use dunlin_core::risks::Checked;
 use dunlin_core::schedulers;
 use dunlin_runtime::MemberAddresses;
 use dunlin_state::desired::{Command, Desired, Rejection, check_commands};
@@ -38,7 +40,7 @@ pub type Question = Box<dyn FnOnce(&Engine) + Send>;
 /// A change of desired state that a client waits for.
 #[derive(Debug)]
 pub struct Proposal {
-    pub commands: Vec<Command>,
+    pub commands: Checked,
     pub author: String,
     /// The precondition of the change. The change is dropped if it no longer holds.
     pub basis: Basis,
@@ -211,6 +213,7 @@ impl EngineHandle {
             self.ask(move |engine| check_commands(engine.desired(), &asked))
                 .await??;
         }
+        let commands = self.check(caller, commands).await?;
         let author = caller.author();
         let (reply, answer) = oneshot::channel();
         let (basis, mut other) = Basis::new(assumed);

@@ -2,6 +2,7 @@
 //!
 //! Each `now` is in milliseconds of the caller's monotonic clock.
 
+pub mod adoption;
 pub mod backups;
 pub mod create;
 pub mod drain;

@@ -22,6 +22,7 @@ pub mod placement;
 pub mod planning;
 mod queues;
 mod replicas;
+pub mod risks;
 pub mod schedulers;
 pub mod secrets;
 pub mod services;

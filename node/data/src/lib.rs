@@ -1,5 +1,6 @@
 //! Users' data: volumes, their moves, standby copies and backups.
 
+pub mod adoption;
 pub mod backup;
 mod copies;
 pub mod files;

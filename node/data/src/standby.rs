@@ -213,10 +213,14 @@ async fn list(
     to: &mut (impl AsyncWrite + Unpin),
 ) -> Result<(), ErrorBody> {
     let volume = order.volume.clone();
-    let place = server.volumes.path(&volume);
+    let place = server.volumes.place(&volume);
     let has_given = given.is_some();
     if volume.is_files() {
         patiently(to, folders::receive(server, &volume, order.from)).await?;
+    }
+    if has_given && place.is_symlink() {
+        // A standby copy must not be written into the container engine's volume.
+        std::fs::remove_file(&place).map_err(|error| failed(&error))?;
     }
     if has_given {
         // The old data becomes the standby copy.
@@ -506,7 +510,7 @@ async fn put(
 async fn put_volume(server: &Data, volume: &VolumeId) -> Result<(), ErrorBody> {
     let (root, place) = (
         server.volumes.root().to_owned(),
-        server.volumes.path(volume),
+        server.volumes.place(volume),
     );
     let (copies, taken) = (server.copies.clone(), volume.clone());
     let put = spawn_blocking(move || {

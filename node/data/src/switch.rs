@@ -135,9 +135,18 @@ fn renames(
     switch: Switch,
     data: Option<PathBuf>,
 ) -> io::Result<Vec<(PathBuf, PathBuf)>> {
-    let (root, place) = (volumes.root(), volumes.path(&switch.volume));
+    let (root, place) = (volumes.root(), volumes.place(&switch.volume));
+    if data
+        .as_ref()
+        .is_some_and(|data| data.is_symlink() && !data.exists())
+    {
+        return Err(io::Error::other(format!(
+            "the data of {} was in a volume of Docker, which has been deleted",
+            switch.volume
+        )));
+    }
     let mut renames = Vec::new();
-    if (data.is_some() || switch.line.is_none()) && place.exists() {
+    if (data.is_some() || switch.line.is_none()) && (place.exists() || place.is_symlink()) {
         // A directory without a record may hold data too, so it is kept.
         let kept = switch.keep.unwrap_or_else(|| KeptData {
             volume: switch.volume,

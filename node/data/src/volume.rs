@@ -93,7 +93,7 @@ pub(crate) async fn allows(server: &Data, order: &Order) -> Result<(), ErrorBody
     match order.act {
         VolumeAct::Export if here => Ok(()),
         // It may be active already, as part of a set, and in use.
-        VolumeAct::Promote => Ok(()),
+        VolumeAct::Promote | VolumeAct::Adopt => Ok(()),
         VolumeAct::Remove if !here && server.copies.state(volume).is_some() => Ok(()),
         VolumeAct::Export | VolumeAct::Remove if !here => {
             let text = format!("{name} has no data of volume {volume}");
@@ -138,6 +138,7 @@ async fn act(
         VolumeAct::Export => export(server, &order.volume, to).await,
         VolumeAct::Remove => patiently(to, remove(server, &order.volume)).await,
         VolumeAct::Import { .. } => import(server, order, from, to).await,
+        VolumeAct::Adopt => patiently(to, crate::adoption::link(server, &order.volume)).await,
         VolumeAct::Create => patiently(to, create(server, &order.volume)).await,
         VolumeAct::Promote => patiently(to, standby::promote(server, &order.volume)).await,
     }
@@ -317,7 +318,7 @@ pub(crate) async fn remove(server: &Data, volume: &VolumeId) -> Result<(), Error
 pub(crate) async fn erase(server: &Data, volume: &VolumeId) -> Result<(), ErrorBody> {
     let (root, place) = (
         server.volumes.root().to_owned(),
-        server.volumes.path(volume),
+        server.volumes.place(volume),
     );
     let aside = blocking("nothing was deleted", move || set_aside(&root, &place)).await?;
     switch::tell(server, VolumeEvent::Dropped(volume.clone())).await?;
@@ -336,6 +337,7 @@ fn record_event(server: &Data, order: &Order, last: &ExecFrame) {
         VolumeAct::Import { .. } => "imports",
         VolumeAct::Remove => "removes",
         VolumeAct::Create => "creates",
+        VolumeAct::Adopt => "takes over Docker's data as",
         VolumeAct::Promote => "continues with a copy of",
     };
     let how = match last {

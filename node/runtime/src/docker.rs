@@ -52,6 +52,7 @@ mod exec;
 mod execute;
 mod fence;
 mod follow;
+mod foreign;
 mod freeze;
 mod front;
 mod gpus;

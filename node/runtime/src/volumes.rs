@@ -41,8 +41,25 @@ impl VolumeRoot {
         }
     }
 
-    /// The path of a volume's data, which need not exist. No component can be `..` or contain a slash.
+    /// The path of a volume's data, which need not exist.
     pub fn path(&self, volume: &VolumeId) -> PathBuf {
+        self.in_engine(volume).unwrap_or_else(|| self.place(volume))
+    }
+
+    /// The container engine's folder, for a volume that was taken over from it. Its place is a link to that folder.
+    pub fn in_engine(&self, volume: &VolumeId) -> Option<PathBuf> {
+        fs::read_link(self.place(volume))
+            .ok()
+            .filter(|folder| folder.ends_with(Path::new(volume.name()).join("_data")))
+    }
+
+    /// A file with the id of the volume that has taken over the engine's volume of this name. It outlives that volume.
+    pub fn adoption_record(&self, name: &str) -> PathBuf {
+        self.0.join(".adopted").join(name)
+    }
+
+    /// The entry that is renamed to give a volume other data. No component can be `..` or contain a slash.
+    pub fn place(&self, volume: &VolumeId) -> PathBuf {
         self.0.join(volume.namespace()).join(volume.local_name())
     }
 
@@ -66,7 +83,7 @@ impl VolumeRoot {
         let failed = |error: io::Error| {
             StartError::transient(format!("cannot use {}: {error}", path.display()))
         };
-        if workload.volumes.contains(&volume) {
+        if workload.volumes.contains(&volume) || self.in_engine(&volume).is_some() {
             // A file system that is not mounted must not look like a volume that is empty.
             if !fs::exists(&path).map_err(failed)? {
                 return Err(StartError::transient(format!(

@@ -101,7 +101,7 @@ impl Client {
         kind: ItemKind,
         key: &ItemKey,
         request: &ItemRequest,
-    ) -> Result<ChangeResponse, ClientError> {
+    ) -> Result<ChangeReport, ClientError> {
         match kind {
             ItemKind::Secret => self.json::<op::PutSecret>(key, NONE, request).await,
             ItemKind::Config => self.json::<op::PutConfig>(key, NONE, request).await,
@@ -157,9 +157,16 @@ impl Client {
         &self,
         service: &ServiceKey,
         step: RolloutStep,
-    ) -> Result<ChangeResponse, ClientError> {
-        self.json::<op::Steer>(service, NONE, &RolloutRequest { step })
-            .await
+    ) -> Result<ChangeReport, ClientError> {
+        self.json::<op::Steer>(
+            service,
+            NONE,
+            &RolloutRequest {
+                step,
+                accept: String::new(),
+            },
+        )
+        .await
     }
 
     pub async fn convergence(

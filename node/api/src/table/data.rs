@@ -15,7 +15,7 @@ macro_rules! data_rows { ($($before:tt)*) => { $crate::operations! { $($before)*
 
     /// Creates a secret, or changes its content or labels.
     PutSecret: PUT "/v1/secrets/{namespace}/{name}" in "secrets" needs WriteIn,
-        json(target ItemKey body ItemRequest) -> ChangeResponse,
+        json(target ItemKey body ItemRequest) -> ChangeReport,
         by dunlin_services::items::secrets::put;
 
     /// Says whether this value would change a secret, and changes nothing. Needs the right to change the secret.
@@ -73,7 +73,7 @@ macro_rules! data_rows { ($($before:tt)*) => { $crate::operations! { $($before)*
 
     /// Creates a config, or changes its content or labels.
     PutConfig: PUT "/v1/configs/{namespace}/{name}" in "configs" needs WriteIn,
-        json(target ItemKey body ItemRequest) -> ChangeResponse,
+        json(target ItemKey body ItemRequest) -> ChangeReport,
         by dunlin_services::items::configs::put;
 
     /// Removes a config that no service uses.

@@ -118,8 +118,8 @@ macro_rules! service_rows { ($($before:tt)*) => { $crate::operations! { $($befor
 
     /// Pauses, resumes, promotes or rolls back a rollout.
     Steer: POST "/v1/services/{namespace}/{name}/rollout" in "services" needs WriteIn,
-        json(target ServiceKey body RolloutRequest) -> ChangeResponse,
-        by dunlin_services::rollouts::steer;
+        json(target ServiceKey body RolloutRequest) -> ChangeReport,
+        by dunlin_services::rollouts::steer, client steer_as;
 
     /// Runs a job now.
     AskRun: POST "/v1/services/{namespace}/{name}/runs" in "services" needs WriteIn,
@@ -219,6 +219,12 @@ macro_rules! service_rows { ($($before:tt)*) => { $crate::operations! { $($befor
     Exec: POST "/v1/services/{namespace}/{name}/exec" in "services" needs WriteIn,
         frames(target ServiceKey body ExecStart) -> ExecStarted,
         by dunlin_services::exec::exec;
+
+    /// Reads a stack from the Swarm that this node's engine manages, and says what would keep it from running in the
+    /// cluster. Changes nothing.
+    CheckStack: GET "/v1/docker/stacks/{name}/check" in "services" needs Everywhere,
+        json(target String) -> StackCheck,
+        by dunlin_docker::stacks::check, client check_stack;
 
     /// Carries one connection to Docker's API, on which the caller's role applies. The frames are those of a command:
     /// input has the client's bytes, and output the node's.

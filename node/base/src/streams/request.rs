@@ -24,6 +24,8 @@ pub enum StreamRequest {
         volume: VolumeId,
         act: VolumeAct,
     },
+    /// Describe the container engine's volumes of these names.
+    EngineVolumes(Vec<String>),
     /// Load an image into the engine; its archive follows.
     LoadImage {
         /// The namespace in which services may use the image.
@@ -112,6 +114,8 @@ pub enum VolumeAct {
     Create,
     /// Promote this node's standby copy to replace the data on a lost node.
     Promote,
+    /// Take over the container engine's volume of this name.
+    Adopt,
 }
 
 fn is_zero(bytes: &u64) -> bool {
@@ -232,6 +236,8 @@ impl StreamRequest {
             Self::Volume { volume, act } => match act {
                 // The node with the standby copy may be the only one that is left.
                 VolumeAct::Export | VolumeAct::Promote => Remotely(WriteIn, volume.namespace()),
+                // An engine's volumes belong to no namespace.
+                VolumeAct::Adopt => Always(Everywhere, ""),
                 VolumeAct::Import { .. } | VolumeAct::Remove | VolumeAct::Create => {
                     Always(WriteIn, volume.namespace())
                 }
@@ -263,6 +269,7 @@ impl StreamRequest {
             | Self::Copy { .. }
             | Self::Program { .. }
             | Self::Docker
+            | Self::EngineVolumes(_)
             | Self::Plugin { .. }
             | Self::Certificate(_) => Member,
         }

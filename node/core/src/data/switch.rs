@@ -87,6 +87,19 @@ fn one(
                 .ok_or_else(|| VolumeError::NotLocal(volume.clone()))?;
             Some(begin(Cause::Promote, Some((own, None))))
         }
+        // Each node of a global service takes over its own data, and none outranks another.
+        Content::Active(Cause::Adopt, _) if let Some(first) = &active => {
+            if own.is_some() || first.cause != Cause::Adopt {
+                return Err(VolumeError::Occupied(volume.clone(), node_name(engine, me)));
+            }
+            Some(Lineage::begin(
+                volume,
+                me,
+                first.generation,
+                wall,
+                Cause::Adopt,
+            ))
+        }
         Content::Active(cause, parent) => {
             // Only a promotion is meant to stop replicas on other nodes.
             if *cause != Cause::Promote {
@@ -103,26 +116,35 @@ fn one(
             return Err(VolumeError::Occupied(volume.clone(), node_name(engine, me)));
         }
     };
+    Ok(Switch {
+        volume: volume.clone(),
+        keep: own.and_then(|own| kept(volume, own, active.as_ref(), content, wall)),
+        line,
+    })
+}
+
+/// What stays of the node's own copy when `content` takes its place.
+fn kept(
+    volume: &VolumeId,
+    lineage: Lineage,
+    active: Option<&Lineage>,
+    content: &Content,
+    wall: u64,
+) -> Option<KeptData> {
     let kind = match content {
-        _ if own != active => CopyKind::Discarded,
+        Content::Same => return None,
+        _ if Some(&lineage) != active => CopyKind::Discarded,
         Content::Nothing => CopyKind::Removed,
         Content::Active(Cause::Rollback, _) => CopyKind::RolledBack,
         _ => CopyKind::Replaced,
     };
-    let keep = own
-        .filter(|_| *content != Content::Same)
-        .map(|lineage| KeptData {
-            volume: volume.clone(),
-            generation: lineage.generation,
-            at: wall,
-            kind,
-            lineage,
-            deleted: false,
-        });
-    Ok(Switch {
+    Some(KeptData {
         volume: volume.clone(),
-        keep,
-        line,
+        generation: lineage.generation,
+        at: wall,
+        kind,
+        lineage,
+        deleted: false,
     })
 }
 

@@ -43,7 +43,7 @@ pub async fn import(context: &Data, call: Call<op::ImportState>) -> Answer<State
         items: new_items.len(),
     };
     let commands: Vec<_> = services.into_iter().flat_map(deploy).collect();
-    backups::check_deploy(context, &commands).await?;
+    backups::check_deploy(context, &commands, &[]).await?;
     // A refusal must come before the secrets are stored.
     context.engine.admit(&caller, &commands, true).await?;
     for commands in [new_items, commands] {

@@ -8,6 +8,8 @@ use dunlin_base::streams::BackupRequest;
 use dunlin_base::{Answer, Call, Caller, Failure};
 use dunlin_core::data::{history, rollback};
 use dunlin_core::engine::Engine;
+use dunlin_core::risks::TOGETHER_MS as TOGETHER;
+use dunlin_state::desired::Aspect;
 use dunlin_state::desired::{Command, RemovedItem, RemovedService, mounted_items};
 use dunlin_state::model::{CopyKind, ProjectFiles, ServiceKey, VolumeId};
 use dunlin_state::windows::in_words;
@@ -16,12 +18,9 @@ use super::volumes::heard;
 use super::{backups, kept};
 use crate::Data;
 
-/// Services of a project that were removed within this many milliseconds of each other count as one removal. A
-/// project's services are removed one after the other.
-const TOGETHER: u64 = 10 * 60_000;
-
 pub async fn undo(context: &Data, call: Call<op::Undo>) -> Answer<Undone> {
     let (caller, request) = (call.caller, call.body);
+    let caller = caller.accepting(&request.accept, false);
     let found = context.engine.ask(move |engine| find(engine, &request));
     let found = found.await??;
     for namespace in &found.namespaces {
@@ -47,8 +46,10 @@ pub async fn undo(context: &Data, call: Call<op::Undo>) -> Answer<Undone> {
         undone.services.push(removed.service.clone());
         commands.extend(again(removed));
     }
-    backups::check_deploy(context, &commands).await?;
-    context.engine.propose(&caller, commands).await?;
+    backups::check_deploy(context, &commands, &[]).await?;
+    undone
+        .notes
+        .extend(context.change_with_notes(&caller, commands).await?.notes);
     Ok(undone)
 }
 
@@ -68,7 +69,7 @@ fn find(engine: &Engine, request: &UndoRequest) -> Result<Found, Failure> {
     let removed = engine.removed();
     let services = match request.copy {
         Some(_) => Vec::new(),
-        None => choose(removed.services, request)?,
+        None => contemporaries(engine, choose(removed.services, request)?),
     };
     let desired = engine.desired();
     services
@@ -151,6 +152,28 @@ fn choose(
         .position(|pair| pair[0].at - pair[1].at > TOGETHER);
     parts.truncate(gap.map_or(parts.len(), |at| at + 1));
     Ok(parts)
+}
+
+/// Leaves out services that were gone before another of them was created, such as one under its former name.
+fn contemporaries(engine: &Engine, mut services: Vec<RemovedService>) -> Vec<RemovedService> {
+    let lifetime = |service: &RemovedService| {
+        let mut edits = engine.history(&service.service);
+        edits.retain(|edit| edit.aspect == Aspect::Spec && !edit.lost);
+        edits.sort_by_key(|edit| std::cmp::Reverse(edit.counter));
+        let created = edits
+            .iter()
+            .skip(1)
+            .take_while(|edit| edit.value.is_some())
+            .last();
+        [created, edits.first()].map(|edit| edit.map(|edit| edit.counter))
+    };
+    let newest = services
+        .iter()
+        .map(|service| lifetime(service)[0])
+        .max()
+        .flatten();
+    services.retain(|service| lifetime(service)[1] >= newest);
+    services
 }
 
 /// A workload would bring back the ports and routes that its Service had then.
@@ -326,6 +349,7 @@ mod tests {
         };
         let find = |name: &str, namespace: Option<&str>| {
             let request = UndoRequest {
+                accept: String::new(),
                 name: name.to_owned(),
                 namespace: namespace.map(str::to_owned),
                 copy: None,

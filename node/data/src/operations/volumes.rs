@@ -151,7 +151,7 @@ pub async fn create(context: &Data, call: Call<op::CreateVolume>) -> Answer<Volu
     })
 }
 
-async fn act_there(
+pub(crate) async fn act_there(
     context: &Data,
     caller: &Caller,
     to: &Destination,
@@ -453,7 +453,7 @@ fn only_copied(engine: &Engine, held: &[Volume]) -> Vec<Volume> {
 }
 
 /// Waits until this node's view shows what another node has done. Commands that follow decide on that view.
-pub(super) async fn heard(
+pub(crate) async fn heard(
     context: &Data,
     is_known: impl Fn(&Engine) -> bool + Clone + Send + 'static,
 ) -> Answer<()> {

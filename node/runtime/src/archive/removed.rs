@@ -55,7 +55,8 @@ fn read(volume: &VolumeId, path: &Path) -> Option<KeptData> {
         at.parse().ok()?,
         deleted.is_some(),
     );
-    (deleted || path.exists()).then(|| KeptData {
+    // A link whose engine's volume is gone stays listed, so that its rollback fails.
+    (deleted || path.exists() || path.is_symlink()).then(|| KeptData {
         volume: volume.clone(),
         generation,
         at,

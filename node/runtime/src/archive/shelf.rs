@@ -101,6 +101,10 @@ fn replaced(root: &Path, place: &Path) -> io::Result<PathBuf> {
 /// # Errors
 /// When the directory cannot be moved. It then stays in place.
 pub fn set_aside(root: &Path, place: &Path) -> io::Result<Option<PathBuf>> {
+    // The data behind a link belongs to the container engine.
+    if place.is_symlink() {
+        fs::remove_file(place)?;
+    }
     if !fs::exists(place)? {
         return Ok(None);
     }

@@ -51,7 +51,7 @@ impl Front {
 }
 
 impl RuntimesHandle {
-    fn with_engine(&self) -> Option<(&Inner, Engine)> {
+    pub(super) fn with_engine(&self) -> Option<(&Inner, Engine)> {
         let inner = &self.shared.docker.as_ref()?.inner;
         Some((inner, inner.client()?))
     }
@@ -92,6 +92,9 @@ impl RuntimesHandle {
     /// The engine's name for a volume whose data is on this node.
     pub async fn engine_volume(&self, volume: &VolumeId) -> Result<String, String> {
         let (inner, engine) = self.with_engine().ok_or("no container engine answers")?;
+        if inner.volumes.in_engine(volume).is_some() {
+            return Ok(volume.name().to_owned());
+        }
         let opened = (volume.clone(), inner.volumes.path(volume));
         inner
             .declare_volume(&engine, &opened)

@@ -43,6 +43,13 @@ impl Inner {
         context: StartContext<'_>,
     ) -> Result<Live, StartError> {
         let engine = self.engine_to_start()?;
+        let shares = workload.spec.mentions("dunlin.share-data")
+            || workload.spec.volumes.iter().all(|mount| mount.read_only);
+        for name in self.adopted(workload).values().filter(|_| !shares) {
+            super::foreign::check_unused(&engine, name)
+                .await
+                .map_err(StartError::transient)?;
+        }
         let _starting = self.waiters.starting(&self.owner.name(&workload.id));
         let surroundings = self.surroundings(&engine, workload).await?;
         let (attached, setting) = (surroundings.attached.as_ref(), &surroundings.setting);
@@ -105,7 +112,11 @@ impl Inner {
             joined: &joined,
         };
         Ok(Surroundings {
-            setting: setting.label(),
+            // A restore or a move ends an adoption, and the old container would still mount the engine's volume.
+            setting: self
+                .adopted(workload)
+                .values()
+                .fold(setting.label(), |label, name| format!("{label} {name}")),
             attached,
             joined,
             _in_use: in_use,

@@ -43,7 +43,9 @@ impl Inner {
                 .map(|mount| match driver(&wanted.spec, mount) {
                     // A volume driver manages this volume, so it has no Dunlin directory.
                     Some(_) => Ok(None),
-                    None => root.open(&wanted, mount),
+                    None => Ok(root
+                        .open(&wanted, mount)?
+                        .filter(|(volume, _)| root.in_engine(volume).is_none())),
                 })
                 .collect()
         };
@@ -63,7 +65,7 @@ impl Inner {
         engine: &Engine,
         workload: &Workload,
     ) -> Result<BTreeMap<String, String>, StartError> {
-        let mut names = BTreeMap::new();
+        let mut names = self.adopted(workload);
         let slot = &workload.replica().slot;
         for mount in &workload.spec.volumes {
             let driven = driver(&workload.spec, mount).zip(mount.volume(slot));
@@ -88,6 +90,17 @@ impl Inner {
             names.insert(mount.source.clone(), name);
         }
         Ok(names)
+    }
+
+    /// The engine's names of the volumes that were taken over from it. Mounted by that name, they are safe from a prune.
+    pub(super) fn adopted(&self, workload: &Workload) -> BTreeMap<String, String> {
+        let adopted = workload.spec.volumes.iter().filter_map(|mount| {
+            let volume = mount.volume(&workload.replica().slot)?;
+            self.volumes
+                .in_engine(&volume)
+                .map(|_| (mount.source.clone(), volume.name().to_owned()))
+        });
+        adopted.collect()
     }
 
     /// Creates the engine volume for a directory. If it already exists, the engine returns it.

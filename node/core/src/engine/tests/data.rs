@@ -282,7 +282,11 @@ fn protection_lapses_when_copies_grow_old_or_backups_are_late() {
 
 #[test]
 fn successors_from_two_files_do_not_share_a_volume() {
-    for (co_writers, running) in [(vec![], 1), (vec!["web".to_owned()], 2)] {
+    for (co_writers, running) in [
+        (Some(vec![]), 1),
+        (Some(vec!["web".to_owned()]), 2),
+        (None, 1),
+    ] {
         let mut net = cluster_with(3, |policy| policy.co_writers = Some(Vec::new()));
         let mut spec = Box::new(
             engine(&net, 0).desired().services[&key()]
@@ -290,7 +294,11 @@ fn successors_from_two_files_do_not_share_a_volume() {
                 .as_ref()
                 .clone(),
         );
-        spec.policy.co_writers = Some(co_writers);
+        if co_writers.is_none() {
+            let record = spec.policy.docker.get_or_insert_default();
+            (record.id, record.name) = ("a".repeat(25), "other".to_owned());
+        }
+        spec.policy.co_writers = co_writers;
         net.propose(
             1,
             Command::Deploy {

@@ -1,6 +1,6 @@
 //! The rules by which the node with the data allows only intended writers, and only on the active copy.
 
-use dunlin_state::model::{Phase, ServiceSpec, SlotId};
+use dunlin_state::model::{ImageRef, Phase, ServiceSpec, SlotId};
 
 use crate::cluster::ClusterView;
 
@@ -42,7 +42,10 @@ fn leftover(slot: &SlotId, spec: &ServiceSpec, view: &ClusterView) -> Option<Str
 
 /// Two files may have renamed one service differently at the same time.
 fn rival(slot: &SlotId, spec: &ServiceSpec, view: &ClusterView) -> Option<String> {
-    let ours = spec.policy.co_writers.as_ref()?;
+    let ours = spec.policy.co_writers.as_ref();
+    if spec.volumes.is_empty() || (ours.is_none() && !spec.is_of_swarm()) {
+        return None;
+    }
     let names = |all: &[String], slot: &SlotId| all.iter().any(|name| name == slot.service.name());
     let written = |spec: &ServiceSpec, slot| -> Vec<_> {
         let mounts = spec
@@ -56,7 +59,19 @@ fn rival(slot: &SlotId, spec: &ServiceSpec, view: &ClusterView) -> Option<String
     claims.find_map(|claim| {
         let key = &claim.slot.service;
         let other = &view.desired.services.get(key)?.spec;
-        let is_known = names(ours, &claim.slot) || names(other.policy.co_writers.as_ref()?, slot);
+        // Docker's client does not say which services its file has.
+        let is_twin = |one: &ServiceSpec| {
+            one.is_of_swarm()
+                && !one.mentions("dunlin.share-data")
+                && ImageRef::new(&spec.image).name == ImageRef::new(&other.image).name
+                && (&spec.command, &spec.environment) == (&other.command, &other.environment)
+        };
+        let is_known = match (ours, &other.policy.co_writers) {
+            (Some(ours), Some(theirs)) => names(ours, &claim.slot) || names(theirs, slot),
+            (Some(ours), None) => names(ours, &claim.slot) || !is_twin(other),
+            (None, Some(theirs)) => names(theirs, slot) || !is_twin(spec),
+            (None, None) => return None,
+        };
         let is_first = match claim.phase {
             Phase::Preparing | Phase::Starting | Phase::Running | Phase::Stopping => true,
             Phase::Claimed | Phase::BackOff | Phase::CrashLoop => claim.slot < *slot,

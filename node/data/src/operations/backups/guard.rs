@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use dunlin_base::Failure;
+use dunlin_core::data::adoption::Adoption;
 use dunlin_core::data::backups::{check_no_backup, new_volumes};
 use dunlin_core::engine::Engine;
 use dunlin_state::desired::Command;
@@ -16,7 +17,11 @@ use crate::Data;
 const PATIENCE: Duration = Duration::from_secs(5);
 
 /// Refuses a deploy that names an unknown target, or that would create an empty volume although a backup exists.
-pub async fn check_deploy(context: &Data, commands: &[Command]) -> Result<(), Failure> {
+pub async fn check_deploy(
+    context: &Data,
+    commands: &[Command],
+    adoptions: &[Adoption],
+) -> Result<(), Failure> {
     let names = context.backups.names().await.map_err(Failure)?;
     let existing = match names.is_empty() {
         true => Vec::new(),
@@ -31,7 +36,11 @@ pub async fn check_deploy(context: &Data, commands: &[Command]) -> Result<(), Fa
         let found = timeout(PATIENCE, find(context, None)).await;
         found.unwrap_or_else(|_elapsed| Ok(Default::default()))?
     };
-    let backups = found.backups.into_iter();
+    let backups = found.backups.into_iter().filter(|backup| {
+        adoptions
+            .iter()
+            .all(|newer| newer.volume != backup.volume || newer.written < backup.at)
+    });
     let backups = backups.map(|backup| (backup.volume, backup.target, backup.at));
     Ok(check_no_backup(created, backups, &found.faults)?)
 }
@@ -53,5 +62,5 @@ pub async fn check_start(context: &Data, service: ServiceKey) -> Result<(), Fail
             replicas: None,
         })
     });
-    check_deploy(context, as_deploy.await?.as_slice()).await
+    check_deploy(context, as_deploy.await?.as_slice(), &[]).await
 }

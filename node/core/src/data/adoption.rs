@@ -1,0 +1,319 @@
+//! Decides which volumes of container engines a deploy takes over. Swarm leaves a stack's data wherever its tasks ran.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use dunlin_state::desired::Command;
+use dunlin_state::model::{
+    Cause, DockerRecord, Feature, Lineage, Mode, NodeId, Risk, RiskKind, ServiceKey, ServiceSpec,
+    Slot, SlotId, VolumeId, VolumeScope,
+};
+use serde::{Deserialize, Serialize};
+
+use super::{history, node_name};
+use crate::engine::Engine;
+use crate::liveness::NodeHealth;
+use crate::placement::{NodeView, matches_constraints};
+
+/// What a node's container engine has of the names that it was asked about.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct EngineVolumes {
+    pub is_in_swarm: bool,
+    pub volumes: BTreeMap<String, EngineVolume>,
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct EngineVolume {
+    pub stack: Option<String>,
+    /// Whether it is a plain folder that the daemon can read.
+    pub is_folder: bool,
+    /// A running container that writes to it, and is none of the cluster's.
+    pub writer: Option<String>,
+    /// Whether the cluster has taken it over before.
+    pub was_adopted: bool,
+    /// When a file in it was last written, in milliseconds since the Unix epoch.
+    pub written: u64,
+}
+
+/// `None` for a node that did not answer.
+pub type Answers = BTreeMap<NodeId, Option<EngineVolumes>>;
+
+/// A volume that a service begins to mount, and whose data may be in an engine.
+#[derive(Debug, Clone)]
+pub struct Wanted {
+    pub volume: VolumeId,
+    pub service: ServiceKey,
+    pub spec: ServiceSpec,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Adoption {
+    pub volume: VolumeId,
+    pub node: NodeId,
+    pub node_name: String,
+    /// The time of its [last write](EngineVolume::written).
+    pub written: u64,
+}
+
+impl fmt::Display for Adoption {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "volume {} takes over Docker's existing volume {} on {}",
+            self.volume,
+            self.volume.name(),
+            self.node_name
+        )
+    }
+}
+
+/// Whether this node's copy is in its engine, and no move, import or restore has replaced it.
+pub fn is_adopted(engine: &Engine, volume: &VolumeId, node: NodeId) -> bool {
+    let held = engine
+        .cluster()
+        .atlas()
+        .held_by(volume, node)
+        .filter(|held| held.given.is_none());
+    let lines = [
+        held.and_then(|held| held.lineage.clone()),
+        history::active(engine, volume),
+    ];
+    lines
+        .iter()
+        .all(|line| line.as_ref().is_some_and(|line| line.cause == Cause::Adopt))
+}
+
+/// The nodes that have an engine, and can be asked about it.
+pub fn nodes(engine: &Engine) -> Vec<NodeId> {
+    let revoked = &engine.desired().trust.revoked;
+    let able = engine
+        .observed()
+        .filter(|one| one.report.facts.engine.is_some() && one.report.supports(Feature::Adoption));
+    able.map(|one| one.node)
+        .filter(|node| {
+            engine.health(*node) != NodeHealth::Left
+                && !revoked.contains_key(&dunlin_trust::PublicKey(*node.as_bytes()))
+        })
+        .collect()
+}
+
+pub fn wanted(engine: &Engine, commands: &[Command]) -> Vec<Wanted> {
+    let mut all = Vec::new();
+    for command in commands {
+        let Command::Deploy { service, spec, .. } = command else {
+            continue;
+        };
+        let is_in_project = spec
+            .policy
+            .project
+            .as_ref()
+            .is_some_and(|name| !name.is_empty());
+        if spec.image.is_empty()
+            || spec.is_of_kubernetes()
+            || (!is_in_project && spec.policy.docker.is_none())
+        {
+            continue;
+        }
+        let (known, slot) = (
+            engine.desired().services.get(service),
+            SlotId {
+                service: service.clone(),
+                slot: Slot::Replica(0),
+            },
+        );
+        let plain = spec
+            .volumes
+            .iter()
+            .filter(|mount| mount.scope == VolumeScope::Node && spec.driver_of(mount).is_none());
+        for volume in plain.filter_map(|mount| mount.volume(&slot)) {
+            let is_mounted =
+                known.is_some_and(|known| volume.is_used_by(service, &known.spec.volumes));
+            if !is_mounted
+                && (spec.is_of_swarm()
+                    || history::active(engine, &volume)
+                        .is_none_or(|line| line.cause == Cause::Adopt))
+            {
+                all.push(Wanted {
+                    volume,
+                    service: service.clone(),
+                    spec: (**spec).clone(),
+                });
+            }
+        }
+    }
+    all
+}
+
+/// Whether the service's constraints allow this node.
+pub fn may_run(engine: &Engine, (key, spec): (&ServiceKey, &ServiceSpec), node: NodeId) -> bool {
+    engine.register(node).is_some_and(|register| {
+        matches_constraints(
+            spec,
+            key,
+            &NodeView::of_report(
+                node,
+                &register.report,
+                engine.health(node),
+                engine.desired(),
+            ),
+        )
+    })
+}
+
+/// The engines' volumes that the service's file means.
+fn namesakes<'a>(
+    Wanted {
+        volume,
+        service,
+        spec,
+    }: &Wanted,
+    answers: &'a Answers,
+    is_confined: bool,
+) -> BTreeMap<NodeId, &'a EngineVolume> {
+    // A volume that was restored by hand has no label.
+    let by_name = spec
+        .policy
+        .project
+        .as_ref()
+        .filter(|stack| spec.is_of_swarm() && volume.name().starts_with(&format!("{stack}_")));
+    let is_meant = |stack: Option<&String>| match is_confined {
+        true => stack
+            .or(by_name)
+            .is_some_and(|stack| ServiceKey::namespace_of(stack) == service.namespace()),
+        false => {
+            spec.policy.docker.is_some()
+                || (stack.is_some() && stack == spec.policy.project.as_ref())
+        }
+    };
+    answers
+        .iter()
+        .filter_map(|(node, answer)| Some((*node, answer.as_ref()?.volumes.get(volume.name())?)))
+        .filter(|(_, found)| is_meant(found.stack.as_ref()))
+        .collect()
+}
+
+/// Swarm may still use the engine's volume, or may have used it since the cluster has had its own data.
+fn in_use(name: &str, node: &str, found: &EngineVolume, active: Option<&Lineage>) -> Option<Risk> {
+    /// The last write before a move and the move itself have the times of two clocks.
+    const SKEW_MS: u64 = 5_000;
+    if let Some(own) = active.filter(|line| line.cause != Cause::Adopt) {
+        let message = format!(
+            "Docker's volume {name} on {node} has writes that the cluster's volume of that name lacks"
+        );
+        let fix = "remove the outdated one, with `dunlin volume rm` or with `docker volume rm` against that engine";
+        return (found.written > own.since.saturating_add(SKEW_MS))
+            .then(|| Risk::warning(RiskKind::OtherData, name, message).needing_consent(fix));
+    }
+    let message = format!(
+        "the container {} on {node} still writes to the volume {name}",
+        found.writer.as_ref()?
+    );
+    Some(
+        Risk::warning(RiskKind::SharedData, name, message).needing_consent(
+            "remove the stack from Swarm, and wait until its containers have ended",
+        ),
+    )
+}
+
+/// The copies to take over, with the risks of that. The error says why the service cannot be deployed.
+pub fn choose(
+    engine: &Engine,
+    wanted: &Wanted,
+    answers: &Answers,
+    is_confined: bool,
+) -> Result<(Vec<Adoption>, Vec<Risk>), String> {
+    let Wanted {
+        volume,
+        service,
+        spec,
+    } = wanted;
+    let (name, is_global) = (volume.name(), spec.mode == Mode::Global);
+    let all = namesakes(wanted, answers, is_confined);
+    let active = history::active(engine, volume);
+    let mut risks =
+        Vec::from_iter(all.iter().flat_map(|(node, found)| {
+            in_use(name, &node_name(engine, *node), found, active.as_ref())
+        }));
+    let exists = active.is_some();
+    if active.is_some_and(|line| line.cause != Cause::Adopt || !is_global || is_confined) {
+        return Ok((Vec::new(), risks));
+    }
+    let mut holders = all.clone();
+    holders.retain(|node, _| may_run(engine, (service, spec), *node));
+    let names = |nodes: &BTreeMap<NodeId, _>| {
+        Vec::from_iter(nodes.keys().map(|node| node_name(engine, *node))).join(", ")
+    };
+    let obstacle = match holders.len() {
+        _ if all.is_empty() => None,
+        _ if is_confined => Some("an admin must deploy the stack once, which takes its data over"),
+        0 => Some(
+            "the service's constraints exclude that node, so change them or give the node its labels",
+        ),
+        2.. if !is_global => Some("name the node with the right data in a constraint"),
+        _ if holders.values().any(|found| !found.is_folder) => Some(
+            "this daemon cannot read its folder, so deploy with `docker stack deploy`, or import the data",
+        ),
+        _ => None,
+    };
+    if let Some(obstacle) = obstacle {
+        return Err(format!(
+            "Docker has a volume {name} on {}{}; {obstacle}",
+            if all.len() > 1 { "each of " } else { "" },
+            names(&all)
+        ));
+    }
+    holders.retain(|node, _| {
+        engine
+            .cluster()
+            .atlas()
+            .held_by(volume, *node)
+            .is_none_or(|held| !held.used)
+    });
+    risks.extend(holders.iter().filter(|(_, found)| found.was_adopted).map(|(node, _)| {
+        let message = format!("{service} gets Docker's volume {name} on {}, which the cluster has used before and may be outdated", node_name(engine, *node));
+        Risk::warning(RiskKind::OtherData, name, message).needing_consent(format!("run `docker volume rm {name}` against that engine to start empty"))
+    }));
+    risks.extend(unanswered(engine, wanted, answers, !all.is_empty()).filter(|_| !exists));
+    let adoptions = holders.into_iter().map(|(node, found)| Adoption {
+        written: found.written,
+        volume: volume.clone(),
+        node,
+        node_name: node_name(engine, node),
+    });
+    Ok((adoptions.collect(), risks))
+}
+
+/// Devices are often away, so a silent node stops only a stack, or any deploy during a move from Swarm.
+fn unanswered(
+    engine: &Engine,
+    Wanted {
+        volume,
+        service,
+        spec,
+    }: &Wanted,
+    answers: &Answers,
+    is_found: bool,
+) -> Option<Risk> {
+    let (node, _) = answers
+        .iter()
+        .find(|(node, answer)| answer.is_none() && may_run(engine, (service, spec), **node))?;
+    let (node, name) = (node_name(engine, *node), volume.name());
+    let risk = Risk::warning(
+        RiskKind::OtherData,
+        name,
+        format!(
+            "{node} does not answer; if Docker has a volume {name} there, the service does not use it"
+        ),
+    );
+    match is_found
+        || spec.mentions(DockerRecord::STACK_IMAGE)
+        || answers.values().flatten().any(|answer| answer.is_in_swarm)
+    {
+        true => {
+            Some(risk.needing_consent(format!("wait for {node}, or exclude it by a constraint")))
+        }
+        false => spec.is_of_swarm().then_some(risk),
+    }
+}

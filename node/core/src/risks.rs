@@ -1,0 +1,280 @@
+//! Compares the cluster before and after a change, and names the harm that the change could do by mistake.
+//!
+//! The daemon proposes only a [`Checked`] change, so the answer is the same through every front.
+
+mod data;
+mod networks;
+mod routes;
+#[cfg(test)]
+mod tests;
+mod writers;
+
+use std::cell::LazyCell;
+use std::collections::BTreeSet;
+
+use dunlin_state::desired::{
+    Command, Desired, HistoryEntry, MAX_COMMANDS, Rejection, RemovedService, RolloutChange,
+    Service, mounted_items, preview,
+};
+use dunlin_state::model::{Consent, HeldVolume, ImageRef, ItemKind, Risk, ServiceKey, ServiceSpec};
+
+use crate::engine::Engine;
+
+/// Services that were removed within this many milliseconds of each other ran side by side. A project's services are
+/// removed one after the other.
+pub const TOGETHER_MS: u64 = 10 * 60_000;
+
+/// The cluster before a change.
+pub trait Before {
+    fn desired(&self) -> &Desired;
+    /// The active copies that replicas have written to, also on nodes that are away.
+    fn data(&self) -> Vec<HeldVolume>;
+    fn history(&self, service: &ServiceKey) -> Vec<HistoryEntry>;
+    fn removed(&self) -> Vec<RemovedService>;
+}
+
+impl Before for Engine {
+    fn desired(&self) -> &Desired {
+        self.desired()
+    }
+
+    fn data(&self) -> Vec<HeldVolume> {
+        let active = self
+            .volumes()
+            .into_iter()
+            .filter(|copy| copy.counts && copy.held.used);
+        active.map(|copy| copy.held).collect()
+    }
+
+    fn history(&self, service: &ServiceKey) -> Vec<HistoryEntry> {
+        self.history(service)
+    }
+
+    fn removed(&self) -> Vec<RemovedService> {
+        self.removed().services
+    }
+}
+
+/// Commands whose risks are all accepted. Only [`check`] makes one that has any command.
+#[derive(Debug, Default)]
+pub struct Checked(Vec<Command>);
+
+impl From<Checked> for Vec<Command> {
+    fn from(checked: Checked) -> Self {
+        checked.0
+    }
+}
+
+#[derive(Debug, Default)]
+pub struct Assessment {
+    /// The risks that stop the change.
+    pub refused: BTreeSet<Risk>,
+    pub warnings: BTreeSet<Risk>,
+}
+
+impl Assessment {
+    /// Docker's API has no flags, so the labels of a service give consent too.
+    pub fn add(
+        &mut self,
+        risks: impl IntoIterator<Item = Risk>,
+        spec: &ServiceSpec,
+        consent: &Consent,
+    ) {
+        for risk in risks {
+            let labels = spec.all_labels();
+            let label = |name| labels.get(name).map_or("", String::as_str);
+            let consent = consent
+                .clone()
+                .and(label("dunlin.accept"), label("dunlin.share-data") == "true");
+            match consent.allows(&risk) {
+                true => self.warnings.insert(risk),
+                false => self.refused.insert(risk),
+            };
+        }
+    }
+}
+
+/// The inner error has the risks that stop the change.
+pub fn check(
+    cluster: &impl Before,
+    commands: Vec<Command>,
+    consent: &Consent,
+) -> Result<Result<Checked, BTreeSet<Risk>>, Rejection> {
+    let refused = assess(cluster, &commands, consent)?.refused;
+    Ok(if refused.is_empty() {
+        Ok(Checked(commands))
+    } else {
+        Err(refused)
+    })
+}
+
+/// Fails if the commands are invalid, since they have no result to compare then.
+pub fn assess(
+    cluster: &impl Before,
+    commands: &[Command],
+    consent: &Consent,
+) -> Result<Assessment, Rejection> {
+    let (before, mut found) = (cluster.desired(), Assessment::default());
+    let touched: BTreeSet<_> = commands
+        .iter()
+        .flat_map(|command| touched(before, command))
+        .collect();
+    if touched.is_empty() {
+        return Ok(found);
+    }
+    let mut parts = commands.chunks(MAX_COMMANDS);
+    let first = preview(before, parts.next().unwrap_or_default())?;
+    let after = &parts.try_fold(first, |state, part| preview(&state, part))?;
+    // Both take time, and most changes need neither.
+    let (stored, removed) = (
+        LazyCell::new(|| cluster.data()),
+        LazyCell::new(|| cluster.removed()),
+    );
+    for (key, new) in touched
+        .iter()
+        .filter_map(|key| after.services.get_key_value(key))
+    {
+        let change = Change {
+            before,
+            after,
+            key,
+            new,
+            touched: &touched,
+            is_unattended: consent.is_unattended,
+        };
+        let mut risks = writers::risks(cluster, &change);
+        risks.extend(networks::risk(&change));
+        risks.extend(routes::added(cluster, &change, || &removed));
+        let old = match before.services.get(key) {
+            Some(old) => Some((key, &*old.spec)),
+            None if new
+                .spec
+                .policy
+                .project
+                .as_ref()
+                .is_none_or(String::is_empty) =>
+            {
+                None
+            }
+            None => change.replaced().or_else(|| change.last_removed(&removed)),
+        };
+        if let Some(old) = old {
+            risks.extend(routes::risks(key, old.1, &new.spec));
+            if !old.1.volumes.is_empty() || !new.spec.volumes.is_empty() {
+                risks.extend(data::risks(&change, old, &stored));
+            }
+        }
+        found.add(risks, &new.spec, consent);
+    }
+    Ok(found)
+}
+
+/// The services that a command can put at risk. A new command needs a decision here.
+fn touched<'a>(before: &'a Desired, command: &'a Command) -> Vec<&'a ServiceKey> {
+    match command {
+        Command::Deploy { service, .. }
+        | Command::Scale { service, .. }
+        | Command::SetRunning {
+            service,
+            running: true,
+        }
+        | Command::Rollout {
+            service,
+            change: RolloutChange::Rollback { .. },
+            ..
+        } => vec![service],
+        Command::PutItem {
+            kind: ItemKind::Secret,
+            item,
+            ..
+        } => {
+            let users = before.services.iter().filter(|(key, known)| {
+                mounted_items(&known.spec, key.namespace(), ItemKind::Secret)
+                    .any(|used| used == *item)
+            });
+            users.map(|(key, _)| key).collect()
+        }
+        Command::SetRunning { .. }
+        | Command::Rollout { .. }
+        | Command::PutItem { .. }
+        | Command::Proven { .. }
+        | Command::RunsOn { .. }
+        | Command::AskRun { .. }
+        | Command::CancelRun { .. }
+        | Command::RecordRuns { .. }
+        | Command::RecordEnds { .. }
+        | Command::Remove { .. }
+        | Command::RemoveItem { .. }
+        | Command::SetAvailability { .. }
+        | Command::SetLabels { .. }
+        | Command::SetWindows { .. }
+        | Command::SetQuota { .. }
+        | Command::SetRebalancing(_)
+        | Command::Trust(_) => Vec::new(),
+    }
+}
+
+/// What a change does to one service.
+struct Change<'a> {
+    before: &'a Desired,
+    after: &'a Desired,
+    key: &'a ServiceKey,
+    new: &'a Service,
+    /// All services that the change names.
+    touched: &'a BTreeSet<&'a ServiceKey>,
+    is_unattended: bool,
+}
+
+type Named<'a> = (&'a ServiceKey, &'a ServiceSpec);
+
+impl<'a> Change<'a> {
+    fn is_of_project(&self, (key, spec): Named<'_>) -> bool {
+        key.namespace() == self.key.namespace()
+            && spec.policy.project == self.new.spec.policy.project
+    }
+
+    /// Whether this may be the same service under another name.
+    fn is_like(&self, other @ (_, spec): Named<'_>) -> bool {
+        let new = &self.new.spec;
+        self.is_of_project(other)
+            && spec.job.is_none()
+            && new.job.is_none()
+            && ImageRef::new(&spec.image).name == ImageRef::new(&new.image).name
+            && (&spec.entrypoint, &spec.command) == (&new.entrypoint, &new.command)
+    }
+
+    /// How well an earlier service fits as this one's predecessor.
+    fn shared_mounts(&self, spec: &ServiceSpec) -> usize {
+        spec.volumes
+            .iter()
+            .filter(|mount| self.new.spec.volumes.contains(mount))
+            .count()
+    }
+
+    /// The service that this new one replaces within the change.
+    fn replaced(&self) -> Option<Named<'a>> {
+        let all = self
+            .before
+            .services
+            .iter()
+            .map(|(key, known)| (key, &*known.spec));
+        let gone = all.filter(|old| self.is_like(*old) && !self.after.services.contains_key(old.0));
+        gone.max_by_key(|(_, spec)| self.shared_mounts(spec))
+    }
+
+    /// The removed service that this new one continues.
+    fn last_removed(&self, removed: &'a [RemovedService]) -> Option<Named<'a>> {
+        let fitting = removed.iter().filter(|old| {
+            let named = (&old.service, &*old.spec);
+            match old.service == *self.key {
+                true => self.is_of_project(named),
+                false => self.is_like(named) && !self.after.services.contains_key(&old.service),
+            }
+        });
+        let last = fitting.max_by_key(|old| {
+            old.at
+                .saturating_add(TOGETHER_MS * u64::from(old.service == *self.key))
+        })?;
+        Some((&last.service, &last.spec))
+    }
+}

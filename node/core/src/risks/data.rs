@@ -1,0 +1,313 @@
+//! Data that a service would leave behind, no longer protect, or no longer open.
+
+use dunlin_state::desired::{Desired, mounted_items};
+use dunlin_state::model::{
+    Cause, DockerRecord, HeldVolume, ItemKind, Keys, Policy, Risk, RiskKind, ServiceKey,
+    ServiceSpec, VolumeMount, VolumeScope,
+};
+
+use super::{Change, Named};
+
+/// A mount with all that decides which data it shows.
+struct Mounted<'a> {
+    service: &'a ServiceKey,
+    spec: &'a ServiceSpec,
+    mount: &'a VolumeMount,
+    stored: &'a [HeldVolume],
+}
+
+impl<'a> Mounted<'a> {
+    fn all((service, spec): Named<'a>, stored: &'a [HeldVolume]) -> impl Iterator<Item = Self> {
+        spec.volumes.iter().map(move |mount| Self {
+            service,
+            spec,
+            mount,
+            stored,
+        })
+    }
+
+    fn place(&self) -> (&str, &str) {
+        match self.mount.is_bind() {
+            true => ("", &self.mount.source),
+            false => ServiceKey::place_of(self.service.namespace(), &self.mount.source),
+        }
+    }
+
+    fn target(&self) -> &str {
+        self.mount.target.trim_end_matches('/')
+    }
+
+    fn subpath(&self) -> &str {
+        let options = self
+            .spec
+            .container
+            .as_ref()
+            .and_then(|all| all.mounts.get(&self.mount.target));
+        options.map_or("", |options| options.subpath.trim_matches('/'))
+    }
+
+    fn held(&self) -> Option<&HeldVolume> {
+        self.stored.iter().find(|HeldVolume { volume, .. }| {
+            let is_own = match volume.replica() {
+                Some((owner, _)) => {
+                    self.mount.scope == VolumeScope::Replica && owner == self.service.name()
+                }
+                None => {
+                    self.mount.scope == VolumeScope::Node
+                        || self.spec.mode == dunlin_state::model::Mode::Global
+                }
+            };
+            is_own && (volume.namespace(), volume.name()) == self.place()
+        })
+    }
+
+    /// The container engine's volume in which the data is.
+    fn in_engine(&self) -> Option<&str> {
+        match self.spec.driver_of(self.mount) {
+            Some(_) => self.mount.source.strip_prefix(DockerRecord::OF_ENGINE),
+            None => self
+                .held()?
+                .lineage
+                .as_ref()
+                .filter(|line| line.cause == Cause::Adopt)
+                .map(|_| self.place().1),
+        }
+    }
+
+    fn is_same(&self, other: &Mounted<'_>) -> bool {
+        let [own, theirs] = [self, other].map(|one| {
+            (
+                one.place(),
+                one.mount.scope,
+                one.spec.driver_of(one.mount).is_some(),
+            )
+        });
+        let is_one_volume = own == theirs
+            || self
+                .in_engine()
+                .is_some_and(|name| other.in_engine() == Some(name));
+        is_one_volume && self.subpath() == other.subpath()
+    }
+
+    /// Whether the service keeps data here. A host's folder may be empty, but that is not known.
+    fn has_data(&self) -> bool {
+        let mount = self.mount;
+        let is_cache =
+            mount.allow_empty && !mount.is_anonymous() && self.spec.driver_of(mount).is_none();
+        !mount.read_only
+            && match mount.is_bind() {
+                true => !mount.is_of_every_host(),
+                false => self.in_engine().is_some() || (!is_cache && self.held().is_some()),
+            }
+    }
+
+    fn is_announced(&self) -> bool {
+        self.spec
+            .environment
+            .values()
+            .chain(&self.spec.command)
+            .any(|text| text.contains(self.target()))
+    }
+
+    fn name(&self) -> String {
+        let source = &self.mount.source;
+        let whole = match (self.spec.driver_of(self.mount), self.in_engine()) {
+            (Some(_), Some(name)) => format!("Docker's volume {name}"),
+            (Some(_), None) => format!("a driver's volume {source}"),
+            _ if self.mount.is_anonymous() => "an anonymous volume".to_owned(),
+            _ if self.mount.scope == VolumeScope::Replica => {
+                format!("{source}@{}", self.service.name())
+            }
+            _ => source.clone(),
+        };
+        [&whole, self.subpath()]
+            .join("/")
+            .trim_end_matches('/')
+            .to_owned()
+    }
+}
+
+pub(super) fn risks(change: &Change<'_>, old: Named<'_>, stored: &[HeldVolume]) -> Vec<Risk> {
+    let new = Vec::from_iter(Mounted::all((change.key, &change.new.spec), stored));
+    // Only the image may have declared a volume at a place that now gets a mount.
+    let added = new
+        .iter()
+        .filter(|new| Mounted::all(old, stored).all(|old| old.target() != new.target()));
+    let implied = Vec::from_iter(added.map(|new| VolumeMount::anonymous(&new.mount.target)));
+    let implied = implied.iter().map(|mount| Mounted {
+        service: old.0,
+        spec: old.1,
+        mount,
+        stored,
+    });
+    let (mut risks, mut has_data) = (Vec::new(), false);
+    for old in Mounted::all(old, stored).chain(implied) {
+        risks.extend(fewer_copies(change, &old, &new));
+        // A commit does not rely on the reports of other nodes.
+        let may_have_data = change.is_unattended
+            && old.service == change.key
+            && !(old.mount.read_only
+                || old.mount.allow_empty
+                || old.mount.is_bind()
+                || old.mount.is_anonymous());
+        if old.has_data() || may_have_data {
+            has_data |= new.iter().any(|new| new.is_same(&old));
+            risks.extend(left_behind(change, &old, &new));
+        }
+    }
+    risks.extend(passwords(change, old.1).filter(|_| has_data));
+    risks
+}
+
+fn users<'a>(state: &'a Desired, old: &'a Mounted<'a>) -> impl Iterator<Item = Mounted<'a>> {
+    let all = state
+        .services
+        .iter()
+        .flat_map(|(key, known)| Mounted::all((key, &known.spec), old.stored));
+    all.filter(|other| other.place() == old.place())
+}
+
+fn left_behind(change: &Change<'_>, old: &Mounted<'_>, new: &[Mounted<'_>]) -> Option<Risk> {
+    let (key, target, left) = (change.key, old.target(), old.name());
+    let (is_renamed, is_removed) = (
+        old.service != key,
+        !change.before.services.contains_key(old.service),
+    );
+    let is_used = || {
+        users(change.after, old).any(|other| {
+            other.service != key && other.is_same(old) && other.mount.scope == VolumeScope::Node
+        })
+    };
+    // A deploy that renames a service copies the volumes of its replicas, but not once the old service is gone.
+    let is_lost = |new: &Mounted<'_>| {
+        is_renamed
+            && is_removed
+            && old.mount.scope == VolumeScope::Replica
+            && !old.mount.is_anonymous()
+            && new.held().is_none()
+    };
+    let kept = new.iter().find(|new| new.is_same(old));
+    let (message, is_grave) = match (new.iter().find(|new| new.target() == target), kept) {
+        (Some(new), _) if new.is_same(old) && !is_lost(new) => return None,
+        // The target of a sidecar's volume is only a number.
+        (_, Some(_)) if old.mount.is_of_companion() => return None,
+        _ if is_renamed && is_used() => return None,
+        (Some(new), _) => {
+            let is_empty = !new.mount.is_bind()
+                && new.spec.driver_of(new.mount).is_none()
+                && new.held().is_none();
+            let message = format!(
+                "{key} gets {}{} at {target}, and its data stays behind in {left}",
+                new.name(),
+                if is_empty { ", which is empty," } else { "" }
+            );
+            (message, !old.mount.is_bind() || is_empty)
+        }
+        (None, _) if old.mount.is_anonymous() || is_renamed => return None,
+        (None, Some(kept)) => (
+            format!(
+                "{key} finds its data at {} and no longer at {target}",
+                kept.target()
+            ),
+            // The program may have been told about the new place.
+            !kept.is_announced(),
+        ),
+        (None, None) => (
+            format!("{key} has no mount at {target} any more, and its data stays behind in {left}"),
+            !old.mount.is_bind() && !is_used(),
+        ),
+    };
+    let risk = Risk::warning(RiskKind::OtherData, &old.mount.source, message);
+    Some(if is_grave {
+        risk.needing_consent(format!("keep {left} at {target}"))
+    } else {
+        risk
+    })
+}
+
+fn fewer_copies(change: &Change<'_>, old: &Mounted<'_>, new: &[Mounted<'_>]) -> Vec<Risk> {
+    type Asks = fn(&Policy, &str) -> bool;
+    let kinds: [(&str, Asks); 2] = [
+        ("scheduled backups", |policy, source| {
+            policy.backups.contains_key(source)
+        }),
+        ("standby copies", |policy, source| {
+            policy
+                .standby
+                .get(source)
+                .is_some_and(|standby| standby.copies > 0)
+        }),
+    ];
+    let source = &old.mount.source;
+    let ended = kinds.into_iter().filter(|(_, asks)| {
+        let asks = |one: &Mounted<'_>| asks(&one.spec.policy, &one.mount.source);
+        asks(old)
+            && !new
+                .iter()
+                .any(|new| new.target() == old.target() && asks(new))
+            && !users(change.after, old).any(|user| asks(&user))
+    });
+    ended
+        .map(|(what, _)| {
+            Risk::warning(
+                RiskKind::FewerCopies,
+                source,
+                format!("the {what} of {source} end, since no service asks for them any more"),
+            )
+        })
+        .collect()
+}
+
+/// Databases take their password from the first start, and ignore later values.
+fn passwords<'a>(change: &'a Change<'a>, old: &'a ServiceSpec) -> impl Iterator<Item = Risk> {
+    let Change {
+        key,
+        new,
+        before,
+        after,
+        ..
+    } = *change;
+    let is_password = |name: &str| {
+        name.to_ascii_lowercase()
+            .split(['_', '-', '.'])
+            .any(|word| word.contains("passw") || ["pass", "pw", "pwd"].contains(&word))
+    };
+    let variables = old.environment.iter().filter(move |(name, value)| {
+        is_password(name)
+            && new
+                .spec
+                .environment
+                .get(*name)
+                .is_some_and(|now| now != *value)
+    });
+    let secrets =
+        mounted_items(&new.spec, key.namespace(), ItemKind::Secret).filter(move |secret| {
+            let both = before
+                .items
+                .secrets
+                .get(secret)
+                .zip(after.items.secrets.get(secret));
+            both.is_some_and(|(old, new)| {
+                old.content != new.content
+                    && (is_password(secret.name())
+                        || old
+                            .labels
+                            .get(Keys::LABEL)
+                            .is_some_and(|keys| keys.split(',').any(is_password)))
+            })
+        });
+    // Swarm rotates a secret by mounting another one as the same file.
+    let files = old.secrets.iter().filter(move |old| {
+        is_password(old.file_name())
+            && new
+                .spec
+                .secrets
+                .iter()
+                .any(|new| new.file_name() == old.file_name() && new.source != old.source)
+    });
+    let names = variables
+        .map(|(name, _)| name.clone())
+        .chain(secrets.map(|secret| secret.name().to_owned()))
+        .chain(files.map(|file| file.file_name().to_owned()));
+    names.map(move |name| Risk::warning(RiskKind::Password, &name, format!("{name} changes, but the data of {key} may still have the old password; change it there too")))
+}

@@ -1,0 +1,290 @@
+use std::sync::Arc;
+
+use dunlin_state::model::{HttpRoute, HttpStep, Standby, VolumeId, VolumeMount, VolumeScope};
+
+use super::*;
+use crate::engine::controller::tests::test_cluster::key;
+
+/// A cluster in which the volumes `data` and `older` have been written to.
+#[derive(Default)]
+struct Cluster {
+    desired: Desired,
+    removed: Vec<RemovedService>,
+}
+
+impl Before for Cluster {
+    fn desired(&self) -> &Desired {
+        &self.desired
+    }
+
+    fn data(&self) -> Vec<HeldVolume> {
+        let held = |name| HeldVolume {
+            volume: VolumeId::new("default", name, None).unwrap(),
+            generation: 1,
+            used: true,
+            since: 0,
+            backup: None,
+            given: None,
+            succeeds: None,
+            lineage: None,
+        };
+        ["data", "older"].map(held).into()
+    }
+
+    fn history(&self, _: &ServiceKey) -> Vec<HistoryEntry> {
+        Vec::new()
+    }
+
+    fn removed(&self) -> Vec<RemovedService> {
+        self.removed.clone()
+    }
+}
+
+impl Cluster {
+    fn with(spec: ServiceSpec) -> Self {
+        Self {
+            desired: preview(&Desired::default(), &[deploy("db", spec)]).unwrap(),
+            removed: Vec::new(),
+        }
+    }
+
+    /// The names of the risks, with `!` after those that stop the change.
+    fn risks(&self, commands: &[Command]) -> String {
+        let found = assess(self, commands, &Consent::default()).unwrap();
+        let refused = found.refused.iter().map(|risk| risk.name() + "!");
+        Vec::from_iter(refused.chain(found.warnings.iter().map(Risk::name))).join(" ")
+    }
+}
+
+fn deploy(name: &str, spec: ServiceSpec) -> Command {
+    Command::Deploy {
+        service: key(name),
+        spec: Box::new(spec),
+        replicas: None,
+    }
+}
+
+/// `mounts` is like `data:/db other:/log:ro`.
+fn database(mounts: &str) -> ServiceSpec {
+    let mount = |text: &str| {
+        let parts = Vec::from_iter(text.split(':'));
+        VolumeMount {
+            source: parts[0].to_owned(),
+            target: parts[1].to_owned(),
+            read_only: parts.contains(&"ro"),
+            allow_empty: parts.contains(&"cache"),
+            scope: if parts.contains(&"replica") {
+                VolumeScope::Replica
+            } else {
+                VolumeScope::Node
+            },
+        }
+    };
+    let mut spec = ServiceSpec {
+        image: "postgres".to_owned(),
+        volumes: mounts.split_whitespace().map(mount).collect(),
+        ..ServiceSpec::default()
+    };
+    spec.policy.project = Some("shop".to_owned());
+    spec
+}
+
+#[test]
+fn a_service_keeps_the_data_that_it_has_written() {
+    for (old, new, expected) in [
+        ("data:/db", "data:/db new:/log", ""),
+        ("data:/db", "new:/db", "other-data:data!"),
+        ("data:/db", "older:/db", "other-data:data!"),
+        ("data:/db", "/srv/db:/db", "other-data:data!"),
+        ("data:/db", "data:/db:replica", "other-data:data!"),
+        ("data:/db", "", "other-data:data!"),
+        (
+            "data:/db older:/log",
+            "older:/db data:/log",
+            "other-data:data! other-data:older!",
+        ),
+        ("data:/db", "data:/elsewhere", "other-data:data!"),
+        ("/srv/db:/db", "new:/db", "other-data:/srv/db!"),
+        ("/srv/db:/db", "/mnt/db:/db", "other-data:/srv/db"),
+        ("unused:/db", "new:/db", ""),
+        ("data:/db:ro", "new:/db:ro", ""),
+        ("data:/db:cache", "new:/db:cache", ""),
+    ] {
+        assert_eq!(
+            Cluster::with(database(old)).risks(&[deploy("db", database(new))]),
+            expected,
+            "{old} to {new}"
+        );
+    }
+}
+
+#[test]
+fn neither_a_new_name_nor_a_removal_hides_a_risk() {
+    let (same, other) = (database("data:/db"), database("new:/db"));
+    let (running, remove) = (Cluster::with(same.clone()), || Command::Remove {
+        service: key("db"),
+    });
+    assert_eq!(running.risks(&[remove(), deploy("pg", same.clone())]), "");
+    assert_eq!(
+        running.risks(&[remove(), deploy("pg", other.clone())]),
+        "other-data:data!"
+    );
+    assert_eq!(
+        running.risks(&[deploy("pg", same.clone())]),
+        "shared-data:data!"
+    );
+    assert_eq!(running.risks(&[deploy("pg", other.clone())]), "");
+
+    let gone = RemovedService {
+        service: key("db"),
+        at: 1,
+        spec: Arc::new(same.clone()),
+        replicas: 1,
+        running: true,
+    };
+    let removed = Cluster {
+        removed: vec![gone],
+        ..Cluster::default()
+    };
+    assert_eq!(removed.risks(&[deploy("db", same)]), "");
+    assert_eq!(removed.risks(&[deploy("db", other)]), "other-data:data!");
+}
+
+#[test]
+fn consent_covers_only_what_it_names() {
+    let cluster = Cluster::with(database("data:/db older:/log"));
+    for (accept, passes) in [
+        ("", false),
+        ("open-route,shared-data", false),
+        ("other-data:data", false),
+        ("other-data:", false),
+        ("other-data:data, other-data:older", true),
+        ("other-data", true),
+    ] {
+        let answer = check(
+            &cluster,
+            vec![deploy("db", database(""))],
+            &Consent::default().and(accept, false),
+        );
+        assert_eq!(answer.unwrap().is_ok(), passes, "{accept}");
+    }
+}
+
+#[test]
+fn a_new_password_only_warns_and_ended_copies_stop_only_a_commit() {
+    let with = |password: &str, copies| {
+        let mut spec = database("data:/db");
+        spec.environment
+            .insert("DB_PASSWORD".to_owned(), password.to_owned());
+        spec.policy.standby.extend((copies > 0).then(|| {
+            (
+                "data".to_owned(),
+                Standby {
+                    copies,
+                    ..Standby::default()
+                },
+            )
+        }));
+        spec
+    };
+    let (cluster, mut unattended) = (Cluster::with(with("old", 1)), Consent::default());
+    unattended.is_unattended = true;
+    for (spec, warning, passes) in [
+        (with("new", 1), "password:DB_PASSWORD", true),
+        (with("old", 0), "fewer-copies:data", false),
+    ] {
+        let commands = vec![deploy("db", spec)];
+        assert_eq!(cluster.risks(&commands), warning);
+        assert_eq!(
+            check(&cluster, commands, &unattended).unwrap().is_ok(),
+            passes
+        );
+    }
+}
+
+#[test]
+fn requests_keep_their_login_on_whichever_route_takes_them() {
+    // `+` marks a route with a login.
+    let site = |routes: &str| {
+        let mut spec = ServiceSpec::default();
+        spec.traffic
+            .http
+            .extend(routes.split_whitespace().map(|text| {
+                let (host, path) = text.trim_end_matches('+').split_at(1);
+                HttpRoute {
+                    host: host.to_owned(),
+                    path: path.to_owned(),
+                    steps: Vec::from_iter(text.ends_with('+').then_some(HttpStep::Unknown)),
+                    ..HttpRoute::default()
+                }
+            }));
+        spec
+    };
+    for (old, new, is_opened) in [
+        ("a+", "a", true),
+        ("a+", "b", true),
+        ("a a/admin+", "a", true),
+        ("a+", "a a/admin+", true),
+        ("a+", "b+", false),
+        ("a+", "", false),
+        ("a+ b", "b", false),
+        ("a", "a+", false),
+        ("a+ a/admin+", "a+", false),
+    ] {
+        assert_eq!(
+            !routes::risks(&key("web"), &site(old), &site(new)).is_empty(),
+            is_opened,
+            "{old} to {new}"
+        );
+    }
+}
+
+#[test]
+fn another_service_cannot_open_a_route() {
+    let site = |image: &str, path: &str, steps| {
+        let mut spec = ServiceSpec {
+            image: image.to_owned(),
+            ..database("")
+        };
+        spec.traffic.http = vec![HttpRoute {
+            host: "a.test".to_owned(),
+            path: path.to_owned(),
+            steps,
+            ..HttpRoute::default()
+        }];
+        spec
+    };
+    let only = |range: &str| {
+        vec![HttpStep::AllowClients {
+            networks: vec![range.parse().unwrap()],
+        }]
+    };
+    let cluster = Cluster::with(site("old", "", only("192.0.2.0/24")));
+    for (path, steps, expected) in [
+        ("", vec![], "open-route:a.test!"),
+        ("", only("0.0.0.0/0"), "open-route:a.test!"),
+        ("/public", vec![], "open-route:a.test"),
+        ("", only("10.0.0.0/8"), ""),
+    ] {
+        assert_eq!(
+            cluster.risks(&[deploy("web", site("new", path, steps))]),
+            expected
+        );
+    }
+}
+
+#[test]
+fn a_second_database_server_is_refused_whatever_its_arguments() {
+    let spec = database("data:/var/lib/postgresql/data");
+    for (command, expected) in [("-cfsync=off", "shared-data:data!"), ("pg_basebackup", "")] {
+        let mut second = ServiceSpec {
+            command: vec![command.to_owned()],
+            ..spec.clone()
+        };
+        second.policy.project = None;
+        assert_eq!(
+            Cluster::with(spec.clone()).risks(&[deploy("pg", second)]),
+            expected
+        );
+    }
+}

@@ -1,0 +1,158 @@
+//! A second writer on data that one had to itself.
+
+use dunlin_state::desired::{Aspect, Desired, SharedData};
+use dunlin_state::model::{
+    ImageRef, Mode, Risk, RiskKind, ServiceKey, ServiceSpec, VolumeMount, both_write,
+};
+
+use super::{Before, Change};
+
+pub(super) fn risks(cluster: &impl Before, change: &Change<'_>) -> Vec<Risk> {
+    let Change { key, new, .. } = *change;
+    let old = change.before.services.get(key);
+    let scaled = old.and_then(|old| SharedData::between(key, old, new, || cluster.history(key)));
+    let scaled = scaled.map(|shared| {
+        Risk::warning(RiskKind::SharedData, &shared.source, shared.to_string())
+            .needing_consent(shared.fix())
+    });
+    scaled
+        .into_iter()
+        .chain(beside_another(cluster, change).or_else(|| second_server(change)))
+        .collect()
+}
+
+/// Names of images, their programs, and their data folders.
+const DATABASES: [(&str, &str, &str); 8] = [
+    ("postgres", "postgres", "/var/lib/postgresql"),
+    ("postgis", "postgres", "/var/lib/postgresql"),
+    ("pgvector", "postgres", "/var/lib/postgresql"),
+    ("mysql", "mysqld", "/var/lib/mysql"),
+    ("mariadb", "mariadbd", "/var/lib/mysql"),
+    ("mongo", "mongod", "/data/db"),
+    ("redis", "redis-server", "/data"),
+    ("valkey", "valkey-server", "/data"),
+];
+
+/// The mount with the data, if the service is the server of a well-known database.
+fn database(spec: &ServiceSpec) -> Option<&VolumeMount> {
+    let image = ImageRef::new(&spec.image).name.rsplit('/').next()?;
+    let (_, program, folder) = DATABASES.iter().find(|(name, ..)| *name == image)?;
+    let is_server = spec.job.is_none()
+        && spec
+            .command
+            .first()
+            .is_none_or(|word| word.starts_with('-') || word.ends_with(program));
+    spec.volumes.iter().find(|mount| {
+        is_server
+            && !mount.is_bind()
+            && spec.mode != Mode::Global
+            && matches!(
+                mount.target.strip_prefix(folder),
+                Some("" | "/" | "/data" | "/data/")
+            )
+    })
+}
+
+/// Programs of one image often share a volume, but two servers of a database cannot, whatever their settings.
+fn second_server(change: &Change<'_>) -> Option<Risk> {
+    let key = change.key;
+    let rival = |state: &Desired| {
+        let own = &state
+            .services
+            .get(key)
+            .filter(|known| known.running && known.replicas > 0)?
+            .spec;
+        let mount = database(own)?;
+        let place = |spec: &ServiceSpec| {
+            (
+                spec.environment.get("PGDATA").cloned(),
+                spec.container
+                    .as_ref()
+                    .and_then(|all| Some(all.mounts.get(&mount.target)?.subpath.clone()))
+                    .unwrap_or_default(),
+            )
+        };
+        let mut others = state.services.iter().filter(|(other, known)| {
+            *other != key
+                && other.namespace() == key.namespace()
+                && known.running
+                && known.replicas > 0
+        });
+        let (other, _) = others.find(|(_, known)| {
+            database(&known.spec).is_some_and(|theirs| both_write(mount, theirs))
+                && place(&known.spec) == place(own)
+        })?;
+        Some((other.clone(), mount.source.clone()))
+    };
+    let (other, source) = rival(change.after)
+        .filter(|(other, _)| !is_meant(change, other) && rival(change.before).is_none())?;
+    let message =
+        format!("{key} and {other} would both write to {source}, which destroys databases");
+    Some(
+        Risk::warning(RiskKind::SharedData, source, message)
+            .needing_consent(format!("stop or remove {other} first")),
+    )
+}
+
+/// A change that names both services means both to run, unless it merely restarts all that there are.
+fn is_meant(change: &Change<'_>, other: &ServiceKey) -> bool {
+    change.touched.contains(other)
+        && change
+            .before
+            .services
+            .get(change.key)
+            .is_none_or(|old| change.new.spec.restarts <= old.spec.restarts)
+}
+
+/// A rename leaves two services with one volume.
+fn beside_another(cluster: &impl Before, change: &Change<'_>) -> Option<Risk> {
+    let Change { key, new, .. } = *change;
+    let old = change.before.services.get(key);
+    let is_in_project = new
+        .spec
+        .policy
+        .project
+        .as_ref()
+        .is_some_and(|name| !name.is_empty());
+    if !new.running || !is_in_project || old.is_some_and(|old| old.running) {
+        return None;
+    }
+    let edits = |key: &ServiceKey, aspect| {
+        cluster
+            .history(key)
+            .into_iter()
+            .filter(move |edit| edit.aspect == aspect)
+            // The name may have been in use before, until a removal.
+            .take_while(|edit| edit.value.is_some())
+            .map(|edit| edit.counter)
+    };
+    let mut others = change.after.services.iter().filter(|(other, known)| {
+        known.running
+            && known.spec.job.is_none()
+            && change.is_of_project((other, &known.spec))
+            && !is_meant(change, other)
+    });
+    others.find_map(|(other, known)| {
+        let source = shared_source(&new.spec, &known.spec)?;
+        let (message, fix) = match old {
+            Some(_) if edits(other, Aspect::Spec).min()? > edits(key, Aspect::Run).max()? => (
+                format!("'{other}' has continued with the volume of '{key}', and both would write to it"),
+                format!("`dunlin rm {key}` removes the old service; to run it again, deploy a file that names it"),
+            ),
+            None if change.is_like((other, &known.spec)) && known.spec.environment == new.spec.environment && new.spec.shared_data().is_some() => (
+                format!("{key} runs the same program as {other}, and both would write to {source}, which destroys databases"),
+                format!("remove {other} first if the service was renamed; `--accept shared-data` runs both"),
+            ),
+            _ => return None,
+        };
+        Some(Risk::warning(RiskKind::SharedData, source, message).needing_consent(fix))
+    })
+}
+
+fn shared_source<'a>(one: &'a ServiceSpec, other: &ServiceSpec) -> Option<&'a str> {
+    let shared = one
+        .volumes
+        .iter()
+        .find(|own| other.volumes.iter().any(|theirs| both_write(own, theirs)))?;
+    Some(&shared.source)
+}
