@@ -56,6 +56,7 @@ mod service;
 mod services;
 mod source;
 mod sources;
+pub mod stack;
 mod suggest;
 pub mod support;
 mod tidy;
@@ -206,6 +207,8 @@ pub struct Written {
     pub restarts_with: BTreeSet<ServiceKey>,
     /// Set if its labels name middlewares that the project does not define: the warnings about its routes.
     pub without_middlewares: Option<Vec<String>>,
+    /// What Swarm reads differently.
+    pub for_swarm: stack::Written,
 }
 
 struct Scope<'a> {

@@ -409,6 +409,8 @@ impl<'n> Reader<'n> {
         }
         let deployment = std::mem::take(&mut self.deployment);
         self.written.has_update = deployment.update.is_some();
+        self.written.for_swarm =
+            super::stack::Written::of(view, (&deployment.labels, &self.spec.labels), &ports);
         let replicas = deployment.apply(report, &mut self.spec, &mut self.container);
         autoscale::reserve_minimum(&mut self.spec);
         self.engine(report);

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_api::{DeployService, Snapshot};
 use dunlin_compose::Project;
+use dunlin_state::model::DockerRecord;
 use dunlin_state::model::{ContentId, FileMount, ItemKey, ItemKind, ServiceSpec};
 
 use crate::Facts;
@@ -56,8 +57,17 @@ impl Contents {
                 .collect();
             // A service deployed by an earlier release has no edition, and keeps running while nothing has changed.
             let known = snapshot.service(&service.service);
-            let has_none = known.is_some_and(|known| known.spec.edition.is_none());
-            if has_none && !items.iter().any(|item| self.changed.contains(item)) {
+            let edition = known.map(|known| &known.spec.edition);
+            // So does one that `docker service update --force` has restarted.
+            let is_foreign = |edition: &&Option<String>| {
+                edition
+                    .as_ref()
+                    .is_none_or(|edition| edition.starts_with(DockerRecord::FORCED))
+            };
+            if let Some(edition) = edition.filter(is_foreign)
+                && !items.iter().any(|item| self.changed.contains(item))
+            {
+                service.spec.edition = service.spec.edition.take().or(edition.clone());
                 continue;
             }
             for item in &items {

@@ -11,7 +11,7 @@ use crate::contents::{Contents, PROJECT_LABEL};
 use crate::orphans::Orphans;
 use crate::{
     Facts, Kind, Options, Refusal, binds, builds, choice, clustered, earlier, external, images,
-    kept, links, manifests, middlewares, once, orphans, ownership, pods,
+    kept, links, manifests, middlewares, once, orphans, ownership, pods, stack,
 };
 
 /// The plan of a deploy. The fields are in the order in which the caller carries them out.
@@ -102,6 +102,9 @@ pub fn decide(
         external::find(&mut project, snapshot);
     }
     middlewares::borrow(&mut project, snapshot, &mut notes);
+    if !project.origin.is_manifests {
+        stack::settle(&mut project, (options, facts), snapshot, &mut notes)?;
+    }
     links::find(&mut project, snapshot, &mut notes);
     if !builds::find(&mut project, (facts, options.is_look), snapshot) {
         return Err(Undecided::Builds(Box::new(project)));
@@ -144,7 +147,11 @@ pub fn decide(
 }
 
 fn label_items(project: &mut Project) {
-    for item in &mut project.items {
+    for item in project.items.iter_mut().filter(|item| {
+        !item
+            .labels
+            .contains_key(dunlin_state::model::DockerRecord::STACK)
+    }) {
         let label = (PROJECT_LABEL.to_owned(), project.name.clone());
         item.labels.extend([label]);
     }
@@ -199,6 +206,7 @@ fn request(
         decided_on: services.iter().map(revision).collect(),
         services,
         share_data: options.share_data,
+        accept: options.accept.clone(),
         project: matches!(options.kind, Kind::Project).then(|| orphans.with(project)),
     }
 }
@@ -208,6 +216,15 @@ fn keep_order(service: &mut DeployService, snapshot: &Snapshot) {
     let Some(known) = snapshot.service(&service.service) else {
         return;
     };
+    if service.spec.policy.docker.is_some() {
+        return dunlin_compose::stack::respell(&mut service.spec, &known.spec);
+    }
+    // Docker's client may have added the service to a Compose project. The order of its ports has a meaning there.
+    if !service.spec.image.is_empty() && !service.spec.is_of_kubernetes() {
+        let ports = service.spec.ports.clone();
+        dunlin_compose::stack::respell(&mut service.spec, &known.spec);
+        service.spec.ports = ports;
+    }
     let (before, now) = (
         &known.spec.placement.constraints,
         &mut service.spec.placement.constraints,

@@ -59,7 +59,9 @@ pub(crate) fn find(project: &mut Project, snapshot: &Snapshot) {
                 volumes.any(|v| v.namespace() == namespace && v.name() == mount.source)
             };
             if !has(&project.namespace) && has(default) {
-                mount.source = format!("{default}/{}", mount.source);
+                let source = format!("{default}/{}", mount.source);
+                spec.policy.rename_volume(&mount.source, &source);
+                mount.source = source;
             }
         }
     }

@@ -29,6 +29,7 @@ mod ownership;
 mod parts;
 mod pods;
 mod refusal;
+mod stack;
 mod stopping;
 #[cfg(test)]
 mod tests;
@@ -42,7 +43,7 @@ pub use facts::{Built, Facts, OnDisk};
 pub use kept::{Editable, Kept, Marks, Versions, mark};
 pub use once::Once;
 pub use options::{Kind, Options, Pull};
-pub use orphans::{both_write, not_replaced};
+pub use orphans::not_replaced;
 pub use parts::ProjectParts;
 pub use refusal::{Choice, Refusal, Setting};
 pub use stopping::{StopStage, stop_limit, stop_order};

@@ -19,6 +19,8 @@ pub struct Options {
     pub canary: Option<u32>,
     /// Whether several replicas may write to data that a single replica had to itself.
     pub share_data: bool,
+    /// Further risks that the user accepts, separated by commas.
+    pub accept: String,
     pub pull: Option<Pull>,
     /// What happens to stored secrets that manifests would change.
     pub secrets: Option<dunlin_api::ChangedSecrets>,

@@ -12,7 +12,8 @@ use std::collections::BTreeSet;
 
 use dunlin_api::{DeployService, KnownProject, Snapshot, VolumeInheritance};
 use dunlin_compose::Project;
-use dunlin_state::model::{PortSpec, ServiceKey, ServiceSpec, VolumeMount, VolumeScope};
+use dunlin_state::model::both_write;
+use dunlin_state::model::{PortSpec, ServiceKey, ServiceSpec, VolumeMount};
 
 /// Deployed services that the Compose file no longer contains.
 #[derive(Debug, Default)]
@@ -149,16 +150,6 @@ fn clash(one: &PortSpec, other: &PortSpec) -> bool {
     let ports =
         |port: &PortSpec| -> BTreeSet<u16> { port.publications().map(|p| p.port).collect() };
     one.protocol == other.protocol && !ports(one).is_disjoint(&ports(other))
-}
-
-/// Whether two services would write to one place while each expects exclusive access. Host sockets and the like are
-/// meant to be shared.
-pub fn both_write(one: &VolumeMount, other: &VolumeMount) -> bool {
-    let is_shared = |mount: &VolumeMount| {
-        mount.read_only || mount.scope == VolumeScope::Replica || mount.source.ends_with(".sock")
-    };
-    let same_use = !one.is_bind() || one.target == other.target;
-    one.source == other.source && same_use && !is_shared(one) && !is_shared(other)
 }
 
 impl Orphans {

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use dunlin_api::{ItemSummary, ServiceSummary, Volume};
+use dunlin_state::model::DockerRecord;
 use dunlin_state::model::{ItemKey, ServiceKey, VolumeId};
 use serde::Serialize;
 
@@ -41,8 +42,18 @@ impl ProjectParts {
         });
         let [secrets, configs] = items.map(|items| {
             let items = items.iter().filter(|item| {
-                let project = item.labels.get(PROJECT_LABEL);
-                project.is_some_and(|project| project == name) && is_here(item.name.namespace())
+                let project = item
+                    .labels
+                    .get(PROJECT_LABEL)
+                    .or(item.labels.get(DockerRecord::STACK));
+                // Earlier releases gave the records of a stack's networks no label.
+                let is_network = item
+                    .name
+                    .name()
+                    .starts_with(&format!("{}{name}_", DockerRecord::NETWORK))
+                    && item.name.namespace() == own;
+                project.map_or(is_network, |project| project == name)
+                    && is_here(item.name.namespace())
             });
             items.map(|item| item.name.clone()).collect()
         });

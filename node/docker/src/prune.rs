@@ -53,7 +53,7 @@ pub(crate) async fn prune(exchange: &mut Exchange, kind: &str) -> Answer<Reply> 
             unused.retain(|one| {
                 one["Driver"] == "local"
                     && one["Options"].is_blank()
-                    && !volumes::is_needed(&cluster, one)
+                    && !volumes::is_needed(&exchange.front, &cluster, one)
             });
             unused.retain(|one| all || one["Labels"]["com.docker.volume.anonymous"].is_string());
             ("VolumesDeleted", "Name", unused)

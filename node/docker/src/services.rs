@@ -3,16 +3,18 @@
 use std::collections::BTreeMap;
 
 use data_encoding::{BASE64, BASE64URL_NOPAD};
-use dunlin_api::{Empty, ErrorCode, ImageLook, ImageQuestion, ItemRequest, Right};
+use dunlin_api::{
+    Empty, ErrorCode, ImageLook, ImageQuestion, ItemRequest, Right, RolloutRequest, RolloutStep,
+};
 use dunlin_base::handle::Unanswered;
 use dunlin_base::{Answer, Call, Failure};
 use dunlin_core::engine::Engine;
 use dunlin_core::placement::Verdict;
 use dunlin_deploy::PROJECT_LABEL;
 use dunlin_images::operations::look_up_all;
-use dunlin_services::services;
+use dunlin_services::{rollouts, services, update};
 use dunlin_state::desired::{Command, check_commands, preview};
-use dunlin_state::model::{ImageRef, ItemKind, Mode, RegistryLogin};
+use dunlin_state::model::{ImageRef, ItemKind, Mode, RegistryLogin, ServiceKey};
 use dunlin_swarm::{
     Change, Cluster, Found, Json, Listed, Outlook, Plan, id_of, insert_defaults, invalid,
 };
@@ -47,12 +49,9 @@ pub(crate) async fn answer(exchange: &mut Exchange, method: &str, rest: &[&str])
             let mut seed = [0; 16];
             getrandom::fill(&mut seed)
                 .map_err(|error| Failure::new(ErrorCode::Internal, error.to_string()))?;
-            let warnings =
+            let (id, warnings) =
                 write(exchange, &cluster, Change::Create { id: id_of(seed) }, sent).await?;
-            Ok(reply(
-                201,
-                &json!({"ID": id_of(seed), "Warnings": warnings}),
-            ))
+            Ok(reply(201, &json!({"ID": id, "Warnings": warnings})))
         }
         ("POST", [name, "update"]) => {
             let rollback = match exchange.text("rollback") {
@@ -67,7 +66,10 @@ pub(crate) async fn answer(exchange: &mut Exchange, method: &str, rest: &[&str])
                 version: exchange.text("version").to_owned(),
                 rollback,
             };
-            let warnings = write(exchange, &cluster, change, sent).await?;
+            let warnings = match cluster.foreign_rollback(&change)? {
+                Some(key) => roll_back(exchange, key).await?,
+                None => write(exchange, &cluster, change, sent).await?.1,
+            };
             ok(json!({"Warnings": warnings}))
         }
         ("DELETE", [name]) => {
@@ -126,18 +128,19 @@ async fn write(
     cluster: &Cluster,
     change: Change,
     sent: Value,
-) -> Answer<Option<Vec<String>>> {
+) -> Answer<(String, Option<Vec<String>>)> {
     let (front, caller) = (exchange.front.clone(), exchange.access.caller.clone());
     caller.check(Right::Write, None)?;
     let (mut found, mut warnings) = (Found::default(), Vec::new());
     let first = cluster.plan(&change, &sent, &found)?;
     caller.may_write(first.key.namespace())?;
-    for name in &first.unknown_volumes {
-        found.engine_volumes.insert(
-            name.clone(),
-            volumes::holders(&front, cluster, name, &mut warnings).await,
-        );
-    }
+    volumes::find(
+        &front,
+        cluster,
+        &first.unknown_volumes,
+        (&mut found, &mut warnings),
+    )
+    .await?;
     if let Some(login) = login(exchange.header("x-registry-auth")) {
         keep_login(
             exchange,
@@ -153,18 +156,12 @@ async fn write(
     let writing = async move {
         let _turn = front.writing.lock().await;
         let plan = front.look(&caller).await?.plan(&change, &sent, &found)?;
-        let deployed = services::deploy(
-            &front.services,
-            Call::new(caller, (), Empty {}, plan.request)?,
-        )
-        .await;
-        let deployed = deployed.map_err(|Failure(body)| match body.code {
-            ErrorCode::SharedData => body.with_hint("add the label dunlin.share-data=true if the program shares its files with others of its kind"),
-            _ => body,
-        })?;
+        let is_rollback = matches!(change, Change::Update { rollback: true, .. });
+        let deployed = update::write(&front.services, &caller, plan.request, is_rollback).await;
+        let deployed = deployed.map_err(|failure| with_way_out(failure, &plan.key, is_rollback))?;
         warnings.extend(plan.warnings);
         warnings.extend(deployed.notes);
-        Ok(Some(warnings).filter(|all| !all.is_empty()))
+        Ok((plan.id, Some(warnings).filter(|all| !all.is_empty())))
     };
     exchange
         .front
@@ -172,6 +169,43 @@ async fn write(
         .tasks
         .finish(Box::pin(writing))
         .await
+}
+
+async fn roll_back(exchange: &Exchange, key: ServiceKey) -> Answer<Option<Vec<String>>> {
+    let request = RolloutRequest {
+        step: RolloutStep::Rollback,
+        accept: String::new(),
+    };
+    let call = Call::new(
+        exchange.access.caller.clone(),
+        key.clone(),
+        Empty {},
+        request,
+    )?;
+    let report = rollouts::steer(&exchange.front.services, call)
+        .await
+        .map_err(|failure| with_way_out(failure, &key, true))?;
+    Ok(Some(report.notes).filter(|all| !all.is_empty()))
+}
+
+/// Docker's clients have no flags for consent, and a rollback sends no labels either.
+fn with_way_out(Failure(body): Failure, key: &ServiceKey, is_rollback: bool) -> Failure {
+    let Some(risks) = body.risks() else {
+        return Failure(body);
+    };
+    let label = match body.code {
+        ErrorCode::SharedData => "dunlin.share-data=true".to_owned(),
+        _ => format!("dunlin.accept={risks}"),
+    };
+    let hint = match is_rollback {
+        true => format!(
+            "to go back anyway, deploy the earlier settings of {key} with the label {label}"
+        ),
+        false => format!(
+            "if you mean that, give the service the label {label}; otherwise deploy the earlier file again"
+        ),
+    };
+    Failure(body.with_hint(hint))
 }
 
 /// An image that was built here travels to other nodes. Any other tag means what its registry has now, as on Swarm.

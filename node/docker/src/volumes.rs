@@ -1,10 +1,12 @@
 //! The cluster's volumes beside the engine's own. A name that the cluster has means the cluster's data.
 
+use std::collections::BTreeSet;
+
 use dunlin_api::Volume;
 use dunlin_base::Answer;
 use dunlin_runtime::VolumeRoot;
-use dunlin_state::model::{NodeId, VolumeId, is_volume_name};
-use dunlin_swarm::{Cluster, Json, Volumes, conflict, is_managed};
+use dunlin_state::model::{Feature, NodeId, VolumeId, is_volume_name};
+use dunlin_swarm::{Cluster, Found, Json, Volumes, conflict, is_managed};
 use futures::{FutureExt, StreamExt, stream};
 use serde_json::{Value, json};
 
@@ -73,7 +75,7 @@ pub(crate) async fn answer(exchange: &mut Exchange, method: &str, rest: &[&str])
             }
             ("GET", None) => exchange.pass().await,
             (_, None) => match exchange.local(&format!("/volumes/{name}")).await? {
-                Some(found) if is_needed(&cluster, &found) => {
+                Some(found) if is_needed(&exchange.front, &cluster, &found) => {
                     Err(conflict(format!("volume {name} may hold data of a service; remove it through the engine's own socket")).into())
                 }
                 _ => exchange.pass().await,
@@ -84,8 +86,15 @@ pub(crate) async fn answer(exchange: &mut Exchange, method: &str, rest: &[&str])
 }
 
 /// Whether an engine's volume has data of a service, even one without replicas.
-pub(crate) fn is_needed(cluster: &Cluster, volume: &Value) -> bool {
-    is_managed(&volume["Labels"]) || cluster.knows_volume(volume["Name"].text())
+pub(crate) fn is_needed(front: &Docker, cluster: &Cluster, volume: &Value) -> bool {
+    let (name, root) = (
+        volume["Name"].text(),
+        VolumeRoot::below(&front.services.info.data_dir),
+    );
+    // A rollback can return to a volume that was taken over, after a removal or a restore.
+    is_managed(&volume["Labels"])
+        || cluster.knows_volume(name)
+        || root.adoption_record(name).exists()
 }
 
 /// Edits the request that creates a plain container. The engine would make an empty volume for a name that it lacks.
@@ -123,8 +132,12 @@ pub(crate) async fn mount(exchange: &Exchange, cluster: &Cluster, sent: &mut Val
         if !name.starts_with('/')
             && let Some(volume) = volumes.local(name)?
         {
-            if cluster.user_of_engine_volume(name).is_some()
-                || is_here(&exchange.front, name).await?
+            let is_adopted = VolumeRoot::below(&exchange.front.services.info.data_dir)
+                .in_engine(&volume)
+                .is_some();
+            if !is_adopted
+                && (cluster.user_of_engine_volume(name).is_some()
+                    || is_here(&exchange.front, name).await?)
             {
                 let home = volume.namespace();
                 return Err(conflict(format!("both Docker and the cluster have a volume {name}; mount the cluster's as {home}.{name}, or Docker's through the engine's own socket")).into());
@@ -157,8 +170,33 @@ async fn is_on(front: &Docker, cluster: &Cluster, node: NodeId, name: &str) -> A
     Ok(engine::read(reply).await? == true)
 }
 
-/// The nodes whose engines have a volume: Swarm leaves a stack's data wherever its tasks ran.
-pub(crate) async fn holders(
+/// Finds the nodes whose engines have these volumes: Swarm leaves a stack's data wherever its tasks ran.
+pub(crate) async fn find(
+    front: &Docker,
+    cluster: &Cluster,
+    names: &BTreeSet<String>,
+    (found, warnings): (&mut Found, &mut Vec<String>),
+) -> Answer<()> {
+    let answers = dunlin_data::adoption::find(&front.services, names.clone()).await?;
+    for name in names {
+        let mut holders = earlier_holders(front, cluster, name, warnings).await;
+        let copies = Vec::from_iter(
+            answers
+                .iter()
+                .filter_map(|(node, answer)| Some((*node, answer.as_ref()?.volumes.get(name)?))),
+        );
+        if holders.is_empty() && copies.iter().all(|(_, copy)| copy.is_folder) {
+            found.adoptable.insert(name.clone());
+        }
+        holders.extend(copies.iter().map(|(node, _)| node));
+        holders.sort();
+        found.engine_volumes.insert(name.clone(), holders);
+    }
+    Ok(())
+}
+
+/// Asks the nodes of releases that cannot take a volume over.
+async fn earlier_holders(
     front: &Docker,
     cluster: &Cluster,
     name: &str,
@@ -167,7 +205,8 @@ pub(crate) async fn holders(
     let with_engine = cluster
         .members
         .values()
-        .filter(|member| member.register.report.facts.engine.is_some());
+        .filter(|member| member.register.report.facts.engine.is_some())
+        .filter(|member| !member.register.report.supports(Feature::Adoption));
     let nodes: Vec<NodeId> = with_engine.map(|member| member.register.node).collect();
     let questions: Vec<_> = nodes
         .iter()

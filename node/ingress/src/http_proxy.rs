@@ -164,7 +164,9 @@ impl HttpProxyTask {
             for listener in &mut listeners {
                 let is_needed = wants(&router, listener.kind);
                 let wanted = is_needed || (for_members && listener.kind == Kind::Https);
-                let holder = holder(&table, (listener.address, Protocol::Tcp));
+                let holder = holder(&table, (listener.address, Protocol::Tcp), |node| {
+                    node == self.node
+                });
                 let outcome = listener.follow(wanted, holder, &self.proxy, &mut tasks);
                 match outcome {
                     // Most members never need the port, so it is no fault if another program has it.
@@ -249,7 +251,11 @@ fn wants(router: &Router, kind: Kind) -> bool {
 }
 
 /// The service that publishes this port. A Compose file with its own web server takes precedence over the HTTP proxy.
-fn holder(table: &RouteTable, (address, protocol): (SocketAddr, Protocol)) -> Option<String> {
+fn holder(
+    table: &RouteTable,
+    (address, protocol): (SocketAddr, Protocol),
+    is_meant: impl Fn(NodeId) -> bool,
+) -> Option<String> {
     let publishes = |port: &dunlin_state::model::PortSpec| {
         port.protocol == protocol
             && port.publish_mode == PublishMode::Ingress
@@ -259,5 +265,14 @@ fn holder(table: &RouteTable, (address, protocol): (SocketAddr, Protocol)) -> Op
     };
     let mut services = table.services.iter();
     let found = services.find(|(_, route)| route.ports.iter().any(publishes));
-    found.map(|(service, _)| service.to_string())
+    let port = dunlin_state::model::HostPort {
+        port: address.port(),
+        protocol,
+    };
+    let mut nodes = table.nodes.iter().filter(|(node, _)| is_meant(**node));
+    let on_host = || nodes.find_map(|(_, node)| node.host_ports.get(&port));
+    found
+        .map(|(service, _)| service)
+        .or_else(on_host)
+        .map(ToString::to_string)
 }

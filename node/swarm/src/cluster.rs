@@ -4,16 +4,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use dunlin_api::{ErrorBody, ErrorCode, NodeState};
+use dunlin_compose::stack;
 use dunlin_state::desired::{Desired, Service, ServiceVersion};
 use dunlin_state::model::route::RouteTable;
+use dunlin_state::model::{Dialect, DockerRecord};
 use dunlin_state::model::{NodeId, NodeRegister, ServiceKey};
 use serde_json::Value;
 
 use crate::json::{Json, id_of};
 use crate::{Outcome, invalid};
 
-/// Stacks exist only as this label.
-pub(crate) const STACK: &str = "com.docker.stack.namespace";
+pub(crate) const STACK: &str = DockerRecord::STACK;
 pub(crate) const DEFAULT: &str = ServiceKey::DEFAULT_NAMESPACE;
 
 #[derive(Clone)]
@@ -136,6 +137,16 @@ impl Cluster {
         )
     }
 
+    /// Whether the stack of this name is a project that a Compose file has created.
+    pub(crate) fn is_compose(&self, stack: &str) -> bool {
+        let namespace = ServiceKey::namespace_of(stack);
+        let own = self.desired.services.iter().filter(|(key, known)| {
+            key.namespace() == namespace && known.spec.policy.project.as_deref() == Some(stack)
+        });
+        !stack.is_empty()
+            && Dialect::of(own.map(|(_, known)| &*known.spec)) == Some(Dialect::Compose)
+    }
+
     /// The namespace of a new object, and its name without its stack's.
     pub(crate) fn place<'a>(&self, spec: &'a Value) -> (String, &'a str) {
         let (name, stack) = (spec["Name"].text(), spec["Labels"][STACK].text());
@@ -150,7 +161,7 @@ impl Cluster {
         }
         (
             ServiceKey::namespace_of(stack),
-            name.strip_prefix(&format!("{stack}_")).unwrap_or(name),
+            stack::unprefixed(stack, name),
         )
     }
 }
@@ -158,7 +169,7 @@ impl Cluster {
 pub(crate) fn prefixed(namespace: &str, name: &str) -> String {
     match namespace {
         DEFAULT => name.to_owned(),
-        _ => format!("{namespace}_{name}"),
+        _ => stack::prefixed(namespace, name),
     }
 }
 

@@ -1,5 +1,6 @@
 //! Dunlin's specification of a service in Swarm's terms, for services that another front has written.
 
+use dunlin_compose::stack::role_constraint;
 use dunlin_state::desired::MAX_REPLICAS;
 use dunlin_state::model::{
     Constraint, ContainerOptions, DockerRecord, FileMount, HealthTest, ImageRef, ItemKind, Mode,
@@ -11,7 +12,9 @@ use crate::cluster::Cluster;
 use crate::items::ListedItem;
 use crate::json::{NANOS_PER_MS, id_of};
 use crate::networks::Overlays;
-use crate::translate::role_constraint;
+
+/// Stands for the image of a process. Docker's client refuses a service without one.
+const NO_IMAGE: &str = "dunlin.invalid/host-process:none";
 
 fn nanos(millis: u64) -> u64 {
     millis.saturating_mul(NANOS_PER_MS).min(i64::MAX as u64)
@@ -21,6 +24,7 @@ fn nanos(millis: u64) -> u64 {
 pub(crate) fn image(spec: &ServiceSpec) -> &str {
     match ImageRef::new(&spec.image).local_id() {
         Some(_) => ImageRef::shown(&spec.image),
+        None if spec.image.is_empty() => NO_IMAGE,
         None => &spec.image,
     }
 }

@@ -4,7 +4,8 @@ use data_encoding::BASE64;
 use dunlin_api::ItemRequest;
 use dunlin_state::desired::{Command, Item, NewItem, mounted_items};
 use dunlin_state::model::{
-    ALERT_RULE_PREFIX, ImageRef, ItemKey, ItemKind, LogTarget, ProjectFiles, Receiver, is_file_name,
+    ALERT_RULE_PREFIX, DockerRecord, ImageRef, ItemKey, ItemKind, Keys, LogTarget, ProjectFiles,
+    Receiver, ServiceKey, is_file_name,
 };
 use serde_json::{Value, json};
 
@@ -13,8 +14,8 @@ use crate::filters::Filters;
 use crate::json::{Json, id_of, time};
 use crate::{Outcome, conflict, invalid, networks, schema};
 
-/// The label with the name that Docker's client has given.
-const NAME: &str = "dunlin.docker-name";
+const NAME: &str = DockerRecord::ITEM_NAME;
+const PROJECT: &str = "com.docker.compose.project";
 
 pub struct ListedItem<'a> {
     pub kind: ItemKind,
@@ -51,13 +52,22 @@ fn is_reserved(kind: ItemKind, key: &ItemKey) -> bool {
         }
 }
 
+/// The Compose project that Docker's clients take for the item's stack. The secrets of manifests may open data that
+/// outlives them, so `docker stack rm` must not find those.
+fn project<'a>(key: &ItemKey, item: &'a Item) -> Option<&'a str> {
+    let name = item
+        .labels
+        .get(PROJECT)
+        .filter(|_| !item.labels.contains_key(Keys::LABEL))?;
+    (ServiceKey::namespace_of(name) == key.namespace()).then_some(name)
+}
+
 impl<'a> ListedItem<'a> {
     pub(crate) fn new(kind: ItemKind, key: &'a ItemKey, item: &'a Item) -> Self {
-        let name = item
-            .labels
-            .get(NAME)
-            .cloned()
-            .unwrap_or_else(|| prefixed(key.namespace(), key.name()));
+        let name =
+            item.labels.get(NAME).cloned().unwrap_or_else(|| {
+                prefixed(project(key, item).unwrap_or(key.namespace()), key.name())
+            });
         Self {
             kind,
             key,
@@ -70,6 +80,10 @@ impl<'a> ListedItem<'a> {
     pub fn show(&self) -> Value {
         let mut labels = self.item.labels.clone();
         labels.remove(NAME);
+        labels.extend(
+            project(self.key, self.item)
+                .map(|name| (DockerRecord::STACK.to_owned(), name.to_owned())),
+        );
         let mut spec = json!({"Name": self.name, "Labels": labels});
         if self.kind == ItemKind::Config {
             spec["Data"] = BASE64.encode(&self.item.stored).into();
@@ -84,9 +98,20 @@ impl<'a> ListedItem<'a> {
         check_version(version, self.item.updated)?;
         crate::cluster::check_stack(&self.show()["Spec"], &sent)?;
         match sent["Name"] == self.name {
-            true => Ok(request(&sent, true)),
+            true => Ok(self.keeping_owner(request(&sent, true))),
             false => Err(invalid("Name: only updates to Labels are allowed")),
         }
+    }
+
+    /// An item of a Compose project stays one.
+    fn keeping_owner(&self, mut request: ItemRequest) -> ItemRequest {
+        if let Some((labels, name)) = request.labels.as_mut().zip(project(self.key, self.item)) {
+            labels.remove(DockerRecord::STACK);
+            labels.insert(PROJECT.to_owned(), name.to_owned());
+            labels
+                .retain(|label, value| label != NAME || *value != prefixed(name, self.key.name()));
+        }
+        request
     }
 
     pub fn relabel(&self, request: ItemRequest) -> Command {
@@ -163,6 +188,16 @@ impl Cluster {
         }
         if self.all_items(kind).any(|other| other.name == name) {
             return Err(conflict(format!("{kind} {name} already exists")));
+        }
+        // A Compose file with an explicit `name` has stored it without the project's prefix.
+        let stack = sent["Labels"][DockerRecord::STACK].as_str();
+        if let Some(known) = self.all_items(kind).find(|one| {
+            one.key.name() == name
+                && !one.item.labels.contains_key(NAME)
+                && stack.is_some()
+                && project(one.key, one.item) == stack
+        }) {
+            return Ok((known.key.clone(), known.keeping_owner(request(&sent, true))));
         }
         let hashed = id_of(name);
         let mut keys = [short, name, &hashed]

@@ -15,8 +15,7 @@ use crate::filters::Filters;
 use crate::json::{Json, complete, id_of, time};
 use crate::{Outcome, conflict, invalid, schema};
 
-/// The prefix of the names of records.
-pub(crate) const RECORD: &str = "overlay-network.";
+pub(crate) const RECORD: &str = dunlin_state::model::DockerRecord::NETWORK;
 const MTU: &str = "com.docker.network.driver.mtu";
 
 /// Networks by their full names in Dunlin.
@@ -59,6 +58,18 @@ impl Overlay {
     /// Whether this is the id of a network without a record. Other ids have no zero.
     pub fn is_implied(id: &str) -> bool {
         id.len() == 25 && id.starts_with('0') && !id.bytes().all(|digit| digit.is_ascii_hexdigit())
+    }
+
+    /// Shows a network without a record as a part of its member's stack, if it is one.
+    fn assign(&mut self, project: &str, namespace: &str) {
+        match self.full.split_once('/') {
+            Some((owner, name)) if owner == namespace && owner != DEFAULT => {
+                self.name = prefixed(project, name)
+            }
+            Some(("*", name)) if name.starts_with(&format!("{project}_")) => {}
+            _ => return,
+        }
+        self.spec.set(&["Labels", STACK], project);
     }
 
     pub fn is_attachable(&self) -> bool {
@@ -141,6 +152,26 @@ pub fn find_overlay<'a>(all: &'a Overlays, text: &str) -> Outcome<&'a Overlay> {
 }
 
 impl Cluster {
+    /// The networks of a Compose project are its own, whichever front names them.
+    fn full_name(&self, record: &ItemKey, spec: &Value) -> Option<String> {
+        let (name, stack) = (spec["Name"].text(), spec["Labels"][STACK].text());
+        let shared = Network::new(name, true).ok()?;
+        let is_own = ServiceKey::namespace_of(stack) == record.namespace()
+            && self.is_compose(stack)
+            && !self
+                .desired
+                .services
+                .values()
+                .any(|known| known.spec.networks.contains(&shared));
+        is_own.then(|| {
+            format!(
+                "{}/{}",
+                record.namespace(),
+                dunlin_compose::stack::unprefixed(stack, name)
+            )
+        })
+    }
+
     fn all_overlays(&self) -> Overlays {
         let records = self
             .desired
@@ -156,7 +187,9 @@ impl Cluster {
             Some(Overlay {
                 id: id_of(format!("{key} {}", item.updated)),
                 name: network.name().to_owned(),
-                full: network.to_string(),
+                full: self
+                    .full_name(key, &spec)
+                    .unwrap_or_else(|| network.to_string()),
                 record: Some(key.clone()),
                 options: options(&spec).ok()?,
                 created: item.updated,
@@ -178,15 +211,33 @@ impl Cluster {
                 continue;
             }
             for (full, options) in service.spec.attachments(key) {
-                let implied = |full: &String| Overlay {
+                let overlay = all.entry(full).or_insert_with_key(|full| Overlay {
                     options: options.shared(),
                     ..Overlay::implied(full)
-                };
-                all.entry(full)
-                    .or_insert_with_key(implied)
-                    .users
-                    .push(key.clone());
+                });
+                overlay.users.push(key.clone());
+                let project = service
+                    .spec
+                    .policy
+                    .project
+                    .as_ref()
+                    .filter(|name| ServiceKey::namespace_of(name) == key.namespace());
+                if let Some(project) = project.filter(|_| overlay.record.is_none()) {
+                    overlay.assign(project, key.namespace());
+                }
             }
+        }
+        // Earlier releases could give a project both kinds of network under one name. Deploys bring it to the shared one.
+        let twins = Vec::from_iter(
+            all.values()
+                .filter(|one| {
+                    !one.full.starts_with('*') && all.contains_key(&format!("*/{}", one.name))
+                })
+                .map(|one| one.full.clone()),
+        );
+        for full in twins {
+            all.entry(full)
+                .and_modify(|one| one.name = one.full.replace('/', "."));
         }
         all
     }
@@ -245,7 +296,16 @@ impl Cluster {
         let spec = schema::NETWORK.read(sent, "")?;
         let (name, subnet) = (spec["Name"].text(), options(&spec)?.subnet);
         Network::new(name, true).map_err(|error| invalid(format!("Name: {error}")))?;
-        for other in self.all_overlays().values() {
+        let (namespace, stack) = (self.place(&spec).0, spec["Labels"][STACK].as_str());
+        // A rollback or another front may have brought the stack's services without this record.
+        let is_awaited = |one: &Overlay| {
+            stack.is_some()
+                && one.record.is_none()
+                && one.full.split_once('/').is_some_and(|(_, own)| own == name)
+                && one.users.iter().any(|user| user.namespace() == namespace)
+                && one.users.iter().all(|user| self.sees(user.namespace()))
+        };
+        for other in self.all_overlays().values().filter(|one| !is_awaited(one)) {
             if other.name == name {
                 return Err(conflict(format!("network with name {name} already exists")));
             }
@@ -258,7 +318,7 @@ impl Cluster {
                 )));
             }
         }
-        let key = |name: &str| ItemKey::new(&self.place(&spec).0, &format!("{RECORD}{name}"));
+        let key = |name: &str| ItemKey::new(&namespace, &format!("{RECORD}{name}"));
         let key = key(name)
             .or_else(|_too_long| key(&id_of(name)))
             .map_err(|error| invalid(error.to_string()))?;
@@ -267,7 +327,7 @@ impl Cluster {
             key,
             ItemRequest {
                 value,
-                labels: None,
+                labels: stack.map(|stack| [(STACK.to_owned(), stack.to_owned())].into()),
                 existing: Some(false),
             },
         ))

@@ -2,6 +2,8 @@
 //!
 //! An update applies only the fields that differ from the shown specification, so settings that Swarm lacks survive.
 
+mod compose;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_api::{DeployRequest, DeployService};
@@ -34,6 +36,8 @@ pub enum Change {
 pub struct Found {
     /// The nodes whose engines have a volume, by its name.
     pub engine_volumes: BTreeMap<String, Vec<NodeId>>,
+    /// Those of them that all their nodes can take over.
+    pub adoptable: BTreeSet<String>,
     /// The image's digest and architectures.
     pub image: Option<(String, Vec<String>)>,
 }
@@ -50,25 +54,39 @@ pub struct Plan {
 }
 
 impl Cluster {
+    /// The service, if its rollback undoes the change of another front. Only Dunlin's own rollback knows all of that.
+    pub fn foreign_rollback(&self, change: &Change) -> Outcome<Option<ServiceKey>> {
+        let Change::Update {
+            service,
+            version,
+            rollback: true,
+        } = change
+        else {
+            return Ok(None);
+        };
+        let known = self.service(service)?;
+        check_version(version, self.version(&known.key).index)?;
+        Ok(
+            (known.undoable_record().is_none() && known.service.rollout.previous.is_some())
+                .then_some(known.key),
+        )
+    }
+
     pub fn plan(&self, change: &Change, sent: &Value, found: &Found) -> Outcome<Plan> {
         let overlays = &self.overlays();
-        let (known, before, sent) = self.read_change(change, sent, overlays)?;
-        let (key, id) = match (&known, change) {
-            (Some(known), _) => (known.key.clone(), known.id.clone()),
-            (None, Change::Create { id } | Change::Update { service: id, .. }) => {
-                (self.new_key(&sent)?, id.clone())
-            }
-        };
+        let (known, before, mut sent) = self.read_change(change, sent, overlays)?;
+        let is_rollback = matches!(change, Change::Update { rollback: true, .. });
+        let stopped = known
+            .as_ref()
+            .is_some_and(|known| stays_stopped(known, &before, &mut sent, is_rollback));
+        let is_compose = sent["Labels"][DockerRecord::STACK_IMAGE].is_string()
+            && self.is_compose(sent["Labels"][STACK].text());
+        let (key, id) = self.identify(known.as_ref(), change, &sent, is_compose)?;
         let present = &known
             .as_ref()
             .map(|known| ServiceSpec::clone(&known.service.spec))
             .unwrap_or_default();
-        let mut record = present
-            .policy
-            .docker
-            .as_deref()
-            .cloned()
-            .unwrap_or_default();
+        let mut record = *present.policy.docker.clone().unwrap_or_default();
         record.engine_volumes.extend(found.engine_volumes.clone());
         let setting = Setting {
             cluster: self,
@@ -77,32 +95,35 @@ impl Cluster {
             id: &id,
             present,
             engine_volumes: &record.engine_volumes,
+            adoptable: &found.adoptable,
+            is_of_swarm: !is_compose && (known.is_none() || present.is_of_swarm()),
         };
         let Translation {
             mut spec,
-            mut faults,
             mut warnings,
             unknown_volumes,
             ..
-        } = Translation::of(&sent, setting);
-        let image = spec.image.clone();
-        if known.is_some() {
-            let old = Translation::of(&before, setting);
-            faults.retain(|fault| !old.faults.contains(fault));
-            warnings.retain(|warning| !old.warnings.contains(warning));
-            spec = apply(&old.spec, spec, present)?;
-        } else {
+        } = translate((&before, &sent), setting)?;
+        if known.is_none() {
             (record.id, record.created) = (id.clone(), self.now);
-            spec.policy.project = Some(sent["Labels"][STACK].text().to_owned());
         }
-        if let Some(fault) = faults.into_iter().next() {
-            return Err(fault);
-        }
-        record.rollback = matches!(change, Change::Update { rollback: true, .. });
-        let undone = known.as_ref().filter(|_| record.rollback);
+        record.rollback = is_rollback;
+        let image = sent["TaskTemplate"]["ContainerSpec"]["Image"]
+            .text()
+            .to_owned();
+        let undone = known.as_ref().filter(|_| is_rollback);
         let resolves = choose_image(&mut spec, &image, (&before, &sent), undone, found)?;
-        finish(&mut spec, record, (&before, &sent))?;
-        let request = request(&key, known, spec, (&before, &sent))?;
+        if is_compose {
+            warnings.extend(compose::reread(&mut spec, &sent, present));
+        }
+        finish(
+            &mut spec,
+            present,
+            Some(record).filter(|_| !is_compose),
+            (&before, &sent),
+        )?;
+        warnings.extend(stopped.then(|| format!("{key} stays stopped until `dunlin start {key}`")));
+        let request = request(&key, known, (spec, stopped), (&before, &sent))?;
         Ok(Plan {
             id,
             key,
@@ -112,6 +133,27 @@ impl Cluster {
             resolves,
             unknown_volumes,
         })
+    }
+
+    fn identify(
+        &self,
+        known: Option<&Listed>,
+        change: &Change,
+        sent: &Value,
+        is_compose: bool,
+    ) -> Outcome<(ServiceKey, String)> {
+        if let Some(known) = known {
+            return Ok((known.key.clone(), known.id.clone()));
+        }
+        let (Change::Create { id } | Change::Update { service: id, .. }) = change;
+        let key = self.new_key(sent)?;
+        // The service of a Compose project has no record to keep an id in.
+        let id = if is_compose {
+            id_of(key.as_str())
+        } else {
+            id.clone()
+        };
+        Ok((key, id))
     }
 
     /// The service with its present specification, if it exists, and the wanted one.
@@ -143,6 +185,11 @@ impl Cluster {
                 version,
                 rollback,
             } => (service, version, *rollback),
+            Change::Create { .. } if let Some(known) = self.respelled(&sent) => {
+                sent["Name"] = known.name.clone().into();
+                let before = self.present_spec(&known, overlays);
+                return Ok((Some(known), before, sent));
+            }
             Change::Create { id } => {
                 crate::json::complete(&mut sent["Name"], format!("service-{id:.8}").into());
                 return Ok((None, Value::Null, sent));
@@ -173,6 +220,22 @@ impl Cluster {
         }
         check_stack(&before, &sent)?;
         Ok((Some(known), before, sent))
+    }
+
+    /// A Compose project lists its service `web_app` as `web-app`, so `docker stack deploy` takes it for a new one.
+    fn respelled(&self, sent: &Value) -> Option<Listed> {
+        let (namespace, short) = self.place(sent);
+        let name = dunlin_compose::label(short).filter(|name| name != short)?;
+        let (key, stack) = (
+            ServiceKey::new(&namespace, &name).ok()?,
+            sent["Labels"][STACK].text(),
+        );
+        self.services().find(|known| {
+            known.key == key
+                && known.stack() == Some(stack)
+                && self.is_compose(stack)
+                && sent["Labels"][DockerRecord::STACK_IMAGE].is_string()
+        })
     }
 
     fn new_key(&self, sent: &Value) -> Outcome<ServiceKey> {
@@ -214,10 +277,54 @@ impl Cluster {
     }
 }
 
+/// Gives a client's specification the number of tasks back that was [shown as zero](Listed::idle_count).
+fn stays_stopped(known: &Listed, before: &Value, sent: &mut Value, is_rollback: bool) -> bool {
+    let counts = known
+        .idle_count()
+        .and_then(|path| sent.pointer_mut(path).zip(before.pointer(path)));
+    let asks_for_tasks = match counts {
+        Some((sent, real)) if *sent == 0 => {
+            sent.clone_from(real);
+            false
+        }
+        other => other.is_some(),
+    };
+    !known.service.running && (is_rollback || !asks_for_tasks)
+}
+
+/// For an update, the result is the present specification with what the client has changed.
+fn translate<'a>(
+    (before, sent): (&Value, &Value),
+    setting: Setting<'a>,
+) -> Outcome<Translation<'a>> {
+    let mut new = Translation::of(sent, setting);
+    if before.is_null() {
+        new.spec.policy.project = Some(sent["Labels"][STACK].text().to_owned());
+    } else {
+        let old = Translation::of(before, setting);
+        new.faults.retain(|fault| !old.faults.contains(fault));
+        new.warnings
+            .retain(|warning| !old.warnings.contains(warning));
+        if setting.present.image.is_empty()
+            && (&old.spec.image, &old.spec.container) != (&new.spec.image, &new.spec.container)
+        {
+            return Err(invalid(format!(
+                "{} is a process of its host, so it has no image and no options of containers; change its file",
+                setting.key
+            )));
+        }
+        new.spec = apply(&old.spec, new.spec, setting.present)?;
+    }
+    match new.faults.first() {
+        Some(fault) => Err(fault.clone()),
+        None => Ok(new),
+    }
+}
+
 fn request(
     key: &ServiceKey,
     known: Option<Listed>,
-    spec: ServiceSpec,
+    (spec, stopped): (ServiceSpec, bool),
     (before, sent): (&Value, &Value),
 ) -> Outcome<DeployRequest> {
     let replicas = sent["Mode"]["Replicated"]
@@ -231,13 +338,13 @@ fn request(
     }
     Ok(DeployRequest {
         decided_on: [(key.clone(), known.map(|known| known.service.revision))].into(),
-        share_data: sent["Labels"]["dunlin.share-data"] == "true",
+
         services: vec![DeployService {
             service: key.clone(),
             spec,
             replicas,
             canary: None,
-            stopped: false,
+            stopped,
             runs_on: false,
         }],
         ..DeployRequest::default()
@@ -255,7 +362,7 @@ fn choose_image(
     let differs =
         |path: &str| before["TaskTemplate"].pointer(path) != sent["TaskTemplate"].pointer(path);
     let mut resolves = (differs("/ContainerSpec/Image") || differs("/ForceUpdate"))
-        && !image.is_empty()
+        && !spec.image.is_empty()
         && ImageRef::new(image).digest.is_none();
     if differs("/ContainerSpec/Image") || differs("/Placement/Platforms") {
         spec.placement.for_image = platforms(sent)?;
@@ -317,27 +424,37 @@ fn go_back(known: &Listed, spec: &mut ServiceSpec, has_other_image: bool) -> Out
 
 fn finish(
     spec: &mut ServiceSpec,
-    mut record: DockerRecord,
+    present: &ServiceSpec,
+    record: Option<DockerRecord>,
     (before, sent): (&Value, &Value),
 ) -> Outcome<()> {
     let options = spec.container.take().unwrap_or_default();
-    record.engine_volumes.retain(|name, nodes| {
-        !nodes.is_empty()
-            && options
-                .volume_drivers
-                .contains_key(&format!("{OF_ENGINE}{name}"))
-    });
+    // The other containers of a pod have their constraints here too.
+    let is_pod = spec.pod.is_some();
     spec.placement
         .constraints
-        .retain(|constraint| !derive::is_internal(constraint));
+        .retain(|one| !derive::is_internal(one) || (is_pod && *one != ImageRef::travels()));
     options.put_into(spec);
     spec.place_many_ports();
-    spec.placement.constraints.extend(
-        ImageRef::new(&spec.image)
-            .local_id()
-            .map(|_| ImageRef::travels()),
-    );
+    if spec
+        .containers()
+        .any(|one| ImageRef::new(&one.image).local_id().is_some())
+    {
+        spec.placement.constraints.push(ImageRef::travels());
+    }
+    if *present != ServiceSpec::default() {
+        dunlin_compose::stack::respell(spec, present);
+    }
     check_spec(spec).map_err(|fault| invalid(format!("invalid service: {fault}")))?;
+    let Some(mut record) = record else {
+        spec.policy.docker = None;
+        return Ok(());
+    };
+    record.engine_volumes.retain(|name, _| {
+        spec.volumes
+            .iter()
+            .any(|mount| mount.source.strip_prefix(OF_ENGINE) == Some(name))
+    });
     spec.policy.docker = Some(Box::new(DockerRecord {
         name: sent["Name"].text().to_owned(),
         sent: sent.to_string(),
@@ -357,8 +474,8 @@ fn apply(old: &ServiceSpec, new: ServiceSpec, present: &ServiceSpec) -> Outcome<
     let merged = merge("", &json!(old), &json!(new), &json!(present));
     let mut spec: ServiceSpec = serde_json::from_value(merged)
         .map_err(|error| invalid(format!("the update does not fit the service: {error}")))?;
-    // Routes also depend on the labels of other services.
-    if present.is_of_swarm() {
+    // Routes also depend on the labels of other services. Those of `x-dunlin` stay.
+    if present.is_of_swarm() && spec.traffic.http.iter().all(|route| route.yields) {
         spec.traffic.http = new.traffic.http;
     }
     Ok(spec)
@@ -403,7 +520,8 @@ fn merge(field: &str, old: &Value, new: &Value, present: &Value) -> Value {
             );
         return kept.cloned().chain(edited).collect();
     }
-    if !new.is_object() {
+    // An empty map is absent, and another front may have added entries to it.
+    if !new.is_object() && !["backups", "standby"].contains(&field) {
         return new.clone();
     }
     let names: BTreeSet<&String> = [new, present]

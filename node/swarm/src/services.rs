@@ -23,6 +23,29 @@ fn is_intact(spec: &ServiceSpec) -> bool {
 }
 
 impl Listed {
+    /// The record, if Docker's API has made the last change. Another front's update keeps the record.
+    pub(crate) fn undoable_record(&self) -> Option<&dunlin_state::model::DockerRecord> {
+        let (record, rollout) = (&self.service.spec.policy.docker, &self.service.rollout);
+        let is_newest = !rollout.is_rollback
+            && rollout
+                .previous
+                .as_ref()
+                .is_none_or(|earlier| earlier.spec.policy.docker != *record);
+        record
+            .as_deref()
+            .filter(|record| is_newest && !record.previous.is_empty())
+    }
+
+    /// Swarm has no stopped services and no schedules, so their number of tasks is shown as zero. Docker's client would
+    /// otherwise wait for tasks that do not come. This is the place of that number.
+    pub(crate) fn idle_count(&self) -> Option<&'static str> {
+        match &self.service.spec.job {
+            None => (!self.service.running).then_some("/Mode/Replicated/Replicas"),
+            Some(job) => (job.schedule.is_some() || job.manual)
+                .then_some("/Mode/ReplicatedJob/TotalCompletions"),
+        }
+    }
+
     pub(crate) fn labels(&self) -> Value {
         if let Some(sent) = recorded(&self.service.spec) {
             return json!(sent["Labels"].pairs());
@@ -86,12 +109,8 @@ impl Cluster {
 
     pub(crate) fn previous_spec(&self, listed: &Listed, overlays: &Overlays) -> Option<Value> {
         let (spec, rollout) = (&listed.service.spec, &listed.service.rollout);
-        let earlier = rollout.previous.as_ref().map(|previous| &previous.spec);
-        // Another front's update keeps the record.
-        let is_newest = !rollout.is_rollback
-            && earlier.is_none_or(|earlier| earlier.policy.docker != spec.policy.docker);
-        let Some(record) = spec.policy.docker.as_ref().filter(|_| is_newest) else {
-            return Some(self.spec(listed, earlier?, overlays));
+        let Some(record) = listed.undoable_record() else {
+            return Some(self.spec(listed, &rollout.previous.as_ref()?.spec, overlays));
         };
         let changes = serde_json::from_str(&record.previous).ok()?;
         let mut previous = recorded(spec)?;
@@ -114,10 +133,13 @@ impl Cluster {
     }
 
     pub fn show_service(&self, listed: &Listed, overlays: &Overlays) -> Value {
-        let (version, spec) = (
+        let (version, mut spec) = (
             self.version(&listed.key),
             self.present_spec(listed, overlays),
         );
+        if let Some(count) = listed.idle_count().and_then(|path| spec.pointer_mut(path)) {
+            *count = 0.into();
+        }
         let mut shown = json!({
             "ID": listed.id, "Version": {"Index": version.index},
             "CreatedAt": time(self.created(listed)), "UpdatedAt": time(version.last),
@@ -224,7 +246,7 @@ impl Cluster {
             let mut shown = self.show_service(listed, &overlays);
             let [running, completed] = counts.get(&listed.key).copied().unwrap_or_default();
             let desired = match (listed.service.spec.mode, &listed.service.spec.job) {
-                (Mode::Replicated, None) => listed.service.replicas,
+                (Mode::Replicated, None) => listed.service.wanted_replicas(),
                 (Mode::Replicated, Some(job)) => job.at_once(),
                 (Mode::Global, None) => self.outlooks.get(&listed.key).map_or(running, |outlook| outlook.wanted),
                 (Mode::Global, Some(_)) => running,

@@ -490,7 +490,7 @@ impl Cluster {
         if let Some(error) = &task.error {
             shown["Status"]["Err"] = error.as_str().into();
         }
-        if task.container().is_some() || task.exit.is_some() {
+        if task.container().is_some() || task.exit.is_some() || task.state == "running" {
             let (id, code) = (task.container().unwrap_or_default(), task.exit.unwrap_or(0));
             shown["Status"]["ContainerStatus"] =
                 json!({"ContainerID": id, "PID": 0, "ExitCode": code});

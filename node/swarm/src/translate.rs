@@ -6,6 +6,7 @@ mod mounts;
 use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_api::ErrorBody;
+use dunlin_compose::stack::{self, DYNAMIC_PORTS, role_constraint};
 use dunlin_state::desired::MAX_REPLICAS;
 use dunlin_state::model::{
     Constraint, ConstraintOp, ContainerOptions, DeviceRequest, DockerRecord, EndpointMode,
@@ -21,10 +22,6 @@ use crate::networks::{Overlays, find_overlay};
 use crate::nodes::ARCHITECTURES;
 use crate::{invalid, schema};
 
-/// The ports that Swarm chooses from.
-const DYNAMIC_PORTS: std::ops::Range<u16> = 30_000..32_768;
-const DAY_MS: u64 = 86_400_000;
-
 /// What a translation depends on, besides the specification.
 #[derive(Clone, Copy)]
 pub(crate) struct Setting<'a> {
@@ -36,6 +33,10 @@ pub(crate) struct Setting<'a> {
     pub(crate) present: &'a ServiceSpec,
     /// The nodes whose engines have a volume, by its name.
     pub(crate) engine_volumes: &'a BTreeMap<String, Vec<NodeId>>,
+    /// Those of them that the cluster can take over.
+    pub(crate) adoptable: &'a BTreeSet<String>,
+    /// Whether the service is Swarm's, and not that of a Compose file or of manifests.
+    pub(crate) is_of_swarm: bool,
 }
 
 /// Goes on after a fault, because an update is refused only for the faults that it adds.
@@ -64,11 +65,6 @@ pub(crate) fn architecture(name: &str) -> &str {
         .map_or(name, |(_, arch)| arch)
 }
 
-pub(crate) fn role_constraint(is_manager: bool) -> Constraint {
-    let key = format!("{}{}", Constraint::DEVICE_PREFIX, DockerRecord::MANAGER);
-    Constraint::new(key, ConstraintOp::Equal, if is_manager { "1" } else { "0" })
-}
-
 impl<'a> Translation<'a> {
     pub(crate) fn of(sent: &Value, setting: Setting<'a>) -> Self {
         let mut sent = sent.clone();
@@ -79,7 +75,8 @@ impl<'a> Translation<'a> {
             restart: restart(&task["RestartPolicy"]),
             update: update(&sent["UpdateConfig"]),
             rollback: Some(update(&sent["RollbackConfig"])),
-            edition: (task["ForceUpdate"] != 0).then(|| format!("forced {}", task["ForceUpdate"])),
+            edition: (task["ForceUpdate"] != 0)
+                .then(|| format!("{}{}", DockerRecord::FORCED, task["ForceUpdate"])),
             ..ServiceSpec::default()
         };
         let mut this = Self {
@@ -100,6 +97,13 @@ impl<'a> Translation<'a> {
         this.ports(&sent["EndpointSpec"]);
         this.routes(&sent["Labels"]);
         this.spec.container = Some(Box::new(std::mem::take(&mut this.options)));
+        let mut labels = this.spec.labels.clone();
+        labels.extend(sent["Labels"].pairs());
+        this.warnings
+            .extend(stack::ignored_labels(&sent["Labels"].pairs()));
+        if let Err(fault) = stack::apply_labels(&labels, &mut this.spec) {
+            this.refuse("Labels", fault);
+        }
         this
     }
 
@@ -108,21 +112,10 @@ impl<'a> Translation<'a> {
     }
 
     fn mode(&mut self, mode: &Value) {
-        const MAX_RETRIES: u32 = 1_000;
         if mode["Global"].is_object() || mode["GlobalJob"].is_object() {
             self.spec.mode = Mode::Global;
         }
-        let restart = &self.spec.restart;
-        let retries = match restart.condition {
-            RestartCondition::Never => 0,
-            _ => restart.max_attempts.unwrap_or(MAX_RETRIES).min(MAX_RETRIES),
-        };
-        let job = Job {
-            retries,
-            backoff_ms: restart.delay_ms,
-            ttl_ms: DAY_MS,
-            ..Job::default()
-        };
+        let job = stack::job(&self.spec.restart);
         let job = match mode.get("ReplicatedJob") {
             Some(sizes) => Some(Job {
                 completions: count(&sizes["TotalCompletions"]),
@@ -337,6 +330,15 @@ impl<'a> Translation<'a> {
             });
         let (routes, notes) =
             dunlin_compose::routes_of(key, &labelled, &others.collect::<Vec<_>>());
+        if self.setting.is_of_swarm && !stack::wants_routes(&labelled.labels, self.setting.present)
+        {
+            let first = routes
+                .first()
+                .filter(|_| !labelled.labels.contains_key(DockerRecord::PROXY));
+            return self
+                .warnings
+                .extend(first.map(|route| stack::unrouted_note(&route.host)));
+        }
         self.spec.traffic.http = routes;
         self.warnings.extend(
             notes
@@ -369,22 +371,17 @@ fn constraint(text: &str) -> Result<Constraint, String> {
 
 fn restart(sent: &Value) -> RestartPolicy {
     let max_attempts = Some(count(&sent["MaxAttempts"])).filter(|most| *most > 0);
-    RestartPolicy {
-        condition: match sent["Condition"].text() {
-            "none" => RestartCondition::Never,
-            "on-failure" => RestartCondition::OnFailure,
-            _ => RestartCondition::Any,
-        },
-        // Without any delay, a program that crashes would keep its engine busy.
-        delay_ms: millis(&sent["Delay"]).max(100),
+    let condition = match sent["Condition"].text() {
+        "none" => RestartCondition::Never,
+        "on-failure" => RestartCondition::OnFailure,
+        _ => RestartCondition::Any,
+    };
+    stack::restart(
+        condition,
+        millis(&sent["Delay"]),
         max_attempts,
-        window_ms: match (millis(&sent["Window"]), max_attempts) {
-            (0, None) => RestartPolicy::default().window_ms,
-            // Swarm counts all attempts then.
-            (0, Some(_)) => 365 * DAY_MS,
-            (window, _) => window,
-        },
-    }
+        millis(&sent["Window"]),
+    )
 }
 
 fn update(sent: &Value) -> UpdatePolicy {

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_api::Volume;
-use dunlin_state::model::{DockerRecord, ServiceKey, ServiceSpec, VolumeId, VolumeMount};
+use dunlin_state::model::{DockerRecord, ServiceKey, VolumeId, VolumeMount};
 use serde_json::{Value, json};
 
 use crate::cluster::{Cluster, DEFAULT, STACK};
@@ -11,25 +11,13 @@ use crate::filters::Filters;
 use crate::json::time;
 use crate::{Outcome, conflict};
 
-/// The prefix of an engine's volume in a specification. Nodes report it, and it must not pass for the cluster's data.
-pub(crate) const OF_ENGINE: &str = "docker-volume.";
+pub(crate) const OF_ENGINE: &str = DockerRecord::OF_ENGINE;
 
 /// Docker's name for the source of a mount.
 pub(crate) fn source(mount: &VolumeMount) -> &str {
     ServiceKey::place_of("", &mount.source)
         .1
         .trim_start_matches(OF_ENGINE)
-}
-
-pub(crate) fn driver_of<'a>(spec: &'a ServiceSpec, mount: &VolumeMount) -> Option<&'a str> {
-    Some(
-        &spec
-            .container
-            .as_ref()?
-            .volume_drivers
-            .get(&mount.source)?
-            .driver,
-    )
 }
 
 /// Docker has one name for a volume; Dunlin has one in each namespace.
@@ -213,7 +201,7 @@ impl Cluster {
         for (key, service) in &self.desired.services {
             for mount in &service.spec.volumes {
                 match ServiceKey::place_of(key.namespace(), &mount.source) {
-                    (home, own) if own == name && driver_of(&service.spec, mount).is_some() => {
+                    (home, own) if own == name && service.spec.driver_of(mount).is_some() => {
                         homes.remove(home)
                     }
                     (home, own) => own == name && homes.insert(home),

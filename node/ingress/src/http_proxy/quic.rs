@@ -23,7 +23,7 @@ pub(super) async fn run(
     stop: CancellationToken,
 ) {
     let mut routes = certificates.routes();
-    let is_taken = |table: &_| holder(table, (address, Protocol::Udp)).is_some();
+    let is_taken = |table: &_| holder(table, (address, Protocol::Udp), |_| true).is_some();
     loop {
         let taken = is_taken(&routes.borrow_and_update());
         let socket = (!taken).then(|| UdpSocket::bind(address));

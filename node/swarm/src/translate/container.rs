@@ -77,35 +77,10 @@ impl Translation<'_> {
         self.health(&sent["Healthcheck"]);
     }
 
-    /// Expands the templates about the service. Each node expands those about itself and the task.
     pub(super) fn fill_in(&self, text: &str, service: &Value) -> String {
-        // More than the variables of a service may have.
-        const MAX_BYTES: usize = 64 * 1024;
-        let (name, mut parts) = (service["Name"].text(), text.split("{{"));
-        let mut filled = parts.next().unwrap_or_default().to_owned();
-        for part in parts {
-            let known = part
-                .split_once("}}")
-                .filter(|_| filled.len() < MAX_BYTES)
-                .and_then(|(inner, rest)| {
-                    let value = match inner.split_whitespace().collect::<Vec<_>>()[..] {
-                        [".Service.Name"] => name,
-                        [".Service.ID"] => self.setting.id,
-                        [".Task.Slot"] => "{{.Task.Slot}}",
-                        [".Task.Name"] => &[name, "{{.Task.Slot}}", "{{.Task.ID}}"].join("."),
-                        ["index", ".Service.Labels", key] => {
-                            service["Labels"][key.trim_matches('"')].text()
-                        }
-                        [field] => {
-                            service["Labels"][field.strip_prefix(".Service.Labels.")?].text()
-                        }
-                        _ => return None,
-                    };
-                    Some([value, rest].concat())
-                });
-            filled += &known.unwrap_or_else(|| ["{{", part].concat());
-        }
-        filled
+        dunlin_compose::stack::fill_in(text, (service["Name"].text(), self.setting.id), |name| {
+            service["Labels"][name].text()
+        })
     }
 
     fn security(&mut self, sent: &Value) -> Vec<String> {

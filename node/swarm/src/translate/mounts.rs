@@ -3,15 +3,15 @@
 use std::path::{Component, Path};
 
 use dunlin_state::model::{
-    Constraint, ConstraintOp, DockerRecord, FileMount, ItemKind, Mode, MountOptions, NodeId,
-    ServiceKey, TmpfsVolume, VolumeDriver, VolumeMount, VolumeScope, is_volume_name,
+    DockerRecord, FileMount, ItemKind, Mode, MountOptions, NodeId, ServiceKey, TmpfsVolume,
+    VolumeDriver, VolumeMount, VolumeScope, is_volume_name,
 };
 use serde_json::Value;
 
 use super::{Setting, Translation, count};
 use crate::cluster::{DEFAULT, STACK};
 use crate::json::Json;
-use crate::volumes::{OF_ENGINE, driver_of};
+use crate::volumes::OF_ENGINE;
 
 const FIELD: &str = "TaskTemplate.ContainerSpec.Mounts";
 const SLOT: &str = "{{.Task.Slot}}";
@@ -50,7 +50,7 @@ impl Translation<'_> {
                 "volume" => self.volume(&mut mount, &volume["DriverConfig"], service),
                 _ if !mount.is_bind() || mount.source.contains("{{") => self.refuse(FIELD, format!("the Source of a bind mount is an absolute path without templates, not '{}'", mount.source)),
                 _ => {
-                    if ["/var/run/docker.sock", "/run/docker.sock"].contains(&mount.source.as_str()) {
+                    if dunlin_compose::stack::ENGINE_SOCKETS.contains(&mount.source.as_str()) {
                         DockerRecord::NODE_SOCKET.clone_into(&mut mount.source);
                     }
                     // As on Swarm, any node that has the path will do.
@@ -96,7 +96,7 @@ impl Translation<'_> {
         let mounted = present
             .volumes
             .iter()
-            .filter(|known| driver_of(present, known).is_none());
+            .filter(|known| present.driver_of(known).is_none());
         let known = mounted
             .map(|known| ServiceKey::place_of(own, &known.source))
             .find(|(_, known)| *known == name);
@@ -104,7 +104,7 @@ impl Translation<'_> {
             .map(|(home, _)| home)
             .or([own, DEFAULT].into_iter().find(|home| homes.contains(home)));
         let home = match (home, homes.first(), engine_volumes.get(&first)) {
-            (_, _, Some(holders)) if !holders.is_empty() => return self.engine_volume(mount, (&first, holders), service),
+            (_, _, Some(holders)) if !holders.is_empty() && !self.is_adopted(mount, holders, service) => return self.engine_volume(mount, (&first, holders), service),
             (Some(home), ..) => home,
             (None, Some(other), _) => return self.refuse(FIELD, format!("volume {name} belongs to the stack {other}; stacks share only volumes without a stack's prefix")),
             // An engine's volumes belong to no namespace.
@@ -124,7 +124,17 @@ impl Translation<'_> {
         }
     }
 
-    /// Uses the data that Swarm or `docker volume create` has left in engines.
+    /// Whether the engines' volume becomes one of the cluster, which has a single active copy.
+    fn is_adopted(&self, mount: &VolumeMount, holders: &[NodeId], service: &Value) -> bool {
+        let takes_any = holders.len() > 1
+            && self.spec.mode != Mode::Global
+            && service["Labels"]["dunlin.share-data"] == "true";
+        mount.scope == VolumeScope::Node
+            && !takes_any
+            && self.setting.adoptable.contains(&mount.source)
+    }
+
+    /// Leaves a volume to the engines: one with a driver, or one that a node cannot take over.
     fn engine_volume(
         &mut self,
         mount: &mut VolumeMount,
@@ -154,12 +164,10 @@ impl Translation<'_> {
             self.refuse(FIELD, format!("Docker has a volume {name} on each of {nodes}; name the node with the right data in a constraint, or add the label dunlin.share-data=true if any will do"));
         }
         if !is_global {
-            let ids: Vec<String> = holders.iter().map(NodeId::to_string).collect();
-            self.spec.placement.constraints.push(Constraint::new(
-                "node.id",
-                ConstraintOp::In,
-                ids.join(", "),
-            ));
+            self.spec
+                .placement
+                .constraints
+                .push(crate::migration::on_holders(holders));
         }
         mount.allow_empty = true;
         let driver = VolumeDriver {
