@@ -188,7 +188,7 @@ fn a_field_that_cannot_be_honoured_is_named_and_nothing_is_written() {
     socket.expect(201, CREATE, &service("shop"));
     let (before, (update, _)) = (socket.get("/services"), socket.edit("shop_web"));
     for (field, value) in [
-        ("TaskTemplate.Unheard", json!(1)),
+        ("TaskTemplate.PluginSpec", json!({"Name": "a"})),
         ("TaskTemplate.Runtime", json!("plugin")),
         ("TaskTemplate.ContainerSpec.Env", json!("A=b")),
         ("TaskTemplate.ContainerSpec.Isolation", json!("hyperv")),
@@ -249,4 +249,84 @@ fn both_command_lines_change_one_service() {
     let (_, spec) = socket.edit("web");
     assert_eq!(spec["Mode"]["Replicated"]["Replicas"], 3);
     assert!(!spec.to_string().contains("marker"), "{spec}");
+}
+
+#[test]
+fn keys_that_docker_ignores_are_ignored() {
+    let a = Daemon::start("a", &[]);
+    let socket = Socket::of(&a);
+    socket.expect(201, CREATE, &service("shop"));
+    let (update, spec) = socket.edit("shop_web");
+    // dockerode repeats the query in the body.
+    socket.expect(
+        200,
+        &update,
+        &with(
+            with(spec, "version", json!(7)),
+            "Labels.team",
+            json!("blue"),
+        ),
+    );
+    assert_eq!(socket.edit("shop_web").1["Labels"]["team"], "blue");
+}
+
+#[test]
+fn labels_ask_for_features_and_a_wrong_one_is_named() {
+    let a = Daemon::start("a", &[]);
+    let socket = Socket::of(&a);
+    let labelled = |labels: &[(&str, &str)]| {
+        let mount = json!([{"Type": "volume", "Source": "shop_data", "Target": "/data"}]);
+        let mut spec = with(service("shop"), "TaskTemplate.ContainerSpec.Mounts", mount);
+        for (name, value) in labels {
+            spec["Labels"][name] = json!(value);
+        }
+        spec
+    };
+    for wrong in [
+        ("dunlin.backup.schedule", "nightly"),
+        ("dunlin.standby.copys", "1"),
+        ("dunlin.standby.copies", "many"),
+    ] {
+        let answer = socket.expect(400, CREATE, &labelled(&[wrong]));
+        assert!(answer.to_string().contains(wrong.0), "{answer}");
+    }
+    let asked = [
+        ("dunlin.standby.copies", "1"),
+        ("dunlin.http.host", "shop.test"),
+        ("dunlin.http.port", "8000"),
+    ];
+    socket.expect(201, CREATE, &labelled(&asked));
+    let shown = || a.ask(&["service", "inspect", "shop/web", "--json"]);
+    shown().expect(0, &["\"copies\": 1", "\"host\": \"shop.test\""]);
+    let answer = socket.expect(
+        200,
+        &socket.edit("shop_web").0,
+        &labelled(&[("dunlin.stanby.copies", "1")]),
+    );
+    assert!(answer.to_string().contains("has no effect"), "{answer}");
+    assert!(
+        answer["Warnings"]
+            .to_string()
+            .contains("standby copies of shop_data end"),
+        "{answer}"
+    );
+    assert!(!shown().text.contains("\"host\": \"shop.test\""));
+}
+
+#[test]
+fn a_stack_deploy_finds_a_service_whose_name_is_no_dns_label() {
+    let a = Daemon::start("a", &[]);
+    let (socket, file) = (Socket::of(&a), a.directory.join("compose.yaml"));
+    let text = format!("services: {{my_web: {{image: '{}'}}}}", image());
+    std::fs::write(&file, text).expect("it is written");
+    a.ask(&["deploy", "-d", "-p", "shop", &file.to_string_lossy()])
+        .expect(0, &[]);
+    let mut spec = with(service("shop"), "Name", json!("shop_my_web"));
+    spec["Labels"]["com.docker.stack.image"] = json!(image());
+    socket.expect(201, CREATE, &spec);
+    let all = socket.get("/services");
+    assert!(
+        all[0].to_string().contains("marker") && all[1].is_null(),
+        "{all}"
+    );
 }

@@ -252,6 +252,10 @@ fn the_old_name_never_runs_beside_the_new_one() {
     for words in [["start", "p/old"], ["restart", "p"]] {
         project.node.ask(&words).expect(6, &["both would write"]);
     }
+    project
+        .node
+        .ask(&["scale", "p/old=1"])
+        .expect(0, &["stays stopped"]);
     project.logs("start old\nend old\nstart new\n");
     project
         .node

@@ -380,6 +380,10 @@ fn run_subjects(
             stop.clone().run_until_cancelled_owned(resumed),
             services.data.run(queues.moves, stop.clone()),
             services.images.run(stop.clone()),
+            stop.clone()
+                .run_until_cancelled_owned(Box::pin(dunlin_docker::migration::run(
+                    &subjects.docker
+                ))),
             Box::pin(subjects.members.run(stop.clone())),
             tags::follow(services.clone(), stop.clone()),
             dunlin_services::git::follow(services.clone(), stop.clone()),

@@ -136,7 +136,10 @@ const LAYERS: &[&[&str]] = &[
 
 /// The only places that may make a caller with rights: each has authenticated it, or acts for a stored trigger.
 const CALLERS: &[(&str, &[&str])] = &[
-    ("Caller::local(", &["node/server/src/local.rs"]),
+    (
+        "Caller::local(",
+        &["node/docker/src/migration.rs", "node/server/src/local.rs"],
+    ),
     ("Caller::absent(", &["node/base/src/owner.rs"]),
     (
         "Caller::git_records(",

@@ -26,6 +26,7 @@ use dunlin_compose as compose;
 use dunlin_deploy::{Deployment, Options, services_of};
 use dunlin_state::model::ServiceKey;
 
+use super::sharing::Accepted;
 use super::sharing::{self, ShareArgs};
 use super::{end, operation, status};
 use crate::context::Context;
@@ -146,6 +147,7 @@ pub async fn run(args: &DeployArgs, context: &mut Context) -> Result<Exit, Failu
 async fn deploy(args: &DeployArgs, context: &mut Context) -> Result<Exit, Failure> {
     let options = Options {
         share_data: args.share.yes,
+        accept: args.share.risks.list(),
         ..Options::default()
     };
     let mut decider = args.scope.decider(options, context).await?;
@@ -222,7 +224,8 @@ async fn replace(
         .orphans
         .iter()
         .filter(|_| args.scope.remove_orphans);
-    let request = ReplaceRequest {
+    let mut request = ReplaceRequest {
+        fresh: args.takeover.fresh,
         deploy: deployment.request.clone(),
         stops: deployment.stops.clone(),
         copies: deployment.copies.clone(),
@@ -230,6 +233,9 @@ async fn replace(
         at_once: args.wait.detach,
         timeout_ms: Some(operation::millis(args.wait.timeout)),
     };
+    if request.fresh {
+        request.deploy.accept += &takeover::leaving_folders(&deployment.project, context).await?;
+    }
     if docker.is_any() {
         // Plan first, so that nothing is stopped for a deploy that would be refused.
         context.client.plan(&request.deploy).await?;
@@ -297,11 +303,12 @@ fn targets(deployed: impl IntoIterator<Item = DeployedService>) -> Vec<Target> {
         .collect()
 }
 
-/// Fails if the daemon would refuse the request, and returns whether the user has agreed that replicas share data. Only
+/// Fails if the daemon would refuse the request, and returns the risks that the user has accepted. Only
 /// the first change of a large deploy is checked, because the daemon limits the size of a request.
-async fn check(request: &DeployRequest, context: &mut Context) -> Result<bool, Failure> {
+async fn check(request: &DeployRequest, context: &mut Context) -> Result<Accepted, Failure> {
+    let accepted = Accepted::new(request.share_data, request.accept.clone());
     if request.services.is_empty() {
-        return Ok(request.share_data);
+        return Ok(accepted);
     }
     let mut first = request.clone();
     first.services.truncate(MAX_PART);
@@ -309,9 +316,9 @@ async fn check(request: &DeployRequest, context: &mut Context) -> Result<bool, F
         Err(ClientError::Answered(body)) if body.code == ErrorCode::TooLarge => None,
         planned => planned?.question,
     };
-    match question.filter(|_| !request.share_data) {
-        Some(body) => sharing::ask(body, context).map(|()| true),
-        None => Ok(request.share_data),
+    match question.filter(|body| !accepted.covers(body)) {
+        Some(body) => accepted.confirm(body, context),
+        None => Ok(accepted),
     }
 }
 
@@ -332,12 +339,13 @@ async fn submit(
 ) -> Result<Vec<DeployedService>, Failure> {
     let count = request.deploy.services.len();
     let is_one_step = (1..=MAX_PART).contains(&count)
+        && !request.fresh
         && request.stops.is_empty()
         && request.copies.is_empty()
         && request.orphans.is_empty();
-    let send = async |client: &Client, share_data| {
+    let send = async |client: &Client, accepted: Accepted| {
         let mut request = request.clone();
-        request.deploy.share_data = share_data;
+        (request.deploy.share_data, request.deploy.accept) = (accepted.share_data, accepted.risks);
         // Nodes of all versions have this route.
         if is_one_step {
             match client.deploy(&request.deploy).await {
@@ -354,7 +362,8 @@ async fn submit(
         }
         operation::perform(client, async |client| client.replace(&request).await).await
     };
-    let report = sharing::send(request.deploy.share_data, context, send).await?;
+    let accepted = Accepted::new(request.deploy.share_data, request.deploy.accept.clone());
+    let report = sharing::send(accepted, context, send).await?;
     for note in report.notes {
         context.out.note(note)?;
     }
@@ -365,19 +374,20 @@ async fn submit(
 pub(super) async fn update(
     services: Vec<ServiceKey>,
     change: ServiceChange,
-    share_data: bool,
+    accepted: Accepted,
     wait: &WaitArgs,
     context: &mut Context,
 ) -> Result<Exit, Failure> {
-    let send = async |client: &Client, share_data| {
+    let send = async |client: &Client, accepted: Accepted| {
         let request = UpdateRequest {
             services: services.clone(),
             change: change.clone(),
-            share_data,
+            share_data: accepted.share_data,
+            accept: accepted.risks,
         };
         operation::perform(client, async |client| client.update(&request).await).await
     };
-    let report = sharing::send(share_data, context, send).await?;
+    let report = sharing::send(accepted, context, send).await?;
     for note in report.notes {
         context.out.note(note)?;
     }

@@ -3,6 +3,7 @@
 //! For Docker commands that are not offered, [`answers`] suggests the Dunlin command to use instead.
 
 pub(crate) mod answers;
+mod check;
 pub mod compose;
 pub mod images;
 pub mod once;

@@ -189,21 +189,20 @@ async fn store(
     context: &Context,
 ) -> Result<(), Failure> {
     let stored = match value.map(|value| BASE64.encode(value)) {
-        Some(value) => {
-            context
-                .client
-                .put_item(
-                    kind,
-                    key,
-                    &ItemRequest {
-                        value,
-                        labels: None,
-                        existing: None,
-                    },
-                )
-                .await
-        }
-        None => context.client.remove_item(kind, key).await,
+        Some(value) => context
+            .client
+            .put_item(
+                kind,
+                key,
+                &ItemRequest {
+                    value,
+                    labels: None,
+                    existing: None,
+                },
+            )
+            .await
+            .map(drop),
+        None => context.client.remove_item(kind, key).await.map(drop),
     };
     match stored {
         Err(error) if error.code() != ErrorCode::NoSuchItem => Err(error.into()),

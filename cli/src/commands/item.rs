@@ -117,6 +117,9 @@ async fn write(
         existing: Some(existing),
     };
     let answer = context.client.put_item(kind, &key, &request).await?;
+    for note in &answer.notes {
+        context.out.note(note)?;
+    }
     if context.json {
         context.out.json(&answer)?;
     } else if answer.changed {

@@ -10,6 +10,7 @@ use dunlin_api::{
 use dunlin_files::modes;
 
 use super::operation;
+use super::sharing::{self, AcceptArgs, Accepted};
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::output::{Cell, Table};
@@ -49,6 +50,8 @@ enum ProjectCommand {
         project: String,
         #[command(flatten)]
         wait: WaitArgs,
+        #[command(flatten)]
+        risks: AcceptArgs,
     },
 }
 
@@ -81,11 +84,26 @@ pub async fn run(args: ProjectArgs, context: &mut Context) -> Result<Exit, Failu
                 context,
             )?;
         }
-        ProjectCommand::Rollback { project, wait } => {
-            let (project, query) = (key(&project, context)?, RollbackQuery::default());
-            let report = operation::perform(&context.client, async |client| {
-                client.roll_back_project(&project, &query).await
-            })
+        ProjectCommand::Rollback {
+            project,
+            wait,
+            risks,
+        } => {
+            let project = key(&project, context)?;
+            let report = sharing::send(
+                Accepted::new(false, risks.list()),
+                context,
+                async |client, accepted| {
+                    let query = RollbackQuery {
+                        basis: None,
+                        accept: accepted.risks,
+                    };
+                    operation::perform(client, async |client| {
+                        client.roll_back_project(&project, &query).await
+                    })
+                    .await
+                },
+            )
             .await?;
             for note in report.notes {
                 context.out.note(note)?;

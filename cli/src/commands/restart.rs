@@ -32,5 +32,5 @@ pub async fn run(args: &RestartArgs, context: &mut Context) -> Result<Exit, Fail
     let change = ServiceChange::Restart {
         pull: !args.no_pull,
     };
-    deploy::update(keys, change, false, &args.wait, context).await
+    deploy::update(keys, change, Default::default(), &args.wait, context).await
 }

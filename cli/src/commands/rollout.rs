@@ -4,6 +4,7 @@ use clap::{Args, Subcommand};
 use dunlin_api::client::ClientError;
 use dunlin_api::{ErrorCode, Exit, RolloutStatus, RolloutStep, ServiceChange, UndoRequest};
 
+use super::sharing::{self, AcceptArgs, Accepted};
 use super::{deploy, diff, show};
 use crate::context::Context;
 use crate::failure::Failure;
@@ -29,7 +30,14 @@ pub enum Step {
     /// Update all replicas to the canary's revision
     Promote(Service),
     /// Return to the previous revision
-    Abort(Service),
+    Abort {
+        /// The service.
+        #[command(flatten)]
+        service: Service,
+        /// The accepted risks.
+        #[command(flatten)]
+        risks: AcceptArgs,
+    },
 }
 
 /// The service of a rollout.
@@ -50,22 +58,29 @@ pub struct RollbackArgs {
     /// Bring back the copy of a volume with this id from `dunlin volume history`
     #[arg(long, value_name = "ID", conflicts_with = "to")]
     pub at: Option<String>,
+    /// The accepted risks.
+    #[command(flatten)]
+    pub risks: AcceptArgs,
     /// Options for waiting.
     #[command(flatten)]
     pub wait: WaitArgs,
 }
 
 pub async fn run(args: &RolloutArgs, context: &mut Context) -> Result<Exit, Failure> {
+    let mut accepted = &AcceptArgs::default();
     let (service, step) = match &args.step {
         Step::Status(service) => (service, None),
         Step::Pause(service) => (service, Some(RolloutStep::Pause)),
         Step::Resume(service) => (service, Some(RolloutStep::Resume)),
         Step::Promote(service) => (service, Some(RolloutStep::Promote)),
-        Step::Abort(service) => (service, Some(RolloutStep::Rollback)),
+        Step::Abort { service, risks } => {
+            accepted = risks;
+            (service, Some(RolloutStep::Rollback))
+        }
     };
     let key = context.service(&service.service).await?;
     if let Some(step) = step {
-        context.client.steer(&key, step).await?;
+        steer(&key, step, accepted, context).await?;
     }
     let status = context.client.rollout(&key).await?;
     if context.json {
@@ -77,6 +92,33 @@ pub async fn run(args: &RolloutArgs, context: &mut Context) -> Result<Exit, Fail
         }
     }
     Ok(Exit::Ok)
+}
+
+async fn steer(
+    key: &dunlin_state::model::ServiceKey,
+    step: RolloutStep,
+    risks: &AcceptArgs,
+    context: &mut Context,
+) -> Result<(), Failure> {
+    let report = sharing::send(
+        Accepted::new(false, risks.list()),
+        context,
+        async |client, accepted| {
+            client
+                .steer_as(
+                    key,
+                    &dunlin_api::RolloutRequest {
+                        step,
+                        accept: accepted.risks,
+                    },
+                )
+                .await
+        },
+    );
+    for note in report.await?.notes {
+        context.out.note(note)?;
+    }
+    Ok(())
 }
 
 fn lines(name: &str, status: &RolloutStatus) -> Vec<String> {
@@ -126,6 +168,7 @@ async fn bring_back(
             None => args.service.clone(),
         },
         copy: args.at.clone(),
+        accept: args.risks.list(),
         namespace: context.namespace.clone(),
     };
     let undone = match context.client.undo(&request).await {
@@ -166,9 +209,9 @@ pub async fn back(args: &RollbackArgs, context: &mut Context) -> Result<Exit, Fa
         found => found?,
     };
     let Some(to) = &args.to else {
-        match context.client.steer(&key, RolloutStep::Rollback).await {
+        match steer(&key, RolloutStep::Rollback, &args.risks, context).await {
             // A plain name that matches no service means `default`, which the caller may not be allowed.
-            Err(error)
+            Err(Failure::Client(error))
                 if is_unknown(&error)
                     || (error.exit() == Exit::Forbidden && !args.service.contains('/')) =>
             {
@@ -183,5 +226,12 @@ pub async fn back(args: &RollbackArgs, context: &mut Context) -> Result<Exit, Fa
     let list = context.client.revisions(&key).await?.revisions;
     let entry = diff::find(&list, to)?;
     let change = ServiceChange::Revision(entry.revision.clone());
-    deploy::update(vec![key], change, false, &args.wait, context).await
+    deploy::update(
+        vec![key],
+        change,
+        Accepted::new(false, args.risks.list()),
+        &args.wait,
+        context,
+    )
+    .await
 }

@@ -114,13 +114,14 @@ pub async fn run(args: &RunArgs, context: &mut Context) -> Result<Exit, Failure>
     let options = Options {
         kind: Kind::Single,
         share_data: args.share.yes,
+        accept: args.share.risks.list(),
         pull: args.pull.when(),
         ..Options::default()
     };
     let project = read(args, &key, context)?;
     let mut decider = Decider::of(project, options, context).await?;
     let deployment = decider.decide(context).await?;
-    if !args.share.yes {
+    if !args.share.accepted().share_data {
         for service in &deployment.request.services {
             sharing::check_new(service, context)?;
         }

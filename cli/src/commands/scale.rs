@@ -28,9 +28,15 @@ pub struct ScaleArgs {
 pub async fn run(args: &ScaleArgs, context: &mut Context) -> Result<Exit, Failure> {
     let names: Vec<String> = args.services.iter().map(|(name, _)| name.clone()).collect();
     let keys = context.services(&names).await?;
+    // The oldest nodes have no snapshot.
+    let known = context
+        .client
+        .snapshot(&Default::default())
+        .await
+        .unwrap_or_default();
     let mut targets = Vec::new();
     for (key, (_, replicas)) in keys.iter().zip(&args.services) {
-        let scale = async |client: &Client, share_data| {
+        let scale = async |client: &Client, sharing::Accepted { share_data, .. }| {
             let replicas = *replicas;
             let request = ScaleRequest {
                 replicas,
@@ -38,7 +44,13 @@ pub async fn run(args: &ScaleArgs, context: &mut Context) -> Result<Exit, Failur
             };
             client.scale_as(key, &request).await
         };
-        sharing::send(args.share.yes, context, scale).await?;
+        sharing::send(args.share.accepted(), context, scale).await?;
+        if known.service(key).is_some_and(|known| !known.running) {
+            context.out.note(format!(
+                "{key} stays stopped; `dunlin start {key}` starts it"
+            ))?;
+            continue;
+        }
         targets.push(Target::new(key.clone()).of_scale(*replicas));
     }
     let exit = progress::wait(&targets, &args.wait, context).await?;

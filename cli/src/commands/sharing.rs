@@ -1,4 +1,4 @@
-//! Asks for confirmation before several replicas write to a volume that only one replica used.
+//! Passes on the risks that the user accepts, and asks about those that the daemon names.
 
 use std::io::{BufRead as _, IsTerminal as _, stdin};
 
@@ -6,37 +6,112 @@ use clap::Args;
 use dunlin_api::client::{Client, ClientError};
 use dunlin_api::{DeployService, ErrorBody, ErrorCode};
 use dunlin_state::desired::SharedData;
+use dunlin_state::model::{Consent, RiskKind};
 
 use crate::context::Context;
 use crate::failure::Failure;
 
+/// Arguments of commands whose change can be risky.
+#[derive(Debug, Clone, Default, Args)]
+pub struct AcceptArgs {
+    /// Accept a risk that a refusal has named, such as other-data or other-data:VOLUME
+    #[arg(long, value_name = "RISK", value_delimiter = ',', value_parser = risk)]
+    pub accept: Vec<String>,
+}
+
+fn risk(text: &str) -> Result<String, String> {
+    let kinds = [
+        RiskKind::OtherData,
+        RiskKind::OpenRoute,
+        RiskKind::SharedData,
+        RiskKind::OtherNetwork,
+    ]
+    .map(RiskKind::name);
+    match text
+        .split(':')
+        .next()
+        .is_some_and(|kind| kinds.contains(&kind))
+    {
+        true => Ok(text.to_owned()),
+        false => Err(format!("the risks are {}", kinds.join(", "))),
+    }
+}
+
+impl AcceptArgs {
+    pub(super) fn list(&self) -> String {
+        self.accept.join(",")
+    }
+}
+
 /// Arguments of commands that can give a service more than one replica.
-#[derive(Debug, Clone, Copy, Default, Args)]
+#[derive(Debug, Clone, Default, Args)]
 pub struct ShareArgs {
     /// Do not ask before several replicas write to the same volume
     #[arg(short, long)]
     pub yes: bool,
+    /// Other risks.
+    #[command(flatten)]
+    pub risks: AcceptArgs,
 }
 
 impl ShareArgs {
-    /// The flag as an argument list, to pass on to another command.
-    pub(super) fn words(self) -> Vec<String> {
-        self.yes.then(|| "--yes".to_owned()).into_iter().collect()
+    /// The flags as an argument list, to pass on to another command.
+    pub(super) fn words(&self) -> Vec<String> {
+        let risks = self
+            .risks
+            .accept
+            .iter()
+            .map(|risk| format!("--accept={risk}"));
+        risks.chain(self.yes.then(|| "--yes".to_owned())).collect()
+    }
+
+    pub(super) fn accepted(&self) -> Accepted {
+        Accepted::new(self.yes, self.risks.list())
     }
 }
 
-/// Makes a change, and retries it if it would share data and the user confirms. `change` is passed whether data may be
-/// shared.
+/// The consent in a request. Earlier releases know only `share_data`.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Accepted {
+    pub(super) share_data: bool,
+    pub(super) risks: String,
+}
+
+impl Accepted {
+    pub(super) fn new(share_data: bool, risks: String) -> Self {
+        Self {
+            share_data: Consent::default()
+                .and(&risks, share_data)
+                .names(RiskKind::SharedData.name()),
+            risks,
+        }
+    }
+
+    pub(super) fn covers(&self, refusal: &ErrorBody) -> bool {
+        refusal.is_accepted(&Consent::default().and(&self.risks, self.share_data))
+    }
+
+    /// Adds the risks of a refusal, if the user confirms them.
+    pub(super) fn confirm(
+        self,
+        refusal: ErrorBody,
+        context: &mut Context,
+    ) -> Result<Self, Failure> {
+        let risks = format!("{},{}", self.risks, refusal.risks().unwrap_or_default());
+        ask(refusal, context).map(|()| Self::new(self.share_data, risks))
+    }
+}
+
+/// Makes a change, and repeats it if the daemon names risks and the user confirms them.
 pub(super) async fn send<T>(
-    allowed: bool,
+    accepted: Accepted,
     context: &mut Context,
-    change: impl AsyncFn(&Client, bool) -> Result<T, ClientError>,
+    change: impl AsyncFn(&Client, Accepted) -> Result<T, ClientError>,
 ) -> Result<T, Failure> {
-    let answer = change(&context.client, allowed).await;
-    match answer {
-        Err(ClientError::Answered(body)) if body.code == ErrorCode::SharedData && !allowed => {
-            ask(body, context)?;
-            Ok(change(&context.client, true).await?)
+    match change(&context.client, accepted.clone()).await {
+        Err(ClientError::Answered(body)) if body.risks().is_some() && !accepted.covers(&body) => {
+            let accepted = accepted.confirm(body, context)?;
+            Ok(change(&context.client, accepted).await?)
         }
         answer => Ok(answer?),
     }

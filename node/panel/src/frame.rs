@@ -145,6 +145,9 @@ impl Frame {
         let content = html! {
             h1 { "This did not work" }
             section { (parts::failure(error)) }
+            @if let Some(risks) = error.risks() {
+                p.note { "If you mean that, make the change on the command line with " code { "--accept " (risks) } "." }
+            }
             p.note { a href=(back) { "Back" } }
         };
         self.page(None, "This did not work", false, content)

@@ -76,7 +76,10 @@ impl Plan {
             @if let Some(question) = plan.as_ref().and_then(|plan| plan.question.as_ref()) {
                 div.empty.gap {
                     p { (status(State::Wait, words::sentence(&question.message))) }
-                    (fields.tick("yes", "Let the replicas write to the same volume"))
+                    @match question.risks().filter(|_| question.code != dunlin_api::ErrorCode::SharedData) {
+                        Some(risks) => (fields.tick(&format!("accept:{risks}"), "Deploy anyway")),
+                        None => (fields.tick("yes", "Let the replicas write to the same volume")),
+                    }
                 }
             }
             (hidden("planned", &self.id))

@@ -3,7 +3,11 @@
 use dunlin_api::{DeployRequest, DeployService, ErrorCode};
 use dunlin_base::handle::Assumed;
 use dunlin_base::{Answer, Caller, Context, Failure};
+use dunlin_core::data::adoption::Adoption;
+use dunlin_core::risks::Assessment;
+use dunlin_data::adoption;
 use dunlin_state::desired::{Command, RolloutChange};
+use dunlin_state::model::ServiceKey;
 
 /// Maximum services, secrets and configs in one change. This many fit unless they are very large.
 pub(crate) const MAX_PART: usize = 100;
@@ -45,6 +49,38 @@ pub(crate) async fn write(
         }
     }
     Ok(changed)
+}
+
+/// The risks of a whole deploy, which may be written in parts, and the volumes that it takes over from engines.
+pub(crate) async fn assess(
+    context: &Context,
+    caller: &Caller,
+    commands: Vec<Command>,
+    orphans: &[ServiceKey],
+) -> Answer<(Assessment, Vec<Adoption>)> {
+    let mut found = risks(context, caller, &commands, orphans).await?;
+    let adoptions = adoption::plan(context, caller, commands, &mut found).await?;
+    Ok((found, adoptions))
+}
+
+pub(crate) async fn risks(
+    context: &Context,
+    caller: &Caller,
+    commands: &[Command],
+    orphans: &[ServiceKey],
+) -> Answer<Assessment> {
+    let desired = context
+        .engine
+        .ask(|engine| engine.desired().clone())
+        .await?;
+    let removals = orphans
+        .iter()
+        .filter(|key| desired.services.contains_key(key))
+        .map(|key| Command::Remove {
+            service: key.clone(),
+        });
+    let whole = commands.iter().cloned().chain(removals).collect();
+    Ok(context.engine.assess(&caller.consent, whole).await?)
 }
 
 /// Commands of a deploy of one service.

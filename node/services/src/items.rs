@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use dunlin_api::{
-    ChangeResponse, ErrorCode, ItemDetail, ItemList, ItemQuery, ItemRequest, ItemSummary, op,
+    ChangeReport, ChangeResponse, ErrorCode, ItemDetail, ItemList, ItemQuery, ItemRequest,
+    ItemSummary, op,
 };
 use dunlin_base::{Answer, Call, Caller, Failure};
 use dunlin_core::engine::Engine;
@@ -28,7 +29,7 @@ macro_rules! handlers {
                 super::inspect($kind, context, call.target).await
             }
 
-            pub async fn put(context: &Services, call: Call<$put>) -> Answer<ChangeResponse> {
+            pub async fn put(context: &Services, call: Call<$put>) -> Answer<ChangeReport> {
                 super::put($kind, context, call.caller, call.target, call.body).await
             }
 
@@ -105,7 +106,7 @@ async fn put(
     caller: Caller,
     item: ItemKey,
     request: ItemRequest,
-) -> Answer<ChangeResponse> {
+) -> Answer<ChangeReport> {
     let mut value = value_of(kind, &item, &request)?;
     if kind == ItemKind::Secret && ProjectFiles::project(&item).is_some() {
         value = stored::with_earlier(context, &caller, &item, value, None).await?;
@@ -128,7 +129,7 @@ async fn put(
             ..new
         },
     };
-    context.change(&caller, command).await
+    context.change_with_notes(&caller, vec![command]).await
 }
 
 /// Says whether a value differs from the secret's. This confirms a guess, so only those who may write the secret ask.

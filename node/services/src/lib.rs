@@ -14,7 +14,6 @@ pub mod replace;
 pub mod resume;
 pub mod rollouts;
 pub mod runs;
-mod scaling;
 pub mod services;
 pub mod snapshot;
 pub mod tags;

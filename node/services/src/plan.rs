@@ -5,20 +5,40 @@ use dunlin_api::{
     PlannedStep, PlannedVolume, Verdict, op,
 };
 use dunlin_base::handle::Unanswered;
+use dunlin_base::handle::risks;
 use dunlin_base::{Answer, Call, Caller, Failure, views};
 use dunlin_core::engine::Engine;
 use dunlin_core::plan::{ServicePlan, SlotPlan, Step, VolumePlan};
 use dunlin_data::operations::backups;
 use dunlin_state::desired::{Command, check_commands};
 use dunlin_state::model::NodeId;
+use dunlin_state::model::ServiceKey;
 
-use crate::{Services, changes, scaling};
+use crate::{Services, changes};
 
 /// Answers like a deploy, but changes nothing.
 pub async fn plan(context: &Services, call: Call<op::Plan>) -> Answer<DeployPlan> {
     let (caller, request) = (call.caller, call.body);
     let commands = changes::commands(&request, &caller)?;
-    plan_of(context, &caller, commands).await
+    ask(context, &caller, commands, &[]).await
+}
+
+/// The plan with all questions and warnings, whatever the caller has accepted.
+pub(crate) async fn ask(
+    context: &Services,
+    caller: &Caller,
+    commands: Vec<Command>,
+    orphans: &[ServiceKey],
+) -> Answer<DeployPlan> {
+    let mut plan = plan_of(context, caller, commands.clone()).await?;
+    let mut caller = caller.clone();
+    caller.consent = Default::default();
+    let (mut found, adoptions) = changes::assess(context, &caller, commands, orphans).await?;
+    let refused = std::mem::take(&mut found.refused);
+    plan.question = (!refused.is_empty()).then(|| risks::refusal(&refused));
+    plan.notes.extend(risks::notes(&found)?);
+    plan.notes.extend(adoptions.iter().map(ToString::to_string));
+    Ok(plan)
 }
 
 /// Predicts the effect of these commands.
@@ -27,8 +47,17 @@ pub(crate) async fn plan_of(
     caller: &Caller,
     commands: Vec<Command>,
 ) -> Result<DeployPlan, Failure> {
-    backups::check_deploy(&context.data, &commands).await?;
-    let question = scaling::shared_data(context, &commands).await?;
+    if backups::check_deploy(&context.data, &commands, &[])
+        .await
+        .is_err()
+    {
+        // An engine may have newer data than the backup.
+        let adoptions =
+            dunlin_data::adoption::plan(context, caller, commands.clone(), &mut Default::default())
+                .await?;
+        backups::check_deploy(&context.data, &commands, &adoptions).await?;
+    }
+
     let notes = context.engine.admit(caller, &commands, true).await?.notes;
     let confined = caller.confined().is_some();
     let services = context
@@ -45,7 +74,7 @@ pub(crate) async fn plan_of(
         .map_err(Unanswered::Rejected)?;
     Ok(DeployPlan {
         services,
-        question,
+        question: None,
         notes,
     })
 }

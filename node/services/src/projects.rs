@@ -4,12 +4,12 @@
 //! three pass through [`settle`]: a deploy is decided on a snapshot of the engine's state ([`decide`]), and its changes
 //! are written only if that snapshot is still current ([`write`]).
 
+pub(crate) mod approvals;
 pub(crate) mod checkout;
 mod decide;
 mod detached;
 pub mod planner;
 mod process;
-pub(crate) mod risks;
 mod sent;
 pub mod stored;
 #[cfg(test)]
@@ -114,6 +114,7 @@ async fn settle(
     terms: &Terms,
     turn: Turn,
 ) -> Answer<Settled<DeployedProject>> {
+    let caller = &caller.accepting(&job.query.accept, job.query.yes);
     let turn = Arc::new(turn);
     let mut attempts = 1;
     loop {
@@ -122,7 +123,7 @@ async fn settle(
             Settled::Unbuilt(orders) => return Ok(Settled::Unbuilt(orders)),
         };
         let written = match job.query.dry_run {
-            true => write::plan(context, caller, decided).await,
+            true => write::plan(context, caller, decided, job.query.remove_orphans).await,
             false => {
                 // Writing continues if the caller disconnects, because services that it has stopped must start again.
                 let (shared, caller, turn) = (context.clone(), caller.clone(), Arc::clone(&turn));

@@ -7,20 +7,20 @@ use dunlin_api::{
     DeployReport, DeployedService, Empty, ErrorBody, ErrorCode, ReplaceRequest, TeardownRequest,
     VolumeInheritance, VolumeTarget, op,
 };
-use dunlin_base::handle::{Admission, Assumed, Unanswered};
+use dunlin_base::handle::{Admission, Assumed, Unanswered, risks};
 use dunlin_base::views::{self, rollouts};
 use dunlin_base::{Answer, Call, Caller, Failure};
 use dunlin_core::engine::Engine;
 use dunlin_data::operations::{backups, volumes};
-use dunlin_deploy::{both_write, not_replaced};
-use dunlin_state::desired::{Command, RemovedService, RolloutChange};
-use dunlin_state::model::{ServiceKey, VolumeId};
+use dunlin_deploy::not_replaced;
+use dunlin_state::desired::{Command, RemovedService, RolloutChange, check_commands};
+use dunlin_state::model::{ServiceKey, VolumeId, both_write};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
 use crate::pending::{Entry, POLL, QUEUE_TIME};
 use crate::teardown::{Stage, Teardown, set_running, stages, still_runs};
-use crate::{Services, changes, plan, scaling, snapshot};
+use crate::{Services, changes, plan, snapshot};
 
 /// How long orphans keep running while the deployed services are not yet up to date.
 const REPLACED_WITHIN: Duration = Duration::from_secs(20);
@@ -72,14 +72,12 @@ pub(crate) async fn write(
         .map(|one| one.service.clone());
     let keys: Vec<ServiceKey> = all.collect();
     let commands = units.concat();
+    let caller = &caller.accepting(&request.deploy.accept, request.deploy.share_data);
     let Admission { caller, notes } = &context.engine.admit(caller, &commands, false).await?;
     let entry = context.pending.take_turn(&keys, &request.stops).await?;
     wait_for_removed_writers(context, request).await?;
 
-    if !request.deploy.share_data {
-        scaling::keep_apart(context, &commands).await?;
-    }
-    backups::check_deploy(&context.data, &commands).await?;
+    let warnings = prepare_data(context, caller, request, &commands).await?;
     let changed = if request.stops.is_empty() && request.copies.is_empty() {
         changes::write(context, caller, units, Assumed::by(&request.deploy)).await?
     } else {
@@ -98,8 +96,50 @@ pub(crate) async fn write(
             .iter()
             .map(copied)
             .chain(notes.clone())
+            .chain(warnings)
             .collect(),
     })
+}
+
+/// Refuses the deploy before any of its steps, or takes its volumes over from engines. Returns notes for the user.
+async fn prepare_data(
+    context: &Services,
+    caller: &Caller,
+    request: &ReplaceRequest,
+    commands: &[Command],
+) -> Answer<Vec<String>> {
+    // An outdated deploy is decided again, and may have other risks then.
+    let assumed = Assumed::by(&request.deploy);
+    if let Some(service) = context
+        .engine
+        .ask(move |engine| assumed.broken_by(engine.desired()))
+        .await?
+    {
+        return Err(Unanswered::Outdated(service).into());
+    }
+    if caller.confined().is_some() {
+        // Its risks could tell about the data of other namespaces.
+        let asked = commands.to_vec();
+        context
+            .engine
+            .ask(move |engine| check_commands(engine.desired(), &asked))
+            .await?
+            .map_err(Unanswered::from)?;
+    }
+    let (found, adoptions) = match request.fresh {
+        true => (
+            changes::risks(context, caller, commands, &request.orphans).await?,
+            Vec::new(),
+        ),
+        false => changes::assess(context, caller, commands.to_vec(), &request.orphans).await?,
+    };
+    let mut notes = risks::notes(&found)?;
+    backups::check_deploy(&context.data, commands, &adoptions).await?;
+    for one in adoptions {
+        dunlin_data::adoption::perform(&context.data, caller, &one).await?;
+        notes.push(one.to_string());
+    }
+    Ok(notes)
 }
 
 /// The deployed services that are to run.

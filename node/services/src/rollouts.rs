@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use dunlin_api::{
-    ChangeResponse, ErrorCode, HistoryEntry as Change, RevisionEntry, RevisionList, RolloutStatus,
+    ChangeReport, ErrorCode, HistoryEntry as Change, RevisionEntry, RevisionList, RolloutStatus,
     RolloutStep, op,
 };
 use dunlin_base::views::rollouts::BY;
@@ -15,8 +15,9 @@ use dunlin_state::model::{Claim, Mode, Phase, ServiceKey, ServiceSpec, Slot, Tri
 
 use crate::Services;
 
-pub async fn steer(context: &Services, call: Call<op::Steer>) -> Answer<ChangeResponse> {
+pub async fn steer(context: &Services, call: Call<op::Steer>) -> Answer<ChangeReport> {
     let (caller, service, request) = (call.caller, call.target, call.body);
+    let (caller, mut commands) = (caller.accepting(&request.accept, false), Vec::new());
     let by = Some(format!("{BY}{}", caller.author()));
     if request.step == RolloutStep::Rollback {
         let is_undone = |engine: &Engine, key: &ServiceKey| {
@@ -45,16 +46,11 @@ pub async fn steer(context: &Services, call: Call<op::Steer>) -> Answer<ChangeRe
             .await?
         {
             let change = RolloutChange::Rollback { reason: by.clone() };
-            context
-                .change(
-                    &caller,
-                    Command::Rollout {
-                        service,
-                        revision: None,
-                        change,
-                    },
-                )
-                .await?;
+            commands.push(Command::Rollout {
+                service,
+                revision: None,
+                change,
+            });
         }
     }
     let command = Command::Rollout {
@@ -67,7 +63,8 @@ pub async fn steer(context: &Services, call: Call<op::Steer>) -> Answer<ChangeRe
             RolloutStep::Rollback => RolloutChange::Rollback { reason: by },
         },
     };
-    context.change(&caller, command).await
+    commands.push(command);
+    context.change_with_notes(&caller, commands).await
 }
 
 pub async fn status(context: &Services, call: Call<op::Rollout>) -> Answer<RolloutStatus> {

@@ -11,7 +11,7 @@ use dunlin_state::desired::Command;
 use dunlin_state::model::ServiceKey;
 
 use crate::changes::{check_count, commands};
-use crate::{Services, replace, scaling};
+use crate::{Services, replace};
 
 pub async fn deploy(context: &Services, call: Call<op::Deploy>) -> Answer<DeployResponse> {
     // One unit, because this route writes all services or none.
@@ -53,10 +53,9 @@ pub async fn scale(context: &Services, call: Call<op::Scale>) -> Answer<ChangeRe
         service,
         replicas: request.replicas,
     };
-    if !request.share_data {
-        scaling::keep_apart(context, std::slice::from_ref(&command)).await?;
-    }
-    context.change(&caller, command).await
+    context
+        .change(&caller.accepting("", request.share_data), command)
+        .await
 }
 
 pub async fn stop(context: &Services, call: Call<op::Stop>) -> Answer<ChangeResponse> {
@@ -70,13 +69,18 @@ pub async fn stop(context: &Services, call: Call<op::Stop>) -> Answer<ChangeResp
 
 pub async fn start(context: &Services, call: Call<op::Start>) -> Answer<ChangeResponse> {
     let (caller, service) = (call.caller, call.target);
-    scaling::check_start(context, &service).await?;
+
     backups::check_start(&context.data, service.clone()).await?;
-    context.pending.supersede(std::slice::from_ref(&service));
     let command = Command::SetRunning {
-        service,
+        service: service.clone(),
         running: true,
     };
+    // A refused start must not end a teardown.
+    context
+        .engine
+        .warnings(&caller, vec![command.clone()])
+        .await?;
+    context.pending.supersede(&[service]);
     context.change(&caller, command).await
 }
 

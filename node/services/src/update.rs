@@ -14,7 +14,7 @@ use dunlin_images::operations::look_up_all;
 use dunlin_state::desired::{Command, RolloutChange, Service};
 use dunlin_state::model::{ImageRef, RuntimeKind, ServiceKey, ServiceSpec};
 
-use crate::{Services, changes, replace, rollouts, scaling};
+use crate::{Services, changes, replace, rollouts};
 
 /// How often the change is derived anew when other deploys come first.
 const ATTEMPTS: usize = 3;
@@ -22,7 +22,6 @@ const ATTEMPTS: usize = 3;
 pub async fn update(context: &Services, call: Call<op::Update>) -> Answer<DeployReport> {
     for service in &call.body.services {
         call.caller.may_write(service.namespace())?;
-        scaling::check_start(context, service).await?;
     }
     for _ in 1..ATTEMPTS {
         match attempt(context, &call.caller, &call.body).await {
@@ -40,6 +39,7 @@ async fn attempt(
 ) -> Answer<DeployReport> {
     let mut deploy = DeployRequest {
         share_data: request.share_data,
+        accept: request.accept.clone(),
         ..DeployRequest::default()
     };
     let (mut notes, mut read) = (Vec::new(), Vec::new());
@@ -47,11 +47,21 @@ async fn attempt(
         let Service {
             revision,
             spec: before,
+            running,
             ..
         } = present(context, key).await?;
         let mut spec = ServiceSpec::clone(&before);
         notes.extend(derive(context, key, &mut spec, &request.change).await?);
         deploy = deploy.replacing(key.clone(), revision, spec);
+        if let Some(last) = deploy.services.last_mut()
+            && !running
+            && !matches!(request.change, ServiceChange::Restart { .. })
+        {
+            last.stopped = true;
+            notes.push(format!(
+                "{key} stays stopped; `dunlin start {key}` starts it"
+            ));
+        }
         read.push((key, before));
     }
     // A registry may have taken seconds, and a revision does not cover policies.
@@ -60,28 +70,47 @@ async fn attempt(
             return Err(Unanswered::Outdated((*key).clone()).into());
         }
     }
+    let report = write(
+        context,
+        caller,
+        deploy,
+        matches!(request.change, ServiceChange::Revision(_)),
+    )
+    .await?;
+    notes.extend(report.notes);
+    Ok(DeployReport { notes, ..report })
+}
+
+/// Writes specifications that were derived from the present ones.
+pub async fn write(
+    context: &Services,
+    caller: &Caller,
+    deploy: DeployRequest,
+    is_rollback: bool,
+) -> Answer<DeployReport> {
     let mut units = changes::units(&deploy, caller)?;
-    if matches!(request.change, ServiceChange::Revision(_)) {
-        // Otherwise a followed tag or a restart would bring the image back.
-        for (unit, (key, before)) in units.iter_mut().zip(read) {
-            unit.extend(
-                ImageRef::new(&before.image)
-                    .digest
-                    .map(|digest| Command::Rollout {
-                        service: key.clone(),
-                        revision: None,
-                        change: RolloutChange::Reject(digest.to_owned()),
-                    }),
-            );
-        }
+    // Otherwise a followed tag or a restart would bring the image back.
+    for (unit, one) in units
+        .iter_mut()
+        .zip(&deploy.services)
+        .filter(|_| is_rollback)
+    {
+        let undone = present(context, &one.service).await?.spec;
+        unit.extend(
+            ImageRef::new(&undone.image)
+                .digest
+                .map(|digest| Command::Rollout {
+                    service: one.service.clone(),
+                    revision: None,
+                    change: RolloutChange::Reject(digest.to_owned()),
+                }),
+        );
     }
     let request = ReplaceRequest {
         deploy,
         ..ReplaceRequest::default()
     };
-    let report = replace::write(context, caller, &request, &units).await?;
-    notes.extend(report.notes);
-    Ok(DeployReport { notes, ..report })
+    replace::write(context, caller, &request, &units).await
 }
 
 async fn present(context: &Services, key: &ServiceKey) -> Answer<Service> {

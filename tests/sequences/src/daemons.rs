@@ -156,7 +156,7 @@ impl Cluster for Lab {
     }
 
     async fn restore(&self, volume: &str) -> Said {
-        self.run(&self.binary, &format!("backup restore --force {volume}"))
+        self.run(&self.binary, &format!("backup restore {volume}"))
             .await
     }
 
@@ -215,11 +215,10 @@ impl Cluster for Lab {
                 .engine(node, "GET", "/containers/json", String::new())
                 .await,
         ) {
-            let Some(service) =
-                text(&listed["Labels"]["io.dunlin.service"]).strip_prefix(&format!("{project}/"))
-            else {
+            let service = text(&listed["Labels"]["io.dunlin.service"]);
+            if listed["Labels"]["io.dunlin.namespace"] != project {
                 continue;
-            };
+            }
             let id = text(&listed["Id"]);
             let found = self
                 .engine(

@@ -57,8 +57,14 @@ pub(crate) async fn deploy(
             cluster.deploy_stack(&file, prune).await
         }
         (Front::Panel, Ok(history)) => {
+            // Docker's client stores no files, so the user enters them all.
+            let edited = if history.versions.is_empty() {
+                &texts[..]
+            } else {
+                &texts[..1]
+            };
             let edit = json!({
-                "project": project, "basis": history.basis, "files": {texts[0].0: texts[0].1},
+                "project": project, "basis": history.basis, "files": Value::from_iter(edited.to_vec()),
                 "remove_orphans": true, "accept": accept.join(","),
             });
             call::<op::EditProject>(cluster, stored::edit, "", edit)

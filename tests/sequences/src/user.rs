@@ -26,6 +26,8 @@ struct User<'a, C> {
     story: &'a mut Vec<String>,
     file: File,
     is_from_swarm: bool,
+    has_left_data: bool,
+    has_pushed: bool,
     seen: Seen,
     /// What the database must read; `None` after the user has accepted other data.
     rows: Option<String>,
@@ -85,6 +87,8 @@ pub(crate) async fn run(
         story,
         file,
         is_from_swarm: false,
+        has_left_data: false,
+        has_pushed: false,
         seen: Seen::default(),
         rows: Some(String::new()),
         saved: None,
@@ -167,8 +171,14 @@ impl<C: Cluster> User<'_, C> {
             {
                 again
             }
+            // It may bring such a second database back.
+            Step::Undo if self.has_left_data => again,
             Step::Deploy(..) | Step::Undo => step,
             _ if self.seen.services.is_empty() => again,
+            // A look at its tag also runs a job, and the replicas of a sequence never end.
+            Step::Service(Act::Push(_) | Act::Poll, APP) if self.file.kind == Kind::Scheduled => {
+                again
+            }
             Step::Restore if self.saved.is_none() => Step::Save,
             _ => step,
         }
@@ -181,7 +191,14 @@ impl<C: Cluster> User<'_, C> {
             ..violation
         };
         let (accepts, repeats) = (self.rng.random(), self.rng.random_bool(0.3));
-        let again = Step::Deploy(Edit::Nothing, steps::front(&mut self.rng, &self.file));
+        let again = match (step, steps::front(&mut self.rng, &self.file)) {
+            // Docker's client is told not to resolve tags, while the other fronts take a pushed image.
+            (Step::Deploy(_, front @ Front::Stack { .. }), _) if self.has_pushed => {
+                Step::Deploy(Edit::Nothing, front)
+            }
+            (Step::Deploy(..), front) => Step::Deploy(Edit::Nothing, front),
+            _ => step,
+        };
         let mut said = self.attempt(step, &[]).await.map_err(named)?;
         let accept = Vec::from_iter(
             ["other-data", "open-route"]
@@ -195,17 +212,7 @@ impl<C: Cluster> User<'_, C> {
             && self.seen.databases().count() == 1;
         if repeats && is_done && accept.is_empty() && step.is_repeatable() && self.is_whole() {
             let before = self.seen.clone();
-            let said = self
-                .attempt(
-                    if matches!(step, Step::Deploy(..)) {
-                        again
-                    } else {
-                        step
-                    },
-                    &[],
-                )
-                .await
-                .map_err(named)?;
+            let said = self.attempt(again, &[]).await.map_err(named)?;
             let changes = before.differences(&self.seen);
             require(
                 "a repeated command changes nothing",
@@ -229,8 +236,9 @@ impl<C: Cluster> User<'_, C> {
         let after = self.rest().await;
         let before = std::mem::replace(&mut self.seen, after);
         if accepted.contains(&"other-data") {
-            self.rows = None;
+            (self.rows, self.has_left_data) = (None, true);
         }
+        self.has_pushed |= matches!(step, Step::Service(Act::Push(_), _));
         Outcome {
             step,
             file: &self.file,

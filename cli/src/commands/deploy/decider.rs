@@ -115,7 +115,9 @@ impl Decider {
         let mut new = deployment.project.items.iter();
         if new.any(|item| items::may_change(item, &self.snapshot)) {
             // Plan first, so that a refused deploy stores no secret or config.
-            self.options.share_data = super::check(&deployment.request, context).await?;
+            let accepted = super::check(&deployment.request, context).await?;
+            (self.options.share_data, self.options.accept) = (accepted.share_data, accepted.risks);
+            deployment.request.accept.clone_from(&self.options.accept);
             deployment.request.share_data = self.options.share_data;
         }
         for folder in &deployment.folders {

@@ -24,10 +24,12 @@ pub(super) fn may_change(item: &ProjectItem, snapshot: &Snapshot) -> bool {
 /// Creates or updates the items. Returns the cluster's content ids of the secrets.
 pub(super) async fn put(
     items: &[ProjectItem],
-    context: &Context,
+    context: &mut Context,
 ) -> Result<BTreeMap<ItemKey, ContentId>, Failure> {
     for item in items {
-        put_one(item, &context.client).await?;
+        for note in put_one(item, &context.client).await? {
+            context.out.note(note)?;
+        }
     }
     let is_ours = |key: &ItemKey| {
         let mut secrets = items.iter().filter(|item| item.kind == ItemKind::Secret);
@@ -75,15 +77,15 @@ fn request(item: &ProjectItem) -> ItemRequest {
     }
 }
 
-async fn put_one(item: &ProjectItem, client: &Client) -> Result<(), ClientError> {
+async fn put_one(item: &ProjectItem, client: &Client) -> Result<Vec<String>, ClientError> {
     let put = client.put_item(item.kind, &item.key, &request(item)).await;
-    put.map(drop)
+    put.map(|report| report.notes)
 }
 
 /// Stores the project's files in the cluster, so that users can open them in the panel.
 pub(super) async fn keep(files: Option<&ProjectItem>, client: &Client) -> Result<(), ClientError> {
     match files {
-        Some(files) => put_one(files, client).await,
+        Some(files) => put_one(files, client).await.map(drop),
         None => Ok(()),
     }
 }

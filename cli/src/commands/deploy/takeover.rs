@@ -20,7 +20,7 @@ use std::io::IsTerminal as _;
 use clap::Args;
 use dunlin_api::{Snapshot, VolumeTarget};
 use dunlin_compose::Project;
-use dunlin_state::model::{ServiceKey, VolumeId};
+use dunlin_state::model::{Risk, RiskKind, ServiceKey, VolumeId};
 
 use crate::context::Context;
 use crate::failure::Failure;
@@ -113,6 +113,24 @@ pub(super) async fn offer(
         });
     }
     Ok(Takeover(Some(found)))
+}
+
+/// The risks that `--fresh` accepts: an empty volume may replace a folder, but not another volume.
+pub(super) async fn leaving_folders(
+    project: &Project,
+    context: &Context,
+) -> Result<String, Failure> {
+    let snapshot = context.client.snapshot(&Default::default()).await?;
+    let known = project
+        .services
+        .iter()
+        .filter_map(|own| snapshot.service(&own.key));
+    let folders = known
+        .flat_map(|known| &known.spec.volumes)
+        .filter(|mount| mount.is_bind());
+    let names = folders
+        .map(|mount| Risk::warning(RiskKind::OtherData, &mount.source, String::new()).name());
+    Ok(names.flat_map(|name| [",".to_owned(), name]).collect())
 }
 
 /// Asks the user; without a terminal the answer is no.

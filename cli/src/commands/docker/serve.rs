@@ -29,10 +29,18 @@ pub enum DockerCommand {
         #[arg(value_name = "SOCKET")]
         socket: PathBuf,
     },
+    /// On a manager of a Swarm, check that one of its stacks could run in this cluster; changes nothing
+    Check {
+        /// The name of the stack
+        stack: String,
+    },
 }
 
 pub async fn run(args: &DockerArgs, context: &mut Context) -> Result<Exit, Failure> {
-    let DockerCommand::Serve { socket } = &args.command;
+    let socket = match &args.command {
+        DockerCommand::Serve { socket } => socket,
+        DockerCommand::Check { stack } => return super::check::run(stack, context).await,
+    };
     tunnel::request(&context.client, "GET", "/_ping").await?;
     let system = |source| Failure::System {
         message: format!("cannot listen on {}", socket.display()),

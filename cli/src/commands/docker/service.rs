@@ -122,7 +122,14 @@ async fn change_image(
 ) -> Result<Exit, Failure> {
     let service = context.service(&args.service).await?;
     let change = ServiceChange::Image(image.to_owned());
-    deploy::update(vec![service], change, args.share.yes, &args.wait, context).await
+    deploy::update(
+        vec![service],
+        change,
+        args.share.accepted(),
+        &args.wait,
+        context,
+    )
+    .await
 }
 
 #[cfg(test)]

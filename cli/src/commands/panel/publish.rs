@@ -2,7 +2,7 @@
 
 use clap::Args;
 use data_encoding::BASE64;
-use dunlin_api::{ChangeResponse, ErrorCode, Exit, ItemRequest, RouteQuery};
+use dunlin_api::{ChangeReport, ErrorCode, Exit, ItemRequest, RouteQuery};
 use dunlin_state::model::{ItemKey, ItemKind, PanelSite, is_host};
 
 use crate::context::Context;
@@ -70,7 +70,7 @@ pub(in crate::commands) async fn read(context: &Context) -> Result<Option<PanelS
     Ok(content.and_then(|content| serde_json::from_slice(&content).ok()))
 }
 
-pub(super) async fn write(site: &PanelSite, context: &Context) -> Result<ChangeResponse, Failure> {
+pub(super) async fn write(site: &PanelSite, context: &Context) -> Result<ChangeReport, Failure> {
     let content = serde_json::to_vec(site).map_err(|error| Failure::usage(error.to_string()))?;
     let request = ItemRequest {
         value: BASE64.encode(&content),

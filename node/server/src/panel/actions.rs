@@ -70,7 +70,10 @@ pub(super) async fn service(
 async fn change(api: &Api, key: &ServiceKey, form: &Pressed) -> Done {
     let path = |template| routes::fill(template, key);
     let steer = async |step| {
-        let request = RolloutRequest { step };
+        let request = RolloutRequest {
+            step,
+            accept: String::new(),
+        };
         let steered: Result<ChangeResponse, _> = api.post(&path(op::Rollout::PATH), &request).await;
         steered.map(drop)
     };
@@ -110,6 +113,7 @@ async fn update(api: &Api, key: &ServiceKey, change: ServiceChange) -> Done {
         services: vec![key.clone()],
         change,
         share_data: false,
+        accept: String::new(),
     };
     let updated: Result<DeployReport, _> = api.post(op::Update::PATH, &request).await;
     updated.map(drop)

@@ -119,6 +119,7 @@ pub(super) async fn deploy(Posted(reader, fields): Posted) -> Answer<Response> {
         Some(("project_name", name)) => screen.fields.set("name", name),
         Some(("namespace", name)) => screen.fields.set("space", name),
         Some(("secrets", verb)) => screen.fields.set("secrets", verb),
+        Some(("accept", risks)) => screen.fields.set(format!("accept:{risks}"), "on"),
         Some(("yes", _)) => screen.fields.set("yes", "on"),
         _ => {}
     }
@@ -152,6 +153,13 @@ async fn send(reader: &Reader, screen: &mut Deploy) -> Result<Plan, ErrorBody> {
         fields.has("yes"),
         edit.dry_run || !fields.has("keep_orphans"),
     );
+    edit.accept = Vec::from_iter(
+        fields
+            .0
+            .keys()
+            .filter_map(|name| name.strip_prefix("accept:")),
+    )
+    .join(",");
     let project = reader.api.submit::<op::EditProject>(&(), &edit).await?;
     let files = match screen.project.as_ref().filter(|_| edit.dry_run) {
         None => Vec::new(),

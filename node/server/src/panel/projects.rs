@@ -221,6 +221,7 @@ async fn perform(
                 .query::<op::RollBackProject>(
                     project,
                     &RollbackQuery {
+                        accept: String::new(),
                         basis: fields.given("subject"),
                     },
                 )
@@ -230,6 +231,7 @@ async fn perform(
         "remove" => return remove(api, project, fields.has("volumes")).await,
         "undo" => {
             let request = UndoRequest {
+                accept: String::new(),
                 name: project.name.clone(),
                 namespace: Some(project.namespace.clone()),
                 copy: None,

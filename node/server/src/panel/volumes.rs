@@ -90,6 +90,7 @@ pub(super) async fn act(
             .submit::<op::Undo>(
                 &(),
                 &UndoRequest {
+                    accept: String::new(),
                     name: id.to_string(),
                     namespace: None,
                     copy,

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dunlin_base::streams::{Admitted, IncomingStream, StreamRequest, admit};
-use dunlin_data::{backup, moves, standby, volume};
+use dunlin_data::{adoption, backup, moves, standby, volume};
 use dunlin_images::{blobs, image, stored};
 use dunlin_ingress::http_proxy;
 use dunlin_runtime::ImagePiles;
@@ -81,6 +81,7 @@ async fn dispatch(subjects: Arc<Subjects>, incoming: IncomingStream, stop: Cance
             };
             volume::serve(data, stream, order, stop).await;
         }
+        StreamRequest::EngineVolumes(names) => adoption::describe(data, stream, &names).await,
         StreamRequest::Backup(request) => {
             backup::serve(data, stream, request, caller, stop).await;
         }

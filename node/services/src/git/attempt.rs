@@ -10,6 +10,7 @@ use dunlin_base::{Answer, Caller, Failure, owner};
 use dunlin_core::engine::Engine;
 use dunlin_core::git::{self, Since};
 use dunlin_outbound::{AddressFilter, Reach};
+use dunlin_state::model::RiskKind;
 use dunlin_state::model::{
     GitCommit, GitPhase, GitQuestion, GitRecord, GitSource, GitState, ItemKind, ProjectKey,
     alert_text,
@@ -21,7 +22,7 @@ use super::{build, poller, refused};
 use crate::Services;
 use crate::projects::checkout::{Checkout, HOST_ACCESS};
 use crate::projects::planner::{Files, Job};
-use crate::projects::{self, Settled, Terms, risks};
+use crate::projects::{self, Settled, Terms, approvals};
 
 struct Attempt<'a> {
     context: &'a Services,
@@ -313,12 +314,16 @@ impl<'a> Attempt<'a> {
 
     async fn settle(&self, checkout: &Checkout, terms: &Terms) -> Answer<Settled<DeployedProject>> {
         let source = self.source;
-        let caller = owner_of(self.context, source)?.named(git::author(&self.head, source));
+        let mut caller = owner_of(self.context, source)?.named(git::author(&self.head, source));
+        caller.consent.is_unattended = true;
+        let approved = QUESTIONS
+            .iter()
+            .filter(|(_, question)| source.approves(&self.head, *question));
         let query = ProjectQuery {
             project_name: Some(source.project.name.clone()),
             namespace: Some(source.project.namespace.clone()),
             remove_orphans: true,
-            yes: source.approves(&self.head, GitQuestion::SharedData),
+            accept: Vec::from_iter(approved.map(|(risk, _)| risk.name())).join(","),
             secrets: source
                 .approves(&self.head, GitQuestion::Secrets)
                 .then_some(ChangedSecrets::Replace),
@@ -332,15 +337,26 @@ impl<'a> Attempt<'a> {
     }
 }
 
+/// The approval that accepts each kind of risk.
+const QUESTIONS: [(RiskKind, GitQuestion); 5] = [
+    (RiskKind::OtherNetwork, GitQuestion::OtherNetwork),
+    (RiskKind::OtherData, GitQuestion::Data),
+    (RiskKind::FewerCopies, GitQuestion::Data),
+    (RiskKind::OpenRoute, GitQuestion::OpenRoute),
+    (RiskKind::SharedData, GitQuestion::SharedData),
+];
+
 fn question_of(error: &ErrorBody) -> Option<GitQuestion> {
-    match error.code {
-        ErrorCode::SharedData => Some(GitQuestion::SharedData),
-        _ => error
+    match error.risks() {
+        Some(risks) => QUESTIONS
+            .iter()
+            .find_map(|(risk, question)| risks.starts_with(risk.name()).then_some(*question)),
+        None => error
             .choices
             .iter()
             .find_map(|choice| match choice.parameter.as_str() {
                 HOST_ACCESS => Some(GitQuestion::HostAccess),
-                risks::QUESTION => serde_json::from_str(&choice.value).ok(),
+                approvals::QUESTION => serde_json::from_str(&choice.value).ok(),
                 "secrets" => Some(GitQuestion::Secrets),
                 _ => None,
             }),

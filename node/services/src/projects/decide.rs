@@ -63,6 +63,7 @@ pub(super) async fn decide(
                     deployment
                         .orphans
                         .retain(|orphan| !services.contains(orphan));
+                    keep_stopped(&mut deployment, &snapshot);
                 }
                 let files = kept(context, caller, &deployment, terms).await?;
                 check(context, &deployment, terms).await?;
@@ -172,5 +173,27 @@ fn decided(
         is_changed,
         deployment,
         files: None,
+    }
+}
+
+/// A rollback starts no service that a user has stopped, only one whose successor it stops.
+fn keep_stopped(deployment: &mut Outcome, snapshot: &Snapshot) {
+    let successors = Vec::from_iter(
+        deployment
+            .request
+            .services
+            .iter()
+            .filter(|one| one.stopped)
+            .filter_map(|one| snapshot.service(&one.service)),
+    );
+    let was_renamed = |known: &dunlin_api::KnownService| {
+        successors
+            .iter()
+            .any(|new| new.running && new.spec.volumes == known.spec.volumes)
+    };
+    for one in &mut deployment.request.services {
+        one.stopped |= snapshot
+            .service(&one.service)
+            .is_some_and(|known| !known.running && !was_renamed(known));
     }
 }

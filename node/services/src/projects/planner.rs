@@ -25,7 +25,7 @@ use serde::{Deserialize, Serialize};
 
 use super::checkout::{BuildOrder, Checkout};
 use super::sent::Sent;
-use super::{detached, risks};
+use super::{approvals, detached};
 
 /// The hidden argument that makes the program a planner.
 pub const SUBCOMMAND: &str = "__plan";
@@ -144,7 +144,7 @@ fn work() -> Result<Message, Failure> {
                 return Ok(Message::Unbuilt(orders));
             }
             let (deployment, snapshot) = plan(&sent)?;
-            risks::check(&checkout, &deployment, &snapshot)?;
+            approvals::check(&checkout, &deployment, &snapshot)?;
             checkout.confine(&deployment.request)?;
             deployment
         }
@@ -170,13 +170,9 @@ fn plan(sent: &Sent) -> Result<(Deployment, Snapshot), Failure> {
     for _ in 0..MAX_ROUNDS {
         let snapshot = ask(&Message::Snapshot(project.namespace.clone()))?;
         match decide(&project, &options, &facts, &snapshot) {
-            Ok(mut deployment) => {
+            Ok(deployment) => {
                 if !seal(&deployment.project.items, &mut facts)? {
                     sent.check_paths(&deployment.request, &snapshot)?;
-                    let risks = risks::for_data(&deployment, &snapshot);
-                    deployment
-                        .notes
-                        .extend(risks.iter().map(|risk| format!("warning: {risk}")));
                     return Ok((deployment, snapshot));
                 }
             }

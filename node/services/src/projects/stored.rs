@@ -243,6 +243,7 @@ fn job(kept: Option<Box<Kept>>, edit: ProjectEdit) -> Job {
         namespace: edit.namespace.clone(),
         remove_orphans: edit.remove_orphans,
         yes: edit.yes,
+        accept: edit.accept.clone(),
         secrets: edit.secrets,
         dry_run: edit.dry_run,
         ..ProjectQuery::default()
@@ -323,6 +324,7 @@ pub async fn roll_back(
 ) -> Answer<DeployReport> {
     let (caller, project) = (call.caller, call.target);
     let stored = Stored::read(context, &project).await?;
+    let caller = caller.accepting(&call.query.accept, false);
     let basis = call.query.basis;
     if basis.is_some_and(|basis| basis != stored.history().basis) {
         return Err(outdated());
@@ -340,50 +342,72 @@ pub async fn roll_back(
         .previous(&stored.marks)
         .ok_or_else(nothing)?;
     let (version, commands) = rollbacks(&stored, previous, &caller);
+    let terms = Terms {
+        restores: Some((version, stored.versions.services(version))),
+        ..stored.terms()
+    };
+    let again = async |kept, dry_run| {
+        let edit = ProjectEdit {
+            project: Some(project.name.clone()),
+            namespace: Some(project.namespace.clone()),
+            remove_orphans: true,
+            dry_run,
+            ..ProjectEdit::default()
+        };
+        deploy(context, &caller, &job(Some(kept), edit), &terms)
+            .await?
+            .deployed()
+    };
+    // A question must come before the first step. Other faults of the files need not keep the services from going back.
+    if let Ok(kept) = stored.files(version)?
+        && let Ok(planned) = again(kept, true).await
+        && let Some(question) = planned.plan.and_then(|plan| plan.question)
+        && !question.is_accepted(&caller.consent)
+    {
+        return Err(Failure(question));
+    }
+    let mut notes = context.engine.warnings(&caller, commands.clone()).await?;
     let changed = !commands.is_empty() && context.engine.propose(&caller, commands).await?;
     let kept = match stored.files(version)? {
         Ok(kept) => kept,
         Err(_) if !changed => return Err(nothing()),
         Err(lack) => {
-            let services = Stored::read(context, &project).await?.services.into_iter();
-            let services = services
-                .map(|(service, now)| DeployedService {
-                    service,
-                    revision: now.revision,
-                })
-                .collect();
+            notes.push(format!("only the services are rolled back: {lack}"));
+            let services = revisions(context, &project).await?;
             return Ok(DeployReport {
                 changed,
                 services,
-                notes: vec![format!("only the services are rolled back: {lack}")],
+                notes,
             });
         }
     };
-    let terms = Terms {
-        restores: Some((version, stored.versions.services(version))),
-        ..stored.terms()
-    };
-    let edit = ProjectEdit {
-        project: Some(project.name),
-        namespace: Some(project.namespace),
-        remove_orphans: true,
-        ..ProjectEdit::default()
-    };
-    let settled = deploy(context, &caller, &job(Some(kept), edit), &terms)
+    let deployed = again(kept, false)
         .await
-        .map_err(|Failure(mut error)| {
-            if changed {
-                error.message = format!(
-                    "the services are rolled back, but not their secrets and settings: {}",
-                    error.message.replace("; nothing was changed", "")
-                );
-            }
-            error
-        });
-    let deployed = settled?.deployed()?;
+        .map_err(|failure| half_done(failure, changed))?;
+    notes.extend(deployed.notes);
     Ok(DeployReport {
         changed: changed || deployed.changed,
         services: deployed.services,
-        notes: Vec::new(),
+        notes,
     })
+}
+
+async fn revisions(context: &Services, project: &ProjectKey) -> Answer<Vec<DeployedService>> {
+    let services = Stored::read(context, project).await?.services.into_iter();
+    Ok(services
+        .map(|(service, now)| DeployedService {
+            service,
+            revision: now.revision,
+        })
+        .collect())
+}
+
+fn half_done(Failure(mut error): Failure, has_rolled_back: bool) -> Failure {
+    if has_rolled_back {
+        error.message = format!(
+            "the services are rolled back, but not their secrets and settings: {}",
+            error.message.replace("; nothing was changed", "")
+        );
+    }
+    Failure(error)
 }

@@ -1,8 +1,7 @@
 //! Turns a project's decided deploy into a replacement, and its result into the answer.
 
 use dunlin_api::{
-    AnswerChoice, DeployReport, DeployedItem, DeployedProject, DeployedService, ErrorCode,
-    PlannedChange, ReplaceRequest,
+    DeployReport, DeployedItem, DeployedProject, DeployedService, PlannedChange, ReplaceRequest,
 };
 use dunlin_base::{Caller, Failure};
 use dunlin_state::desired::{Command, NewItem};
@@ -16,9 +15,15 @@ pub(super) async fn plan(
     context: &Services,
     caller: &Caller,
     decided: Decided,
+    removes: bool,
 ) -> Result<DeployedProject, Failure> {
     let units = units(&decided, caller)?;
-    let plan = plan::plan_of(context, caller, units.concat()).await?;
+    let orphans = if removes {
+        &decided.deployment.orphans[..]
+    } else {
+        &[]
+    };
+    let plan = plan::ask(context, caller, units.concat(), orphans).await?;
     let stops = |service: &ServiceKey| {
         let mut services = decided.deployment.request.services.iter();
         services.any(|one| one.service == *service && one.stopped)
@@ -69,7 +74,7 @@ pub(super) async fn write(
         changed,
         mut services,
         notes,
-    } = written.map_err(offer_sharing)?;
+    } = written?;
     let running = replace::running(&request);
     services.retain(|one| running.contains(&one.service));
     sweep(context, caller, &deployment.outdated).await;
@@ -86,18 +91,6 @@ pub(super) async fn write(
     answer.notes.extend(notes);
     answer.removes_orphans = !request.orphans.is_empty();
     Ok(answer)
-}
-
-/// Adds the choice that the command line offers as a question.
-fn offer_sharing(mut failure: Failure) -> Failure {
-    if failure.0.code == ErrorCode::SharedData {
-        failure.0.choices.push(AnswerChoice {
-            parameter: "yes".to_owned(),
-            value: "true".to_owned(),
-            meaning: "lets the replicas write to the same volume".to_owned(),
-        });
-    }
-    failure
 }
 
 fn answer(decided: Decided, services: Vec<DeployedService>) -> DeployedProject {

@@ -68,8 +68,8 @@ impl Proposals {
             let next = self.queued.pop_front_if(is_due)?;
             if next.basis.holds(desired) {
                 let id = self.new_id();
-                let events = next
-                    .commands
+                let commands = Vec::from(next.commands);
+                let events = commands
                     .iter()
                     .filter_map(|command| event(&next.author, command));
                 // A deploy also starts and scales its services.
@@ -86,7 +86,7 @@ impl Proposals {
                 );
                 return Some(Input::Propose {
                     id,
-                    commands: next.commands,
+                    commands,
                     author: next.author,
                 });
             }
@@ -130,7 +130,7 @@ mod tests {
             project: None,
         });
         proposals.push(Proposal {
-            commands: Vec::new(),
+            commands: Default::default(),
             author: String::new(),
             basis,
             reply: oneshot::channel().0,

@@ -51,7 +51,7 @@ fn has_entries(path: &Path) -> bool {
 
 fn directories(path: &Path) -> impl Iterator<Item = (String, PathBuf)> + use<> {
     let entries = fs::read_dir(path).into_iter().flatten().flatten();
-    let directories = entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
+    let directories = entries.filter(|entry| entry.path().is_dir());
     directories.filter_map(|entry| Some((entry.file_name().into_string().ok()?, entry.path())))
 }
 

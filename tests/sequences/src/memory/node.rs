@@ -14,7 +14,7 @@ use dunlin_base::streams::{IncomingStream, StreamRequest, Streams, admit};
 use dunlin_base::{Context, host};
 use dunlin_core::engine::Engine;
 use dunlin_core::io::{Effect, NodeConfig, Recovered};
-use dunlin_data::{backup, moves, standby, volume};
+use dunlin_data::{adoption, backup, moves, standby, volume};
 use dunlin_docker::Docker;
 use dunlin_gossip::membership::{MemberId, Profile};
 use dunlin_gossip::net::{Net, NetConfig, NodeSeed};
@@ -269,6 +269,7 @@ async fn serve((services, docker): (Services, Docker), incoming: IncomingStream)
             )
             .await
         }
+        StreamRequest::EngineVolumes(names) => adoption::describe(data, stream, &names).await,
         StreamRequest::Backup(request) => {
             backup::serve(data, stream, request, admitted.caller, stop).await
         }

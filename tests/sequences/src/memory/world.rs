@@ -175,7 +175,7 @@ impl State {
                 self.proposals.push(Some(proposal.reply));
                 Input::Propose {
                     id,
-                    commands: proposal.commands,
+                    commands: proposal.commands.into(),
                     author: proposal.author,
                 }
             }

@@ -4,42 +4,13 @@ use dunlin_api::{AnswerChoice, ErrorBody, ErrorCode, Snapshot};
 use dunlin_base::{Answer, Failure};
 use dunlin_core::git::REMOVED;
 use dunlin_deploy::Deployment;
-use dunlin_state::model::{GitQuestion, VolumeMount};
+use dunlin_state::model::GitQuestion;
 use serde_json::json;
 
 use super::checkout::Checkout;
 
 /// The parameter of a choice whose value is a [`GitQuestion`] in JSON.
 pub(crate) const QUESTION: &str = "question";
-
-/// Data that a service would leave behind, and backups that would end.
-pub(super) fn for_data(deployment: &Deployment, snapshot: &Snapshot) -> Vec<String> {
-    let has_data =
-        |mount: &&VolumeMount| !(mount.read_only || mount.allow_empty || mount.is_of_every_host());
-    let mut risks = Vec::new();
-    for new in &deployment.request.services {
-        let Some(known) = snapshot.service(&new.service) else {
-            continue;
-        };
-        for VolumeMount { source, target, .. } in known.spec.volumes.iter().filter(has_data) {
-            let mut mounts = new.spec.volumes.iter();
-            if mounts.clone().any(|mount| mount.source == *source) {
-                if known.spec.policy.backups.contains_key(source)
-                    && !new.spec.policy.backups.contains_key(source)
-                {
-                    risks.push(format!("the scheduled backups of {source} end, since the file has no x-dunlin.backup for it"));
-                }
-            } else if let Some(other) = mounts.find(|mount| mount.target == *target) {
-                risks.push(format!(
-                    "{} gets {} at {target}, and its data stays behind in {source}",
-                    new.service, other.source
-                ));
-            }
-        }
-    }
-    risks.dedup();
-    risks
-}
 
 /// Judges by the snapshot of the deploy itself, since people may act while a commit is built.
 pub(super) fn check(
@@ -73,10 +44,6 @@ pub(super) fn check(
             started
                 .find(|known| !known.running)
                 .map(|known| format!("{} is stopped, and this would start it", known.service)),
-        ),
-        (
-            GitQuestion::Data,
-            Some(for_data(deployment, snapshot).join("; ")).filter(|text| !text.is_empty()),
         ),
     ];
     for (question, text) in questions {
