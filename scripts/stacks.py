@@ -1,0 +1,227 @@
+"""The scenarios of `scripts/sites` in which a stack's data comes from Swarm, and passes through several fronts."""
+
+import os
+import subprocess
+from pathlib import Path
+
+from clustered import IMAGE, form
+from internet import OPTIONS, Host, all_alive, public, require, run, until
+from mixed import former_program
+from swarm import container, docker, front, pair, refused
+
+VOLUME = "shop/shop_data"
+# With `dnsrr`, Swarm needs no IPVS in the kernel.
+STACK = """
+version: "3.8"
+services:
+  db:
+    image: local/tools
+    command: [sleep, "999"]
+    stop_grace_period: 0s
+    volumes: ["data:/data"]
+    secrets: [password]
+    deploy:
+      endpoint_mode: dnsrr
+      placement: {constraints: [node.labels.disk == ssd]}
+  app:
+    image: local/tools
+    command: [sh, -c, 'echo private >/index.html; httpd -f -p 8000']
+    stop_grace_period: 0s
+    networks: [default, proxy]
+    deploy:
+      endpoint_mode: dnsrr
+      labels:
+        traefik.http.routers.app.rule: Host(`shop.test`)
+        traefik.http.services.app.loadbalancer.server.port: "8000"
+volumes: {data: {}}
+secrets: {password: {external: true}}
+networks: {proxy: {external: true}}
+"""
+
+
+def stack_file(text: str = STACK) -> Path:
+    (file := Path(OPTIONS.work, "shop", "compose.yaml")).parent.mkdir(exist_ok=True)
+    file.write_text(text)
+    return file
+
+
+def deploy_words(text: str = STACK) -> str:
+    return f"stack deploy --resolve-image never -c {stack_file(text)} shop"
+
+
+def prepare(socket: str, node: str) -> None:
+    docker(socket, f"node update --label-add disk=ssd {node}")
+    docker(socket, "secret create password -", stdin="sesame")
+    docker(socket, "network create -d overlay proxy")
+
+
+def found_swarm(manager: Host, worker: Host) -> None:
+    manager.docker("swarm", "init", "--advertise-addr", manager.uplink.address)
+    token = docker(manager.engine, "swarm join-token -q worker")
+    worker.docker("swarm", "join", "--token", token, manager.uplink.address)
+    prepare(manager.engine, docker(worker.engine, "info -f {{.Swarm.NodeID}}"))
+
+
+class Rows:
+    """Checks that the database has all earlier rows, and adds one."""
+
+    def __init__(self) -> None:
+        self.written: list[str] = []
+
+    def add(self, socket: str, row: str) -> None:
+        def inside(script: str) -> str:
+            found = docker(socket, "ps -q --filter label=com.docker.swarm.service.name=shop_db")
+            return docker(socket, f"exec {found} sh -c", script)
+
+        until(f"the database runs ({row})", lambda: inside("touch /data/rows; echo up"))
+        read = inside(f"cat /data/rows; echo {row} >>/data/rows").split()
+        require(read == self.written, f"before '{row}' the database reads {read}")
+        self.written.append(row)
+
+
+def remove_stack(socket: str, *hosts: Host) -> None:
+    docker(socket, "stack rm shop")
+    until("its containers have ended", lambda: not any(host.docker("ps", "-aqf", "name=shop") for host in hosts))
+    until("its network is gone", lambda: "shop_default" not in docker(socket, "network ls"))
+
+
+def page(host: Host) -> str:
+    return host.sh("busybox wget -Y off -qO- --header 'Host: shop.test' 127.0.0.1 || true").strip()
+
+
+def add_proxy(one: Host, two: Host) -> None:
+    """A stack's own proxy gets its port, and no other node serves the site past it."""
+    flags = "-d --no-resolve-image --constraint node.hostname==one -p mode=host,published=80,target=80"
+    docker(one, f"service create --name proxy {flags} {IMAGE} sh -c", "echo login >/index.html; httpd -f")
+    until("only the stack's proxy answers", lambda: (page(one), page(two)) == ("login", ""))
+    docker(one, "service rm proxy")
+
+
+def deploy_through_other_fronts(host: Host) -> None:
+    before = [container(host, name) for name in ("shop_db", "shop_app")]
+    folder = stack_file().parent
+    host.ask("deploy", "-f", str(stack_file()))
+    socket = host.api.removeprefix("unix://")
+    post = f"curl -sf --unix-socket {socket} --data-binary @- 'http://dunlin/v1/projects?project_name=shop'"
+    host.sh(f"tar c -C {folder} compose.yaml | {post}")
+    host.sh(f"cd {folder}; git init -q; git add .; git -c user.name=lab -c user.email=lab@lab.test commit -qm stack")
+    host.spawn("git", "git", "daemon", "--export-all", f"--base-path={OPTIONS.work}", str(folder / ".git"))
+    address = f"git://{host.uplink.address}/shop/.git"
+    until("the repository answers", lambda: host.sh(f"git ls-remote {address}"))
+    host.ask("git", "add", "shop", address, "--host-access")
+    host.ask("git", "rm", "shop")
+    docker(host, deploy_words())
+    require([container(host, name) for name in ("shop_db", "shop_app")] == before, "a replica was replaced")
+    require(docker(host, f"exec {before[0]} wget -Y off -qO- tasks.shop_app:8000") == "private", "a name is lost")
+
+
+def swarm_move() -> None:
+    """a stack moves from a real Swarm and back, by the steps of the guide, and keeps its rows"""
+    (one, two), rows = pair(), Rows()
+    found_swarm(one, two)
+    docker(one.engine, deploy_words())
+    rows.add(two.engine, "swarm")
+    for obstacle in "lacks the secret password", "lacks the network proxy", "no node meets its constraints":
+        check = [OPTIONS.binary, "--host", one.api, "docker", "check", "shop"]
+        said = subprocess.run(check, capture_output=True, text=True)
+        require(said.returncode and obstacle in said.stdout, str(said))
+    prepare(front(one), "two")
+    require("shop_data on two" in one.ask("docker", "check", "shop"), "the check does not find the data")
+    refused("still writes", one, deploy_words())
+    docker(one, "stack rm shop")
+    for old, new, at in (one.engine, front(one), front(one)), (front(one), one.engine, two.engine):
+        remove_stack(old, one, two)
+        docker(new, deploy_words())
+        rows.add(at, "in-place")
+    one.ask("rollback", "--detach", "shop")
+    until("the database waits for Swarm's", lambda: "Swarm's container" in one.ask("ps", "--json"))
+    docker(one, "stack rm shop")
+    remove_stack(one.engine, one, two)
+    for host in two, one:
+        host.docker("swarm", "leave", "--force")
+    docker(one, deploy_words())
+    rows.add(front(one), "moved")
+    add_proxy(one, two)
+    deploy_through_other_fronts(one)
+    refused("other-data:shop_data", one, deploy_words(STACK.replace("data:", "rows:")))
+    use_as_any_volume(one, rows)
+
+    remove_stack(front(one), one, two)
+    one.ask("volume", "export", VOLUME, "-o", archive := str(OPTIONS.work / "data.tar"))
+    two.docker("volume", "rm", "shop_data")
+    two.sh(f"docker -H {two.engine} run --rm -i -v shop_data:/data {IMAGE} busybox tar x -C /data <{archive}")
+    found_swarm(one, two)
+    docker(one.engine, deploy_words())
+    rows.add(two.engine, "back")
+    remove_stack(one.engine, one, two)
+    refused("has writes that the cluster's volume", one, deploy_words())
+    one.ask("volume", "rm", VOLUME)
+    docker(one, deploy_words())
+    rows.add(front(one), "again")
+    two.docker("volume", "create", "--label", "com.docker.stack.namespace=new", "new_data")
+    one.ask("deploy", "--fresh", "-p", "new", "-f", str(stack_file()))
+    require(not two.docker("ps", "-qf", "volume=new_data"), "--fresh has taken a volume over")
+    one.ask("down", "shop", "--volumes", "--yes")
+    docker(two, "volume prune -f")
+    two.docker("volume", "rm", "shop_data")
+    one.refuses("deleted", "rollback", "shop")
+    two.power_off()
+    refused("two does not answer", one, deploy_words().removesuffix("shop") + "late")
+
+
+def use_as_any_volume(one: Host, rows: Rows) -> None:
+    one.refuses("destroys databases", "scale", "shop/db=2")
+    one.ask("backup", "target", "add", "store", "node:one")
+    one.ask("backup", "run", "shop")
+    docker(one, "node update --label-add disk=ssd one")
+    docker(one, "service update -d --label-add dunlin.standby.copies=1 shop_db")
+    until("it has a standby copy", lambda: "standbys" in one.ask("volume", "ls", "--json"))
+    rows.add(front(one), "saved")
+    one.ask("volume", "move", VOLUME, "--node", "one")
+    rows.add(front(one), "elsewhere")
+    one.ask("stop", "shop/db")
+    one.ask("backup", "restore", VOLUME)
+    one.ask("start", "shop/db")
+    del rows.written[-2:]
+    rows.add(front(one), "restored")
+
+
+def former_stack() -> None:
+    """an engine's volume that the former release has used becomes an ordinary one, without a restart"""
+    hosts = one, two = [public("one"), public("two")]
+    one.binary = two.binary = former_program()
+    form(hosts, hosts)
+    two.docker("volume", "create", "--label", "com.docker.stack.namespace=shop", "shop_data")
+    prepare(front(one), "two")
+    docker(one, deploy_words())
+    (rows := Rows()).add(front(one), "former")
+    until("the cluster's proxy serves the site", lambda: page(two) == "private")
+    before = container(one, "shop_db")
+    for host in hosts:
+        host.binary = OPTIONS.binary
+        host.restart()
+        all_alive(*hosts)
+        docker(one, deploy_words())
+        rows.add(front(one), host.name)
+    until(
+        "the volume is the cluster's",
+        lambda: "docker-volume." not in one.ask("service", "inspect", "--json", "shop/db"),
+        120,
+    )
+    deploy_through_other_fronts(one)
+    require(container(one, "shop_db") == before, "the database was restarted")
+    require(page(two) == "private", "the site has lost its route")
+    add_proxy(one, two)
+    use_as_any_volume(one, rows)
+
+
+def sequences() -> None:
+    """the sequences of tests/sequences, with real daemons, engines and command lines; DUNLIN_SEEDS=1..9 selects them"""
+    hosts = [public(name) for name in "abc"]
+    form(hosts, hosts)
+    hosts[0].ask("backup", "target", "add", "store", "node:a")
+    lab = ["--lab", str(OPTIONS.work), "--binary", OPTIONS.binary, "--image", IMAGE]
+    for seed in range(*map(int, os.environ.get("DUNLIN_SEEDS", "1..9").split(".."))):
+        done = subprocess.run([Path(OPTIONS.binary).with_name("sequences"), *lab, "--seed", str(seed)])
+        require(done.returncode == 0, f"the sequence {seed} fails")
+        run("docker", "--host", front(hosts[0]), "stack", "rm", f"p{seed}")
