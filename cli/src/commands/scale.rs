@@ -28,12 +28,7 @@ pub struct ScaleArgs {
 pub async fn run(args: &ScaleArgs, context: &mut Context) -> Result<Exit, Failure> {
     let names: Vec<String> = args.services.iter().map(|(name, _)| name.clone()).collect();
     let keys = context.services(&names).await?;
-    // The oldest nodes have no snapshot.
-    let known = context
-        .client
-        .snapshot(&Default::default())
-        .await
-        .unwrap_or_default();
+    let known = context.client.services(&Default::default()).await?;
     let mut targets = Vec::new();
     for (key, (_, replicas)) in keys.iter().zip(&args.services) {
         let scale = async |client: &Client, sharing::Accepted { share_data, .. }| {
@@ -45,7 +40,7 @@ pub async fn run(args: &ScaleArgs, context: &mut Context) -> Result<Exit, Failur
             client.scale_as(key, &request).await
         };
         sharing::send(args.share.accepted(), context, scale).await?;
-        if known.service(key).is_some_and(|known| !known.running) {
+        if known.iter().any(|one| one.service == *key && !one.running) {
             context.out.note(format!(
                 "{key} stays stopped; `dunlin start {key}` starts it"
             ))?;

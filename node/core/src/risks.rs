@@ -31,6 +31,10 @@ pub trait Before {
     fn data(&self) -> Vec<HeldVolume>;
     fn history(&self, service: &ServiceKey) -> Vec<HistoryEntry>;
     fn removed(&self) -> Vec<RemovedService>;
+    /// The commands with what the engine adds when it writes them, such as voters.
+    fn completed(&self, commands: Vec<Command>) -> Vec<Command> {
+        commands
+    }
 }
 
 impl Before for Engine {
@@ -52,6 +56,10 @@ impl Before for Engine {
 
     fn removed(&self) -> Vec<RemovedService> {
         self.removed().services
+    }
+
+    fn completed(&self, commands: Vec<Command>) -> Vec<Command> {
+        self.with_proofs(commands)
     }
 }
 
@@ -122,6 +130,7 @@ pub fn assess(
     if touched.is_empty() {
         return Ok(found);
     }
+    let commands = cluster.completed(commands.to_vec());
     let mut parts = commands.chunks(MAX_COMMANDS);
     let first = preview(before, parts.next().unwrap_or_default())?;
     let after = &parts.try_fold(first, |state, part| preview(&state, part))?;

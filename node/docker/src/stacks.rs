@@ -8,7 +8,7 @@ use dunlin_api::{ItemRequest, StackCheck, op};
 use dunlin_base::handle::Unanswered;
 use dunlin_base::{Answer, Call, Caller, Failure};
 use dunlin_core::data::adoption::may_run;
-use dunlin_core::risks::Assessment;
+use dunlin_core::risks::{Assessment, Before as _};
 use dunlin_state::desired::{Command, NewItem, preview};
 use dunlin_state::model::{DockerRecord, ItemKey, ItemKind, RiskKind};
 use dunlin_swarm::{Change, Cluster, Found, Json, conflict, find_overlay};
@@ -230,13 +230,8 @@ impl Trial<'_> {
 
     async fn service(&mut self, spec: &Value) -> Answer<()> {
         let (context, name) = (&self.front.services, spec["Name"].text());
-        let (change, mut found, mut notes) = (
-            Change::Create {
-                id: dunlin_swarm::id_of(name),
-            },
-            Found::default(),
-            Vec::new(),
-        );
+        let (id, mut found, mut notes) = (dunlin_swarm::id_of(name), Found::default(), Vec::new());
+        let change = Change::Create { id };
         let unknown = self.cluster.plan(&change, spec, &found)?.unknown_volumes;
         volumes::find(
             self.front,
@@ -253,7 +248,10 @@ impl Trial<'_> {
                 spec: Box::new(one.spec.clone()),
                 replicas: one.replicas,
             };
-            self.write(command.clone())?;
+            let asked = vec![command.clone()];
+            for completed in context.engine.ask(|engine| engine.completed(asked)).await? {
+                self.write(completed)?;
+            }
             notes.extend(
                 context
                     .engine

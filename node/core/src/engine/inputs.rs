@@ -301,7 +301,7 @@ impl Engine {
 
     /// Precedes each deploy with a record that the replaced revision has proven itself, if it has. Only claims show
     /// that.
-    fn with_proofs(&self, commands: Vec<Command>) -> Vec<Command> {
+    pub(crate) fn with_proofs(&self, commands: Vec<Command>) -> Vec<Command> {
         let mut all = Vec::with_capacity(commands.len());
         for mut command in commands {
             voters::fill(&mut command, self.cluster(), self.desired());

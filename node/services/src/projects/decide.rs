@@ -63,6 +63,8 @@ pub(super) async fn decide(
                     deployment
                         .orphans
                         .retain(|orphan| !services.contains(orphan));
+                    // The first deploy of these files has shown their notes.
+                    deployment.notes.clear();
                     keep_stopped(&mut deployment, &snapshot);
                 }
                 let files = kept(context, caller, &deployment, terms).await?;

@@ -48,6 +48,8 @@ fn requests() -> Vec<(Value, &'static str, &'static str)> {
         (json!({"has_image": {"image": "i"}}), "node", "node"),
         (json!({"plugin": {"replica": slot, "probe": false}}), "node", "node"),
         (json!("docker"), "node", "node"),
+        (json!({"engine_volumes": ["data"]}), "node", "node"),
+        (act(json!("adopt")), "operator", "operator"),
         (json!({"copy": {"volume": volume, "act": "prepare"}}), "node", "node"),
         (json!({"certificate": {"challenge": "token"}}), "node", "node"),
     ]
