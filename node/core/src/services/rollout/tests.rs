@@ -416,6 +416,22 @@ fn a_crash_during_the_delay_fails_the_update() {
                 .any(|trial| matches!(trial, Trial::Failed(..))))
             .is_some()
     );
+    // This cluster only records proposals, so the test writes the pause.
+    let is_pause = |command: &Command| {
+        matches!(
+            command,
+            Command::Rollout {
+                change: RolloutChange::Pause { .. },
+                ..
+            }
+        )
+    };
+    assert!(
+        cluster
+            .run_until(10_000, |f| f.proposed.iter().any(is_pause))
+            .is_some()
+    );
+    steer(&mut cluster, |rollout| rollout.paused = true);
     cluster.run(60_000);
     assert_eq!(updated(&cluster), first);
 }
