@@ -192,7 +192,8 @@ impl<C: Cluster> User<'_, C> {
         };
         let (accepts, repeats) = (self.rng.random(), self.rng.random_bool(0.3));
         let again = match (step, steps::front(&mut self.rng, &self.file)) {
-            // Docker's client is told not to resolve tags, while the other fronts take a pushed image.
+            // The stack deploy uses `--resolve-image never`, so it keeps the old image after a push.
+            // Another front would deploy the new image, so the repeat must use the same front.
             (Step::Deploy(_, front @ Front::Stack { .. }), _) if self.has_pushed => {
                 Step::Deploy(Edit::Nothing, front)
             }
