@@ -1,7 +1,7 @@
 //! Several replicas on data meant for one.
 
 use super::*;
-use crate::model::{Autoscale, VolumeMount};
+use crate::model::{Aim, Autoscale, Metric, VolumeMount};
 
 fn database() -> ServiceSpec {
     let data = VolumeMount {
@@ -42,6 +42,7 @@ fn a_second_replica_on_the_data_of_the_first_needs_a_word() {
         autoscale: Some(Box::new(Autoscale {
             min: 1,
             max: 5,
+            targets: [(Metric::Connections, Aim::Each(10))].into(),
             ..Autoscale::default()
         })),
         ..database()
