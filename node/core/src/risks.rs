@@ -5,6 +5,7 @@
 mod data;
 mod networks;
 mod routes;
+mod successors;
 #[cfg(test)]
 mod tests;
 mod writers;
@@ -16,8 +17,9 @@ use dunlin_state::desired::{
     Command, Desired, HistoryEntry, MAX_COMMANDS, Rejection, RemovedService, RolloutChange,
     Service, mounted_items, preview,
 };
-use dunlin_state::model::{Consent, HeldVolume, ImageRef, ItemKind, Risk, ServiceKey, ServiceSpec};
+use dunlin_state::model::{Consent, HeldVolume, ItemKind, Risk, ServiceKey, ServiceSpec};
 
+pub use self::successors::{co_writers, contemporaries};
 use crate::engine::Engine;
 
 /// Services that were removed within this many milliseconds of each other ran side by side. A project's services are
@@ -165,7 +167,9 @@ pub fn assess(
             {
                 None
             }
-            None => change.replaced().or_else(|| change.last_removed(&removed)),
+            None => change
+                .replaced()
+                .or_else(|| change.last_removed(cluster, &removed)),
         };
         if let Some(old) = old {
             risks.extend(routes::risks(key, old.1, &new.spec));
@@ -244,12 +248,7 @@ impl<'a> Change<'a> {
 
     /// Whether this may be the same service under another name.
     fn is_like(&self, other @ (_, spec): Named<'_>) -> bool {
-        let new = &self.new.spec;
-        self.is_of_project(other)
-            && spec.job.is_none()
-            && new.job.is_none()
-            && ImageRef::new(&spec.image).name == ImageRef::new(&new.image).name
-            && (&spec.entrypoint, &spec.command) == (&new.entrypoint, &new.command)
+        self.is_of_project(other) && successors::is_same_program(spec, &self.new.spec)
     }
 
     /// How well an earlier service fits as this one's predecessor.
@@ -272,7 +271,11 @@ impl<'a> Change<'a> {
     }
 
     /// The removed service that this new one continues.
-    fn last_removed(&self, removed: &'a [RemovedService]) -> Option<Named<'a>> {
+    fn last_removed(
+        &self,
+        cluster: &impl Before,
+        removed: &'a [RemovedService],
+    ) -> Option<Named<'a>> {
         let fitting = removed.iter().filter(|old| {
             let named = (&old.service, &*old.spec);
             match old.service == *self.key {
@@ -280,10 +283,12 @@ impl<'a> Change<'a> {
                 false => self.is_like(named) && !self.after.services.contains_key(&old.service),
             }
         });
-        let last = fitting.max_by_key(|old| {
-            old.at
-                .saturating_add(TOGETHER_MS * u64::from(old.service == *self.key))
-        })?;
+        let last = contemporaries(cluster, fitting)
+            .into_iter()
+            .max_by_key(|old| {
+                old.at
+                    .saturating_add(TOGETHER_MS * u64::from(old.service == *self.key))
+            })?;
         Some((&last.service, &last.spec))
     }
 }

@@ -89,7 +89,7 @@ pub fn decide(
         choice::choose(&mut project, choice)?;
     }
     let orphans = match &options.kind {
-        Kind::Project => orphans::find(&project, snapshot),
+        Kind::Project => orphans::find(&project, snapshot, options.remove_orphans),
         Kind::Once(_) | Kind::Single => Orphans::default(),
     };
     if let Kind::Once(once) = &options.kind {

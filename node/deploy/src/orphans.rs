@@ -37,7 +37,7 @@ struct Leaving {
 }
 
 /// Finds the services that this project created and its file no longer names.
-pub(crate) fn find(project: &Project, snapshot: &Snapshot) -> Orphans {
+pub(crate) fn find(project: &Project, snapshot: &Snapshot, removes: bool) -> Orphans {
     let services = dunlin_compose::folded(&project.services);
     let named = services.iter().map(|service| &service.key);
     let named: BTreeSet<&ServiceKey> = named.chain(&project.origin.left_out).collect();
@@ -49,8 +49,10 @@ pub(crate) fn find(project: &Project, snapshot: &Snapshot) -> Orphans {
     let mut orphans = Orphans::default();
     for orphan in left {
         let running = |key: &ServiceKey| snapshot.service(key).map(|known| known.running);
-        // Manifests are often applied one by one, so a new workload is no old one under another name.
-        let new = services.iter().filter(|_| !project.origin.is_manifests);
+        // Manifests are often applied one by one, so a new workload replaces only those that the deploy removes.
+        let new = services
+            .iter()
+            .filter(|_| removes || !project.origin.is_manifests);
         let new = new.map(|s| (&s.key, &s.spec, running(&s.key)));
         // The replicas of a stopped service write until they have ended.
         let runs = orphan.running || !orphan.nodes.is_empty();
@@ -177,9 +179,20 @@ impl Orphans {
                 .services
                 .iter()
                 .filter(|other| share(&other.spec, &service.spec));
-            let names =
-                is_successor.then(|| writers.map(|other| other.key.name().to_owned()).collect());
-            service.spec.policy.co_writers = names;
+            let listed = |key| snapshot.service(key)?.spec.policy.co_writers.as_ref();
+            let names = |one, other: &ServiceKey| {
+                listed(one).is_some_and(|all| all.iter().any(|name| name == other.name()))
+            };
+            // Docker's client creates services one by one, so only the later of two names the other.
+            let is_complete = writers
+                .clone()
+                .all(|other| names(&service.key, &other.key) || names(&other.key, &service.key));
+            service.spec.policy.co_writers = match listed(&service.key) {
+                Some(known) if is_complete => Some(known.clone()),
+                _ => {
+                    is_successor.then(|| writers.map(|other| other.key.name().to_owned()).collect())
+                }
+            };
         }
     }
 

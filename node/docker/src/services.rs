@@ -155,7 +155,15 @@ async fn write(
     }
     let writing = async move {
         let _turn = front.writing.lock().await;
-        let plan = front.look(&caller).await?.plan(&change, &sent, &found)?;
+        let mut plan = front.look(&caller).await?.plan(&change, &sent, &found)?;
+        let marked = move |engine: &Engine| {
+            for one in &mut plan.request.services {
+                one.spec.policy.co_writers =
+                    dunlin_core::risks::co_writers(engine, &one.service, &one.spec);
+            }
+            plan
+        };
+        let plan = front.services.engine.ask(marked).await?;
         let is_rollback = matches!(change, Change::Update { rollback: true, .. });
         let deployed = update::write(&front.services, &caller, plan.request, is_rollback).await;
         let deployed = deployed.map_err(|failure| with_way_out(failure, &plan.key, is_rollback))?;

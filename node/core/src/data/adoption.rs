@@ -275,6 +275,7 @@ pub fn choose(
         let message = format!("{service} gets Docker's volume {name} on {}, which the cluster has used before and may be outdated", node_name(engine, *node));
         Risk::warning(RiskKind::OtherData, name, message).needing_consent(format!("run `docker volume rm {name}` against that engine to start empty"))
     }));
+    risks.extend(withheld(wanted, answers).filter(|_| is_confined));
     risks.extend(unanswered(engine, wanted, answers, !all.is_empty()).filter(|_| !exists));
     let adoptions = holders.into_iter().map(|(node, found)| Adoption {
         written: found.written,
@@ -283,6 +284,26 @@ pub fn choose(
         node_name: node_name(engine, node),
     });
     Ok((adoptions.collect(), risks))
+}
+
+/// An external volume belongs to no namespace, so only an admin can give it to one.
+fn withheld(
+    Wanted {
+        volume,
+        service,
+        spec,
+    }: &Wanted,
+    answers: &Answers,
+) -> Option<Risk> {
+    let name = volume.name();
+    let mut found = answers
+        .values()
+        .flatten()
+        .filter_map(|answer| answer.volumes.get(name));
+    (spec.mentions(DockerRecord::STACK_IMAGE) && found.any(|one| one.stack.is_none())).then(|| {
+        let message = format!("{service} gets an empty volume, since only an admin's deploy takes over Docker's volume {name}");
+        Risk::warning(RiskKind::OtherData, name, message).needing_consent("have an admin deploy the stack once")
+    })
 }
 
 /// Devices are often away, so a silent node stops only a stack, or any deploy during a move from Swarm.

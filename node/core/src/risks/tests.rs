@@ -288,3 +288,23 @@ fn a_second_database_server_is_refused_whatever_its_arguments() {
         );
     }
 }
+
+#[test]
+fn a_successor_without_a_file_names_the_writers_that_its_node_knows() {
+    let spec = database("data:/db");
+    let mut cluster = Cluster::with(spec.clone());
+    assert_eq!(co_writers(&cluster, &key("pg"), &spec), None);
+    cluster.removed.push(RemovedService {
+        service: key("old"),
+        at: 1,
+        spec: Arc::new(spec.clone()),
+        replicas: 1,
+        running: true,
+    });
+    assert_eq!(
+        co_writers(&cluster, &key("pg"), &spec).unwrap(),
+        ["db", "pg"]
+    );
+    assert_eq!(co_writers(&cluster, &key("db"), &spec), None);
+    assert_eq!(co_writers(&cluster, &key("pg"), &database("new:/db")), None);
+}

@@ -126,6 +126,16 @@ fn beside_another(cluster: &impl Before, change: &Change<'_>) -> Option<Risk> {
             .take_while(|edit| edit.value.is_some())
             .map(|edit| edit.counter)
     };
+    // An undo brings a service back with its old settings, which its successor may have changed since.
+    let is_twin = |spec: &ServiceSpec| {
+        let is_undo = || {
+            cluster
+                .removed()
+                .iter()
+                .any(|old| old.service == *key && old.spec == new.spec)
+        };
+        spec.environment == new.spec.environment || is_undo()
+    };
     let mut others = change.after.services.iter().filter(|(other, known)| {
         known.running
             && known.spec.job.is_none()
@@ -139,7 +149,7 @@ fn beside_another(cluster: &impl Before, change: &Change<'_>) -> Option<Risk> {
                 format!("'{other}' has continued with the volume of '{key}', and both would write to it"),
                 format!("`dunlin rm {key}` removes the old service; to run it again, deploy a file that names it"),
             ),
-            None if change.is_like((other, &known.spec)) && known.spec.environment == new.spec.environment && new.spec.shared_data().is_some() => (
+            None if change.is_like((other, &known.spec)) && is_twin(&known.spec) && new.spec.shared_data().is_some() => (
                 format!("{key} runs the same program as {other}, and both would write to {source}, which destroys databases"),
                 format!("remove {other} first if the service was renamed; `--accept shared-data` runs both"),
             ),

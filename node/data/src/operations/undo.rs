@@ -8,8 +8,7 @@ use dunlin_base::streams::BackupRequest;
 use dunlin_base::{Answer, Call, Caller, Failure};
 use dunlin_core::data::{history, rollback};
 use dunlin_core::engine::Engine;
-use dunlin_core::risks::TOGETHER_MS as TOGETHER;
-use dunlin_state::desired::Aspect;
+use dunlin_core::risks::{TOGETHER_MS as TOGETHER, contemporaries};
 use dunlin_state::desired::{Command, RemovedItem, RemovedService, mounted_items};
 use dunlin_state::model::{CopyKind, ProjectFiles, ServiceKey, VolumeId};
 use dunlin_state::windows::in_words;
@@ -69,7 +68,10 @@ fn find(engine: &Engine, request: &UndoRequest) -> Result<Found, Failure> {
     let removed = engine.removed();
     let services = match request.copy {
         Some(_) => Vec::new(),
-        None => contemporaries(engine, choose(removed.services, request)?),
+        None => contemporaries(engine, &choose(removed.services, request)?)
+            .into_iter()
+            .cloned()
+            .collect(),
     };
     let desired = engine.desired();
     services
@@ -152,28 +154,6 @@ fn choose(
         .position(|pair| pair[0].at - pair[1].at > TOGETHER);
     parts.truncate(gap.map_or(parts.len(), |at| at + 1));
     Ok(parts)
-}
-
-/// Leaves out services that were gone before another of them was created, such as one under its former name.
-fn contemporaries(engine: &Engine, mut services: Vec<RemovedService>) -> Vec<RemovedService> {
-    let lifetime = |service: &RemovedService| {
-        let mut edits = engine.history(&service.service);
-        edits.retain(|edit| edit.aspect == Aspect::Spec && !edit.lost);
-        edits.sort_by_key(|edit| std::cmp::Reverse(edit.counter));
-        let created = edits
-            .iter()
-            .skip(1)
-            .take_while(|edit| edit.value.is_some())
-            .last();
-        [created, edits.first()].map(|edit| edit.map(|edit| edit.counter))
-    };
-    let newest = services
-        .iter()
-        .map(|service| lifetime(service)[0])
-        .max()
-        .flatten();
-    services.retain(|service| lifetime(service)[1] >= newest);
-    services
 }
 
 /// A workload would bring back the ports and routes that its Service had then.
