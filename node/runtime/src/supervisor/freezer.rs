@@ -5,6 +5,8 @@
 //! closes, which also happens if the daemon is killed. If both are killed, the next daemon thaws the targets in the
 //! record on disk.
 
+mod stuck;
+
 use std::collections::BTreeSet;
 use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
 use std::os::unix::net::UnixStream;
@@ -16,6 +18,7 @@ use rustix::event::{PollFd, PollFlags, Timespec};
 use rustix::process::{Pid, Signal};
 use serde::{Deserialize, Serialize};
 
+use self::stuck::Switch;
 use super::cgroup::CgroupPlan;
 use super::proc;
 use super::record::{ProcessStamp, boot_id, read_json, write_json};
@@ -23,7 +26,7 @@ use super::record::{ProcessStamp, boot_id, read_json, write_json};
 /// The argument that is passed instead of an attempt's directory.
 pub(crate) const FREEZE: &str = "--freeze";
 
-/// How long to retry thawing a container. The engine may be restarting, and only the engine can thaw it.
+/// How long to retry thawing a container. The engine may be restarting.
 const THAW_LIMIT: Duration = Duration::from_secs(300);
 const THAW_AGAIN: Duration = Duration::from_millis(200);
 /// Timeout for a request to the engine.
@@ -85,14 +88,21 @@ pub(super) fn main() -> ExitCode {
     };
     let begun = Instant::now();
     let until = begun + Duration::from_millis(order.limit_ms);
-    let mut touched = Vec::new();
-    let result = freeze_all(&order, until, &mut touched);
+    let (mut touched, mut unanswered) = (Vec::new(), None);
+    let result = freeze_all(&order, until, &mut touched, &mut unanswered);
     if result.is_ok() {
         answer(&Answer::Frozen);
         wait_for_end_of_input(until);
     }
-    for target in &touched {
-        if let Err(error) = target.thaw() {
+    // The engine may yet carry out a pause that has timed out, so its container is thawed again after the answer.
+    let late = unanswered.into_iter().filter_map(|stream| {
+        let _ended = stream
+            .set_read_timeout(Some(THAW_LIMIT))
+            .and_then(|()| receive(&stream));
+        touched.last()
+    });
+    for (target, switch) in touched.iter().chain(late) {
+        if let Err(error) = target.thaw(switch.as_ref()) {
             answer(&Answer::Failed(format!(
                 "{target} is still frozen: {error}"
             )));
@@ -110,20 +120,33 @@ pub(super) fn main() -> ExitCode {
 }
 
 /// Freezes the targets in order. The caller must thaw those in `touched`, even after an error.
-fn freeze_all(order: &Order, until: Instant, touched: &mut Vec<Target>) -> io::Result<()> {
+fn freeze_all(
+    order: &Order,
+    until: Instant,
+    touched: &mut Vec<(Target, Option<Switch>)>,
+    unanswered: &mut Option<UnixStream>,
+) -> io::Result<()> {
     let record = Record {
         boot: boot_id(),
         targets: order.targets.clone(),
     };
     write_json(&order.record, &record)?;
     for target in &order.targets {
-        touched.push(target.clone());
+        let switch = match target {
+            Target::Container { engine, name } => Switch::find(engine, name),
+            Target::Processes { .. } => None,
+        };
+        touched.push((target.clone(), switch));
         match target {
-            Target::Container { engine, name } => match ask(engine, name, "pause")? {
-                Said::Done => {}
-                // A user paused the container, and only that user should unpause it.
-                Said::AsItWas => drop(touched.pop()),
-            },
+            Target::Container { engine, name } => {
+                match receive(unanswered.insert(send(engine, name, "pause")?))
+                    .inspect(|_| *unanswered = None)?
+                {
+                    Said::Done => {}
+                    // A user paused the container, and only that user should unpause it.
+                    Said::AsItWas => drop(touched.pop()),
+                }
+            }
             Target::Processes { supervisor, cgroup } => {
                 freeze_processes(*supervisor, cgroup.as_ref(), until)?;
             }
@@ -162,7 +185,7 @@ pub(crate) fn recover(record: &Path) {
     };
     if left.boot == boot_id() {
         for target in &left.targets {
-            if let Err(error) = target.thaw() {
+            if let Err(error) = target.thaw(None) {
                 tracing::warn!(?target, %error, "a replica may have been left frozen");
             }
         }
@@ -182,16 +205,26 @@ impl std::fmt::Display for Target {
 }
 
 impl Target {
-    fn thaw(&self) -> io::Result<()> {
+    fn thaw(&self, switch: Option<&Switch>) -> io::Result<()> {
         match self {
             Self::Container { engine, name } => {
                 let until = Instant::now() + THAW_LIMIT;
-                loop {
-                    match ask(engine, name, "unpause") {
-                        Err(_) if Instant::now() < until => std::thread::sleep(THAW_AGAIN),
-                        said => return said.map(drop),
+                let mut said = ask(engine, name, "unpause");
+                while let Err(error) = &said
+                    && Instant::now() < until
+                {
+                    let stuck = switch.filter(|_| error.kind() == io::ErrorKind::WouldBlock);
+                    let set = |is_frozen| stuck.iter().for_each(|switch| switch.set(is_frozen));
+                    set(false);
+                    std::thread::sleep(THAW_AGAIN);
+                    // The engine only resumes a container that it finds frozen.
+                    set(true);
+                    said = ask(engine, name, "unpause");
+                    if said.is_ok() {
+                        set(false);
                     }
                 }
+                said.map(drop)
             }
             Self::Processes { supervisor, cgroup } => {
                 if let Some(cgroup) = cgroup {
@@ -214,6 +247,10 @@ pub(super) enum Said {
 
 /// Asks an engine to pause, unpause or kill a container.
 pub(super) fn ask(engine: &Path, name: &str, what: &str) -> io::Result<Said> {
+    receive(&send(engine, name, what)?)
+}
+
+fn send(engine: &Path, name: &str, what: &str) -> io::Result<UnixStream> {
     let mut stream = UnixStream::connect(engine)?;
     stream.set_read_timeout(Some(ENGINE_LIMIT))?;
     stream.set_write_timeout(Some(ENGINE_LIMIT))?;
@@ -221,6 +258,10 @@ pub(super) fn ask(engine: &Path, name: &str, what: &str) -> io::Result<Said> {
         "POST /containers/{name}/{what} HTTP/1.1\r\nHost: engine\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"
     );
     stream.write_all(request.as_bytes())?;
+    Ok(stream)
+}
+
+fn receive(stream: &UnixStream) -> io::Result<Said> {
     let mut answer = BufReader::new(stream.take(MAX_ANSWER));
     let mut first = String::new();
     answer.read_line(&mut first)?;
@@ -361,7 +402,7 @@ mod tests {
             let all = members(supervisor, None);
             assert!(!all.is_empty());
             assert!(all.into_iter().all(proc::stands_still));
-            target.thaw().unwrap();
+            target.thaw(None).unwrap();
         }
         goes_on();
         crate::supervisor::session::kill(supervisor);
