@@ -185,12 +185,12 @@ impl Cluster {
                 version,
                 rollback,
             } => (service, version, *rollback),
-            Change::Create { .. } if let Some(known) = self.respelled(&sent) => {
-                sent["Name"] = known.name.clone().into();
-                let before = self.present_spec(&known, overlays);
-                return Ok((Some(known), before, sent));
-            }
             Change::Create { id } => {
+                if let Some(known) = self.respelled(&sent) {
+                    sent["Name"] = known.name.clone().into();
+                    let before = self.present_spec(&known, overlays);
+                    return Ok((Some(known), before, sent));
+                }
                 crate::json::complete(&mut sent["Name"], format!("service-{id:.8}").into());
                 return Ok((None, Value::Null, sent));
             }

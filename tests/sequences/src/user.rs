@@ -462,8 +462,9 @@ impl<C: Cluster> User<'_, C> {
         match step {
             _ if !is_ok || !self.is_whole() => {}
             Step::Service(Act::RollBack | Act::DockerRollBack, name)
-                if let Some(ran) = earlier.get(name) =>
+                if earlier.contains_key(name) =>
             {
+                let ran = &earlier[name];
                 require(
                     RULE,
                     self.seen.programs(name) == *ran,

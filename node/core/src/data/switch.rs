@@ -88,10 +88,13 @@ fn one(
             Some(begin(Cause::Promote, Some((own, None))))
         }
         // Each node of a global service takes over its own data, and none outranks another.
-        Content::Active(Cause::Adopt, _) if let Some(first) = &active => {
-            if own.is_some() || first.cause != Cause::Adopt {
+        Content::Active(Cause::Adopt, _) if active.is_some() => {
+            let Some(first) = active
+                .as_ref()
+                .filter(|first| own.is_none() && first.cause == Cause::Adopt)
+            else {
                 return Err(VolumeError::Occupied(volume.clone(), node_name(engine, me)));
-            }
+            };
             Some(Lineage::begin(
                 volume,
                 me,

@@ -238,13 +238,16 @@ pub async fn promote(context: &Data, call: Call<op::PromoteVolume>) -> Answer<Vo
         let (volume, target) = (volume.clone(), target.clone());
         let is_last = until <= Instant::now();
         let planned = context.engine.ask(move |engine| {
-            let lost = match promote::lost_primary(engine, &volume, target.force) {
-                Err(VolumeError::PrimarySuspect(..)) if !is_last => return Ok(None),
-                Err(VolumeError::NoData(_)) if let Some(id) = &target.copy => {
+            let lost = match (
+                promote::lost_primary(engine, &volume, target.force),
+                &target.copy,
+            ) {
+                (Err(VolumeError::PrimarySuspect(..)), _) if !is_last => return Ok(None),
+                (Err(VolumeError::NoData(_)), Some(id)) => {
                     let plan = promote::orphan(engine, &volume, id)?;
                     return Ok(Some((place(engine, plan.to, ""), plan, String::new())));
                 }
-                lost => lost?,
+                (lost, _) => lost?,
             };
             let pick = match (&target.copy, named_node(engine, &target)?) {
                 (Some(id), _) => Pick::Id(id),
