@@ -97,6 +97,9 @@ pub struct NodeReport {
     pub floating: Vec<super::FloatingReport>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub upgrade: Option<super::UpgradeReport>,
+    /// Whether the daemon is being stopped on purpose. The node takes no replicas until its next start.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub stopping: bool,
     /// The node's start time, in milliseconds since the Unix epoch by its own clock.
     pub started_at: u64,
 }

@@ -307,6 +307,7 @@ pub(super) fn host_of(report: &NodeReport) -> NodeReport {
         waiting: report.waiting.clone(),
         floating: report.floating.clone(),
         upgrade: report.upgrade.clone(),
+        stopping: report.stopping,
         started_at: report.started_at,
     }
 }

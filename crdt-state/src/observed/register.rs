@@ -426,6 +426,7 @@ fn same_host(a: &NodeReport, b: &NodeReport) -> bool {
         waiting,
         floating,
         upgrade,
+        stopping,
         started_at,
     } = a;
     *name == b.name
@@ -446,6 +447,7 @@ fn same_host(a: &NodeReport, b: &NodeReport) -> bool {
         && *waiting == b.waiting
         && *floating == b.floating
         && *upgrade == b.upgrade
+        && *stopping == b.stopping
         && *closed_ports == b.closed_ports
         && *failed_starts == b.failed_starts
         && *problems == b.problems

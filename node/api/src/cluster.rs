@@ -87,6 +87,16 @@ pub struct DnsStatus {
     pub for_replicas: Option<String>,
 }
 
+/// What a node still waits for before its host can go down.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct HaltProgress {
+    /// The replicas that may still run.
+    pub running: Vec<String>,
+    /// The longest of their grace periods, in milliseconds.
+    pub grace_ms: u64,
+}
+
 /// The desired-state document as this node holds it.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]

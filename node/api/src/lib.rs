@@ -78,9 +78,9 @@ pub use backup::{
     RecoverOrder, Recovered, RestoreOrder, RestoredVolume, VerifyOrder, WithSet,
 };
 pub use cluster::{
-    AuditEntry, AuditList, AvailabilityRequest, Counts, DnsStatus, DocumentStatus, LabelsRequest,
-    Membership, Node, NodeList, NodePath, NodeQuery, NodeState, NodeStatus, PathKind,
-    RedeemRequest, RemovalResponse, RemoveQuery, Ticket, TicketRequest, VersionInfo,
+    AuditEntry, AuditList, AvailabilityRequest, Counts, DnsStatus, DocumentStatus, HaltProgress,
+    LabelsRequest, Membership, Node, NodeList, NodePath, NodeQuery, NodeState, NodeStatus,
+    PathKind, RedeemRequest, RemovalResponse, RemoveQuery, Ticket, TicketRequest, VersionInfo,
 };
 pub use difference::{Difference, differences};
 pub use dunlin_model::{

@@ -69,6 +69,7 @@ pub enum Request {
     Moved(SocketAddr),
     Leave,
     Pause,
+    Halt,
 }
 
 /// What a change assumes about the desired state.
@@ -312,6 +313,11 @@ impl EngineHandle {
     /// Hands over this node's replicas before the daemon stops.
     pub fn pause(&self) -> Result<(), Unanswered> {
         self.send(Request::Pause)
+    }
+
+    /// Stops this node's replicas before the host goes down.
+    pub fn halt(&self) -> Result<(), Unanswered> {
+        self.send(Request::Halt)
     }
 
     pub fn leave(&self) -> Result<(), Unanswered> {

@@ -144,6 +144,8 @@ pub enum Input {
     Removed,
     /// Hand over this node's replicas: its daemon is about to be stopped.
     Pause,
+    /// Stop this node's replicas: its host is about to go down.
+    Halt,
     /// Announce the leave and stop all replicas: the daemon is leaving this cluster permanently.
     Leave,
     /// The runtimes on offer or the disk's health have changed.

@@ -18,6 +18,7 @@ mod outputs;
 pub(crate) mod quorum;
 mod refusals;
 mod replica;
+mod shutdown;
 mod surroundings;
 mod takeovers;
 mod volumes;

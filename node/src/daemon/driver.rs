@@ -366,6 +366,7 @@ impl Driver {
             Request::Moved(address) => self.input(Input::Moved(address)),
             Request::Leave => self.input(Input::Leave),
             Request::Pause => self.input(Input::Pause),
+            Request::Halt => self.input(Input::Halt),
         }
     }
 

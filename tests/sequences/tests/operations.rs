@@ -59,7 +59,7 @@ const EXCUSED: &[(&str, &[Route])] = &[
     (
         "they concern hosts, people or alerts, and no project",
         routes! {
-            Admit Join Leave RemoveNode Role Ticket RevokeTicket Redeem Pause AddAddress RemoveAddress
+            Admit Join Leave RemoveNode Role Ticket RevokeTicket Redeem Pause Halt AddAddress RemoveAddress
             StartUpgrade CancelUpgrade UploadProgram
             AddUser UpdateUser RemoveUser LogOutUser UserTicket CreateToken RemoveToken SilenceAlert
         },

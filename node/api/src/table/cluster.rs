@@ -229,6 +229,12 @@ macro_rules! cluster_rows { ($($before:tt)*) => { $crate::operations! { $($befor
         json() -> ChangeResponse,
         by dunlin_members::pause::pause, client pause;
 
+    /// Stops the node's replicas, dependents first, and starts none until the daemon restarts. Responds immediately;
+    /// repeat it until none is left.
+    Halt: POST "/v1/halt" in "nodes" needs Admin,
+        json() -> HaltProgress,
+        by dunlin_members::pause::halt, client halt;
+
     /// Checks the setup of the contacted node.
     Doctor: GET "/v1/doctor" in "nodes" needs ReadAll,
         json() -> DoctorReport,

@@ -25,6 +25,8 @@ pub(crate) struct ClusterView {
     /// Whether this node is handing over its replicas because its daemon is about to be stopped. That is not written to
     /// desired state, which would need operator rights: other nodes follow its claims, and a restart clears it.
     pub(crate) pausing: bool,
+    /// Whether its host is going down, so that it stops all replicas and starts none.
+    pub(crate) halting: bool,
     /// Whether this node has lost its state and is asking peers for it. It publishes no claims meanwhile, so it takes
     /// no slots.
     pub(crate) recalling: bool,
@@ -44,6 +46,7 @@ impl ClusterView {
             desired_known: false,
             leaving: false,
             pausing: false,
+            halting: false,
             recalling: false,
             address_conflicts: Conflicts::new(),
             host,

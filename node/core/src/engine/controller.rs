@@ -223,6 +223,7 @@ impl Controller {
                 self.review(&service, now, out);
             } else if !self.replicas.pursue_evictions(&self.view, now, out)
                 && !self.replicas.pursue_handovers(&self.view, now, out)
+                && !self.replicas.pursue_shutdown(&self.view, now, out)
                 && !self.dispatcher.dispatch(&self.view, now, out)
             {
                 break;
@@ -561,6 +562,7 @@ fn host(config: &NodeConfig, now: Now) -> NodeReport {
         waiting: Vec::new(),
         floating: Vec::new(),
         upgrade: None,
+        stopping: false,
         nominees: BTreeMap::new(),
         name: config.name.clone(),
         dunlin_version: config.dunlin_version.clone(),

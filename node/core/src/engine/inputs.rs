@@ -68,6 +68,7 @@ impl Engine {
             | Input::Removed
             | Input::Leave
             | Input::Pause
+            | Input::Halt
             | Input::Host { .. }
             | Input::Devices(_)
             | Input::Packets(_)
@@ -120,6 +121,7 @@ impl Engine {
             Input::Handover(change) => self.on_handover(change, out),
             Input::Secret(answer) => self.on_secret(answer, out),
             Input::Pause => self.on_pause(out),
+            Input::Halt => self.on_halt(out),
             Input::Leave | Input::Removed => self.on_leave(out),
             Input::Host {
                 runtimes,
@@ -252,6 +254,11 @@ impl Engine {
 
     fn on_pause(&mut self, out: &mut Vec<Effect>) {
         let requests = self.controller.pause(self.now);
+        self.carry_out(requests, out);
+    }
+
+    fn on_halt(&mut self, out: &mut Vec<Effect>) {
+        let requests = self.controller.halt(self.now);
         self.carry_out(requests, out);
     }
 

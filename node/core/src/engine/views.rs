@@ -255,6 +255,11 @@ impl Engine {
         self.controller.is_pausing()
     }
 
+    /// The replicas that may still run here, with their grace periods in milliseconds.
+    pub fn unstopped(&self) -> Vec<(SlotId, u64)> {
+        self.controller.unstopped()
+    }
+
     pub(crate) fn awaits_quorum(&self, slot: &SlotId) -> bool {
         self.controller.awaits_quorum(slot)
     }

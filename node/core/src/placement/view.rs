@@ -91,7 +91,10 @@ impl NodeView {
             repelled: BTreeMap::new(),
             waiting_files: BTreeMap::new(),
             files: files(&report.volumes),
-            availability: intent.map(|i| i.availability).unwrap_or_default(),
+            availability: match report.stopping && health.holds_claims() {
+                true => Availability::Drained,
+                false => intent.map(|i| i.availability).unwrap_or_default(),
+            },
             maintenance: intent.and_then(|i| i.maintenance),
             runtimes: report.runtimes.clone(),
             disk_ok: report.disk_ok,

@@ -65,7 +65,12 @@ fn of_node(view: &ClusterView, node: NodeId, report: &NodeReport) -> Option<Faul
     let is_worked_on = intent.is_some_and(|i| i.availability == Availability::Drained);
     match view.cluster.health(node) {
         NodeHealth::Gone if !is_worked_on => {
-            let title = format!("node {name}{}", Phrase::NodeLost);
+            let cause = if report.stopping {
+                " since it was shut down"
+            } else {
+                ""
+            };
+            let title = format!("node {name}{}{cause}", Phrase::NodeLost);
             let mut fault = Fault::new(
                 format!("{}/{node}", rule::NODE_LOST),
                 Level::Degraded,

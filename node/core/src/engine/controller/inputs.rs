@@ -345,9 +345,17 @@ impl Controller {
     pub fn pause(&mut self, now: Now) -> Outbox {
         let mut out = self.outbox();
         self.view.pausing = true;
+        self.view.host.stopping = true;
+        self.publish_own(now);
         self.derive_desired(now, &mut out);
         self.settle(now, &mut out);
         out
+    }
+
+    /// Like [`Self::pause`], but the replicas that are still here stop.
+    pub fn halt(&mut self, now: Now) -> Outbox {
+        self.view.halting = true;
+        self.pause(now)
     }
 
     /// Prepares to leave: this node takes no more slots and stops its replicas. Other nodes restart them once they

@@ -232,6 +232,11 @@ impl Controller {
         self.replicas.handovers().any_to(node)
     }
 
+    /// The replicas that may still run here, with their grace periods in milliseconds.
+    pub fn unstopped(&self) -> Vec<(SlotId, u64)> {
+        self.replicas.unstopped()
+    }
+
     /// Whether this node is handing over its replicas because it is being stopped.
     pub fn is_pausing(&self) -> bool {
         self.view.pausing

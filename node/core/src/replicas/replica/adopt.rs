@@ -22,6 +22,17 @@ impl LocalReplica {
             was_stopped,
             outputs,
         } = found;
+        // A program that ends cleanly on a signal has not done its work.
+        let exited = exited.map(|(code, oom)| {
+            (
+                if was_stopped && code == 0 {
+                    128 + 15
+                } else {
+                    code
+                },
+                oom,
+            )
+        });
         // A part of a run must not begin again beyond its retries, so its end counts in any case.
         let was_stopped = was_stopped && RunId::of_service(&self.claim.slot.service).is_none();
         let id = running.id.clone();

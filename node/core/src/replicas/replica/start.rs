@@ -98,6 +98,13 @@ impl LocalReplica {
             self.stage = Stage::Parked;
             return;
         }
+        if around.view.halting {
+            self.wait(
+                super::stop::SHUTS_DOWN,
+                around.now.mono.saturating_add(START_PATIENCE_MS),
+            );
+            return around.report();
+        }
         if let Some(at) = self.head_start(around.now) {
             self.stage = Stage::Waiting { at };
             return;
@@ -116,6 +123,10 @@ impl LocalReplica {
             asked: around.now.mono,
         };
         self.claim.phase = Phase::Starting;
+        // The message says what it has waited for, or else why it has ended, which still matters.
+        if self.failures == 0 && !self.claim.leaving {
+            self.claim.message = None;
+        }
         self.claim.restarts = self.attempt;
         around.save();
         self.order_start(around);

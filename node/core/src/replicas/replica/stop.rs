@@ -28,6 +28,8 @@ const ROUTES_SPREAD_MS: u64 = 500;
 /// that time, so that clients see a clean close and not a reset.
 const CLOSING_MS: u64 = 2_000;
 
+pub(super) const SHUTS_DOWN: &str = "its host shuts down";
+
 impl LocalReplica {
     pub(crate) fn carry_out(&mut self, decision: Decision, around: &mut Surroundings<'_>) -> Next {
         let view = around.view;
@@ -289,6 +291,28 @@ impl LocalReplica {
             signal: spec.and_then(|s| s.stop_signal.clone()),
             grace_ms: spec.map_or(default, |s| s.stop_grace_ms()),
         }
+    }
+
+    pub(crate) fn can_be_stopped(&self) -> bool {
+        self.is_up() || matches!(self.stage, Stage::Starting { .. })
+    }
+
+    pub(crate) fn is_stopping(&self) -> bool {
+        matches!(self.stage, Stage::Stopping { .. })
+    }
+
+    pub(crate) fn shut_down(&mut self, around: &mut Surroundings<'_>) {
+        let then = match self.stage {
+            Stage::Draining {
+                then: Then::Release,
+                ..
+            } => Then::Release,
+            _ => Then::Restart,
+        };
+        self.say(SHUTS_DOWN);
+        let slot = &self.claim.slot;
+        around.event(slot, false, format!("stopping {slot}: {SHUTS_DOWN}"));
+        self.stop(then, around);
     }
 
     pub(crate) fn is_draining(&self) -> bool {

@@ -2,6 +2,8 @@
 
 use super::test_cluster::{TestCluster, node_id, process_spec};
 
+use dunlin_state::model::{Condition, Dependency};
+
 #[test]
 fn a_paused_node_hands_over_without_a_gap_and_works_again_after_its_restart() {
     let mut cluster = TestCluster::new(2);
@@ -26,4 +28,50 @@ fn a_paused_node_hands_over_without_a_gap_and_works_again_after_its_restart() {
     cluster.deploy("more", process_spec(), 2);
     assert!(cluster.run_until(10_000, |f| f.is_exact("more")).is_some());
     assert!(holds(&cluster), "it takes replicas again");
+}
+
+#[test]
+fn a_shutdown_stops_dependents_first_and_all_start_after_the_boot() {
+    let (mut cluster, node) = (TestCluster::new(1), node_id(0));
+    for (name, needs) in [
+        ("db", None),
+        ("api", Some("db")),
+        ("web", Some("api")),
+        ("cache", None),
+    ] {
+        let mut spec = process_spec();
+        spec.depends_on.extend(needs.map(|other| Dependency {
+            service: key(other),
+            condition: Condition::ServiceStarted,
+            required: true,
+        }));
+        cluster.deploy(name, spec, 1);
+    }
+    assert!(
+        cluster
+            .run_until(30_000, |f| f.served().len() == 4)
+            .is_some()
+    );
+    cluster.busy.insert(node, 500);
+    cluster.halt(node);
+    for left in [&["api", "db"][..], &["db"], &[]] {
+        let are_left = |f: &TestCluster| {
+            f.running()
+                .iter()
+                .map(|(_, id)| id.slot.service.name())
+                .eq(left.iter().copied())
+        };
+        assert!(cluster.run_until(5_000, are_left).is_some(), "{left:?}");
+    }
+    cluster.run(100_000);
+    assert_eq!(cluster.controller(0).unstopped(), []);
+    assert_eq!(cluster.started.len(), 4);
+
+    cluster.kill(node);
+    cluster.boot(node);
+    assert!(
+        cluster
+            .run_until(60_000, |f| f.served().len() == 4)
+            .is_some()
+    );
 }

@@ -37,6 +37,13 @@ impl TestCluster {
         self.perform(id, out);
     }
 
+    pub(crate) fn halt(&mut self, id: NodeId) {
+        let now = self.now();
+        let controller = self.nodes.get_mut(&id).and_then(|n| n.controller.as_mut());
+        let out = controller.unwrap().halt(now);
+        self.perform(id, out);
+    }
+
     /// Makes a node's daemon report problems with its host.
     pub(crate) fn report_problems(&mut self, id: NodeId, problems: Vec<Problem>) {
         let now = self.now();
