@@ -8,6 +8,7 @@
 //! 2. chooses free ports, enters the replica's cgroup if permitted, and starts the workload;
 //! 3. writes [`RunRecord`] and reports the result to the daemon on its standard output;
 //! 4. copies the workload's output into a bounded log, and takes orders from the FIFO `control`;
+//!    SIGTERM is an order to stop;
 //! 5. when the workload exits, kills its remaining processes, writes [`ExitRecord`] and exits.
 //!
 //! The supervisor is one thread with one poll loop, without tokio and with bounded memory. It forwards nothing else and
@@ -115,6 +116,10 @@ fn start(paths: &Paths) -> Result<(launch::Launched, File), Refusal> {
         .map_err(|e| Refusal::transient(format!("cannot read {}: {e}", paths.spec().display())))?;
     let launched = launch::launch(paths, &spec)?;
     let written = write_json(&paths.run(), &launched.record);
+    if paths.exit().exists() {
+        launched.abandon();
+        return Err(Refusal::transient("it was cancelled while it started"));
+    }
     if let Err(error) = written {
         // Without the record, no daemon could adopt the workload.
         launched.abandon();

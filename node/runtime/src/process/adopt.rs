@@ -14,8 +14,6 @@ use super::watch::{Watched, conclude};
 use super::{Inner, blocking, directory, take_lock};
 use crate::supervisor::{ExitRecord, LaunchSpec, Paths, RunRecord, boot_id, read_json};
 
-/// How long to wait for a supervisor that was just starting to write its run record.
-const RECORD_TIMEOUT: Duration = Duration::from_secs(2);
 const RECORD_PAUSE: Duration = Duration::from_millis(20);
 
 enum State {
@@ -69,7 +67,9 @@ impl Inner {
         }
         let Some(record) = record(&paths).await else {
             warn!(path = %paths.directory().display(), "a supervisor does not say what it runs");
-            return None;
+            // The record of an end makes it give up, if it ever goes on.
+            blocking(move || conclude(&paths)).await;
+            return Some(ended(KILLED.0, KILLED.1));
         };
         match Watched::adopt(&record) {
             Ok(watched) => {
@@ -165,12 +165,17 @@ async fn record(paths: &Paths) -> Option<RunRecord> {
             if let Ok(record) = record
                 && record.boot == boot_id()
             {
-                return record;
+                return Some(record);
+            }
+            if !super::is_held(paths).unwrap_or(true) {
+                return None;
             }
             tokio::time::sleep(RECORD_PAUSE).await;
         }
     };
-    tokio::time::timeout(RECORD_TIMEOUT, wait).await.ok()
+    tokio::time::timeout(super::spawn::HANDSHAKE_TIMEOUT, wait)
+        .await
+        .ok()?
 }
 
 pub(super) fn has_ended(paths: &Paths) -> bool {

@@ -29,8 +29,8 @@ use crate::supervisor::{
 };
 use crate::{Deadline, Trial};
 
-/// Timeout for a supervisor's handshake.
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Timeout for a supervisor's handshake. A second try on a slow host would be no faster.
+pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(120);
 /// Maximum bytes of a supervisor's answer: enough for a few hundred ports.
 const MAX_HANDSHAKE_BYTES: u64 = 64 * 1024;
 const MAX_COMPLAINT: usize = 300;
@@ -241,6 +241,8 @@ impl Inner {
             networks: networks_of(&workload.id.slot.service, &spec.networks),
             cgroup: cgroups.map(|hierarchy| hierarchy.plan(&leaf, spec.limit)),
             dead_by: None,
+            on_term: signal::parse(spec.stop_signal.as_deref().unwrap_or("SIGTERM"))
+                .map(|signal| (signal.as_raw(), spec.stop_grace_ms())),
             log_file_bytes: LOG_FILE_BYTES,
         })
     }

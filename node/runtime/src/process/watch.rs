@@ -56,15 +56,16 @@ impl Watched {
         ended.unwrap_or(Ending::Lost)
     }
 
-    /// Ends a supervisor that has not started anything, and deletes its directory.
+    /// Ends a supervisor that has reported no start, with all that it may have started, and deletes its directory.
     pub(super) async fn discard(self, paths: Paths) {
+        let supervisor = self
+            .child
+            .as_ref()
+            .and_then(|child| proc::stamp(child.id().cast_signed()));
         let _ = rustix::process::pidfd_send_signal(self.pidfd.get_ref(), Signal::KILL);
         self.gone().await;
         blocking(move || {
-            // The supervisor may have started the workload without reporting it.
-            if let Ok(record) = read_json::<RunRecord>(&paths.run()) {
-                kill_leftovers(&paths, &record);
-            }
+            kill_leftovers(&paths, supervisor);
             directory::delete(paths.directory());
         })
         .await;
@@ -101,9 +102,10 @@ pub(super) fn conclude(paths: &Paths) -> Ending {
             oom: exit.oom,
         };
     }
-    if let Ok(record) = read_json::<RunRecord>(&paths.run()) {
-        kill_leftovers(paths, &record);
-    }
+    let record = read_json::<RunRecord>(&paths.run())
+        .ok()
+        .filter(|record| record.boot == boot_id());
+    kill_leftovers(paths, record.map(|record| record.supervisor));
     let at = SystemTime::now()
         .duration_since(UNIX_EPOCH)
         .map_or(0, |d| u64::try_from(d.as_millis()).unwrap_or(u64::MAX));
@@ -120,10 +122,8 @@ pub(super) fn conclude(paths: &Paths) -> Ending {
 }
 
 /// Kills all processes that an attempt may have left behind without its supervisor.
-fn kill_leftovers(paths: &Paths, record: &RunRecord) {
-    if record.boot == boot_id() {
-        kill_session(record.supervisor);
-    }
+fn kill_leftovers(paths: &Paths, supervisor: Option<ProcessStamp>) {
+    supervisor.into_iter().for_each(kill_session);
     let spec = read_json::<LaunchSpec>(&paths.spec());
     if let Some(cgroup) = spec.ok().and_then(|spec| spec.cgroup) {
         cgroup.kill_all();
@@ -200,5 +200,5 @@ fn force(paths: &Paths) {
     if let Ok(supervisor) = open_same(record.supervisor) {
         let _ = rustix::process::pidfd_send_signal(supervisor, Signal::KILL);
     }
-    kill_leftovers(paths, &record);
+    kill_leftovers(paths, Some(record.supervisor));
 }

@@ -30,6 +30,8 @@ pub(super) struct Launched {
     pub(super) cgroup: Option<CgroupPlan>,
     /// The deadline by which the workload must be dead, unless it is extended.
     pub(super) dead_by: Option<Deadline>,
+    /// Becomes readable at SIGTERM, and says how to stop the workload then.
+    pub(super) on_term: Option<(OwnedFd, (i32, u64))>,
     /// Size in bytes at which the log file is rotated.
     pub(super) log_file_bytes: u64,
     /// Keeps the workload's ports reserved.
@@ -84,7 +86,7 @@ pub(super) fn launch(paths: &Paths, spec: &LaunchSpec) -> Result<Launched, Refus
     }
     let procs = cgroup.as_ref().map(CgroupPlan::open_procs);
     sys::bind_to_parent(&mut command, procs.unwrap_or_default());
-    let running = spawn(command, notes, &ports);
+    let running = without_oom_protection(|| spawn(command, notes, &ports));
     match running {
         Ok((record, leader, leader_fd, out, err)) => Ok(Launched {
             record,
@@ -95,6 +97,9 @@ pub(super) fn launch(paths: &Paths, spec: &LaunchSpec) -> Result<Launched, Refus
             control,
             cgroup,
             dead_by: spec.dead_by,
+            on_term: spec
+                .on_term
+                .and_then(|stop| Some((sys::catch_term()?, stop))),
             log_file_bytes: spec.log_file_bytes,
             _ports: ports,
         }),
@@ -105,6 +110,17 @@ pub(super) fn launch(paths: &Paths, spec: &LaunchSpec) -> Result<Launched, Refus
             Err(cannot_execute(&program, &error))
         }
     }
+}
+
+/// The workload must not inherit the daemon's protection from the OOM killer.
+fn without_oom_protection<T>(spawn: impl FnOnce() -> T) -> T {
+    const SCORE: &str = "/proc/self/oom_score_adj";
+    let own = std::fs::read_to_string(SCORE)
+        .ok()
+        .filter(|own| own.starts_with('-') && std::fs::write(SCORE, "0").is_ok());
+    let spawned = spawn();
+    let _best_effort = own.map(|own| std::fs::write(SCORE, own));
+    spawned
 }
 
 type Spawned = (RunRecord, Pid, OwnedFd, OwnedFd, OwnedFd);

@@ -131,6 +131,9 @@ pub(crate) struct LaunchSpec {
     /// clock.
     #[serde(default)]
     pub(crate) dead_by: Option<Deadline>,
+    /// The signal and the grace period in milliseconds for the workload, when the supervisor itself gets SIGTERM.
+    #[serde(default)]
+    pub(crate) on_term: Option<(i32, u64)>,
     /// Size in bytes at which a log file is rotated. Two files are kept.
     pub(crate) log_file_bytes: u64,
 }

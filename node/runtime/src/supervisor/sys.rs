@@ -1,4 +1,4 @@
-//! The only `unsafe` of the process runtime: three things that neither std nor rustix can promise
+//! The only `unsafe` of the process runtime: things that neither std nor rustix can promise
 //! to be sound in general, and that are sound here for the reasons given.
 #![allow(unsafe_code)]
 
@@ -6,6 +6,7 @@ use std::ffi::CString;
 use std::fs::File;
 use std::io;
 use std::os::fd::AsFd as _;
+use std::os::fd::{FromRawFd as _, OwnedFd};
 use std::os::unix::process::CommandExt as _;
 use std::process::Command;
 
@@ -29,6 +30,20 @@ pub(super) fn close_inherited() {
         // keeps, so no owner of any of these descriptors exists. The directory that was being
         // listed is closed by now; closing its number again fails harmlessly with EBADF.
         let _ = unsafe { rustix::io::try_close(number) };
+    }
+}
+
+/// Makes SIGTERM an event on a file descriptor. Children inherit a blocked signal, so the workload must have started.
+pub(super) fn catch_term() -> Option<OwnedFd> {
+    // SAFETY: zeros are an empty set, the calls only read it, and nothing else owns the new descriptor.
+    unsafe {
+        let mut set: libc::sigset_t = std::mem::zeroed();
+        libc::sigaddset(&raw mut set, libc::SIGTERM);
+        let raw = libc::signalfd(-1, &raw const set, libc::SFD_CLOEXEC);
+        (raw >= 0).then(|| {
+            libc::sigprocmask(libc::SIG_BLOCK, &raw const set, std::ptr::null_mut());
+            OwnedFd::from_raw_fd(raw)
+        })
     }
 }
 

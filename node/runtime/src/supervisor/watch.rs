@@ -45,6 +45,8 @@ pub(super) fn watch(paths: &Paths, launched: Launched) -> ExitRecord {
         log: LogWriter::new(paths.directory(), launched.log_file_bytes),
         deadline: None,
         dead_by: launched.dead_by,
+        on_term: launched.on_term,
+        is_terminated: false,
         status: None,
         buffer: vec![0; READ_BYTES],
     };
@@ -72,6 +74,8 @@ struct Watch {
     deadline: Option<Instant>,
     /// When the workload's lease ends, if it has one.
     dead_by: Option<Deadline>,
+    on_term: Option<(OwnedFd, (i32, u64))>,
+    is_terminated: bool,
     status: Option<WaitStatus>,
     buffer: Vec<u8>,
 }
@@ -81,6 +85,7 @@ struct Ready {
     ended: bool,
     ordered: bool,
     taps: [bool; 2],
+    terminated: bool,
 }
 
 impl Watch {
@@ -94,6 +99,13 @@ impl Watch {
             }
             if ready.ordered {
                 self.obey();
+            }
+            if let Some((_, (signal, grace_ms))) = self.on_term.take_if(|_| ready.terminated) {
+                self.is_terminated = true;
+                self.stop(
+                    Signal::from_named_raw(signal).unwrap_or(Signal::TERM),
+                    Duration::from_millis(grace_ms).min(MAX_GRACE),
+                );
             }
             if ready.ended {
                 return;
@@ -127,6 +139,11 @@ impl Watch {
         for pipe in self.taps.iter().filter_map(|tap| tap.pipe.as_ref()) {
             fds.push(PollFd::new(pipe, PollFlags::IN));
         }
+        fds.extend(
+            self.on_term
+                .iter()
+                .map(|(signals, _)| PollFd::new(signals, PollFlags::IN)),
+        );
         // Round up, so that the deadline has passed when the poll times out.
         let wait = wait + Duration::from_millis(1);
         let timeout = Timespec::try_from(wait).unwrap_or(Timespec {
@@ -142,6 +159,7 @@ impl Watch {
             ended: next(),
             ordered: next(),
             taps: [open[0] && next(), open[1] && next()],
+            terminated: next(),
         }
     }
 
@@ -187,11 +205,15 @@ impl Watch {
                 self.dead_by = Some(dead_by);
             }
             if let Some((signal, grace)) = parse_order(line) {
-                self.signal(signal);
-                let at = Instant::now() + grace;
-                self.deadline = Some(self.deadline.map_or(at, |earlier| earlier.min(at)));
+                self.stop(signal, grace);
             }
         }
+    }
+
+    fn stop(&mut self, signal: Signal, grace: Duration) {
+        self.signal(signal);
+        let at = Instant::now() + grace;
+        self.deadline = Some(self.deadline.map_or(at, |earlier| earlier.min(at)));
     }
 
     /// The leader has not been reaped, so its PID still identifies its process group.
@@ -243,7 +265,11 @@ impl Watch {
             self.taps[index].splitter.finish(now_ms(), &mut records);
             self.log.append(&records);
         }
-        let code = self.status.map_or(UNKNOWN_EXIT, exit_code);
+        let code = match self.status.map_or(UNKNOWN_EXIT, exit_code) {
+            // With code 0 it would count as done, and not start after the boot.
+            0 if self.is_terminated => 128 + Signal::TERM.as_raw(),
+            code => code,
+        };
         let oom = code != 0 && self.cgroup.as_ref().is_some_and(CgroupPlan::oom_killed);
         if let Some(cgroup) = &self.cgroup {
             cgroup.kill_all();
