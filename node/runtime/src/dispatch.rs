@@ -266,7 +266,15 @@ impl Dispatch {
         let known = list.iter().map(|a| a.running.id.clone());
         let known = known.chain(self.entries.keys().cloned()).collect();
         let shared = self.shared.clone();
+        let is_partial = shared
+            .docker
+            .as_ref()
+            .is_some_and(|docker| docker.may_hide_containers());
         let sweep = move || {
+            // The containers of a slow engine still need their secrets. Its answer brings another adoption.
+            if is_partial {
+                return;
+            }
             shared.files.sweep(&living);
             shared.outputs.sweep(&known);
             shared.stops.sweep(&known);

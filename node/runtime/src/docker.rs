@@ -44,6 +44,7 @@ use crate::supervisor::freezer::Target;
 
 mod adopt;
 mod bridges;
+mod certain;
 mod clients;
 mod connect;
 mod copy;
@@ -133,6 +134,7 @@ struct Engine {
     /// Whether containers have no address that this host can reach.
     rootless: bool,
     is_podman: bool,
+    limits_memory: bool,
     /// Whether the engine may be on another host, with a different file system.
     remote: bool,
     /// Its `default-address-pools`.
@@ -276,6 +278,17 @@ impl DockerRuntime {
 
     pub(super) async fn rules(&self) -> RoutingRules {
         self.inner.rules().await
+    }
+
+    /// Whether containers may run that the last adoption could not list.
+    pub(super) fn may_hide_containers(&self) -> bool {
+        self.inner.places.was_used() && !self.inner.waiters.is_listed()
+    }
+
+    pub(super) fn ignores_memory_limits(&self) -> bool {
+        self.inner
+            .client()
+            .is_some_and(|engine| !engine.limits_memory)
     }
 
     pub(super) fn version(&self) -> Option<String> {

@@ -115,6 +115,8 @@ pub struct Offer {
     pub engine: Option<String>,
     /// Warnings for the operator, such as limits that cannot be enforced.
     pub notes: Vec<String>,
+    /// Whether the engine starts containers without their memory limits.
+    pub ignores_memory_limits: bool,
     /// Absent while no engine answers.
     pub packets: Option<Arc<PacketFacts>>,
 }
@@ -432,6 +434,27 @@ impl RuntimesHandle {
         }
     }
 
+    /// Whether a packet from a container is answered at this address, or else by the DNS server. `None` if none can be sent.
+    pub async fn reaches(
+        &self,
+        container: &str,
+        address: Option<std::net::Ipv4Addr>,
+    ) -> Option<bool> {
+        self.shared
+            .docker
+            .as_ref()?
+            .reaches(container, address)
+            .await
+    }
+
+    /// Whether Docker's rules for the way out of containers are gone.
+    pub async fn has_lost_nat(&self) -> bool {
+        match &self.shared.docker {
+            Some(docker) => docker.has_lost_nat().await,
+            None => false,
+        }
+    }
+
     pub fn bridges(&self) -> Option<Arc<dyn dunlin_clients::Bridges>> {
         Some(self.shared.docker.clone()?)
     }
@@ -585,6 +608,15 @@ impl Shared {
         if engine.is_some() {
             offer.runtimes.push("docker".to_owned());
         }
+        offer.ignores_memory_limits = self
+            .docker
+            .as_ref()
+            .is_some_and(|docker| docker.ignores_memory_limits());
+        offer.notes.extend(
+            offer
+                .ignores_memory_limits
+                .then(|| "memory limits of containers are not enforced".to_owned()),
+        );
         offer.engine = engine;
         offer.packets = self
             .docker

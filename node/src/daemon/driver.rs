@@ -483,6 +483,7 @@ impl Driver {
 
     fn host_changed(&mut self) -> Result<(), DriverError> {
         let Offer {
+            ignores_memory_limits: _,
             runtimes,
             engine,
             packets,

@@ -76,7 +76,7 @@ impl Inner {
         let (container, labelled) = (previous.container, previous.labelled);
         // Register the waiter before inspecting, so that no event in between is missed.
         let ended = self.waiters.wait(&container);
-        let found = engine.inspect(&container).await.ok()?;
+        let found = self.inspect_surely(&container).await?;
         let state = found.state.clone().unwrap_or_default();
         let running = self.running_labelled(engine, &labelled, &found).await;
         let adopted = |exited| Adopted {

@@ -79,6 +79,10 @@ impl Places {
         None
     }
 
+    pub(super) fn was_used(&self) -> bool {
+        self.used.get().is_some()
+    }
+
     /// Whether a socket exists at any of the places, so that an engine may be about to answer.
     pub(super) fn may_come(&self) -> bool {
         places(self.named.as_deref()).iter().any(|place| {
@@ -144,6 +148,7 @@ async fn try_connect(place: &str) -> Result<Engine, bollard::errors::Error> {
     let about = client.version().await?;
     let mut components = about.components.iter().flatten();
     Ok(Engine {
+        limits_memory: info.memory_limit != Some(false),
         pools: pools.filter_map(|pool| pool.base?.parse().ok()).collect(),
         client,
         place: place.to_owned(),

@@ -49,6 +49,8 @@ pub(super) fn container(
         labels: Some(owner.labels(workload)),
         exposed_ports: some(&exposed),
         stop_signal: spec.stop_signal.clone(),
+        // For an engine that stops before the daemon does.
+        stop_timeout: i64::try_from(spec.stop_grace_ms().div_ceil(1_000)).ok(),
         healthcheck: Some(super::health::none()),
         host_config: Some(HostConfig {
             dns: resolver.map(|r| vec![r.address.to_string()]),

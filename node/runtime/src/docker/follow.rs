@@ -160,7 +160,7 @@ impl Inner {
                         return "no answer to a ping".to_owned();
                     }
                     until_review -= 1;
-                    if until_review == 0 {
+                    if until_review == 0 || self.lacks_rules().await {
                         until_review = PINGS_PER_REVIEW;
                         if let Err(error) = self.compare(engine).await {
                             return error.to_string();

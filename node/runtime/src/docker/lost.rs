@@ -57,6 +57,15 @@ impl Inner {
         }
     }
 
+    /// Whether any rule of the last sweep is gone. Unlike a sweep, this asks only the kernel.
+    pub(super) async fn lacks_rules(&self) -> bool {
+        let left = self.lost.state().left.clone();
+        !left.is_empty()
+            && rules::installed().await.is_ok_and(|now| {
+                !now.returns.is_superset(&left.returns) || !now.seals.is_superset(&left.seals)
+            })
+    }
+
     /// Records whether rules are missing, just before they are restored.
     pub(super) async fn note_missing(&self, engine: &Engine) {
         let missing = self.missing(engine).await;

@@ -226,6 +226,7 @@ impl Inner {
                 }
                 self.halt(id, Duration::from_millis(spec.stop_grace_ms()))
                     .await;
+                self.stop_surely(&self.owner.name(id), 0).await;
                 return Err(about(&companion.spec, error));
             }
         }
@@ -258,6 +259,10 @@ impl Inner {
             self.halt(&other, Duration::from_millis(spec.stop_grace_ms()))
                 .await;
             self.end_companions(&other).await;
+            for one in self.pods.of(&other).companions.iter().chain([&other]) {
+                self.stop_surely(&self.owner.name(one), spec.stop_grace_ms())
+                    .await;
+            }
         }
     }
 
@@ -489,9 +494,9 @@ impl DockerRuntime {
             // The replica is ending, and reports why.
             None => return Ok(()),
         }
-        let started = engine
-            .client
-            .start_container(&self.inner.owner.name(id), None)
+        let started = self
+            .inner
+            .start_surely(&engine, &self.inner.owner.name(id))
             .await;
         started.map_err(|error| cut(&message(&error)))
     }

@@ -17,20 +17,18 @@ use bollard::models::{
     ContainerInspectResponse, ContainerSummary, ContainerSummaryStateEnum, EndpointSettings,
     NetworkDisconnectRequest,
 };
-use bollard::query_parameters::{RenameContainerOptions, StopContainerOptions};
+use bollard::query_parameters::RenameContainerOptions;
 use dunlin_core::io::{Workload, WorkloadId};
 use dunlin_state::model::{RunId, ServiceSpec, SlotId};
 use tracing::{info, warn};
 
 use super::super::{Live, StartContext, StartError};
 use super::bridges::AttachedBridges;
+use super::certain::holding;
 use super::follow::is_alive;
 use super::naming::Labelled;
 use super::start::{message, refused, status};
 use super::{Engine, Inner, podman, restarted};
-
-/// Maximum grace period in seconds for a stray container. It is shorter than the engine's request timeout.
-const MAX_STRAY_GRACE_S: u64 = 60;
 
 /// An existing container of the slot.
 #[derive(Debug, Clone)]
@@ -152,7 +150,7 @@ impl Inner {
             .iter()
             .filter(|f| f.runs && !is_taken(f))
         {
-            self.end_stray(engine, stray, &workload.spec).await;
+            self.end_stray(stray, &workload.spec).await;
         }
         let Some(previous) = taken else {
             return Ok(None);
@@ -167,12 +165,12 @@ impl Inner {
                 .await
                 .map(Some);
         }
-        let _permit = self.permit(context).await?;
+        let permit = self.permit(context).await?;
         if !self.rename(engine, previous, &workload.id).await? {
             return Ok(None);
         }
         let live = self.start_again(engine, workload, previous, (context, attached));
-        let live = live.await;
+        let live = holding(permit, Box::pin(live)).await;
         if live.is_err() {
             // A failed attempt must leave nothing behind, so the container gets its previous name back.
             let named = self.owner.name(&workload.id);
@@ -195,12 +193,12 @@ impl Inner {
         if !wanted.has_addresses_of(&previous.bridges) {
             self.enter_anew(engine, previous, wanted).await?;
         }
-        if let Err(error) = engine.client.start_container(container, None).await {
+        if let Err(error) = self.start_surely(engine, container).await {
             let Some(attached) = attached.filter(|_| lacks_network(&error)) else {
                 return Err(refused("start", &error));
             };
             self.enter_anew(engine, previous, attached).await?;
-            let started = engine.client.start_container(container, None);
+            let started = self.start_surely(engine, container);
             started.await.map_err(|error| refused("start", &error))?;
         }
         let ready = self.post_start(engine, container, &workload.spec, context);
@@ -209,7 +207,7 @@ impl Inner {
             Err(error) => Err(error),
         };
         if live.is_err() {
-            self.end_stray(engine, previous, &workload.spec).await;
+            self.end_stray(previous, &workload.spec).await;
         }
         live
     }
@@ -307,20 +305,11 @@ impl Inner {
     }
 
     /// Stops a container that is running in the slot of an attempt that is about to start. Its files are kept.
-    async fn end_stray(&self, engine: &Engine, stray: &PreviousContainer, spec: &ServiceSpec) {
+    async fn end_stray(&self, stray: &PreviousContainer, spec: &ServiceSpec) {
         let slot = &stray.labelled.id.slot;
         warn!(%slot, "stopping an unmanaged container of another specification");
-        let grace = spec.stop_grace_ms().div_ceil(1_000).min(MAX_STRAY_GRACE_S);
-        let options = StopContainerOptions {
-            t: i32::try_from(grace).ok(),
-            ..StopContainerOptions::default()
-        };
-        let stopped = engine
-            .client
-            .stop_container(&stray.container, Some(options));
-        if let Err(error) = stopped.await {
-            warn!(%slot, %error, "it cannot be stopped");
-        }
+        self.stop_surely(&stray.container, spec.stop_grace_ms())
+            .await;
     }
 
     pub(super) async fn watch(

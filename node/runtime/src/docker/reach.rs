@@ -15,6 +15,7 @@ use std::fs::File;
 use std::io;
 use std::net::{IpAddr, SocketAddr, TcpStream};
 use std::os::fd::AsFd as _;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -30,6 +31,8 @@ use super::{Engine, Inner, iptables};
 const PATIENCE: Duration = Duration::from_millis(2_500);
 
 const DNS: u16 = 53;
+/// No program is expected to listen on it. The refusal proves the path just as well.
+const DISCARD: u16 = 9;
 
 /// How long a successful check stays valid.
 const LASTS: Duration = Duration::from_secs(60);
@@ -49,6 +52,10 @@ const WIDE: &str = "dunlin: to all programs of this host";
 #[derive(Debug, Default)]
 pub(super) struct Reach {
     reached: Mutex<Option<Instant>>,
+    /// Some engines are set to make no NAT rules.
+    had_nat: AtomicBool,
+    /// Two repairs at once would add each rule twice.
+    repairing: tokio::sync::Mutex<()>,
 }
 
 impl Reach {
@@ -69,6 +76,7 @@ impl Inner {
         let Some(range) = self.clients.range().filter(|_| !engine.remote) else {
             return;
         };
+        let _turn = self.reach.repairing.lock().await;
         let rules = iptables::run(&["-S", "INPUT"]).await;
         let Some(mut rules) = rules.filter(|rules| is_strict(rules)) else {
             return;
@@ -97,6 +105,36 @@ impl Inner {
         }
     }
 
+    async fn call_names(
+        &self,
+        engine: &Engine,
+        (pid, own): (i64, IpAddr),
+        server: IpAddr,
+    ) -> io::Result<()> {
+        let server = SocketAddr::new(server, DNS);
+        let tried = connect_inside(pid, own, server).await;
+        if !is_blocked(&tried) {
+            return tried;
+        }
+        // The firewall may have been restarted since the rules were added.
+        self.open_firewall(engine).await;
+        connect_inside(pid, own, server).await
+    }
+
+    async fn has_lost_nat(&self) -> bool {
+        if self
+            .client()
+            .is_none_or(|engine| engine.remote || engine.rootless || engine.is_podman)
+        {
+            return false;
+        }
+        let Some(rules) = iptables::run(&["-t", "nat", "-S"]).await else {
+            return false;
+        };
+        let has_nat = rules.lines().any(|line| line == "-N DOCKER");
+        self.reach.had_nat.fetch_or(has_nat, Ordering::Relaxed) && !has_nat
+    }
+
     pub(super) async fn check_reach(
         &self,
         engine: &Engine,
@@ -118,14 +156,10 @@ impl Inner {
         if self.reach.is_certain() {
             return Ok(());
         }
-        let server = SocketAddr::new(resolver.address, DNS);
-        let mut tried = connect_inside(pid, own, server).await;
-        if is_dropped(&tried) {
-            // The firewall may have been restarted since the rules were added.
-            self.open_firewall(engine).await;
-            tried = connect_inside(pid, own, server).await;
+        if !self.reach.had_nat.load(Ordering::Relaxed) {
+            self.has_lost_nat().await;
         }
-        match tried {
+        match self.call_names(engine, (pid, own), resolver.address).await {
             Ok(()) => self.reach.note(),
             failed if is_dropped(&failed) => {
                 return Err(StartError::permanent(unreachable(
@@ -138,6 +172,48 @@ impl Inner {
         }
         Ok(())
     }
+}
+
+impl super::DockerRuntime {
+    pub(crate) async fn has_lost_nat(&self) -> bool {
+        self.inner.has_lost_nat().await
+    }
+
+    pub(crate) async fn reaches(
+        &self,
+        container: &str,
+        address: Option<std::net::Ipv4Addr>,
+    ) -> Option<bool> {
+        let engine = self
+            .inner
+            .client()
+            .filter(|engine| !engine.remote && !engine.rootless)?;
+        let found = tokio::time::timeout(PATIENCE, engine.inspect(container))
+            .await
+            .ok()?
+            .ok()?;
+        let (pid, own) = (found.state.as_ref()?.pid?, super::start::address(&found)?);
+        let tried = match address {
+            Some(address) => match connect_inside(pid, own, (address, DISCARD).into()).await {
+                Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => Ok(()),
+                tried => tried,
+            },
+            None => {
+                self.inner
+                    .call_names(&engine, (pid, own), self.inner.resolver.as_ref()?.address)
+                    .await
+            }
+        };
+        (tried.is_ok() || is_blocked(&tried)).then_some(tried.is_ok())
+    }
+}
+
+fn is_blocked(tried: &io::Result<()>) -> bool {
+    use io::ErrorKind::{ConnectionRefused, HostUnreachable, NetworkUnreachable, TimedOut};
+    matches!(
+        tried.as_ref().map_err(io::Error::kind),
+        Err(TimedOut | ConnectionRefused | HostUnreachable | NetworkUnreachable)
+    )
 }
 
 /// Whether the attempt timed out: a firewall probably dropped it.

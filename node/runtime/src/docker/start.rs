@@ -13,6 +13,7 @@ use tracing::warn;
 
 use super::super::{Live, StartContext, StartError};
 use super::bridges::AttachedBridges;
+use super::certain::holding;
 use super::images::Image;
 use super::join::Joined;
 use super::naming::{Labelled, setting_label};
@@ -80,6 +81,7 @@ impl Inner {
         let live = self.run(&engine, &container, workload, (&context, attached));
         let live = live.await;
         if live.is_err() {
+            self.stop_surely(&container, 0).await;
             self.discard(&engine, &container).await;
         }
         live
@@ -134,9 +136,9 @@ impl Inner {
         if let Some(attached) = attached {
             self.enter(engine, container, attached).await?;
         }
-        let started = engine.client.start_container(container, None).await;
+        let started = holding(permit, self.start_surely(engine, container)).await;
         started.map_err(|error| refused("start", &error))?;
-        drop(permit);
+
         self.post_start(engine, container, &workload.spec, context)
             .await?;
         self.watch(engine, workload, container).await

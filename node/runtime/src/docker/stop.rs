@@ -31,7 +31,7 @@ impl Inner {
             return;
         };
         let name = self.owner.name(id);
-        let found = engine.inspect(&name).await.unwrap_or_default();
+        let found = self.inspect_surely(&name).await.unwrap_or_default();
         if let Some(container) = &found.id {
             self.waiters.note_stopping(container);
         }
@@ -40,8 +40,13 @@ impl Inner {
         let signal = signal.or(usual.filter(|signal| !signal.is_empty()));
         let grace = Duration::from_millis(grace_ms);
         let left = self.pre_stop(&engine, &name, &labels, grace).await;
-        self.kill(&name, signal.as_deref().unwrap_or("SIGTERM"))
-            .await;
+        // The grace period begins when the engine has sent the signal.
+        while !self
+            .kill(&name, signal.as_deref().unwrap_or("SIGTERM"))
+            .await
+        {
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
         tokio::time::sleep(left).await;
         loop {
             self.kill(&name, "SIGKILL").await;
@@ -54,21 +59,23 @@ impl Inner {
         self.kill(&self.owner.name(id), signal).await;
     }
 
-    async fn kill(&self, name: &str, signal: &str) {
+    /// Returns whether the engine has answered.
+    async fn kill(&self, name: &str, signal: &str) -> bool {
         let Some(engine) = self.client() else {
-            return;
+            return false;
         };
         let options = KillContainerOptions {
             signal: signal.to_owned(),
         };
         let Err(error) = engine.client.kill_container(name, Some(options)).await else {
-            return;
+            return true;
         };
         match status(&error) {
             // The container is missing or not running. Its exit is already known, or this review reports it.
             Some(404 | 409 | 500) => self.review_named(&engine, name).await,
             _ => warn!(name, %error, "cannot signal a container"),
         }
+        status(&error).is_some()
     }
 
     async fn review_named(&self, engine: &super::Engine, name: &str) {

@@ -63,6 +63,10 @@ pub(super) async fn attach(segment: &Segment, bridge: &str) -> io::Result<()> {
     if tap
         .attributes
         .contains(&LinkAttribute::Controller(bridge.header.index))
+        && tap
+            .header
+            .flags
+            .contains(rtnetlink::packet_route::link::LinkFlags::Up)
     {
         return Ok(());
     }

@@ -164,6 +164,12 @@ impl Waiters {
         state.is_owed = !adopted;
     }
 
+    /// Whether the last adoption has listed the containers.
+    pub(super) fn is_listed(&self) -> bool {
+        let state = self.state();
+        state.adopted && !state.is_owed
+    }
+
     /// Returns whether adoption is still pending, and clears the flag.
     pub(super) fn take_owed(&self) -> bool {
         std::mem::take(&mut self.state().is_owed)

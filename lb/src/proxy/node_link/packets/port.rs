@@ -23,6 +23,8 @@ use super::{Outbox, ip, lock};
 /// The bridge is made just before its first container, whose first packet should pass.
 const ATTACH_SOON: Duration = Duration::from_millis(20);
 const ATTACH_LATEST: Duration = Duration::from_secs(5);
+/// A network manager may take the device down, or out of its bridge.
+const RECHECK: Duration = Duration::from_secs(10);
 /// Bytes after which the connection gets its turn to send them.
 const BURST: usize = 32 << 10;
 
@@ -147,7 +149,7 @@ impl Port {
                     }
                     known.clone_from(&local);
                     pause = ATTACH_SOON;
-                    Duration::MAX
+                    RECHECK
                 }
                 Err(error) => {
                     if error.kind() != io::ErrorKind::NotFound && pause == ATTACH_LATEST {

@@ -21,6 +21,7 @@ async fn a_process_that_is_not_of_the_container_is_spared() {
     let server = tokio::spawn(async move { axum::serve(listener, router).await });
     let place = socket.display().to_string();
     let engine = Engine {
+        limits_memory: true,
         pools: Vec::new(),
         client: Docker::connect_with_socket(&place, 60, API_DEFAULT_VERSION).unwrap(),
         place,
