@@ -27,6 +27,7 @@ use std::time::{Duration, Instant};
 
 use dunlin_base::events::record_event;
 use dunlin_base::host;
+use dunlin_base::host::data_disk::{self, DiskError};
 use dunlin_base::identity::{Identity, IdentityError};
 use dunlin_core::hosts::lan::Consent;
 use dunlin_core::io::Effect;
@@ -74,6 +75,8 @@ const SHUTDOWN: Duration = Duration::from_secs(5);
 pub enum UpError {
     #[error(transparent)]
     Identity(#[from] IdentityError),
+    #[error(transparent)]
+    Disk(#[from] DiskError),
     #[error("the cluster does not let this host in: {0}")]
     NotLetIn(String),
     #[error("cannot read the ticket from {path}: {source}")]
@@ -150,6 +153,7 @@ pub enum UpError {
 /// Runs a node until SIGTERM or SIGINT, or until it has left its cluster. Workloads keep running and are adopted at the
 /// next start, except after leaving.
 pub async fn run(mut config: UpConfig) -> Result<End, UpError> {
+    data_disk::check(&config.data_dir)?;
     let inherited = clones::separate(&config.data_dir)?.filter(|_| config.consent == Consent::None);
     let data_dir = config.data_dir.clone();
     let ticket = rejoin::prepare(&data_dir)?;
@@ -158,6 +162,7 @@ pub async fn run(mut config: UpConfig) -> Result<End, UpError> {
     let ended = live(config, on_trial).await;
     let is_planned = rejoin::is_planned(&data_dir);
     match ended {
+        Err(error @ UpError::Disk(_)) => Err(error),
         Ok(End::Left) if is_planned => Ok(End::Restart),
         Err(error) if on_trial && is_planned => {
             rejoin::go_back(&data_dir, &error)?;
@@ -181,9 +186,11 @@ pub enum End {
 async fn live(config: UpConfig, on_trial: bool) -> Result<End, UpError> {
     let started = Instant::now();
     host::raise_descriptors();
+    host::protect_from_oom();
     let mut terminate = signal(SignalKind::terminate()).map_err(UpError::Signals)?;
     let mut interrupt = signal(SignalKind::interrupt()).map_err(UpError::Signals)?;
     let data_dir = config.data_dir.clone();
+    let disk_replaced = data_disk::replaced(data_dir.clone());
     let parts = setup::build(config, started).await?;
     let refusal = parts.refusal.clone();
     let belonging = parts.writer.belonging.clone();
@@ -199,6 +206,9 @@ async fn live(config: UpConfig, on_trial: bool) -> Result<End, UpError> {
         () = upgrading.cancelled() => Ok((End::Upgrade, "upgrading; workloads go on running")),
         reason = refused(refusal) => Err(UpError::NotLetIn(reason)),
         reason = rejoin::in_vain(on_trial, data_dir.clone(), belonging) => Err(UpError::NotLetIn(reason)),
+        // An orderly stop would write this node's files among those of the other disk.
+        error = disk_replaced => return Err(error.into()),
+        never = node.vips.keep() => match never {},
         error = node.failed() => Err(error),
     };
     match &result {

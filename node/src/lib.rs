@@ -11,6 +11,7 @@ mod store;
 
 pub use config::{DnsChoice, UpConfig};
 pub use daemon::{End, UpError, run};
+pub use dunlin_base::host::data_disk;
 pub use dunlin_base::identity::IdentityError;
 pub use dunlin_core::hosts::lan::Consent;
 pub use dunlin_gossip::membership::Profile;

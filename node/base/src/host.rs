@@ -1,6 +1,7 @@
 //! Facts about this host, and the resources that it offers to replicas.
 
 pub mod addresses;
+pub mod data_disk;
 pub mod devices;
 pub mod listen;
 pub mod night;
@@ -15,6 +16,27 @@ use std::time::Duration;
 use dunlin_state::model::{ContainerOptions, Facts, GitRecord, ImageRef, Resources};
 use rustix::fs::StatVfsMountFlags;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+
+/// The daemon carries the traffic of all replicas, so the kernel should rather kill one of them. dockerd has the same
+/// score. A score that the daemon was started with stays.
+pub fn protect_from_oom() {
+    const SCORE: &str = "/proc/self/oom_score_adj";
+    if fs::read_to_string(SCORE).is_ok_and(|score| score.trim() == "0") {
+        let _needs_root = fs::write(SCORE, "-500");
+    }
+}
+
+/// Whether the kernel was booted without the memory controller of cgroups, as on a Raspberry Pi.
+pub fn lacks_memory_controller() -> bool {
+    let has = |file, word| {
+        fs::read_to_string(file)
+            .ok()
+            .map(|text| text.split([' ', ',', '\n']).any(|one| one == word))
+    };
+    has("/sys/fs/cgroup/cgroup.controllers", "memory")
+        .or_else(|| has("/proc/self/mounts", "memory"))
+        == Some(false)
+}
 
 /// Reads the host's facts. A fact that cannot be read stays empty and is never guessed.
 pub fn facts(data_dir: &Path) -> Facts {

@@ -8,6 +8,7 @@
 //! A range belongs to one daemon per host at a time. Daemons that share a host each need their own range: two of the
 //! same cluster would serve the same addresses, and two of different clusters would serve them with different services.
 
+use std::convert::Infallible;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::os::fd::OwnedFd;
 use std::time::{Duration, Instant};
@@ -33,6 +34,8 @@ const OTHERS_V4: [Ipv4Addr; 2] = [Ipv4Addr::new(198, 18, 0, 0), Ipv4Addr::new(19
 const PREVIOUS: Duration = Duration::from_millis(1_500);
 const LOOK: Duration = Duration::from_millis(100);
 
+/// How soon a route returns that another program has removed.
+const RESTORE: Duration = Duration::from_secs(2);
 /// The second byte of the first loopback range, and the number of ranges. Lower addresses are left for users to assign
 /// to daemons and demos.
 const FIRST_LOOPBACK: u8 = 64;
@@ -204,6 +207,31 @@ impl Vips {
 
     pub fn has_routes(&self) -> bool {
         self.routes.is_some()
+    }
+
+    /// Restores the routes for as long as it is polled. systemd-networkd removes them whenever it sets up the loopback
+    /// device.
+    pub fn keep(&self) -> impl Future<Output = Infallible> + use<> {
+        let routes = self
+            .routes
+            .as_ref()
+            .map(|routes| (routes.handle.clone(), routes.added.clone()));
+        async move {
+            let Some((handle, wanted)) = routes else {
+                return std::future::pending().await;
+            };
+            loop {
+                tokio::time::sleep(RESTORE).await;
+                for route in &wanted {
+                    // The kernel refuses a route that it has.
+                    if handle.route().add(route.clone()).execute().await.is_ok() {
+                        tracing::warn!(
+                            "another program has removed a route of virtual addresses; it is back"
+                        );
+                    }
+                }
+            }
+        }
     }
 
     /// The range's reservation socket, to be passed to the next daemon.

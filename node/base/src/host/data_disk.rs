@@ -1,0 +1,130 @@
+//! Keeps the daemon out of a data directory whose disk is not mounted. It would find the directory empty, and found a new
+//! cluster there.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use std::{fs, io};
+
+use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
+use thiserror::Error;
+
+const FSTAB: &str = "/etc/fstab";
+const MOUNTS: &str = "/proc/self/mounts";
+/// The line of [`MOUNTS`] for the disk that the unit's daemon has last used. Scripts and mount units bypass [`FSTAB`].
+const RECORD: &str = "/etc/dunlin/data-disk";
+const LOOK: Duration = Duration::from_secs(1);
+
+#[derive(Debug, Error)]
+pub enum DiskError {
+    #[error(
+        "the data directory is on {0}, which is not mounted: mount it; if the data is no longer on that disk, remove its line from {1}"
+    )]
+    NotMounted(PathBuf, &'static str),
+    #[error(
+        "a disk was mounted or unmounted at the data directory {0}, so this daemon's state is not there any more; start it again"
+    )]
+    Replaced(PathBuf),
+}
+
+pub fn check(data_dir: &Path) -> Result<(), DiskError> {
+    let read = |file| fs::read_to_string(file).unwrap_or_default();
+    for table in [FSTAB, RECORD] {
+        if let Some(point) = absent(&read(table), &read(MOUNTS), &resolved(data_dir)) {
+            return Err(DiskError::NotMounted(point, table));
+        }
+    }
+    Ok(())
+}
+
+/// Makes later daemons wait for the disk that the directory is on now.
+pub fn remember(data_dir: &Path) -> io::Result<()> {
+    let mounts = fs::read_to_string(MOUNTS)?;
+    let Some((_, line)) = above(&mounts, &resolved(data_dir)).max() else {
+        return Ok(());
+    };
+    let record = Path::new(RECORD);
+    record.parent().map(fs::create_dir_all).transpose()?;
+    crate::identity::write_durably(record, format!("{line}\n").as_bytes()).map_err(io::Error::other)
+}
+
+/// Completes when the directory is on another mount than at this call.
+pub fn replaced(data_dir: PathBuf) -> impl Future<Output = DiskError> {
+    let first = mount_of(&data_dir);
+    async move {
+        loop {
+            tokio::time::sleep(LOOK).await;
+            if mount_of(&data_dir)
+                .zip(first)
+                .is_some_and(|(now, first)| now != first)
+            {
+                return DiskError::Replaced(data_dir);
+            }
+        }
+    }
+}
+
+/// Kernels before 5.8 give no id, so the device stands in for it.
+fn mount_of(path: &Path) -> Option<u64> {
+    let mut answers = path
+        .ancestors()
+        .map(|path| statx(CWD, path, AtFlags::STATX_DONT_SYNC, StatxFlags::MNT_ID));
+    let found = answers
+        .find(|answer| !matches!(answer, Err(rustix::io::Errno::NOENT)))?
+        .ok()?;
+    Some(match found.stx_mnt_id {
+        0 => rustix::fs::makedev(found.stx_dev_major, found.stx_dev_minor),
+        id => id,
+    })
+}
+
+/// Follows the links in the part of the path that exists.
+fn resolved(path: &Path) -> PathBuf {
+    let found = path.ancestors().find_map(|above| {
+        Some(
+            above
+                .canonicalize()
+                .ok()?
+                .join(path.strip_prefix(above).ok()?),
+        )
+    });
+    found.unwrap_or_else(|| path.to_owned())
+}
+
+/// The mount points above the directory, other than the root, in a table with the format of fstab(5).
+fn above<'a>(table: &'a str, directory: &Path) -> impl Iterator<Item = (PathBuf, &'a str)> {
+    table
+        .lines()
+        .filter(|line| !line.trim_start().starts_with('#'))
+        .filter_map(move |line| {
+            let point = PathBuf::from(line.split_whitespace().nth(1)?.replace("\\040", " "));
+            (point.parent().is_some() && directory.starts_with(&point)).then_some((point, line))
+        })
+}
+
+fn absent(table: &str, mounts: &str, directory: &Path) -> Option<PathBuf> {
+    let mut wanted = above(table, directory).map(|(point, _)| point);
+    wanted.find(|point| above(mounts, directory).all(|(mounted, _)| mounted != *point))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_missing_disk_above_the_directory_counts() {
+        let table = "UUID=1 / ext4 rw 0 1\n # /old ext4\n/dev/b /srv/my\\040data/ ext4 nofail\n/swap none swap sw\n/dev/c\t/var\text4";
+        for (directory, missing) in [
+            ("/srv/my data/dunlin", Some("/srv/my data")),
+            ("/srv/my data", Some("/srv/my data")),
+            ("/srv/my data2", None),
+            ("/old/dunlin", None),
+            ("/var/lib/dunlin", None),
+        ] {
+            assert_eq!(
+                absent(table, "/dev/c /var ext4 rw 0 0", Path::new(directory)),
+                missing.map(PathBuf::from),
+                "{directory}"
+            );
+        }
+    }
+}
