@@ -15,6 +15,7 @@ use dunlin_core::engine::Engine;
 use dunlin_gossip::membership::MemberState;
 use dunlin_ingress::http_proxy::HttpProxyView;
 use dunlin_runtime::{RoutingRules, engines_of_users};
+use dunlin_state::model::Problem;
 use dunlin_trust::{Credential, Role, SKEW_SECONDS, Seconds, Verified};
 
 use crate::{Members, roles};
@@ -127,6 +128,12 @@ pub async fn doctor(context: &Members, _call: Call<op::Doctor>) -> Answer<Doctor
     checks.extend(http_proxy.and_then(HttpProxyView::check));
     checks.extend(http_proxy.and_then(HttpProxyView::check_certificates));
     checks.extend(context.engine.ask(crate::protection::checks).await?);
+    checks.extend(
+        dunlin_monitor::host_network::faults(&context.monitor)
+            .await
+            .as_deref()
+            .map(packets),
+    );
     Ok(DoctorReport {
         node: node.id,
         name: node.name,
@@ -285,6 +292,23 @@ fn routing(rules: &RoutingRules) -> Check {
     )
 }
 
+fn packets(faults: &[Problem]) -> Check {
+    let texts = Vec::from_iter(faults.iter().map(|fault| fault.text.as_str()));
+    let fixes = Vec::from_iter(
+        faults
+            .iter()
+            .filter_map(|fault| Some(fault.impact.as_ref()?.next.as_str())),
+    );
+    check(
+        "test packets",
+        CheckStatus::Fail,
+        faults.is_empty(),
+        "none from this host's containers was lost",
+        &texts.join("; "),
+        &fixes.join("; "),
+    )
+}
+
 fn host_checks(context: &Members, node: &dunlin_api::Node) -> Vec<Check> {
     let info = &context.info;
     let limits = context.runtimes.offer().notes;
@@ -306,7 +330,14 @@ fn host_checks(context: &Members, node: &dunlin_api::Node) -> Vec<Check> {
             limits.is_empty(),
             "CPU and memory limits are enforced",
             &limits.join("; "),
-            "run the daemon as root, or with `systemd-run --user -p KillMode=process dunlin up`",
+            match host::lacks_memory_controller() {
+                true => {
+                    "put `cgroup_enable=memory` on the kernel's command line in place of any `cgroup_disable=memory` (on a Raspberry Pi in /boot/firmware/cmdline.txt), and reboot"
+                }
+                false => {
+                    "run the daemon as root, or with `systemd-run --user -p KillMode=process dunlin up`"
+                }
+            },
         ),
         check(
             "start",

@@ -14,6 +14,8 @@ mod sites;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use problems::{LIMIT_IGNORED, problem};
+
 use std::time::Duration;
 
 use dunlin_api::{AlertAddress, AlertService};

@@ -3,6 +3,7 @@
 pub mod alerts;
 mod follower;
 mod history;
+pub mod host_network;
 pub mod metrics;
 pub mod operations;
 mod post;

@@ -12,7 +12,7 @@ use crate::output::{Cell, Table, Tone};
 use crate::words;
 
 /// The alerts that need no user-defined rule.
-const BUILT_IN: [(&str, &str); 20] = [
+const BUILT_IN: [(&str, &str); 22] = [
     ("node-lost", "a node does not answer"),
     ("engine-lost", "a container engine does not answer"),
     ("service-unready", "a service lacks ready replicas for 60 s"),
@@ -45,6 +45,8 @@ const BUILT_IN: [(&str, &str); 20] = [
         "logs-unsent",
         "logs have not reached their target for 5 min",
     ),
+    ("network-blocked", "packets of containers get no answer"),
+    ("limit-ignored", "a node cannot enforce memory limits"),
 ];
 
 /// Arguments of `dunlin alert rule`.

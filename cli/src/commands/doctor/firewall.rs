@@ -28,6 +28,8 @@ const WIDE: &str = "dunlin: to all programs of this host";
 pub(super) enum Need {
     /// Containers reach the virtual addresses of services. This is the first address, where DNS is served.
     Services(Ipv4Addr, &'static str),
+    /// Containers on these devices reach each other and the outside.
+    Forward(&'static str),
     Port {
         protocol: &'static str,
         port: u16,
@@ -83,6 +85,11 @@ impl Rules {
 fn judge(rules: &Rules, tools: &Tools, needs: BTreeSet<Need>) -> Findings {
     let missing = needs.into_iter().filter_map(|need| {
         let packet = need.packet(tools.device());
+        if let Need::Forward(_) = need {
+            let chains = rules.native.refusing_to_forward(packet).into_iter();
+            let steps = Vec::from_iter(chains.flat_map(|chain| tools.open_chain(chain, &need)));
+            return (!steps.is_empty()).then_some((need, steps));
+        }
         let mut steps = Vec::new();
         if !rules.iptables.lets_in(packet) {
             steps.extend(tools.open_iptables(&need));
@@ -103,7 +110,9 @@ fn needs(status: &NodeStatus, routes: &RouteList) -> BTreeSet<Need> {
     let resolver = status.dns.as_ref().and_then(|dns| dns.for_replicas.clone());
     if let Some(Ok(first)) = resolver.map(|address| address.parse::<Ipv4Addr>()) {
         let devices = OF_ENGINES.into_iter().filter(|device| exists(device));
-        needs.extend(devices.map(|device| Need::Services(first, device)));
+        needs.extend(
+            devices.flat_map(|device| [Need::Services(first, device), Need::Forward(device)]),
+        );
     }
     let own = status.node.address.filter(|own| !own.ip().is_loopback());
     if let Some(own) = own {
@@ -165,6 +174,13 @@ impl Need {
                 protocol: "udp",
                 port: 53,
             },
+            Self::Forward(device) => Packet {
+                device: device.trim_end_matches('+'),
+                from: Ipv4Addr::new(172, 17, 0, 2),
+                to: ANY_CLIENT,
+                protocol: "tcp",
+                port: 443,
+            },
             Self::Port { protocol, port, .. } => Packet {
                 device: outside,
                 from: ANY_CLIENT,
@@ -177,6 +193,9 @@ impl Need {
 
     fn what(&self) -> String {
         match self {
+            Self::Forward(device) => {
+                format!("containers (device {device}) from each other and the outside")
+            }
             Self::Services(first, device) => format!(
                 "containers (device {device}) from names and services at {}",
                 range(*first)

@@ -124,6 +124,8 @@ impl Tools {
     /// The steps that allow the traffic in `iptables`.
     pub(super) fn open_iptables(&self, need: &Need) -> Vec<Step> {
         let step = match (need, self.has_ufw) {
+            // The engine keeps these rules itself.
+            (Need::Forward(_), _) => return Vec::new(),
             (Need::Services(first, device), true) => {
                 let to = range(*first);
                 let text = format!("ufw allow in on {device} to {to} comment {MARK}");
@@ -161,7 +163,22 @@ impl Tools {
                 format!("iifname \"{device}\" ip daddr {to}")
             }
             Need::Port { protocol, port, .. } => format!("{protocol} dport {port}"),
+            Need::Forward(device) => {
+                let device = device.replace('+', "*");
+                let ways = [
+                    format!("iifname \"{device}\""),
+                    format!("oifname \"{device}\" ct state established,related"),
+                ];
+                return ways
+                    .iter()
+                    .flat_map(|what| self.accept(chain, what))
+                    .collect();
+            }
         };
+        self.accept(chain, &what)
+    }
+
+    fn accept(&self, chain: &str, what: &str) -> Vec<Step> {
         let line = format!("insert rule {chain} {what} accept comment \"{MARK}\"");
         let table = chain.rsplit_once(' ').map_or("", |(table, _)| table);
         let is_from_file = self.nft_file.contains(&format!("table {table}"));
@@ -174,6 +191,7 @@ impl Tools {
     fn open_firewalld(&self, need: &Need) -> Vec<Step> {
         let what = match need {
             Need::Services(first, _) => allow_to(*first),
+            Need::Forward(_) => return Vec::new(),
             Need::Port { protocol, port, .. } => format!("--add-port={port}/{protocol}"),
         };
         let zone = self.zone.as_ref().map(|zone| format!("--zone={zone}"));

@@ -13,6 +13,8 @@ use super::filter::{Fate, MAX_DEPTH, Packet};
 pub(super) struct Ruleset {
     /// Chains that every packet to this host passes, and whether their policy is to drop it.
     inputs: Vec<(String, bool)>,
+    /// Likewise for packets through this host.
+    forwards: Vec<(String, bool)>,
     chains: BTreeMap<String, Vec<Vec<Value>>>,
     /// Named sets and maps.
     sets: BTreeMap<String, Value>,
@@ -42,9 +44,17 @@ impl Ruleset {
                 continue;
             }
             match kind {
-                "chain" if field("hook") == "input" && is_of_ipv4(field("family")) => {
+                "chain"
+                    if matches!(field("hook"), "input" | "forward")
+                        && is_of_ipv4(field("family")) =>
+                {
                     let name = format!("{table} {}", field("name"));
-                    ruleset.inputs.push((name, field("policy") == "drop"));
+                    let hooked = if field("hook") == "input" {
+                        &mut ruleset.inputs
+                    } else {
+                        &mut ruleset.forwards
+                    };
+                    hooked.push((name, field("policy") == "drop"));
                 }
                 "rule" => {
                     let chain = format!("{table} {}", field("chain"));
@@ -65,12 +75,23 @@ impl Ruleset {
 
     /// The input chains that drop the packet; it must pass all of them.
     pub(super) fn refusing(&self, packet: Packet<'_>) -> Vec<&str> {
+        self.refusing_of(&self.inputs, packet)
+    }
+
+    /// Docker opens firewalld for its bridges itself.
+    pub(super) fn refusing_to_forward(&self, packet: Packet<'_>) -> Vec<&str> {
+        let mut chains = self.refusing_of(&self.forwards, packet);
+        chains.retain(|chain| !chain.contains(" firewalld "));
+        chains
+    }
+
+    fn refusing_of<'a>(&self, hooked: &'a [(String, bool)], packet: Packet<'_>) -> Vec<&'a str> {
         let refuses = |(chain, drops): &&(String, bool)| match self.pass(chain, packet, 0) {
             Fate::Accepted => false,
             Fate::Dropped => true,
             Fate::Returned => *drops,
         };
-        let refusing = self.inputs.iter().filter(refuses);
+        let refusing = hooked.iter().filter(refuses);
         refusing.map(|(chain, _)| chain.as_str()).collect()
     }
 

@@ -56,11 +56,13 @@ const PLENTY: u64 = 100 << 30;
 /// Milliseconds in which new data gets its first standby copy without an alert.
 const FIRST_COPY_MS: u64 = 60_000;
 
+pub(crate) const LIMIT_IGNORED: &str = "limit-ignored";
 const DAY_MS: u64 = 86_400_000;
 
 /// Reports problems until `stop` is cancelled. Users' rules apply only while there are alert receivers.
 pub(crate) async fn watch(context: Monitor, stop: CancellationToken) {
     let mut rules = Rules::default();
+    let (tested, mut network) = tokio::sync::watch::channel(Vec::new());
     let watching = async {
         let [mut tick, mut lines, mut requests] = [EVERY, LINES, SITES].map(interval);
         requests.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -75,6 +77,7 @@ pub(crate) async fn watch(context: Monitor, stop: CancellationToken) {
             tokio::select! {
                 _ = requests.tick(), if has_sites => sites.look(&context).await,
                 Ok(()) = routes.changed(), if !has_sites => continue,
+                Ok(()) = network.changed() => {}
                 Ok(()) = plugins.changed() => {
                     let open = plugins.borrow().values().flatten().cloned().collect();
                     raised = as_before(open, &raised);
@@ -98,6 +101,7 @@ pub(crate) async fn watch(context: Monitor, stop: CancellationToken) {
                 .chain(rules.problems())
                 .chain(sites.problems())
                 .chain(&raised)
+                .chain(network.borrow().iter())
                 .cloned()
                 .collect();
             found.sort();
@@ -107,7 +111,11 @@ pub(crate) async fn watch(context: Monitor, stop: CancellationToken) {
             }
         }
     };
-    stop.run_until_cancelled(watching).await;
+    stop.run_until_cancelled(futures::future::join(
+        watching,
+        crate::host_network::watch(&context, tested),
+    ))
+    .await;
     rules.close().await;
 }
 
@@ -172,6 +180,9 @@ async fn look(
     found.extend(context.engine.ask(unverified).await.unwrap_or_default());
     found.extend(context.engine.ask(forbidden).await.unwrap_or_default());
     found.extend(unshipped(context, &node));
+    if context.runtimes.offer().ignores_memory_limits {
+        found.extend(context.engine.ask(unlimited).await.unwrap_or_default());
+    }
     found.extend(late);
     found
 }
@@ -261,6 +272,35 @@ fn forbidden(engine: &Engine) -> Vec<Problem> {
         ))
     });
     problems.collect()
+}
+
+/// Finds the services whose memory limit this node's engine ignores.
+fn unlimited(engine: &Engine) -> Option<Problem> {
+    let report = engine.report();
+    let containers = report
+        .claims
+        .into_iter()
+        .filter(|claim| claim.container.is_some());
+    let mut services = BTreeSet::from_iter(containers.map(|claim| claim.slot.service));
+    services.retain(|key| {
+        engine
+            .desired()
+            .services
+            .get(key)
+            .is_some_and(|service| service.spec.limit.memory > 0)
+    });
+    services.first()?;
+    let node = report.name;
+    let found = problem(
+        format!("{LIMIT_IGNORED}/{node}"),
+        None,
+        &format!("containers on {node} run without their memory limits"),
+    );
+    Some(found.affecting(
+        Vec::from_iter(services),
+        Level::Warning,
+        &format!("`dunlin doctor` on {node} says how to enforce them"),
+    ))
 }
 
 /// Finds log targets to which this node cannot deliver.
@@ -374,7 +414,7 @@ impl Disk {
     }
 }
 
-pub(super) fn problem(mut alert: String, namespace: Option<String>, text: &str) -> Problem {
+pub(crate) fn problem(mut alert: String, namespace: Option<String>, text: &str) -> Problem {
     // Other nodes would refuse the whole register.
     alert.truncate(alert.floor_char_boundary(MAX_ALERT_NAME));
     Problem {

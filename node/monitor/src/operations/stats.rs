@@ -319,13 +319,17 @@ fn targets(engine: &Engine, query: &StatsQuery, caller: &Caller) -> Vec<(Destina
                 && query.namespace.as_ref().is_none_or(in_namespace)
                 && caller.sees(service.namespace())
         });
+        let is_enforced =
+            !register.report.problems.iter().any(|problem| {
+                problem.alert.split('/').next() == Some(crate::alerts::LIMIT_IGNORED)
+            });
         let asked: Vec<Asked> = wanted
             .map(|claim| {
                 let service = engine.desired().services.get(&claim.slot.service);
                 let limit = service.map_or(0, |service| service.spec.limit.memory);
                 Asked {
                     slot: claim.slot.clone(),
-                    limit: (limit > 0).then_some(limit),
+                    limit: (limit > 0 && is_enforced).then_some(limit),
                 }
             })
             .collect();
