@@ -18,6 +18,7 @@ mod help;
 #[cfg_attr(windows, path = "keyboard/windows.rs")]
 mod keyboard;
 pub mod output;
+mod patience;
 mod progress;
 mod prompt;
 mod registries;

@@ -122,11 +122,7 @@ fn install(root: &Path, ticket: Option<&Way>, own: &Path) -> Result<Vec<PathBuf>
     if let Some(ticket) = ticket {
         let environment = root.join(ENVIRONMENT);
         // The ticket lets its reader join the cluster, so the file is private.
-        put(
-            &environment,
-            format!("DUNLIN_TICKET={ticket}\n").as_bytes(),
-            0o600,
-        )?;
+        put(&environment, &with_ticket(&environment, ticket)?, 0o600)?;
         files.push(environment);
     }
     for (shell, place) in COMPLETIONS {
@@ -136,6 +132,21 @@ fn install(root: &Path, ticket: Option<&Way>, own: &Path) -> Result<Vec<PathBuf>
     }
     files.extend(man::write_pages(&root.join(MAN))?);
     Ok(files)
+}
+
+/// The file's content with this ticket in place of any other. Users keep their own settings there.
+fn with_ticket(file: &Path, ticket: &Way) -> Result<Vec<u8>, Failure> {
+    let old = match fs::read(file) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Vec::new(),
+        read => read.map_err(trouble("read", file))?,
+    };
+    let others = old
+        .split_inclusive(|byte| *byte == b'\n')
+        .filter(|line| !line.trim_ascii_start().starts_with(b"DUNLIN_TICKET="));
+    Ok(format!("DUNLIN_TICKET={ticket}\n")
+        .bytes()
+        .chain(others.flatten().copied())
+        .collect())
 }
 
 /// Writes a file atomically: under a temporary name, then renamed.

@@ -12,6 +12,7 @@ use tokio::time::{Instant, sleep};
 use super::ticket;
 use crate::context::Context;
 use crate::failure::Failure;
+use crate::patience::Patience;
 
 /// Timeout of a join. The node itself gives up after 20 s and answers again a moment later.
 const PATIENCE: Duration = Duration::from_secs(40);
@@ -73,14 +74,16 @@ pub(super) enum Outcome {
 
 /// Without a ticket, waits for the join only if the cluster has admitted this host already.
 pub(super) async fn join(client: &Client, way: &Way) -> Result<Outcome, Failure> {
+    let process = client.node().await.ok().map(|status| status.pid);
+    let mut patience = Patience::new(PATIENCE, process);
     let consent = match way {
-        Way::Ticket(ticket) => return go_over(client, ticket).await.map(Outcome::Joined),
+        Way::Ticket(ticket) => return go_over(client, ticket, process).await.map(Outcome::Joined),
         Way::Consent(consent) => consent,
     };
     let before = client.join_status().await?.cluster;
     client.join(consent).await?;
     let began = Instant::now();
-    while began.elapsed() < PATIENCE {
+    while !patience.is_over() {
         // The daemon does not answer while it switches clusters.
         match client.lan().await.map(|lan| lan.search) {
             Ok(Some(search))
@@ -92,7 +95,7 @@ pub(super) async fn join(client: &Client, way: &Way) -> Result<Outcome, Failure>
             }
             Ok(None) => {
                 if let Ok(status @ JoinStatus { member: true, .. }) = client.join_status().await {
-                    return joined(client, status.cluster != before)
+                    return joined(client, status.cluster != before, process)
                         .await
                         .map(Outcome::Joined);
                 }
@@ -181,7 +184,11 @@ pub async fn run(args: &JoinArgs, context: &mut Context) -> Result<Exit, Failure
 }
 
 /// Moves a daemon to the cluster of a ticket.
-async fn go_over(client: &Client, ticket: &Ticket) -> Result<Joined, Failure> {
+async fn go_over(
+    client: &Client,
+    ticket: &Ticket,
+    process: Option<u32>,
+) -> Result<Joined, Failure> {
     let changed = match client.join(&ticket.to_string()).await {
         Ok(answer) => answer.changed,
         Err(ClientError::Answered(body)) if body.code == ErrorCode::NoSuchRoute => {
@@ -193,7 +200,7 @@ async fn go_over(client: &Client, ticket: &Ticket) -> Result<Joined, Failure> {
         Err(error) => return Err(error.into()),
     };
     let cluster = ticket.cluster.to_string();
-    let began = Instant::now();
+    let mut patience = Patience::new(PATIENCE, process);
     loop {
         // The daemon does not answer while it switches clusters.
         match client.join_status().await {
@@ -210,8 +217,8 @@ async fn go_over(client: &Client, ticket: &Ticket) -> Result<Joined, Failure> {
                     ),
                 });
             }
-            Err(error) if began.elapsed() > PATIENCE => return Err(error.into()),
-            Ok(_) if began.elapsed() > PATIENCE => {
+            Err(error) if patience.is_over() => return Err(error.into()),
+            Ok(_) if patience.is_over() => {
                 let text = format!(
                     "no member has let this node in within {} s",
                     PATIENCE.as_secs()
@@ -221,12 +228,13 @@ async fn go_over(client: &Client, ticket: &Ticket) -> Result<Joined, Failure> {
             Ok(_) | Err(_) => sleep(ASK_EVERY).await,
         }
     }
-    joined(client, changed).await
+    joined(client, changed, process).await
 }
 
 /// Waits for another live member, and for the restart of a node that shares its name with one.
-async fn joined(client: &Client, changed: bool) -> Result<Joined, Failure> {
-    let began = Instant::now();
+async fn joined(client: &Client, changed: bool, process: Option<u32>) -> Result<Joined, Failure> {
+    let [mut patience, mut greetings] =
+        [PATIENCE, GREETINGS].map(|limit| Patience::new(limit, process));
     loop {
         match tokio::try_join!(client.node(), client.nodes()) {
             Ok((NodeStatus { node, cluster, .. }, nodes)) => {
@@ -238,9 +246,7 @@ async fn joined(client: &Client, changed: bool) -> Result<Joined, Failure> {
                     .map(|node| node.name)
                     .filter(|name| !name.is_empty())
                     .collect();
-                if !(others.is_empty() || others.contains(&node.name))
-                    || began.elapsed() > GREETINGS
-                {
+                if !(others.is_empty() || others.contains(&node.name)) || greetings.is_over() {
                     return Ok(Joined {
                         id: node.id.to_string(),
                         name: node.name,
@@ -251,7 +257,7 @@ async fn joined(client: &Client, changed: bool) -> Result<Joined, Failure> {
                     });
                 }
             }
-            Err(error) if began.elapsed() > PATIENCE => return Err(error.into()),
+            Err(error) if patience.is_over() => return Err(error.into()),
             Err(_restarts) => {}
         }
         sleep(ASK_EVERY).await;

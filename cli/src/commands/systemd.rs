@@ -2,31 +2,37 @@
 //!
 //! A stop takes this host out of service for a while, so other nodes take over the replicas that they can run, and no
 //! replica runs twice. A restart, as in an upgrade, hands over nothing: the next daemon adopts the running replicas.
-//! systemd runs the same command for both, and only its job list distinguishes them.
+//! At a shutdown of the host, the replicas that stay are stopped while the daemon still serves their names.
+//! systemd runs the same command for all three, and only its job list distinguishes them.
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::os::unix::net::UnixDatagram;
 use std::path::Path;
 use std::time::Duration;
 
 use clap::{Args, Parser as _, Subcommand};
 use dunlin_api::client::{Client, ClientError, Host};
 use dunlin_api::{Exit, Node, NodeState, Replica, ReplicaQuery, Verdict, VolumeQuery};
+use dunlin_node::data_disk;
 use dunlin_state::model::{NodeId, ServiceKey};
 use tokio::time::{Instant, sleep};
 
 use crate::args::{Cli, Command};
 use crate::context::{Context, default_data_dir};
 use crate::failure::Failure;
+use crate::patience::Patience;
 
 const UNIT: &str = "dunlin.service";
 
-/// Timeout for other nodes to start the replicas that they take over. The unit's TimeoutStopSec is longer.
+/// Timeout for other nodes to start the replicas that they take over.
 const HAND_OVER: Duration = Duration::from_secs(60);
 
 /// How long the daemon may take to answer after its start.
 const START: Duration = Duration::from_secs(30);
 
+/// Time beyond a grace period for the engine to kill a container and report that.
+const BEYOND_GRACE: Duration = Duration::from_secs(60);
 const ASK_EVERY: Duration = Duration::from_millis(200);
 
 /// Arguments of `dunlin systemd`.
@@ -44,20 +50,71 @@ pub enum Moment {
     Started,
     /// The daemon is about to stop: hand its replicas over, unless this is a restart
     Stopping,
+    /// The host is about to go down: hand its replicas over, and stop those that stay
+    Shutdown,
 }
 
 /// Called by systemd after the daemon's start and before its stop.
 pub async fn run(args: &SystemdArgs, context: &mut Context) -> Result<Exit, Failure> {
-    let process = std::env::var("MAINPID").ok();
-    let process = process.map(|pid| Path::new("/proc").join(pid));
+    let pid: Option<u32> = std::env::var("MAINPID")
+        .ok()
+        .and_then(|pid| pid.parse().ok());
+    let process = pid.map(|pid| Path::new("/proc").join(pid.to_string()));
     if let Some(host) = process.as_deref().and_then(of_process) {
         context.client = Client::new(host);
     }
     match args.moment {
-        Moment::Started => started(process.as_deref(), &context.client).await,
-        Moment::Stopping if !stops(&jobs()) => Ok(Exit::Ok),
-        Moment::Stopping => stopping(context).await,
+        Moment::Started => {
+            started(
+                process.as_deref(),
+                Patience::new(START, pid),
+                &context.client,
+            )
+            .await
+        }
+        Moment::Stopping => match jobs() {
+            jobs if has_job(&jobs, "shutdown.target", "start") => shut_down(context).await,
+            jobs if stops(&jobs) => stopping(context).await,
+            _ => Ok(Exit::Ok),
+        },
+        Moment::Shutdown => shut_down(context).await,
     }
+}
+
+/// Keeps systemd from killing this hook, whose own deadlines follow the progress (sd_notify(3)).
+fn ask_for_time() {
+    if let Some(manager) = std::env::var_os("NOTIFY_SOCKET")
+        && let Ok(socket) = UnixDatagram::unbound()
+    {
+        let _fixed_timeout_applies = socket.send_to(b"EXTEND_TIMEOUT_USEC=90000000", manager);
+    }
+}
+
+async fn shut_down(context: &mut Context) -> Result<Exit, Failure> {
+    // A replica that has failed to move needs its clean stop all the more.
+    if let Err(error) = stopping(context).await {
+        context
+            .out
+            .note(format!("replicas were not handed over: {error}"))?;
+    }
+    let (mut left, mut since) = (context.client.halt().await?, Instant::now());
+    while !left.running.is_empty() {
+        if since.elapsed() > Duration::from_millis(left.grace_ms) + BEYOND_GRACE {
+            context
+                .out
+                .note(format!("{} did not stop", left.running.join(", ")))?;
+            return Ok(Exit::TimedOut);
+        }
+        ask_for_time();
+        sleep(ASK_EVERY).await;
+        // A host on which everything ends at once may be too busy to answer.
+        if let Ok(now) = context.client.halt().await
+            && now != left
+        {
+            (left, since) = (now, Instant::now());
+        }
+    }
+    Ok(Exit::Ok)
 }
 
 /// Finds the API socket from the daemon's command line: users can add flags in a drop-in of the unit.
@@ -100,25 +157,36 @@ fn jobs() -> String {
 
 /// Whether systemd is stopping the unit, not restarting it.
 fn stops(jobs: &str) -> bool {
-    let is_stop = |line: &str| {
-        let mut words = line.split_whitespace().skip(1);
-        words.next() == Some(UNIT) && words.next() == Some("stop")
-    };
-    jobs.lines().any(is_stop)
+    has_job(jobs, UNIT, "stop")
 }
 
-async fn started(process: Option<&Path>, client: &Client) -> Result<Exit, Failure> {
-    let began = Instant::now();
+fn has_job(jobs: &str, unit: &str, kind: &str) -> bool {
+    jobs.lines()
+        .any(|line| line.split_whitespace().skip(1).take(2).eq([unit, kind]))
+}
+
+async fn started(
+    process: Option<&Path>,
+    mut patience: Patience,
+    client: &Client,
+) -> Result<Exit, Failure> {
     while let Err(error) = client.node().await {
         // The daemon has exited and logged why; systemd restarts it once this command has ended.
         if process.is_some_and(|process| !runs(process)) {
             return Ok(Exit::Failed);
         }
-        if began.elapsed() > START {
+        if patience.is_over() {
             return Err(error.into());
         }
+        ask_for_time();
         sleep(ASK_EVERY).await;
     }
+    data_disk::remember(Path::new(&client.node().await?.data_dir)).map_err(|source| {
+        Failure::System {
+            message: "cannot record the disk of the data directory".to_owned(),
+            source,
+        }
+    })?;
     Ok(Exit::Ok)
 }
 
@@ -142,6 +210,7 @@ async fn stopping(context: &mut Context) -> Result<Exit, Failure> {
     let node = this.id;
     let began = Instant::now();
     loop {
+        ask_for_time();
         let replicas = client.replicas(&ReplicaQuery::default()).await?.replicas;
         let running = replicas.iter().filter(|r| !r.phase.has_ended());
         let (here, elsewhere): (Vec<_>, Vec<_>) = running.partition(|r| r.node == node);

@@ -17,6 +17,7 @@ use crate::context::{default_data_dir, default_socket};
 use crate::entry;
 use crate::failure::Failure;
 use crate::output::Output;
+use crate::patience::Patience;
 
 /// Timeout for the daemon to answer: it must open its state and ask the container engine for the running containers.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -159,6 +160,8 @@ impl Before {
 type Started = (NodeStatus, Option<Outcome>);
 
 async fn start(before: &Before, ticket: Option<&Way>) -> Result<Started, Failure> {
+    // The unit's hook waits for a slow daemon.
+    let mut process = None;
     if Path::new(SYSTEMD).exists() {
         systemctl(&["daemon-reload"])?;
         systemctl(&["enable", "--quiet", "dunlin.service"])?;
@@ -166,12 +169,12 @@ async fn start(before: &Before, ticket: Option<&Way>) -> Result<Started, Failure
         let _tried = systemctl(&["restart", "dunlin.service"]);
     } else {
         stop().await?;
-        spawn(before.packaged)?;
+        process = Some(spawn(before.packaged)?);
     }
     let client = client();
-    let began = Instant::now();
+    let mut patience = Patience::new(PATIENCE, process);
     while let Err(error) = client.node().await {
-        if began.elapsed() > PATIENCE {
+        if patience.is_over() {
             let said = last_lines();
             return Err(Failure::Ended(format!(
                 "the daemon does not answer after {} s ({error}); it said:\n{said}",
@@ -231,7 +234,7 @@ async fn stop() -> Result<(), Failure> {
 }
 
 /// Starts the daemon as a separate process, on hosts without systemd.
-fn spawn(packaged: bool) -> Result<(), Failure> {
+fn spawn(packaged: bool) -> Result<u32, Failure> {
     let log = OpenOptions::new().create(true).append(true).open(LOG);
     let failed = |message: &str| {
         let message = message.to_owned();
@@ -252,8 +255,7 @@ fn spawn(packaged: bool) -> Result<(), Failure> {
         .stderr(errors)
         .process_group(0)
         .spawn();
-    child.map_err(failed("cannot start the daemon"))?;
-    Ok(())
+    Ok(child.map_err(failed("cannot start the daemon"))?.id())
 }
 
 /// The last lines of the daemon's log, for error messages.

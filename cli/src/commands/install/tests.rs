@@ -55,9 +55,30 @@ fn a_ticket_is_for_root_alone() {
 }
 
 #[test]
+fn a_ticket_replaces_only_the_earlier_ticket() {
+    let (root, _) = installed(Some(&invitation()));
+    let environment = root.path().join(ENVIRONMENT);
+    fs::write(
+        &environment,
+        b"# caf\xe9\r\n DUNLIN_TICKET=old\nDUNLIN_NO_UPGRADES=1",
+    )
+    .unwrap();
+    install(
+        root.path(),
+        Some(&Way::Consent("auto".to_owned())),
+        &root.path().join("built"),
+    )
+    .unwrap();
+    assert_eq!(
+        fs::read(environment).unwrap(),
+        b"DUNLIN_TICKET=auto\n# caf\xe9\r\nDUNLIN_NO_UPGRADES=1"
+    );
+}
+
+#[test]
 fn the_unit_starts_what_is_installed_and_leaves_replicas_alone() {
     for line in [
-        "ExecStart=/usr/local/bin/dunlin up",
+        "ExecStart=/usr/local/bin/dunlin up $DUNLIN_FLAGS",
         "EnvironmentFile=-/etc/dunlin/environment",
         "KillMode=process",
         "Delegate=yes",

@@ -22,6 +22,7 @@ use super::UpArgs;
 use super::again::{OWN_PROGRAM, again, not_started, restart};
 use crate::entry;
 use crate::failure::Failure;
+use crate::patience::Patience;
 
 /// With `STOP`, it is shorter than the time for which other nodes leave this one's replicas alone.
 const SILENCE: Duration = Duration::from_secs(20);
@@ -79,6 +80,7 @@ async fn try_candidate(config: &UpConfig, record: &mut Record) -> std::io::Resul
         Client::new(Host::unix(config.api.clone().unwrap_or_default())).with_timeout(SILENCE / 4);
     let mut command = tokio::process::Command::from(again(&upgrade::candidate(dir)));
     let mut child = command.arg("--upgrade-role=candidate").spawn();
+    let process = child.as_ref().ok().and_then(Child::id);
     let mut result = match &mut child {
         Err(error) => Err(format!("the new program does not start: {error}")),
         Ok(child) => tokio::select! {
@@ -88,7 +90,7 @@ async fn try_candidate(config: &UpConfig, record: &mut Record) -> std::io::Resul
                 return Ok(false);
             }
             ended = child.wait() => Err(format!("the new daemon has ended ({}); the host's log says why", ended?)),
-            verdict = judge(&client, record) => verdict,
+            verdict = judge(&client, record, process) => verdict,
         },
     };
     if result.is_ok() {
@@ -115,29 +117,34 @@ async fn stop(child: &mut Child) {
     if let Some(pid) = child.id().and_then(|id| Pid::from_raw(id.cast_signed())) {
         let _ended = kill_process(pid, Signal::TERM);
     }
-    if tokio::time::timeout(STOP, child.wait()).await.is_err() {
-        let _ended = child.kill().await;
+    let mut patience = Patience::new(STOP, child.id());
+    while tokio::time::timeout(LOOK, child.wait()).await.is_err() {
+        if patience.is_over() {
+            let _ended = child.kill().await;
+        }
     }
 }
 
-async fn judge(client: &Client, record: &Record) -> Result<(), String> {
-    let began = Instant::now();
-    let (mut answered, mut healthy) = (began, None);
+async fn judge(client: &Client, record: &Record, process: Option<u32>) -> Result<(), String> {
+    let [mut silence, mut recovery] =
+        [SILENCE, BECOME_HEALTHY].map(|limit| Patience::new(limit, process));
+    let mut healthy = None;
     loop {
         tokio::time::sleep(LOOK).await;
         let fault = match fault(client, record).await {
             Ok(fault) => {
-                answered = Instant::now();
+                silence = Patience::new(SILENCE, process);
                 fault
             }
             Err(_silent) => Some("the new daemon does not answer".to_owned()),
         };
+        let is_late = silence.is_over() | recovery.is_over();
         match fault {
-            Some(fault) if answered.elapsed() > SILENCE || began.elapsed() > BECOME_HEALTHY => {
+            Some(fault) if is_late => {
                 return Err(fault);
             }
             Some(_) => healthy = None,
-            None if healthy.get_or_insert(answered).elapsed()
+            None if healthy.get_or_insert_with(Instant::now).elapsed()
                 >= Duration::from_millis(record.monitor_ms) =>
             {
                 return Ok(());
