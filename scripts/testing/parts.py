@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 LIST = Path("tests/list.txt")
-NEEDS = {"net", "docker", "browser", "debian", "former", "cpu", "alone"}
+NEEDS = {"net", "docker", "browser", "debian", "former", "arm", "cpu", "alone"}
 
 
 class Problem(Exception):

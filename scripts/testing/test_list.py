@@ -25,7 +25,8 @@ def output(*words: str) -> str:
 class ListIsComplete(unittest.TestCase):
     def assert_listed(self, before: str, names: list[str]) -> None:
         self.assertTrue(names)
-        listed = set(re.findall(rf"{re.escape(before)} (\S+)", COMMANDS))
+        commands = re.sub(r"\S+/release/dunlin\S*", "$DUNLIN", COMMANDS)
+        listed = set(re.findall(rf"{re.escape(before)} (\S+)", commands))
         self.assertEqual(set(names), listed, f"the scenarios differ from the lines with `{before}` in {LIST}")
 
     def test_labs_in_rust(self) -> None:
