@@ -42,7 +42,7 @@ pub(super) fn read_env_file(
         let rest = parser.rest;
         let place = LazyCell::new(|| place(text, rest));
         let statement = parser.statement();
-        let unset = std::mem::take(&mut parser.unset);
+        let mut unset = std::mem::take(&mut parser.unset);
         match statement {
             Ok(name) => {
                 let value = parser.into.get(&name);
@@ -51,6 +51,14 @@ pub(super) fn read_env_file(
                     let text = format!("the values grow beyond {} MiB", MAX_VALUES >> 20);
                     return report.error(*place, &name, text);
                 }
+                let mut missing = unset
+                    .iter()
+                    .filter_map(|one| one.unset.as_ref())
+                    .chain(value.is_none().then_some(&name));
+                if let Some(variable) = missing.find(|variable| report.withholds(variable)) {
+                    report.unset(*place, &name, variable, String::new());
+                }
+                unset.retain(|finding| !finding.text.is_empty());
                 if report.room_for_warnings() == 0 {
                     continue;
                 }
@@ -248,13 +256,16 @@ fn read_raw(report: &mut Report, text: &str, outside: &Variables, into: &mut Var
             Some((name, value)) => (name, Some(value.to_owned())),
             None => (line, outside.get(line).cloned()),
         };
+        let at = Position {
+            line: number,
+            column: 1,
+            width: u32::try_from(name.chars().count().max(1)).unwrap_or(u32::MAX),
+            ..Position::default()
+        };
+        if value.is_none() && report.withholds(name) {
+            report.unset(at, "", name, String::new());
+        }
         if name.is_empty() || name.contains(char::is_whitespace) || name.contains('\0') {
-            let at = Position {
-                line: number,
-                column: 1,
-                width: u32::try_from(name.chars().count().max(1)).unwrap_or(u32::MAX),
-                ..Position::default()
-            };
             let hint = "write NAME=value, one a line";
             report.error_hint(at, "", format!("'{name}' is not a variable name"), hint);
             continue;

@@ -136,6 +136,7 @@ fn env_file(
     let name = full.display().to_string();
     let source = Source::new(&name, &text);
     let mut inner = Report::new(&source);
+    inner.guard = report.guard;
     read_env_file(&mut inner, &text, wanted.raw, known, into);
     match inner.finish() {
         Ok(warnings) => warnings.into_iter().for_each(|w| report.push_warning(w)),

@@ -14,7 +14,7 @@ pub(super) struct Finding {
     pub(super) dollar: usize,
     pub(super) text: String,
     pub(super) hint: Option<String>,
-    /// The variable that was replaced by nothing.
+    /// The variable that has no value. The text is empty if the file provides for that.
     pub(super) unset: Option<String>,
 }
 
@@ -179,6 +179,12 @@ impl<'a> Run<'a> {
         };
         if !used {
             self.unset.truncate(known);
+        }
+        if value.is_none() {
+            self.unset.push(Finding {
+                unset: Some(name.to_owned()),
+                ..fault(String::new(), None)
+            });
         }
         Ok(answer.unwrap_or_default())
     }

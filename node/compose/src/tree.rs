@@ -349,6 +349,7 @@ impl Loader<'_, '_> {
         let (withheld, mut others): (Vec<_>, Vec<_>) = unset
             .into_iter()
             .partition(|finding| finding.unset.iter().any(|name| self.report.withholds(name)));
+        others.retain(|finding| !finding.text.is_empty());
         others.truncate(self.report.room_for_warnings());
         let refused = withheld.into_iter().find(|_| !self.report.is_full());
         for finding in others.into_iter().chain(refused) {

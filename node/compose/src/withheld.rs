@@ -234,6 +234,10 @@ secrets: {a: {file: a.txt}, b: {environment: B}}";
                 ("compose.yaml", compose),
                 (".env", "TAG=1\nB=MARKER-b\nURL=db://$B"),
                 ("db.env", "A=1"),
+                ("value-B", "A=${B:-default}"),
+                ("value-URL", "A=$URL"),
+                ("name-B", "B"),
+                ("name-URL", "URL"),
                 ("a.txt", "MARKER a"),
                 ("tls.key", "MARKER c"),
             ] {
@@ -286,6 +290,11 @@ secrets: {a: {file: a.txt}, b: {environment: B}}";
         ];
         let of_variables = [
             "services: {db: {image: 'a$%'}}",
+            "services: {db: {image: 'a${%:-default}'}}",
+            "services: {db: {image: 'a${%+set}'}}",
+            "services: {db: {image: a, env_file: value-%}}",
+            "services: {db: {image: a, env_file: name-%}}",
+            "services: {db: {image: a, env_file: [{path: name-%, format: raw}]}}",
             "services: {db: {image: '${NONE?$%}'}}",
             "services: {db: {image: a, environment: [%]}}",
             "services: {db: {image: a}}\nconfigs: {c: {environment: %}}",

@@ -135,7 +135,7 @@ fn variables_are_replaced() {
             Ok(expected.to_owned()),
             "{text}"
         );
-        assert_eq!(unset, Vec::new(), "{text}");
+        assert!(unset.iter().all(|one| one.text.is_empty()), "{text}");
     }
 }
 
