@@ -155,6 +155,7 @@ pub fn assess(
         };
         let mut risks = writers::risks(cluster, &change);
         risks.extend(networks::risk(&change));
+        risks.extend(routes::outdated(&change));
         risks.extend(routes::added(cluster, &change, || &removed));
         let old = match before.services.get(key) {
             Some(old) => Some((key, &*old.spec)),

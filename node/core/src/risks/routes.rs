@@ -161,3 +161,58 @@ pub(super) fn added<'a>(
     });
     risks.collect()
 }
+
+/// A route has a copy of each middleware that it names, so a changed password does not reach other services by itself.
+pub(super) fn outdated(change: &Change<'_>) -> Vec<Risk> {
+    let Some(old) = change
+        .before
+        .services
+        .get(change.key)
+        .filter(|old| old.spec != change.new.spec)
+    else {
+        return Vec::new();
+    };
+    let [before, after] =
+        [&old.spec, &change.new.spec].map(|spec| BTreeSet::from_iter(spec.all_labels()));
+    let changed = before
+        .symmetric_difference(&after)
+        .filter_map(|(label, _)| {
+            label
+                .strip_prefix("traefik.http.middlewares.")?
+                .split('.')
+                .next()
+        });
+    let changed = BTreeSet::from_iter(changed);
+    let others = change.after.services.iter().filter(|(key, known)| {
+        !changed.is_empty()
+            && !change.touched.contains(key)
+            && known
+                .spec
+                .traffic
+                .http
+                .iter()
+                .any(|route| !guards(route).is_empty())
+    });
+    let labels = others
+        .flat_map(|(_, known)| known.spec.all_labels())
+        .filter(|(label, _)| label.ends_with(".middlewares"));
+    let used = labels.flat_map(|(_, names)| {
+        Vec::from_iter(
+            names
+                .split([',', '@'])
+                .filter_map(|name| changed.get(name.trim())),
+        )
+    });
+    // The caller may not be allowed to see those services.
+    let warn = |name: &&str| {
+        Risk::warning(
+            RiskKind::OpenRoute,
+            *name,
+            format!(
+                "other services that use the middleware '{name}' of {} keep its former settings until they are deployed again",
+                change.key
+            ),
+        )
+    };
+    used.map(warn).collect()
+}

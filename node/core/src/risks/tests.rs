@@ -308,3 +308,29 @@ fn a_successor_without_a_file_names_the_writers_that_its_node_knows() {
     assert_eq!(co_writers(&cluster, &key("db"), &spec), None);
     assert_eq!(co_writers(&cluster, &key("pg"), &database("new:/db")), None);
 }
+
+#[test]
+fn a_changed_middleware_warns_of_routes_that_keep_the_old_one() {
+    let labelled = |label: &str, value: &str| ServiceSpec {
+        labels: [(format!("traefik.http.{label}"), value.to_owned())].into(),
+        ..database("")
+    };
+    let owner = |users| labelled("middlewares.login.basicauth.users", users);
+    let mut cluster = Cluster::with(owner("ann,bob"));
+    assert_eq!(cluster.risks(&[deploy("db", owner("ann"))]), "");
+    let mut user = labelled("routers.web.middlewares", "other, login@docker");
+    user.traffic.http.push(HttpRoute {
+        steps: vec![HttpStep::Unknown],
+        ..HttpRoute::default()
+    });
+    let user = Service {
+        spec: Arc::new(user),
+        ..cluster.desired.services[&key("db")].clone()
+    };
+    cluster.desired.services.insert(key("web"), user);
+    assert_eq!(
+        cluster.risks(&[deploy("db", owner("ann"))]),
+        "open-route:login"
+    );
+    assert_eq!(cluster.risks(&[deploy("db", owner("ann,bob"))]), "");
+}
