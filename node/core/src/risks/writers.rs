@@ -5,7 +5,7 @@ use dunlin_state::model::{
     ImageRef, Mode, Risk, RiskKind, ServiceKey, ServiceSpec, VolumeMount, both_write,
 };
 
-use super::{Before, Change};
+use super::{Before, Change, Named};
 
 pub(super) fn risks(cluster: &impl Before, change: &Change<'_>) -> Vec<Risk> {
     let Change { key, new, .. } = *change;
@@ -126,16 +126,7 @@ fn beside_another(cluster: &impl Before, change: &Change<'_>) -> Option<Risk> {
             .take_while(|edit| edit.value.is_some())
             .map(|edit| edit.counter)
     };
-    // An undo brings a service back with its old settings, which its successor may have changed since.
-    let is_twin = |spec: &ServiceSpec| {
-        let is_undo = || {
-            cluster
-                .removed()
-                .iter()
-                .any(|old| old.service == *key && old.spec == new.spec)
-        };
-        spec.environment == new.spec.environment || is_undo()
-    };
+
     let mut others = change.after.services.iter().filter(|(other, known)| {
         known.running
             && known.spec.job.is_none()
@@ -149,7 +140,7 @@ fn beside_another(cluster: &impl Before, change: &Change<'_>) -> Option<Risk> {
                 format!("'{other}' has continued with the volume of '{key}', and both would write to it"),
                 format!("`dunlin rm {key}` removes the old service; to run it again, deploy a file that names it"),
             ),
-            None if change.is_like((other, &known.spec)) && is_twin(&known.spec) && new.spec.shared_data().is_some() => (
+            None if is_twin(cluster, change, (other, &known.spec)) && new.spec.shared_data().is_some() => (
                 format!("{key} runs the same program as {other}, and both would write to {source}, which destroys databases"),
                 format!("remove {other} first if the service was renamed; `--accept shared-data` runs both"),
             ),
@@ -157,6 +148,33 @@ fn beside_another(cluster: &impl Before, change: &Change<'_>) -> Option<Risk> {
         };
         Some(Risk::warning(RiskKind::SharedData, source, message).needing_consent(fix))
     })
+}
+
+/// Whether a new service and a running one are the same under two names.
+fn is_twin(cluster: &impl Before, change: &Change<'_>, (other, spec): Named<'_>) -> bool {
+    let (key, new) = (change.key, &change.new.spec);
+    // An undo brings back the old settings, which the successor may have changed since.
+    let is_undo = || {
+        cluster
+            .removed()
+            .iter()
+            .any(|old| old.service == *key && old.spec == *new)
+    };
+    let writes = |key| {
+        cluster
+            .history(key)
+            .into_iter()
+            .filter(|edit| edit.aspect == Aspect::Spec && edit.value.is_some())
+            .map(|edit| edit.counter)
+    };
+    match change.is_like((other, spec)) {
+        true => spec.environment == new.environment || is_undo(),
+        false => {
+            ImageRef::new(&spec.image).name == ImageRef::new(&new.image).name
+                && is_undo()
+                && writes(other).min() > writes(key).max()
+        }
+    }
 }
 
 fn shared_source<'a>(one: &'a ServiceSpec, other: &ServiceSpec) -> Option<&'a str> {
