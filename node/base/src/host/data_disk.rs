@@ -39,7 +39,11 @@ pub fn check(data_dir: &Path) -> Result<(), DiskError> {
 /// Makes later daemons wait for the disk that the directory is on now.
 pub fn remember(data_dir: &Path) -> io::Result<()> {
     let mounts = fs::read_to_string(MOUNTS)?;
-    let Some((_, line)) = above(&mounts, &resolved(data_dir)).max() else {
+    let directory = resolved(data_dir);
+    let Some((_, line)) = entries(&mounts)
+        .filter(|(point, _)| directory.starts_with(point))
+        .max()
+    else {
         return Ok(());
     };
     let record = Path::new(RECORD);
@@ -77,33 +81,57 @@ fn mount_of(path: &Path) -> Option<u64> {
     })
 }
 
-/// Follows the links in the part of the path that exists.
+/// Follows the links in the part of the path that exists, also one whose target is on a missing disk.
 fn resolved(path: &Path) -> PathBuf {
     let found = path.ancestors().find_map(|above| {
-        Some(
-            above
-                .canonicalize()
-                .ok()?
-                .join(path.strip_prefix(above).ok()?),
-        )
+        let real = above
+            .canonicalize()
+            .ok()
+            .or_else(|| Some(above.parent()?.join(above.read_link().ok()?)))?;
+        Some(real.join(path.strip_prefix(above).ok()?))
     });
-    found.unwrap_or_else(|| path.to_owned())
+    found.as_deref().unwrap_or(path).components().collect()
 }
 
-/// The mount points above the directory, other than the root, in a table with the format of fstab(5).
-fn above<'a>(table: &'a str, directory: &Path) -> impl Iterator<Item = (PathBuf, &'a str)> {
+fn column(line: &str, number: usize) -> Option<PathBuf> {
+    Some(PathBuf::from(
+        line.split_whitespace().nth(number)?.replace("\\040", " "),
+    ))
+    .filter(|path| path.is_absolute() && path.parent().is_some())
+}
+
+/// The mount points other than the root, with their lines, of a table in the format of fstab(5).
+fn entries(table: &str) -> impl Iterator<Item = (PathBuf, &str)> {
     table
         .lines()
         .filter(|line| !line.trim_start().starts_with('#'))
-        .filter_map(move |line| {
-            let point = PathBuf::from(line.split_whitespace().nth(1)?.replace("\\040", " "));
-            (point.parent().is_some() && directory.starts_with(&point)).then_some((point, line))
-        })
+        .filter_map(|line| Some((column(line, 1)?, line)))
 }
 
 fn absent(table: &str, mounts: &str, directory: &Path) -> Option<PathBuf> {
-    let mut wanted = above(table, directory).map(|(point, _)| point);
-    wanted.find(|point| above(mounts, directory).all(|(mounted, _)| mounted != *point))
+    let is_mounted = |point: &Path| entries(mounts).any(|(mounted, _)| mounted == point);
+    // A look at a mounted folder could hang on its file server.
+    let all = Vec::from_iter(entries(table).map(|(point, line)| {
+        (
+            if is_mounted(&point) {
+                point
+            } else {
+                resolved(&point)
+            },
+            line,
+        )
+    }));
+    let own = all
+        .iter()
+        .filter(|(point, _)| directory.starts_with(point) || point.parent() == Some(directory));
+    // The source of a bind mount may be on a missing disk itself.
+    let needed = Vec::from_iter(
+        own.flat_map(|(point, line)| [Some(point.clone()), column(line, 0)])
+            .flatten(),
+    );
+    all.into_iter()
+        .map(|(point, _)| point)
+        .find(|point| needed.iter().any(|path| path.starts_with(point)) && !is_mounted(point))
 }
 
 #[cfg(test)]
@@ -111,17 +139,36 @@ mod tests {
     use super::*;
 
     #[test]
+    fn links_are_followed_in_the_table_and_in_the_directory() {
+        let folder = tempfile::tempdir().unwrap();
+        let [disk, point, data] =
+            ["disk", "point", "data"].map(|name| resolved(folder.path()).join(name));
+        fs::create_dir(&disk).unwrap();
+        std::os::unix::fs::symlink(&disk, &point).unwrap();
+        std::os::unix::fs::symlink(disk.join("dunlin"), &data).unwrap();
+        let [table, mounts] = [&point, &disk].map(|path| format!("/dev/b {} ext4", path.display()));
+        assert_eq!(absent(&table, "", &resolved(&data)), Some(disk));
+        assert_eq!(absent(&table, &mounts, &resolved(&data)), None);
+    }
+
+    #[test]
     fn only_a_missing_disk_above_the_directory_counts() {
-        let table = "UUID=1 / ext4 rw 0 1\n # /old ext4\n/dev/b /srv/my\\040data/ ext4 nofail\n/swap none swap sw\n/dev/c\t/var\text4";
+        let table = "UUID=1 / ext4 rw 0 1\n # /old ext4\n/dev/b /srv/my\\040data/ ext4 nofail\n/swap none swap sw\n/dev/c\t/var\text4\n/srv/my\\040data/d /bound none bind";
         for (directory, missing) in [
             ("/srv/my data/dunlin", Some("/srv/my data")),
             ("/srv/my data", Some("/srv/my data")),
             ("/srv/my data2", None),
             ("/old/dunlin", None),
+            ("/bound", Some("/srv/my data")),
+            ("/srv", Some("/srv/my data")),
             ("/var/lib/dunlin", None),
         ] {
             assert_eq!(
-                absent(table, "/dev/c /var ext4 rw 0 0", Path::new(directory)),
+                absent(
+                    table,
+                    "/dev/c /var ext4 rw 0 0\n/dev/a /bound ext4",
+                    Path::new(directory)
+                ),
                 missing.map(PathBuf::from),
                 "{directory}"
             );
