@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
 
 use bollard::models::{ContainerCreateBody, ContainerInspectResponse, EndpointSettings};
 use bollard::query_parameters::StopContainerOptions;
@@ -28,6 +29,8 @@ const OF_CONTAINER: &str = "container:";
 /// Grace period in seconds for a container that has lost its network.
 const GRACE_S: i32 = 10;
 
+/// How long a replica waits for those that it could join and that are starting.
+const PARTNER_STARTS: Duration = Duration::from_secs(15);
 /// Default network of containers.
 const OWN_BRIDGE: &str = "bridge";
 
@@ -124,6 +127,21 @@ impl Inner {
         let names: Vec<&str> = options.into_iter().flat_map(|o| o.joined()).collect();
         if names.is_empty() {
             return Ok(Joined::new());
+        }
+        // Otherwise all would join the replica that has started first.
+        let own = &workload.id.slot.service;
+        let is_coming = |name: &&str| {
+            ServiceKey::new(own.namespace(), name).is_ok_and(|key| {
+                self.waiters
+                    .is_starting_any(&super::naming::name_of_service(&key))
+            })
+        };
+        let began = Instant::now();
+        while workload.spec.pod.is_none()
+            && began.elapsed() < PARTNER_STARTS
+            && names.iter().any(is_coming)
+        {
+            tokio::time::sleep(Duration::from_millis(50)).await;
         }
         let list = engine.list(&self.owner.filter()).await;
         let list = list.map_err(|error| refused("list the containers to join for", &error))?;

@@ -271,8 +271,11 @@ pub(super) fn gpus_label() -> String {
 }
 
 fn name_of_slot(slot: &SlotId) -> String {
-    let (namespace, name) = (slot.service.namespace(), slot.service.name());
-    format!("dunlin-{namespace}.{name}.{}-", slot.slot)
+    format!("{}{}-", name_of_service(&slot.service), slot.slot)
+}
+
+pub(super) fn name_of_service(service: &ServiceKey) -> String {
+    format!("dunlin-{}.{}.", service.namespace(), service.name())
 }
 
 fn slot_text(slot: &Slot) -> String {

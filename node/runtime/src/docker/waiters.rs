@@ -137,6 +137,13 @@ impl Waiters {
         }
     }
 
+    pub(super) fn is_starting_any(&self, prefix: &str) -> bool {
+        self.state()
+            .starting
+            .iter()
+            .any(|name| name.starts_with(prefix))
+    }
+
     pub(super) fn is_starting(&self, name: &str) -> bool {
         self.state().starting.contains(name)
     }
