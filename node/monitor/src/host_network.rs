@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use dunlin_core::hosts::probes;
-use dunlin_state::model::{Level, Problem};
+use dunlin_state::model::{Level, Problem, ServiceKey};
 use futures::future::join_all;
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -25,7 +25,7 @@ pub async fn faults(context: &Monitor) -> Option<Vec<Problem>> {
             probes
                 .names
                 .iter()
-                .map(|container| runtimes.reaches(container, None))
+                .map(|group| without_names(context, group))
         ),
         join_all(
             probes
@@ -35,8 +35,14 @@ pub async fn faults(context: &Monitor) -> Option<Vec<Problem>> {
         ),
         runtimes.has_lost_nat(),
     );
-    let fails =
-        |answers: &[Option<bool>]| answers.contains(&Some(false)) && !answers.contains(&Some(true));
+    let nameless = Vec::from_iter(std::collections::BTreeSet::from_iter(names.concat()));
+    let all_if = |has_failed: bool| {
+        if has_failed {
+            probes.services.clone()
+        } else {
+            Vec::new()
+        }
+    };
     let others =
         Vec::from_iter(probes.neighbours.iter().map(|one| one.node_name.as_str())).join(", ");
     let doctor = |hosts: &str| {
@@ -44,19 +50,20 @@ pub async fn faults(context: &Monitor) -> Option<Vec<Problem>> {
     };
     let all = [
         (
-            fails(&names),
+            nameless,
             "names",
             format!("containers on {node} reach neither names nor addresses of services"),
-            doctor(node),
+            doctor(node)
+                + "; if there are none, restart the container engine, which sets its bridges up again",
         ),
         (
-            fails(&neighbours),
+            all_if(neighbours.contains(&Some(false)) && !neighbours.contains(&Some(true))),
             "addresses",
             format!("containers on {node} do not reach the own addresses of those on {others}"),
-            doctor("these hosts"),
+            doctor("these hosts") + ", except those of `iptables -S DOCKER-USER`",
         ),
         (
-            lacks_nat,
+            all_if(lacks_nat),
             "outside",
             format!(
                 "containers on {node} reach nothing outside the cluster: another program has removed Docker's NAT rules"
@@ -66,17 +73,30 @@ pub async fn faults(context: &Monitor) -> Option<Vec<Problem>> {
             ),
         ),
     ];
-    let found =
-        all.into_iter()
-            .filter(|(has_failed, ..)| *has_failed)
-            .map(|(_, path, text, next)| {
-                problem(format!("network-blocked/{node}/{path}"), None, &text).affecting(
-                    probes.services.clone(),
-                    Level::Degraded,
-                    &next,
-                )
-            });
+    let found = all
+        .into_iter()
+        .filter(|(services, ..)| !services.is_empty())
+        .map(|(services, path, text, next)| {
+            problem(format!("network-blocked/{node}/{path}"), None, &text).affecting(
+                services,
+                Level::Degraded,
+                &next,
+            )
+        });
     Some(found.collect())
+}
+
+/// The group's services, if none of its containers gets an answer.
+async fn without_names<'a>(context: &Monitor, group: &'a probes::Group) -> &'a [ServiceKey] {
+    let mut failed = &[][..];
+    for container in &group.containers {
+        match context.runtimes.reaches(container, None).await {
+            Some(true) => return &[],
+            Some(false) => failed = &group.services,
+            None => {}
+        }
+    }
+    failed
 }
 
 /// Publishes the faults that three tests in a row have found, so that a restart of another daemon raises no alert.

@@ -17,8 +17,8 @@ use super::nft::Ruleset;
 /// An address that stands for any external client (RFC 5737).
 const ANY_CLIENT: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 77);
 
-/// The device of Docker's default network, and the name pattern of its other networks' devices.
-const OF_ENGINES: [&str; 2] = ["docker0", "br-+"];
+/// The device of Docker's default network, and the name patterns of its other networks and of internal ones.
+const OF_ENGINES: [&str; 3] = ["docker0", "br-+", "dl+"];
 
 /// The comment of the daemon's rule where the kernel cannot distinguish services from other programs.
 const WIDE: &str = "dunlin: to all programs of this host";
@@ -55,8 +55,9 @@ pub(super) struct Findings {
 
 /// Checks the rules of this host. `None` if they cannot be read, for example without root.
 pub(super) fn look(status: &NodeStatus, routes: &RouteList) -> Option<Findings> {
-    let rules = Rules::read()?;
-    Some(judge(&rules, &Tools::find(), needs(status, routes)))
+    let (mut rules, tools) = (Rules::read()?, Tools::find());
+    tools.device().clone_into(&mut rules.native.way_out);
+    Some(judge(&rules, &tools, needs(status, routes)))
 }
 
 impl Rules {

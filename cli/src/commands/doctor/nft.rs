@@ -15,6 +15,8 @@ pub(super) struct Ruleset {
     inputs: Vec<(String, bool)>,
     /// Likewise for packets through this host.
     forwards: Vec<(String, bool)>,
+    /// The device by which those leave.
+    pub(super) way_out: String,
     chains: BTreeMap<String, Vec<Vec<Value>>>,
     /// Named sets and maps.
     sets: BTreeMap<String, Value>,
@@ -155,7 +157,10 @@ impl Ruleset {
     }
 
     fn matches(&self, test: &Value, table: &str, packet: Packet<'_>) -> Option<bool> {
-        let part = part(test.get("left")?, packet)?;
+        let part = match test["left"]["meta"]["key"].as_str() {
+            Some("oif" | "oifname") => Part::Word(&self.way_out),
+            _ => part(test.get("left")?, packet)?,
+        };
         let right = test.get("right")?;
         match test.get("op")?.as_str()? {
             "==" | "in" => Some(self.has(right, part, table)),

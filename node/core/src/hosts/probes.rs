@@ -1,5 +1,6 @@
 //! Chooses the containers from which a node tests its host's network, and the addresses that they call.
 
+use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
 use dunlin_state::model::{Claim, Phase, ServiceKey};
@@ -9,13 +10,21 @@ use crate::liveness::NodeHealth;
 
 /// One container may be broken by itself, so a path has failed only if it fails for several.
 const WITNESSES: usize = 3;
+/// The groups are tested at once, each in a thread.
+const MAX_GROUPS: usize = 64;
 
 #[derive(Debug, Default)]
 pub struct Probes {
-    /// The containers that call this node's DNS server.
-    pub names: Vec<String>,
+    /// The containers that call this node's DNS server, in groups with the same networks.
+    pub names: Vec<Group>,
     pub neighbours: Vec<Neighbour>,
     /// The services with containers here.
+    pub services: Vec<ServiceKey>,
+}
+
+#[derive(Debug, Default)]
+pub struct Group {
+    pub containers: Vec<String>,
     pub services: Vec<ServiceKey>,
 }
 
@@ -64,12 +73,23 @@ pub fn choose(engine: &Engine) -> Probes {
     });
     let mut services = Vec::from_iter(own.iter().map(|claim| claim.slot.service.clone()));
     services.dedup();
+    let mut groups = BTreeMap::<_, Group>::new();
+    for claim in &own {
+        let key = &claim.slot.service;
+        let networks = engine
+            .desired()
+            .services
+            .get(key)
+            .map(|service| Vec::from_iter(service.spec.attachments(key).into_keys()));
+        let group = groups.entry(networks).or_default();
+        let has_room = group.containers.len() < WITNESSES;
+        group
+            .containers
+            .extend(container(claim).filter(|_| has_room));
+        group.services.push(key.clone());
+    }
     Probes {
-        names: own
-            .iter()
-            .filter_map(|claim| container(claim))
-            .take(WITNESSES)
-            .collect(),
+        names: groups.into_values().take(MAX_GROUPS).collect(),
         neighbours: neighbours.take(WITNESSES).collect(),
         services,
     }

@@ -122,7 +122,16 @@ pub(crate) async fn watch(context: Monitor, stop: CancellationToken) {
 /// Keeps the previous text of ongoing problems. Otherwise every change of a number would be gossiped to all nodes.
 pub(super) fn as_before(mut found: Vec<Problem>, before: &[Problem]) -> Vec<Problem> {
     for problem in &mut found {
-        if let Some(known) = before.iter().find(|known| known.alert == problem.alert) {
+        // This alert has several causes, and advice for one that is over would mislead.
+        let words = |one: &Problem| {
+            one.alert
+                .starts_with(rule::UNPROTECTED)
+                .then(|| one.text.replace(|letter: char| letter.is_ascii_digit(), ""))
+        };
+        if let Some(known) = before
+            .iter()
+            .find(|known| known.alert == problem.alert && words(known) == words(problem))
+        {
             problem.text.clone_from(&known.text);
         }
     }

@@ -110,15 +110,16 @@ impl Inner {
         engine: &Engine,
         (pid, own): (i64, IpAddr),
         server: IpAddr,
+        suffix: Option<&String>,
     ) -> io::Result<()> {
         let server = SocketAddr::new(server, DNS);
-        let tried = connect_inside(pid, own, server).await;
+        let tried = connect_inside(pid, own, server, suffix.cloned()).await;
         if !is_blocked(&tried) {
             return tried;
         }
         // The firewall may have been restarted since the rules were added.
         self.open_firewall(engine).await;
-        connect_inside(pid, own, server).await
+        connect_inside(pid, own, server, suffix.cloned()).await
     }
 
     async fn has_lost_nat(&self) -> bool {
@@ -159,7 +160,10 @@ impl Inner {
         if !self.reach.had_nat.load(Ordering::Relaxed) {
             self.has_lost_nat().await;
         }
-        match self.call_names(engine, (pid, own), resolver.address).await {
+        match self
+            .call_names(engine, (pid, own), resolver.address, None)
+            .await
+        {
             Ok(()) => self.reach.note(),
             failed if is_dropped(&failed) => {
                 return Err(StartError::permanent(unreachable(
@@ -194,13 +198,21 @@ impl super::DockerRuntime {
             .ok()?;
         let (pid, own) = (found.state.as_ref()?.pid?, super::start::address(&found)?);
         let tried = match address {
-            Some(address) => match connect_inside(pid, own, (address, DISCARD).into()).await {
-                Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => Ok(()),
-                tried => tried,
-            },
+            Some(address) => {
+                match connect_inside(pid, own, (address, DISCARD).into(), None).await {
+                    Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => Ok(()),
+                    tried => tried,
+                }
+            }
             None => {
+                let resolver = self.inner.resolver.as_ref()?;
                 self.inner
-                    .call_names(&engine, (pid, own), self.inner.resolver.as_ref()?.address)
+                    .call_names(
+                        &engine,
+                        (pid, own),
+                        resolver.address,
+                        Some(&resolver.suffix),
+                    )
                     .await
             }
         };
@@ -209,10 +221,12 @@ impl super::DockerRuntime {
 }
 
 fn is_blocked(tried: &io::Result<()>) -> bool {
-    use io::ErrorKind::{ConnectionRefused, HostUnreachable, NetworkUnreachable, TimedOut};
+    use io::ErrorKind::{
+        ConnectionRefused, HostUnreachable, NetworkUnreachable, TimedOut, WouldBlock,
+    };
     matches!(
         tried.as_ref().map_err(io::Error::kind),
-        Err(TimedOut | ConnectionRefused | HostUnreachable | NetworkUnreachable)
+        Err(TimedOut | WouldBlock | ConnectionRefused | HostUnreachable | NetworkUnreachable)
     )
 }
 
@@ -231,22 +245,49 @@ fn unreachable(server: IpAddr, range: Option<Cidr>) -> String {
     )
 }
 
-/// Connects from inside the network namespace of this process.
-async fn connect_inside(pid: i64, own: IpAddr, server: SocketAddr) -> io::Result<()> {
-    let tried = tokio::task::spawn_blocking(move || connect_in_thread(pid, own, server));
+/// Connects from inside the network namespace of this process. With a suffix, it sends a DNS query too.
+async fn connect_inside(
+    pid: i64,
+    own: IpAddr,
+    server: SocketAddr,
+    suffix: Option<String>,
+) -> io::Result<()> {
+    let tried = tokio::task::spawn_blocking(move || connect_in_thread(pid, own, server, suffix));
     tried
         .await
         .unwrap_or_else(|panic| Err(io::Error::other(panic)))
 }
 
-fn connect_in_thread(pid: i64, own: IpAddr, server: SocketAddr) -> io::Result<()> {
+/// Asks for the SOA record of the cluster's domain by UDP. Any answer will do.
+fn query(server: SocketAddr, suffix: &str) -> io::Result<()> {
+    const ONE_QUESTION: [u8; 12] = [0, 1, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0];
+    const SOA_IN: [u8; 5] = [0, 0, 6, 0, 1];
+    let labels = suffix
+        .split_terminator('.')
+        .flat_map(|label| std::iter::once(label.len() as u8).chain(label.bytes()));
+    let socket = std::net::UdpSocket::bind((std::net::Ipv4Addr::UNSPECIFIED, 0))?;
+    socket.set_read_timeout(Some(PATIENCE))?;
+    socket.send_to(
+        &Vec::from_iter(ONE_QUESTION.into_iter().chain(labels).chain(SOA_IN)),
+        server,
+    )?;
+    socket.recv(&mut [0; 12]).map(drop)
+}
+
+fn connect_in_thread(
+    pid: i64,
+    own: IpAddr,
+    server: SocketAddr,
+    suffix: Option<String>,
+) -> io::Result<()> {
     let namespace = File::open(format!("/proc/{pid}/ns/net"))?;
     let inside = std::thread::Builder::new().spawn(move || -> io::Result<()> {
         let kind = Some(LinkNameSpaceType::Network);
         move_into_link_name_space(namespace.as_fd(), kind)?;
         // Check the address, because the PID may refer to another process if the engine uses a different PID namespace.
         std::net::UdpSocket::bind((own, 0))?;
-        TcpStream::connect_timeout(&server, PATIENCE).map(drop)
+        TcpStream::connect_timeout(&server, PATIENCE)?;
+        suffix.map_or(Ok(()), |suffix| query(server, &suffix))
     })?;
     let failed = |_panic| {
         Err(io::Error::other(

@@ -48,10 +48,29 @@ pub(super) async fn seal(device: &str, has_ipv6: bool) -> io::Result<()> {
         Err(error) => tracing::debug!(%error, device, "no rule for IPv6"),
         Ok(()) => {}
     }
-    added(new().v4().execute().await)
+    added(new().v4().execute().await)?;
+    for program in &FILTERS[..=usize::from(has_ipv6)] {
+        if !filter(program, "-C", device).await {
+            filter(program, "-A", device).await;
+        }
+    }
+    Ok(())
+}
+
+const FILTERS: [&str; 2] = ["iptables", "ip6tables"];
+
+/// Changes a second seal, which holds while a network manager has removed the first. Returns whether that worked.
+async fn filter(program: &str, verb: &str, device: &str) -> bool {
+    let rule = [
+        "-t", "mangle", verb, "FORWARD", "-i", device, "!", "-o", device, "-j", "DROP",
+    ];
+    super::iptables::run_with(program, &rule).await.is_some()
 }
 
 pub(super) async fn unseal(device: &str) {
+    for program in FILTERS {
+        filter(program, "-D", device).await;
+    }
     let name = RuleAttribute::Iifname(device.to_owned());
     let chosen = |rule: &RuleMessage| rule.attributes.contains(&name);
     let removed = match Rules::open() {
