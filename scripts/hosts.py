@@ -46,6 +46,10 @@ WEB = """services:
     deploy: {mode: global}
 secrets: {password: {file: password}}
 """
+INNER = """services:
+  inner: {image: local/tools, command: [httpd, -f], deploy: {placement: {constraints: [node.hostname==one]}}}
+networks: {default: {internal: true}}
+"""
 
 
 def deploy_web(host: Host, *flags: str) -> None:
@@ -98,6 +102,30 @@ def shutdown() -> None:
     until("it runs again", lambda: notes.read_text() != "clean\n")
 
 
+def slow_stop() -> None:
+    """a shutdown brings the last writes to all standby copies, although one database outlasts the handover"""
+    one, two, three = public("one"), public("two"), public("three")
+    ticket, stops = found(one), {"a": 65, "b": 0}
+    script = "trap 'sleep %d; touch $$DUNLIN_VOLUME_%s/last; exit' TERM; sleep 999 & wait"
+    common = {"stop_grace_period": "2m", "x-dunlin": {"runtime": "process"}}
+    services = {
+        name: {"command": ["sh", "-c", script % (seconds, name.upper())], "volumes": [f"{name}:/data"], **common}
+        for name, seconds in stops.items()
+    }
+    volumes = dict.fromkeys(stops, {"x-dunlin": {"standby": {"copies": 1, "every": "1h"}}})
+    one.compose(json.dumps({"services": services, "volumes": volumes}))
+    for host in two, three:
+        host.start("--join", ticket)
+    until(
+        "both have copies", lambda: all(each.get("standbys") for each in json.loads(one.ask("volume", "ls", "--json")))
+    )
+    subprocess.run([OPTIONS.binary, "--host", one.api, "systemd", "shutdown"], check=True, timeout=300)
+    one.power_off()
+    until("both run elsewhere", lambda: {name for name, node, _ in two.replicas() if node != "one"} == set(stops))
+    for name, node, _ in two.replicas():
+        require((OPTIONS.work / node / f"volumes/p/p_{name}/last").exists(), f"{name} lacks its last write")
+
+
 def former_stop() -> None:
     """a shutdown gives containers of the former release their grace too"""
     shut_down(former_program())
@@ -128,6 +156,8 @@ def firewalls() -> None:
     hosts = [one := public("one"), two := public("two")]
     form(hosts, hosts)
     deploy_web(one)
+    (file := OPTIONS.work / "inner.yaml").write_text(INNER)
+    one.ask("deploy", "--project-name", "inner", "--file", str(file))
 
     def is_proven() -> bool:
         checks = {each["name"]: each for each in json.loads(output(one, "doctor", "--json"))}
@@ -138,6 +168,12 @@ def firewalls() -> None:
         return one.sh(f"{OPTIONS.binary} --host {one.api} doctor --fix 2>&1 || true")
 
     until("packets pass", is_proven)
+    one.nft('table inet own { chain in { type filter hook input priority 0; iifname "dl*" udp dport 53 drop; }; }')
+    one.refuses("containers on one reach neither names", "doctor")
+    inner = replicas(one)["inner"]["workload"]
+    one.ip("rule del pref 94")
+    one.docker("exec", inner, "sh", "-c", f"! ping -c1 -W1 {two.uplink.address}")
+    until("the seal is back", lambda: "94:" in one.sh("ip rule"))
     one.nft("table inet own { chain in { type filter hook input priority 0; ip daddr 10.93.0.0/16 drop; }; }")
     one.refuses("containers on one reach neither names", "doctor")
     until("status says so", lambda: "containers on one reach neither names" in output(two, "status"), 120)
@@ -145,6 +181,9 @@ def firewalls() -> None:
     until("status is content", lambda: two.ask("status"))
 
     one.nft("table inet own { chain through { type filter hook forward priority 0; policy drop; }; }")
+    one.nft("add rule inet own through oifname wan accept")
+    require("inet own through" not in fix(), "doctor overlooks a rule for the outgoing device")
+    one.nft("flush chain inet own through")
     require("inet own through" in fix() and "inet own" not in fix(), "doctor does not open the forward chain")
     one.sh("iptables -A INPUT -d 10.93.0.0/16 -j DROP")
     is_proven()

@@ -15,7 +15,7 @@ use clap::{Args, Parser as _, Subcommand};
 use dunlin_api::client::{Client, ClientError, Host};
 use dunlin_api::{Exit, Node, NodeState, Replica, ReplicaQuery, Verdict, VolumeQuery};
 use dunlin_node::data_disk;
-use dunlin_state::model::{NodeId, ServiceKey};
+use dunlin_state::model::{NodeId, Phase, ServiceKey, Slot};
 use tokio::time::{Instant, sleep};
 
 use crate::args::{Cli, Command};
@@ -102,16 +102,17 @@ async fn shut_down(context: &mut Context) -> Result<Exit, Failure> {
         if since.elapsed() > Duration::from_millis(left.grace_ms) + BEYOND_GRACE {
             context
                 .out
-                .note(format!("{} did not stop", left.running.join(", ")))?;
+                .note(format!("timed out waiting for {}", left.running.join(", ")))?;
             return Ok(Exit::TimedOut);
         }
         ask_for_time();
         sleep(ASK_EVERY).await;
         // A host on which everything ends at once may be too busy to answer.
-        if let Ok(now) = context.client.halt().await
-            && now != left
-        {
-            (left, since) = (now, Instant::now());
+        if let Ok(now) = context.client.halt().await {
+            if now.running.len() < left.running.len() {
+                since = Instant::now();
+            }
+            left = now;
         }
     }
     Ok(Exit::Ok)
@@ -216,7 +217,11 @@ async fn stopping(context: &mut Context) -> Result<Exit, Failure> {
         let (here, elsewhere): (Vec<_>, Vec<_>) = running.partition(|r| r.node == node);
         let mut moving = follow_copies(node, &client).await?;
         moving.retain(|service| here.iter().any(|replica| replica.service == *service));
-        for replica in here {
+        // A global service's replica that still runs is needed by one that stays.
+        for replica in here
+            .into_iter()
+            .filter(|one| !matches!((one.slot, one.phase), (Slot::Node(_), Phase::Running)))
+        {
             let service = &replica.service;
             let is_same =
                 |other: &&Replica| other.service == *service && other.slot == replica.slot;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_state::model::{Availability, NodeId, VolumeId};
 
-use super::{active_on, moves, standby_on};
+use super::{active_on, moves, remove, standby_on};
 use crate::cluster::quorum;
 use crate::cluster::volumes::Together;
 use crate::engine::Engine;
@@ -21,17 +21,21 @@ pub struct Drain {
 }
 
 impl Drain {
-    /// The move to start now, and its destination. Moves run one at a time.
+    /// The move to start now, and its destination. Moves run one at a time, unless the host is going down.
     pub fn next_move(&mut self, engine: &Engine, now: u64) -> Option<(Together, NodeId)> {
         self.attempts.retain(|_, at| now < *at + AVOID_MS);
         let me = engine.me().node;
         let intent = engine.desired().nodes.get(&me)?;
         // A node that returns after its maintenance window is not worth a move.
         let returns = intent.maintenance.is_some() && !engine.is_pausing();
-        if intent.availability != Availability::Drained || returns || engine.moves_data() {
+        if intent.availability != Availability::Drained
+            || returns
+            || (engine.moves_data() && !engine.is_pausing())
+        {
             return None;
         }
         let mut volumes = active_on(engine, me);
+        volumes.retain(|volume| !engine.is_moving(volume));
         for ((volume, _), _) in self.attempts.iter().filter(|(_, at)| now < **at + RETRY_MS) {
             volumes.remove(volume);
         }
@@ -47,7 +51,17 @@ impl Drain {
         if users.iter().any(|slot| engine.awaits_quorum(slot)) {
             return None;
         }
-        let service = users.into_iter().next()?.service;
+        // A shutdown may have stopped the replica already.
+        let wanted = || {
+            remove::users(engine, volume)
+                .into_iter()
+                .find(|key| engine.is_pausing() && engine.desired().services[key].running)
+        };
+        let service = users
+            .into_iter()
+            .next()
+            .map(|slot| slot.service)
+            .or_else(wanted)?;
         let members = quorum::members(engine.desired(), &service)
             .flat_map(|(key, _)| engine.cluster().all_claims(key));
         let members: Vec<NodeId> = members.map(|(node, _)| node).collect();
@@ -72,6 +86,18 @@ impl Drain {
             (has_time && !has_older_data(engine, to, &plan.volumes)).then_some((plan, to))
         })
     }
+}
+
+/// The volumes that a shutdown waits for: a failover to their standby copies would lose the last writes.
+pub fn awaited(engine: &Engine) -> BTreeSet<VolumeId> {
+    let mut volumes = active_on(engine, engine.me().node);
+    volumes.retain(|volume| {
+        engine
+            .reachable()
+            .any(|other| standby_on(engine, other.node, volume).is_some())
+            && (engine.is_moving(volume) || Drain::default().best_move(engine, volume).is_some())
+    });
+    volumes
 }
 
 /// Whether a node would refuse one of these volumes, since it has data of it that a move would overwrite.

@@ -269,6 +269,10 @@ impl Engine {
         self.controller.moves_data()
     }
 
+    pub fn is_moving(&self, volume: &VolumeId) -> bool {
+        self.controller.is_moving(volume)
+    }
+
     /// This node's volumes that should have standby copies on other nodes.
     pub fn copied(&self) -> Vec<Copied> {
         self.controller.copied()

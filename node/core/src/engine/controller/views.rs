@@ -247,6 +247,10 @@ impl Controller {
         self.replicas.handovers().any()
     }
 
+    pub fn is_moving(&self, volume: &VolumeId) -> bool {
+        self.replicas.handovers().concern(volume)
+    }
+
     /// This node's volumes that should have standby copies on other nodes.
     pub fn copied(&self) -> Vec<Copied> {
         let (cluster, desired) = (&self.view.cluster, &self.view.desired);

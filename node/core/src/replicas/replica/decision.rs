@@ -3,7 +3,7 @@
 use dunlin_state::Now;
 use dunlin_state::desired::{NodeIntent, Service};
 use dunlin_state::model::{
-    Availability, Claim, Mode, NodeId, Phase, Slot, SlotId, Trial, UpdateOrder, beats,
+    Availability, Claim, Mode, NodeId, Phase, ServiceKey, Slot, SlotId, Trial, UpdateOrder, beats,
 };
 use dunlin_state::windows::in_words;
 
@@ -160,6 +160,20 @@ fn decide(
     update(held, service, view, node)
 }
 
+fn has_dependents_here(key: &ServiceKey, view: &ClusterView) -> bool {
+    let claims = view
+        .cluster
+        .register(view.me())
+        .into_iter()
+        .flat_map(|own| &own.report.claims);
+    let services = claims
+        .filter(|claim| !claim.phase.has_ended())
+        .filter_map(|claim| view.desired.services.get(&claim.slot.service));
+    services
+        .flat_map(|service| &service.spec.depends_on)
+        .any(|on| on.service == *key)
+}
+
 fn why_drained(intent: &NodeIntent) -> String {
     match intent.maintenance {
         Some(until) => format!("the node is in maintenance until {}", in_words(until)),
@@ -185,6 +199,15 @@ fn go(held: &LocalReplica, service: &Service, view: &ClusterView, why: String) -
         ));
     }
     match held.claim.slot.slot {
+        // A shutdown stops these after their dependents.
+        Slot::Replica(_)
+            if strict
+                && view.pausing
+                && (view.halting || !has_another_place(&held.claim.slot, service, view)) =>
+        {
+            Decision::Keep
+        }
+        Slot::Node(_) if view.pausing && has_dependents_here(key, view) => Decision::Keep,
         // Two replicas must never run at once, so the old one stops first.
         Slot::Replica(_) if strict => Decision::Stop(why),
         Slot::Replica(_) => Decision::Leave(why),

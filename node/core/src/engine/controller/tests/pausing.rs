@@ -45,6 +45,9 @@ fn a_shutdown_stops_dependents_first_and_all_start_after_the_boot() {
             condition: Condition::ServiceStarted,
             required: true,
         }));
+        if name == "db" {
+            spec.mode = dunlin_state::model::Mode::Global;
+        }
         cluster.deploy(name, spec, 1);
     }
     assert!(
