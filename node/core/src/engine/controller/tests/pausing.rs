@@ -1,6 +1,6 @@
 //! A daemon that is stopped temporarily hands over its replicas first.
 
-use super::test_cluster::{TestCluster, node_id, process_spec};
+use super::test_cluster::{TestCluster, key, node_id, process_spec};
 
 use dunlin_state::model::{Condition, Dependency};
 
