@@ -42,7 +42,7 @@ fn a_second_replica_on_the_data_of_the_first_needs_a_word() {
         autoscale: Some(Box::new(Autoscale {
             min: 1,
             max: 5,
-            targets: [(Metric::Connections, Aim::Each(10))].into(),
+            targets: [(Metric::Cpu, Aim::Each(500))].into(),
             ..Autoscale::default()
         })),
         ..database()
