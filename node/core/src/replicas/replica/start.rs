@@ -123,7 +123,7 @@ impl LocalReplica {
             asked: around.now.mono,
         };
         self.claim.phase = Phase::Starting;
-        // The message says what it has waited for, or else why it has ended, which still matters.
+        // The wait is over, so its message is outdated. Keep one that explains a failure or a move.
         if self.failures == 0 && !self.claim.leaving {
             self.claim.message = None;
         }
