@@ -107,12 +107,16 @@ async fn shut_down(context: &mut Context) -> Result<Exit, Failure> {
         }
         ask_for_time();
         sleep(ASK_EVERY).await;
-        // A host on which everything ends at once may be too busy to answer.
-        if let Ok(now) = context.client.halt().await {
-            if now.running.len() < left.running.len() {
-                since = Instant::now();
+        match context.client.halt().await {
+            Ok(now) => {
+                if now.running.len() < left.running.len() {
+                    since = Instant::now();
+                }
+                left = now;
             }
-            left = now;
+            Err(gone @ ClientError::NotRunning { .. }) => return Err(gone.into()),
+            // A host on which everything ends at once may be too busy to answer.
+            Err(_) => {}
         }
     }
     Ok(Exit::Ok)

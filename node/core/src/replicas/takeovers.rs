@@ -78,6 +78,16 @@ pub(super) fn obstacle(
              {by_hand}"
         ));
     }
+    // Such a host has handed over what it could. It still has the last writes of the rest, and is likely to return.
+    if view
+        .cluster
+        .register(from)
+        .is_some_and(|of| of.report.stopping)
+    {
+        return Some(format!(
+            "waits for {name}, which was shut down before it could hand over the last writes to volume {volume}; {by_hand}"
+        ));
+    }
     if let Some(age) = too_old(slot, (volume, from), view) {
         return Some(format!(
             "the copy of volume {volume} was {age} old when {name} stopped answering, more than its max_age; {by_hand}"

@@ -211,6 +211,30 @@ fn a_copy_beyond_its_maximum_age_waits_for_a_user() {
 }
 
 #[test]
+fn data_that_a_shutdown_did_not_hand_over_waits_for_its_host() {
+    for stop in [Input::Pause, Input::Halt] {
+        let mut net = cluster_with(3, auto);
+        let now = net.time().wall;
+        report_copies(&mut net, 1, &[("data", now), ("log", now)]);
+        net.input(node_id(0), stop);
+        net.run(2_000);
+        net.kill(0);
+        net.run(120_000);
+        let report = engine(&net, 1).report();
+        let said = Vec::from_iter(report.claims.iter().flat_map(|claim| &claim.message));
+        assert!(
+            said.iter().any(|text| text.contains("was shut down")),
+            "{said:?}"
+        );
+        assert!(net.host(1).running.is_empty());
+        assert!(promote::lost_primary(engine(&net, 1), &volume("data"), false).is_ok());
+        net.boot(0);
+        net.run(120_000);
+        assert_eq!(net.host(0).running.len(), 1);
+    }
+}
+
+#[test]
 fn copies_of_two_moments_are_promoted_only_by_id() {
     let (mut net, data) = (cluster(), volume("data"));
     let copies = [("data", 30), ("log", 10)].map(|(name, at)| StandbyCopy {
