@@ -56,6 +56,7 @@ mod follow;
 mod foreign;
 mod freeze;
 mod front;
+mod gateways;
 mod gpus;
 mod health;
 mod hooks;

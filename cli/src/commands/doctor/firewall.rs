@@ -92,10 +92,22 @@ fn judge(rules: &Rules, tools: &Tools, needs: BTreeSet<Need>) -> Findings {
             return (!steps.is_empty()).then_some((need, steps));
         }
         let mut steps = Vec::new();
-        if !rules.iptables.lets_in(packet) {
+        let mut packets = vec![packet];
+        if let Need::Services(..) = need {
+            // Some firewalls pass only the names.
+            packets.push(Packet {
+                protocol: "tcp",
+                port: 5432,
+                ..packet
+            });
+        }
+        if !packets.iter().all(|packet| rules.iptables.lets_in(*packet)) {
             steps.extend(tools.open_iptables(&need));
         }
-        for chain in rules.native.refusing(packet) {
+        let chains = packets
+            .iter()
+            .flat_map(|packet| rules.native.refusing(*packet));
+        for chain in BTreeSet::from_iter(chains) {
             steps.extend(tools.open_chain(chain, &need));
         }
         (!steps.is_empty()).then_some((need, steps))
@@ -308,6 +320,14 @@ mod tests {
             native: Ruleset::default(),
             is_wide: iptables.contains(WIDE),
         }
+    }
+
+    #[test]
+    fn a_firewall_that_passes_only_names_is_in_the_way() {
+        let services = Need::Services(Ipv4Addr::new(10, 93, 0, 1), "br-+");
+        let rules = rules("-P INPUT DROP\n-A INPUT -p udp --dport 53 -j ACCEPT\n");
+        let found = judge(&rules, &Tools::default(), [services].into());
+        assert_eq!(found.check().status, CheckStatus::Fail);
     }
 
     #[test]

@@ -446,6 +446,10 @@ async fn seal_again(networks: &[bollard::models::Network]) {
     }
 }
 
+pub(super) fn device_under_docker(network: &bollard::models::Network) -> Option<String> {
+    device_of(network).or_else(|| Some(format!("br-{}", network.id.as_ref()?.get(..12)?)))
+}
+
 /// The device name of a bridge that needs a seal. Podman does not list the option that names it.
 pub(super) fn device_of(network: &bollard::models::Network) -> Option<String> {
     let listed = network.options.as_ref().and_then(|all| all.get(DEVICE));

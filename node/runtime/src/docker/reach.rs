@@ -108,6 +108,7 @@ impl Inner {
     async fn call_names(
         &self,
         engine: &Engine,
+        found: &ContainerInspectResponse,
         (pid, own): (i64, IpAddr),
         server: IpAddr,
         suffix: Option<&String>,
@@ -119,6 +120,7 @@ impl Inner {
         }
         // The firewall may have been restarted since the rules were added.
         self.open_firewall(engine).await;
+        self.restore_gateways(engine, found).await;
         connect_inside(pid, own, server, suffix.cloned()).await
     }
 
@@ -161,7 +163,7 @@ impl Inner {
             self.has_lost_nat().await;
         }
         match self
-            .call_names(engine, (pid, own), resolver.address, None)
+            .call_names(engine, found, (pid, own), resolver.address, None)
             .await
         {
             Ok(()) => self.reach.note(),
@@ -209,6 +211,7 @@ impl super::DockerRuntime {
                 self.inner
                     .call_names(
                         &engine,
+                        &found,
                         (pid, own),
                         resolver.address,
                         Some(&resolver.suffix),

@@ -220,7 +220,7 @@ fn loopback() -> u32 {
 }
 
 /// Treats an already existing rule as success.
-fn added(result: Result<(), Error>) -> io::Result<()> {
+pub(super) fn added(result: Result<(), Error>) -> io::Result<()> {
     match result.map_err(to_io) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
         other => other,

@@ -180,8 +180,7 @@ fn exactly(subnet: Cidr, options: &NetworkOptions) -> NetworkOptions {
 /// The device of a segment's bridge. Podman does not tell its name, and creates it with the first container.
 fn device(network: &Network) -> Option<String> {
     let subnet = segment(network)?.subnet;
-    let of_docker = format!("br-{}", network.id.as_ref()?.get(..12)?);
-    let known = bridges::device_of(network).unwrap_or(of_docker);
+    let known = bridges::device_under_docker(network)?;
     let is_bridge = |name: &str| name == known || name.contains("podman");
     subnets::of_host()
         .into_iter()

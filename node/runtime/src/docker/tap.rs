@@ -91,12 +91,12 @@ pub(super) async fn delete(device: &str) -> io::Result<()> {
     handle.link().del(index).execute().await.map_err(to_io)
 }
 
-fn connect() -> io::Result<(Handle, AbortOnDropHandle<()>)> {
+pub(super) fn connect() -> io::Result<(Handle, AbortOnDropHandle<()>)> {
     let (connection, handle, _messages) = rtnetlink::new_connection()?;
     Ok((handle, AbortOnDropHandle::new(tokio::spawn(connection))))
 }
 
-async fn find(handle: &Handle, name: &str) -> io::Result<LinkMessage> {
+pub(super) async fn find(handle: &Handle, name: &str) -> io::Result<LinkMessage> {
     let mut found = handle.link().get().match_name(name.to_owned()).execute();
     Ok(found
         .try_next()
