@@ -1,12 +1,13 @@
 //! What a deploy would change: lines of files, services, and the places of replicas.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use dunlin_api::{
     DeployPlan, DeployedProject, PlannedChange, PlannedService, PlannedSlot, PlannedStep,
 };
 use maud::{Markup, html};
-use similar::{ChangeTag, TextDiff};
+use similar::algorithms::{Capture, Replace, myers};
+use similar::{ChangeTag, group_diff_ops};
 
 use crate::forms::{Fields, hidden};
 use crate::parts::{command, prose, status};
@@ -105,13 +106,20 @@ fn lines(file: &ChangedFile) -> Markup {
     let Some((before, after)) = &file.texts else {
         return html! { h3 { (name) " " span { "is a secret, and changes" } } };
     };
-    let [before, after] =
-        [before, after].map(|text| String::from_iter(text.lines().flat_map(|line| [line, "\n"])));
-    let diff = TextDiff::configure()
-        .timeout(Duration::from_millis(100))
-        .diff_lines(before.as_str(), after.as_str());
+    let [before, after] = [before, after].map(|text| Vec::from_iter(text.lines()));
+    // `TextDiff` would link all of the crate's algorithms, which take a megabyte.
+    let mut steps = Replace::new(Capture::new());
+    let deadline = Instant::now() + Duration::from_millis(100);
+    let Ok(()) = myers::diff_deadline_raw(
+        &mut steps,
+        &before,
+        0..before.len(),
+        &after,
+        0..after.len(),
+        Some(deadline),
+    );
     let mut shown = Vec::new();
-    for group in diff.grouped_ops(2) {
+    for group in group_diff_ops(steps.into_inner().into_ops(), 2) {
         shown.extend(
             group
                 .first()
@@ -119,7 +127,7 @@ fn lines(file: &ChangedFile) -> Markup {
         );
         for change in group
             .iter()
-            .flat_map(|step| diff.iter_changes(step))
+            .flat_map(|step| step.iter_changes(&before, &after))
             .take(MOST_LINES)
         {
             let line = words::plain(change.value().trim_end());

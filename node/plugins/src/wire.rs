@@ -53,7 +53,7 @@ pub(crate) async fn read_reply(stream: &mut Stream) -> io::Result<Reply> {
 /// Reads a JSON object. An empty answer counts as an empty object.
 pub(crate) fn parse<T: DeserializeOwned>(answer: &[u8]) -> Result<T, String> {
     let parsed = match answer.trim_ascii() {
-        [] => serde_json::from_str("{}"),
+        [] => serde_json::from_slice(b"{}"),
         object @ [b'{', ..] => serde_json::from_slice(object),
         _ => return Err("its answer is not a JSON object".to_owned()),
     };

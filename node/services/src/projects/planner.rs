@@ -229,7 +229,8 @@ fn send(message: &Message) -> io::Result<()> {
 fn receive<T: DeserializeOwned>() -> Result<T, Failure> {
     let mut line = String::new();
     io::stdin().read_line(&mut line).map_err(broken)?;
-    serde_json::from_str(&line).map_err(broken)
+    // `from_str` would compile a second reader for every type of the state.
+    serde_json::from_slice(line.as_bytes()).map_err(broken)
 }
 
 pub(super) fn broken(error: impl std::fmt::Display) -> Failure {
