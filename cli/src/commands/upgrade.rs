@@ -123,10 +123,8 @@ fn kind<'a>(name: &'a str, head: &[u8]) -> Result<(&'a str, bool), &'static str>
         let named = name
             .strip_prefix("dunlin_")
             .and_then(|name| name.strip_suffix(".deb")?.rsplit_once('_'));
-        return Ok((
-            named.ok_or("must have the name dunlin_VERSION_ARCH.deb")?.1,
-            true,
-        ));
+        let (_, arch) = named.ok_or("must have the name dunlin_VERSION_ARCH.deb")?;
+        return Ok((if arch == "armhf" { "arm" } else { arch }, true));
     }
     let arch = match head.get(18..20).filter(|_| head.starts_with(b"\x7fELF")) {
         Some([0x3e, 0]) => "amd64",

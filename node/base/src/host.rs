@@ -44,7 +44,11 @@ pub fn facts(data_dir: &Path) -> Facts {
     Facts {
         os: uname.sysname().to_string_lossy().to_lowercase(),
         distribution: distribution(&fs::read_to_string("/etc/os-release").unwrap_or_default()),
-        arch: docker_arch(&uname.machine().to_string_lossy()).to_owned(),
+        arch: match cfg!(target_arch = "arm") {
+            // The kernel may have 64 bits, but the engine of such a system pulls images for 32.
+            true => "arm".to_owned(),
+            false => docker_arch(&uname.machine().to_string_lossy()).to_owned(),
+        },
         kernel: uname.release().to_string_lossy().into_owned(),
         cpus: std::thread::available_parallelism().map_or(1, |n| n.get() as u32),
         memory: memory(&fs::read_to_string("/proc/meminfo").unwrap_or_default()),
@@ -274,7 +278,7 @@ fn docker_arch(machine: &str) -> &str {
     match machine {
         "x86_64" => "amd64",
         "aarch64" => "arm64",
-        "armv7l" => "arm",
+
         "i686" => "386",
         other => other,
     }

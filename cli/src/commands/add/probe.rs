@@ -59,6 +59,9 @@ impl Host {
             return Err(format!("it runs {}, and Dunlin needs Linux", self.system));
         }
         let machine = match self.machine.as_str() {
+            // Raspberry Pi OS for 32 bits boots a 64-bit kernel on newer boards.
+            "arm64" | "aarch64" if program == "arm" => "arm",
+            "armv7l" | "armv8l" => "arm",
             "arm64" => "aarch64",
             "amd64" => "x86_64",
             machine => machine,
@@ -83,10 +86,11 @@ pub(super) fn machine_of(program: &Path) -> Result<&'static str, Failure> {
         })?;
     let is_elf = head.starts_with(b"\x7fELF");
     match u16::from_le_bytes([head[18], head[19]]) {
+        40 if is_elf => Ok("arm"),
         62 if is_elf => Ok("x86_64"),
         183 if is_elf => Ok("aarch64"),
         _ => Err(Failure::usage(format!(
-            "{} is not a program for Linux on x86_64 or aarch64",
+            "{} is not a program for Linux on x86-64 or ARM",
             program.display()
         ))),
     }

@@ -74,7 +74,8 @@ pub(super) async fn choose(
     {
         Ok("install") => Ok((
             find(true).ok_or(format!(
-                "it has Dunlin as a package, and the upgrade has no dunlin_VERSION_{arch}.deb"
+                "it has Dunlin as a package, and the upgrade has no dunlin_VERSION_{}.deb",
+                if arch == "arm" { "armhf" } else { arch }
             ))?,
             true,
         )),
