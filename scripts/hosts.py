@@ -194,6 +194,10 @@ def firewalls() -> None:
     tap = one.sh("ip -brief link show type tun").split()[0]
     one.ip(f"link set {tap} nomaster down")
     until("the device is back in its bridge", is_proven)
+    bridge = one.sh(f"ip link show {tap}").partition(" master ")[2].split()[0]
+    for damage in f"route flush dev {bridge}", f"-4 address flush dev {bridge}", f"link set {bridge} down":
+        one.ip(damage)
+        until(f"the bridge works after `ip {damage}`", is_proven)
     one.sh("iptables -t nat -F; iptables -t nat -X")
     one.refuses("removed Docker's NAT rules", "doctor")
 
@@ -317,15 +321,18 @@ volumes: {data: {}}
 
 
 def arm() -> None:
-    """the arm64 program, under qemu, opens the former release's data, joins an x86 node and runs a replica"""
-    program = os.environ.get("ARM64_PROGRAM")
-    require(program, "ARM64_PROGRAM must name the program for arm64")
+    """a program for ARM, under qemu, opens the former release's data, joins an x86 node and runs a replica"""
+    program = os.environ.get("ARM_PROGRAM", "")
+    require(program, "ARM_PROGRAM must name the program for ARM")
+    with open(program, "rb") as file:
+        has_64_bits = file.read(5)[4] == 2
+    arch, machine, abi = ("arm64", "aarch64", "gnu") if has_64_bits else ("arm", "arm", "gnueabihf")
     # The daemon starts itself as a supervisor. In a user namespace, qemu is registered for this host alone.
     formats = "/proc/sys/fs/binfmt_misc"
     (emulated := OPTIONS.work / "emulated").write_text(f"""#!/bin/sh
-export QEMU_LD_PREFIX=/usr/aarch64-linux-gnu
+export QEMU_LD_PREFIX=/usr/{machine}-linux-{abi}
 exec unshare --map-root-user --mount sh -ec 'mount -t binfmt_misc none {formats}
-  cat /usr/lib/binfmt.d/qemu-aarch64.conf >{formats}/register; exec "$@"' sh {program} "$@"
+  cat /usr/lib/binfmt.d/qemu-{machine}.conf >{formats}/register; exec "$@"' sh {program} "$@"
 """)
     emulated.chmod(0o755)
     hub, old, new = public("hub"), public("old"), public("new")
@@ -335,7 +342,7 @@ exec unshare --map-root-user --mount sh -ec 'mount -t binfmt_misc none {formats}
     old.ask("run", "--name", "kept", "--replicas", "0", "--secret", "password", "--", "sleep", "999")
     old.binary = new.binary = str(emulated)
     old.restart()
-    until("the data is open", lambda: old.nodes()["old"]["facts"]["arch"] == "arm64")
+    until("the data is open", lambda: old.nodes()["old"]["facts"]["arch"] == arch)
     old.ask("scale", "kept=1")
     require(old.ask("exec", "kept", "sh", "-c", "cat $DUNLIN_SECRETS_DIR/password") == "sesame", "the secret is lost")
     old.power_off()
@@ -343,6 +350,6 @@ exec unshare --map-root-user --mount sh -ec 'mount -t binfmt_misc none {formats}
     new.start("--join", found(hub))
     all_alive(hub, new)
     hub.ask(
-        "run", "--name=web", "--publish=8000:80", "--constraint=node.platform.arch==arm64", "--", "dunlin", "whoami"
+        "run", "--name=web", "--publish=8000:80", f"--constraint=node.platform.arch=={arch}", "--", "dunlin", "whoami"
     )
     until("the replica answers through the x86 node", lambda: hub.whoami(8000) == "new")

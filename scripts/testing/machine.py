@@ -33,9 +33,12 @@ CHECKS = {
     "browser": {"command -v chromium": "needs chromium"},
     "debian": {"grep -x ID=debian /etc/os-release": "needs Debian"},
     "former": {"scripts/former --commit": "needs the former release's commit; run `git fetch --unshallow`"},
-    "arm": {
-        'test -d "$(rustc --print target-libdir --target aarch64-unknown-linux-gnu)"': "needs Rust's arm64 target",
-        "dpkg --compare-versions $(uname -r) ge 6.7": "needs Linux 6.7, to register qemu in a namespace",
+    **{
+        need: {
+            f'test -d "$(rustc --print target-libdir --target {target})"': f"needs Rust's target {target}",
+            "dpkg --compare-versions $(uname -r) ge 6.7": "needs Linux 6.7, to register qemu in a namespace",
+        }
+        for need, target in (("arm", "aarch64-unknown-linux-gnu"), ("armhf", "armv7-unknown-linux-gnueabihf"))
     },
     "cpu": {},
     "alone": {},

@@ -1,11 +1,12 @@
 """Reads tests/list.txt, and chooses parts from it."""
 
+import shlex
 from collections.abc import Iterable
 from dataclasses import dataclass
 from pathlib import Path
 
 LIST = Path("tests/list.txt")
-NEEDS = {"net", "docker", "browser", "debian", "former", "arm", "cpu", "alone"}
+NEEDS = {"net", "docker", "browser", "debian", "former", "arm", "armhf", "cpu", "alone"}
 
 
 class Problem(Exception):
@@ -41,6 +42,9 @@ def parse(text: str) -> list[Part]:
         if any(part.name == name for part in parts):
             raise Problem(f"{place}: '{name}' is listed twice")
         tests, _, command = command.partition(" by ") if command.startswith("rust ") else ("", "", command)
+        # The shell replaces itself with the first command, so a part would pass without running a second one.
+        if {";", "&", "&&", "|", "||"} & set(shlex.shlex(command, posix=True, punctuation_chars=True)):
+            raise Problem(f"{place}: expected one command; put several into `sh -ec '...'`")
         prefixes = tuple(tests.split()[1:])
         parts.append(Part(name, tuple(subjects.split(",")), when == "long", int(seconds), needed, prefixes, command))
     return parts

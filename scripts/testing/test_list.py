@@ -6,7 +6,7 @@ import subprocess
 import unittest
 from pathlib import Path
 
-from parts import LIST, parse
+from parts import LIST, Problem, parse
 
 NOT_TESTS = {
     "measures, and is run for the benchmarks": "bench bench-dns bench-docker bench-http bench-jobs bench-logs "
@@ -25,9 +25,14 @@ def output(*words: str) -> str:
 class ListIsComplete(unittest.TestCase):
     def assert_listed(self, before: str, names: list[str]) -> None:
         self.assertTrue(names)
-        commands = re.sub(r"\S+/release/dunlin\S*", "$DUNLIN", COMMANDS)
+        commands = COMMANDS.replace('"$(scripts/build release)"', "$DUNLIN")
         listed = set(re.findall(rf"{re.escape(before)} (\S+)", commands))
         self.assertEqual(set(names), listed, f"the scenarios differ from the lines with `{before}` in {LIST}")
+
+    def test_a_second_command_is_refused(self) -> None:
+        for command in "true && false", "true; false", "false | true":
+            with self.assertRaisesRegex(Problem, "line 1: expected one command"):
+                parse(f"part subject ci 1 - {command}")
 
     def test_labs_in_rust(self) -> None:
         self.assert_listed("$LAB", output(os.environ["LAB"], "--list").split())
