@@ -108,6 +108,8 @@ pub struct Document {
     pub(super) actor: Actor,
     pub(super) table: Table,
     pub(super) pending: Pending,
+    /// The newest keyring at the last compaction. Older ones must not cause the next: earlier releases carry them over.
+    pub(super) compacted_keyring: Option<dunlin_trust::KeyringOrder>,
     pub(super) quarantine: Quarantine,
     /// The trust rules that decide which signers are accepted; without rules, all are.
     pub(super) rules: Option<Rules>,
@@ -147,6 +149,7 @@ impl Document {
             engine,
             actor,
             pending: Pending::default(),
+            compacted_keyring: None,
             quarantine: Quarantine::default(),
             rules: None,
         }

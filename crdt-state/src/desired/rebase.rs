@@ -40,6 +40,9 @@ const MAX_ITEM_REVISIONS: usize = 1;
 /// Versions kept of a recently removed secret or config, which a user may want back.
 const MAX_REMOVED_ITEM_REVISIONS: usize = 2;
 
+/// Only the newest keyring is used. The others stay in case it becomes void.
+const KEPT_KEYRINGS: usize = 3;
+
 /// A compaction is due only once there is one change in the history per this many registers. Every peer receives the
 /// whole new document, which should cost no more than the changes that led to it.
 const REGISTERS_A_CHANGE: usize = 16;
@@ -69,7 +72,12 @@ impl Document {
     pub fn should_compact(&self, at: usize) -> bool {
         let changes = self.change_count();
         let is_long = changes >= at && changes >= self.engine.len() / REGISTERS_A_CHANGE;
-        is_long || self.table.void_records() >= MAX_VOID_RECORDS
+        // In a large cluster a few keyrings outweigh all other registers.
+        let keyrings = self.table.desired().trust.keyrings.keys();
+        let new_keyrings = keyrings
+            .filter(|order| Some(**order) > self.compacted_keyring)
+            .count();
+        is_long || self.table.void_records() >= MAX_VOID_RECORDS || new_keyrings > 2 * KEPT_KEYRINGS
     }
 
     /// Replaces the document by one of the next epoch that holds only the newest registers and no old tombstones.
@@ -163,6 +171,11 @@ impl Document {
 
     fn replace(&mut self, engine: Engine, table: Table) -> Vec<DesiredChange> {
         let before = self.snapshot();
+        self.compacted_keyring = table
+            .desired()
+            .trust
+            .newest_keyring()
+            .map(|(order, _)| *order);
         self.table = table;
         self.engine = engine;
         self.pending.clear();
@@ -226,6 +239,7 @@ fn without_old(mut registers: BTreeMap<String, Chosen>, voids: &Voids) -> BTreeM
     drop_tickets(&mut registers, voids, horizon);
     drop_grants(&mut registers, horizon);
     drop_settings(&mut registers);
+    drop_keyrings(&mut registers);
     // Only keys that this version understands are judged.
     registers.retain(|text, chosen| {
         let old = chosen.register.as_ref();
@@ -436,5 +450,16 @@ fn drop_settings(registers: &mut BTreeMap<String, Chosen>) {
         for version in versions.into_iter().rev().skip(MAX_REVISIONS) {
             registers.remove(&TrustKey::Setting(name.clone(), version).to_string());
         }
+    }
+}
+
+fn drop_keyrings(registers: &mut BTreeMap<String, Chosen>) {
+    let order = |text: &String| match Key::parse(text)? {
+        Key::Trust(TrustKey::Keyring(order, _)) => Some(order),
+        _ => None,
+    };
+    let all = BTreeSet::from_iter(registers.keys().filter_map(order));
+    if let Some(dropped) = all.into_iter().nth_back(KEPT_KEYRINGS) {
+        registers.retain(|text, _| order(text).is_none_or(|order| order > dropped));
     }
 }

@@ -1,7 +1,7 @@
 //! The trust records in desired state: tickets, their uses, removed members, and the keyrings made after removals. The
 //! roles of members are in [`super::roles`].
 //!
-//! Removals and keyrings are only ever added. Tickets of a removed member are void.
+//! Removals are only ever added. Tickets of a removed member are void.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,9 +17,6 @@ use super::register::{Register, Stamp, newest};
 use super::roles::{RoleRecord, Roles};
 use super::rules::{Voids, author, chain_of};
 use super::settings::{Setting, Settings};
-
-/// Maximum number of boxes in one register: 200 take 33 KB of its 64.
-pub(super) const MAX_BOXES: usize = 200;
 
 /// Maximum number of valid admissions recorded by members that were later removed; the earliest count. The largest
 /// clusters have this many nodes. A malicious member can record any number, and each one goes into the next keyring.

@@ -1,5 +1,7 @@
 //! Membership: node removal and the audit log.
 
+use std::time::Duration;
+
 use dunlin_api::{AuditEntry, AuditList, ErrorCode, RemovalResponse, op};
 
 use dunlin_base::{Answer, Call, Failure, nodes};
@@ -54,11 +56,33 @@ pub async fn remove(context: &Members, call: Call<op::RemoveNode>) -> Answer<Rem
     let http_proxy = context.monitor.traffic.http_proxy.as_ref();
     let had_authority = http_proxy.is_some_and(|http_proxy| http_proxy.has_key_of_authority(node));
     let changed = context.engine.propose(&caller, vec![command]).await?;
+    if node != me {
+        await_keyring(context, &word).await?;
+    }
     Ok(RemovalResponse {
         changed,
         had_authority: changed && had_authority,
         was_user: false,
     })
+}
+
+/// Until the keyring is replaced, the removed node can certify others.
+async fn await_keyring(context: &Members, name: &str) -> Answer<()> {
+    let until = tokio::time::Instant::now() + Duration::from_secs(8);
+    while context
+        .engine
+        .ask(|engine| engine.desired().trust.is_compromised())
+        .await?
+    {
+        if tokio::time::Instant::now() > until {
+            let text = format!(
+                "{name} is removed, but the cluster's keys are not replaced yet, so it can still admit other hosts; a node with the role admin must be up for that"
+            );
+            return Err(Failure::new(ErrorCode::Refused, text));
+        }
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    Ok(())
 }
 
 /// If the removed node has the root key, returns the epoch of the last keyring that this key vouches for.

@@ -271,9 +271,12 @@ impl TrustManager {
             return None;
         }
         let keyring = match newest {
-            None => member.keyring.clone(),
-            Some((order, _)) => {
-                let epoch = order.epoch.max(member.keyring.epoch).saturating_add(1);
+            None if records.revoked.is_empty() => member.keyring.clone(),
+            _ => {
+                let epoch = newest
+                    .map_or(0, |(order, _)| order.epoch)
+                    .max(member.keyring.epoch)
+                    .saturating_add(1);
                 let secret = KeyringSecret(random()?);
                 issue_admission(self.belonging.cluster, &admin, secret, epoch, now)
             }

@@ -12,9 +12,49 @@ use crate::desired::document::cut;
 use crate::desired::keys::{Key, TrustKey};
 use crate::desired::register::Stamp;
 use crate::desired::rejection::Rejection;
-use crate::desired::trust::{MAX_BOXES, TrustCommand};
+use crate::desired::trust::TrustCommand;
 
 const MAX_REASON_BYTES: usize = 300;
+
+/// Bytes of keys and boxes in one register of a keyring. The rest of its 64 KiB is for the last entry and the signature.
+const PART_BYTES: usize = 48 << 10;
+
+/// Bytes of boxes in a keyring, which must fit one change. Further members are listed with an empty box, and get the
+/// keyring from a peer, like those that were away.
+const BOX_BYTES: usize = 320 << 10;
+
+/// One register of a keyring.
+#[derive(Default, serde::Serialize)]
+struct Part<'a> {
+    boxes: BTreeMap<&'a str, &'a str>,
+    without: Vec<&'a str>,
+}
+
+fn parts<'a>(
+    boxes: &'a BTreeMap<String, String>,
+    without: &'a BTreeSet<String>,
+) -> BTreeMap<usize, Part<'a>> {
+    const PUNCTUATION: usize = 6;
+    let (mut parts, mut bytes) = (BTreeMap::<usize, Part<'_>>::new(), 0);
+    for (member, sealed) in boxes {
+        let sealed = if bytes < BOX_BYTES { sealed } else { "" };
+        parts
+            .entry(bytes / PART_BYTES)
+            .or_default()
+            .boxes
+            .insert(member, sealed);
+        bytes += member.len() + sealed.len() + PUNCTUATION;
+    }
+    for removed in without {
+        parts
+            .entry(bytes / PART_BYTES)
+            .or_default()
+            .without
+            .push(removed);
+        bytes += removed.len() + PUNCTUATION;
+    }
+    parts
+}
 
 impl Draft {
     pub(super) fn trust(&mut self, command: &TrustCommand) -> Result<(), Rejection> {
@@ -148,16 +188,12 @@ impl Draft {
     ) -> Result<(), Rejection> {
         let admission = parse_key(admission)?;
         let order = KeyringOrder { epoch, admission };
-        let all: Vec<_> = boxes.iter().collect();
-        for (part, boxes) in all.chunks(MAX_BOXES).enumerate() {
-            let part = u16::try_from(part).map_err(|_many| bad_trust("keyring"))?;
-            let boxes: BTreeMap<_, _> = boxes.iter().copied().collect();
-            let mut value = serde_json::json!({ "boxes": boxes });
-            if part == 0 {
-                value["without"] = serde_json::json!(without);
-            }
-            let key = Key::Trust(TrustKey::Keyring(order, part));
-            self.writes.insert(key, value);
+        for (number, part) in parts(boxes, without) {
+            let number = u16::try_from(number).map_err(|_many| bad_trust("keyring"))?;
+            self.writes.insert(
+                Key::Trust(TrustKey::Keyring(order, number)),
+                serde_json::json!(part),
+            );
         }
         Ok(())
     }

@@ -580,3 +580,40 @@ fn what_leads_out_of_a_namespace_counts_for_nothing_when_its_operators_sign_it()
     }
     assert_reads_the_same_from_disk(&honest);
 }
+
+#[test]
+fn keyrings_of_two_thousand_members_are_replaced_and_do_not_pile_up() {
+    let member =
+        |number: u32| PublicKey(*blake3::hash(&number.to_le_bytes()).as_bytes()).to_string();
+    let (mut author, mut other) = (signed(1, admin()), signed(2, with_role(5, "node")));
+    for epoch in 1..=7 {
+        let keyring = TrustCommand::Keyring {
+            epoch,
+            admission: secret(9).public().to_string(),
+            boxes: (0..2_000)
+                .map(|number| (member(number), "AAAA".repeat(150)))
+                .collect(),
+            without: (2_000..4_000).map(member).collect(),
+        };
+        feed(
+            &mut other,
+            &[write(&mut author, Command::Trust(keyring), NOW)],
+        );
+    }
+    assert!(other.should_compact(usize::MAX));
+    other.compact().unwrap();
+    assert!(
+        author
+            .adopt(&other.save(), other.id())
+            .unwrap()
+            .carried
+            .is_empty()
+    );
+    let trust = author.snapshot().trust.clone();
+    let (order, newest) = trust.newest_keyring().unwrap();
+    assert_eq!((order.epoch, trust.keyrings.len()), (7, 3));
+    assert_eq!(
+        (trust.members().len(), newest.without.len()),
+        (2_000, 2_000)
+    );
+}
