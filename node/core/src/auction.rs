@@ -13,6 +13,7 @@ mod auctioneer;
 mod bidder;
 mod candidates;
 mod company;
+mod delays;
 mod evenly;
 mod message;
 mod round;
@@ -37,7 +38,7 @@ pub const BID_WINDOW_MS: u64 = 300;
 /// be starting up.
 pub const FIRST_STATE_MS: u64 = 1_500;
 
-/// Milliseconds for which an offer is valid: twice the duration of the slowest round.
+/// Milliseconds for which an offer is valid: longer than the slowest round.
 pub const OFFER_MS: u64 = 3_000;
 
 /// Milliseconds that the next node in rank waits before it takes over an unfilled vacancy.

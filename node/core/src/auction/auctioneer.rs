@@ -11,6 +11,7 @@ use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
 use super::candidates::{Invitation, invite, without_devices};
+use super::delays::Delays;
 use super::evenly::domains;
 use super::round::{ENOUGH_MS, LastRound, Round};
 use super::together::{Group, together};
@@ -53,6 +54,7 @@ pub(crate) struct Auctioneer {
     /// Services with slots that no node takes.
     unplaced: BTreeSet<ServiceKey>,
     turns: Turns,
+    delays: Delays,
     schedulers: Schedulers,
     /// For each other node, until when its first bid gets extra time; 0 once it has answered or used that time.
     new_until: BTreeMap<NodeId, u64>,
@@ -72,6 +74,7 @@ impl Auctioneer {
             queued: BTreeSet::new(),
             unplaced: BTreeSet::new(),
             turns: Turns::default(),
+            delays: Delays::default(),
             schedulers: Schedulers::default(),
             new_until: BTreeMap::new(),
         }
@@ -257,7 +260,7 @@ impl Auctioneer {
         let newcomers = nodes.iter().copied().filter(is_new);
         let awaited = newcomers.chain(company).collect();
         let mut round = Round::new(service.clone(), revision, lot, by_force, nodes, now.mono);
-        round.wait_for(awaited);
+        round.wait_for(awaited, self.delays.window(round.silent()));
         self.rounds.insert(id, round);
         self.deadlines.set(&id, Some(now.mono + ENOUGH_MS));
         self.auctions.entry(service.clone()).or_default().round = Some(id);
@@ -273,6 +276,10 @@ impl Auctioneer {
         out: &mut Outbox,
     ) {
         self.treat_like_others(from);
+        if let Message::Bid { round, .. } | Message::Refusal { round, .. } = &message {
+            let opened = self.rounds.get(round).map(|open| open.opened);
+            self.delays.answered(from, *round, opened, now.mono);
+        }
         match message {
             Message::Bid { round, scores } => {
                 let open = self.rounds.get_mut(&round);
@@ -355,6 +362,7 @@ impl Auctioneer {
     ) {
         if !view.cluster.health(node).holds_claims() {
             self.new_until.remove(&node);
+            self.delays.forget(node);
         } else if self.is_new(node, now) {
             return;
         }
@@ -397,6 +405,7 @@ impl Auctioneer {
         self.deadlines.set(&id, None);
         for node in round.silent() {
             self.treat_like_others(*node);
+            self.delays.closed_early(id, round.opened);
         }
         let service = round.service.clone();
         self.award(id, round, view, now, out);
@@ -456,7 +465,9 @@ impl Auctioneer {
             if slots.is_empty() && (round.by_force || !reserves_anything(&spec)) {
                 continue;
             }
-            let slots = auction.promise(slots, bidder, watch, round.by_force, now.mono);
+            // The award and the claim take another round trip.
+            let at = now.mono + self.delays.of(bidder);
+            let slots = auction.promise(slots, bidder, watch, round.by_force, at);
             out.bid(bidder, Message::Award { round: id, slots });
         }
         if awards.is_empty() && !still.is_empty() {

@@ -48,6 +48,7 @@ pub(super) struct Round {
     /// Whether bidders may evict replicas of lower priority.
     pub(super) by_force: bool,
     pub(super) opened: u64,
+    window: u64,
     pub(super) asked: u32,
     outstanding: BTreeSet<NodeId>,
     /// Candidates that get more time.
@@ -71,6 +72,7 @@ impl Round {
             slots,
             by_force,
             opened: now,
+            window: ROUND_WINDOW_MS,
             asked: u32::try_from(candidates.len()).unwrap_or(u32::MAX),
             outstanding: candidates,
             awaited: BTreeSet::new(),
@@ -79,9 +81,9 @@ impl Round {
         }
     }
 
-    /// Gives these candidates more time.
-    pub(super) fn wait_for(&mut self, awaited: BTreeSet<NodeId>) {
-        self.awaited = awaited;
+    /// Gives the awaited candidates more time, and all others the window.
+    pub(super) fn wait_for(&mut self, awaited: BTreeSet<NodeId>, window: u64) {
+        (self.awaited, self.window) = (awaited, window);
     }
 
     /// Candidates that have not answered.
@@ -128,9 +130,9 @@ impl Round {
     pub(super) fn is_over(&self, now: u64) -> bool {
         let elapsed = now.saturating_sub(self.opened);
         if self.is_awaiting() {
-            return elapsed >= AWAITED_WINDOW_MS;
+            return elapsed >= AWAITED_WINDOW_MS.max(self.window);
         }
-        self.outstanding.is_empty() || elapsed >= ROUND_WINDOW_MS || {
+        self.outstanding.is_empty() || elapsed >= self.window || {
             let offered: usize = self.bids.values().map(Vec::len).sum();
             let answered = self.bids.len() + self.refusals.len();
             elapsed >= ENOUGH_MS && offered >= self.slots.len() && answered > self.outstanding.len()
@@ -139,9 +141,9 @@ impl Round {
 
     /// After the round's first check, the next time at which it may close without a further answer.
     pub(super) fn next_look(&self, now: u64) -> u64 {
-        let window = match self.is_awaiting() && now >= self.opened + ROUND_WINDOW_MS {
+        let window = match self.is_awaiting() && now >= self.opened + self.window {
             true => AWAITED_WINDOW_MS,
-            false => ROUND_WINDOW_MS,
+            false => self.window,
         };
         (self.opened + window).max(now + 1)
     }

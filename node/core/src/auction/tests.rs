@@ -1,5 +1,6 @@
 mod auctioneer;
 mod bidder;
+mod distant;
 mod turns;
 
 use std::collections::{BTreeMap, BTreeSet};
