@@ -41,6 +41,7 @@ fn node(index: u8) -> NodeView {
         gpus_reserved: 0,
         gpus_named: BTreeSet::new(),
         services: BTreeMap::new(),
+        ended: 0,
         repelled: BTreeMap::new(),
         waiting_files: BTreeMap::new(),
         files: BTreeSet::new(),

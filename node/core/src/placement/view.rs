@@ -37,6 +37,8 @@ pub struct NodeView {
     pub gpus_named: BTreeSet<String>,
     /// Replicas per service.
     pub services: BTreeMap<ServiceKey, u32>,
+    /// How many of those have ended. They count for affinity, but not as load.
+    pub ended: u32,
     /// Maps each service that anti-affinity bars from this node to the local service that bars it.
     pub repelled: BTreeMap<ServiceKey, ServiceKey>,
     /// Services that were stopped here, with the number of containers kept with their files.
@@ -88,6 +90,7 @@ impl NodeView {
             gpus_reserved: 0,
             gpus_named: BTreeSet::new(),
             services: BTreeMap::new(),
+            ended: 0,
             repelled: BTreeMap::new(),
             waiting_files: BTreeMap::new(),
             files: files(&report.volumes),
@@ -108,7 +111,10 @@ impl NodeView {
         let known = desired.services.get(&claim.slot.service);
         add_unreserved(
             &mut self.unreserved,
-            claim.expected.as_deref(),
+            claim
+                .expected
+                .as_deref()
+                .filter(|_| !claim.phase.has_ended()),
             claim.resources,
         );
         if let Some(known) = known.filter(|_| !claim.phase.has_ended()) {
@@ -121,6 +127,7 @@ impl NodeView {
         if claim.leaving {
             return;
         }
+        self.ended += u32::from(claim.phase.has_ended());
         let service = &claim.slot.service;
         *self.services.entry(service.clone()).or_default() += 1;
         if let Some(known) = known {
@@ -181,6 +188,7 @@ impl NodeView {
         self.services
             .values()
             .fold(0u32, |sum, count| sum.saturating_add(*count))
+            .saturating_sub(self.ended)
     }
 
     /// Resources that are neither reserved nor offered.

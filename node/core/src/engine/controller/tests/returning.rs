@@ -45,6 +45,19 @@ fn what_has_done_its_work_unseen_is_not() {
 }
 
 #[test]
+fn a_replica_that_has_ended_is_no_load() {
+    let (mut cluster, workload) = left(RestartCondition::OnFailure);
+    cluster.exit_unseen(node_id(0), &workload, 0);
+    cluster.boot(node_id(0));
+    cluster.run(20_000);
+    let explained = cluster
+        .controller(0)
+        .explain(&workload.slot.service, cluster.now)
+        .unwrap();
+    assert_eq!(explained.nodes[0].full_ppm, 0);
+}
+
+#[test]
 fn what_runs_and_was_forgotten_goes_on() {
     let (mut cluster, workload) = left(RestartCondition::Any);
     cluster.lose_claims(node_id(0));
