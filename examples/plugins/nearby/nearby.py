@@ -80,5 +80,5 @@ class Handler(BaseHTTPRequestHandler):
 
 if __name__ == "__main__":
     # A process of the host gets a port from its node, and must not listen on the host's network.
-    address = ("127.0.0.1", int(os.environ["PORT"])) if "PORT" in os.environ else ("", 8000)
+    address = (os.environ.get("HOST", "127.0.0.1"), int(os.environ["PORT"])) if "PORT" in os.environ else ("", 8000)
     ThreadingHTTPServer(address, Handler).serve_forever()
