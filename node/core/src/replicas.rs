@@ -331,7 +331,7 @@ impl Reconciler {
         now: Now,
         out: &mut Outbox,
     ) {
-        if self.refusal(key, &service.revision, now.mono).is_some() {
+        if view.leaving || self.refusal(key, &service.revision, now.mono).is_some() {
             return;
         }
         match judge(&service.spec, key, &self.commitments.node_view(view, None)) {

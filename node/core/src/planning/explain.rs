@@ -5,12 +5,12 @@ mod company;
 mod data;
 mod preempted;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_state::desired::{Desired, Outcome, Service};
 use dunlin_state::model::{
-    Claim, FailedStart, Health, Mode, Networks, NodeId, Phase, ServiceKey, Slot, beats,
-    contradiction, networks_of,
+    Availability, Claim, FailedStart, Health, Mode, Networks, NodeId, Phase, ServiceKey, Slot,
+    beats, contradiction, networks_of,
 };
 use serde::{Deserialize, Serialize};
 
@@ -19,6 +19,7 @@ use crate::cluster::Cluster;
 use crate::cluster::liveness::NodeHealth;
 use crate::schedulers::scheduler_of;
 use crate::services::depend::Gate;
+use crate::services::rollout::Rollout;
 
 use crate::placement::{Domains, NodeView, Reason, Verdict, fullness, judge};
 use preempted::Preemptions;
@@ -117,7 +118,7 @@ pub(crate) fn explain(key: &ServiceKey, sources: &Sources<'_>) -> Option<Explana
     let service = sources.desired.services.get(key)?;
     let mut holders = holders(key, sources);
     let mut nodes = judge_all(key, service, sources, &domains(service, &holders, sources));
-    let wanted = wanted(service, &nodes);
+    let wanted = wanted(key, service, &nodes, sources.cluster);
     let late_update = late_update(service, &holders);
     let mut slots = Vec::new();
     for index in 0..replicated_slots(service) {
@@ -409,18 +410,27 @@ fn replicated_slots(service: &Service) -> u32 {
 }
 
 /// A daemon service wants a replica on every node that takes or has one.
-fn wanted(service: &Service, nodes: &[NodeExplanation]) -> u32 {
+fn wanted(
+    key: &ServiceKey,
+    service: &Service,
+    nodes: &[NodeExplanation],
+    cluster: &Cluster,
+) -> u32 {
     match service.spec.mode {
         Mode::Replicated => service.wanted_replicas(),
         Mode::Global if !service.running => 0,
         Mode::Global => {
+            let holders =
+                BTreeSet::from_iter(cluster.all_claims(key).into_iter().map(|(node, _)| node));
+            // Without them, an update that has cut its hosts off would look complete.
+            let stranded = Rollout::of(key, service, cluster).stranded();
             let matching = nodes.iter().filter(|n| match &n.verdict {
                 Verdict::Fit { .. } => true,
-                Verdict::Refused(reasons) => !reasons.iter().any(|r| {
-                    matches!(
-                        r,
-                        Reason::Constraint { .. } | Reason::Gone | Reason::Unavailable(_)
-                    )
+                Verdict::Refused(reasons) => reasons.iter().all(|reason| match reason {
+                    Reason::Gone => stranded.contains(&n.node),
+                    Reason::Unavailable(Availability::Cordoned) => holders.contains(&n.node),
+                    Reason::Constraint { .. } | Reason::Unavailable(_) => false,
+                    _ => true,
                 }),
             });
             u32::try_from(matching.count()).unwrap_or(u32::MAX)

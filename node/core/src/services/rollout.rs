@@ -32,6 +32,7 @@ use crate::cluster::Cluster;
 const MAX_REASON: usize = 300;
 
 mod steering;
+mod stranded;
 #[cfg(test)]
 mod tests;
 
@@ -154,7 +155,10 @@ impl<'a> Rollout<'a> {
         let Some(watch) = self.cluster.watch(self.key) else {
             return false;
         };
-        if self.service.rollout.canary.is_some() || self.tally() != Tally::default() {
+        if self.service.rollout.canary.is_some()
+            || self.tally() != Tally::default()
+            || !self.stranded().is_empty()
+        {
             return false;
         }
         let slots: BTreeSet<Slot> = watch.slots().map(|(slot, _)| slot).collect();
@@ -181,6 +185,7 @@ impl<'a> Rollout<'a> {
     /// Whether no slot may change any more.
     pub(crate) fn is_halted(&self) -> bool {
         self.service.rollout.paused
+            || !self.stranded().is_empty()
             || (self.policy().failure_action != FailureAction::Continue
                 && self.has_failed(self.tally()))
     }
@@ -208,7 +213,10 @@ impl<'a> Rollout<'a> {
     pub(crate) fn may_change(&self, slot: Slot, desired: &Desired) -> bool {
         let tally = self.tally();
         let goes_on = self.policy().failure_action == FailureAction::Continue;
-        if self.service.rollout.paused || (!goes_on && self.has_failed(tally)) {
+        if self.service.rollout.paused
+            || (!goes_on && self.has_failed(tally))
+            || !self.stranded().is_empty()
+        {
             return false;
         }
         let underway = tally.pending + if goes_on { 0 } else { tally.failed };
@@ -317,7 +325,8 @@ impl<'a> Rollout<'a> {
             return Some(RolloutChange::Finish);
         }
         let tally = self.tally();
-        if !self.has_failed(tally) {
+        let stranded = self.describe_stranded();
+        if !self.has_failed(tally) && stranded.is_none() {
             return None;
         }
         // Pause if a rollback is impossible: the rollback itself has failed, or the previous specification is unknown.
@@ -326,7 +335,7 @@ impl<'a> Rollout<'a> {
             FailureAction::Rollback => can_go_back,
             FailureAction::Pause => can_go_back && self.goes_back_by_default(),
         };
-        let reason = Some(self.describe_failure(tally, goes_back));
+        let reason = stranded.or_else(|| Some(self.describe_failure(tally, goes_back)));
         Some(match goes_back {
             true => RolloutChange::Rollback { reason },
             false => RolloutChange::Pause { reason },

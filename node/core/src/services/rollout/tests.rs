@@ -7,6 +7,7 @@ use crate::engine::controller::tests::test_cluster::{
 };
 
 mod absent;
+mod fleet;
 mod unattended;
 
 fn version(number: u32) -> ServiceSpec {

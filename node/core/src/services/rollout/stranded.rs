@@ -1,0 +1,57 @@
+//! Finds the hosts that went silent while they tried a global service's update. The update may have cut them off, and
+//! would then cut off the next host too.
+
+use dunlin_state::model::{FailureAction, Mode, NodeId};
+
+use super::{Rollout, is_proven};
+use crate::cluster::liveness::NodeHealth;
+
+impl Rollout<'_> {
+    /// Empty while the failure ratio allows that many. Each resume allows one more batch.
+    pub(crate) fn stranded(&self) -> Vec<NodeId> {
+        let (rollout, policy) = (&self.service.rollout, self.policy());
+        let is_on_trial = rollout.previous.is_some() && !rollout.done && !rollout.is_rollback;
+        if self.service.spec.mode != Mode::Global
+            || !is_on_trial
+            || policy.failure_action == FailureAction::Continue
+        {
+            return Vec::new();
+        }
+        let mut claims = match self.cluster.watch(self.key) {
+            Some(watch) => Vec::from_iter(
+                watch
+                    .unproven()
+                    .flat_map(|slot| self.cluster.claims_of(self.key, slot)),
+            ),
+            None => self.cluster.all_claims(self.key),
+        };
+        claims.retain(|(node, claim)| {
+            claim.revision == self.service.revision
+                && !is_proven(claim)
+                && self.cluster.health(*node) == NodeHealth::Gone
+                && self
+                    .cluster
+                    .register(*node)
+                    .is_some_and(|of| !of.report.stopping)
+        });
+        let by_ratio = (self.size() + claims.len())
+            .saturating_mul(policy.max_failure_permille as usize)
+            / 1_000;
+        let by_users = rollout.round.saturating_mul(policy.parallelism.max(1)) as usize;
+        match claims.len() > by_ratio.saturating_add(by_users) {
+            true => claims.into_iter().map(|(node, _)| node).collect(),
+            false => Vec::new(),
+        }
+    }
+
+    /// `None` also if this node may be the one that is cut off. It then holds its own slot back, and writes nothing.
+    pub(super) fn describe_stranded(&self) -> Option<String> {
+        let name = &self
+            .cluster
+            .register(*self.stranded().first()?)?
+            .report
+            .name;
+        (2 * self.cluster.alive().len() >= self.cluster.known())
+            .then(|| format!("{name} stopped answering while it tried the update"))
+    }
+}
