@@ -7,6 +7,7 @@ import subprocess
 import time
 from pathlib import Path
 
+from hosts import READER
 from internet import OPTIONS, Failure, report, require, until
 
 SCRIPTS = Path(__file__).parent
@@ -128,18 +129,27 @@ def reboot() -> None:
     require("database system is shut down" in log and "recovery" not in log, f"PostgreSQL has logged: {log}")
     require(sh(sql("select min(n) from rows")) == "-1", "the writer lost its database, or its grace period")
     sh("rm clean")
+    require("target is busy" not in sh("journalctl --boot -1 -t umount"), "the data disk could not be unmounted")
 
 
 def power_cut() -> None:
     sh(f"""sync; sysctl vm.dirty_writeback_centisecs=0; echo unsynced >control
         {sql("insert into rows values (42)")}
         echo sesame | dunlin secret create password -
-        dunlin run --detach --name late --secret password -- sleep 9999""")
+        echo '{READER}' >late.yaml; dunlin deploy --detach -p late -f late.yaml""")
     guests("cut")
+    # As on a Raspberry Pi, for the next step.
+    os.environ["KERNEL_FLAGS"] = "cgroup_disable=memory"
     boot()
     sh("test ! -s control")
     soon(sql("select max(n) from rows") + " | grep -x 42")
-    soon("dunlin exec late -- sh -c 'cat $DUNLIN_SECRETS_DIR/password' | grep sesame")
+    soon("dunlin exec reader -- sh -c 'cat $DUNLIN_SECRETS_DIR/password' | grep sesame")
+
+
+def ignored_limit() -> None:
+    sh("dunlin run --detach --name small --memory 32M -v /usr:/usr:ro local/links sleep 9999")
+    soon("dunlin status | grep -i 'memory limit'")
+    sh("dunlin doctor | grep cgroup_enable; dunlin rm small")
 
 
 def networkd() -> None:
@@ -187,7 +197,8 @@ def purge() -> None:
 
 def booted() -> None:
     """a virtual machine with the package and PostgreSQL: reboot, power cut, firewalls, OOM, upgrade, removal"""
-    for step in install, reboot, power_cut, networkd, nftables, ufw, out_of_memory, upgrade, reinstall, purge:
+    boots = install, out_of_memory, reboot, power_cut, ignored_limit
+    for step in *boots, networkd, nftables, ufw, upgrade, reinstall, purge:
         begun = time.monotonic()
         try:
             step()

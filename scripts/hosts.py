@@ -46,6 +46,10 @@ WEB = """services:
     deploy: {mode: global}
 secrets: {password: {file: password}}
 """
+READER = """services:
+  reader: {command: [sleep, "9999"], secrets: [password], x-dunlin: {runtime: process}}
+secrets: {password: {external: true}}
+"""
 INNER = """services:
   inner: {image: local/tools, command: [httpd, -f], deploy: {placement: {constraints: [node.hostname==one]}}}
 networks: {default: {internal: true}}
@@ -79,6 +83,8 @@ def shut_down(former: str | None) -> None:
     require(log == ["farewell", "signal", "clean"], f"the services have logged {log}")
     require(not one.docker("ps", "--quiet"), "a container still runs")
     one.daemon.terminate()
+    one.daemon.wait()
+    require(not (OPTIONS.work / "one/listeners.sock").exists(), "a holder keeps the data disk busy")
     until("the peer knows why", lambda: "since it was shut down" in output(two, "status"))
     one.restart()
     until("both services run again", lambda: len(one.replicas()) == 2)
@@ -339,12 +345,13 @@ exec unshare --map-root-user --mount sh -ec 'mount -t binfmt_misc none {formats}
     old.binary = former_program()
     found(old)
     run(OPTIONS.binary, "--host", old.api, "secret", "create", "password", "-", stdin="sesame")
-    old.ask("run", "--name", "kept", "--replicas", "0", "--secret", "password", "--", "sleep", "999")
+    old.compose(READER)
+    old.ask("scale", "reader=0")
     old.binary = new.binary = str(emulated)
     old.restart()
     until("the data is open", lambda: old.nodes()["old"]["facts"]["arch"] == arch)
-    old.ask("scale", "kept=1")
-    require(old.ask("exec", "kept", "sh", "-c", "cat $DUNLIN_SECRETS_DIR/password") == "sesame", "the secret is lost")
+    old.ask("scale", "reader=1")
+    require(old.ask("exec", "reader", "sh", "-c", "cat $DUNLIN_SECRETS_DIR/password") == "sesame", "the secret is lost")
     old.power_off()
 
     new.start("--join", found(hub))

@@ -217,6 +217,14 @@ async fn live(config: UpConfig, on_trial: bool) -> Result<End, UpError> {
         Err(UpError::NotLetIn(_)) => {}
         Err(error) => tracing::error!(%error, "stopping"),
     }
+    let is_halting = node
+        .subjects
+        .members
+        .engine
+        .ask(|engine| engine.is_halting());
+    if result.is_ok() && is_halting.await.unwrap_or(false) {
+        node.handover.forgo();
+    }
     node.shutdown().await;
     let has_left = left.is_cancelled();
     // When switching clusters, keep the old state in case the new cluster refuses the node.

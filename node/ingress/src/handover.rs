@@ -58,6 +58,8 @@ pub struct Handover {
     kept: Mutex<Sockets>,
     /// Cancelled when this node leaves its cluster, in which case there is no successor.
     left: CancellationToken,
+    /// Cancelled with it, and when the host shuts down.
+    needless: CancellationToken,
     /// Closing it notifies the holder that this process has ended.
     link: Mutex<Option<OwnedFd>>,
 }
@@ -65,13 +67,15 @@ pub struct Handover {
 impl Handover {
     /// The handover includes the virtual address range.
     pub fn new(data_dir: &Path, hold: Duration, vips: &Vips) -> Self {
+        let left = CancellationToken::new();
         Self {
             data_dir: data_dir.to_owned(),
             hold,
             head: Head::new(hold, vips.range, vips.has_routes()),
             claim: Mutex::new(vips.claim()),
             kept: Mutex::default(),
-            left: CancellationToken::new(),
+            needless: left.child_token(),
+            left,
             link: Mutex::default(),
         }
     }
@@ -93,10 +97,15 @@ impl Handover {
         self.left.clone()
     }
 
+    /// For a shutdown of the host: the socket of a holder would keep the data disk from being unmounted.
+    pub fn forgo(&self) {
+        self.needless.cancel();
+    }
+
     /// Passes the sockets to a holder, unless no successor is expected. Blocks for a few milliseconds.
     pub fn pass(&self, mut sockets: Sockets) {
         sockets.append(&mut lock(&self.kept));
-        if self.hold.is_zero() || self.left.is_cancelled() || sockets.is_empty() {
+        if self.hold.is_zero() || self.needless.is_cancelled() || sockets.is_empty() {
             return;
         }
         sockets.append(&mut lock(&self.claim));

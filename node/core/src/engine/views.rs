@@ -255,6 +255,11 @@ impl Engine {
         self.controller.is_pausing()
     }
 
+    /// Whether this node's host is shutting down.
+    pub fn is_halting(&self) -> bool {
+        self.controller.is_halting()
+    }
+
     /// The replicas that may still run here, with their grace periods in milliseconds.
     pub fn unstopped(&self) -> Vec<(SlotId, u64)> {
         self.controller.unstopped()

@@ -242,6 +242,10 @@ impl Controller {
         self.view.pausing
     }
 
+    pub fn is_halting(&self) -> bool {
+        self.view.halting
+    }
+
     /// Whether this node is moving data to another node.
     pub fn moves_data(&self) -> bool {
         self.replicas.handovers().any()
