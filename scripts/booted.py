@@ -75,7 +75,7 @@ def sh(script: str) -> str:
 
 
 def soon(condition: str) -> None:
-    sh(f"for _ in $(seq 100); do if {condition}; then exit; fi; sleep 3; done >/dev/null 2>&1; dunlin ps; {condition}")
+    sh(f"for _ in $(seq 60); do if {condition}; then exit; fi; sleep 3; done >/dev/null 2>&1; dunlin ps; {condition}")
 
 
 def sql(query: str) -> str:
@@ -133,7 +133,7 @@ def reboot() -> None:
 
 
 def power_cut() -> None:
-    sh(f"""sync; sysctl vm.dirty_writeback_centisecs=0; echo unsynced >control
+    sh(f"""sync; sysctl vm.dirty_writeback_centisecs=0 vm.dirty_expire_centisecs=360000; echo unsynced >control
         {sql("insert into rows values (42)")}
         echo sesame | dunlin secret create password -
         echo '{READER}' >late.yaml; dunlin deploy --detach -p late -f late.yaml""")
@@ -155,6 +155,8 @@ def ignored_limit() -> None:
 def networkd() -> None:
     sh("""printf '[Match]\\nName=lo\\n[Network]\\nAddress=10.78.0.1/32\\n' >/etc/systemd/network/lo.network
         networkctl reload; systemctl restart systemd-networkd""")
+    # Debian 12's networkd spares the routes of `lo`; that of Debian 13 removes them.
+    sh("ip route flush table local proto 93")
     soon("journalctl -u dunlin | grep 'removed a route'")
     soon(sql("select 1"))
 

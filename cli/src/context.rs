@@ -46,10 +46,10 @@ pub fn default_data_dir() -> PathBuf {
 }
 
 fn is_root() -> bool {
-    cfg_select! {
-        unix => rustix::process::geteuid().is_root(),
-        _ => false,
-    }
+    #[cfg(unix)]
+    return rustix::process::geteuid().is_root();
+    #[cfg(not(unix))]
+    false
 }
 
 fn socket_for(root: bool, runtime_dir: Option<PathBuf>, data_dir: &Path) -> PathBuf {

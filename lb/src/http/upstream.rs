@@ -357,9 +357,10 @@ impl Upstreams {
     ) -> Result<(Lease, L, bool), NoAnswer> {
         // Most requests find an idle connection at once, and need no timer.
         let first = match pick(call, tried) {
-            Some(lease) if idle && let Some(line) = self.reuse(call, &lease) => {
-                return Ok((lease, line, false));
-            }
+            Some(lease) if idle => match self.reuse(call, &lease) {
+                Some(line) => return Ok((lease, line, false)),
+                None => Some(lease),
+            },
             first => first,
         };
         let patience = self.shared.limits.patience;

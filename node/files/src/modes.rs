@@ -23,8 +23,8 @@ pub fn folder(mode: u32) -> DirBuilder {
 
 /// A file's permission bits, user and group.
 pub fn of(metadata: &Metadata) -> Option<(u32, u32, u32)> {
-    cfg_select! {
-        unix => Some((metadata.mode() & 0o7777, metadata.uid(), metadata.gid())),
-        _ => None,
-    }
+    #[cfg(unix)]
+    return Some((metadata.mode() & 0o7777, metadata.uid(), metadata.gid()));
+    #[cfg(not(unix))]
+    None
 }

@@ -70,13 +70,9 @@ impl LocalReplica {
                 | Decision::ReplaceSoon,
             ) if self.may_run() => Decision::Halt(why, urgent),
             // An update that is not prepared yet would keep the replica, and so undo the halt again and again.
-            (_, decision)
-                if !matches!(decision, Decision::Stop(_))
-                    && self.may_run()
-                    && let Some(why) = self.address_conflict(view) =>
-            {
-                Decision::Halt(why.to_owned(), false)
-            }
+            (_, decision) if !matches!(decision, Decision::Stop(_)) && self.may_run() => self
+                .address_conflict(view)
+                .map_or(decision, |why| Decision::Halt(why.to_owned(), false)),
             (_, decision) => decision,
         }
     }
