@@ -217,12 +217,13 @@ async fn live(config: UpConfig, on_trial: bool) -> Result<End, UpError> {
         Err(UpError::NotLetIn(_)) => {}
         Err(error) => tracing::error!(%error, "stopping"),
     }
-    let is_halting = node
-        .subjects
-        .members
-        .engine
-        .ask(|engine| engine.is_halting());
-    if result.is_ok() && is_halting.await.unwrap_or(false) {
+    let engine = &node.subjects.members.engine;
+    if result.is_ok()
+        && engine
+            .ask(|engine| engine.is_halting())
+            .await
+            .unwrap_or(false)
+    {
         node.handover.forgo();
     }
     node.shutdown().await;
