@@ -334,9 +334,9 @@ def arm() -> None:
         has_64_bits = file.read(5)[4] == 2
     arch, machine, abi = ("arm64", "aarch64", "gnu") if has_64_bits else ("arm", "arm", "gnueabihf")
     # The daemon starts itself as a supervisor. In a user namespace, qemu is registered for this host alone.
-    formats = "/proc/sys/fs/binfmt_misc"
+    formats, libraries = "/proc/sys/fs/binfmt_misc", f"QEMU_LD_PREFIX=/usr/{machine}-linux-{abi}"
     (emulated := OPTIONS.work / "emulated").write_text(f"""#!/bin/sh
-export QEMU_LD_PREFIX=/usr/{machine}-linux-{abi}
+export {libraries}
 exec unshare --map-root-user --mount sh -ec 'mount -t binfmt_misc none {formats}
   cat /usr/lib/binfmt.d/qemu-{machine}.conf >{formats}/register; exec "$@"' sh {program} "$@"
 """)
@@ -356,7 +356,6 @@ exec unshare --map-root-user --mount sh -ec 'mount -t binfmt_misc none {formats}
 
     new.start("--join", found(hub))
     all_alive(hub, new)
-    hub.ask(
-        "run", "--name=web", "--publish=8000:80", f"--constraint=node.platform.arch=={arch}", "--", "dunlin", "whoami"
-    )
+    flags = "--publish=8000:80", f"--env={libraries}", f"--constraint=node.platform.arch=={arch}"
+    hub.ask("run", "--name=web", *flags, "--", "dunlin", "whoami")
     until("the replica answers through the x86 node", lambda: hub.whoami(8000) == "new")
