@@ -201,7 +201,7 @@ def firewalls() -> None:
     one.ip(f"link set {tap} nomaster down")
     until("the device is back in its bridge", is_proven)
     bridge = one.sh(f"ip link show {tap}").partition(" master ")[2].split()[0]
-    for damage in f"route flush dev {bridge}", f"-4 address flush dev {bridge}", f"link set {bridge} down":
+    for damage in f"route flush dev {bridge}", f"address flush dev {bridge}", f"link set {bridge} down":
         one.ip(damage)
         until(f"the bridge works after `ip {damage}`", is_proven)
     one.sh("iptables -t nat -F; iptables -t nat -X")
