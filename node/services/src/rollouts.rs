@@ -125,6 +125,9 @@ fn look(engine: &Engine, key: &ServiceKey) -> Option<RolloutStatus> {
             *known = state(claim).max(*known);
         }
     }
+    for node in engine.stranded(key) {
+        slots.insert(Slot::Node(node), SlotState::Failed);
+    }
     let count = |which| {
         let all = slots.values().filter(|s| **s == which).count();
         u32::try_from(all).unwrap_or(u32::MAX)

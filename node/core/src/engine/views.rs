@@ -28,6 +28,7 @@ use crate::planning::rebalance::Forecast;
 use crate::planning::standby::Copied;
 use crate::services::backups::DueBackup;
 use crate::services::depend::Wait;
+use crate::services::rollout::Rollout;
 use crate::verdict::{Scope, ports};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -253,6 +254,14 @@ impl Engine {
     /// Whether this node is handing over its replicas because it is being stopped.
     pub fn is_pausing(&self) -> bool {
         self.controller.is_pausing()
+    }
+
+    /// The hosts whose silence halts the update of a global service.
+    pub fn stranded(&self, key: &ServiceKey) -> Vec<NodeId> {
+        let service = self.desired().services.get(key);
+        service.map_or_else(Vec::new, |service| {
+            Rollout::of(key, service, self.cluster()).stranded()
+        })
     }
 
     /// Whether this node's host is shutting down.

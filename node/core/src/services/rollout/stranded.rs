@@ -1,7 +1,7 @@
 //! Finds the hosts that went silent while they tried a global service's update. The update may have cut them off, and
 //! would then cut off the next host too.
 
-use dunlin_state::model::{FailureAction, Mode, NodeId};
+use dunlin_state::model::{FailureAction, Mode, NodeId, Slot};
 
 use super::{Rollout, is_proven};
 use crate::cluster::liveness::NodeHealth;
@@ -38,7 +38,16 @@ impl Rollout<'_> {
             .saturating_mul(policy.max_failure_permille as usize)
             / 1_000;
         let by_users = rollout.round.saturating_mul(policy.parallelism.max(1)) as usize;
-        match claims.len() > by_ratio.saturating_add(by_users) {
+        // With no replica left, nothing could prove the update.
+        let has_lost_all = || {
+            !claims.is_empty()
+                && !self
+                    .cluster
+                    .all_claims(self.key)
+                    .iter()
+                    .any(|(node, _)| self.cluster.health(*node).holds_claims())
+        };
+        match claims.len() > by_ratio.saturating_add(by_users) || has_lost_all() {
             true => claims.into_iter().map(|(node, _)| node).collect(),
             false => Vec::new(),
         }
@@ -46,12 +55,17 @@ impl Rollout<'_> {
 
     /// `None` also if this node may be the one that is cut off. It then holds its own slot back, and writes nothing.
     pub(super) fn describe_stranded(&self) -> Option<String> {
-        let name = &self
-            .cluster
-            .register(*self.stranded().first()?)?
-            .report
-            .name;
-        (2 * self.cluster.alive().len() >= self.cluster.known())
-            .then(|| format!("{name} stopped answering while it tried the update"))
+        let (stranded, cluster) = (self.stranded(), self.cluster);
+        let names = stranded
+            .iter()
+            .filter_map(|node| Some(cluster.register(*node)?.report.name.as_str()));
+        let names = Vec::from_iter(names.take(3)).join(", ");
+        let alive = cluster.alive().len();
+        // An update cannot have cut off a node that does not run the service.
+        let is_bystander = self.claims(Slot::Node(cluster.me())).next().is_none();
+        let is_witness = 2 * alive >= cluster.known()
+            || is_bystander && 2 * (alive + stranded.len()) > cluster.known();
+        (is_witness && !names.is_empty())
+            .then(|| format!("{names} stopped answering while trying the update"))
     }
 }

@@ -98,3 +98,27 @@ fn a_leaving_host_does_not_claim_its_slot_again() {
         (events, 4)
     );
 }
+
+#[test]
+fn a_hub_pauses_an_update_that_has_cut_off_all_devices_at_once() {
+    let mut cluster = TestCluster::new(5);
+    let [first, second] = [1, 2].map(|number| {
+        let mut spec = everywhere(number);
+        spec.update.parallelism = 4;
+        spec.placement.constraints = vec![format!("node.id!={}", node_id(4)).parse().unwrap()];
+        spec
+    });
+    cluster.deploy("web", first, 0);
+    cluster.run(20_000);
+    roll(&mut cluster, second, |_| {});
+    cluster
+        .run_until(20_000, |f| updated(f).len() == 4)
+        .unwrap();
+    cluster.run(1_000);
+    (0..4).for_each(|index| cluster.kill(node_id(index)));
+    cluster.run(60_000);
+    assert!(format!("{:?}", cluster.proposed).contains("stopped answering"));
+    steer(&mut cluster, |rollout| rollout.round += 1);
+    cluster.run(1_000);
+    assert_eq!(wanted(&cluster), 4, "a resume proves nothing");
+}
