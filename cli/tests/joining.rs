@@ -127,6 +127,10 @@ fn three_hosts_go_on_without_the_first() {
         .expect(0, &["n4 may administer"]);
     // The same holds each time a node is removed that had admitted the next one.
     n3.ask(&["remove", "n2"]).expect(0, &[]);
+    let unused = ticket(n3, "node");
+    until("a removed node refuses to join", || {
+        n2.ask(&["join", &unused]).text.contains("was removed from")
+    });
     n2.end();
     until("they are three", || fourth.sees(3) && n3.sees(3));
     fourth.ask(&["remove", "n3"]).expect(0, &[]);

@@ -19,10 +19,11 @@ pub mod switch;
 
 use std::collections::BTreeSet;
 
-use dunlin_state::model::{NodeId, StandbyCopy, VolumeId};
+use dunlin_state::model::{Failover, NodeId, StandbyCopy, VolumeId};
 
 pub use crate::cluster::volumes::sets;
 use crate::engine::Engine;
+use crate::planning::standby;
 pub use error::VolumeError;
 
 /// The volumes and the files of bind mounts that are active on a node.
@@ -42,4 +43,16 @@ pub fn node_name(engine: &Engine, node: NodeId) -> String {
         .map(|register| register.report.name.as_str());
     name.or_else(|| engine.cluster().atlas().name(node))
         .map_or_else(|| node.short(), str::to_owned)
+}
+
+/// A volume of this live node that would fail over to an older copy if the node were removed.
+pub fn failing_over_from(engine: &Engine, node: NodeId) -> Option<VolumeId> {
+    let mut volumes = active_on(engine, node).into_iter();
+    let is_auto = |volume: &VolumeId| {
+        standby::setting(engine.desired(), volume)
+            .is_some_and(|(_, set)| set.failover == Failover::Auto)
+    };
+    volumes
+        .find(is_auto)
+        .filter(|_| engine.health(node).holds_claims())
 }

@@ -39,6 +39,14 @@ pub async fn ask(context: &Members, call: Call<op::Join>) -> Answer<ChangeRespon
         .parse()
         .map_err(|bad: BadTicket| Failure::new(ErrorCode::BadRequest, bad.to_string()))?;
     if ticket.cluster == context.info.cluster {
+        if context.removed.is_cancelled() {
+            let hint = "stop its daemon, move its data directory away, and join with the ticket as a new node";
+            let body = ErrorBody::new(
+                ErrorCode::Refused,
+                "this node was removed from that cluster",
+            );
+            return Err(Failure(body.with_hint(hint)));
+        }
         let invite = InviteKey::of(&ticket.secret).id();
         let began = Instant::now();
         let is_known = move |engine: &Engine| engine.desired().trust.invites.contains_key(&invite);

@@ -5,6 +5,7 @@ use std::time::Duration;
 use dunlin_api::{AuditEntry, AuditList, ErrorCode, RemovalResponse, op};
 
 use dunlin_base::{Answer, Call, Failure, nodes};
+use dunlin_core::data::failing_over_from;
 use dunlin_core::engine::Engine;
 use dunlin_state::desired::{Command, TrustCommand};
 use dunlin_state::model::NodeId;
@@ -48,6 +49,9 @@ pub async fn remove(context: &Members, call: Call<op::RemoveNode>) -> Answer<Rem
             "this is the node you are connected to: `dunlin leave` takes it out gracefully; to remove it for good, ask another node, or add --force".to_owned(),
         ));
     }
+    if !query.force {
+        check_data(context, node, &word).await?;
+    }
     let command = Command::Trust(TrustCommand::Revoke {
         key: removed.to_string(),
         reason: query.reason.unwrap_or_default(),
@@ -64,6 +68,20 @@ pub async fn remove(context: &Members, call: Call<op::RemoveNode>) -> Answer<Rem
         had_authority: changed && had_authority,
         was_user: false,
     })
+}
+
+async fn check_data(context: &Members, node: NodeId, name: &str) -> Answer<()> {
+    let Some(volume) = context
+        .engine
+        .ask(move |engine| failing_over_from(engine, node))
+        .await?
+    else {
+        return Ok(());
+    };
+    let text = format!(
+        "{name} has the last writes to volume {volume}, which would fail over to an older copy: run `dunlin drain {name}` first, or add --force"
+    );
+    Err(Failure::new(ErrorCode::Refused, text))
 }
 
 /// Until the keyring is replaced, the removed node can certify others.

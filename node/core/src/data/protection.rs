@@ -176,7 +176,9 @@ impl Protection {
                 .register(*voter)
                 .map_or_else(|| voter.to_string(), |known| known.report.name.clone());
             let fix = match policy.chooses_voters {
-                true => format!("after `dunlin remove {name}`, a further node takes its place"),
+                true => format!(
+                    "if it is gone for good, `dunlin remove {name}` lets a further node take its place"
+                ),
                 false => "stop the service and name another".to_owned(),
             };
             self.lapses

@@ -115,7 +115,9 @@ impl Surroundings<'_> {
             let (home, _) = self.view.cluster.atlas().home(volume)?;
             Some((volume, home))
         });
-        let mut obstacles = homes.filter_map(|lost| takeovers::obstacle(slot, lost, self.view));
+        let mut obstacles = homes.filter_map(|lost| {
+            takeovers::obstacle(&mut self.shared.takeovers, slot, lost, self.view)
+        });
         if let Some(why) = obstacles.next() {
             return why;
         }

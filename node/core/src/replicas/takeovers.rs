@@ -26,6 +26,8 @@ pub(crate) struct Takeovers {
     asked: BTreeMap<VolumeId, u64>,
     /// Copies that are in place but not authoritative yet, with the generation of the lost data.
     placed: BTreeMap<VolumeId, u64>,
+    /// The times of copies that are known to lack the last writes before a shutdown.
+    incomplete: BTreeMap<VolumeId, u64>,
 }
 
 impl Takeovers {
@@ -41,6 +43,29 @@ impl Takeovers {
             self.asked.insert(volume.clone(), now.mono);
             out.effect(Effect::Handover(Task::TakeOver { volume, generation }));
         }
+    }
+
+    /// A host that shuts down hands over what it can, and keeps the last writes of the rest. Only a refresh of the copy
+    /// changes that; a short boot does not.
+    fn lacks_last_writes(
+        &mut self,
+        (volume, from): (&VolumeId, NodeId),
+        view: &ClusterView,
+    ) -> bool {
+        let time = |volume: &VolumeId| {
+            copies::standby_on(&view.cluster, view.me(), volume).map(|copy| copy.at)
+        };
+        self.incomplete
+            .retain(|volume, at| time(volume) == Some(*at));
+        if view
+            .cluster
+            .register(from)
+            .is_some_and(|of| of.report.stopping)
+        {
+            self.incomplete
+                .extend(time(volume).map(|at| (volume.clone(), at)));
+        }
+        self.incomplete.contains_key(volume)
     }
 
     /// Records the shell's answer that the copy is in place.
@@ -65,6 +90,7 @@ impl Takeovers {
 
 /// Why a slot does not fail over automatically to the copy of a volume on the lost node `from`.
 pub(super) fn obstacle(
+    takeovers: &mut Takeovers,
     slot: &SlotId,
     (volume, from): (&VolumeId, NodeId),
     view: &ClusterView,
@@ -78,12 +104,7 @@ pub(super) fn obstacle(
              {by_hand}"
         ));
     }
-    // Such a host has handed over what it could. It still has the last writes of the rest, and is likely to return.
-    if view
-        .cluster
-        .register(from)
-        .is_some_and(|of| of.report.stopping)
-    {
+    if takeovers.lacks_last_writes((volume, from), view) {
         return Some(format!(
             "waits for {name}, which was shut down before it could hand over the last writes to volume {volume}; {by_hand}"
         ));

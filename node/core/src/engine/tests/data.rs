@@ -231,7 +231,31 @@ fn data_that_a_shutdown_did_not_hand_over_waits_for_its_host() {
         net.boot(0);
         net.run(120_000);
         assert_eq!(net.host(0).running.len(), 1);
+        // The copy has had no refresh since.
+        net.kill(0);
+        net.run(120_000);
+        let report = engine(&net, 1).report();
+        assert!(
+            report
+                .claims
+                .iter()
+                .flat_map(|claim| &claim.message)
+                .any(|text| text.contains("was shut down"))
+        );
     }
+}
+
+#[test]
+fn only_a_live_node_has_writes_that_its_removal_would_drop() {
+    let mut net = cluster_with(3, auto);
+    let at_risk = |net: &Net, index| crate::data::failing_over_from(engine(net, 1), node_id(index));
+    assert_eq!(
+        (at_risk(&net, 0), at_risk(&net, 2)),
+        (Some(volume("data")), None)
+    );
+    net.kill(0);
+    net.run(20_000);
+    assert_eq!(at_risk(&net, 0), None);
 }
 
 #[test]
