@@ -17,6 +17,8 @@ const FRESH_REPORT_MS: u64 = 2_000;
 /// The same over a connection that has outlived a short partition. It retransmits with a growing backoff, and ends only
 /// after 9 s of silence.
 const LATE_REPORT_MS: u64 = 10_000;
+/// Milliseconds in which live nodes refute the suspicions that a returning node brings along.
+const REFUTE_MS: u64 = 1_000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Step {
@@ -107,6 +109,7 @@ impl Peers {
 /// the monotonic clock.
 #[derive(Debug, Default)]
 pub struct Holder {
+    outnumbered_since: Option<u64>,
     cut_off_until: u64,
     /// Until when another node's claim may date from before that node was cut off.
     doubts_until: u64,
@@ -117,21 +120,30 @@ pub struct Holder {
 impl Holder {
     /// [`Peers::step`] for reports that may be late. It sets `peers.cut_off` to the value that this node must report.
     pub fn step(&mut self, peers: &mut Peers, holds: bool, now: u64) -> Step {
+        let has_majority = 2 * peers.alive() >= peers.reports.len();
+        let mut reports = peers.reports.iter();
+        let succeeds = has_majority
+            && reports.any(|(_, health, report)| report.holds && *health != NodeHealth::Alive);
         if !holds {
             *self = Self::default();
+            if succeeds && !peers.cut_off {
+                self.doubts_until = now + LATE_REPORT_MS;
+            }
             return peers.step(false);
         }
-        if peers.cut_off {
+        self.outnumbered_since = (!has_majority).then(|| self.outnumbered_since.unwrap_or(now));
+        // The suspicions of a returning holder make its successor look cut off for a moment.
+        let is_rumour = now < self.doubts_until
+            && self
+                .outnumbered_since
+                .is_none_or(|since| now < since + REFUTE_MS);
+        if peers.cut_off && !is_rumour {
             self.cut_off_until = now + LATE_REPORT_MS;
         }
         peers.cut_off = now < self.cut_off_until;
-        let has_majority = 2 * peers.alive() >= peers.reports.len();
-        let mut reports = peers.reports.iter();
         if peers.cut_off {
             self.doubts_until = 0;
-        } else if has_majority
-            && reports.any(|(_, health, report)| report.holds && *health != NodeHealth::Alive)
-        {
+        } else if succeeds {
             // Once the wait has begun, a holder that stays away must not prolong it.
             self.doubts_until = self.outranked.unwrap_or(now) + LATE_REPORT_MS;
         }
@@ -221,8 +233,11 @@ mod tests {
             .step_by(100)
             .flat_map(|now| [(0, now), (1, now)]);
         turns.find(|&(me, now)| {
+            // A lone node that has noticed brings its suspicions along.
+            let is_misled = me != lone && delay > 100 && (100..noticed).contains(&now);
             let reports = (0..nodes).filter(|node| *node != me).map(|node| {
-                let health = match now == 0 && [me, node].contains(&lone) {
+                let health = match now == 0 && [me, node].contains(&lone) || is_misled && now == 100
+                {
                     true => NodeHealth::Suspect,
                     false => NodeHealth::Alive,
                 };
@@ -240,7 +255,7 @@ mod tests {
                 me: NodeId::from_bytes([me; 32]),
                 address,
                 yields: false,
-                cut_off: me == lone && now < noticed,
+                cut_off: me == lone && now < noticed || is_misled,
                 reports: reports.collect(),
             };
             let step = holders[usize::from(me)].step(&mut peers, true, now);
