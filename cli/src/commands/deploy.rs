@@ -47,9 +47,10 @@ pub struct ScopeArgs {
     /// The Compose file options.
     #[command(flatten)]
     pub file: FileArgs,
-    /// Update only the first N replicas of each service until `dunlin rollout promote` or `abort`
-    #[arg(long, value_name = "N")]
-    pub canary: Option<u32>,
+    /// Update only the first N replicas of each service, or the nodes that meet a constraint, until
+    /// `dunlin rollout promote` or `abort`
+    #[arg(long, value_name = "N|CONSTRAINT")]
+    pub canary: Option<dunlin_state::model::Canary>,
     /// Deploy only this service and its dependencies; other services stay as they are
     #[arg(long, value_name = "SERVICE", value_delimiter = ',')]
     pub only: Vec<String>,
@@ -82,7 +83,7 @@ impl ScopeArgs {
     ) -> Result<Decider, Failure> {
         let options = Options {
             remove_orphans: self.remove_orphans,
-            canary: self.canary,
+            canary: self.canary.clone(),
             pull: self.pull.when(),
             secrets: self
                 .keep_secrets
@@ -274,7 +275,7 @@ fn dry_run(args: &DeployArgs, context: &mut Context) -> Result<Exit, Failure> {
     }
     let mut services = services_of(&project);
     for service in &mut services {
-        service.canary = args.scope.canary;
+        service.canary.clone_from(&args.scope.canary);
     }
     match args.format {
         Format::Specs => context.out.json(&services)?,

@@ -250,6 +250,7 @@ fn table(nodes: &[Node]) -> Table {
         "CPU IN USE",
         "MEMORY IN USE",
         "DISK IN USE",
+        "LAST SEEN",
     ])
     .prose(&["LABELS"])
     .optional(&[
@@ -291,7 +292,17 @@ fn table(nodes: &[Node]) -> Table {
             in_use(node, |used| {
                 format!("{}/{}", size(used.disk), size(node.facts.disk))
             }),
+            Cell::from(
+                node.last_seen
+                    .map(dunlin_state::windows::in_words)
+                    .unwrap_or_default(),
+            ),
         ]);
+    }
+    without_unused(table, nodes) }
+
+fn without_unused(mut table: Table, nodes: &[Node]) -> Table { if nodes.iter().all(|node| node.last_seen.is_none()) {
+        table = table.without("LAST SEEN");
     }
     if !nodes.iter().any(|node| gpus(node) > 0) {
         table = table.without("GPU");

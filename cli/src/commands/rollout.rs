@@ -28,7 +28,14 @@ pub enum Step {
     /// Resume the rollout and disregard its earlier failures
     Resume(Service),
     /// Update all replicas to the canary's revision
-    Promote(Service),
+    Promote {
+        /// The service.
+        #[command(flatten)]
+        service: Service,
+        /// Add only the nodes that meet this constraint to the canary
+        #[arg(long, value_name = "CONSTRAINT")]
+        to: Option<String>,
+    },
     /// Return to the previous revision
     Abort {
         /// The service.
@@ -67,12 +74,19 @@ pub struct RollbackArgs {
 }
 
 pub async fn run(args: &RolloutArgs, context: &mut Context) -> Result<Exit, Failure> {
-    let mut accepted = &AcceptArgs::default();
+    let (mut accepted, mut group) = (&AcceptArgs::default(), "");
     let (service, step) = match &args.step {
         Step::Status(service) => (service, None),
         Step::Pause(service) => (service, Some(RolloutStep::Pause)),
         Step::Resume(service) => (service, Some(RolloutStep::Resume)),
-        Step::Promote(service) => (service, Some(RolloutStep::Promote)),
+        Step::Promote { service, to: None } => (service, Some(RolloutStep::Promote)),
+        Step::Promote {
+            service,
+            to: Some(to),
+        } => {
+            group = to;
+            (service, Some(RolloutStep::Widen))
+        }
         Step::Abort { service, risks } => {
             accepted = risks;
             (service, Some(RolloutStep::Rollback))
@@ -80,7 +94,7 @@ pub async fn run(args: &RolloutArgs, context: &mut Context) -> Result<Exit, Fail
     };
     let key = context.service(&service.service).await?;
     if let Some(step) = step {
-        steer(&key, step, accepted, context).await?;
+        steer(&key, step, group, accepted, context).await?;
     }
     let status = context.client.rollout(&key).await?;
     if context.json {
@@ -97,6 +111,7 @@ pub async fn run(args: &RolloutArgs, context: &mut Context) -> Result<Exit, Fail
 async fn steer(
     key: &dunlin_state::model::ServiceKey,
     step: RolloutStep,
+    group: &str,
     risks: &AcceptArgs,
     context: &mut Context,
 ) -> Result<(), Failure> {
@@ -109,6 +124,7 @@ async fn steer(
                     key,
                     &dunlin_api::RolloutRequest {
                         step,
+                        to: group.to_owned(),
                         accept: accepted.risks,
                     },
                 )
@@ -128,6 +144,10 @@ fn lines(name: &str, status: &RolloutStatus) -> Vec<String> {
         status.outdated + status.pending,
     ) {
         (true, ..) => "paused".to_owned(),
+        _ if !status.groups.is_empty() => format!("a canary on {}", status.groups.join(" or ")),
+        (false, None, 0) if status.wanted == 0 && status.away > 0 => {
+            "waits for its nodes".to_owned()
+        }
         (false, Some(slots), _) => format!("a canary of {slots}"),
         (false, None, 0) if status.failed == 0 => "complete".to_owned(),
         (false, None, _) if status.rollback => "rolling back".to_owned(),
@@ -141,6 +161,9 @@ fn lines(name: &str, status: &RolloutStatus) -> Vec<String> {
         ),
         format!("  revision {}", show::short(&status.revision)),
     ];
+    if status.away > 0 {
+        lines.push(format!("  {} updated, {} away", status.proven, status.away));
+    }
     if let Some(previous) = &status.previous {
         lines.push(format!("  replaces {}", show::short(previous)));
     }
@@ -209,7 +232,7 @@ pub async fn back(args: &RollbackArgs, context: &mut Context) -> Result<Exit, Fa
         found => found?,
     };
     let Some(to) = &args.to else {
-        match steer(&key, RolloutStep::Rollback, &args.risks, context).await {
+        match steer(&key, RolloutStep::Rollback, "", &args.risks, context).await {
             // A plain name that matches no service means `default`, which the caller may not be allowed.
             Err(Failure::Client(error))
                 if is_unknown(&error)

@@ -20,11 +20,13 @@ pub enum Feature {
     Pods,
     /// Takes over the volumes of its container engine.
     Adoption,
+    /// The roster, proofs of contact, provisional claims, staged updates and compressed upgrades.
+    Fleet,
 }
 
 impl Feature {
     /// The level that this release reports.
-    pub const LEVEL: u32 = 2;
+    pub const LEVEL: u32 = 3;
 
     /// The first level that has the feature.
     fn level(self) -> u32 {
@@ -37,6 +39,7 @@ impl Feature {
             | Self::Queues
             | Self::Pods => 1,
             Self::Adoption => 2,
+            Self::Fleet => 3,
         }
     }
 }
@@ -75,7 +78,7 @@ mod tests {
     use super::*;
 
     /// In the order of their releases.
-    const ALL: [Feature; 8] = [
+    const ALL: [Feature; 9] = [
         ManyVolumes,
         SharedImages,
         ImagesByContent,
@@ -84,6 +87,7 @@ mod tests {
         Queues,
         Pods,
         Adoption,
+        Fleet,
     ];
 
     fn features(report: &NodeReport) -> Vec<Feature> {

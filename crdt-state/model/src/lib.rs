@@ -52,6 +52,7 @@ mod risk;
 pub mod route;
 mod sharing;
 mod spec;
+mod stages;
 mod standby;
 mod template;
 mod text;
@@ -110,7 +111,7 @@ pub use network::{
     BadNetwork, DEFAULT_NETWORK, Ipv6Options, Network, NetworkOptions, Networks, networks_of,
     share_network,
 };
-pub use order::beats;
+pub use order::{beats, prevails};
 pub use outputs::{
     BadOutputs, MAX_OUTPUT_BYTES, MAX_OUTPUTS, Outputs, output_variable, variable_part,
 };
@@ -141,6 +142,7 @@ pub use spec::{
     Placement, PortSpec, Protocol, Publication, PublishMode, RestartCondition, RestartPolicy,
     RuntimeKind, ServiceSpec, Strategy, UpdateOrder, UpdatePolicy,
 };
+pub use stages::Canary;
 pub use standby::{Failover, Standby, StandbyCopy};
 pub use template::Task;
 pub use text::BadWord;

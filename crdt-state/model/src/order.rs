@@ -28,6 +28,18 @@ pub fn beats(a: (&NodeId, &Claim), b: (&NodeId, &Claim)) -> Ordering {
     rank(a).cmp(&rank(b))
 }
 
+/// Whether `a` keeps the slot and `b` gives it up. This is [`beats`], except that a provisional claim loses to a replica
+/// that has served meanwhile. It is a total order only among serving replicas, which is enough to stop all but one.
+pub fn prevails(a: (&NodeId, &Claim), b: (&NodeId, &Claim)) -> bool {
+    let outlasts = |one: &Claim, other: &Claim| {
+        one.ready
+            && !one.leaving
+            && other.provisional
+            && (!one.provisional || one.since < other.since)
+    };
+    outlasts(a.1, b.1) || !outlasts(b.1, a.1) && beats(a, b).is_gt()
+}
+
 /// A pseudo-random tie-breaker for a node and slot, the same on all nodes. The node id breaks hash collisions.
 fn lot(node: &NodeId, claim: &Claim) -> ([u8; 32], NodeId) {
     let mut hasher = blake3::Hasher::new_derive_key("dunlin 2025 claim tie");
@@ -77,6 +89,8 @@ mod tests {
                     moved_from: None,
                     gang: None,
                     expected: None,
+                    provisional: false,
+                    busy: false,
                     history: Vec::new(),
                     health: None,
                     failed_update: None,
@@ -100,6 +114,15 @@ mod tests {
             if order(&a, &b) == Ordering::Equal {
                 prop_assert_eq!(a.0, b.0, "claims of two nodes never tie");
             }
+        }
+
+        #[test]
+        fn one_of_two_prevails(mut a in contender(), mut b in contender(), marks: [bool; 2]) {
+            prop_assume!(a.0 != b.0);
+            [a.1.provisional, b.1.provisional] = marks;
+            let wins = prevails((&a.0, &a.1), (&b.0, &b.1));
+            prop_assert_ne!(wins, prevails((&b.0, &b.1), (&a.0, &a.1)));
+            prop_assert!(wins || marks != [false, true] || !a.1.ready);
         }
 
         #[test]

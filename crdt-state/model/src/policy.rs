@@ -83,6 +83,12 @@ pub struct Policy {
     /// update roll back.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub pauses_on_failure: bool,
+    /// Replicas are updated only while this window is open.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub update_window: Option<Box<super::Window>>,
+    /// A replica is updated only once this command succeeds in it.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub update_when: Vec<String>,
     /// Makes the service a plugin that an admin can enable.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub plugin: Option<Box<super::Plugin>>,

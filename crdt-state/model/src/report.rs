@@ -221,15 +221,24 @@ pub struct Claim {
     /// Absent while the replica uses next to nothing. The next replica of the slot inherits it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expected: Option<Arc<super::DailyUse>>,
+    /// Whether the slot was taken while its node may have been cut off. See [`super::prevails`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub provisional: bool,
+    /// Whether the application refuses its update for now, so that the next slots need not wait for it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub busy: bool,
 }
 
-/// An update that failed before it stopped the old replica.
+/// An update that failed before it stopped the old replica, or that the node has undone by itself.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FailedUpdate {
     /// The revision that the replica was to change to.
     pub revision: String,
     /// The round of the rollout.
     pub round: u32,
+    /// Whether the node lost contact with its cluster while it tried the update.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub cut_off: bool,
 }
 
 impl Claim {
@@ -268,6 +277,8 @@ impl Claim {
             updated_at_restart: None,
             gang: None,
             expected: None,
+            provisional: false,
+            busy: false,
         }
     }
 }

@@ -125,6 +125,10 @@ pub enum RolloutChange {
     Resume,
     /// Only this many slots, the lowest ones, get the new specification.
     Canary(u32),
+    /// Only the replicas on nodes that meet this constraint get the new specification.
+    Group(String),
+    /// Those on these nodes get it too.
+    Widen(String),
     /// All slots get the new specification.
     Promote,
     /// The rollout is complete. Nodes issue this once every slot has proven the new specification.

@@ -166,6 +166,8 @@ fn check_policy(policy: &Policy) -> Result<(), Escape> {
         follow_ms: _,
         follow_tag: _,
         pauses_on_failure: _,
+        update_window: _,
+        update_when: _,
         hook: _,
     } = policy;
     let mut volumes = backups.keys().chain(standby.keys());
@@ -253,7 +255,7 @@ fn check_command(
                 check(service, &previous.spec)?;
             }
             // Slots outside a canary keep the current specification.
-            if matches!(change, RolloutChange::Canary(_)) {
+            if matches!(change, RolloutChange::Canary(_) | RolloutChange::Group(_)) {
                 check(service, &known.spec)?;
             }
         }

@@ -17,8 +17,7 @@
 //! the same document without coordination. Otherwise the document with the greater [`DocumentId`] wins, and
 //! [`Document::adopt`] carries over the newer registers of the other, so that no accepted write is lost.
 //!
-//! One limit remains: a tombstone is purged seven days after it was written. A node that returns after a longer
-//! isolation resurrects services that were removed in the meantime.
+//! Seven days after a removal, only one tombstone of the object is left. It keeps a returning node from resurrecting it.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -237,6 +237,9 @@ fn rollout_summary(fields: &serde_json::Map<String, serde_json::Value>) -> Strin
     let flag = |name: &str| fields.get(name).and_then(serde_json::Value::as_bool);
     let canary = fields.get("canary").and_then(serde_json::Value::as_u64);
     let what = match (flag("paused"), flag("rollback"), canary) {
+        (None | Some(false), ..) if fields.get("groups").is_some() => {
+            "limited to groups of nodes".to_owned()
+        }
         (Some(true), ..) => "rollout paused".to_owned(),
         (_, Some(true), _) => "rolled back".to_owned(),
         (_, _, Some(slots)) => format!("rollout to {slots} slots"),

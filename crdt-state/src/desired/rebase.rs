@@ -3,6 +3,7 @@
 //! Both build on one function that picks one register per key, by stamp alone. It ignores validity, because two
 //! releases of Dunlin may judge validity differently and must still compact to the same document.
 
+use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
@@ -25,9 +26,12 @@ use super::undo::REMOVED_ITEM_AGE_MS;
 /// tenth of it.
 pub const MAX_LOADED_BYTES: usize = 64 * 1024 * 1024;
 
-/// Age at which a tombstone is purged, in milliseconds: seven days. A node that was isolated for
-/// longer may bring back what was removed meanwhile.
+/// Age in milliseconds at which the history of a removed object is purged: seven days.
 pub const TOMBSTONE_AGE_MS: u64 = 7 * 24 * 3_600_000;
+
+/// Removals of services, secrets, configs and settings that are remembered beyond that age, so that a node which was away
+/// cannot bring the object back. Each is one small register. The oldest are forgotten first.
+const MAX_OLD_REMOVALS: usize = 10_000;
 
 /// How far a peer's epoch may be ahead of the local one. A cluster that compacts every minute for a year advances by
 /// half a million; a greater jump would exhaust the counter.
@@ -80,7 +84,7 @@ impl Document {
         is_long || self.table.void_records() >= MAX_VOID_RECORDS || new_keyrings > 2 * KEPT_KEYRINGS
     }
 
-    /// Replaces the document by one of the next epoch that holds only the newest registers and no old tombstones.
+    /// Replaces the document by one of the next epoch that holds only the newest registers.
     /// Readers see no change, except that long-expired tickets are gone. Returns the whole new document, which replaces
     /// everything on disk.
     ///
@@ -228,8 +232,7 @@ fn registers(all: &impl Registers, voids: &Voids) -> BTreeMap<String, Chosen> {
     chosen.collect()
 }
 
-/// Drops old tombstones, the remaining registers of services that those tombstones removed, surplus revisions, and
-/// obsolete tickets.
+/// Drops all but one tombstone of each object that was removed long ago, surplus revisions, and obsolete tickets.
 fn without_old(mut registers: BTreeMap<String, Chosen>, voids: &Voids) -> BTreeMap<String, Chosen> {
     // Ignore registers that every node may write: one node with a false timestamp could make everything look old.
     let by_people = registers.iter().filter(|(text, _)| !is_of_tickets(text));
@@ -241,11 +244,37 @@ fn without_old(mut registers: BTreeMap<String, Chosen>, voids: &Voids) -> BTreeM
     drop_settings(&mut registers);
     drop_keyrings(&mut registers);
     // Only keys that this version understands are judged.
-    registers.retain(|text, chosen| {
-        let old = chosen.register.as_ref();
-        let old = old.is_some_and(|r| r.is_tombstone() && r.time < horizon);
-        !(old && Key::parse(text).is_some_and(|key| may_vanish(&key)))
+    let old = registers.extract_if(.., |text, chosen| {
+        let old = chosen
+            .register
+            .as_ref()
+            .is_some_and(|r| r.is_tombstone() && r.time < horizon);
+        old && Key::parse(text).is_some_and(|key| may_vanish(&key))
     });
+    let mut removals = Vec::from_iter(
+        old.filter(|(text, _)| Key::parse(text).is_some_and(|key| owner(&key) == key)),
+    );
+    removals.sort_by_key(|(_, chosen)| chosen.stamp());
+    let mut registers = without_surplus(registers, newest_time);
+    registers.extend(removals.into_iter().rev().take(MAX_OLD_REMOVALS));
+    registers
+}
+
+/// The key whose tombstone ends this one too.
+fn owner(key: &Key) -> Key {
+    match key.current() {
+        Key::Service(service, _) | Key::Ask(service, _) | Key::Vip(service) => {
+            Key::Service(service, Aspect::Spec)
+        }
+        other => other,
+    }
+}
+
+/// Drops the registers of objects that have no current one, and old revisions.
+fn without_surplus(
+    mut registers: BTreeMap<String, Chosen>,
+    newest_time: u64,
+) -> BTreeMap<String, Chosen> {
     let removed_since = newest_time.saturating_sub(REMOVED_ITEM_AGE_MS);
     let just_removed = registers.iter().filter(|(_, chosen)| {
         let register = chosen.register.as_ref();
@@ -367,6 +396,15 @@ fn may_vanish(key: &Key) -> bool {
 fn carry_over(ours: &impl Registers, theirs: &impl Registers) -> Vec<BTreeMap<String, Bytes>> {
     // Registers that the orders in `ours` make void are not carried over.
     let voids = Voids::read(ours);
+    let their_time = LazyCell::new(|| {
+        let keys = theirs
+            .keys()
+            .into_iter()
+            .filter(|text| !is_of_tickets(text));
+        keys.filter_map(|text| Some(newest(theirs.values(&text))?.1.ok()?.time))
+            .max()
+            .unwrap_or(0)
+    });
     let mut batches = Vec::new();
     let mut batch = BTreeMap::new();
     let mut bytes = 0;
@@ -374,7 +412,7 @@ fn carry_over(ours: &impl Registers, theirs: &impl Registers) -> Vec<BTreeMap<St
         let known = newest(theirs.values(&key));
         let beyond =
             known.is_none_or(|(_, register)| chosen.stamp() > register.ok().map(|r| r.stamp));
-        if !beyond {
+        if !beyond || is_purged(&key, &chosen, theirs, &their_time) {
             continue;
         }
         bytes += key.len() + chosen.bytes.len();
@@ -388,6 +426,28 @@ fn carry_over(ours: &impl Registers, theirs: &impl Registers) -> Vec<BTreeMap<St
         batches.push(batch);
     }
     batches
+}
+
+/// Whether `theirs` lacks a register because a compaction has dropped it: it belongs to an object that was removed long
+/// ago, or asks for a run whose result is forgotten.
+fn is_purged(
+    text: &str,
+    ours: &Chosen,
+    theirs: &impl Registers,
+    their_time: &LazyCell<u64, impl FnOnce() -> u64>,
+) -> bool {
+    let (Some(key), Some(ours)) = (Key::parse(text), &ours.register) else {
+        return false;
+    };
+    let is_old =
+        |register: &Register| register.time.saturating_add(TOMBSTONE_AGE_MS) < **their_time;
+    let removal =
+        newest(theirs.values(&owner(&key).to_string())).and_then(|(_, register)| register.ok());
+    theirs.values(text).is_empty()
+        && (matches!(key, Key::Ask(..)) && is_old(ours)
+            || removal.is_some_and(|removal| {
+                removal.is_tombstone() && removal.stamp > ours.stamp && is_old(&removal)
+            }))
 }
 
 pub(super) fn differences(old: &Desired, new: &Desired) -> Vec<DesiredChange> {

@@ -61,6 +61,8 @@ pub enum Rejection {
         "service '{0}' runs once on every matching node and cannot be scaled; change its placement, or deploy it with mode 'replicated'"
     )]
     GlobalHasNoScale(ServiceKey),
+    #[error("service '{service}' cannot be updated in that stage: {why}")]
+    BadGroup { service: ServiceKey, why: String },
     /// There is no active rollout to pause.
     #[error("the rollout of service '{0}' is over: there is nothing to pause")]
     RolloutIsOver(ServiceKey),

@@ -1,6 +1,6 @@
 //! The immutable view of desired state that every decision reads.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::hooks::Tries;
@@ -9,8 +9,8 @@ use super::jobs::Jobs;
 use super::trust::TrustRecords;
 use super::vips::Assigned;
 use crate::model::{
-    Amounts, Availability, Hook, Hooks, ImageRef, Job, Mode, NodeId, Outcome, Quota, Rebalancing,
-    RunId, ServiceKey, ServiceSpec, Slot, UpdatePolicy, Window,
+    Amounts, Availability, Constraint, Hook, Hooks, ImageRef, Job, Mode, NodeId, Outcome, Quota,
+    Rebalancing, RunId, ServiceKey, ServiceSpec, Slot, UpdatePolicy, Window,
 };
 
 /// Desired state at one moment. Cheap to clone and never changed in place.
@@ -49,6 +49,12 @@ pub struct Rollout {
     pub paused: bool,
     /// Only this many of the lowest slots get the new specification.
     pub canary: Option<u32>,
+    /// Widens a canary of no slots to the replicas on nodes that meet one of these constraints.
+    pub groups: Vec<Constraint>,
+    /// The slots on those nodes. Each node derives them from the registers; they are not written.
+    pub reached: BTreeSet<Slot>,
+    /// Slots that this node holds at the previous revision because the update has cut it off. Not written either.
+    pub reverted: BTreeSet<Slot>,
     pub is_rollback: bool,
     /// Whether the rollout is complete: every slot has proven the new specification. Later failures cause no rollback.
     pub done: bool,
@@ -68,6 +74,16 @@ impl Rollout {
 
     /// The prefix of the reason if a user paused or rolled back. Other reasons describe a failure.
     pub const BY: &str = "by ";
+
+    /// Whether the slot must not have the new specification yet.
+    fn excludes(&self, slot: Slot) -> bool {
+        match (self.canary, slot) {
+            _ if self.reverted.contains(&slot) => true,
+            _ if !self.groups.is_empty() => !self.reached.contains(&slot),
+            (Some(canary), Slot::Replica(index)) => index >= canary,
+            _ => false,
+        }
+    }
 
     /// The failure that paused this rollout or caused this rollback.
     pub fn failure(&self) -> Option<&str> {
@@ -111,6 +127,9 @@ impl Service {
     /// it has not reached keep the previous one. A specification that a rollback undoes is never chosen.
     pub fn target(&self, slot: Slot) -> (&str, &Arc<ServiceSpec>) {
         let held = match (self.rollout.canary, slot) {
+            _ if !self.rollout.groups.is_empty() => {
+                self.rollout.paused || self.rollout.excludes(slot)
+            }
             (Some(canary), Slot::Replica(index)) => index >= canary,
             // The failed version may have migrated the only replica's data, so only a user may bring the old one back.
             (None, Slot::Replica(_))
@@ -123,7 +142,10 @@ impl Service {
             (Some(_) | None, Slot::Replica(_) | Slot::Node(_)) => self.rollout.paused,
         };
         match &self.rollout.previous {
-            Some(previous) if held && !self.rollout.is_rollback && !self.rollout.done => {
+            Some(previous)
+                if held && !self.rollout.is_rollback && !self.rollout.done
+                    || self.rollout.reverted.contains(&slot) =>
+            {
                 (&previous.revision, &previous.spec)
             }
             Some(_) | None => (&self.revision, &self.spec),
@@ -138,11 +160,7 @@ impl Service {
             return true;
         }
         let (target, _) = self.target(slot);
-        let outside = match (self.rollout.canary, slot) {
-            (Some(canary), Slot::Replica(index)) => index >= canary,
-            (Some(_) | None, Slot::Replica(_) | Slot::Node(_)) => false,
-        };
-        target == revision || (!outside && self.revision == revision)
+        target == revision || (!self.rollout.excludes(slot) && self.revision == revision)
     }
 
     pub fn update(&self) -> &UpdatePolicy {

@@ -118,6 +118,8 @@ pub enum SpecFault {
     BadPriority(i32),
     #[error("the interval for checking image tags must be 30 s to 7 days")]
     BadFollow,
+    #[error("the window for updates is invalid: {0}")]
+    BadWindow(String),
     #[error("{0}")]
     BadTagRange(String),
     #[error("a strict singleton cannot have {0} voters; name 1, 3, 5 or 7 different nodes")]

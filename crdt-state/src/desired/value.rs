@@ -12,7 +12,7 @@ use super::register::{Register, Stamp};
 use super::rules::is_confined;
 use super::snapshot::{Previous, Rollout, Service};
 use super::validate::{MAX_REGISTER_BYTES, MAX_REPLICAS, check_image, check_labels, check_spec};
-use crate::model::{Availability, MAX_PORTS, PortRange, ServiceSpec, VipIndex};
+use crate::model::{Availability, Canary, MAX_PORTS, PortRange, ServiceSpec, VipIndex};
 
 /// A register with a decoded and validated value.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -170,6 +170,8 @@ pub(super) struct StoredRollout {
     pub(super) paused: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) canary: Option<u32>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) groups: Vec<String>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(super) rollback: bool,
     pub(super) round: u32,
@@ -203,6 +205,12 @@ impl Value for RolloutValue {
                 previous,
                 paused: stored.paused,
                 canary: stored.canary,
+                groups: stored
+                    .groups
+                    .iter()
+                    .take(Canary::MAX_GROUPS)
+                    .map(|text| Canary::group(text))
+                    .collect::<Result<_, _>>()?,
                 is_rollback: stored.rollback,
                 done: false,
                 round: stored.round,
@@ -210,6 +218,7 @@ impl Value for RolloutValue {
                 reason: stored.reason.map(|r| r.chars().take(MAX_REASON).collect()),
                 unattended: stored.unattended,
                 rejected: rejected.take(Rollout::MAX_REJECTED).collect(),
+                ..Rollout::default()
             }),
         })
     }

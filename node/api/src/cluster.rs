@@ -245,6 +245,9 @@ pub struct Node {
     /// The network path from the answering node, if requested.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub path: Option<NodePath>,
+    /// The last contact with a node that is down, in milliseconds since the Unix epoch.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_seen: Option<u64>,
 }
 
 #[allow(clippy::trivially_copy_pass_by_ref)] // serde passes a reference.

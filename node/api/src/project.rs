@@ -45,9 +45,10 @@ pub struct ProjectQuery {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", param(inline))]
     pub pull: Option<PullWhen>,
-    /// Update only this many slots of each service, the lowest-numbered, until the rollout is promoted.
+    /// Update only this many slots of each service, or the nodes that meet this constraint, until the rollout is promoted.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub canary: Option<u32>,
+    #[cfg_attr(feature = "openapi", param(inline))]
+    pub canary: Option<dunlin_model::Canary>,
     /// Allow several replicas to write to data that only one has used so far.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub yes: bool,

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 
 use dunlin_model::{
-    Endpoint, ExitReport, Health, Mode, NodeId, Outputs, Phase, PhaseChange, PortSpec, RuntimeKind,
-    ServiceKey, ServiceSpec, Slot, SlotId, VolumeId,
+    Canary, Endpoint, ExitReport, Health, Mode, NodeId, Outputs, Phase, PhaseChange, PortSpec,
+    RuntimeKind, ServiceKey, ServiceSpec, Slot, SlotId, VolumeId,
 };
 use serde::{Deserialize, Serialize};
 
@@ -88,9 +88,9 @@ pub struct DeployService {
     /// The scale. If absent, a new service gets one replica and an existing service keeps its scale.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replicas: Option<u32>,
-    /// Update only this many slots, the lowest-numbered, until the rollout is promoted.
+    /// Update only these replicas until the rollout is promoted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub canary: Option<u32>,
+    pub canary: Option<Canary>,
     /// Whether to stop the service instead of running it. This lets a service that was dropped from its file release
     /// its port to others.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -184,6 +184,8 @@ pub enum RolloutStep {
     Resume,
     /// Roll the canary's specification out to all slots.
     Promote,
+    /// Roll it out to the group of nodes in `to` as well.
+    Widen,
     /// Return to the previous specification.
     Rollback,
 }
@@ -194,6 +196,9 @@ pub enum RolloutStep {
 pub struct RolloutRequest {
     /// The action.
     pub step: RolloutStep,
+    /// For `widen`: a constraint on nodes.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub to: String,
     /// The risks that the caller accepts, separated by commas: `other-data`, `open-route`, `shared-data`, or the value of
     /// a refusal's choice.
     #[serde(default, skip_serializing_if = "String::is_empty")]
@@ -228,6 +233,12 @@ pub struct RolloutStatus {
     pub failed: u32,
     /// Slots of another revision.
     pub outdated: u32,
+    /// Nodes that would run this global service, and are away. The other counts leave them out.
+    #[serde(default)]
+    pub away: u32,
+    /// The groups of nodes to which a canary is limited.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub groups: Vec<String>,
 }
 
 /// The past and current specifications of a service.

@@ -107,7 +107,9 @@ fn rejection_code(rejection: &Rejection) -> ErrorCode {
         Rejection::OverShare { .. } => ErrorCode::Refused,
         Rejection::BadNamespace(_) | Rejection::BadWindow { .. } => ErrorCode::BadRequest,
         Rejection::ItemInUse { .. } | Rejection::TooManyItems { .. } => ErrorCode::Refused,
-        Rejection::TooManyServices { .. } | Rejection::GlobalHasNoScale(_) => ErrorCode::Refused,
+        Rejection::TooManyServices { .. }
+        | Rejection::GlobalHasNoScale(_)
+        | Rejection::BadGroup { .. } => ErrorCode::Refused,
         Rejection::RolloutIsOver(_) | Rejection::NothingBefore(_) => ErrorCode::Refused,
         Rejection::NotAllowed { .. }
         | Rejection::Escapes { .. }

@@ -19,7 +19,7 @@ use dunlin_gossip::membership::MemberState;
 use dunlin_state::desired::{Aspect, Conflict, NodeIntent, Service};
 use dunlin_state::model::{
     Claim, Endpoint, ImageRef, Mode, NodeId, NodeRegister, Phase, Resources, ServiceKey, Slot,
-    SlotId, beats,
+    SlotId, prevails,
 };
 use dunlin_state::windows::in_words;
 use dunlin_trust::PublicKey;
@@ -37,6 +37,7 @@ pub fn nodes(engine: &Engine) -> Vec<Node> {
         .keys()
         .copied()
         .chain(engine.observed().map(|r| r.node))
+        .chain(engine.remembered().map(|(node, _)| node))
         .filter(|node| !is_removed(engine, *node))
         .collect();
     let mut nodes: Vec<Node> = ids
@@ -56,7 +57,12 @@ pub fn this_node(engine: &Engine) -> Node {
 
 fn node(engine: &Engine, id: NodeId, state: NodeState) -> Node {
     let register = engine.register(id);
-    let report = register.map(|r| r.report.clone()).unwrap_or_default();
+    let entry = engine.roster().get(&id);
+    let report = register
+        .map(|r| &r.report)
+        .or(entry.map(|entry| &entry.host))
+        .cloned()
+        .unwrap_or_default();
     let replicas = count(report.replicas());
     let intent = engine.desired().nodes.get(&id).cloned().unwrap_or_default();
     let mut labels = report.labels;
@@ -89,6 +95,11 @@ fn node(engine: &Engine, id: NodeId, state: NodeState) -> Node {
         started_at: report.started_at,
         in_use: None,
         path: None,
+        last_seen: entry.map(|entry| entry.seen).filter(|seen| {
+            *seen > 0
+                && state == NodeState::Down
+                && (register.is_none() || !engine.health(id).holds_claims())
+        }),
     }
 }
 
@@ -381,7 +392,7 @@ impl<'a> Claims<'a> {
         }
         let challenger = (register.node, claim);
         let winner = self.winners.entry(&claim.slot).or_insert(challenger);
-        if beats((&challenger.0, challenger.1), (&winner.0, winner.1)).is_gt() {
+        if prevails((&challenger.0, challenger.1), (&winner.0, winner.1)) {
             *winner = challenger;
         }
     }

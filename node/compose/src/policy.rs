@@ -2,11 +2,12 @@
 
 mod plugin;
 
-use dunlin_state::model::{NodeId, Policy, TagRange, check_label, is_volume_name};
+use dunlin_state::model::{NodeId, Opens, Policy, TagRange, Window, check_label, is_volume_name};
 
 use super::read::View;
 use super::report::Report;
-use super::support::{FOLLOW, SINGLETON};
+use super::service::command;
+use super::support::{FOLLOW, SINGLETON, UPDATE_GATE};
 use crate::units::duration_ms;
 
 /// Reads one key of `x-dunlin`. Returns `false` if it is not a policy key.
@@ -24,6 +25,7 @@ pub(super) fn read(report: &mut Report, name: &str, field: &View<'_>, policy: &m
         "together" => policy.apart = report.flag(field) == Some(false),
         "quorum" => policy.quorum = report.parsed(field, group),
         "peers" => policy.peers.extend(report.parsed(field, group)),
+        "update" => update(report, field, policy),
         "follow" => follow(report, field, policy),
         "singleton" => singleton(report, field, policy),
         _ => return false,
@@ -53,6 +55,40 @@ fn singleton(report: &mut Report, view: &View<'_>, policy: &mut Policy) {
     if !named && view.is_map() {
         let hint = "write 'voters:' with the ids of 3 nodes, as `dunlin nodes --json` shows them";
         report.fault_hint(view, "a singleton has no voters", hint);
+    }
+}
+
+fn update(report: &mut Report, view: &View<'_>, policy: &mut Policy) {
+    let (mut cron, mut timezone, mut lasts_ms) = (None, None, None);
+    for (name, field) in report.section(view, &UPDATE_GATE) {
+        match name {
+            "window" => cron = report.line(&field).map(str::to_owned),
+            "timezone" => timezone = report.line(&field).map(str::to_owned),
+            "for" => lasts_ms = report.parsed(&field, duration_ms),
+            "when" => policy.update_when = command(report, &field),
+            _ => report.unhandled(&field),
+        }
+    }
+    match (cron, lasts_ms) {
+        (Some(cron), Some(lasts_ms)) => {
+            let window = Window {
+                opens: Opens::Cron {
+                    cron,
+                    timezone: timezone.unwrap_or_else(|| "UTC".to_owned()),
+                },
+                lasts_ms,
+            };
+            match dunlin_state::windows::check(std::slice::from_ref(&window)) {
+                Ok(()) => policy.update_window = Some(Box::new(window)),
+                Err(fault) => report.fault(view, fault.to_string()),
+            }
+        }
+        (None, None) if timezone.is_none() => {}
+        _ => report.fault_hint(
+            view,
+            "a window needs its opening and its length",
+            "write for example 'window: 0 2 * * *' and 'for: 2h'",
+        ),
     }
 }
 

@@ -31,7 +31,9 @@ pub use deploy::{
     ROLLBACK_CONFIG, UPDATE_CONFIG,
 };
 pub use http::HTTP;
-pub use own::{FOLLOW, HOOK, HOOKS, JOB, PLUGIN, SCHEDULE, SERVICE_DUNLIN, SINGLETON, SPLIT};
+pub use own::{
+    FOLLOW, HOOK, HOOKS, JOB, PLUGIN, SCHEDULE, SERVICE_DUNLIN, SINGLETON, SPLIT, UPDATE_GATE,
+};
 pub use preferences::{PREFERENCE, PREFERRED, SPREAD, WEIGHTS};
 pub use service::SERVICE;
 pub use top::{
@@ -164,6 +166,7 @@ pub const SECTIONS: &[Section] = &[
     HTTP_CHECK,
     HTTP,
     FOLLOW,
+    UPDATE_GATE,
     PLUGIN,
     SINGLETON,
     SPLIT,

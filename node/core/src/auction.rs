@@ -9,6 +9,7 @@
 //!
 //! Every message names its round, and an answer to a closed round is ignored.
 
+mod abstain;
 mod auctioneer;
 mod bidder;
 mod candidates;

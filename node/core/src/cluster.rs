@@ -7,6 +7,7 @@
 //! proportional to nodes times services.
 
 pub(crate) mod addresses;
+pub mod contact;
 mod filter;
 mod interest;
 pub(crate) mod isolation;
@@ -14,6 +15,7 @@ pub mod liveness;
 mod needs;
 pub(crate) mod quorum;
 mod ranks;
+pub mod roster;
 pub(crate) mod sites;
 mod startup;
 #[cfg(test)]

@@ -45,14 +45,18 @@ pub fn node_name(engine: &Engine, node: NodeId) -> String {
         .map_or_else(|| node.short(), str::to_owned)
 }
 
-/// A volume of this live node that would fail over to an older copy if the node were removed.
+/// A volume of a node that is alive or was shut down, which would fail over to an older copy if the node were removed.
 pub fn failing_over_from(engine: &Engine, node: NodeId) -> Option<VolumeId> {
     let mut volumes = active_on(engine, node).into_iter();
     let is_auto = |volume: &VolumeId| {
         standby::setting(engine.desired(), volume)
             .is_some_and(|(_, set)| set.failover == Failover::Auto)
     };
-    volumes
-        .find(is_auto)
-        .filter(|_| engine.health(node).holds_claims())
+    volumes.find(is_auto).filter(|_| {
+        engine.health(node).holds_claims()
+            || engine
+                .roster()
+                .get(&node)
+                .is_some_and(|entry| entry.host.stopping)
+    })
 }

@@ -7,6 +7,7 @@
 //! departed node.
 
 pub(crate) mod controller;
+mod fleet;
 mod holders;
 mod inputs;
 mod recall;
@@ -49,8 +50,7 @@ const MAX_PEERS: usize = 64;
 /// Milliseconds from a node's graceful leave until it is forgotten.
 const FORGET_LEFT_MS: u64 = 600_000;
 
-/// Milliseconds until a node that vanished without leaving is forgotten. Until then it appears in lists, and the owner
-/// of its labels may bring it back.
+/// Milliseconds until a node that vanished without leaving is known only to the roster.
 const FORGET_GONE_MS: u64 = 24 * 3_600_000;
 
 /// Marks the disk requests of the engine itself; replication numbers its own from zero.
@@ -87,6 +87,7 @@ pub struct Engine {
     /// The pending write of this node's grants as a voter.
     parts_request: Option<PersistId>,
     holders: Holders,
+    inquiry: fleet::Inquiry,
     sites: Sites,
     /// Set while this node asks its peers for the state that it has lost.
     recall: Option<Recall>,
@@ -141,7 +142,7 @@ impl Engine {
             peers_known: !recovered.peers.is_empty(),
         };
         let (mut controller, requests) = Controller::new(&config, start, now);
-        controller.recover_nodes(recovered.nodes, now);
+        controller.recover_nodes(recovered.nodes, recovered.roster, now);
         let replication = Replication::new(
             member.node,
             member.boot,
@@ -165,6 +166,7 @@ impl Engine {
             volumes_request: None,
             parts_request: None,
             holders: Holders::default(),
+            inquiry: fleet::Inquiry::default(),
             sites: Sites::default(),
             recall: forgot.then(Recall::default),
             seal,
@@ -183,14 +185,16 @@ impl Engine {
             let requests = engine.controller.set_authority(&rules, now);
             engine.carry_out(requests, &mut out);
         }
-        for address in recovered.peers.into_iter().take(MAX_PEERS) {
-            engine.peers.addresses.insert(address);
-            let input = membership::Input::Join { address };
-            let effects = engine.membership.handle(input, now);
-            engine.on_membership(effects, &mut out);
-        }
+        engine.rejoin(recovered.peers, &mut out);
         engine.finish(&mut out);
         Ok((engine, out))
+    }
+
+    fn rejoin(&mut self, peers: Vec<SocketAddr>, out: &mut Vec<Effect>) {
+        for address in peers.into_iter().take(MAX_PEERS) {
+            self.peers.addresses.insert(address);
+            self.membership_input(membership::Input::Join { address }, out);
+        }
     }
 
     /// When [`crate::io::Input::Timeout`] is due, in milliseconds of the monotonic clock.
@@ -201,6 +205,7 @@ impl Engine {
             self.replication.poll_timeout(),
             self.controller.poll_timeout(),
             self.peers.due,
+            self.inquiry.due,
             self.holders.poll_timeout(),
             self.recall.as_ref().and_then(Recall::poll_timeout),
             self.forget.values().min().copied(),
@@ -212,6 +217,9 @@ impl Engine {
     fn finish(&mut self, out: &mut Vec<Effect>) {
         if self.changed != Changed::default() {
             self.review_sites(out);
+        }
+        if self.controller.view().roster.is_unsaved() {
+            self.save_peers_soon();
         }
         let changed = std::mem::take(&mut self.changed);
         if changed != Changed::default() {

@@ -16,7 +16,9 @@ use dunlin_state::model::{
     UncheckedTag, UpgradeReport, VipRange, VolumeId, WaitingHost,
 };
 
+use crate::cluster::contact::Echo;
 use crate::cluster::liveness::NodeHealth;
+use crate::cluster::roster;
 use crate::commitments::lease::Memory;
 use crate::placement::Sample;
 use crate::secrets::{Answer, Order};
@@ -65,6 +67,7 @@ pub struct Recovered {
     /// Membership addresses of other nodes.
     pub peers: Vec<SocketAddr>,
     pub nodes: KnownNodes,
+    pub roster: BTreeMap<NodeId, roster::Entry>,
     /// The trust rules, and the identity that this node writes as. A daemon always has rules; an engine without them
     /// trusts every writer.
     pub rules: Option<Rules>,
@@ -280,6 +283,8 @@ pub enum Write {
     /// Replace the known membership addresses. Nothing waits for this one.
     Peers(Vec<SocketAddr>),
     Nodes(KnownNodes),
+    /// Replace or delete entries of the roster.
+    Roster(Vec<(NodeId, Option<roster::Entry>)>),
     /// Replace the list of volumes that this node has data of.
     Volumes(Vec<HeldVolume>),
     /// Whether the volume list is incomplete until peers have been asked.
@@ -344,6 +349,15 @@ pub struct Outbox {
 }
 
 impl Outbox {
+    pub(crate) fn echo(&mut self, witnesses: Vec<NodeId>, now: u64) {
+        for to in witnesses {
+            self.push(Request::Send {
+                to,
+                message: PeerMessage::Echo(Echo::Ask(now)),
+            });
+        }
+    }
+
     pub(crate) fn new(me: NodeId) -> Self {
         Self {
             me,

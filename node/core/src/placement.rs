@@ -20,7 +20,7 @@ mod view;
 
 pub use crate::cluster::volumes::{DataNode, Elsewhere, Spare};
 pub(crate) use judge::reserves_anything;
-pub use judge::{Verdict, judge, marginal_scores, matches_constraints, resolve_runtime};
+pub use judge::{Verdict, judge, marginal_scores, matches_constraints, meets, resolve_runtime};
 pub(crate) use meter::Meter;
 pub use meter::Sample;
 pub use reason::Reason;

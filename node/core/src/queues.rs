@@ -204,7 +204,9 @@ pub(crate) fn never_fits(
             return None;
         }
     }
-    let knows_all = view.cluster.is_complete() && view.isolation.absent.is_empty();
+    let knows_all = view.cluster.is_complete()
+        && view.isolation.absent.is_empty()
+        && view.remembered().next().is_none();
     knows_all.then(|| match refusal {
         Some(refusal) if room == 0 => {
             format!("it {NEVER}: no node could run it even if it were empty ({refusal})")

@@ -39,6 +39,7 @@ use crate::commitments::lease::Memory;
 use crate::io::{Outbox, RuntimeCommand, WorkloadId};
 use crate::placement::{Reason, Verdict, judge};
 use crate::services::depend::Gate;
+use crate::services::rollout::stages::Reverted;
 use boot::Boot;
 pub(crate) use handovers::Handovers;
 use keys::Keys;
@@ -129,6 +130,30 @@ impl Reconciler {
     /// The specification that the slot's running attempt was started with, if known.
     pub(crate) fn running_spec(&self, slot: &SlotId) -> Option<Arc<ServiceSpec>> {
         self.commitments.claims.get(slot)?.spec.clone()
+    }
+
+    pub(crate) fn reverted(&self, key: &ServiceKey, service: &Service) -> Reverted {
+        let slots = self.commitments.slots_of(key);
+        slots
+            .filter_map(|slot| {
+                Some((
+                    slot.slot,
+                    self.commitments
+                        .claims
+                        .get(slot)?
+                        .reverts_to(service)?
+                        .clone(),
+                ))
+            })
+            .collect()
+    }
+
+    pub(crate) fn contact_proven(&mut self, view: &ClusterView, now: Now, out: &mut Outbox) {
+        for slot in self.slots_with(LocalReplica::awaits_contact) {
+            if let Some((replica, mut around)) = self.find(&slot, view, now, out) {
+                replica.run_due(&mut around);
+            }
+        }
     }
 
     /// Whether a replica is moving to this node and is not ready yet.

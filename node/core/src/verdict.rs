@@ -139,7 +139,7 @@ fn services<'a>(
 }
 
 pub(crate) fn faults(view: &ClusterView, scope: Scope<'_>, now: Now) -> Faults {
-    let mut faults = hosts::faults(view);
+    let mut faults = hosts::faults(view, now);
     for fault in settings::faults(view).chain(git::faults(view)) {
         add(&mut faults, fault);
     }
@@ -220,7 +220,13 @@ pub(crate) fn status(view: &ClusterView, scope: Scope<'_>, now: Now) -> ClusterS
     let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
     ClusterStatus {
         level: findings.first().map_or(Level::Ok, |worst| worst.level),
-        nodes: count(members.count()),
+        nodes: count(
+            members.count()
+                + view
+                    .remembered()
+                    .filter(|(node, _)| !view.cluster.has(*node))
+                    .count(),
+        ),
         nodes_up: count(view.cluster.alive().len()),
         incidents: findings
             .iter()

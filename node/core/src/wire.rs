@@ -9,6 +9,8 @@ use dunlin_gossip::replication;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
+use crate::cluster::contact::Echo;
+use crate::cluster::roster;
 use crate::commitments::lease;
 use crate::{auction, secrets};
 
@@ -37,6 +39,9 @@ pub enum PeerMessage {
     Lease(lease::Message),
     /// The signed register of a node that has volumes and cannot report them itself.
     Holder(Bytes),
+    /// Only for releases with [`dunlin_state::model::Feature::Fleet`], like `Echo`.
+    Roster(roster::Message),
+    Echo(Echo),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Error)]

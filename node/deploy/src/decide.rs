@@ -165,7 +165,7 @@ fn request(
 ) -> DeployRequest {
     let mut services = services_of(project);
     for service in &mut services {
-        service.canary = options.canary;
+        service.canary.clone_from(&options.canary);
         if matches!(options.kind, Kind::Single) {
             // The service belongs to no project: a Compose file with the same service name must claim it explicitly.
             service.spec.policy.project = Some(String::new());

@@ -16,7 +16,7 @@ pub struct Options {
     /// Whether services that the file no longer contains are removed.
     pub remove_orphans: bool,
     /// Only this many slots of each service get the new revision.
-    pub canary: Option<u32>,
+    pub canary: Option<dunlin_state::model::Canary>,
     /// Whether several replicas may write to data that a single replica had to itself.
     pub share_data: bool,
     /// Further risks that the user accepts, separated by commas.

@@ -65,6 +65,7 @@ pub(crate) fn node(name: &str) -> Node {
         version: String::new(),
         boot: 1,
         started_at: 0,
+        last_seen: None,
         path: None,
         in_use: None,
     }

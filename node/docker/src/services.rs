@@ -181,6 +181,7 @@ async fn write(
 
 async fn roll_back(exchange: &Exchange, key: ServiceKey) -> Answer<Option<Vec<String>>> {
     let request = RolloutRequest {
+        to: String::new(),
         step: RolloutStep::Rollback,
         accept: String::new(),
     };

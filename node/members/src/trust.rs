@@ -19,9 +19,15 @@ pub async fn remove(context: &Members, call: Call<op::RemoveNode>) -> Answer<Rem
     let asked = word.clone();
     let resolved = context
         .engine
-        .ask(move |engine| nodes::resolve(engine, &asked))
+        .ask(move |engine| {
+            nodes::resolve(engine, &asked).or_else(|unknown| {
+                departed(engine, &asked)
+                    .filter(|_| unknown.0.code == ErrorCode::NoSuchNode)
+                    .ok_or(unknown)
+            })
+        })
         .await?;
-    // A member that has been silent for a long time can only be named by its full id.
+    // A member that has never reported can only be named by its full id.
     let node = match (resolved, word.parse::<NodeId>()) {
         (Ok(node), _) => node,
         (Err(_unknown), Ok(node)) if query.force => node,
@@ -70,6 +76,17 @@ pub async fn remove(context: &Members, call: Call<op::RemoveNode>) -> Answer<Rem
     })
 }
 
+/// A node that has left is not listed, but its key is valid until it is removed.
+fn departed(engine: &Engine, name: &str) -> Option<NodeId> {
+    let named = engine
+        .roster()
+        .iter()
+        .filter(|(_, entry)| entry.host.name.eq_ignore_ascii_case(name));
+    named
+        .max_by_key(|(_, entry)| entry.seen)
+        .map(|(node, _)| *node)
+}
+
 async fn check_data(context: &Members, node: NodeId, name: &str) -> Answer<()> {
     let Some(volume) = context
         .engine
@@ -79,7 +96,7 @@ async fn check_data(context: &Members, node: NodeId, name: &str) -> Answer<()> {
         return Ok(());
     };
     let text = format!(
-        "{name} has the last writes to volume {volume}, which would fail over to an older copy: run `dunlin drain {name}` first, or add --force"
+        "{name} has the last writes to volume {volume}, which would fail over to an older copy: run `dunlin drain {name}` while it is up, or add --force"
     );
     Err(Failure::new(ErrorCode::Refused, text))
 }

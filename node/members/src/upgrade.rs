@@ -4,6 +4,7 @@
 //! program is one that has run on this host.
 
 mod files;
+mod frames;
 mod installation;
 mod record;
 mod task;
@@ -103,7 +104,15 @@ fn progress(engine: &Engine) -> UpgradeStatus {
             reason,
         }
     });
-    let mut nodes: Vec<_> = nodes.collect();
+    let away = engine.remembered().map(|(node, entry)| NodeUpgrade {
+        id: node.to_string(),
+        name: entry.host.name.clone(),
+        away: true,
+        version: entry.host.dunlin_version.clone(),
+        phase: UpgradePhase::Unknown,
+        reason: String::new(),
+    });
+    let mut nodes: Vec<_> = nodes.chain(away).collect();
     nodes.sort_by(|one, other| one.name.cmp(&other.name));
     UpgradeStatus {
         upgrade: Some(upgrade.clone()),

@@ -7,6 +7,7 @@ use dunlin_core::data::adoption::Adoption;
 use dunlin_core::risks::Assessment;
 use dunlin_data::adoption;
 use dunlin_state::desired::{Command, RolloutChange};
+use dunlin_state::model::Canary;
 use dunlin_state::model::ServiceKey;
 
 /// Maximum services, secrets and configs in one change. This many fit unless they are very large.
@@ -85,10 +86,13 @@ pub(crate) async fn risks(
 
 /// Commands of a deploy of one service.
 fn commands_of(s: DeployService) -> impl Iterator<Item = Command> {
-    let canary = s.canary.map(|slots| Command::Rollout {
+    let canary = s.canary.map(|canary| Command::Rollout {
         service: s.service.clone(),
         revision: None,
-        change: RolloutChange::Canary(slots),
+        change: match canary {
+            Canary::Slots(slots) => RolloutChange::Canary(slots),
+            Canary::Nodes(group) => RolloutChange::Group(group),
+        },
     });
     // A deploy starts a stopped service, unless the file says otherwise.
     let run = Command::SetRunning {

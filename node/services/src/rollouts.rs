@@ -59,7 +59,8 @@ pub async fn steer(context: &Services, call: Call<op::Steer>) -> Answer<ChangeRe
         change: match request.step {
             RolloutStep::Pause => RolloutChange::Pause { reason: by },
             RolloutStep::Resume => RolloutChange::Resume,
-            RolloutStep::Promote => RolloutChange::Promote,
+            RolloutStep::Promote if request.to.is_empty() => RolloutChange::Promote,
+            RolloutStep::Promote | RolloutStep::Widen => RolloutChange::Widen(request.to),
             RolloutStep::Rollback => RolloutChange::Rollback { reason: by },
         },
     };
@@ -125,7 +126,13 @@ fn look(engine: &Engine, key: &ServiceKey) -> Option<RolloutStatus> {
             *known = state(claim).max(*known);
         }
     }
-    for node in engine.stranded(key) {
+    let stranded = engine.stranded(key);
+    let away = engine
+        .away(key)
+        .into_iter()
+        .filter(|node| !stranded.contains(node))
+        .count();
+    for node in stranded {
         slots.insert(Slot::Node(node), SlotState::Failed);
     }
     let count = |which| {
@@ -149,6 +156,8 @@ fn look(engine: &Engine, key: &ServiceKey) -> Option<RolloutStatus> {
         pending: count(SlotState::Pending),
         failed: count(SlotState::Failed),
         outdated: count(SlotState::Outdated),
+        away: u32::try_from(away).unwrap_or(u32::MAX),
+        groups: rollout.groups.iter().map(ToString::to_string).collect(),
     })
 }
 

@@ -2,13 +2,15 @@
 
 mod salvage;
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use dunlin_core::cluster::roster::Entry;
 use dunlin_core::io::{Recovered, Write};
 use dunlin_core::lease::Memory;
-use dunlin_state::model::{Claim, HeldVolume, Notice};
+use dunlin_state::model::{Claim, HeldVolume, NodeId, Notice};
 use redb::{ReadableDatabase as _, ReadableTable as _, TableDefinition};
 use serde::de::DeserializeOwned;
 
@@ -27,6 +29,8 @@ const DOCUMENT: &str = "document";
 const CLAIMS: &str = "claims";
 const PEERS: &str = "peers";
 const NODES: &str = "nodes";
+/// The prefix of the roster's entries. The node's id follows.
+const MEMBER: &str = "member/";
 const VOLUMES: &str = "volumes";
 const PARTS: &str = "parts";
 const FORGOT: &str = "forgot";
@@ -137,6 +141,7 @@ impl Database {
             claims: self.unseal_json::<Vec<Claim>>(CLAIMS, claims)?,
             peers: self.unseal_json::<Vec<SocketAddr>>(PEERS, peers)?,
             nodes: self.unseal_json(NODES, next())?,
+            roster: self.roster().map_err(|e| self.damaged(&e.to_string()))?,
             volumes: self.unseal_json::<Vec<HeldVolume>>(VOLUMES, volumes)?,
             parts: self.unseal_json::<Memory>(PARTS, parts)?,
             notices: self.unseal_json::<Vec<Notice>>(NOTICES, notices)?,
@@ -146,6 +151,26 @@ impl Database {
                 .collect::<Result<_, _>>()?,
             rules: None,
         })
+    }
+
+    /// Leaves out damaged entries, which peers supply again.
+    fn roster(&self) -> Result<BTreeMap<NodeId, Entry>, redb::Error> {
+        let mut roster = BTreeMap::new();
+        let Some(db) = &self.db else {
+            return Ok(roster);
+        };
+        for row in db.begin_read()?.open_table(VALUES)?.range(MEMBER..)? {
+            let (name, sealed) = row?;
+            let Some(node) = name.value().strip_prefix(MEMBER) else {
+                break;
+            };
+            roster.extend(
+                node.parse()
+                    .ok()
+                    .zip(self.unseal_json(MEMBER, Some(sealed.value().to_vec())).ok()),
+            );
+        }
+        Ok(roster)
     }
 
     /// Writes everything in one transaction and syncs. After an error none of it will be found again, and the next call
@@ -193,6 +218,15 @@ impl Database {
                     }
                     Write::Nodes(nodes) => {
                         values.insert(NODES, &*seal(&json(nodes)))?;
+                    }
+                    Write::Roster(entries) => {
+                        for (node, entry) in entries {
+                            let name = format!("{MEMBER}{node}");
+                            match entry {
+                                Some(entry) => values.insert(&*name, &*seal(&json(entry)))?,
+                                None => values.remove(&*name)?,
+                            };
+                        }
                     }
                     Write::Volumes(volumes) => {
                         values.insert(VOLUMES, &*seal(&json(volumes)))?;

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use dunlin_core::io::WorkloadId;
 use dunlin_state::model::{
     Availability, HostPort, NodeId, NodeRegister, Phase, Preempted, Resources, Slot, SlotId,
-    Version, beats,
+    Version, prevails,
 };
 
 use super::world::{SECOND, Simulation};
@@ -316,7 +316,8 @@ fn reason(
         return Reason::Spec;
     };
     // An update that a canary or a pause holds back does not justify a stop.
-    let outdated = !service.rollout.paused && !service.allows(id.slot.slot, &own.revision);
+    let outdated = (!service.rollout.paused || service.rollout.reverted.contains(&id.slot.slot))
+        && !service.allows(id.slot.slot, &own.revision);
     if !wanted || outdated {
         return Reason::Spec;
     }
@@ -336,7 +337,7 @@ fn reason(
             c.slot == id.slot
                 && c.ready
                 && c.phase == Phase::Running
-                && (drained || own.leaving || beats((&r.node, c), (&h.id, own)).is_gt())
+                && (drained || own.leaving || prevails((&r.node, c), (&h.id, own)))
         })
     });
     if beaten { Reason::Beaten } else { Reason::None }

@@ -126,6 +126,9 @@ impl Entry {
                 self.kind("swim").bytes(bytes);
             }
             // Registers contain the claims' messages, so only their versions are hashed.
+            PeerMessage::Roster(_) | PeerMessage::Echo(_) => {
+                self.kind("fleet").value(message);
+            }
             PeerMessage::Holder(bytes) => {
                 self.kind("holder");
                 if let Ok((header, _)) = Envelope::peek(bytes) {
@@ -177,6 +180,7 @@ impl Entry {
             }
             Write::Peers(addresses) => self.kind("peers").value(addresses),
             Write::Volumes(volumes) => self.kind("volumes").value(volumes),
+            Write::Roster(entries) => self.kind("roster").value(entries),
             Write::Nodes(nodes) => self.kind("nodes").value(nodes),
             Write::Forgot(forgot) => self.kind("forgot").value(forgot),
             Write::Parts(parts) => self.kind("parts").value(parts),

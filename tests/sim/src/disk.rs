@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use bytes::Bytes;
+use dunlin_core::cluster::roster::Entry;
 use dunlin_core::io::{KnownNodes, Recovered, Write};
 use dunlin_core::lease::Memory;
 use dunlin_gossip::replication::PersistId;
@@ -16,6 +17,7 @@ pub struct Disk {
     claims: Vec<Claim>,
     peers: Vec<SocketAddr>,
     nodes: KnownNodes,
+    roster: BTreeMap<NodeId, Entry>,
     volumes: Vec<HeldVolume>,
     forgot: Option<bool>,
     parts: Memory,
@@ -90,6 +92,7 @@ impl Disk {
             claims: self.claims.clone(),
             peers: self.peers.clone(),
             nodes: self.nodes.clone(),
+            roster: self.roster.clone(),
             volumes: self.volumes.clone(),
             parts: self.parts.clone(),
             notices: self.notices.clone(),
@@ -107,6 +110,12 @@ impl Disk {
             Write::Change(change) => self.changes.push(change),
             Write::Claims(claims) => self.claims = claims,
             Write::Peers(peers) => self.peers = peers,
+            Write::Roster(entries) => {
+                for (node, entry) in entries {
+                    self.roster.remove(&node);
+                    self.roster.extend(entry.map(|entry| (node, entry)));
+                }
+            }
             Write::Nodes(nodes) => self.nodes = nodes,
             Write::Volumes(volumes) => self.volumes = volumes,
             Write::Forgot(forgot) => self.forgot = Some(forgot),

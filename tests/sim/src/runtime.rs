@@ -113,7 +113,8 @@ pub struct Runtime {
     volumes: BTreeMap<VolumeId, Data>,
     /// How much faster than true time this host's clock runs, in thousandths.
     drift: i64,
-}
+/// Whether commands in its workloads fail, as the test of a held lock does.
+pub(crate) is_busy: bool, }
 
 /// True microseconds that pass while a clock that is fast by `drift` thousandths counts `ms` milliseconds.
 pub fn lasts(ms: u64, drift: i64) -> u64 {
@@ -129,7 +130,7 @@ impl Runtime {
             processes: BTreeMap::new(),
             prepared: BTreeSet::new(),
             volumes: BTreeMap::new(),
-            drift: 0,
+            drift: 0, is_busy: false,
         }
     }
 
@@ -172,7 +173,7 @@ impl Runtime {
                 let at = now + delay;
                 let well = process.is_some_and(|p| match order.probe {
                     Probe::Sidecar(_, SidecarProbe::Restart) => p.exited.is_none(),
-                    Probe::Exec(_) | Probe::Sidecar(..) => p.is_well(at),
+                    Probe::Exec(_) | Probe::Sidecar(..) => p.is_well(at) && !self.is_busy,
                     Probe::Tcp(_) | Probe::Http { .. } => p.answers(at),
                 });
                 // An unhealthy workload refuses the probe or lets it time out.

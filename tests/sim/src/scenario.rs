@@ -1,6 +1,6 @@
 //! The scenarios, and the course of a run from the first start to the final check.
 
-mod people;
+mod fleet; mod people;
 mod sites;
 mod trouble;
 
@@ -83,7 +83,9 @@ pub enum Scenario {
     Far,
     /// A far site is cut off and loses power meanwhile. Its replicas must run again before the link is back.
     Site,
-    /// One large deploy on many nodes, to measure speed.
+    /// Three fixed nodes, and devices that come and go for weeks while services and daemons are updated.
+Fleet,
+/// One large deploy on many nodes, to measure speed.
     Scale,
     /// Like `Scale`, on more nodes, with only the placement state machines.
     Placement,
@@ -125,8 +127,7 @@ impl Scenario {
     ];
 
     /// The scenarios that run only when they are named.
-    pub const ON_REQUEST: [Self; 4] =
-        [Self::Scale, Self::Placement, Self::Tenants, Self::Scheduled];
+    pub const ON_REQUEST: [Self; 5] = [Self::Fleet,Self::Scale, Self::Placement, Self::Tenants, Self::Scheduled];
 
     /// Its name on the command line.
     pub const fn name(self) -> &'static str {
@@ -159,7 +160,7 @@ impl Scenario {
             Self::Autoscale => "autoscale",
             Self::Churn => "churn",
             Self::Far => "far",
-            Self::Site => "site",
+            Self::Site => "site", Self::Fleet => "fleet",
             Self::Scale => "scale",
             Self::Placement => "placement",
             Self::Tenants => "tenants",
@@ -212,7 +213,7 @@ impl Scenario {
             | Self::Liar
             | Self::Scale
             | Self::Placement
-            | Self::Tenants => Weather::FAIR,
+            | Self::Fleet | Self::Tenants => Weather::FAIR,
         }
     }
 
@@ -248,7 +249,7 @@ impl Scenario {
             | Self::Far
             | Self::Site
             | Self::Placement
-            | Self::Tenants => Temper::CALM,
+            | Self::Fleet | Self::Tenants => Temper::CALM,
         }
     }
 
@@ -261,7 +262,7 @@ impl Scenario {
             | Self::Site
             | Self::Scale
             | Self::Placement
-            | Self::Tenants => Variety::Plain,
+            | Self::Fleet | Self::Tenants => Variety::Plain,
             Self::Crash
             | Self::Partition
             | Self::Clock
@@ -383,7 +384,7 @@ pub fn run(
     hours: Option<f64>,
 ) -> Outcome {
     match scenario {
-        Scenario::Scale => return run_scale(nodes, services, seed),
+        Scenario::Fleet => return fleet::run(nodes, seed), Scenario::Scale => return run_scale(nodes, services, seed),
         Scenario::Tenants => return test_cluster::tenants::run(nodes, seed),
         Scenario::Placement => return test_cluster::run(nodes, services, REPLICAS, STACK, seed),
         _ => {}

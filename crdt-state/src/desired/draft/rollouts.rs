@@ -9,7 +9,7 @@ use crate::desired::rejection::Rejection;
 use crate::desired::snapshot::{Previous, Rollout};
 use crate::desired::validate::MAX_REGISTER_BYTES;
 use crate::desired::value::StoredRollout;
-use crate::model::{Mode, RestartCondition, ServiceKey, ServiceSpec};
+use crate::model::{Canary, Mode, RestartCondition, ServiceKey, ServiceSpec};
 
 /// Limit in bytes for the previous specification that a rollout keeps. The rest of the register is for the rollout's
 /// other fields.
@@ -122,13 +122,27 @@ impl Draft {
             RolloutChange::Resume => unheld(&mut rollout),
             // A file also lists services that it does not change. They have nothing to try as a canary, and their other
             // slots must not revert to the previous revision.
-            RolloutChange::Canary(_) if !is_new && rollout.canary.is_none() => {}
+            RolloutChange::Canary(_) | RolloutChange::Group(_)
+                if !is_new && rollout.canary.is_none() => {}
             RolloutChange::Canary(_) if service.spec.mode == Mode::Global => {
-                return Err(Rejection::GlobalHasNoScale(key.clone()));
+                return Err(bad_group(
+                    key,
+                    "it is global, so name nodes and not a number: --canary 'node.labels.ring==1'",
+                ));
             }
-            RolloutChange::Canary(slots) => rollout.canary = Some(*slots),
+            RolloutChange::Canary(slots) => {
+                (rollout.canary, rollout.groups) = (Some(*slots), Vec::new())
+            }
+            RolloutChange::Group(text) => add_group(key, &mut rollout, text)?,
+            RolloutChange::Widen(_) if rollout.groups.is_empty() => {
+                return Err(bad_group(
+                    key,
+                    "no deploy has limited its update to a group of nodes",
+                ));
+            }
+            RolloutChange::Widen(text) => add_group(key, &mut rollout, text)?,
             RolloutChange::Promote => {
-                rollout.canary = None;
+                (rollout.canary, rollout.groups) = (None, Vec::new());
                 unheld(&mut rollout);
             }
             RolloutChange::Unattended => rollout.unattended |= is_new,
@@ -205,6 +219,7 @@ impl Draft {
             previous: previous.unwrap_or_default(),
             paused: rollout.paused,
             canary: rollout.canary,
+            groups: rollout.groups.iter().map(ToString::to_string).collect(),
             rollback: rollout.is_rollback,
             round: rollout.round,
             hooks: rollout.hooks,
@@ -218,5 +233,33 @@ impl Draft {
         // The `Done` register counts only if it is at least as new as the rollout register.
         self.writes
             .extend(done.map(|revision| (aspect(Aspect::Done), revision)));
+    }
+}
+
+fn add_group(key: &ServiceKey, rollout: &mut Rollout, text: &str) -> Result<(), Rejection> {
+    // The stored spelling has to be readable too, and may be longer.
+    let group = Canary::group(text)
+        .and_then(|group| Canary::group(&group.to_string()))
+        .map_err(|why| bad_group(key, &why))?;
+    if !rollout.groups.contains(&group) {
+        rollout.groups.push(group);
+    }
+    rollout.canary = Some(0);
+    match rollout.groups.len() > Canary::MAX_GROUPS {
+        true => Err(bad_group(
+            key,
+            &format!(
+                "an update has at most {} groups; label further nodes into one of them",
+                Canary::MAX_GROUPS
+            ),
+        )),
+        false => Ok(()),
+    }
+}
+
+fn bad_group(service: &ServiceKey, why: &str) -> Rejection {
+    Rejection::BadGroup {
+        service: service.clone(),
+        why: why.to_owned(),
     }
 }

@@ -153,15 +153,25 @@ fn only_a_greater_and_truly_named_document_is_adopted() {
 }
 
 #[test]
-fn old_tombstones_and_their_history_are_purged() {
-    let (mut a, _) = parted(2);
+fn only_one_tombstone_outlives_a_week_and_no_returning_node_undoes_it() {
+    let (mut a, mut away) = parted(2);
     write(&mut a, remove("s0"), DAY);
     a.compact().unwrap();
     assert_eq!(a.history(&key("s0")).len(), 8, "still young");
     write(&mut a, scale("s1", 2), 9 * DAY);
     a.compact().unwrap();
-    assert_eq!(a.history(&key("s0")), []);
-    assert!(a.engine.keys().iter().all(|key| !key.contains("/s0/")));
+    let _ = away.adopt(&a.save(), a.id()).unwrap();
+    for document in [&a, &away] {
+        let left = document
+            .engine
+            .keys()
+            .into_iter()
+            .filter(|key| key.contains("/s0"));
+        assert_eq!(Vec::from_iter(left), ["svc/default/s0/spec"]);
+        assert!(service(document, "s0").is_none());
+    }
+    write(&mut away, deploy("s0", spec("again")), 10 * DAY);
+    assert!(service(&away, "s0").is_some());
     assert!(service(&a, "s1").is_some());
 }
 

@@ -67,6 +67,10 @@ pub(super) fn check_policy(policy: &Policy) -> Result<(), SpecFault> {
     if let Some(range) = &policy.follow_tag {
         TagRange::new(range).map_err(SpecFault::BadTagRange)?;
     }
+    if let Some(window) = &policy.update_window {
+        crate::windows::check(std::slice::from_ref(window))
+            .map_err(|fault| SpecFault::BadWindow(fault.to_string()))?;
+    }
     check_backups(&policy.backups)?;
     for standby in policy.standby.values() {
         let is_good =

@@ -162,6 +162,7 @@ impl Client {
             service,
             NONE,
             &RolloutRequest {
+                to: String::new(),
                 step,
                 accept: String::new(),
             },

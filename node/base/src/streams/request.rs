@@ -82,6 +82,9 @@ pub enum StreamRequest {
     Program {
         digest: String,
         offset: u64,
+        /// Whether to send frames of zstd, each after its length.
+        #[serde(default)]
+        compressed: bool,
     },
     /// Older releases close the stream.
     Backup(BackupRequest),

@@ -41,7 +41,12 @@ pub(crate) fn progress(
     };
     let unreachable = closed_ports.iter().find(|problem| problem.everywhere);
     let hooks = [jobs::after_deploy(service), jobs::before_deploy(service)];
-    let runs = tally.ready >= wanted && tally.updated >= wanted && !tally.surplus;
+    let away = engine.away(key).len();
+    // With all of its nodes away, nothing shows that the change has worked.
+    let deserted = (wanted == 0 && away > 0)
+        .then(|| "all of its nodes are away, and get the change when they return".to_owned());
+    let runs =
+        tally.ready >= wanted && deserted.is_none() && tally.updated >= wanted && !tally.surplus;
     let settled = runs && unreachable.is_none();
     let converged = settled && !service.rollout.paused && hooks.iter().all(Option::is_none);
     let unreachable = unreachable.filter(|_| runs).map(PortProblem::line);
@@ -66,7 +71,10 @@ pub(crate) fn progress(
             true => None,
             false => {
                 let cause = explained.as_ref().and_then(|e| e.cause.clone());
-                cause.or_else(|| pending(&hooks)).or(unreachable)
+                deserted
+                    .or(cause)
+                    .or_else(|| pending(&hooks))
+                    .or(unreachable)
             }
         },
         halted: match converged {
@@ -75,7 +83,7 @@ pub(crate) fn progress(
         },
         stuck,
         undone: rollouts::undone(service),
-        notes: notes(service, &living, &closed_ports),
+        notes: notes(service, &living, &closed_ports, away),
         closed_ports,
     }
 }
@@ -189,6 +197,7 @@ fn notes(
     service: &Service,
     living: &[(&NodeRegister, &Claim)],
     closed: &[PortProblem],
+    away: usize,
 ) -> Vec<String> {
     let none = service.replicas == 0 && service.spec.mode == Mode::Replicated && !service.wakes();
     let none = none.then(|| "it has no replicas; `dunlin scale` gives it some".to_owned());
@@ -201,7 +210,23 @@ fn notes(
         format!("slot {slot} on {node} is unhealthy: {why}")
     });
     let closed = closed.iter().map(PortProblem::line);
-    none.into_iter().chain(unwell).chain(closed).collect()
+    let updated = living
+        .iter()
+        .filter(|(_, claim)| claim.revision == service.revision)
+        .count();
+    let reach = match (away, service.rollout.groups.is_empty()) {
+        (0, true) => None,
+        (_, true) => Some(format!("{updated} updated, {away} away")),
+        (_, false) => Some(format!(
+            "{updated} updated, {} wait for `dunlin rollout promote`, {away} away",
+            living.len() - updated
+        )),
+    };
+    none.into_iter()
+        .chain(reach)
+        .chain(unwell)
+        .chain(closed)
+        .collect()
 }
 
 /// The hook that must finish before a change of the service is complete.

@@ -98,6 +98,10 @@ pub const SERVICE_DUNLIN: Section = Section {
             "a time such as `5m`: [updates the service](../guides/images.md#automatic-updates) when its tag was pushed again; or a mapping",
         ),
         yes(
+            "update",
+            "[when replicas may be updated](../guides/fleet.md#windows-and-busy-applications)",
+        ),
+        yes(
             "singleton",
             "a slot [never runs twice](../guides/placement.md#strict-singletons)",
         ),
@@ -154,6 +158,19 @@ pub const FOLLOW: Section = Section {
         yes(
             "tag",
             "a range of versions such as `~1.4`, of which the service gets [the newest](../guides/images.md#newest-version)",
+        ),
+    ],
+};
+
+pub const UPDATE_GATE: Section = Section {
+    path: "services.<name>.x-dunlin.update",
+    keys: &[
+        yes("window", "when the window for updates opens, as in crontab"),
+        yes("for", "how long it stays open"),
+        yes("timezone", "such as `Europe/Berlin`; default `UTC`"),
+        yes(
+            "when",
+            "a command that must succeed in a replica before it is replaced",
         ),
     ],
 };

@@ -148,6 +148,9 @@ impl Bidder {
             self.waiting.insert(key, call);
             return;
         };
+        if super::abstain::abstains(&call.service, key.0, view, now.mono, out) {
+            return refuse(key, vec![Reason::CutOff], out);
+        }
         let scores = match scores(&call, spec, replicas, view, now) {
             Ok(scores) => scores,
             Err(reasons) => return refuse(key, reasons, out),

@@ -53,7 +53,7 @@ impl Isolation {
     /// changed.
     pub(crate) fn observe(&mut self, alive: usize, known: usize, now: u64) -> bool {
         self.alone &= known <= 1;
-        let cut_off = self.alone || alive.saturating_mul(2) < known + self.absent.len();
+        let cut_off = self.alone || alive.saturating_mul(2) < known;
         match (self.since, cut_off) {
             (None, true) => {
                 self.since = Some(now);
@@ -67,6 +67,15 @@ impl Isolation {
         }
         self.look_at = Some(now);
         true
+    }
+
+    /// The roster says who the peers were, so the count alone decides.
+    pub(crate) fn trust_count(&mut self) {
+        self.alone = false;
+    }
+
+    pub(crate) fn is_cut_off(&self) -> bool {
+        self.since.is_some()
     }
 
     /// Whether the node sees enough other nodes and the settling time has passed.

@@ -9,6 +9,7 @@ use dunlin_state::model::{NodeId, NodeReport};
 use super::Cluster;
 use super::addresses::Conflicts;
 use super::isolation::Isolation;
+use super::roster::Roster;
 use super::startup::Startup;
 
 /// Read by all deciding components. It changes only between two decisions.
@@ -33,6 +34,9 @@ pub(crate) struct ClusterView {
     /// This node's report. Its claims are ignored.
     pub(crate) host: NodeReport,
     pub(crate) isolation: Isolation,
+    pub(crate) roster: Roster,
+    /// When the last answered echo was sent, in milliseconds of the monotonic clock.
+    pub(crate) contact: Option<u64>,
     pub(crate) startup: Startup,
     pub(crate) address_conflicts: Conflicts,
 }
@@ -48,6 +52,8 @@ impl ClusterView {
             pausing: false,
             halting: false,
             recalling: false,
+            roster: Roster::default(),
+            contact: None,
             address_conflicts: Conflicts::new(),
             host,
             isolation: Isolation::new(peers_known, now),
@@ -62,7 +68,12 @@ impl ClusterView {
     /// The display name of a node.
     pub(crate) fn name(&self, node: NodeId) -> String {
         let register = self.cluster.register(node);
-        register.map_or_else(|| node.short(), |r| r.report.name.clone())
+        let host = register.map(|r| &r.report).or(self
+            .roster
+            .entries()
+            .get(&node)
+            .map(|entry| &entry.host));
+        host.map_or_else(|| node.short(), |host| host.name.clone())
     }
 
     /// Whether enough of the cluster is known to decide which slots are vacant.

@@ -6,6 +6,7 @@
 //! instant does not matter.
 
 mod alerts;
+mod fleet;
 mod inputs;
 #[cfg(test)]
 pub(crate) mod tests;
@@ -20,14 +21,13 @@ use dunlin_state::desired::Desired;
 use dunlin_state::model::{
     Claim, Feature, HeldVolume, Mode, NodeId, NodeRegister, NodeReport, Notice, ServiceKey, Version,
 };
-use dunlin_trust::PublicKey;
 
 use crate::alerts::Alerts;
 use crate::auction::{Auctioneer, Bidder};
 use crate::cluster::liveness::{self, Heard, Liveness, NodeHealth};
 use crate::cluster::{ClusterView, addresses, volumes};
 use crate::commitments::lease::Memory;
-use crate::io::{KnownNodes, NodeConfig, Outbox, Request, Write};
+use crate::io::{NodeConfig, Outbox, Request, Write};
 use crate::planning::prediction::Predictor;
 use crate::planning::rebalance::Rebalancer;
 use crate::queues::Dispatcher;
@@ -261,6 +261,7 @@ impl Controller {
     }
 
     fn review(&mut self, service: &ServiceKey, now: Now, out: &mut Outbox) {
+        self.review_stages(service, now, out);
         self.replicas.review(service, &self.view, now, out);
         // Index the reconciler's changes before the auctioneer runs.
         self.absorb_own_changes(now);
@@ -340,6 +341,10 @@ impl Controller {
         let ask_roomier = is_own || self.auctioneer.has_unplaced();
         let change = self.view.cluster.set_register(register, ask_roomier);
         self.dirty.extend(change.services);
+        if change.first {
+            self.dirty
+                .extend(self.staged().cloned().collect::<Vec<_>>());
+        }
         let own = self.view.cluster.register(self.view.me());
         self.addresses_changed |= !self.view.address_conflicts.is_empty()
             || own.is_some_and(|own| addresses::may_conflict(&own.report, &register.report));
@@ -379,7 +384,8 @@ impl Controller {
 
     fn take_desired(&mut self, written: Arc<Desired>, now: Now, out: &mut Outbox) {
         let held = |key: &ServiceKey| self.replicas.commitments.holds_any(key);
-        let new = self.services.derive(written, held, &self.view, now);
+        let mut new = self.services.derive(written, held, &self.view, now);
+        self.apply_stages(&mut new);
         if self.services.scaling.take_forgotten() {
             self.publish_own(now);
         }
@@ -409,6 +415,9 @@ impl Controller {
             self.rebalancer.look_soon(now.mono);
         }
         if old.nodes != new.nodes {
+            if !self.view.roster.entries().is_empty() {
+                self.count_seen(now);
+            }
             self.rebalancer.disturbed(now.mono);
             self.auctioneer.retry_now(now.mono);
             let me = self.view.me();
@@ -474,52 +483,6 @@ impl Controller {
         }
     }
 
-    pub(super) fn recover_nodes(&mut self, nodes: KnownNodes, now: Now) {
-        let nodes = nodes
-            .into_iter()
-            .map(|(node, since)| (node, since.unwrap_or(now.wall).min(now.wall)));
-        self.view.isolation.absent = nodes.collect();
-    }
-
-    pub(super) fn known_nodes(&self) -> KnownNodes {
-        let cluster = &self.view.cluster;
-        let absent = self
-            .view
-            .isolation
-            .absent
-            .iter()
-            .map(|(node, since)| (*node, Some(*since)));
-        let others = cluster
-            .nodes()
-            .filter(|(id, node)| *id != cluster.me() && node.health != NodeHealth::Left);
-        let others = others.map(|(id, node)| {
-            (
-                id,
-                cluster
-                    .silent_since(id)
-                    .filter(|_| node.health == NodeHealth::Gone),
-            )
-        });
-        absent.chain(others).collect()
-    }
-
-    fn count_seen(&mut self, now: Now) {
-        let cluster = &self.view.cluster;
-        let removed = &self.view.desired.trust.revoked;
-        self.view.isolation.absent.retain(|node, since| {
-            now.wall.saturating_sub(*since) < super::FORGET_GONE_MS
-                && !cluster.has(*node)
-                && !removed.contains_key(&PublicKey(*node.as_bytes()))
-        });
-        let seen = match self.liveness.is_alone() {
-            true => 1,
-            false => cluster.alive().len(),
-        };
-        if self.view.isolation.observe(seen, cluster.known(), now.mono) {
-            self.review_isolated();
-        }
-    }
-
     fn set_health(&mut self, node: NodeId, health: NodeHealth, now: Now, out: &mut Outbox) {
         let ClusterView {
             cluster, desired, ..
@@ -535,6 +498,7 @@ impl Controller {
         self.dirty.extend(touched);
         self.addresses_changed = true;
         self.alerts.changed(now.mono);
+        self.view.roster.note_health(node, health, now.wall);
         out.push(Request::NodeHealth { node, health });
         self.count_seen(now);
         self.rebalancer.disturbed(now.mono);

@@ -159,6 +159,7 @@ impl Engine {
         self.heard(node, out);
         self.overlay_input(overlay::Input::Connected(node), out);
         self.recall_from(node);
+        self.inquire_soon();
         self.replication_input(replication::Input::Connected(node), out);
         self.holders.connected(node);
         self.send_holders(out);
@@ -295,6 +296,15 @@ impl Engine {
             let result = Err(Rejection::EarlierRelease { node, what });
             return out.push(Effect::Proposed { id, result });
         }
+        if let Some(refusal) = commands
+            .iter()
+            .find_map(|command| self.check_stage(command))
+        {
+            return out.push(Effect::Proposed {
+                id,
+                result: Err(refusal),
+            });
+        }
         let commands = self.with_proofs(commands);
         self.replication_input(
             replication::Input::Propose {
@@ -356,9 +366,11 @@ impl Engine {
             self.peers.last = Some(now.mono);
             let addresses = self.peers.addresses.iter().copied().collect();
             let nodes = Write::Nodes(self.controller.known_nodes());
-            self.persist(vec![Write::Peers(addresses), nodes], out);
+            let roster = Write::Roster(self.controller.roster_mut().take_unsaved());
+            self.persist(vec![Write::Peers(addresses), nodes, roster], out);
         }
         self.end_recall(out);
+        self.inquire(out);
         self.write_holders(out);
         self.send_holders(out);
         self.forget_departed(out);
@@ -380,6 +392,8 @@ impl Engine {
                 let requests = self.controller.lease_message(from, message, self.now);
                 self.carry_out(requests, out);
             }
+            PeerMessage::Roster(message) => self.on_roster(from, message, out),
+            PeerMessage::Echo(echo) => self.on_echo(from, echo, out),
             PeerMessage::Holder(bytes) => self.hear_of_holder(from, &bytes, out),
             PeerMessage::Secrets(message) => {
                 let requests = self.controller.secret_message(from, message, self.now);
@@ -461,9 +475,8 @@ impl Engine {
     }
 
     fn expel(&mut self, node: NodeId, out: &mut Vec<Effect>) {
-        let name = self
-            .register(node)
-            .map_or_else(|| node.short(), |known| known.report.name.clone());
+        let name = self.controller.view().name(node);
+        self.controller.roster_mut().remove(node);
         let known = self.membership.members().find(|m| m.id.node == node);
         self.membership_input(membership::Input::Expel { node }, out);
         self.overlay_input(overlay::Input::Disconnected(node), out);

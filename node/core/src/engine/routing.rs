@@ -189,6 +189,11 @@ impl Engine {
             .iter()
             .filter_map(|node| table.get(*node).cloned())
             .collect();
+        for register in &registers {
+            if register.node != self.config.member.node && !self.removed.contains(&register.node) {
+                self.controller.enrol(register, self.now);
+            }
+        }
         let requests = self.controller.registers_changed(&registers, self.now);
         self.carry_out(requests, out);
     }

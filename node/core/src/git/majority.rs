@@ -32,12 +32,16 @@ impl Majority {
         let all = BTreeSet::from_iter(
             members
                 .map(|(id, _)| id)
-                .chain(view.isolation.absent.keys().copied()),
+                .chain(view.isolation.absent.keys().copied())
+                .chain(view.counted()),
         );
-        let (mut fetchers, others): (Vec<_>, Vec<_>) = all
-            .into_iter()
-            .partition(|node| view.desired.is_manager(*node));
-        let voters = Vec::from_iter(fetchers.iter().chain(&others).copied().take(MAX_VOTERS));
+        let mut fetchers = Vec::from_iter(
+            all.into_iter()
+                .filter(|node| view.desired.is_manager(*node)),
+        );
+        let mut voters = view.counted();
+        voters.sort_by_key(|node| (!view.desired.is_manager(*node), *node));
+        voters.truncate(MAX_VOTERS);
         fetchers.retain(|node| {
             view.cluster
                 .register(*node)
@@ -61,7 +65,7 @@ impl Majority {
         let has = |node: &NodeId| *node == self.me || nodes.contains(node);
         let votes = self.voters.iter().filter(|node| has(node)).count();
         2 * votes + usize::from(self.voters.first().is_some_and(has)) > self.voters.len()
-            || self.fetchers.iter().all(has)
+            || !self.fetchers.is_empty() && self.fetchers.iter().all(has)
     }
 
     pub fn is_alive(&self) -> bool {

@@ -1,7 +1,8 @@
 //! Decides whose turn it is to upgrade.
 //!
 //! The ready node with the lowest id announces its turn, and begins if it still has it after [`ANNOUNCE_MS`]. Of two
-//! nodes that announce at once, the one with the higher id steps back.
+//! nodes that announce at once, the one with the higher id steps back. Sites at the edge go side by side, at most as many
+//! as nodes are done, so that a harmful program reaches few of them.
 
 use dunlin_state::model::{NodeId, NodeReport, UpgradePhase};
 
@@ -24,7 +25,9 @@ pub fn turn(engine: &Engine, id: u64, phase: UpgradePhase) -> Turn {
     let me = engine.me().node;
     let others = engine.observed().filter(|other| other.node != me);
     let others = others.map(|other| (other.node, engine.health(other.node), &other.report));
-    match among((me, phase), id, others) {
+    match among((me, phase), id, others, |node| {
+        engine.is_independent_of(node)
+    }) {
         Turn::Go if !engine.knows_cluster() => {
             Turn::Wait("it has just started, or sees fewer than half of the nodes".into())
         }
@@ -39,7 +42,9 @@ fn among<'a>(
     (me, phase): (NodeId, UpgradePhase),
     id: u64,
     others: impl Iterator<Item = (NodeId, NodeHealth, &'a NodeReport)>,
+    is_independent: impl Fn(NodeId) -> bool,
 ) -> Turn {
+    let (mut done, mut beside) = (0, 0);
     let mut wait: Option<String> = None;
     for (node, health, report) in others {
         let Some(theirs) = &report.upgrade else {
@@ -64,9 +69,15 @@ fn among<'a>(
             }
             _ => false,
         };
-        if is_ahead {
+        done += usize::from(is_same && theirs.phase == UpgradePhase::Done);
+        if is_ahead && wait.is_none() && is_independent(node) {
+            beside += 1;
+        } else if is_ahead {
             wait.get_or_insert_default();
         }
+    }
+    if beside >= done.max(1) {
+        wait.get_or_insert_default();
     }
     wait.map_or(Turn::Go, Turn::Wait)
 }
@@ -108,7 +119,10 @@ mod tests {
                 let others = (0..5)
                     .filter(|other| *other != me)
                     .map(|other| (node(other), NodeHealth::Alive, &seen[other]));
-                let next = match (phases[me], among((node(me), phases[me]), 1, others)) {
+                let next = match (
+                    phases[me],
+                    among((node(me), phases[me]), 1, others, |_| false),
+                ) {
                     (Fetching, _) if now > luck % 3_000 => Ready,
                     (Ready | Next, Turn::Stop(_)) => Stopped,
                     (Ready, Turn::Go) => Next,
@@ -154,6 +168,7 @@ mod tests {
                 (node(1), Ready),
                 id,
                 [(node(0), NodeHealth::Gone, &report(phase))].into_iter(),
+                |_| true,
             )
         };
         assert_eq!(beside(Ready, 1), Turn::Go);

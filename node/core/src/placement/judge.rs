@@ -125,6 +125,10 @@ pub fn matches_constraints(spec: &ServiceSpec, service: &ServiceKey, node: &Node
     unmet(spec, service, node).next().is_none()
 }
 
+pub fn meets(constraint: &Constraint, node: &NodeView) -> bool {
+    constraint.holds(facts::value(constraint.key(), node).as_deref())
+}
+
 /// The constraints that the node fails. A hostname constraint is waived on the node that has the service's files, since
 /// the host may have been renamed after the deploy.
 fn unmet<'a>(
@@ -135,8 +139,7 @@ fn unmet<'a>(
     spec.placement.needs().filter(move |constraint| {
         let by_name =
             constraint.names_nodes() && constraint.key().eq_ignore_ascii_case("node.hostname");
-        let holds = constraint.holds(facts::value(constraint.key(), node).as_deref());
-        !(holds || by_name && node.files.contains(service))
+        !(meets(constraint, node) || by_name && node.files.contains(service))
     })
 }
 

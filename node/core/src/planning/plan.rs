@@ -23,6 +23,7 @@ use crate::placement::together::ProjectData;
 use crate::placement::{Domains, Reason, Verdict, judge};
 use crate::replicas::{forbids_update, is_closed, runs_again};
 use crate::services::jobs::stand_in;
+use crate::services::rollout::stages;
 use data::Data;
 pub use data::VolumePlan;
 use room::{FreeCapacity, Seeker};
@@ -85,6 +86,12 @@ pub(crate) fn plan(
         _ => None,
     });
     let keys: Vec<&ServiceKey> = keys.collect();
+    for key in &keys {
+        if let Some(service) = desired.services.get_mut(*key) {
+            Arc::make_mut(&mut service.rollout).reached =
+                stages::reached(key, service, cluster, current);
+        }
+    }
     let runs = begin_runs(&mut desired, &keys);
     let mut room = FreeCapacity::new(cluster, &desired);
     let mut data = Data::new(cluster);

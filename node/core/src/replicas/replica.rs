@@ -12,6 +12,8 @@
 //! | [`end`] | a failed start or an exit |
 //! | [`decision`], [`stop`] | deciding whether to keep, replace or stop it, and carrying that out |
 //! | [`update`], [`trial`], [`surge`] | changing to the next specification, and proving it |
+//! | [`defer`], [`reach`] | holding an update back, and undoing one that cuts the node off |
+//! | [`provisional`] | a slot that was taken in isolation |
 //! | [`resize`], [`usage`] | other limits without a restart, and what it is expected to use |
 //! | [`gang`] | starting and ending with the other members of a gang |
 //! | [`adopt`], [`engine`], [`moving`] | adoption after a restart, a missing engine, a move from another node |
@@ -20,6 +22,7 @@ mod addresses;
 mod adopt;
 mod checks;
 mod decision;
+mod defer;
 mod end;
 mod engine;
 mod gang;
@@ -27,6 +30,8 @@ mod health;
 mod moving;
 mod pod;
 mod ports;
+mod provisional;
+mod reach;
 mod resize;
 mod restart;
 mod settings;
@@ -42,7 +47,7 @@ mod waits;
 
 use std::sync::Arc;
 
-use dunlin_state::desired::{Service, items_of};
+use dunlin_state::desired::{Previous, Service, items_of};
 use dunlin_state::model::{
     Claim, ItemKey, ItemKind, MAX_HISTORY, Outputs, Phase, PhaseChange, Protocol, Resources, RunId,
     ServiceSpec, SlotId, Trial, VolumeId,
@@ -128,6 +133,12 @@ pub(crate) struct LocalReplica {
     gathers_since: Option<u64>,
     resize: Option<resize::Resize>,
     meter: Option<Box<Meter>>,
+    deferral: defer::Deferral,
+    provisional: provisional::Provisional,
+    /// Set while its trial needs contact.
+    reach: Option<reach::Reach>,
+    /// The last revision that was proven here.
+    earlier: Option<Previous>,
 }
 
 /// The replica's state, in more detail than its reported [`Phase`].
@@ -227,6 +238,10 @@ impl LocalReplica {
             gathers_since: None,
             resize: None,
             meter: None,
+            deferral: defer::Deferral::default(),
+            provisional: provisional::Provisional::default(),
+            reach: None,
+            earlier: None,
         }
     }
 
@@ -348,6 +363,17 @@ impl LocalReplica {
     fn adopt_spec(&mut self, service: &Service) {
         let (revision, spec) = service.target(self.claim.slot.slot);
         if self.claim.revision != revision {
+            if let Some(spec) = self
+                .spec
+                .clone()
+                .filter(|_| self.claim.trial == Trial::Proven)
+            {
+                self.earlier = Some(Previous {
+                    spec,
+                    revision: self.claim.revision.clone(),
+                });
+            }
+            self.reach = None;
             self.in_place = true;
             self.claim.updated_at_restart = Some(self.attempt);
             self.claim.trial = Trial::Pending;
@@ -423,6 +449,9 @@ impl LocalReplica {
     /// Adds the phase to its history, if it has changed since the last entry.
     pub(super) fn note_step(&mut self, wall: u64) {
         let (phase, ready) = (self.claim.phase, self.claim.ready);
+        if self.has_reverted() && self.claim.message.is_none() {
+            self.say(reach::WENT_BACK);
+        }
         if ready && self.claim.message.is_none() {
             self.claim.message.clone_from(&self.left_behind);
         }

@@ -65,7 +65,13 @@ impl Takeovers {
             self.incomplete
                 .extend(time(volume).map(|at| (volume.clone(), at)));
         }
-        self.incomplete.contains_key(volume)
+        // This node may have restarted since the shutdown too.
+        let resumed_at = view
+            .roster
+            .entries()
+            .get(&from)
+            .map(|entry| entry.resumed_at);
+        self.incomplete.contains_key(volume) || time(volume).is_some_and(|at| Some(at) < resumed_at)
     }
 
     /// Records the shell's answer that the copy is in place.

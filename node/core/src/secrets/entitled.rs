@@ -6,7 +6,7 @@ use dunlin_state::Now;
 use dunlin_state::desired::{Desired, Service, items_of};
 use dunlin_state::model::{
     AcmeSetting, BACKUP_TARGETS, Claim, HttpCertificate, HttpRoute, ItemKey, ItemKind, LogTarget,
-    Mode, NodeId, PanelSite, Receiver, ServiceKey, ServiceSpec, Slot, beats,
+    Mode, NodeId, PanelSite, Receiver, ServiceKey, ServiceSpec, Slot, prevails,
 };
 use dunlin_trust::{Chain, PublicKey, rights};
 
@@ -196,7 +196,7 @@ fn is_beaten(node: NodeId, claim: &Claim, view: View<'_>) -> bool {
         let theirs = claims.iter().find(|c| c.slot == claim.slot && !c.leaving);
         theirs.is_some_and(|theirs| {
             view.cluster.health(other) == NodeHealth::Alive
-                && beats((&other, theirs), (&node, claim)).is_gt()
+                && prevails((&other, theirs), (&node, claim))
         })
     })
 }

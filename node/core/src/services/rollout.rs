@@ -31,6 +31,7 @@ use crate::cluster::Cluster;
 /// Characters of a rollout's reason that desired state keeps.
 const MAX_REASON: usize = 300;
 
+pub(crate) mod stages;
 mod steering;
 mod stranded;
 #[cfg(test)]
@@ -51,6 +52,8 @@ pub(crate) struct Rollout<'a> {
     key: &'a ServiceKey,
     service: &'a Service,
     cluster: &'a Cluster,
+    /// Whether this node is known not to be cut off, however many roaming nodes are away.
+    is_connected: bool,
 }
 
 impl<'a> Rollout<'a> {
@@ -59,6 +62,7 @@ impl<'a> Rollout<'a> {
             key,
             service,
             cluster,
+            is_connected: false,
         }
     }
 
@@ -219,7 +223,12 @@ impl<'a> Rollout<'a> {
         {
             return false;
         }
-        let underway = tally.pending + if goes_on { 0 } else { tally.failed };
+        let underway = tally.pending
+            + if goes_on {
+                0
+            } else {
+                tally.failed.saturating_sub(self.reverted())
+            };
         let limit = usize::try_from(self.policy().parallelism.max(1)).unwrap_or(usize::MAX);
         let Some(room) = limit.checked_sub(underway).filter(|room| *room > 0) else {
             return false;
@@ -240,6 +249,7 @@ impl<'a> Rollout<'a> {
             claims.peek().is_some()
                 && claims.all(|(_, claim)| {
                     !self.service.allows(*other, &claim.revision)
+                        && !claim.busy
                         && !self.has_failed_to_change(claim)
                 })
         };

@@ -2,19 +2,31 @@
 
 use std::collections::BTreeSet;
 
+use dunlin_state::Now;
 use dunlin_state::desired::Service;
 use dunlin_state::model::{
     Availability, Claim, Finding, Level, MAX_PROBLEMS, NodeId, NodeReport, Phrase, Problem,
     ServiceKey,
 };
+use dunlin_state::windows::in_words;
 
 use super::{Fault, Faults, LATER_MS, add, rule, split};
 use crate::cluster::ClusterView;
 use crate::cluster::liveness::NodeHealth;
 use crate::placement::resolve_runtime;
 
-pub(super) fn faults(view: &ClusterView) -> Faults {
+pub(super) fn faults(view: &ClusterView, now: Now) -> Faults {
     let mut faults = Faults::new();
+    for (node, entry) in view.remembered().filter(|_| view.startup.is_over(now.mono)) {
+        if let Some(mut fault) = of_node(view, node, &entry.host, NodeHealth::Gone) {
+            // The nodes that saw it go have raised the alert.
+            fault.after = None;
+            if entry.seen > 0 {
+                fault.finding.reason = format!("it was last seen {}", in_words(entry.seen));
+            }
+            add(&mut faults, fault);
+        }
+    }
     for register in view.cluster.registers() {
         let (report, health) = (&register.report, view.cluster.health(register.node));
         let problems = report.problems.iter().filter_map(|problem| match health {
@@ -27,7 +39,7 @@ pub(super) fn faults(view: &ClusterView) -> Faults {
             )),
             NodeHealth::Gone | NodeHealth::Left => None,
         });
-        for fault in problems.chain(of_node(view, register.node, report)) {
+        for fault in problems.chain(of_node(view, register.node, report, health)) {
             add(&mut faults, fault);
         }
     }
@@ -59,11 +71,16 @@ fn reported(problem: &Problem) -> Fault {
     fault
 }
 
-fn of_node(view: &ClusterView, node: NodeId, report: &NodeReport) -> Option<Fault> {
+fn of_node(
+    view: &ClusterView,
+    node: NodeId,
+    report: &NodeReport,
+    health: NodeHealth,
+) -> Option<Fault> {
     let name = &report.name;
     let intent = view.desired.nodes.get(&node);
     let is_worked_on = intent.is_some_and(|i| i.availability == Availability::Drained);
-    match view.cluster.health(node) {
+    match health {
         NodeHealth::Gone if !is_worked_on => {
             let cause = if report.stopping {
                 " since it was shut down"

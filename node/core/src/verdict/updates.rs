@@ -74,7 +74,18 @@ fn unfinished<'a>(
     let outdated = replicas.filter(|r| {
         !service.allows(r.claim.slot.slot, &r.claim.revision) && !r.claim.phase.has_ended()
     });
-    let retried = outdated.map(|r| {
+    let outdated = Vec::from_iter(outdated);
+    if outdated
+        .iter()
+        .any(|r| r.claim.failed_update.iter().any(|failed| failed.cut_off))
+    {
+        return Some(
+            failed("a node lost contact while it tried the update, and went back".to_owned()).next(
+                format!("`dunlin ps {key}` names it; `dunlin rollout resume {key}` tries again"),
+            ),
+        );
+    }
+    let retried = outdated.iter().map(|r| {
         r.claim
             .message
             .as_ref()

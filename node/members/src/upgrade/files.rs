@@ -8,12 +8,14 @@ use dunlin_api::{ErrorCode, Upgrade, UpgradeFile, op};
 use dunlin_base::streams::{Destination, Stream, StreamRequest};
 use dunlin_base::{Answer, Failure, Upload};
 use dunlin_files::durable;
+use dunlin_state::model::Feature;
 use futures::TryStreamExt;
 use tokio::fs::{self, File};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncSeekExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::timeout;
 use tokio_util::compat::FuturesAsyncReadCompatExt;
 
+use super::frames;
 use super::record::{self, folder};
 use crate::Members;
 
@@ -44,7 +46,7 @@ pub(super) async fn digest(path: &Path) -> io::Result<String> {
     .await?
 }
 
-async fn copy(
+pub(super) async fn copy(
     mut from: impl AsyncRead + Unpin,
     to: &mut (impl AsyncWrite + Unpin),
 ) -> io::Result<u64> {
@@ -107,11 +109,20 @@ pub async fn upload(context: &Members, call: Upload<op::UploadProgram>) -> Answe
     })
 }
 
-pub async fn serve(context: &Members, mut stream: Stream, digest: &str, offset: u64) {
+pub async fn serve(
+    context: &Members,
+    mut stream: Stream,
+    digest: &str,
+    offset: u64,
+    compressed: bool,
+) {
     let sent = async {
         let mut file = File::open(path(context, digest)?).await?;
         file.seek(SeekFrom::Start(offset)).await?;
-        copy(file, &mut stream).await?;
+        match compressed {
+            true => frames::send(file, &mut stream).await?,
+            false => drop(copy(file, &mut stream).await?),
+        }
         // Dropping the stream before the peer does would discard the bytes in flight.
         timeout(SILENCE, stream.read(&mut [0])).await?
     };
@@ -130,6 +141,13 @@ pub(super) async fn fetch(
     let part = whole.with_extension("part");
     let mut file = append(context, &part).await?;
     let offset = file.metadata().await?.len();
+    let node = from.node;
+    let can_compress = context.engine.ask(move |engine| {
+        engine
+            .register(node)
+            .is_some_and(|of| of.report.supports(Feature::Fleet))
+    });
+    let compressed = !wanted.package && can_compress.await.unwrap_or(false);
     let stream = context
         .streams
         .open(
@@ -137,12 +155,15 @@ pub(super) async fn fetch(
             StreamRequest::Program {
                 digest: wanted.digest.clone(),
                 offset,
+                compressed,
             },
         )
         .await;
     let stream = stream.map_err(|failure| io::Error::other(failure.0))?;
     let missing = wanted.size.saturating_sub(offset);
-    if copy(stream.take(missing), &mut file).await? < missing {
+    if compressed {
+        frames::receive(stream, &mut file, missing).await?;
+    } else if copy(stream.take(missing), &mut file).await? < missing {
         return Err(io::ErrorKind::UnexpectedEof.into());
     }
     if digest(&part).await? != wanted.digest {

@@ -71,6 +71,7 @@ async fn change(api: &Api, key: &ServiceKey, form: &Pressed) -> Done {
     let path = |template| routes::fill(template, key);
     let steer = async |step| {
         let request = RolloutRequest {
+            to: String::new(),
             step,
             accept: String::new(),
         };

@@ -127,8 +127,13 @@ async fn dispatch(subjects: Arc<Subjects>, incoming: IncomingStream, stop: Cance
         } => {
             tags::look_at_tag(services, stream, service, parameters, caller.author()).await;
         }
-        StreamRequest::Program { digest, offset } => {
-            dunlin_members::upgrade::serve(&subjects.members, stream, &digest, offset).await;
+        StreamRequest::Program {
+            digest,
+            offset,
+            compressed,
+        } => {
+            dunlin_members::upgrade::serve(&subjects.members, stream, &digest, offset, compressed)
+                .await;
         }
         StreamRequest::Docker => dunlin_docker::links::serve(
             subjects.docker.clone(),

@@ -244,7 +244,7 @@ fn options(sent: &Sent) -> Options {
         is_named: query.project_name.is_some(),
         choice: sent.choice(),
         remove_orphans: query.remove_orphans,
-        canary: query.canary,
+        canary: query.canary.clone(),
         share_data: query.yes,
         pull: query.pull.map(|pull| match pull {
             PullWhen::Always => Pull::Always,

@@ -13,7 +13,7 @@ pub(super) fn plan_trouble(world: &mut Simulation, scenario: Scenario, ends: u64
         | Scenario::Projects
         | Scenario::Far
         | Scenario::Scale
-        | Scenario::Placement
+        | Scenario::Placement | Scenario::Fleet
         | Scenario::Tenants => {}
         Scenario::Site => super::sites::plan_cut(world, ends),
         Scenario::Crash => plan_crashes(world, 5),

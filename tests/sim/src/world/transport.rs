@@ -35,6 +35,8 @@ fn kind(message: &PeerMessage) -> &'static str {
         PeerMessage::Secrets(_) => "secrets",
         PeerMessage::Lease(_) => "lease",
         PeerMessage::Holder(_) => "holder",
+        PeerMessage::Roster(_) => "roster",
+        PeerMessage::Echo(_) => "echo",
         PeerMessage::Replication(message) => match message {
             Message::Changes { .. } => "changes",
             Message::Summary { .. } => "summary",
@@ -57,7 +59,11 @@ fn weight(message: &PeerMessage) -> usize {
     FRAME
         + match message {
             PeerMessage::Swim(bytes) | PeerMessage::Holder(bytes) => bytes.len(),
-            PeerMessage::Bidding(_) | PeerMessage::Secrets(_) | PeerMessage::Lease(_) => FRAME,
+            PeerMessage::Bidding(_)
+            | PeerMessage::Secrets(_)
+            | PeerMessage::Echo(_)
+            | PeerMessage::Lease(_) => FRAME,
+            PeerMessage::Roster(_) => encode(message).map_or(0, |bytes| bytes.len()),
             PeerMessage::Replication(message) => match message {
                 Message::Changes { changes, .. } => changes.iter().map(|c| c.len() + 4).sum(),
                 Message::Summary { .. } => 2 * FRAME,

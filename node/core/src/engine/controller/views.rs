@@ -155,8 +155,17 @@ impl Controller {
             !known.report.supports(feature)
                 && cluster.health(known.node) != NodeHealth::Left
                 && !removed.keys().any(|key| key.0 == *known.node.as_bytes())
-        })?;
-        Some(self.view.name(lacking.node))
+        });
+        let away = || {
+            self.view
+                .remembered()
+                .find(|(_, entry)| !entry.host.supports(feature))
+                .map(|(node, _)| node)
+        };
+        Some(
+            self.view
+                .name(lacking.map(|known| known.node).or_else(away)?),
+        )
     }
 
     /// Whether the current specification of a service has proven itself everywhere.

@@ -358,6 +358,14 @@ impl Net {
                 Write::Claims(claims) => host.recovered.claims = claims,
                 Write::Notices(notices) => host.recovered.notices = notices,
                 Write::Peers(peers) => host.recovered.peers = peers,
+                Write::Roster(entries) => {
+                    for (node, entry) in entries {
+                        host.recovered.roster.remove(&node);
+                        host.recovered
+                            .roster
+                            .extend(entry.map(|entry| (node, entry)));
+                    }
+                }
                 Write::Nodes(nodes) => host.recovered.nodes = nodes,
                 Write::Volumes(volumes) => host.recovered.volumes = volumes,
                 Write::Forgot(forgot) => host.recovered.forgot = forgot,

@@ -47,6 +47,9 @@ impl LocalReplica {
         random: u64,
         around: &mut Surroundings<'_>,
     ) {
+        if id.check == super::defer::CHECK {
+            return self.on_answer(id, result, around);
+        }
         let now = around.now.mono;
         let Stage::Running { health, .. } = &mut self.stage else {
             return;

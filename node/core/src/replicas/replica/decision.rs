@@ -3,10 +3,12 @@
 use dunlin_state::Now;
 use dunlin_state::desired::{NodeIntent, Service};
 use dunlin_state::model::{
-    Availability, Claim, Mode, NodeId, Phase, ServiceKey, Slot, SlotId, Trial, UpdateOrder, beats,
+    Availability, Claim, Mode, NodeId, Phase, ServiceKey, Slot, SlotId, Trial, UpdateOrder,
+    prevails,
 };
 use dunlin_state::windows::in_words;
 
+use super::defer::Hold;
 use super::waits::Bar;
 use super::{LocalReplica, Stage, surge};
 use crate::cluster::liveness::NodeHealth;
@@ -26,6 +28,8 @@ pub(crate) enum Decision {
     Keep,
     /// Stay as it is until its quorum can spare it.
     AwaitQuorum(String),
+    /// Prepare its update, but stay as it is.
+    Defer(Hold),
     /// Stay until another node has the slot.
     Leave(String),
     /// Stop it, and restart it when it may run again. The flag says whether the stop is urgent.
@@ -58,12 +62,13 @@ impl LocalReplica {
             .or_else(|| self.leaves_gang(view, now))
         {
             Some(why) => Decision::Stop(why),
-            None => decide(self, evicted, view, node),
+            None => decide(self, evicted, view, now, node),
         };
         match (self.bar(votes, view, now), decision) {
             (
                 Some(Bar { why, urgent }),
                 Decision::AwaitQuorum(_)
+                | Decision::Defer(_)
                 | Decision::Keep
                 | Decision::Leave(_)
                 | Decision::Replace
@@ -82,6 +87,7 @@ fn decide(
     held: &LocalReplica,
     evicted: Option<&Evicted>,
     view: &ClusterView,
+    now: Now,
     node: impl Fn() -> NodeView,
 ) -> Decision {
     let claim = &held.claim;
@@ -153,7 +159,7 @@ fn decide(
             Decision::Keep
         };
     }
-    update(held, service, view, node)
+    update(held, service, view, now, node)
 }
 
 fn has_dependents_here(key: &ServiceKey, view: &ClusterView) -> bool {
@@ -216,9 +222,13 @@ fn update(
     held: &LocalReplica,
     service: &Service,
     view: &ClusterView,
+    now: Now,
     node: impl Fn() -> NodeView,
 ) -> Decision {
     let claim = &held.claim;
+    if service.rollout.reverted.contains(&claim.slot.slot) {
+        return Decision::Replace;
+    }
     let gate = Gate::of(view);
     if gate
         .bars(&claim.slot.service, service, claim.slot.slot)
@@ -226,6 +236,9 @@ fn update(
     {
         // The update waits, and the current replica keeps running.
         return Decision::Keep;
+    }
+    if let Some(hold) = held.hold(service, view, now) {
+        return Decision::Defer(hold);
     }
     let rollout = Rollout::of(&claim.slot.service, service, &view.cluster);
     let waits = if held.is_up() {
@@ -242,6 +255,9 @@ fn update(
         && let Some(why) = quorum::waits(&claim.slot, Disruption::Update, view)
     {
         return Decision::AwaitQuorum(why);
+    }
+    if held.needs_consent(service) {
+        return Decision::Defer(Hold::Application);
     }
     let resizes = held.may_resize(service);
     if !resizes && let Some(decision) = surge::step(held, service, view, &node) {
@@ -312,6 +328,7 @@ fn goes_elsewhere(held: &LocalReplica, service: &Service, view: &ClusterView) ->
     };
     moves
         && held.serves()
+        && service.rollout.groups.is_empty()
         && service.update().order == UpdateOrder::StartFirst
         && volumes::keeps(
             &view.cluster,
@@ -479,7 +496,7 @@ fn beaten_by(held: &LocalReplica, service: &Service, view: &ClusterView) -> Opti
         .find(|(node, other)| {
             let better = match elder_stays(service, [other, &held.claim]) {
                 true => (other.started_at, *node) < (held.claim.started_at, me),
-                false => beats((node, other), (&me, &held.claim)).is_gt(),
+                false => prevails((node, other), (&me, &held.claim)),
             };
             // A quorum may refuse the successor a moment after it has opened its port.
             let is_unproven = is_member(service)

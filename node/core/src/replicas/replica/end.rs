@@ -171,7 +171,10 @@ impl LocalReplica {
             let (revision, _) = service.target(slot.slot);
             revision == self.claim.revision || self.is_ready_for(revision)
         };
-        let may_change = |s: &&Service| self.spec.is_none() || (is_there(s) && bars(s).is_none());
+        let may_change = |s: &&Service| {
+            self.spec.is_none()
+                || (is_there(s) && bars(s).is_none() && self.deferral.hold.is_none())
+        };
         let revision = self.claim.revision.clone();
         if let Some(service) = service.filter(may_change) {
             self.adopt_spec(service);

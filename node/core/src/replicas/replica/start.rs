@@ -40,6 +40,7 @@ impl LocalReplica {
         if let Some(from) = moved_from {
             self.set_moving(from, around.now.mono);
         }
+        self.mark_provisional(around.view);
         self.residue = kept;
         self.reserve_volumes(around);
         self.run_due(around);
@@ -74,6 +75,10 @@ impl LocalReplica {
         }
         self.mind_successor(around);
         self.judge_trial(around);
+        self.mind_provisional(around);
+        if self.deferral.look_at.take_if(|at| *at <= now).is_some() {
+            around.look(&self.claim.slot, now);
+        }
         self.report_left_behind(around);
         self.look_at_move(around);
         self.set_timer(around);
@@ -283,7 +288,9 @@ impl LocalReplica {
             Stage::Recovering | Stage::Parked | Stage::Ended => None,
         };
         next.into_iter()
-            .chain(self.trial_due())
+            .chain(self.reach_due())
+            .chain(self.deferral.look_at)
+            .chain(self.claim.provisional.then_some(self.provisional.look_at))
             .chain(self.successor.as_ref().and_then(Successor::due))
             .chain(self.move_until)
             .min()

@@ -36,7 +36,16 @@ impl LocalReplica {
         let service = view.desired.services.get(&self.claim.slot.service);
 
         self.say_of_quorum(&decision, around);
+        let hold = match decision {
+            Decision::Defer(hold) => Some(hold),
+            _ => None,
+        };
+        self.note_hold(hold, around);
         match (decision, service) {
+            (Decision::Defer(hold), Some(service)) => {
+                self.keep(around);
+                self.defer(hold, service, around);
+            }
             (Decision::AwaitQuorum(_), _) => {
                 around.revisit(&self.claim.slot, around.now.mono + LOOK_MS)
             }
@@ -55,7 +64,7 @@ impl LocalReplica {
                 around.revisit(&self.claim.slot, around.now.mono + REPLACE_SOON_MS);
             }
             // Only a service that exists can want a replacement.
-            (Decision::Replace, None) => {}
+            (Decision::Replace | Decision::Defer(_), None) => {}
         }
         Next::Nothing
     }
@@ -63,7 +72,7 @@ impl LocalReplica {
     /// Applies changes in its surroundings before the next decision.
     pub(crate) fn follow(&mut self, around: &mut Surroundings<'_>) -> Next {
         self.find_spec_late(around);
-        if self.follow_settings(around) == Next::Release {
+        if self.follow_settings(around) == Next::Release || self.needs_new_epoch(around.view) {
             return Next::Release;
         }
         if !self.may_run() && self.address_conflict(around.view).is_some() {

@@ -34,7 +34,10 @@ pub(crate) fn awaited<'r>(
     let is_awaited = !rollout.is_halted()
         && mine.any(|held| {
             let own = held.claim.slot.slot;
-            own < slot && is_outdated(held, service) && rollout.may_change(own, &view.desired)
+            own < slot
+                && held.deferral.hold.is_none()
+                && is_outdated(held, service)
+                && rollout.may_change(own, &view.desired)
         });
     let may_start = is_awaited
         && Gate::of(view).bars(key, service, slot).is_none()

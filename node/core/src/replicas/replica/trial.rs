@@ -25,12 +25,15 @@ impl LocalReplica {
         let now = around.now.mono;
         if self.trial_since.is_none() && self.may_run() {
             self.trial_since = Some(now);
+            self.watch_reach(around.view, now);
         }
-        if self.trial_due().is_none_or(|at| at > now) {
+        self.mind_reach(around);
+        if self.trial_due().is_none_or(|at| at > now) || self.lacks_contact(around.view) {
             return;
         }
         if self.ready_since.is_some() || self.stage == Stage::Ended {
             self.claim.trial = Trial::Proven;
+            self.reach = None;
             return around.save();
         }
         self.fail_trial("is not ready in time", around);

@@ -200,7 +200,7 @@ impl LocalReplica {
         };
         let Err(Obstacle { reason, permanent }) = result else {
             next.step = Step::Ready;
-            self.claim.failed_update = None;
+            self.claim.failed_update.take_if(|failed| !failed.cut_off);
             self.forget_said();
             self.end_head_start(around.now);
             around.report();
@@ -221,8 +221,12 @@ impl LocalReplica {
         next.step = Step::Lacking { until };
         let lasts = next.permanent_failures >= PERMANENT_TRIES;
         let (revision, round) = (next.revision.clone(), next.round);
-        if lasts {
-            self.claim.failed_update = Some(FailedUpdate { revision, round });
+        if lasts && !self.has_reverted() {
+            self.claim.failed_update = Some(FailedUpdate {
+                revision,
+                round,
+                cut_off: false,
+            });
             around.save();
         }
         let what = match (self.serves(), lasts) {
@@ -275,11 +279,15 @@ impl LocalReplica {
         };
         let round = service.rollout.round;
         let failed = self.claim.failed_update.as_ref();
-        let is_over = failed.is_some_and(|f| !may_come(&f.revision) || f.round != round);
+        let is_over = failed.is_some_and(|f| !may_come(&f.revision) || f.round != round)
+            && self.reverts_to(service).is_none();
         let next = self.successor.as_ref();
         let is_unwanted = next.is_some_and(|next| !may_come(&next.revision));
         let has_changed = current == target;
         if is_over {
+            self.claim
+                .message
+                .take_if(|text| text == super::reach::WENT_BACK);
             self.claim.failed_update = None;
             around.save();
         }
@@ -339,7 +347,7 @@ impl LocalReplica {
         self.successor.take().is_some()
     }
 
-    fn say_of_update(&mut self, text: &str) {
+    pub(super) fn say_of_update(&mut self, text: &str) {
         self.say(text);
         let said = self.claim.message.clone();
         if let Some(next) = &mut self.successor {
@@ -347,7 +355,7 @@ impl LocalReplica {
         }
     }
 
-    fn forget_said(&mut self) {
+    pub(super) fn forget_said(&mut self) {
         let said = self.successor.as_mut().and_then(|next| next.said.take());
         if said.is_some() && self.claim.message == said {
             self.claim.message = None;

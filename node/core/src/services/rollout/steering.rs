@@ -40,7 +40,17 @@ impl Steering {
         out: &mut Outbox,
     ) {
         let service = view.desired.services.get(key);
-        let outcome = |s| Some((s, Rollout::of(key, s, &view.cluster).outcome()?));
+        let is_connected = view.isolation.is_over();
+        let outcome = |s| {
+            Some((
+                s,
+                Rollout {
+                    is_connected,
+                    ..Rollout::of(key, s, &view.cluster)
+                }
+                .outcome()?,
+            ))
+        };
         let Some((service, change)) = service.and_then(outcome) else {
             return self.turns.end(key);
         };

@@ -1,4 +1,4 @@
-//! Finds the hosts that went silent while they tried a global service's update. The update may have cut them off, and
+//! Finds the hosts that went silent while they tried an update. The update may have cut them off, and
 //! would then cut off the next host too.
 
 use dunlin_state::model::{FailureAction, Mode, NodeId, Slot};
@@ -11,10 +11,7 @@ impl Rollout<'_> {
     pub(crate) fn stranded(&self) -> Vec<NodeId> {
         let (rollout, policy) = (&self.service.rollout, self.policy());
         let is_on_trial = rollout.previous.is_some() && !rollout.done && !rollout.is_rollback;
-        if self.service.spec.mode != Mode::Global
-            || !is_on_trial
-            || policy.failure_action == FailureAction::Continue
-        {
+        if !is_on_trial || policy.failure_action == FailureAction::Continue {
             return Vec::new();
         }
         let mut claims = match self.cluster.watch(self.key) {
@@ -37,10 +34,14 @@ impl Rollout<'_> {
         let by_ratio = (self.size() + claims.len())
             .saturating_mul(policy.max_failure_permille as usize)
             / 1_000;
-        let by_users = rollout.round.saturating_mul(policy.parallelism.max(1)) as usize;
+        // A replicated service survives the ordinary failure of a host, so only a second batch shows that the update is at fault.
+        let is_global = self.service.spec.mode == Mode::Global;
+        let batches = rollout.round.saturating_add(u32::from(!is_global));
+        let by_users = batches.saturating_mul(policy.parallelism.max(1)) as usize;
         // With no replica left, nothing could prove the update.
         let has_lost_all = || {
-            !claims.is_empty()
+            is_global
+                && !claims.is_empty()
                 && !self
                     .cluster
                     .all_claims(self.key)
@@ -53,6 +54,22 @@ impl Rollout<'_> {
         }
     }
 
+    /// Slots whose hosts have gone back by themselves. They serve, so they hold up no other slot.
+    pub(super) fn reverted(&self) -> usize {
+        let slots = self
+            .cluster
+            .watch(self.key)
+            .into_iter()
+            .flat_map(|watch| watch.unproven());
+        let claims = slots.flat_map(|slot| self.claims(slot));
+        claims
+            .filter(|(_, claim)| {
+                self.has_failed_to_change(claim)
+                    && claim.failed_update.iter().any(|failed| failed.cut_off)
+            })
+            .count()
+    }
+
     /// `None` also if this node may be the one that is cut off. It then holds its own slot back, and writes nothing.
     pub(super) fn describe_stranded(&self) -> Option<String> {
         let (stranded, cluster) = (self.stranded(), self.cluster);
@@ -63,7 +80,8 @@ impl Rollout<'_> {
         let alive = cluster.alive().len();
         // An update cannot have cut off a node that does not run the service.
         let is_bystander = self.claims(Slot::Node(cluster.me())).next().is_none();
-        let is_witness = 2 * alive >= cluster.known()
+        let is_witness = self.is_connected
+            || 2 * alive >= cluster.known()
             || is_bystander && 2 * (alive + stranded.len()) > cluster.known();
         (is_witness && !names.is_empty())
             .then(|| format!("{names} stopped answering while trying the update"))

@@ -271,7 +271,9 @@ impl Mallory {
                     | PeerMessage::Bidding(_)
                     | PeerMessage::Secrets(_)
                     | PeerMessage::Lease(_)
-                    | PeerMessage::Holder(_) => {}
+                    | PeerMessage::Holder(_)
+                    | PeerMessage::Roster(_)
+                    | PeerMessage::Echo(_) => {}
                 }
             }
             ControlEvent::Unreachable { .. }
