@@ -133,15 +133,16 @@ def reboot() -> None:
 
 
 def power_cut() -> None:
-    sh(f"""sync; sysctl vm.dirty_writeback_centisecs=0 vm.dirty_expire_centisecs=360000; echo unsynced >control0
-        {sql("insert into rows values (42)")}; echo unsynced >control1
-        echo sesame | dunlin secret create password -; echo unsynced >control2
-        echo '{READER}' >late.yaml; dunlin deploy --detach -p late -f late.yaml; echo unsynced >control""")
+    sh(f"""sync; sysctl vm.dirty_writeback_centisecs=0 vm.dirty_expire_centisecs=360000
+        {sql("insert into rows values (42)")}
+        echo sesame | dunlin secret create password -
+        echo '{READER}' >late.yaml; dunlin deploy --detach -p late -f late.yaml""")
     guests("cut")
     # As on a Raspberry Pi, for the next step.
     os.environ["KERNEL_FLAGS"] = "cgroup_disable=memory"
     boot()
-    print(sh("ls -l; head control* late.yaml || true"), flush=True)
+    # The deployed file is the control: the cut has lost it, so nothing but Dunlin's own sync has saved the deploy.
+    sh("test ! -s late.yaml")
     soon(sql("select max(n) from rows") + " | grep -x 42")
     soon("dunlin exec reader -- sh -c 'cat $DUNLIN_SECRETS_DIR/password' | grep sesame")
 

@@ -130,6 +130,7 @@ pub(crate) fn node(name: &str, key: u8) -> Node {
         boot: 1,
         started_at: NOW - 60_000,
         in_use: None,
+        last_seen: None,
         path: None,
     }
 }

@@ -299,9 +299,11 @@ fn table(nodes: &[Node]) -> Table {
             ),
         ]);
     }
-    without_unused(table, nodes) }
+    without_unused(table, nodes)
+}
 
-fn without_unused(mut table: Table, nodes: &[Node]) -> Table { if nodes.iter().all(|node| node.last_seen.is_none()) {
+fn without_unused(mut table: Table, nodes: &[Node]) -> Table {
+    if nodes.iter().all(|node| node.last_seen.is_none()) {
         table = table.without("LAST SEEN");
     }
     if !nodes.iter().any(|node| gpus(node) > 0) {

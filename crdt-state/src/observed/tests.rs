@@ -46,6 +46,8 @@ fn claim(name: &str) -> Claim {
 fn claim_of(name: &str, slot: Slot) -> Claim {
     Claim {
         gang: None,
+        provisional: false,
+        busy: false,
         expected: None,
         slot: SlotId {
             service: name.parse().unwrap(),

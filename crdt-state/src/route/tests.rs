@@ -47,6 +47,8 @@ fn desired(running: bool) -> Desired {
 fn claim(name: &str, index: u32, phase: Phase, ready: bool) -> Claim {
     Claim {
         gang: None,
+        provisional: false,
+        busy: false,
         expected: None,
         slot: SlotId {
             service: key(name),

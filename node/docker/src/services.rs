@@ -102,6 +102,8 @@ async fn explain(exchange: &Exchange, cluster: &mut Cluster, services: &[Listed]
     for key in cluster.unplaced(services) {
         let outlook = move |engine: &Engine| {
             let found = engine.explain(&key)?;
+            // Without a task for a host that the update has cut off, Docker's client would report success.
+            let stranded = engine.stranded(&key);
             let fitting = found
                 .nodes
                 .iter()
@@ -110,7 +112,7 @@ async fn explain(exchange: &Exchange, cluster: &mut Cluster, services: &[Listed]
                 key,
                 Outlook {
                     wanted: found.wanted,
-                    fitting: fitting.map(|node| node.node).collect(),
+                    fitting: fitting.map(|node| node.node).chain(stranded).collect(),
                     cause: found.cause,
                 },
             ))

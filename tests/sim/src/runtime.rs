@@ -113,8 +113,9 @@ pub struct Runtime {
     volumes: BTreeMap<VolumeId, Data>,
     /// How much faster than true time this host's clock runs, in thousandths.
     drift: i64,
-/// Whether commands in its workloads fail, as the test of a held lock does.
-pub(crate) is_busy: bool, }
+    /// Whether commands in its workloads fail, as the test of a held lock does.
+    pub(crate) is_busy: bool,
+}
 
 /// True microseconds that pass while a clock that is fast by `drift` thousandths counts `ms` milliseconds.
 pub fn lasts(ms: u64, drift: i64) -> u64 {
@@ -130,7 +131,8 @@ impl Runtime {
             processes: BTreeMap::new(),
             prepared: BTreeSet::new(),
             volumes: BTreeMap::new(),
-            drift: 0, is_busy: false,
+            drift: 0,
+            is_busy: false,
         }
     }
 

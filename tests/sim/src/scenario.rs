@@ -1,6 +1,7 @@
 //! The scenarios, and the course of a run from the first start to the final check.
 
-mod fleet; mod people;
+mod fleet;
+mod people;
 mod sites;
 mod trouble;
 
@@ -84,8 +85,8 @@ pub enum Scenario {
     /// A far site is cut off and loses power meanwhile. Its replicas must run again before the link is back.
     Site,
     /// Three fixed nodes, and devices that come and go for weeks while services and daemons are updated.
-Fleet,
-/// One large deploy on many nodes, to measure speed.
+    Fleet,
+    /// One large deploy on many nodes, to measure speed.
     Scale,
     /// Like `Scale`, on more nodes, with only the placement state machines.
     Placement,
@@ -127,7 +128,13 @@ impl Scenario {
     ];
 
     /// The scenarios that run only when they are named.
-    pub const ON_REQUEST: [Self; 5] = [Self::Fleet,Self::Scale, Self::Placement, Self::Tenants, Self::Scheduled];
+    pub const ON_REQUEST: [Self; 5] = [
+        Self::Fleet,
+        Self::Scale,
+        Self::Placement,
+        Self::Tenants,
+        Self::Scheduled,
+    ];
 
     /// Its name on the command line.
     pub const fn name(self) -> &'static str {
@@ -160,7 +167,8 @@ impl Scenario {
             Self::Autoscale => "autoscale",
             Self::Churn => "churn",
             Self::Far => "far",
-            Self::Site => "site", Self::Fleet => "fleet",
+            Self::Site => "site",
+            Self::Fleet => "fleet",
             Self::Scale => "scale",
             Self::Placement => "placement",
             Self::Tenants => "tenants",
@@ -213,7 +221,8 @@ impl Scenario {
             | Self::Liar
             | Self::Scale
             | Self::Placement
-            | Self::Fleet | Self::Tenants => Weather::FAIR,
+            | Self::Fleet
+            | Self::Tenants => Weather::FAIR,
         }
     }
 
@@ -249,7 +258,8 @@ impl Scenario {
             | Self::Far
             | Self::Site
             | Self::Placement
-            | Self::Fleet | Self::Tenants => Temper::CALM,
+            | Self::Fleet
+            | Self::Tenants => Temper::CALM,
         }
     }
 
@@ -262,7 +272,8 @@ impl Scenario {
             | Self::Site
             | Self::Scale
             | Self::Placement
-            | Self::Fleet | Self::Tenants => Variety::Plain,
+            | Self::Fleet
+            | Self::Tenants => Variety::Plain,
             Self::Crash
             | Self::Partition
             | Self::Clock
@@ -384,7 +395,8 @@ pub fn run(
     hours: Option<f64>,
 ) -> Outcome {
     match scenario {
-        Scenario::Fleet => return fleet::run(nodes, seed), Scenario::Scale => return run_scale(nodes, services, seed),
+        Scenario::Fleet => return fleet::run(nodes, seed),
+        Scenario::Scale => return run_scale(nodes, services, seed),
         Scenario::Tenants => return test_cluster::tenants::run(nodes, seed),
         Scenario::Placement => return test_cluster::run(nodes, services, REPLICAS, STACK, seed),
         _ => {}

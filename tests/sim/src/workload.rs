@@ -295,10 +295,10 @@ fn remember_asked(ops: &mut Ops, change: &Change) {
 }
 
 /// Proposes commands whose effect the caller checks itself.
-pub(super) fn order(world: &mut Simulation, host: usize, commands: Vec<Command>) {
-world.ops.asked.insert(world.now, (host, Change::Other));
-world.propose(host, world.now, commands);
-world.run_until(world.now + 20_000);
+pub(super) fn propose(world: &mut Simulation, host: usize, commands: Vec<Command>) {
+    world.ops.asked.insert(world.now, (host, Change::Other));
+    world.propose(host, world.now, commands);
+    world.run_until(world.now + 20_000);
 }
 
 pub(super) fn answered(

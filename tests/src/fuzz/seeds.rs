@@ -111,6 +111,8 @@ fn document_of(number: u8) -> (Document, Vec<Bytes>) {
 fn report(claims: u32) -> NodeReport {
     let claim = |index: u32| Claim {
         gang: None,
+        provisional: false,
+        busy: false,
         expected: None,
         slot: SlotId {
             service: service("web"),

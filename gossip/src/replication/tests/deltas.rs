@@ -48,6 +48,8 @@ fn report(claims: u32, ready: bool) -> Box<NodeReport> {
         trial: Default::default(),
         moved_from: None,
         gang: None,
+        provisional: false,
+        busy: false,
         expected: None,
         history: Vec::new(),
         health: None,

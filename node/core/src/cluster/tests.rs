@@ -17,6 +17,8 @@ fn key(index: u8) -> ServiceKey {
 fn claim(service: u8, slot: u32, epoch: u64, leaving: bool) -> Claim {
     Claim {
         gang: None,
+        provisional: false,
+        busy: false,
         expected: None,
         slot: SlotId {
             service: key(service),

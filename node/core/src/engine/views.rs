@@ -219,7 +219,10 @@ impl Engine {
     /// # Errors
     /// The rejection that a real run would return.
     pub fn plan(&self, commands: &[Command]) -> Result<Plan, Rejection> {
-        self.controller.plan(commands)
+        commands
+            .iter()
+            .find_map(|command| self.check_stage(command))
+            .map_or_else(|| self.controller.plan(commands), Err)
     }
 
     /// Every copy of every volume that is known, by volume and node.
@@ -256,7 +259,7 @@ impl Engine {
         self.controller.is_pausing()
     }
 
-    /// The hosts whose silence halts the update of a global service.
+    /// The hosts whose silence halts the update of a service.
     pub fn stranded(&self, key: &ServiceKey) -> Vec<NodeId> {
         let service = self.desired().services.get(key);
         service.map_or_else(Vec::new, |service| {

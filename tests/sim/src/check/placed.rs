@@ -51,7 +51,18 @@ pub(super) fn matches(host: &Host, spec: &ServiceSpec) -> bool {
 /// violation.
 fn holds(host: &Host, constraint: &Constraint) -> bool {
     let value = constraint.value();
+    let intent = host
+        .engine
+        .as_ref()
+        .and_then(|engine| engine.desired().nodes.get(&host.id));
+    let given = intent.and_then(|intent| {
+        intent
+            .labels
+            .get(constraint.key().strip_prefix("node.labels.")?)
+    });
     match (constraint.key(), constraint.op()) {
+        (_, ConstraintOp::Equal) if given.is_some() => given.is_some_and(|given| given == value),
+        ("node.hostname", ConstraintOp::Equal) => value == format!("n{}", host.index),
         ("node.labels.zone", ConstraintOp::Equal) => host.zone() == value,
         ("node.labels.zone", ConstraintOp::NotEqual) => host.zone() != value,
         ("node.labels.zone", ConstraintOp::In) => value.split(", ").any(|v| host.zone() == v),

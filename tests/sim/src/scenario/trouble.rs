@@ -9,12 +9,9 @@ use crate::world::{SECOND, Simulation};
 
 pub(super) fn plan_trouble(world: &mut Simulation, scenario: Scenario, ends: u64) {
     match scenario {
-        Scenario::Calm
-        | Scenario::Projects
-        | Scenario::Far
-        | Scenario::Scale
-        | Scenario::Placement | Scenario::Fleet
-        | Scenario::Tenants => {}
+        Scenario::Calm | Scenario::Projects | Scenario::Far => {}
+        // These have a course of their own.
+        Scenario::Scale | Scenario::Placement | Scenario::Fleet | Scenario::Tenants => {}
         Scenario::Site => super::sites::plan_cut(world, ends),
         Scenario::Crash => plan_crashes(world, 5),
         Scenario::Partition => plan_splits(world),

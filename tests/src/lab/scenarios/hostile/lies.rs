@@ -161,6 +161,8 @@ fn forged_register(mallory: &mut Mallory, honest: &[Honest]) -> Result<(), LabEr
 fn claim(service: ServiceKey, index: u32, message: Option<String>) -> Claim {
     Claim {
         gang: None,
+        provisional: false,
+        busy: false,
         expected: None,
         slot: SlotId {
             service,
