@@ -36,6 +36,8 @@ def roster() -> None:
     hub.compose(agent(1))
     hub.compose(agent(2), "--canary", "node.labels.zone==two")
     require(versions() == "12", f"the canary has left {versions()}")
+    hub.ask("restart", "agent")
+    require(versions() == "12", "a restart has promoted the canary")
     hub.refuses("no node meets", "rollout", "promote", "agent", "--to", "node.labels.zone==three")
     hub.ask("rollout", "promote", "agent", "--to", "node.labels.zone==one")
     until("the second group follows", lambda: "2 of 2 slots proven" in hub.ask("rollout", "status", "agent"))
@@ -56,6 +58,67 @@ def roster() -> None:
     hub.ask("label", "one", "ring=1")
     hub.ask("remove", "two")
     until("the changes show", lambda: "two" not in (nodes := new.nodes()) and "ring" in nodes["one"]["labels"])
+
+
+def stages() -> None:
+    """nothing passes a canary: no second abort, no changed secret, no new service; an untried one is no success"""
+    hub, _, two = fleet()
+    file, secret = OPTIONS.work / "staged.yaml", OPTIONS.work / "word"
+    canary = ["deploy", "--project-name", "p", "--file", str(file), "--canary", "node.labels.zone==two"]
+
+    def write(version: int, word: str) -> str:
+        secret.write_text(word)
+        project = json.loads(agent(version)) | {"secrets": {"word": {"file": "word"}}, "volumes": {"data": {}}}
+        project["services"]["agent"] |= {"secrets": ["word"], "volumes": ["data:/data"], "ports": ["8088:80/udp"]}
+        file.write_text(text := json.dumps(project))
+        return text
+
+    first = write(1, "old")
+    hub.refuses("it is new", *canary)
+    hub.compose(first)
+    hub.refuses("data of its own", "volume", "move", "p/p_data", "--node", "hub")
+    require("not used" not in hub.ask("volume", "ls"), "a device's data is listed as an older copy")
+    (moved := OPTIONS.work / "moved.yaml").write_text(first.replace("8088:80", "8088:81"))
+    hub.refuses("would close", "deploy", "--project-name", "p", "--file", str(moved), *canary[-2:])
+    stored = hub.ask("secret", "ls", "--json")
+    write(2, "new")
+    hub.refuses("unstaged", *canary)
+    hub.refuses("unstaged", *canary[:-2])
+    require(hub.ask("secret", "ls", "--json") == stored, "a refused deploy has changed a secret")
+    write(2, "old")
+    hub.ask(*canary)
+    aborted = {json.loads(hub.ask("rollout", "abort", "agent", "--json"))["revision"] for _ in range(2)}
+    require(len(aborted) == 1, "a second abort has brought the update back")
+    until("the canary goes back", lambda: "2 of 2 slots proven" in hub.ask("rollout", "status", "agent"))
+    two.power_off()
+    until("it is away", lambda: "1 away" in hub.ask("rollout", "status", "agent"))
+    hub.refuses("no live node of the canary", *canary, "--timeout", "1s")
+    hub.compose(agent(3), "--detach", "--accept", "other-data,unstaged")
+    hub.refuses("p/agent", "secret", "rm", "p/word")
+
+
+def offline_jobs() -> None:
+    """a device does the runs of its own site once, also those of an absence"""
+    hub, one, _ = fleet()
+    (log := OPTIONS.work / "runs").touch()
+    job = {
+        "command": ["sh", "-c", f"echo $$DUNLIN_RUN >>{log}"],
+        "deploy": {"placement": {"constraints": ["node.labels.zone==one"]}},
+        "x-dunlin": {"runtime": "process", "schedule": "*/4 * * * * *"},
+    }
+    hub.compose(json.dumps({"services": {"count": job}}))
+
+    def more_runs(count: int) -> None:
+        count += len(log.read_text().split())
+        until("the job runs", lambda: len(log.read_text().split()) >= count)
+
+    more_runs(1)
+    one.uplink.cut()
+    more_runs(3)
+    one.uplink.cut(False)
+    all_alive(hub, one)
+    more_runs(3)
+    require(len(runs := log.read_text().split()) == len(set(runs)), f"a run was repeated: {runs}")
 
 
 def harmful_update() -> None:

@@ -93,7 +93,12 @@ pub async fn run(args: &RolloutArgs, context: &mut Context) -> Result<Exit, Fail
         }
     };
     let key = context.service(&service.service).await?;
-    if let Some(step) = step {
+    // A second rollback would bring the aborted version to all replicas.
+    if step == Some(RolloutStep::Rollback) && context.client.rollout(&key).await?.rollback {
+        context
+            .out
+            .note("The update has been rolled back already.")?;
+    } else if let Some(step) = step {
         steer(&key, step, group, accepted, context).await?;
     }
     let status = context.client.rollout(&key).await?;

@@ -25,6 +25,7 @@ fn risk(text: &str) -> Result<String, String> {
         RiskKind::OpenRoute,
         RiskKind::SharedData,
         RiskKind::OtherNetwork,
+        RiskKind::Unstaged,
     ]
     .map(RiskKind::name);
     match text

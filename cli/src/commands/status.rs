@@ -41,6 +41,11 @@ pub async fn run(args: &StatusArgs, context: &mut Context) -> Result<Exit, Failu
         .client
         .status(&ConvergenceQuery { namespace, service })
         .await?;
+    if status.nodes_up <= 1 && context.client.node().await.is_ok_and(|node| node.removed) {
+        context.out.note(
+            "An admin has removed this node from its cluster, so the others no longer answer it.",
+        )?;
+    }
     // A check with a mistyped name must not stay green.
     if let Some(namespace) = context
         .namespace

@@ -194,7 +194,7 @@ fn users(volume: &Volume) -> String {
 }
 
 fn state(volume: &Volume, copy: &VolumeCopy) -> Cell {
-    match (copy.counts, copy.reachable) {
+    match (copy.counts || copy.own, copy.reachable) {
         (true, true) if copy.used && volume.used_by.is_empty() => Cell::toned("kept", Tone::Dim),
         (true, false) => Cell::toned("its node does not answer", Tone::Bad),
         (true, true) if !copy.used => Cell::from("reserved"),
@@ -220,7 +220,7 @@ async fn inspect(args: &VolumeName, context: &mut Context) -> Result<Exit, Failu
     context.out.line(format!("Used by:  {users}"))?;
     for copy in &found.copies {
         let age = context.out.age(copy.since);
-        let what = match (copy.counts, copy.reachable) {
+        let what = match (copy.counts || copy.own, copy.reachable) {
             (true, true) => "the current copy",
             (true, false) => "the current copy; the node does not answer",
             (false, _) => "an older copy, not used",

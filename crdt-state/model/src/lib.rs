@@ -142,7 +142,7 @@ pub use spec::{
     Placement, PortSpec, Protocol, Publication, PublishMode, RestartCondition, RestartPolicy,
     RuntimeKind, ServiceSpec, Strategy, UpdateOrder, UpdatePolicy,
 };
-pub use stages::Canary;
+pub use stages::{Canary, roams};
 pub use standby::{Failover, Standby, StandbyCopy};
 pub use template::Task;
 pub use text::BadWord;

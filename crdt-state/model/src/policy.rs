@@ -129,6 +129,10 @@ impl Policy {
     /// Maximum number of voters: more would be slower and hardly safer.
     pub const MAX_VOTERS: usize = 7;
 
+    pub fn defers_updates(&self) -> bool {
+        self.update_window.is_some() || !self.update_when.is_empty()
+    }
+
     /// Whether two replicas of one slot must never run at once.
     pub fn is_strict(&self) -> bool {
         !self.voters.is_empty()

@@ -10,6 +10,8 @@ pub enum RiskKind {
     SharedData,
     /// A service gets another network than the rest of its project, although their file names the same one.
     OtherNetwork,
+    /// A part of a staged update takes effect everywhere at once.
+    Unstaged,
     /// Scheduled backups or standby copies end.
     FewerCopies,
     /// A password changes, while the data may still have the old one.
@@ -24,6 +26,7 @@ impl RiskKind {
             Self::OpenRoute => "open-route",
             Self::SharedData => "shared-data",
             Self::OtherNetwork => "other-network",
+            Self::Unstaged => "unstaged",
             Self::FewerCopies => "fewer-copies",
             Self::Password => "password",
         }

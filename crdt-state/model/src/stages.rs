@@ -1,10 +1,11 @@
-//! The part of a service that gets an update first.
+//! The part of a service that gets an update first, and the services and nodes for which that matters most.
 
 use std::str::FromStr;
 
 use serde::{Deserialize, Deserializer, Serialize};
 
-use super::Constraint;
+use super::route::METERED_LABEL;
+use super::{Constraint, NetworkMode, RuntimeKind, ServiceSpec};
 
 /// The replicas to which an update is limited.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -57,6 +58,24 @@ impl<'de> Deserialize<'de> for Canary {
             other => other.to_string().parse(),
         };
         read.map_err(serde::de::Error::custom)
+    }
+}
+
+/// Whether a node with these labels is expected to be away often.
+pub fn roams<'a>(label: impl Fn(&str) -> Option<&'a String>) -> bool {
+    label("roaming")
+        .or_else(|| label(METERED_LABEL))
+        .is_some_and(|value| value == "true")
+}
+
+impl ServiceSpec {
+    /// Whether a replica could break its host's link.
+    pub fn touches_network(&self) -> bool {
+        self.runtime == RuntimeKind::Process
+            || self.image.is_empty()
+            || self.container.as_ref().is_some_and(|options| {
+                options.privileged || options.network_mode == Some(NetworkMode::Host)
+            })
     }
 }
 

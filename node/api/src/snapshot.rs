@@ -66,6 +66,13 @@ pub struct KnownService {
 }
 
 impl Snapshot {
+    /// The nodes that are expected to be away often.
+    pub fn roaming(&self) -> impl Iterator<Item = &Node> {
+        self.nodes
+            .iter()
+            .filter(|node| dunlin_model::roams(|name| node.labels.get(name)))
+    }
+
     /// The service of this name, if there is one.
     pub fn service(&self, key: &ServiceKey) -> Option<&KnownService> {
         self.services.iter().find(|known| known.service == *key)

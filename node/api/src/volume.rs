@@ -123,6 +123,9 @@ pub struct VolumeCopy {
     pub reachable: bool,
     /// Whether this is the active copy, which replicas use. Only one copy is active.
     pub counts: bool,
+    /// Whether this node's replica of a global service uses it, whichever copy counts.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub own: bool,
     /// Whether a replica may have written to the copy. Until then it is only reserved.
     pub used: bool,
     /// How many times the volume was recreated although it had data.

@@ -60,3 +60,16 @@ pub fn failing_over_from(engine: &Engine, node: NodeId) -> Option<VolumeId> {
                 .is_some_and(|entry| entry.host.stopping)
     })
 }
+
+/// Whether a global service uses the volume, and has written different data to it on several nodes.
+pub fn is_per_node(engine: &Engine, volume: &VolumeId) -> bool {
+    let is_global = |key: &_| {
+        engine
+            .desired()
+            .services
+            .get(key)
+            .is_some_and(|user| user.spec.mode == dunlin_state::model::Mode::Global)
+    };
+    engine.cluster().atlas().kept_on(volume).nth(1).is_some()
+        && remove::users(engine, volume).iter().any(is_global)
+}

@@ -5,6 +5,7 @@
 mod data;
 mod networks;
 mod routes;
+mod stages;
 mod successors;
 #[cfg(test)]
 mod tests;
@@ -155,6 +156,7 @@ pub fn assess(
         };
         let mut risks = writers::risks(cluster, &change);
         risks.extend(networks::risk(&change));
+        risks.extend(stages::risk(&change));
         risks.extend(routes::outdated(&change));
         risks.extend(routes::added(cluster, &change, || &removed));
         let old = match before.services.get(key) {

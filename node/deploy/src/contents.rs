@@ -3,12 +3,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use dunlin_api::DeployRequest;
 use dunlin_api::{DeployService, Snapshot};
 use dunlin_compose::Project;
 use dunlin_state::model::DockerRecord;
-use dunlin_state::model::{ContentId, FileMount, ItemKey, ItemKind, ServiceSpec};
+use dunlin_state::model::{
+    Canary, Consent, ContentId, FileMount, ItemKey, ItemKind, RiskKind, ServiceSpec,
+};
 
 use crate::Facts;
+use crate::Refusal;
 
 /// The label with the project that created a secret or config, as in Docker Compose.
 pub const PROJECT_LABEL: &str = "com.docker.compose.project";
@@ -42,6 +46,53 @@ impl Contents {
             }
         }
         contents
+    }
+
+    /// A secret or config has one content for all revisions, so new content passes every stage of an update.
+    pub(crate) fn check_stages(
+        &self,
+        request: &DeployRequest,
+        snapshot: &Snapshot,
+        notes: &mut Vec<String>,
+    ) -> Result<(), Refusal> {
+        for service in &request.services {
+            let Some(known) = snapshot.service(&service.service) else {
+                continue;
+            };
+            let mut items = known.spec.item_sources().filter_map(|(kind, source)| {
+                Some((
+                    kind,
+                    ItemKey::new(service.service.namespace(), source).ok()?,
+                ))
+            });
+            let Some((kind, item)) = items.find(|item| self.changed.contains(item)) else {
+                continue;
+            };
+            let text = format!(
+                "new content of {kind} {item} reaches all replicas of {} at once, and no rollback undoes it",
+                service.service
+            );
+            let hint = "give it a new name and keep its target, so that it changes with the update";
+            let could_strand = known.spec.touches_network()
+                && snapshot.roaming().any(|node| may_run_on(&known.spec, node));
+            let label = service
+                .spec
+                .all_labels()
+                .get("dunlin.accept")
+                .cloned()
+                .unwrap_or_default();
+            let is_accepted = Consent::default()
+                .and(&request.accept, false)
+                .and(&label, false)
+                .names(RiskKind::Unstaged.name());
+            if !is_accepted && (could_strand || matches!(service.canary, Some(Canary::Nodes(_)))) {
+                return Err(Refusal::new(text).hint(format!("{hint}; or pass --accept unstaged")));
+            }
+            if service.canary.is_some() || service.spec.policy.defers_updates() {
+                notes.push(format!("{text}; {hint}"));
+            }
+        }
+        Ok(())
     }
 
     /// Gives a service a new edition when content that it reads at startup has changed. Services that are notified by a
@@ -83,4 +134,15 @@ impl Contents {
 pub(crate) fn mounts(spec: &ServiceSpec) -> impl Iterator<Item = (ItemKind, &FileMount)> {
     let secrets = spec.secrets.iter().map(|mount| (ItemKind::Secret, mount));
     secrets.chain(spec.configs.iter().map(|mount| (ItemKind::Config, mount)))
+}
+
+/// Whether no constraint on names or labels keeps the service off the node.
+fn may_run_on(spec: &ServiceSpec, node: &dunlin_api::Node) -> bool {
+    spec.placement
+        .constraints
+        .iter()
+        .all(|rule| match rule.key().strip_prefix("node.labels.") {
+            Some(label) => rule.holds(node.labels.get(label).map(String::as_str)),
+            None => rule.key() != "node.hostname" || rule.holds(Some(&node.name)),
+        })
 }

@@ -111,8 +111,7 @@ pub fn decide(
     }
     let folders = binds::place(&mut project, facts, snapshot, &mut notes)?;
     let registries = images::registries(&project);
-    let asked = (facts, options.pull);
-    let questions = images::settle(&mut project, asked, snapshot, &mut notes)?;
+    let questions = images::settle(&mut project, (facts, options.pull), snapshot, &mut notes)?;
     if !questions.is_empty() {
         return Err(Undecided::Images(Lookup {
             questions,
@@ -130,6 +129,7 @@ pub fn decide(
     label_items(&mut project);
     orphans.mark_successors(&mut project, read, snapshot);
     let request = request(&project, (options, facts), (&orphans, snapshot), &mut notes);
+    Contents::after(&project, facts, snapshot).check_stages(&request, snapshot, &mut notes)?;
     let is_project = matches!(options.kind, Kind::Project) && !options.is_look;
     let files = is_project.then(|| kept::item(read, &project, facts, (&request, snapshot)));
     Ok(Deployment {

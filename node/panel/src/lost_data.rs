@@ -43,7 +43,7 @@ pub(crate) fn left_behind(volume: &Volume) -> Option<&VolumeCopy> {
     volume
         .copies
         .iter()
-        .filter(|copy| copy.reachable && copy.used && !copy.counts)
+        .filter(|copy| copy.reachable && copy.used && !copy.counts && !copy.own)
         .max_by_key(|copy| copy.generation)
 }
 

@@ -48,11 +48,22 @@ async fn attempt(
             revision,
             spec: before,
             running,
+            rollout,
             ..
         } = present(context, key).await?;
         let mut spec = ServiceSpec::clone(&before);
         notes.extend(derive(context, key, &mut spec, &request.change).await?);
         deploy = deploy.replacing(key.clone(), revision, spec);
+        if let Some(last) = deploy.services.last_mut()
+            && rollout.canary.is_some()
+            && matches!(request.change, ServiceChange::Restart { .. })
+        {
+            last.canary = rollout
+                .canary
+                .filter(|_| rollout.groups.is_empty())
+                .map(dunlin_state::model::Canary::Slots);
+            notes.push(format!("{key} has a canary, and only that restarts"));
+        }
         if let Some(last) = deploy.services.last_mut()
             && !running
             && !matches!(request.change, ServiceChange::Restart { .. })

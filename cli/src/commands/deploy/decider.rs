@@ -115,6 +115,9 @@ impl Decider {
         let mut new = deployment.project.items.iter();
         if new.any(|item| items::may_change(item, &self.snapshot)) {
             // Plan first, so that a refused deploy stores no secret or config.
+            if self.options.canary.is_some() || self.snapshot.roaming().next().is_some() {
+                deployment = self.foresee(deployment, context).await?;
+            }
             let accepted = super::check(&deployment.request, context).await?;
             (self.options.share_data, self.options.accept) = (accepted.share_data, accepted.risks);
             deployment.request.accept.clone_from(&self.options.accept);

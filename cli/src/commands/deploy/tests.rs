@@ -50,6 +50,7 @@ fn known((name, spec, on): &(&str, ServiceSpec, &str)) -> KnownService {
 fn volumes() -> Vec<Volume> {
     let [n1, _] = nodes();
     let copy = VolumeCopy {
+        own: false,
         node: n1.id,
         node_name: n1.name,
         reachable: true,

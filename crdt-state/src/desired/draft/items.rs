@@ -86,7 +86,13 @@ impl Draft {
             return Err(Rejection::NoSuchItem { kind, item });
         }
         let uses = |(service, s): &(&ServiceKey, &Service)| {
-            mounted_items(&s.spec, service.namespace(), kind).any(|used| used == *key)
+            // The previous revision of a staged update may run for weeks.
+            let previous = s.rollout.previous.iter().filter(|_| {
+                !s.rollout.done && (s.rollout.canary.is_some() || s.spec.policy.defers_updates())
+            });
+            let mut specs = previous.map(|previous| &previous.spec).chain([&s.spec]);
+            specs
+                .any(|spec| mounted_items(spec, service.namespace(), kind).any(|used| used == *key))
         };
         if let Some((service, _)) = self.desired.services.iter().find(uses) {
             let service = service.clone();

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::{Draft, json, spec_json, voters};
+use crate::desired::Service;
 use crate::desired::command::RolloutChange;
 use crate::desired::keys::{Aspect, Key};
 use crate::desired::rejection::Rejection;
@@ -60,7 +61,8 @@ impl Draft {
             return;
         };
         // A job has no replicas of its own that could prove a revision.
-        let proven = proven || service.rollout.done || service.is_job();
+        let mut groups = service.rollout.groups.clone();
+        let proven = proven && groups.is_empty() || service.rollout.done || service.is_job();
         let had_runs = service.has_runs();
         let rejected = service.rejected_images().map(str::to_owned).collect();
         let old = Previous {
@@ -73,8 +75,12 @@ impl Draft {
         let earlier = service.rollout.previous.clone();
         let earlier = earlier.filter(|e| unproven && e.revision != service.revision);
         service.spec = Arc::new(spec.clone());
+        // A restart or a further change must not bring a canary's version to all nodes. A return to the old one may.
+        groups.retain(|_| earlier.is_some() && !service.is_job());
         service.rollout = Arc::new(Rollout {
             previous: Some(earlier.unwrap_or(old)),
+            canary: (!groups.is_empty()).then_some(0),
+            groups,
             rejected,
             ..Rollout::default()
         });
@@ -124,23 +130,14 @@ impl Draft {
             // slots must not revert to the previous revision.
             RolloutChange::Canary(_) | RolloutChange::Group(_)
                 if !is_new && rollout.canary.is_none() => {}
-            RolloutChange::Canary(_) if service.spec.mode == Mode::Global => {
-                return Err(bad_group(
-                    key,
-                    "it is global, so name nodes and not a number: --canary 'node.labels.ring==1'",
-                ));
+            RolloutChange::Canary(_) | RolloutChange::Group(_) | RolloutChange::Widen(_) => {
+                limit(&mut rollout, change, service, is_new).map_err(|why| {
+                    Rejection::BadGroup {
+                        service: key.clone(),
+                        why,
+                    }
+                })?;
             }
-            RolloutChange::Canary(slots) => {
-                (rollout.canary, rollout.groups) = (Some(*slots), Vec::new())
-            }
-            RolloutChange::Group(text) => add_group(key, &mut rollout, text)?,
-            RolloutChange::Widen(_) if rollout.groups.is_empty() => {
-                return Err(bad_group(
-                    key,
-                    "no deploy has limited its update to a group of nodes",
-                ));
-            }
-            RolloutChange::Widen(text) => add_group(key, &mut rollout, text)?,
             RolloutChange::Promote => {
                 (rollout.canary, rollout.groups) = (None, Vec::new());
                 unheld(&mut rollout);
@@ -198,6 +195,7 @@ impl Draft {
         }
         let mut rollout = Rollout::clone(&service.rollout);
         rollout.is_rollback = is_rollback;
+        (rollout.canary, rollout.groups) = (None, Vec::new());
         rollout.reason = reason.map(str::to_owned);
         rollout.unattended = was_unattended && rollout.failure().is_some();
         service.rollout = Arc::new(rollout);
@@ -236,30 +234,48 @@ impl Draft {
     }
 }
 
-fn add_group(key: &ServiceKey, rollout: &mut Rollout, text: &str) -> Result<(), Rejection> {
+/// Sets the replicas that an update reaches. The error says why the service cannot have that stage.
+fn limit(
+    rollout: &mut Rollout,
+    change: &RolloutChange,
+    service: &Service,
+    is_new: bool,
+) -> Result<(), String> {
+    let why = match change {
+        RolloutChange::Canary(_) if service.spec.mode == Mode::Global => {
+            "it is global, so name nodes and not a number: --canary 'node.labels.ring==1'"
+        }
+        RolloutChange::Canary(slots) => {
+            (rollout.canary, rollout.groups) = (Some(*slots), Vec::new());
+            return Ok(());
+        }
+        _ if service.is_job() => {
+            "a job changes on all nodes at once; deploy the other services with --only"
+        }
+        RolloutChange::Group(text) => {
+            rollout.groups.retain(|_| !is_new);
+            return add_group(rollout, text);
+        }
+        RolloutChange::Widen(text) if !rollout.groups.is_empty() => {
+            return add_group(rollout, text);
+        }
+        _ => "no deploy has limited its update to a group of nodes",
+    };
+    Err(why.to_owned())
+}
+
+fn add_group(rollout: &mut Rollout, text: &str) -> Result<(), String> {
     // The stored spelling has to be readable too, and may be longer.
-    let group = Canary::group(text)
-        .and_then(|group| Canary::group(&group.to_string()))
-        .map_err(|why| bad_group(key, &why))?;
+    let group = Canary::group(&Canary::group(text)?.to_string())?;
     if !rollout.groups.contains(&group) {
         rollout.groups.push(group);
     }
     rollout.canary = Some(0);
     match rollout.groups.len() > Canary::MAX_GROUPS {
-        true => Err(bad_group(
-            key,
-            &format!(
-                "an update has at most {} groups; label further nodes into one of them",
-                Canary::MAX_GROUPS
-            ),
+        true => Err(format!(
+            "an update has at most {} groups; label further nodes into one of them",
+            Canary::MAX_GROUPS
         )),
         false => Ok(()),
-    }
-}
-
-fn bad_group(service: &ServiceKey, why: &str) -> Rejection {
-    Rejection::BadGroup {
-        service: service.clone(),
-        why: why.to_owned(),
     }
 }

@@ -42,9 +42,7 @@ pub(crate) fn progress(
     let unreachable = closed_ports.iter().find(|problem| problem.everywhere);
     let hooks = [jobs::after_deploy(service), jobs::before_deploy(service)];
     let away = engine.away(key).len();
-    // With all of its nodes away, nothing shows that the change has worked.
-    let deserted = (wanted == 0 && away > 0)
-        .then(|| "all of its nodes are away, and get the change when they return".to_owned());
+    let deserted = untried(service, wanted, away, &living);
     let runs =
         tally.ready >= wanted && deserted.is_none() && tally.updated >= wanted && !tally.surplus;
     let settled = runs && unreachable.is_none();
@@ -86,6 +84,28 @@ pub(crate) fn progress(
         notes: notes(service, &living, &closed_ports, away),
         closed_ports,
     }
+}
+
+/// Why nothing shows that the change works, although no replica is waited for.
+fn untried(
+    service: &Service,
+    wanted: u32,
+    away: usize,
+    living: &[(&NodeRegister, &Claim)],
+) -> Option<String> {
+    let rollout = &service.rollout;
+    if wanted == 0 {
+        return (away > 0)
+            .then(|| "all of its nodes are away, and get the change when they return".to_owned());
+    }
+    let is_tried = rollout.groups.is_empty()
+        || living
+            .iter()
+            .any(|(_, claim)| rollout.reached.contains(&claim.slot.slot));
+    (!is_tried).then(|| {
+        "no live node of the canary has a replica; `dunlin rollout promote --to` adds nodes"
+            .to_owned()
+    })
 }
 
 /// How many replicas are wanted, and how many are ready.

@@ -7,15 +7,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_state::desired::Desired;
-use dunlin_state::model::{Facts, NodeId, NodeRegister, NodeReport, Version};
+use dunlin_state::model::{Facts, NodeId, NodeRegister, NodeReport, Version, roams};
 use dunlin_state::observed;
-use dunlin_state::route::METERED_LABEL;
+
 use serde::{Deserialize, Serialize};
 
 use super::liveness::NodeHealth;
-
-/// Marks a node that is often away. Without this label, a metered node counts as one.
-const ROAMING_LABEL: &str = "roaming";
 
 /// Twice the design size of a fleet. Any member can invent nodes.
 pub(crate) const MAX_ENTRIES: usize = 4_096;
@@ -59,9 +56,7 @@ pub(crate) fn is_roaming(desired: &Desired, node: NodeId, host: &NodeReport) -> 
             .and_then(|labels| labels.get(name))
             .or(host.labels.get(name))
     };
-    label(ROAMING_LABEL)
-        .or_else(|| label(METERED_LABEL))
-        .is_some_and(|value| value == "true")
+    roams(label)
 }
 
 /// The part of a report that an entry keeps; `None` if no register could have it.

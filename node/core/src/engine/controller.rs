@@ -409,6 +409,14 @@ impl Controller {
                 inputs::report_port_clash((&new, &ports), service, &known.spec, out);
             }
         }
+        // Ended runs stay only until their job's record has passed them.
+        let held = self
+            .replicas
+            .commitments
+            .claims()
+            .map(|claim| &claim.slot.service);
+        self.dirty
+            .extend(held.filter(|key| !new.services.contains_key(*key)).cloned());
         self.replicas.desired_changed(&old, &self.view, now, out);
         self.alerts.desired_changed(&new, now.mono);
         if old.rebalancing != new.rebalancing {

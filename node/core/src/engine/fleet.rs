@@ -111,11 +111,18 @@ impl Engine {
     /// Refuses a stage that an earlier release would pass over, or that has no node.
     pub(super) fn check_stage(&self, command: &Command) -> Option<Rejection> {
         let what = match command {
-            Command::Deploy { spec, .. }
-                if spec.policy.update_window.is_some() || !spec.policy.update_when.is_empty() =>
-            {
-                "'x-dunlin.update'"
+            Command::Rollout {
+                service,
+                change: RolloutChange::Group(_),
+                ..
+            } if !self.desired().services.contains_key(service) => {
+                let why = "it is new, and would start on all of its nodes; limit it by a constraint of its own, and deploy it first with --only".to_owned();
+                return Some(Rejection::BadGroup {
+                    service: service.clone(),
+                    why,
+                });
             }
+            Command::Deploy { spec, .. } if spec.policy.defers_updates() => "'x-dunlin.update'",
             Command::Rollout {
                 service,
                 change: RolloutChange::Group(text) | RolloutChange::Widen(text),

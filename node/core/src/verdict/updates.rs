@@ -100,6 +100,10 @@ fn unfinished<'a>(
         ),
         Some(Some(why)) => Some(failed(why.clone()).after(LATER_MS).next(undo())),
         Some(None) => Some(changing("its replicas are being updated")),
+        None if !rollout.groups.is_empty() => Some(
+            changing("only its canary has the new version")
+                .next(format!("`dunlin rollout promote {key}`, or `abort`")),
+        ),
         None => None,
     }
 }

@@ -324,6 +324,7 @@ pub fn all(engine: &Engine) -> Vec<Volume> {
             node: copy.node,
             node_name: copy.name,
             reachable: copy.health == NodeHealth::Alive,
+            own: false,
             counts,
             used: copy.held.used,
             generation: copy.held.generation,
@@ -332,6 +333,8 @@ pub fn all(engine: &Engine) -> Vec<Volume> {
         });
     }
     for volume in volumes.values_mut() {
+        let own = dunlin_core::data::is_per_node(engine, &volume.volume);
+        volume.copies.iter_mut().for_each(|copy| copy.own = own);
         volume.copies.sort_by_key(|copy| (!copy.counts, copy.node));
     }
     volumes.into_values().collect()
@@ -354,6 +357,14 @@ pub(crate) fn source(
 ) -> Result<Destination, Failure> {
     let found = find(engine, volume)?;
     let node = named_node(engine, target)?;
+    if node.is_none() && found.copies.iter().any(|copy| copy.own) {
+        let text =
+            format!("a global service uses volume {volume}, so each node has data of its own");
+        let hint = "`dunlin volume export --node NODE` saves the data of one node";
+        return Err(Failure(
+            ErrorBody::new(ErrorCode::Refused, text).with_hint(hint),
+        ));
+    }
     let mut copies = found.copies.iter();
     let copy = copies.find(|copy| node.map_or(copy.counts, |node| node == copy.node));
     let Some(copy) = copy else {

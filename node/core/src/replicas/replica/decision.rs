@@ -1,10 +1,12 @@
 //! Decides the fate of a claim from desired state and from other nodes' claims to the slot.
 
+use std::collections::BTreeSet;
+
 use dunlin_state::Now;
 use dunlin_state::desired::{NodeIntent, Service};
 use dunlin_state::model::{
-    Availability, Claim, Mode, NodeId, Phase, ServiceKey, Slot, SlotId, Trial, UpdateOrder,
-    prevails,
+    Availability, Claim, MAX_ACTIVE_RUNS, Mode, NodeId, Phase, RunId, ServiceKey, Slot, SlotId,
+    Trial, UpdateOrder, prevails,
 };
 use dunlin_state::windows::in_words;
 
@@ -99,7 +101,7 @@ fn decide(
         };
     }
     let Some(service) = view.desired.services.get(&claim.slot.service) else {
-        return if view.desired_known {
+        return if view.desired_known && !awaits_record(held, view) {
             Decision::Stop("the service was removed".to_owned())
         } else {
             Decision::Keep
@@ -397,6 +399,31 @@ pub(crate) fn done(slot: Slot, service: &Service) -> Option<&'static str> {
             .then_some("this part of the run is done"),
         Slot::Node(_) => None,
     }
+}
+
+/// Whether a scheduled run has ended here while no node could record it. The other side holds the first runs of such an
+/// absence open, and would have them done again.
+fn awaits_record(held: &LocalReplica, view: &ClusterView) -> bool {
+    let Some((job, RunId::Instant(at))) = RunId::of_service(&held.claim.slot.service) else {
+        return false;
+    };
+    let own = view
+        .cluster
+        .register(view.me())
+        .into_iter()
+        .flat_map(|own| &own.report.claims);
+    let earlier = own
+        .filter_map(|claim| RunId::of_service(&claim.slot.service))
+        .filter(|(of, run)| *of == job && matches!(run, RunId::Instant(other) if *other < at));
+    held.stage == Stage::Ended
+        && view.desired.services.get(&job).is_some_and(|job| {
+            let recorded = job.jobs.until.max(job.jobs.since);
+            job.running
+                && recorded < at.saturating_mul(1_000)
+                && BTreeSet::from_iter(earlier.filter(|(_, run)| !job.jobs.runs.contains_key(run)))
+                    .len()
+                    < MAX_ACTIVE_RUNS
+        })
 }
 
 /// Whether a part of a run, or a program that runs once, has ended here and only this claim shows that. Ends of global

@@ -2,9 +2,7 @@
 //! node that gets no echo goes back by itself, since no other node can tell it to.
 
 use dunlin_state::desired::{Previous, Service};
-use dunlin_state::model::{
-    FailedUpdate, FailureAction, Mode, NetworkMode, RuntimeKind, ServiceSpec, Trial,
-};
+use dunlin_state::model::{FailedUpdate, FailureAction, Mode, Trial};
 
 use super::{LocalReplica, Surroundings};
 use crate::cluster::ClusterView;
@@ -28,27 +26,19 @@ pub(super) struct Reach {
     asked: u64,
 }
 
-fn touches_network(spec: &ServiceSpec) -> bool {
-    spec.runtime == RuntimeKind::Process
-        || spec.image.is_empty()
-        || spec.container.as_ref().is_some_and(|options| {
-            options.privileged || options.network_mode == Some(NetworkMode::Host)
-        })
-}
-
 /// Whether the service's update needs contact on this node.
 pub(super) fn is_guarded(service: &Service, view: &ClusterView) -> bool {
     let Service { spec, rollout, .. } = service;
     rollout.previous.is_some()
         && !rollout.is_rollback
         && service.update().failure_action != FailureAction::Continue
-        && (spec.mode == Mode::Global || touches_network(spec) || view.is_roaming(view.me()))
+        && (spec.mode == Mode::Global || spec.touches_network() || view.is_roaming(view.me()))
         && view.witnesses().next().is_some()
 }
 
 /// The old version could damage data that the new one has migrated, and an ordinary container is rarely why a link fails.
 fn may_go_back(service: &Service, has_unnamed_data: bool) -> bool {
-    touches_network(&service.spec)
+    service.spec.touches_network()
         || service.update().failure_action == FailureAction::Rollback
         || !(service.spec.may_migrate_data() || has_unnamed_data)
 }

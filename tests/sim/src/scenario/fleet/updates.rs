@@ -53,6 +53,10 @@ impl Fleet {
         };
         let commands = vec![self.version("agent", |_| {})?, group];
         workload::propose(&mut self.world, 0, commands);
+        // As a restart does it.
+        if self.world.rng.random_bool(0.5) {
+            self.update(|_| {})?;
+        }
         for ring in 0..2 {
             self.steer(RolloutChange::Widen(format!("node.labels.ring=={ring}")))?;
             let expected = Vec::from_iter(self.vans().filter(|van| van % 3 <= ring));
