@@ -45,6 +45,17 @@ impl Feature {
 }
 
 impl NodeReport {
+    /// A report with nothing but the marks of this one's release.
+    #[must_use]
+    pub fn release(&self) -> Self {
+        Self {
+            dunlin_version: self.dunlin_version.clone(),
+            feature_level: self.feature_level,
+            queues: self.queues,
+            ..Self::default()
+        }
+    }
+
     /// Whether the node is known to have the feature.
     pub fn supports(&self, feature: Feature) -> bool {
         match (self.feature_level, feature) {

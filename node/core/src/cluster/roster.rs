@@ -63,12 +63,9 @@ pub(crate) fn is_roaming(desired: &Desired, node: NodeId, host: &NodeReport) -> 
 fn host_of(node: NodeId, report: &NodeReport) -> Option<NodeReport> {
     let least = NodeReport {
         name: report.name.clone(),
-        dunlin_version: report.dunlin_version.clone(),
-        feature_level: report.feature_level,
-        queues: report.queues,
         stopping: report.stopping,
         disk_ok: true,
-        ..NodeReport::default()
+        ..report.release()
     };
     let report = NodeReport {
         labels: report.labels.clone(),
@@ -125,27 +122,7 @@ impl Roster {
 
     /// Returns whether the entry has changed.
     pub(crate) fn note_report(&mut self, node: NodeId, report: &NodeReport) -> bool {
-        let is_same = self.entries.get(&node).is_some_and(|Entry { host, .. }| {
-            (
-                &host.name,
-                &host.labels,
-                &host.dunlin_version,
-                host.feature_level,
-                host.stopping,
-                &host.facts.devices,
-                &host.runtimes,
-            ) == (
-                &report.name,
-                &report.labels,
-                &report.dunlin_version,
-                report.feature_level,
-                report.stopping,
-                &report.facts.devices,
-                &report.runtimes,
-            )
-        });
-        if !is_same
-            && let Some(host) = host_of(node, report)
+        if let Some(host) = host_of(node, report)
             && self
                 .entries
                 .get(&node)
