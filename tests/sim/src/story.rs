@@ -9,7 +9,7 @@ use super::report::Outcome;
 use super::world::SECOND;
 
 /// Number of trace lines that are kept for a violation.
-const TRACE: usize = 400;
+const TRACE: usize = 4_000;
 pub(super) const MAX_VIOLATIONS: usize = 20;
 
 #[derive(Debug, Default)]

@@ -95,6 +95,7 @@ fn services_start_in_order() {
 /// Every part of every run completes, and exactly once in runs without faults.
 #[test]
 fn jobs_are_done() {
+    // 3: one lost host counted twice against an update, which paused.
     // 104: an award arrived after its revision had been replaced, and started the next revision before its hook.
     for seed in [1, 2, 3, 104] {
         assert_holds(Scenario::Jobs, seed);
@@ -152,9 +153,11 @@ fn strict_singletons_are_never_two() {
 /// not even one after the other, and missing writes are reported.
 #[test]
 fn data_has_one_writer_although_copies_take_over() {
-    // In 1, the new host dies between promoting a replica's two volumes. In 3, a user promotes the volumes of a replica
-    // that is not running.
-    for seed in [1, 2, 3] {
+    // In these, users promote the copies first.
+    for seed in [2, 3] {
+        assert!(assert_holds_in(Scenario::Standby, (5, 4), seed).promoted > 0);
+    }
+    for seed in [1, 4, 5] {
         let run = assert_holds_in(Scenario::Standby, (5, 4), seed);
         assert!(run.inherited > 0, "a copy takes over");
     }

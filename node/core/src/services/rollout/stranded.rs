@@ -31,6 +31,8 @@ impl Rollout<'_> {
                     .register(*node)
                     .is_some_and(|of| !of.report.stopping)
         });
+        claims.sort_unstable_by_key(|(node, _)| *node);
+        claims.dedup_by_key(|(node, _)| *node);
         let by_ratio = (self.size() + claims.len())
             .saturating_mul(policy.max_failure_permille as usize)
             / 1_000;
