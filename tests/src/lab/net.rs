@@ -72,6 +72,7 @@ impl Network {
             moves: 0,
             own: BTreeMap::new(),
         };
+        remove_leftovers();
         network.build()?;
         Ok(network)
     }
@@ -281,6 +282,28 @@ impl Drop for Network {
         }
         for side in [Side::A, Side::B] {
             best_effort(&["link", "del", &self.bridge(side)]);
+        }
+    }
+}
+
+/// The bridge of a killed lab would keep the route to all hosts. The caller holds the lock, so no other lab runs.
+fn remove_leftovers() {
+    let is_of_a_lab = |name: &String| {
+        name.strip_prefix("dl").is_some_and(|rest| {
+            rest.starts_with(|c: char| c.is_ascii_digit())
+                && matches!(
+                    rest.trim_matches(|c: char| c.is_ascii_digit()),
+                    "a" | "b" | "n" | "v"
+                )
+        })
+    };
+    for (kind, folder) in [("netns", "/run/netns"), ("link", "/sys/class/net")] {
+        let entries = std::fs::read_dir(folder).into_iter().flatten().flatten();
+        for name in entries
+            .filter_map(|entry| entry.file_name().into_string().ok())
+            .filter(is_of_a_lab)
+        {
+            best_effort(&[kind, "del", &name]);
         }
     }
 }
