@@ -351,3 +351,16 @@ def pod_roles() -> None:
     done = subprocess.run([*host.inside, *as_op, "apply", "-f", path], capture_output=True, text=True)
     require(done.returncode == 7 and "mighty" in done.stderr, done.stderr)
     require("keys" not in host.ask("-n", "op", "secret", "ls"), "a refused deploy has stored its Secret")
+
+    (outside := OPTIONS.work / "outside").mkdir()
+    (outside / "word").write_text("host")
+    mounts = [{"name": "v", "mountPath": "/all"}, {"name": "v", "mountPath": "/part", "subPath": "part"}]
+    only = {"name": "c", "image": IMAGE, "command": ["sleep", "999"], "volumeMounts": mounts}
+    spec = {"volumes": [{"name": "v", "emptyDir": {}}], "containers": [only], "terminationGracePeriodSeconds": 0}
+    linked = {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "linked"}, "spec": spec}
+    host.ask("apply", "-p", "linked", "-f", manifest(json.dumps(linked)))
+    host.ask("exec", "linked", "sh", "-ec", f"echo own >/part/word; mv /all/part /all/old; ln -s {outside} /all/part")
+    host.ask("cp", "linked:/part/word", str(got := OPTIONS.work / "got"))
+    require(got.read_text() == "own\n", "a link in place of a subpath has led to the host")
+    host.ask("rm", "linked")
+    until("its mount is gone", lambda: "linked" not in run("findmnt", "--list", "--output", "TARGET"))

@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use dunlin_core::io::{Workload, WorkloadId};
 use dunlin_state::model::{PodVolume, SlotId};
 use rustix::fs::{Mode, OFlags};
+use rustix::mount::{UnmountFlags, mount_bind, unmount};
 
 use super::memory;
 use crate::StartError;
@@ -170,6 +171,29 @@ impl Place {
         fs::create_dir_all(&path).map(|()| path)
     }
 
+    /// Like [`prepare`], for a subpath that a container could replace with a link. The engine at `socket` follows the path
+    /// of a mount again for each copy and each start, as root. So it gets a mount point that no container can reach.
+    pub(super) fn anchor(
+        &self,
+        name: &str,
+        (volume, subpath): (&Path, &str),
+        group: Option<u32>,
+        socket: &str,
+    ) -> io::Result<PathBuf> {
+        let (_, file) = open(volume, subpath, group)?;
+        let point = self.disk.join(format!("{}{name}", memory::PREFIX));
+        let _not_mounted = unmount(&point, UnmountFlags::DETACH | UnmountFlags::NOFOLLOW);
+        let _absent = fs::remove_dir(&point).or_else(|_| fs::remove_file(&point));
+        match file.metadata()?.is_dir() {
+            true => fs::create_dir(&point)?,
+            false => drop(File::create_new(&point)?),
+        }
+        let mounted = mount_bind(pinned(&file), &point)
+            .map_err(io::Error::from)
+            .and_then(|()| memory::check_seen(&point, socket));
+        mounted.map(|()| point).map_err(|error| io::Error::other(format!("the subpath '{subpath}' is in a folder that the pod writes to, and this node cannot secure it ({error}); give that mount a volume of its own")))
+    }
+
     pub(super) async fn is_done(&self, init: &WorkloadId) -> bool {
         tokio::fs::read_to_string(record(&self.disk, init))
             .await
@@ -211,6 +235,10 @@ fn entry(folder: &File, name: &Path) -> io::Result<File> {
 
 /// Opens a new volume to every user, gives it to the group, and makes the subpath. Returns the path to mount.
 pub(super) fn prepare(volume: &Path, subpath: &str, group: Option<u32>) -> io::Result<PathBuf> {
+    open(volume, subpath, group).map(|(path, _)| path)
+}
+
+fn open(volume: &Path, subpath: &str, group: Option<u32>) -> io::Result<(PathBuf, File)> {
     let mut at = File::open(volume)?;
     let found = at.metadata()?;
     if found.uid() == rustix::process::geteuid().as_raw() && fs::read_dir(volume)?.next().is_none()
@@ -235,7 +263,7 @@ pub(super) fn prepare(volume: &Path, subpath: &str, group: Option<u32>) -> io::R
         }
         path.push(part);
     }
-    Ok(path)
+    Ok((path, at))
 }
 
 /// Lets the group read and write all that is below a folder. The folder comes last, since it shows that this is done.

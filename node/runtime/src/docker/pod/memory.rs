@@ -10,7 +10,7 @@ use dunlin_state::model::{ServiceSpec, VolumeMount};
 use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
 
 /// No scratch volume's name begins with a dot.
-const PREFIX: &str = ".tmpfs-";
+pub(super) const PREFIX: &str = ".tmpfs-";
 
 pub(super) fn is_wanted(spec: &ServiceSpec) -> bool {
     spec.is_of_kubernetes()
@@ -64,6 +64,12 @@ fn provide(path: &Path, size: Option<u64>, socket: &str) -> io::Result<()> {
             data.as_c_str(),
         )?;
     }
+    check_seen(path, socket)
+}
+
+/// Fails unless the engine at `socket` finds the same file at this path.
+pub(super) fn check_seen(path: &Path, socket: &str) -> io::Result<()> {
+    let file = |path: &Path| fs::metadata(path).map(|found| (found.dev(), found.ino()));
     let engine = UnixStream::connect(socket.trim_start_matches("unix://"))?;
     engine.set_nonblocking(true)?;
     let process = tokio::net::UnixStream::from_std(engine)?
@@ -71,7 +77,7 @@ fn provide(path: &Path, size: Option<u64>, socket: &str) -> io::Result<()> {
         .pid()
         .unwrap_or(0);
     let seen = format!("/proc/{process}/root{}", path.display());
-    match device(seen.as_ref())? == device(path)? {
+    match file(seen.as_ref())? == file(path)? {
         true => Ok(()),
         false => Err(io::Error::other("the engine has other mounts")),
     }

@@ -62,7 +62,7 @@ impl Inner {
         spec.user =
             user(spec.user.take(), &of_image, pod.non_root).map_err(StartError::permanent)?;
         let opened = self.open_volumes(&engine, &workload).await?;
-        let place = place.clone();
+        let (place, whole) = (place.clone(), Arc::clone(&whole.spec));
         let prepared = disk::blocking(move || {
             for (mount, (_, path)) in spec
                 .volumes
@@ -84,7 +84,7 @@ impl Inner {
             if let Some(folder) = place.memory.as_ref().filter(|_| memory::is_wanted(&spec)) {
                 memory::take_over(&mut spec, folder, &engine.place);
             }
-            mount_scratch(&mut spec, &pod, &place).map(|()| spec)
+            mount_scratch(&mut spec, (&pod, &whole), &place, &engine.place).map(|()| spec)
         });
         workload.spec = Arc::new(prepared.await?);
         Ok(workload)
@@ -118,18 +118,37 @@ fn host_address(advertised: IpAddr) -> IpAddr {
         .unwrap_or(advertised)
 }
 
-fn mount_scratch(spec: &mut ServiceSpec, pod: &Pod, place: &Place) -> std::io::Result<()> {
-    for mount in &pod.mounts {
+fn mount_scratch(
+    spec: &mut ServiceSpec,
+    (pod, whole): (&Pod, &ServiceSpec),
+    place: &Place,
+    socket: &str,
+) -> std::io::Result<()> {
+    let lasting = Vec::from_iter(
+        whole
+            .sidecars()
+            .chain([whole])
+            .flat_map(|one| &one.pod)
+            .flat_map(|pod| &pod.mounts)
+            .chain(&pod.mounts),
+    );
+    for (index, mount) in pod.mounts.iter().enumerate() {
         let volume = match &mount.source {
             PodVolume::Scratch(name) => place.volume(name, false)?,
             PodVolume::Memory(name) => place.volume(name, true)?,
             PodVolume::Folder(_) => continue,
         };
-        let source = disk::prepare(&volume, &mount.subpath, pod.fs_group)?
-            .to_string_lossy()
-            .into_owned();
+        let source = match lasting.iter().any(|other| other.can_redirect(mount)) {
+            true => place.anchor(
+                &format!("{}-{index}", pod.name),
+                (&volume, &mount.subpath),
+                pod.fs_group,
+                socket,
+            )?,
+            false => disk::prepare(&volume, &mount.subpath, pod.fs_group)?,
+        };
         spec.volumes.push(VolumeMount {
-            source,
+            source: source.to_string_lossy().into_owned(),
             target: mount.target.clone(),
             read_only: mount.read_only,
             ..VolumeMount::default()
