@@ -2,20 +2,22 @@
 
 use std::collections::BTreeMap;
 
-use regex::{Regex, RegexBuilder};
+use regex::{RegexBuilder, RegexSet, RegexSetBuilder};
 use serde_json::Value;
 
 use crate::json::{Json, read_time};
 use crate::{Outcome, invalid};
 
-/// Limits for the patterns of one request, each of which is compiled.
-const MAX_PATTERNS: usize = 256;
-const MAX_PATTERN_BYTES: usize = 256 * 1024;
+/// Limit for the compiled patterns of one request together, and for the cache of their searches.
+const MAX_PATTERN_BYTES: usize = 1 << 20;
+
+/// Limit for their text: some hundred names.
+const MAX_TEXT_BYTES: usize = 8 << 10;
 
 #[derive(Debug, Clone, Default)]
 pub struct Filters {
     values: BTreeMap<String, Vec<String>>,
-    names: Vec<Regex>,
+    names: RegexSet,
 }
 
 impl Filters {
@@ -34,18 +36,26 @@ impl Filters {
             };
             filters.values.insert(name, values);
         }
-        let compile = |name: &String| {
-            RegexBuilder::new(name)
-                .size_limit(MAX_PATTERN_BYTES)
-                .build()
-                .ok()
+        // A name that is no pattern still matches itself.
+        let is_pattern = |name: &&String| {
+            !matches!(
+                RegexBuilder::new(name).size_limit(0).build(),
+                Err(regex::Error::Syntax(_))
+            )
         };
-        filters.names = filters
-            .get("name")
-            .iter()
-            .take(MAX_PATTERNS)
-            .filter_map(compile)
-            .collect();
+        let names = filters.get("name");
+        let too_large = || {
+            invalid("the patterns of the filter 'name' are too large; use fewer or simpler ones")
+        };
+        if names.iter().map(|name| name.len() + 1).sum::<usize>() > MAX_TEXT_BYTES {
+            return Err(too_large());
+        }
+        let mut patterns = RegexSetBuilder::new(names.iter().filter(is_pattern));
+        filters.names = patterns
+            .size_limit(MAX_PATTERN_BYTES)
+            .dfa_size_limit(MAX_PATTERN_BYTES)
+            .build()
+            .map_err(|_large| too_large())?;
         Ok(filters)
     }
 
@@ -85,7 +95,7 @@ impl Filters {
 
     /// An engine takes `name` for a pattern, and Swarm for a prefix.
     pub(crate) fn finds(&self, name: &str) -> bool {
-        self.is("name", name) || self.names.iter().any(|pattern| pattern.is_match(name))
+        self.is("name", name) || self.names.is_match(name)
     }
 
     /// Whether all `KEY` and `KEY=VALUE` of the filter are among the labels.
@@ -113,5 +123,24 @@ impl Filters {
         }
         Ok(self.labels("label", labels)
             && (self.get("label!").is_empty() || !self.labels("label!", labels)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn patterns_share_one_limit() {
+        let read = |prefix: &str| {
+            Filters::read(&serde_json::json!({"name": Vec::from_iter((0..256).map(|n| format!("{prefix}{n}")))}).to_string())
+        };
+        assert!(
+            read("^/?project_service-").is_ok_and(
+                |filters| filters.finds("project_service-255") && !filters.finds("other")
+            )
+        );
+        assert!(read("(").is_ok_and(|filters| filters.finds("(7")));
+        assert!(read("a{5000}").is_err());
     }
 }
