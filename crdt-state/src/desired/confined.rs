@@ -177,27 +177,59 @@ fn check_policy(policy: &Policy) -> Result<(), Escape> {
     }
 }
 
-/// Checks that a container shares no network, processes or memory with a more privileged container.
+impl Desired {
+    /// Checks that code in a replica of this specification stays in its namespace. Whatever lets an operator of single
+    /// namespaces run code in a replica asks this: a command, a copied file, an image, a hook.
+    ///
+    /// # Errors
+    /// The first escape, of the specification itself or of one that it joins.
+    pub fn check_enclosed(&self, service: &ServiceKey, spec: &ServiceSpec) -> Result<(), Escape> {
+        check_confined(spec)?;
+        check_joined(service, spec, |other| self.specs_in_use(other))
+    }
+
+    /// An update can be held for any time, so the previous specification counts until it is complete.
+    fn specs_in_use(&self, service: &ServiceKey) -> Vec<&ServiceSpec> {
+        let Some(known) = self.services.get(service) else {
+            return Vec::new();
+        };
+        let previous = known
+            .rollout
+            .previous
+            .iter()
+            .filter(|_| !known.rollout.done);
+        previous
+            .map(|previous| &*previous.spec)
+            .chain([&*known.spec])
+            .collect()
+    }
+}
+
+/// Checks that no container shares network, processes or memory with a more privileged one, also by way of others.
 fn check_joined<'a>(
     service: &ServiceKey,
-    spec: &ServiceSpec,
-    known: impl Fn(&ServiceKey) -> Option<&'a ServiceSpec>,
+    spec: &'a ServiceSpec,
+    known: impl Fn(&ServiceKey) -> Vec<&'a ServiceSpec>,
 ) -> Result<(), Escape> {
-    let options = spec.container.as_deref().into_iter();
-    let mut joined = options.flat_map(|options| options.joined());
-    let leads_out = joined.find(|name| {
-        let other = ServiceKey::new(service.namespace(), name).ok();
-        // Its rights are not those of any service.
-        if other.as_ref().is_some_and(ServiceKey::is_companion) {
-            return true;
+    let (mut open, mut seen) = (vec![spec], BTreeSet::new());
+    while let Some(spec) = open.pop() {
+        let options = spec.containers().filter_map(|one| one.container.as_deref());
+        for name in options
+            .flat_map(|options| options.joined())
+            .filter(|name| seen.insert(*name))
+        {
+            let Ok(other) = ServiceKey::new(service.namespace(), name) else {
+                continue;
+            };
+            let specs = known(&other);
+            // A companion's rights are not those of any service.
+            if other.is_companion() || specs.iter().any(|spec| check_confined(spec).is_err()) {
+                return Err(Escape::Joins(name.to_owned()));
+            }
+            open.extend(specs);
         }
-        let other = other.and_then(|other| known(&other));
-        other.is_some_and(|other| check_confined(other).is_err())
-    });
-    match leads_out {
-        Some(name) => Err(Escape::Joins(name.to_owned())),
-        None => Ok(()),
     }
+    Ok(())
 }
 
 /// Checks that the commands of an operator limited to namespaces add nothing that escapes them.
@@ -206,22 +238,12 @@ fn check_joined<'a>(
 /// The escape and its service.
 pub fn check_commands(current: &Desired, commands: &[Command]) -> Result<(), Rejection> {
     shares::check(current, commands)?;
-    let deployed = commands.iter().filter_map(|command| match command {
-        Command::Deploy { service, .. } => Some(service),
-        _ => None,
-    });
-    let deployed: BTreeSet<&ServiceKey> = deployed.collect();
-    // Services deployed in the same request are checked separately.
-    let known = |service: &ServiceKey| {
-        let known = current.services.get(service);
-        let known = known.filter(|_| !deployed.contains(service));
-        known.map(|known| &*known.spec)
-    };
+    // A service that this request replaces counts as it runs now: a canary or a window could keep it so.
     let check = |service: &ServiceKey, spec: &ServiceSpec| {
-        let checked = check_confined(spec)
+        let checked = current
+            .check_enclosed(service, spec)
             .and_then(|()| check_policy(&spec.policy))
-            .and_then(|()| proxy_ports::check(current, service, spec))
-            .and_then(|()| check_joined(service, spec, known));
+            .and_then(|()| proxy_ports::check(current, service, spec));
         checked.map_err(|escape| Rejection::Escapes {
             service: service.clone(),
             escape,

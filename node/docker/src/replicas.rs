@@ -2,7 +2,7 @@
 
 use dunlin_api::ErrorCode;
 use dunlin_base::{Answer, Failure, streams};
-use dunlin_state::desired::check_confined;
+
 use dunlin_state::model::{NodeId, RestartCondition};
 use dunlin_swarm::{Cluster, Json, Task, conflict};
 use futures::StreamExt;
@@ -58,16 +58,12 @@ pub(crate) async fn check_entry(exchange: &Exchange, task: &Task<'_>) -> Answer<
     if !is_confined(exchange) || task.node != Some(services.node) {
         return Ok(());
     }
-    let why = match services
+    let Some(why) = services
         .engine
-        .ask(move |engine| engine.running_spec(&slot))
+        .ask(move |engine| engine.escape_from(&slot))
         .await?
-        .as_deref()
-        .map(check_confined)
-    {
-        Some(Ok(())) => return Ok(()),
-        Some(Err(escape)) => escape.to_string(),
-        None => "it does not run a known specification".to_owned(),
+    else {
+        return Ok(());
     };
     Err(Failure::new(
         ErrorCode::Forbidden,

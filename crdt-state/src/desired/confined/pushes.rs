@@ -3,7 +3,6 @@
 //! A push is a config that resolves a tag. Services take it later with the rights of a node or of another user: when
 //! they follow the tag, on a webhook, a restart or a deploy. So the push itself is checked.
 
-use super::{check_confined, check_joined};
 use crate::desired::rejection::Rejection;
 use crate::desired::snapshot::Desired;
 use crate::model::{ImageRef, ItemKey, RuntimeKind, ServiceKey, ServiceSpec};
@@ -35,7 +34,7 @@ pub(super) fn check(
         .iter()
         .filter(|(key, _)| key.namespace() == namespace);
     let reached = services.find(|(key, service)| {
-        takes_it(&service.spec) && is_privileged(current, key, &service.spec)
+        service.spec.containers().any(takes_it) && is_privileged(current, key, &service.spec)
     });
     match reached {
         Some((service, _)) => Err(Rejection::PrivilegedImage(service.clone())),
@@ -49,6 +48,5 @@ fn is_privileged(current: &Desired, service: &ServiceKey, spec: &ServiceSpec) ->
         runtime: RuntimeKind::Docker,
         ..spec.clone()
     };
-    let known = |other: &ServiceKey| Some(&*current.services.get(other)?.spec);
-    check_confined(&spec).is_err() || check_joined(service, &spec, known).is_err()
+    current.check_enclosed(service, &spec).is_err()
 }

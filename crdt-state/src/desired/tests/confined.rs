@@ -1,7 +1,7 @@
 //! Operators of single namespaces store nothing that a node would later apply outside of their rights.
 
 use super::*;
-use crate::model::{BackupPolicy, ImageRef, ItemKind, VolumeMount};
+use crate::model::{BackupPolicy, ContainerOptions, ImageRef, ItemKind, VolumeMount};
 
 fn push(tag: &str, content: &'static str) -> Command {
     Command::PutItem {
@@ -142,4 +142,47 @@ fn a_container_may_have_a_command_and_read_the_time_zone() {
             Err(Escape::HostPath(source.to_owned()))
         );
     }
+}
+
+#[test]
+fn no_chain_of_joins_and_no_held_update_leads_to_a_privileged_container() {
+    let with = |privileged, joins: Option<&str>| {
+        let mut spec = spec("app:1");
+        ContainerOptions {
+            privileged,
+            pid: joins.map(|name| format!("service:{name}")),
+            ..ContainerOptions::default()
+        }
+        .put_into(&mut spec);
+        spec
+    };
+    let mut document = Document::new(actor(1));
+    write(&mut document, deploy("blog/agent", with(true, None)), 1);
+    write(
+        &mut document,
+        deploy("blog/helper", with(false, Some("agent"))),
+        2,
+    );
+    let (mine, harmless) = (
+        deploy("blog/mine", with(false, Some("helper"))),
+        deploy("blog/agent", with(false, None)),
+    );
+    let refused = Err(Rejection::Escapes {
+        service: key("blog/mine"),
+        escape: Escape::Joins("agent".to_owned()),
+    });
+    let both = [harmless.clone(), mine];
+    assert_eq!(check_commands(&document.snapshot(), &both), refused);
+    write(&mut document, harmless, 3);
+    assert_eq!(check_commands(&document.snapshot(), &both), refused);
+    write(
+        &mut document,
+        Command::Rollout {
+            service: key("blog/agent"),
+            revision: None,
+            change: RolloutChange::Finish,
+        },
+        4,
+    );
+    assert_eq!(check_commands(&document.snapshot(), &both), Ok(()));
 }

@@ -208,6 +208,21 @@ impl Engine {
         self.controller.running_spec(slot)
     }
 
+    /// Why an operator of single namespaces may not enter the slot's running replica.
+    pub fn escape_from(&self, slot: &SlotId) -> Option<String> {
+        match self.running_spec(slot) {
+            Some(spec) => Some(
+                self.desired()
+                    .check_enclosed(&slot.service, &spec)
+                    .err()?
+                    .to_string(),
+            ),
+            None => Some(
+                "it is of an earlier specification, which is not known here any more".to_owned(),
+            ),
+        }
+    }
+
     /// Replicas of this node that have left the routes and were not asked to stop yet. They keep running for their open
     /// connections ([`crate::io::Input::InUse`]).
     pub fn draining(&self) -> impl Iterator<Item = &SlotId> {

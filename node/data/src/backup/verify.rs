@@ -11,7 +11,7 @@ use dunlin_core::io::VolumeEvent;
 use dunlin_core::services::backups::declared;
 use dunlin_runtime::archive::scratch;
 use dunlin_runtime::{Trial, has_room};
-use dunlin_state::desired::{Desired, check_confined};
+use dunlin_state::desired::Desired;
 use dunlin_state::model::{Slot, SlotId, Verification, VolumeId};
 use tokio::io::AsyncWrite;
 
@@ -114,6 +114,7 @@ fn trials(
             }
         }
     }
+    let escapes = |of: &Trial| desired.check_enclosed(&of.slot.service, &of.spec).is_err();
     match &trials[..] {
         [] if is_given || order.service.is_some() => {
             let text = format!("no such service mounts volume {volume} and has a command to run");
@@ -127,7 +128,7 @@ fn trials(
             );
             Err(ErrorBody::new(ErrorCode::BadRequest, text).with_hint("name one with --service"))
         }
-        [one] if is_given && confined && check_confined(&one.spec).is_err() => {
+        [one] if is_given && confined && escapes(one) => {
             let text = format!(
                 "{} has access to its host, so an operator of single namespaces may not run commands as it",
                 one.slot.service

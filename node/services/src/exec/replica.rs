@@ -10,8 +10,8 @@ use dunlin_base::streams::frames::{self, Frames};
 use dunlin_core::io::WorkloadId;
 use dunlin_data::files;
 use dunlin_runtime::{ExecInput, ExecOrder, ExecOutput, ExecStdio, FileAct};
-use dunlin_state::desired::check_confined;
-use dunlin_state::model::{CompanionRole, ServiceSpec, SlotId};
+
+use dunlin_state::model::{CompanionRole, SlotId};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
@@ -89,12 +89,16 @@ async fn find(server: &Services, order: &Order) -> Result<WorkloadId, ErrorBody>
     let slot = order.slot.clone();
     let running = server.engine.ask(move |engine| {
         let id = engine.running(&slot)?;
-        Some((id, engine.running_spec(&slot)))
+        Some((id, engine.running_spec(&slot), engine.escape_from(&slot)))
     });
     match running.await {
-        Ok(Some((id, spec))) => {
-            if order.confined {
-                check(&order.slot, spec.as_deref())?;
+        Ok(Some((id, spec, escape))) => {
+            if let Some(why) = escape.filter(|_| order.confined) {
+                let text = format!(
+                    "operators of single namespaces run no commands beside {}: {why}",
+                    order.slot
+                );
+                return Err(ErrorBody::new(ErrorCode::Forbidden, text));
             }
             let Some(name) = &order.start.container else {
                 return Ok(id);
@@ -118,18 +122,6 @@ async fn find(server: &Services, order: &Order) -> Result<WorkloadId, ErrorBody>
         )),
         Err(error) => Err(ErrorBody::new(ErrorCode::Unavailable, error.to_string())),
     }
-}
-
-/// Checks that a caller who is confined to namespaces may run commands in a replica. A replica that an admin deployed
-/// may be a host process, or may mount the host's files.
-fn check(slot: &SlotId, spec: Option<&ServiceSpec>) -> Result<(), ErrorBody> {
-    let why = match spec.map(check_confined) {
-        Some(Ok(())) => return Ok(()),
-        Some(Err(escape)) => escape.to_string(),
-        None => "it is of an earlier specification, which is not known here any more".to_owned(),
-    };
-    let text = format!("operators of single namespaces run no commands beside {slot}: {why}");
-    Err(ErrorBody::new(ErrorCode::Forbidden, text))
 }
 
 fn describe(order: &Order) -> String {

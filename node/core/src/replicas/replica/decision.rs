@@ -258,7 +258,7 @@ fn update(
     {
         return Decision::AwaitQuorum(why);
     }
-    if held.needs_consent(service) {
+    if held.needs_consent(service, view) {
         return Decision::Defer(Hold::Application);
     }
     let resizes = held.may_resize(service);

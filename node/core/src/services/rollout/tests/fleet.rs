@@ -122,3 +122,27 @@ fn a_hub_pauses_an_update_that_has_cut_off_all_devices_at_once() {
     cluster.run(1_000);
     assert_eq!(wanted(&cluster), 4, "a resume proves nothing");
 }
+
+#[test]
+fn a_confined_update_runs_no_command_in_a_privileged_replica() {
+    for (image, passes) in [("", 0), ("web:2", 5)] {
+        let mut cluster = TestCluster::new(5);
+        let process = |number: u32| ServiceSpec {
+            image: String::new(),
+            command: vec![number.to_string()],
+            mode: Mode::Global,
+            ..ServiceSpec::default()
+        };
+        cluster.deploy("web", process(1), 0);
+        cluster.run(20_000);
+        cluster.unwell.extend(cluster.started.clone());
+        let mut spec = ServiceSpec {
+            image: image.to_owned(),
+            ..process(2)
+        };
+        spec.policy.update_when = vec!["false".to_owned()];
+        roll(&mut cluster, spec, |_| {});
+        cluster.run(30_000);
+        assert_eq!(updated(&cluster).len(), passes, "{image}");
+    }
+}
