@@ -3,6 +3,7 @@
 use clap::{Args, Parser, Subcommand};
 
 use crate::commands::docker::{compose, images, port, serve, service, stack, swarm};
+use crate::commands::rights;
 use crate::commands::{
     add, address, admit, alert, audit, backup, completions, context, cordon, cp, deploy, diff,
     doctor, down, drain, events, exec, explain, history, https, image, inspect, item, job, join,
@@ -133,6 +134,14 @@ pub enum Command {
     User(user::UserArgs),
     /// Create, list and remove tokens for pipelines and scripts
     Token(token::TokenArgs),
+    /// Define roles for users and tokens
+    Role(rights::RoleArgs),
+    /// Explain whether a user or token may do something; the exit code is 1 if not
+    Can(rights::CanArgs),
+    /// Say which nodes are for which namespaces
+    Pool(rights::PoolArgs),
+    /// Limit what a stolen host or an operator can reach; shows first what changes
+    Tighten(rights::TightenArgs),
     /// Connect standard input and output to the daemon's socket, for clients that use ssh://
     #[command(hide = true)]
     #[cfg(feature = "daemon")]

@@ -60,6 +60,7 @@ pub mod queue;
 pub mod rebalance;
 pub mod remove;
 pub mod restart;
+pub mod rights;
 pub mod rm;
 mod role;
 pub mod rollout;
@@ -129,6 +130,10 @@ async fn carry_out(command: Command, context: &mut Context) -> Result<Exit, Fail
         Command::Address(args) => address::run(args, context).await,
         Command::User(args) => user::run(args, context).await,
         Command::Token(args) => token::run(args, context).await,
+        Command::Role(args) => rights::role(args, context).await,
+        Command::Can(args) => rights::can(args, context).await,
+        Command::Pool(args) => rights::pool(args, context).await,
+        Command::Tighten(args) => rights::tighten(&args, context).await,
         #[cfg(feature = "daemon")]
         Command::DialStdio => dial_stdio::run(context),
         Command::Nodes(args) => nodes::run(&args, context).await,

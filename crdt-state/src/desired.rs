@@ -22,6 +22,8 @@ mod items;
 mod jobs;
 mod keys;
 mod pending;
+mod permit;
+mod pools;
 mod published;
 mod quotas;
 mod rebalancing;
@@ -41,6 +43,7 @@ mod trust;
 mod undo;
 mod validate;
 mod value;
+mod variables;
 mod version;
 mod vips;
 
@@ -50,7 +53,7 @@ pub use asks::{ASKS_PER_CHANGE, Ask, Asks, MAX_ASKS, PastRun};
 pub use audit::AuditRecord;
 pub use change::DesiredChange;
 pub use command::{Command, RolloutChange};
-pub use confined::{Escape, check_commands, check_confined};
+pub use confined::{Bounds, Escape, Extent, check_confined, is_own_namespace};
 pub use depend::dependency_cycle;
 pub use document::{
     COMPACT_AT, Document, DocumentId, InvalidRegister, MAX_CHANGE_BYTES, MAX_REVISIONS, Recovered,
@@ -63,6 +66,7 @@ pub use in_place::is_resize;
 pub use items::{Item, Items, MAX_ITEMS, MAX_SECRET_BOXES, NewItem, items_of, mounted_items};
 pub use jobs::{Collected, Gang, JobOutputs, Jobs, MAX_RUNS, Run, RunRecord, RunResult, RunState};
 pub use keys::Aspect;
+pub use permit::Permit;
 pub use published::PublishedPorts;
 pub use rebase::{Adopted, MAX_LOADED_BYTES, TOMBSTONE_AGE_MS};
 pub use refused::{LoadError, Refused};
@@ -80,6 +84,7 @@ pub use validate::{
     MAX_COMPLETIONS, MAX_ENVIRONMENT_BYTES, MAX_REGISTER_BYTES, MAX_REPLICAS, SpecFault, check_spec,
 };
 pub use value::read_spec;
+pub use variables::VariableKeys;
 pub use version::ServiceVersion;
 pub use vips::Assigned;
 

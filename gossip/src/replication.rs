@@ -202,6 +202,10 @@ impl Replication {
             Input::Heard(node) => self.registers.hear(node),
             Input::Distances(distances) => self.distances = distances,
             Input::Rules(rules) => self.document.set_rules(*rules),
+            Input::VariableKeys(keys) => {
+                let changed = self.document.open_variables(&keys);
+                self.announce(changed);
+            }
             Input::Expel(node) => {
                 self.expelled.insert(node);
                 self.peers.remove(&node);
@@ -288,6 +292,10 @@ impl Replication {
 
     pub fn credentials(&self) -> &[Credential] {
         self.document.credentials()
+    }
+
+    pub fn variable_keys(&self) -> &dunlin_state::desired::VariableKeys {
+        self.document.variable_keys()
     }
 
     pub fn document_id(&self) -> DocumentId {

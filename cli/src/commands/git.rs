@@ -133,7 +133,11 @@ fn read(path: Option<&Path>) -> Result<Option<String>, Failure> {
         return Ok(None);
     };
     // More than the node accepts, so that it refuses a file that is too long.
-    let text = |from: &mut dyn Read| std::io::read_to_string(from.take(1 << 20));
+    let text = |from: &mut dyn Read| {
+        let mut bytes = Vec::new();
+        from.take(1 << 20).read_to_end(&mut bytes)?;
+        dunlin_compose::decoded_variables(bytes)
+    };
     let text = match path == Path::new("-") {
         true => text(&mut std::io::stdin()),
         false => std::fs::File::open(path).and_then(|mut file| text(&mut file)),

@@ -185,6 +185,7 @@ async fn list(kind: ItemKind, quiet: bool, context: &mut Context) -> Result<(), 
     items.retain(|item| !Receiver::is(&item.name, &item.labels));
     items.retain(|item| ProjectFiles::project(&item.name).is_none());
     items.retain(|item| GitRecord::of(&item.name).is_none());
+    items.retain(|item| !dunlin_state::desired::VariableKeys::is_key(&item.name));
     if context.json {
         return Ok(context.out.json(&items)?);
     }

@@ -1,5 +1,7 @@
 //! `dunlin namespace`
 
+mod rights;
+
 use clap::{Args, Subcommand};
 use dunlin_api::{Exit, NamespaceSummary};
 use dunlin_compose::units::{bytes, cpu_millis};
@@ -24,6 +26,13 @@ pub enum NamespaceCommand {
     Ls,
     /// Limit the total that a namespace's services may reserve. Resources that are not named are unlimited
     SetQuota(SetQuotaArgs),
+    /// Change the rights of a namespace. Those that are not named stay
+    Set(Box<rights::SetArgs>),
+    /// Show the rights of a namespace
+    Show {
+        /// The namespace
+        name: String,
+    },
 }
 
 /// Arguments of `dunlin namespace set-quota`.
@@ -49,6 +58,8 @@ pub struct SetQuotaArgs {
 pub async fn run(args: &NamespaceArgs, context: &mut Context) -> Result<Exit, Failure> {
     match &args.command {
         NamespaceCommand::Ls => list(context).await,
+        NamespaceCommand::Set(args) => rights::set(args, context).await,
+        NamespaceCommand::Show { name } => rights::show(name, context).await,
         NamespaceCommand::SetQuota(args) => set_quota(args, context).await,
     }
 }

@@ -25,12 +25,15 @@ pub struct TicketArgs {
     /// How long the ticket is valid: up to 30d, or 10y for the role node [default: 1h]
     #[arg(long, value_parser = lifetime, value_name = "DURATION")]
     pub ttl: Option<Duration>,
-    /// How many times the ticket may be used [default: unlimited for the role node, else once]
+    /// How many times the ticket may be used [default: once; unlimited for the role node until `dunlin tighten`]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub uses: Option<u32>,
     /// A label of the hosts that join with the ticket; may be repeated
     #[arg(long, value_name = "KEY=VALUE", value_parser = words::pair)]
     pub label: Vec<(String, String)>,
+    /// The pool of the hosts that join with the ticket, in a tightened cluster [default: default]
+    #[arg(long, value_name = "POOL")]
+    pub pool: Option<String>,
     #[command(subcommand)]
     command: Option<TicketCommand>,
 }
@@ -137,6 +140,7 @@ pub async fn run(args: &TicketArgs, context: &mut Context) -> Result<Exit, Failu
         ttl_ms,
         role: Some(args.role.clone()),
         uses: args.uses,
+        pool: args.pool.clone(),
         labels: args.label.iter().cloned().collect(),
     };
     let ticket = context.client.ticket(&request).await?;

@@ -22,11 +22,13 @@ pub enum Feature {
     Adoption,
     /// The roster, proofs of contact, provisional claims, staged updates and compressed upgrades.
     Fleet,
+    /// Rights of namespaces, pools, sealed variables and relayed backups.
+    Rights,
 }
 
 impl Feature {
     /// The level that this release reports.
-    pub const LEVEL: u32 = 3;
+    pub const LEVEL: u32 = 4;
 
     /// The first level that has the feature.
     fn level(self) -> u32 {
@@ -40,6 +42,7 @@ impl Feature {
             | Self::Pods => 1,
             Self::Adoption => 2,
             Self::Fleet => 3,
+            Self::Rights => 4,
         }
     }
 }
@@ -89,7 +92,7 @@ mod tests {
     use super::*;
 
     /// In the order of their releases.
-    const ALL: [Feature; 9] = [
+    const ALL: [Feature; 10] = [
         ManyVolumes,
         SharedImages,
         ImagesByContent,
@@ -99,6 +102,7 @@ mod tests {
         Pods,
         Adoption,
         Fleet,
+        Rights,
     ];
 
     fn features(report: &NodeReport) -> Vec<Feature> {

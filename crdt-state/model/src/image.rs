@@ -122,6 +122,12 @@ impl<'a> ImageRef<'a> {
         ItemKey::new(namespace, &format!("image.{}", &hash.to_hex()[..32]))
     }
 
+    /// The label of a push whose author had no access to hosts.
+    pub const PUSHED_CONFINED: &'static str = "dunlin.confined";
+
+    /// The label of an image that only this namespace may run.
+    pub const OWNER: &'static str = "io.dunlin.built-for";
+
     /// Whether a config's name has the form of [`Self::pushed_key`].
     pub fn is_pushed_key(config: &ItemKey) -> bool {
         let hash = config.name().strip_prefix("image.");

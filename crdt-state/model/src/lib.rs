@@ -48,6 +48,7 @@ mod quota;
 mod rebalancing;
 mod report;
 mod resources;
+mod rights;
 mod risk;
 pub mod route;
 mod sharing;
@@ -135,6 +136,7 @@ pub use report::{
     MAX_LAST_WORDS_BYTES, NodeRegister, NodeReport, Phase, PhaseChange, Trial, Version,
 };
 pub use resources::Resources;
+pub use rights::{ANY_POOL, DEFAULT_POOL, NamespaceRights, Verb};
 pub use risk::{Consent, Risk, RiskKind};
 pub use sharing::both_write;
 pub use spec::{

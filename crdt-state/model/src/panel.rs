@@ -29,6 +29,12 @@ pub struct PanelLogin {
     /// Whether an address counts if the provider does not say whether it has verified it.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub trust_email: bool,
+    /// The claim that holds a person's address, which then counts as verified.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub address_claim: Option<String>,
+    /// The claim that holds a person's groups, if that is not `groups`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub groups_claim: Option<String>,
 }
 
 /// What an OpenID provider has said about a person.
@@ -39,10 +45,29 @@ pub struct OpenIdAccount {
     pub email: Option<String>,
     pub email_verified: Option<bool>,
     pub groups: Vec<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub subject: Option<String>,
+    /// Google's claim `hd`: the domain that manages the account.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub hosted_domain: Option<String>,
 }
 
 impl PanelLogin {
     pub const GROUP: &str = "group:";
+    pub const SUBJECT: &str = "openid:";
+    const GOOGLE: &str = "https://accounts.google.com";
+
+    /// The role of a rule that names this person.
+    pub fn own_role(&self, account: &OpenIdAccount) -> Option<&String> {
+        let subject = account
+            .subject
+            .as_ref()
+            .map(|subject| format!("{}{subject}", Self::SUBJECT));
+        subject
+            .into_iter()
+            .chain(self.address_of(account))
+            .find_map(|who| self.roles.get(&who))
+    }
 
     /// The account's address, if rules may rely on it. Only ASCII case is ignored: Unicode lowercases the Kelvin sign to `k`.
     pub fn address_of(&self, account: &OpenIdAccount) -> Option<String> {
@@ -63,10 +88,14 @@ impl PanelLogin {
         if account.issuer != self.issuer {
             return Vec::new();
         }
-        let address = self.address_of(account);
-        if let Some(role) = address.as_ref().and_then(|address| self.roles.get(address)) {
+        if let Some(role) = self.own_role(account) {
             return vec![role];
         }
+        // Anybody can make a private Google account with a work address, and keeps it after leaving.
+        let address = self.address_of(account).filter(|address| {
+            self.issuer != Self::GOOGLE
+                || address.rsplit('@').next() == account.hosted_domain.as_deref()
+        });
         let groups = account.groups.iter();
         let mut roles: Vec<_> = groups
             .filter_map(|group| self.role_of_group(group))

@@ -89,6 +89,9 @@ pub struct Policy {
     /// A replica is updated only once this command succeeds in it.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub update_when: Vec<String>,
+    /// Set on a node that lacks the key of the variables, whose values are then empty.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub sealed: Option<String>,
     /// Makes the service a plugin that an admin can enable.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub plugin: Option<Box<super::Plugin>>,

@@ -5,11 +5,13 @@
 
 use std::collections::BTreeMap;
 
-use dunlin_trust::{ADMIN_SECONDS, Namespaces, OPERATOR_SECONDS, PublicKey, Role};
+use dunlin_trust::{ADMIN_SECONDS, OPERATOR_SECONDS, PublicKey, Role};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
+use super::permit::Permit;
 use super::register::{Register, Stamp};
+use super::settings::Settings;
 use crate::model::{OpenIdAccount, PanelLogin};
 
 /// The longest life of a ticket. An ended login stays on record this long, since it counts as a use of its ticket.
@@ -68,6 +70,9 @@ pub struct Grant {
     /// In milliseconds since the Unix epoch.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires_at: Option<u64>,
+    /// Whether its access to hosts follows the rights of namespaces. Earlier releases do not set it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub bounded: bool,
 }
 
 impl Grant {
@@ -80,6 +85,7 @@ impl Grant {
             account: None,
             ticket: None,
             expires_at: None,
+            bounded: kind != GrantKind::Certificate,
         }
     }
 
@@ -123,7 +129,7 @@ pub struct Grants {
     /// When each grant was ended.
     ended: BTreeMap<PublicKey, u64>,
     /// The newest role of each user whose role has changed.
-    roles: BTreeMap<PublicKey, (Stamp, Option<String>)>,
+    roles: BTreeMap<PublicKey, (Stamp, Option<String>, bool)>,
 }
 
 impl Grants {
@@ -131,21 +137,32 @@ impl Grants {
     pub fn role(
         &self,
         id: &PublicKey,
-        rules: Option<&PanelLogin>,
+        (rules, settings): (Option<&PanelLogin>, &Settings),
         now: u64,
-    ) -> Result<Role, NoAccess> {
+    ) -> Result<Permit, NoAccess> {
         let grant = self.valid(id, now)?;
         if let Some(account) = &grant.account {
             return rules
-                .and_then(|rules| openid_role(rules, account))
+                .and_then(|rules| openid_role(rules, account, settings))
                 .ok_or(NoAccess::NoRole);
         }
         let owner = grant.user().unwrap_or(*id);
-        let first = &self.valid(&owner, now)?.role;
-        let role = self.roles.get(&owner).map_or(first, |(_, role)| role);
-        role.as_ref()
-            .and_then(|role| role.parse().ok())
-            .ok_or(NoAccess::NoRole)
+        let first = self.valid(&owner, now)?;
+        let (role, is_bounded) = self
+            .roles
+            .get(&owner)
+            .map_or((&first.role, first.bounded), |(_, role, bounded)| {
+                (role, *bounded)
+            });
+        let permit = role
+            .as_ref()
+            .and_then(|role| Permit::read(role, settings))
+            .ok_or(NoAccess::NoRole)?;
+        Ok(if is_bounded {
+            permit
+        } else {
+            permit.grandfathered(settings)
+        })
     }
 
     /// The grant, unless it has expired or was ended itself.
@@ -175,7 +192,9 @@ impl Grants {
         };
         if let (GrantKind::Role, Some(user)) = (grant.kind, grant.user()) {
             let newest = self.roles.entry(user).or_default();
-            *newest = newest.clone().max((register.stamp, grant.role.clone()));
+            *newest = newest
+                .clone()
+                .max((register.stamp, grant.role.clone(), grant.bounded));
         }
         let (author, at) = (register.author.clone(), register.time);
         self.records.insert(id, GrantRecord { grant, author, at });
@@ -210,19 +229,17 @@ impl Grants {
 }
 
 /// The role of an account. Several groups add up to the widest right to deploy.
-pub fn openid_role(rules: &PanelLogin, account: &OpenIdAccount) -> Option<Role> {
-    use Namespaces::{All, Only};
+pub fn openid_role(
+    rules: &PanelLogin,
+    account: &OpenIdAccount,
+    settings: &Settings,
+) -> Option<Permit> {
     let roles = rules
         .roles_of(account)
         .into_iter()
-        .filter_map(|role| role.parse().ok());
+        .filter_map(|role| Permit::read(role, settings));
     // Operators can write the rules, so the rules must not be able to make an admin.
-    let roles = roles.filter(|role| matches!(role, Role::Viewer | Role::Operator(_)));
-    roles.reduce(|one, other| match (one, other) {
-        (Role::Viewer, role) | (role, Role::Viewer) => role,
-        (Role::Operator(Only(one)), Role::Operator(Only(other))) => {
-            Role::Operator(Only(&one | &other))
-        }
-        _ => Role::Operator(All),
-    })
+    roles
+        .filter(|permit| matches!(permit.role, Role::Viewer | Role::Operator(_)))
+        .reduce(Permit::wider)
 }

@@ -1,4 +1,4 @@
-//! Restricts the specifications that an operator limited to namespaces may deploy.
+//! Restricts what roles without access to hosts may deploy, above all operators of single namespaces.
 //!
 //! Access to a host gives access to the node's key and to every namespace with a replica there. So these operators may
 //! run only containers, without host paths. The rule is enforced in three places: on a command, before a node writes it
@@ -6,17 +6,22 @@
 //! commands executed alongside replicas, to which an admin may have given more privileges.
 
 mod container;
+mod limits;
 mod proxy_ports;
 mod pushes;
 mod shares;
 
 use std::collections::BTreeSet;
 
+use dunlin_trust::Namespaces;
 use thiserror::Error;
 
 use super::command::{Command, RolloutChange};
+use super::items::mounted_items;
 use super::rejection::Rejection;
+use super::settings::Settings;
 use super::snapshot::Desired;
+use crate::model::ItemKey;
 use crate::model::{ItemKind, PodVolume, Policy, RuntimeKind, ServiceKey, ServiceSpec};
 
 /// Files of the host that any container may read.
@@ -48,13 +53,65 @@ pub enum Escape {
     ProxyPort(u16),
 }
 
+/// How far code in a replica reaches.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Extent {
+    Namespace,
+    /// Also secrets, configs and volumes of other namespaces.
+    Cluster,
+    Host,
+}
+
+impl Extent {
+    /// Of a specification alone, without those that it joins.
+    pub fn of(spec: &ServiceSpec) -> Self {
+        Self::least(|extent| check_within(spec, extent))
+    }
+
+    fn least(check: impl Fn(Self) -> Result<(), Escape>) -> Self {
+        [Self::Namespace, Self::Cluster]
+            .into_iter()
+            .find(|extent| check(*extent).is_ok())
+            .unwrap_or(Self::Host)
+    }
+
+    /// Of a caller, as another node describes it.
+    pub fn of_flags(is_confined: bool, has_cluster: bool) -> Self {
+        match (is_confined, has_cluster) {
+            (false, _) => Self::Host,
+            (true, true) => Self::Cluster,
+            (true, false) => Self::Namespace,
+        }
+    }
+}
+
+/// A writer whom the rights of namespaces bind.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Bounds {
+    pub namespaces: Namespaces,
+    /// Whether its role has the verb `host`.
+    pub host: bool,
+}
+
+/// Whether Dunlin keeps settings of the whole cluster in this namespace.
+pub fn is_own_namespace(namespace: &str) -> bool {
+    matches!(
+        namespace.strip_prefix("dunlin-"),
+        Some("alerts" | "backups" | "git" | "https" | "logs" | "panel" | "recovery" | "registries")
+    )
+}
+
 /// Checks that a specification cannot escape its namespace.
 ///
 /// # Errors
 /// The first escape found.
 pub fn check_confined(spec: &ServiceSpec) -> Result<(), Escape> {
+    check_within(spec, Extent::Namespace)
+}
+
+fn check_within(spec: &ServiceSpec, extent: Extent) -> Result<(), Escape> {
     for one in spec.containers() {
-        check_one(one)?;
+        check_one(one, extent)?;
         // Such a volume is on a file system that the host needs itself.
         if one
             .pod
@@ -68,7 +125,7 @@ pub fn check_confined(spec: &ServiceSpec) -> Result<(), Escape> {
     Ok(())
 }
 
-fn check_one(spec: &ServiceSpec) -> Result<(), Escape> {
+fn check_one(spec: &ServiceSpec, extent: Extent) -> Result<(), Escape> {
     // List every field, so that adding one forces a decision here.
     let ServiceSpec {
         image,
@@ -132,7 +189,8 @@ fn check_one(spec: &ServiceSpec) -> Result<(), Escape> {
     }
     let files = secrets.iter().chain(configs).map(|mount| &mount.source);
     let mut sources = files.chain(volumes.map(|volume| &volume.source));
-    match sources.find(|source| source.contains('/')) {
+    let is_closed = |(namespace, _)| extent == Extent::Namespace || is_own_namespace(namespace);
+    match sources.find(|source| source.split_once('/').is_some_and(is_closed)) {
         Some(source) => Err(Escape::Foreign(source.clone())),
         None => Ok(()),
     }
@@ -168,6 +226,7 @@ fn check_policy(policy: &Policy) -> Result<(), Escape> {
         pauses_on_failure: _,
         update_window: _,
         update_when: _,
+        sealed: _,
         hook: _,
     } = policy;
     let mut volumes = backups.keys().chain(standby.keys());
@@ -178,14 +237,26 @@ fn check_policy(policy: &Policy) -> Result<(), Escape> {
 }
 
 impl Desired {
-    /// Checks that code in a replica of this specification stays in its namespace. Whatever lets an operator of single
-    /// namespaces run code in a replica asks this: a command, a copied file, an image, a hook.
+    /// Checks that code in a replica of this specification stays within the extent. Whatever lets a caller run
+    /// code in a replica asks this: a command, a copied file, an image, a hook.
     ///
     /// # Errors
     /// The first escape, of the specification itself or of one that it joins.
-    pub fn check_enclosed(&self, service: &ServiceKey, spec: &ServiceSpec) -> Result<(), Escape> {
-        check_confined(spec)?;
-        check_joined(service, spec, |other| self.specs_in_use(other))
+    pub fn check_enclosed(
+        &self,
+        service: &ServiceKey,
+        spec: &ServiceSpec,
+        extent: Extent,
+    ) -> Result<(), Escape> {
+        if extent == Extent::Host {
+            return Ok(());
+        }
+        check_within(spec, extent)?;
+        check_joined(service, spec, extent, |other| self.specs_in_use(other))
+    }
+
+    pub fn extent(&self, service: &ServiceKey, spec: &ServiceSpec) -> Extent {
+        Extent::least(|extent| self.check_enclosed(service, spec, extent))
     }
 
     /// An update can be held for any time, so the previous specification counts until it is complete.
@@ -209,6 +280,7 @@ impl Desired {
 fn check_joined<'a>(
     service: &ServiceKey,
     spec: &'a ServiceSpec,
+    extent: Extent,
     known: impl Fn(&ServiceKey) -> Vec<&'a ServiceSpec>,
 ) -> Result<(), Escape> {
     let (mut open, mut seen) = (vec![spec], BTreeSet::new());
@@ -223,7 +295,8 @@ fn check_joined<'a>(
             };
             let specs = known(&other);
             // A companion's rights are not those of any service.
-            if other.is_companion() || specs.iter().any(|spec| check_confined(spec).is_err()) {
+            if other.is_companion() || specs.iter().any(|spec| check_within(spec, extent).is_err())
+            {
                 return Err(Escape::Joins(name.to_owned()));
             }
             open.extend(specs);
@@ -232,33 +305,94 @@ fn check_joined<'a>(
     Ok(())
 }
 
-/// Checks that the commands of an operator limited to namespaces add nothing that escapes them.
-///
-/// # Errors
-/// The escape and its service.
-pub fn check_commands(current: &Desired, commands: &[Command]) -> Result<(), Rejection> {
-    shares::check(current, commands)?;
-    // A service that this request replaces counts as it runs now: a canary or a window could keep it so.
-    let check = |service: &ServiceKey, spec: &ServiceSpec| {
-        let checked = current
-            .check_enclosed(service, spec)
-            .and_then(|()| check_policy(&spec.policy))
-            .and_then(|()| proxy_ports::check(current, service, spec));
-        checked.map_err(|escape| Rejection::Escapes {
+impl Bounds {
+    pub fn extent(&self, settings: &Settings, namespace: &str) -> Extent {
+        Extent::of_flags(
+            !(self.host && settings.rights(namespace).host_access),
+            self.namespaces == Namespaces::All,
+        )
+    }
+
+    /// Checks that the commands add nothing beyond the writer's bounds.
+    ///
+    /// # Errors
+    /// The first thing that does, and its service.
+    pub fn check(&self, current: &Desired, commands: &[Command]) -> Result<(), Rejection> {
+        if self.namespaces != Namespaces::All {
+            shares::check(current, commands)?;
+            limits::check_bytes(current, commands)?;
+        }
+        commands
+            .iter()
+            .try_for_each(|command| check_command(current, command, self))
+    }
+
+    /// A service that this request replaces counts as it runs now: a canary or a window could keep it so.
+    fn check_spec(
+        &self,
+        current: &Desired,
+        service: &ServiceKey,
+        spec: &ServiceSpec,
+    ) -> Result<(), Rejection> {
+        let extent = self.extent(&current.trust.settings, service.namespace());
+        let escapes = |escape| Rejection::Escapes {
             service: service.clone(),
             escape,
+        };
+        current
+            .check_enclosed(service, spec, extent)
+            .map_err(escapes)?;
+        if extent != Extent::Host {
+            proxy_ports::check(current, service, spec).map_err(escapes)?;
+        }
+        if let Namespaces::Only(own) = &self.namespaces {
+            check_policy(&spec.policy).map_err(escapes)?;
+            limits::check(current, service, spec, own)?;
+        }
+        Ok(())
+    }
+
+    /// A service beyond these bounds that has such a specification in use.
+    fn beyond<'a>(
+        &self,
+        current: &'a Desired,
+        is_meant: impl Fn(&ServiceKey, &ServiceSpec) -> bool,
+    ) -> Option<&'a ServiceKey> {
+        current.services.keys().find(|key| {
+            current.specs_in_use(key).into_iter().any(|spec| {
+                is_meant(key, spec)
+                    && current.extent(key, spec)
+                        > self.extent(&current.trust.settings, key.namespace())
+            })
         })
-    };
-    commands
-        .iter()
-        .try_for_each(|command| check_command(current, command, &check))
+    }
+
+    /// A script or a setting in a file is as good as a command.
+    fn check_file(
+        &self,
+        current: &Desired,
+        kind: ItemKind,
+        item: &ItemKey,
+        content: &[u8],
+    ) -> Result<(), Rejection> {
+        if !current.trust.settings.is_tight()
+            || current
+                .items
+                .of(kind)
+                .get(item)
+                .is_some_and(|known| known.stored == content)
+        {
+            return Ok(());
+        }
+        let reader = self.beyond(current, |key, spec| {
+            mounted_items(spec, key.namespace(), kind).any(|used| used == *item)
+        });
+        reader.map_or(Ok(()), |service| Err(Rejection::Forbidden(format!("{service} reads {kind} '{item}' and has more access than your role; ask an admin to change it"))))
+    }
 }
 
-fn check_command(
-    current: &Desired,
-    command: &Command,
-    check: &impl Fn(&ServiceKey, &ServiceSpec) -> Result<(), Rejection>,
-) -> Result<(), Rejection> {
+fn check_command(current: &Desired, command: &Command, bounds: &Bounds) -> Result<(), Rejection> {
+    let check = |service, spec| bounds.check_spec(current, service, spec);
     match command {
         Command::Deploy { service, spec, .. } => check(service, spec)?,
         Command::Rollout {
@@ -281,18 +415,22 @@ fn check_command(
                 check(service, &known.spec)?;
             }
         }
-        Command::PutItem {
-            kind: ItemKind::Config,
-            item,
-            new,
-        } => pushes::check(current, item, Some(&new.stored))?,
+        Command::PutItem { kind, item, new } => {
+            bounds.check_file(current, *kind, item, &new.stored)?;
+            if *kind == ItemKind::Config {
+                pushes::check(current, item, Some(&new.stored), bounds)?;
+            }
+        }
         Command::RemoveItem {
             kind: ItemKind::Config,
             item,
-        } => pushes::check(current, item, None)?,
+        } => pushes::check(current, item, None, bounds)?,
         Command::AskRun { service, ask, .. } => current
             .services
             .get(service)
+            .filter(|job| {
+                bounds.namespaces != Namespaces::All || check(service, &job.spec).is_err()
+            })
             .map_or(Ok(()), |job| job.check_declared(service, ask))?,
         Command::Scale { .. }
         | Command::SetRunning { .. }
@@ -307,7 +445,6 @@ fn check_command(
         | Command::SetWindows { .. }
         | Command::SetQuota { .. }
         | Command::SetRebalancing(_)
-        | Command::PutItem { .. }
         | Command::RemoveItem { .. }
         | Command::Trust(_) => {}
     }

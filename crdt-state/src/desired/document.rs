@@ -29,7 +29,7 @@ use serde::{Deserialize, Serialize};
 
 use super::asks::PastRun;
 use super::command::Command;
-use super::confined::check_commands;
+
 use super::draft::{Writes, draft};
 use super::engine::{Engine, EngineFault, Limits, Whole};
 use super::keys::{Aspect, Key, TrustKey};
@@ -138,7 +138,7 @@ impl Document {
     }
 
     pub(super) fn over(engine: Engine, actor: Actor) -> Self {
-        let table = Table::read(&engine.whole());
+        let table = Table::read(&engine.whole(), &Default::default());
         Self::with(engine, table, actor)
     }
 
@@ -196,7 +196,7 @@ impl Document {
         let engine =
             Engine::load(saved, Limits::OWN, actor).map_err(|fault| corrupt(fault.to_string()))?;
         let all = engine.whole();
-        let mut document = Self::with(engine, Table::read(&all), actor);
+        let mut document = Self::with(engine, Table::read(&all, &Default::default()), actor);
         document.rules = rules;
         if let Some(rules) = &mut document.rules {
             rules.check_all(&all, None::<&Whole>).map_err(corrupt)?;
@@ -296,12 +296,26 @@ impl Document {
         author: &str,
         now: Now,
     ) -> Result<Option<BTreeMap<String, Bytes>>, Rejection> {
-        let writes = draft(self.table.desired(), commands)?;
+        let mut writes = draft(self.table.desired(), commands)?;
         if writes.is_empty() {
             return Ok(None);
         }
-        if self.rules.as_ref().is_some_and(Rules::is_confined) {
-            check_commands(self.table.desired(), commands)?;
+        if let Some(bounds) = self.rules.as_ref().and_then(Rules::bounds) {
+            bounds.check(self.table.desired(), commands)?;
+        }
+        if self.table.desired().trust.settings.is_tight()
+            && self.rules.as_ref().is_some_and(|rules| !rules.is_admin())
+            && let Some(ticket) = writes
+                .keys()
+                .find(|key| matches!(key, Key::Trust(TrustKey::Invite(..))))
+        {
+            return Err(Rejection::NotAllowed {
+                what: ticket.to_string(),
+                roles: "node".to_owned(),
+            });
+        }
+        for (key, value) in &mut writes {
+            self.table.keys.seal(self.table.desired(), key, value)?;
         }
         self.table.check_room_for_runs(commands, now.wall)?;
         self.registers(writes, author, now).map(Some)

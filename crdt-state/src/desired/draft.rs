@@ -114,6 +114,9 @@ impl Draft {
                 spec,
                 replicas,
             } => {
+                if spec.policy.sealed.is_some() {
+                    return Err(Rejection::Sealed(service.clone()));
+                }
                 jobs::check_name(service, spec)?;
                 self.check_queue_of(service, spec)?;
                 check_new_routes(&spec.traffic.http).map_err(|fault| Rejection::InvalidSpec {

@@ -141,7 +141,11 @@ impl Document {
 
     fn register(&self, service: &ServiceKey, aspect: Aspect, stamp: Stamp) -> Option<Register> {
         let key = Key::Revision(service.clone(), aspect, stamp).to_string();
-        newest(self.engine.values(&key))?.1.ok()
+        Some(
+            self.table
+                .keys
+                .open(&key, newest(self.engine.values(&key))?.1.ok()?),
+        )
     }
 }
 

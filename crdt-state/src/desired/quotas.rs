@@ -45,6 +45,13 @@ impl Desired {
         let services = self.services.keys().map(ServiceKey::namespace);
         services
             .chain(self.quotas.keys().map(String::as_str))
+            .chain(
+                self.trust
+                    .settings
+                    .namespaces()
+                    .filter(|(_, rights)| **rights != Default::default())
+                    .map(|(name, _)| name),
+            )
             .collect()
     }
 }

@@ -98,7 +98,7 @@ impl Document {
         let bytes = kept.into_iter().map(|(key, r)| (key, r.bytes)).collect();
         let engine = Engine::rebase(epoch, &bytes, self.actor)
             .map_err(|fault| Refused::Internal(fault.to_string()))?;
-        let table = Table::read(&engine.whole());
+        let table = Table::read(&engine.whole(), &self.table.keys);
         self.replace(engine, table);
         Ok(self.save())
     }
@@ -136,7 +136,7 @@ impl Document {
             });
         }
         let limit = self.table.max_counter().saturating_add(MAX_COUNTER_LEAP);
-        let mut table = Table::read(&theirs);
+        let mut table = Table::read(&theirs, &self.table.keys);
         if table.max_counter() > limit {
             return Err(Refused::CounterLeap);
         }
@@ -506,8 +506,21 @@ fn drop_settings(registers: &mut BTreeMap<String, Chosen>) {
             versions.entry(name).or_default().insert(version);
         }
     }
+    let removed = registers.keys().filter_map(|text| {
+        text.strip_prefix("trust/revoked/")?
+            .parse::<dunlin_trust::PublicKey>()
+            .ok()
+    });
+    let obsolete = BTreeSet::from_iter(
+        removed.map(|key| super::settings::pool_name(crate::model::NodeId::from_bytes(key.0))),
+    );
     for (name, versions) in versions {
-        for version in versions.into_iter().rev().skip(MAX_REVISIONS) {
+        let kept = if obsolete.contains(&name) {
+            0
+        } else {
+            MAX_REVISIONS
+        };
+        for version in versions.into_iter().rev().skip(kept) {
             registers.remove(&TrustKey::Setting(name.clone(), version).to_string());
         }
     }

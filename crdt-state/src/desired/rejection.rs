@@ -234,14 +234,21 @@ pub enum Rejection {
     GrantorRemoved,
     /// An operator limited to namespaces requested a specification that escapes them.
     #[error(
-        "service '{service}': {escape}; operators of single namespaces may neither deploy that nor roll back to it, but admins and operators of all namespaces may"
+        "service '{service}': {escape}; operators of single namespaces may neither deploy that nor roll back to it, and other operators only after `dunlin namespace set {} --host-access`", .service.namespace()
     )]
     Escapes { service: ServiceKey, escape: Escape },
     /// An operator limited to namespaces pushed or removed an image of a service that escapes them.
     #[error(
-        "service '{0}' uses this image and has access outside its namespace, so operators of single namespaces may not change the image; use another image name, or ask an admin"
+        "service '{0}' uses this image and has access outside its namespace, so your role may not change the image; use another image name, or ask an admin"
     )]
     PrivilegedImage(ServiceKey),
+    /// The change exceeds what admins have granted.
+    #[error("{0}")]
+    Forbidden(String),
+    #[error(
+        "this node lacks the key of the variables of '{0}'; try again when an admin's node answers, or deploy its file"
+    )]
+    Sealed(ServiceKey),
     /// A trust command contains an invalid key or role.
     #[error("'{0}' is not a key or a role")]
     BadTrust(String),

@@ -64,10 +64,16 @@ impl Rules {
         &self.credentials
     }
 
-    /// Whether this node writes for an operator who is limited to namespaces.
-    pub(super) fn is_confined(&self) -> bool {
+    /// The bounds of this node, if its role is limited to namespaces.
+    pub(super) fn bounds(&self) -> Option<super::Bounds> {
         let mut roles = self.credentials.iter().filter_map(|c| c.verified().role());
-        roles.any(Role::is_confined)
+        super::Permit::preset(roles.find(|role| role.is_confined())?.clone()).bounds()
+    }
+
+    pub(super) fn is_admin(&self) -> bool {
+        self.credentials
+            .iter()
+            .any(|own| own.verified().role() == Some(&Role::Admin))
     }
 
     /// Whether the root key is known, so that signatures can be checked.

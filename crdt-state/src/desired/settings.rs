@@ -4,11 +4,14 @@
 //! an earlier program. Earlier releases keep these keys without reading them.
 
 use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::net::IpAddr;
+use std::sync::LazyLock;
 
 use serde::{Deserialize, Serialize};
 
 use crate::model::{FloatingAddress, ImagePolicy, PluginApproval, Queue, ServiceKey, Upgrade};
+use crate::model::{NamespaceRights, NodeId};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -23,6 +26,16 @@ pub enum Setting {
     /// Apart from the approval, so that a change of options cannot undo a concurrent `disable`.
     PluginOptions(ServiceKey, BTreeMap<String, String>),
     Images(Option<ImagePolicy>),
+    Namespace(String, Box<NamespaceRights>),
+    /// The pool of a node. In a tightened cluster, this record makes it a member.
+    Pool(NodeId, String),
+    /// The verbs of a role, as text: those of a later release grant nothing.
+    Role(String, Option<BTreeSet<String>>),
+    /// Nodes get only what their pools need. It is written again whenever a node loses access, so that keys are replaced.
+    Tight {
+        since: u64,
+        narrowed: u64,
+    },
 }
 
 impl Setting {
@@ -35,6 +48,10 @@ impl Setting {
             Self::Plugin(name, _) => format!("plugin-{name}"),
             Self::PluginOptions(service, _) => options_name(service),
             Self::Images(_) => "images".to_owned(),
+            Self::Namespace(name, _) => format!("namespace-{name}"),
+            Self::Pool(node, _) => pool_name(node),
+            Self::Role(name, _) => format!("role-{name}"),
+            Self::Tight { .. } => "tight".to_owned(),
         }
     }
 }
@@ -108,6 +125,59 @@ impl Settings {
         }
     }
 
+    /// The rights of a namespace: the defaults, unless it has a record.
+    pub fn rights(&self, namespace: &str) -> &NamespaceRights {
+        static DEFAULT: LazyLock<NamespaceRights> = LazyLock::new(NamespaceRights::default);
+        match self.get(&format!("namespace-{namespace}")) {
+            Some(Setting::Namespace(_, rights)) => rights,
+            _ => &DEFAULT,
+        }
+    }
+
+    pub fn namespaces(&self) -> impl Iterator<Item = (&str, &NamespaceRights)> {
+        self.0.values().filter_map(|(_, setting)| match setting {
+            Some(Setting::Namespace(name, rights)) => Some((name.as_str(), &**rights)),
+            _ => None,
+        })
+    }
+
+    pub fn pool(&self, node: NodeId) -> Option<&str> {
+        match self.get(&pool_name(node))? {
+            Setting::Pool(_, pool) => Some(pool),
+            _ => None,
+        }
+    }
+
+    pub(super) fn pooled(&self) -> impl Iterator<Item = NodeId> {
+        self.0.values().filter_map(|(_, setting)| match setting {
+            Some(Setting::Pool(node, _)) => Some(*node),
+            _ => None,
+        })
+    }
+
+    pub fn roles(&self) -> impl Iterator<Item = (&str, &BTreeSet<String>)> {
+        self.0.values().filter_map(|(_, setting)| match setting {
+            Some(Setting::Role(name, Some(verbs))) => Some((name.as_str(), verbs)),
+            _ => None,
+        })
+    }
+
+    pub fn is_tight(&self) -> bool {
+        self.generation() > 0
+    }
+
+    pub fn tight_since(&self) -> Option<u64> {
+        match self.get("tight")? {
+            Setting::Tight { since, .. } => Some(*since),
+            _ => None,
+        }
+    }
+
+    /// How often nodes have lost access.
+    pub fn generation(&self) -> u64 {
+        self.version("tight")
+    }
+
     pub(super) fn get(&self, name: &str) -> Option<&Setting> {
         self.0.get(name)?.1.as_ref()
     }
@@ -138,4 +208,8 @@ impl FromIterator<Setting> for Settings {
 
 fn options_name(service: &ServiceKey) -> String {
     format!("options-{}.{}", service.namespace(), service.name())
+}
+
+pub(super) fn pool_name(node: impl std::fmt::Display) -> String {
+    format!("pool-{node}")
 }

@@ -23,6 +23,7 @@ use super::rules::Voids;
 use super::snapshot::Desired;
 use super::trust::TrustRecords;
 use super::value::{Cell, Value};
+use super::variables::VariableKeys;
 use super::vips::Numbers;
 use crate::model::{ItemKey, ItemKind, NodeId, Quota, Rebalancing, ServiceKey, VipIndex};
 use cells::NodeCells;
@@ -48,12 +49,14 @@ pub(super) struct Table {
     invalid: BTreeMap<String, String>,
     /// The greatest stamp counter anywhere in the document, losers and revisions included.
     max_counter: u64,
+    pub(super) keys: VariableKeys,
     desired: Arc<Desired>,
 }
 
 impl Table {
-    pub(super) fn read(all: &impl Registers) -> Self {
+    pub(super) fn read(all: &impl Registers, keys: &VariableKeys) -> Self {
         let mut table = Self {
+            keys: keys.clone(),
             voids: Voids::read(all),
             ..Self::default()
         };
@@ -136,7 +139,7 @@ impl Table {
         if trust && Voids::read(all) != self.voids {
             // A member was removed, and it may have written any register.
             let before = Arc::clone(&self.desired);
-            *self = Self::read(all);
+            *self = Self::read(all, &self.keys);
             return differences(&before, &self.desired);
         }
         let mut changes = self.refresh_keys(all, keys);
@@ -353,7 +356,7 @@ impl Table {
         let (bytes, register) = newest(values)?;
         let cell = register
             .map_err(|e| format!("it is no register: {e}"))
-            .and_then(|register| Cell::read(&bytes, register));
+            .and_then(|register| Cell::read(&bytes, self.keys.open(text, register)));
         cell.map_err(|reason| self.invalid.insert(text.to_owned(), reason))
             .ok()
     }
@@ -378,7 +381,7 @@ impl Table {
         self.revisions(service, aspect).rev().find_map(|stamp| {
             let key = Key::Revision(service.clone(), aspect, stamp).to_string();
             let (bytes, register) = newest(self.voids.sift(all.values(&key)))?;
-            Cell::read(&bytes, register.ok()?).ok()
+            Cell::read(&bytes, self.keys.open(text, register.ok()?)).ok()
         })
     }
 }

@@ -17,12 +17,14 @@ mod prepared;
 mod quotas;
 mod rebasing;
 mod refused;
+mod rights;
 mod roles;
 mod settings;
 mod sharing;
 mod signed;
 mod unattended;
 mod undo;
+mod variables;
 mod vips;
 mod visible;
 
@@ -156,4 +158,14 @@ fn assert_reads_the_same_from_disk(document: &Document) {
 
 fn snapshot_of(document: &Document) -> Arc<Desired> {
     document.snapshot()
+}
+
+/// Checks commands as those of an operator of their namespaces.
+fn check_commands(current: &Desired, commands: &[Command]) -> Result<(), Rejection> {
+    let namespaces = dunlin_trust::Namespaces::Only(Default::default());
+    Bounds {
+        namespaces,
+        host: false,
+    }
+    .check(current, commands)
 }

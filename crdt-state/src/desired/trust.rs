@@ -104,6 +104,8 @@ pub struct InviteRecord {
     pub uses: u32,
     pub author: String,
     pub labels: BTreeMap<String, String>,
+    /// Whether an admin's node has signed it.
+    pub by_admin: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -163,8 +165,18 @@ impl TrustRecords {
             .newest_keyring()
             .into_iter()
             .flat_map(|(_, k)| k.boxes.keys());
-        let all = boxed.chain(&self.hosts).copied();
-        all.filter(|key| !self.revoked.contains_key(key)).collect()
+        let mut all: BTreeSet<_> = match self.settings.is_tight() {
+            // Any node can record a host.
+            true => self
+                .settings
+                .pooled()
+                .map(|node| PublicKey(*node.as_bytes()))
+                .chain(self.admins().copied())
+                .collect(),
+            false => boxed.chain(&self.hosts).copied().collect(),
+        };
+        all.retain(|key| !self.revoked.contains_key(key));
+        all
     }
 
     /// Removed keys, except those known to belong to users.
@@ -234,7 +246,7 @@ impl TrustRecords {
         records.roles = roles.finish(&records.orders);
         // Any node may write the record of a ticket anew, so its end has a record of its own.
         for (id, invite) in &mut records.invites {
-            if records.grants.has_ended(id) {
+            if records.grants.has_ended(id) || records.settings.is_tight() && !invite.by_admin {
                 invite.not_after = 0;
             }
         }
@@ -261,6 +273,7 @@ impl TrustRecords {
             TrustKey::Setting(name, version) => self.settings.add(name, version, &register.value),
             TrustKey::Invite(role, invite) => {
                 let record = InviteRecord {
+                    by_admin: chain_of(bytes).is_some_and(|by| by.role() == Some(&Role::Admin)),
                     author: register.author.clone(),
                     role,
                     labels: BTreeMap::deserialize(&register.value["labels"]).unwrap_or_default(),

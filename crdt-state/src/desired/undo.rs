@@ -102,7 +102,7 @@ impl Document {
             let version = key.revision(stamp)?.to_string();
             let values = self.table.voids().sift(self.engine.values(&version));
             let (bytes, register) = newest(values)?;
-            let cell = Cell::read(&bytes, register.ok()?).ok()?;
+            let cell = Cell::read(&bytes, self.table.keys.open(&version, register.ok()?)).ok()?;
             cell.value.is_some().then_some(cell)
         })
     }

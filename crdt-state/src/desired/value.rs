@@ -125,17 +125,21 @@ impl SpecValue {
     }
 }
 
+pub(super) fn digest_of(mut json: serde_json::Value) -> [u8; 32] {
+    if let Some(fields) = json.as_object_mut() {
+        for name in UNHASHED {
+            fields.remove(*name);
+        }
+    }
+    // Objects of serde_json are ordered by key, so this text is canonical.
+    *blake3::hash(json.to_string().as_bytes()).as_bytes()
+}
+
 impl Value for SpecValue {
-    fn read(mut json: serde_json::Value) -> Result<Self, String> {
+    fn read(json: serde_json::Value) -> Result<Self, String> {
         let spec = read_spec(json.clone()).map_err(|e| format!("it cannot be read: {e}"))?;
         check_spec(&spec).map_err(|fault| fault.to_string())?;
-        if let Some(fields) = json.as_object_mut() {
-            for name in UNHASHED {
-                fields.remove(*name);
-            }
-        }
-        // Objects of serde_json are ordered by key, so this text is canonical.
-        let digest = *blake3::hash(json.to_string().as_bytes()).as_bytes();
+        let digest = super::variables::sealed_digest(&spec).unwrap_or_else(|| digest_of(json));
         Ok(Self {
             spec: Arc::new(spec),
             digest,

@@ -79,6 +79,8 @@ pub struct Knowledge {
     pub admins: BTreeSet<PublicKey>,
     /// Removed keys that are known or assumed to belong to nodes; the others belong to users.
     pub removed_nodes: BTreeSet<PublicKey>,
+    /// Whether only admins' nodes admit hosts, and only `members` get in.
+    pub is_tight: bool,
 }
 
 /// The data that a newly admitted node receives.
@@ -247,6 +249,13 @@ impl Gatekeeper {
             return Err(Refusal::NotYetMember);
         };
         let verified = self.check_member(root, keyring, chain, from, now)?;
+        // Only the listener checks this: a device that was away may know none of today's members.
+        if self.knowledge.is_tight
+            && !self.knowledge.members.contains(from)
+            && !self.granted.values().any(|new| new.contains(from))
+        {
+            return Err(Refusal::Unrecorded);
+        }
         let theirs = verified.issuers.last().map(|admission| KeyringOrder {
             epoch,
             admission: *admission,
@@ -374,6 +383,9 @@ impl Gatekeeper {
             return Err(Refusal::NotYetMember);
         };
         let granted = match &role {
+            Role::Node if self.knowledge.is_tight && self.admin.is_none() => {
+                return Err(Refusal::NotHere(role.to_string()));
+            }
             Role::Node => None,
             role => Some(self.grant(newcomer, role, now)?),
         };

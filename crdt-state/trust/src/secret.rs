@@ -57,6 +57,22 @@ impl ContentKey {
         Ok([&[VERSION], &nonce[..], &text].concat())
     }
 
+    /// Like [`Self::seal`], for a key that seals many values. The nonce is a keyed hash of name and value.
+    ///
+    /// # Errors
+    /// As for [`Self::seal`].
+    pub fn seal_repeatably(&self, name: &str, value: &[u8]) -> Result<Vec<u8>, BadSecret> {
+        let mut nonce = [0; NONCE];
+        let mut hasher =
+            blake3::Hasher::new_keyed(&blake3::derive_key("dunlin 2026 nonce", &self.0));
+        hasher
+            .update(&name_hash(name))
+            .update(value)
+            .finalize_xof()
+            .fill(&mut nonce);
+        self.seal(name, nonce, value)
+    }
+
     /// Decrypts a value that [`Self::seal`] sealed under this name.
     ///
     /// # Errors

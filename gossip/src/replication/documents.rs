@@ -283,7 +283,9 @@ impl Replication {
     /// Replaces this node's document; `carried` holds local changes to push to peers.
     pub(super) fn succeed(&mut self, document: Document, carried: &[Bytes]) {
         let before = self.document.snapshot();
-        self.document = document;
+        // Keys may have arrived while the copy was being written.
+        let old = std::mem::replace(&mut self.document, document);
+        self.document.open_variables(old.variable_keys());
         self.seen.clear();
         for peer in self.peers.values_mut() {
             peer.session = None;

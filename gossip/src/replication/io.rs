@@ -54,6 +54,7 @@ pub enum Input {
     Distances(BTreeMap<NodeId, Distance>),
     /// Trust rules that replace the current ones.
     Rules(Box<Rules>),
+    VariableKeys(dunlin_state::desired::VariableKeys),
 }
 
 #[derive(Debug, Clone)]

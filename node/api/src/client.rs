@@ -194,7 +194,7 @@ impl Client {
 }
 
 macro_rules! methods {
-    ($($(#[$doc:meta])* $name:ident: $method:ident $path:literal in $tag:literal needs $right:ident,
+    ($($(#[$doc:meta])* $name:ident: $method:ident $path:literal in $tag:literal needs $right:ident $(to $verb:ident)?,
         $transport:ident $inputs:tt -> $response:ident, by $handler:path $(, client $client:ident)?;)*) => {
         impl Client {
             $(method! { [$($client)?] $(#[$doc])* $name $transport $inputs $response })*

@@ -302,6 +302,9 @@ pub struct TicketRequest {
     /// How often the ticket can be used; 0 for unlimited. Defaults to unlimited for the role `node` and to 1 for other
     /// roles.
     pub uses: Option<u32>,
+    /// The pool of the hosts that join with it. In a tightened cluster, `uses` is 1 by default.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub pool: Option<String>,
     /// Labels of the hosts that join with it.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,

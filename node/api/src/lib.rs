@@ -46,6 +46,7 @@ mod plugin;
 mod plugin_call;
 mod project;
 mod rebalance;
+mod rights;
 mod role;
 pub mod routes;
 mod service;
@@ -88,6 +89,7 @@ pub use dunlin_model::{
     WaitingHost,
 };
 pub use dunlin_model::{GitPhase, GitRun, ProjectKey};
+pub use dunlin_model::{NamespaceRights, Verb};
 pub use error::{ErrorBody, ErrorCode, Exit};
 pub use exec::{
     BadFrame, EXEC_TYPE, ExecFrame, ExecStart, ExecStarted, FileAct, FrameReader, MAX_FRAME,
@@ -143,6 +145,10 @@ pub use project::{
     ProjectQuery, PullWhen,
 };
 pub use rebalance::{NodeUse, PlannedMove, RebalancePlan, RebalanceRequest, StayingService};
+pub use rights::{
+    Permission, PermissionQuery, Pool, PoolList, PoolRequest, ProviderCheck, RightsChange,
+    RoleList, RoleVerbs,
+};
 pub use role::{RoleRequest, RoleResponse};
 pub use service::{
     AutoscaleStatus, ChangeReport, ChangeResponse, DeployRequest, DeployResponse, DeployService,

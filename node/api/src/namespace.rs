@@ -25,4 +25,7 @@ pub struct NamespaceSummary {
     pub quota: Quota,
     /// The limits that are exceeded. Running replicas are not stopped for this, but none are added.
     pub over: Vec<Excess>,
+    /// What admins have granted it.
+    #[serde(default)]
+    pub rights: crate::NamespaceRights,
 }

@@ -25,7 +25,7 @@ struct Row {
 }
 
 macro_rules! describe {
-    ($($(#[doc = $doc:literal])* $name:ident: $method:ident $path:literal in $tag:literal needs $right:ident,
+    ($($(#[doc = $doc:literal])* $name:ident: $method:ident $path:literal in $tag:literal needs $right:ident $(to $verb:ident)?,
         $transport:ident($(target $target:ident)? $(query $query:ident)? $(body $body:ident)?) -> $response:ident,
         by $handler:path $(, client $client:ident)?;)*) => {
         fn add_all(document: &mut Document) {$(

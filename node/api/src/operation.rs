@@ -36,6 +36,8 @@ pub struct Route {
     /// The section of the OpenAPI document.
     pub tag: &'static str,
     pub right: Right,
+    /// Without one, a change needs `deploy`, and one that concerns all namespaces needs all verbs.
+    pub verb: Option<Verb>,
 }
 
 pub trait Operation: 'static {
@@ -63,7 +65,7 @@ macro_rules! first {
 }
 
 macro_rules! declare {
-    ($($(#[$doc:meta])* $name:ident: $method:ident $path:literal in $tag:literal needs $right:ident,
+    ($($(#[$doc:meta])* $name:ident: $method:ident $path:literal in $tag:literal needs $right:ident $(to $verb:ident)?,
         $transport:ident($(target $target:ident)? $(query $query:ident)? $(body $body:ident)?) -> $response:ident,
         by $handler:path $(, client $client:ident)?;)*) => {
         /// One type for each operation.
@@ -86,6 +88,7 @@ macro_rules! declare {
                 path: $path,
                 tag: $tag,
                 right: Right::$right,
+                verb: [$(Some(Verb::$verb),)? None][0],
             };
             type Target = first!($($target,)? ());
             type Query = first!($($query,)? Empty);

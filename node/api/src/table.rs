@@ -1,6 +1,6 @@
 //! The table of operations. The router, the rights, the OpenAPI document and the client are made from it.
 //!
-//! A row has the operation's description, name, route, tag and [right](crate::Right); its transport and types; the
+//! A row has the operation's description, name, route, tag, [right](crate::Right) and verb; its transport and types; the
 //! function that performs it; and the name of its method in the client, unless the client has a more convenient one.
 //!
 //! | transport | request | response |
@@ -15,13 +15,14 @@
 mod cluster;
 mod data;
 mod project;
+mod rights;
 mod service;
 
 /// Passes all rows to the macro `$consumer`. Each part of the table appends its rows and calls this macro again.
 #[macro_export]
 macro_rules! operations {
     ($consumer:ident) => {
-        $crate::operations! { $consumer [service_rows project_rows data_rows cluster_rows] }
+        $crate::operations! { $consumer [service_rows project_rows data_rows cluster_rows rights_rows] }
     };
     ($consumer:ident [$part:ident $($parts:ident)*] $($rows:tt)*) => {
         $crate::$part! { $consumer [$($parts)*] $($rows)* }

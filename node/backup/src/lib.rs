@@ -16,6 +16,7 @@ mod keys;
 mod lock;
 mod members;
 mod pack;
+pub mod remote;
 mod repository;
 mod rescue;
 mod restore;

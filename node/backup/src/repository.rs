@@ -34,7 +34,7 @@ pub struct Repository {
 }
 
 /// Identifies the data that is backed up, independently of the node that has it.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Subject {
     /// An absolute path in the repository.
     pub name: String,
@@ -48,7 +48,7 @@ pub struct Subject {
 }
 
 /// A backup in a repository.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Backup {
     /// The first 8 digits of `full_id`.
     pub id: String,

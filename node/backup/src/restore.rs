@@ -20,7 +20,7 @@ pub const SQLITE_LOGS: [&str; 3] = ["-journal", "-shm", "-wal"];
 const FULL: u64 = 8 << 20;
 
 /// Summary of a restore.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, serde::Serialize, serde::Deserialize)]
 pub struct Restored {
     pub files: u64,
     pub bytes: u64,

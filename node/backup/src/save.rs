@@ -52,7 +52,7 @@ impl Repository {
         }
     }
 
-    fn store<S>(&self, source: &S, subject: &Subject) -> Result<Backup, Fault>
+    pub(crate) fn store<S>(&self, source: &S, subject: &Subject) -> Result<Backup, Fault>
     where
         S: ReadSource<Open: Send, Iter: Send> + 'static,
     {

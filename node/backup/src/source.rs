@@ -23,7 +23,7 @@ use serde_json::{Value, json};
 use crate::fault::Faults;
 
 /// Maximum nesting depth: each level holds a file descriptor open while it is read.
-const MAX_DEPTH: usize = 128;
+pub(crate) const MAX_DEPTH: usize = 128;
 
 /// A folder that is saved under another name.
 pub(crate) struct Source {

@@ -2,6 +2,7 @@ mod damage;
 mod files;
 mod lab;
 mod locks;
+mod relayed;
 mod servers;
 
 use std::fs;

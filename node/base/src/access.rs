@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use bytes::Bytes;
 use dunlin_state::desired::{Desired, GrantKind, NoAccess, TrustRecords};
+use dunlin_state::desired::{Extent, Permit};
 use dunlin_state::model::{PanelLogin, PanelSite};
 use dunlin_trust::{Chain, PublicKey, Role};
 use tokio::sync::{Notify, watch};
@@ -29,8 +30,17 @@ impl AccessView {
         self.site.login.as_ref()
     }
 
-    pub fn role(&self, id: &PublicKey) -> Result<Role, NoAccess> {
-        self.trust.grants.role(id, self.provider(), wall_millis())
+    pub fn role(&self, id: &PublicKey) -> Result<Permit, NoAccess> {
+        self.trust
+            .grants
+            .role(id, (self.provider(), &self.trust.settings), wall_millis())
+    }
+
+    /// How far the code that the caller runs in this namespace may reach.
+    pub fn extent(&self, caller: &Caller, namespace: &str) -> Extent {
+        caller.bounds().map_or(Extent::Host, |bounds| {
+            bounds.extent(&self.trust.settings, namespace)
+        })
     }
 }
 
@@ -109,12 +119,16 @@ impl Directory {
         self.activity().last_use.insert(id, wall_millis());
         self.changed.notify_one();
         let author = format!("{name} ({role})");
-        Ok(self.key_holder(id, role).named(author))
+        Ok(Caller::permitted(id, role)
+            .guarding_plugins(&view.trust.settings, true)
+            .named(author))
     }
 
     /// The holder of a key that was found to have this role.
     pub fn key_holder(&self, key: PublicKey, role: Role) -> Caller {
-        Caller::certified(key, role).guarding_plugins(&self.view.borrow().trust.settings, true)
+        let settings = &self.view().trust.settings;
+        Caller::permitted(key, Permit::preset(role).grandfathered(settings))
+            .guarding_plugins(settings, true)
     }
 
     pub fn subscribe(&self) -> watch::Receiver<AccessView> {

@@ -9,8 +9,10 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use dunlin_api::routes::Segments as _;
 use dunlin_api::{ErrorBody, ErrorCode, Operation, Right};
+use dunlin_state::desired::{Bounds, Desired, Permit, Rejection, is_own_namespace};
 use dunlin_state::desired::{Command, GrantKind, RolloutChange, Settings, TrustCommand};
 use dunlin_state::model::Consent;
+use dunlin_state::model::Verb;
 use dunlin_state::model::{EntryValue, GitRecord, ServiceKey, ServiceSpec};
 use dunlin_trust::{Namespaces, PublicKey, Role};
 use futures::stream::BoxStream;
@@ -24,6 +26,8 @@ pub struct Caller {
     author: String,
     rights: Rights,
     key: Option<PublicKey>,
+    /// The verb that the changes of the present operation need.
+    verb: Verb,
     /// The enabled plugins, unless the caller is an admin. The caller may not change their namespaces.
     plugins: Vec<ServiceKey>,
     /// Whether admission plugins have allowed the whole change of which this caller proposes parts.
@@ -36,8 +40,7 @@ pub struct Caller {
 enum Rights {
     /// All rights of the daemon, for a local user with access to the socket.
     Local,
-    /// The role in the caller's certificate.
-    Role(Role),
+    Role(Permit),
     /// A followed tag or a webhook: it may renew the image of this service and run it.
     ImageTrigger(ServiceKey),
     /// A person who has proven an identity: they may begin and end logins, but not make users, roles or tokens.
@@ -55,7 +58,7 @@ impl Caller {
 
     /// A part of the daemon that only reads.
     pub fn viewer(name: &str) -> Self {
-        Self::keyless(name.to_owned(), Rights::Role(Role::Viewer))
+        Self::keyless(name.to_owned(), Rights::Role(Permit::preset(Role::Viewer)))
     }
 
     /// The writer of a service's specification has agreed to newer images of its tag, and to nothing else.
@@ -73,11 +76,11 @@ impl Caller {
 
     /// A node at its own work, with the rights of any member.
     pub fn member() -> Self {
-        Self::keyless(String::new(), Rights::Role(Role::Node))
+        Self::keyless(String::new(), Rights::Role(Permit::preset(Role::Node)))
     }
 
     /// The owner of a git repository, who is not connected.
-    pub(crate) fn absent(author: String, role: Role) -> Self {
+    pub(crate) fn absent(author: String, role: Permit) -> Self {
         Self::keyless(author, Rights::Role(role))
     }
 
@@ -87,6 +90,7 @@ impl Caller {
             author,
             rights,
             key,
+            verb: Verb::Deploy,
             plugins: Vec::new(),
             is_admitted: false,
             consent: Consent::default(),
@@ -107,6 +111,10 @@ impl Caller {
     }
 
     pub fn certified(key: PublicKey, role: Role) -> Self {
+        Self::permitted(key, Permit::preset(role))
+    }
+
+    pub fn permitted(key: PublicKey, role: Permit) -> Self {
         let author = format!("{} ({role})", key.short());
         Self {
             key: Some(key),
@@ -123,9 +131,9 @@ impl Caller {
     }
 
     /// Keeps a caller out of the namespaces of enabled plugins, unless it is an admin and its node may be one.
-    pub(crate) fn guarding_plugins(mut self, settings: &Settings, may_be_admin: bool) -> Self {
-        let is_admin =
-            may_be_admin && matches!(self.rights, Rights::Local | Rights::Role(Role::Admin));
+    #[must_use]
+    pub fn guarding_plugins(mut self, settings: &Settings, may_be_admin: bool) -> Self {
+        let is_admin = may_be_admin && self.check(Right::Admin, None).is_ok();
         self.plugins = settings
             .plugins()
             .filter(|_| !is_admin)
@@ -170,29 +178,71 @@ impl Caller {
         self.key
     }
 
-    pub fn sees(&self, namespace: &str) -> bool {
+    fn permit(&self) -> Option<&Permit> {
         match &self.rights {
-            Rights::Local | Rights::Role(Role::Admin | Role::Viewer) => true,
-            Rights::Role(Role::Operator(Namespaces::All)) => true,
-            Rights::Role(Role::Operator(Namespaces::Only(names))) => names.contains(namespace),
-            Rights::Role(Role::Node)
-            | Rights::ImageTrigger(_)
-            | Rights::GitRecords
-            | Rights::Login
-            | Rights::None(_) => false,
+            Rights::Role(permit) => Some(permit),
+            _ => None,
         }
+    }
+
+    /// Whether the caller is local, or has such a role.
+    fn is(&self, fits: impl FnOnce(&Permit) -> bool) -> bool {
+        self.is_local() || self.permit().is_some_and(fits)
+    }
+
+    pub fn has(&self, verb: Verb) -> bool {
+        self.is(|permit| permit.verbs.contains(&verb))
+    }
+
+    pub fn require(&self, verb: Verb) -> Result<(), Failure> {
+        match self.has(verb) {
+            true => Ok(()),
+            false => Err(self.refuse(&format!("do this: it needs the verb '{verb}'"))),
+        }
+    }
+
+    /// The same caller, whose changes need this verb.
+    #[must_use]
+    pub fn to(&self, verb: Verb) -> Self {
+        Self {
+            verb,
+            ..self.clone()
+        }
+    }
+
+    /// The same caller for a commit that nobody has allowed to reach the hosts.
+    #[must_use]
+    pub fn without_hosts(mut self) -> Self {
+        if let Rights::Role(permit) = &mut self.rights {
+            permit.has_hosts = false;
+            permit.verbs.remove(&Verb::Host);
+        }
+        self
+    }
+
+    /// `None` if the rights of namespaces do not bind the caller.
+    pub fn bounds(&self) -> Option<Bounds> {
+        self.permit()?.bounds()
+    }
+
+    /// Checks that the commands stay within the caller's bounds.
+    pub fn check_bounds(&self, desired: &Desired, commands: &[Command]) -> Result<(), Rejection> {
+        self.bounds()
+            .map_or(Ok(()), |bounds| bounds.check(desired, commands))
+    }
+
+    pub fn sees(&self, namespace: &str) -> bool {
+        self.has(Verb::Read)
+            && self
+                .confined()
+                .is_none_or(|names| names.contains(namespace))
     }
 
     /// The namespaces that the caller may read; `None` if there is no restriction.
     pub fn confined(&self) -> Option<&BTreeSet<String>> {
-        match &self.rights {
-            Rights::Role(Role::Operator(Namespaces::Only(names))) => Some(names),
-            Rights::Local
-            | Rights::Role(_)
-            | Rights::ImageTrigger(_)
-            | Rights::GitRecords
-            | Rights::Login
-            | Rights::None(_) => None,
+        match &self.permit()?.role {
+            Role::Operator(Namespaces::Only(names)) => Some(names),
+            _ => None,
         }
     }
 
@@ -204,20 +254,27 @@ impl Caller {
     }
 
     pub fn may_write(&self, namespace: &str) -> Result<(), Failure> {
-        let allowed = match &self.rights {
-            Rights::Local => true,
-            Rights::Role(role) => role.may_write_in(namespace),
-            Rights::ImageTrigger(_) | Rights::GitRecords | Rights::Login | Rights::None(_) => false,
-        };
+        let allowed = self.is(|permit| {
+            permit.role.may_write_in(namespace)
+                && (!is_own_namespace(namespace)
+                    || permit.role.is_confined()
+                    || permit.has_all_verbs())
+        });
         match allowed {
-            true => self.check_plugins(namespace),
+            true => self
+                .require(self.verb)
+                .and_then(|()| self.check_plugins(namespace)),
             false => Err(self.refuse(&format!("change namespace '{namespace}'"))),
         }
     }
 
-    /// Hides the values of variables, which often are passwords, from a caller who may not change the service.
+    /// Hides the values of variables, which often are passwords, from a caller without that verb.
     pub fn redact(&self, service: &ServiceKey, spec: &mut ServiceSpec) {
-        if self.may_write(service.namespace()).is_ok() {
+        if self
+            .to(Verb::Variables)
+            .may_write(service.namespace())
+            .is_ok()
+        {
             return;
         }
         spec.policy.docker = None;
@@ -267,10 +324,22 @@ impl Caller {
                 Command::Trust(TrustCommand::End { .. } | TrustCommand::Use { .. }),
                 Rights::Login,
             ) => return Ok(()),
-            (Command::Trust(TrustCommand::Invite { role, .. }), Rights::Role(Role::Node))
-                if self.key.is_none() && role == "node" =>
-            {
+            (
+                Command::Trust(TrustCommand::Invite { role, .. }),
+                Rights::Role(Permit {
+                    role: Role::Node, ..
+                }),
+            ) if self.key.is_none() && role == "node" => {
                 return Ok(());
+            }
+            // The record names the owner whose rights a commit gets.
+            (
+                Command::PutItem { item, .. },
+                Rights::Role(Permit {
+                    has_hosts: false, ..
+                }),
+            ) if GitRecord::of(item).is_some() => {
+                return Err(self.refuse("write the records of repositories"));
             }
             _ => {}
         }
@@ -292,7 +361,7 @@ impl Caller {
             Command::SetAvailability { .. }
             | Command::SetLabels { .. }
             | Command::SetWindows { .. }
-            | Command::SetRebalancing(_) => self.check(Right::Everywhere, None),
+            | Command::SetRebalancing(_) => self.to(Verb::Nodes).check(Right::Everywhere, None),
             Command::SetQuota { .. } | Command::Trust(_) => self.check(Right::Admin, None),
         }
     }
@@ -302,26 +371,14 @@ impl Caller {
             Right::Key => self.key.is_some(),
             Right::ReadIn => return self.may_read(namespace.unwrap_or_default()),
             Right::WriteIn => return self.may_write(namespace.unwrap_or_default()),
-            Right::Read => matches!(
-                self.rights,
-                Rights::Local | Rights::Role(Role::Admin | Role::Operator(_) | Role::Viewer)
-            ),
-            Right::ReadAll => match &self.rights {
-                Rights::Local => true,
-                Rights::Role(role) => !matches!(role, Role::Node) && self.confined().is_none(),
-                Rights::ImageTrigger(_) | Rights::GitRecords | Rights::Login | Rights::None(_) => {
-                    false
-                }
-            },
-            Right::Write => matches!(
-                self.rights,
-                Rights::Local | Rights::Role(Role::Admin | Role::Operator(_))
-            ),
-            Right::Everywhere => matches!(
-                self.rights,
-                Rights::Local | Rights::Role(Role::Admin | Role::Operator(Namespaces::All))
-            ),
-            Right::Admin => matches!(self.rights, Rights::Local | Rights::Role(Role::Admin)),
+            Right::Read => self.has(Verb::Read),
+            Right::ReadAll => self.has(Verb::Read) && self.confined().is_none(),
+            Right::Write => self.has(self.verb) && self.is(|permit| permit.role != Role::Viewer),
+            Right::Everywhere if self.verb == Verb::Nodes => {
+                self.has(Verb::Nodes) && self.confined().is_none()
+            }
+            Right::Everywhere => self.is(Permit::has_all_verbs),
+            Right::Admin => self.is(|permit| permit.role == Role::Admin),
         };
         match (allowed, need) {
             (true, _) => Ok(()),
@@ -367,7 +424,9 @@ pub type ByteStream = BoxStream<'static, std::io::Result<Bytes>>;
 impl<O: Operation, Body> Call<O, Body> {
     pub fn new(caller: Caller, target: O::Target, query: O::Query, body: Body) -> Answer<Self> {
         let segments = target.segments();
+        let caller = caller.to(O::ROUTE.verb.unwrap_or(Verb::Deploy));
         caller.check(O::ROUTE.right, segments.first().map(String::as_str))?;
+        O::ROUTE.verb.map_or(Ok(()), |verb| caller.require(verb))?;
         Ok(Self {
             caller,
             target,
@@ -384,13 +443,16 @@ pub struct SavedCaller {
     /// `None` for a local user.
     role: Option<String>,
     key: Option<[u8; 32]>,
+    /// Absent if the role has all verbs of its preset and keeps the hosts.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    verbs: Option<BTreeSet<Verb>>,
 }
 
 impl SavedCaller {
     pub fn of(caller: &Caller) -> Self {
         let role = match &caller.rights {
             Rights::Local => None,
-            Rights::Role(role) => Some(role),
+            Rights::Role(permit) => Some(&permit.role),
             Rights::ImageTrigger(_) | Rights::GitRecords | Rights::Login | Rights::None(_) => {
                 Some(&Role::Node)
             }
@@ -399,6 +461,10 @@ impl SavedCaller {
             author: caller.author(),
             role: role.map(Role::to_string),
             key: caller.key.map(|key| key.0),
+            verbs: caller
+                .permit()
+                .filter(|permit| !permit.has_hosts)
+                .map(|permit| permit.verbs.clone()),
         }
     }
 
@@ -408,7 +474,13 @@ impl SavedCaller {
             _ if key.as_ref().is_some_and(is_revoked) => {
                 Rights::None("the caller was removed from the cluster".to_owned())
             }
-            Some(role) => Rights::Role(role.parse().unwrap_or(Role::Node)),
+            Some(role) => {
+                let preset = Permit::preset(role.parse().unwrap_or(Role::Node));
+                Rights::Role(match self.verbs {
+                    Some(verbs) => Permit { verbs, ..preset },
+                    None => preset.grandfathered(&Settings::default()),
+                })
+            }
             None => Rights::Local,
         };
         Caller {

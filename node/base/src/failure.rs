@@ -114,9 +114,10 @@ fn rejection_code(rejection: &Rejection) -> ErrorCode {
         Rejection::NotAllowed { .. }
         | Rejection::Escapes { .. }
         | Rejection::PrivilegedImage(_)
+        | Rejection::Forbidden(_)
         | Rejection::Certificate(_)
         | Rejection::GrantorRemoved => ErrorCode::Forbidden,
-        Rejection::NotJoined => ErrorCode::Unavailable,
+        Rejection::Sealed(_) | Rejection::NotJoined => ErrorCode::Unavailable,
         Rejection::BadTrust(_) => ErrorCode::BadRequest,
         Rejection::TooManyReplicas { .. }
         | Rejection::InvalidSpec { .. }

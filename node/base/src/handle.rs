@@ -2,6 +2,7 @@
 
 mod admission;
 pub mod risks;
+mod variables;
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -15,7 +16,7 @@ use dunlin_core::io::{ReportPart, VolumeEvent};
 use dunlin_core::risks::Checked;
 use dunlin_core::schedulers;
 use dunlin_runtime::MemberAddresses;
-use dunlin_state::desired::{Command, Desired, Rejection, check_commands};
+use dunlin_state::desired::{Command, Desired, Rejection};
 use dunlin_state::model::{Load, Problem, ServiceKey, StandbyCopy, UncheckedTag};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
@@ -163,6 +164,7 @@ pub struct EngineHandle {
     confined: Arc<tokio::sync::Mutex<()>>,
     /// Weak, because the reviewer has a handle itself.
     reviewer: Arc<OnceLock<Weak<dyn Reviewer>>>,
+    vault: Arc<OnceLock<Arc<dunlin_runtime::SecretVault>>>,
 }
 
 impl MemberAddresses for EngineHandle {
@@ -180,6 +182,7 @@ impl EngineHandle {
                 requests,
                 confined,
                 reviewer: Arc::default(),
+                vault: Arc::default(),
             },
             queue,
         )
@@ -198,7 +201,7 @@ impl EngineHandle {
     pub async fn propose_on(
         &self,
         caller: &Caller,
-        commands: Vec<Command>,
+        mut commands: Vec<Command>,
         assumed: Assumed,
     ) -> Result<bool, Unanswered> {
         // This node signs the change, and may have more rights than the caller.
@@ -210,10 +213,22 @@ impl EngineHandle {
         let _alone;
         if caller.confined().is_some() {
             _alone = self.confined.lock().await;
-            let asked = commands.clone();
-            self.ask(move |engine| check_commands(engine.desired(), &asked))
-                .await??;
         }
+        let desired = self.ask(|engine| Arc::clone(engine.desired())).await?;
+        caller.check_bounds(&desired, &commands)?;
+        desired.guard_pushes(caller.bounds().as_ref(), &mut commands)?;
+        if desired.trust.settings.is_tight() {
+            self.provide_variable_keys(caller, &commands).await?;
+        }
+        self.write(caller, commands, assumed).await
+    }
+
+    async fn write(
+        &self,
+        caller: &Caller,
+        commands: Vec<Command>,
+        assumed: Assumed,
+    ) -> Result<bool, Unanswered> {
         let commands = self.check(caller, commands).await?;
         let author = caller.author();
         let (reply, answer) = oneshot::channel();

@@ -53,7 +53,7 @@ pub trait Files {
 
 /// Decodes an environment file. Docker Compose accepts such files in any encoding and replaces invalid UTF-8 with
 /// U+FFFD. The usual cause is an umlaut in a comment.
-fn decoded_variables(bytes: Vec<u8>) -> std::io::Result<String> {
+pub fn decoded_variables(bytes: Vec<u8>) -> std::io::Result<String> {
     match bytes[..] {
         [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => {
             decoded(bytes).map_err(|text| Error::new(ErrorKind::InvalidData, text))

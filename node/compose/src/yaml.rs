@@ -31,9 +31,10 @@ impl Documents {
 
     /// The documents of a file; none if it cannot be parsed.
     pub fn add(&mut self, file: &str, text: &str) -> Vec<Rc<Node>> {
-        let file = self
-            .report
-            .add_source(Source::owned(file.to_owned(), text.to_owned()));
+        let file = self.report.add_source(Source::owned(
+            file.to_owned(),
+            separated(text).unwrap_or_else(|| text.to_owned()),
+        ));
         tree::load(file, &BTreeMap::new(), &mut self.budget, &mut self.report).unwrap_or_default()
     }
 
@@ -63,4 +64,22 @@ impl Documents {
             ..crate::project::unreadable()
         })
     }
+}
+
+/// Several JSON objects in a row, as YAML's documents. Lines keep their numbers if each object begins one.
+fn separated(text: &str) -> Option<String> {
+    let mut rest = text.trim_start_matches('\u{feff}');
+    let (mut documents, mut count) = (String::new(), 0);
+    while !rest.trim_start().is_empty() {
+        let start = rest
+            .find('{')
+            .filter(|start| rest[..*start].trim().is_empty())?;
+        let mut values =
+            serde_json::Deserializer::from_str(rest).into_iter::<serde::de::IgnoredAny>();
+        values.next()?.ok()?;
+        let breaks = "\n".repeat(rest[..start].matches('\n').count().max(count.min(1)));
+        documents.extend([&breaks, "--- ", &rest[start..values.byte_offset()]]);
+        (rest, count) = (&rest[values.byte_offset()..], count + 1);
+    }
+    (count > 1).then_some(documents)
 }

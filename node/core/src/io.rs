@@ -135,6 +135,7 @@ pub enum Input {
     Remote(BTreeSet<NodeId>),
     /// Trust rules that replace the current ones.
     Rules(Box<Rules>),
+    VariableKeys(dunlin_state::desired::VariableKeys),
     /// A user's operation on a volume's data on this node.
     Volume(VolumeEvent),
     /// This node's complete standby copies of volumes that are authoritative elsewhere, ordered.

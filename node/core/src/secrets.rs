@@ -14,6 +14,8 @@
 //! - every member, if the secret is the address of an alert receiver, since each may have to send alerts;
 //! - every member, if the secret opens backups, since each may have the data or be the last node left.
 //!
+//! A tightened cluster keeps certificates within pools and backups from plain nodes, and adds the keys of variables.
+//!
 //! Registry logins are secrets too, and a service uses those for the registry of its image. Its replicas wait for these
 //! keys only until a timeout, since most images need no login.
 //!
@@ -40,7 +42,7 @@ use crate::hashing::{mix, node_hash};
 use crate::io::{Effect, Outbox};
 use crate::wire::PeerMessage;
 pub(crate) use entitled::recipients;
-use entitled::{certificates, leads_outside, opens_backups, register_key, users};
+use entitled::{certificates, is_common, register_key, users};
 pub use message::{Answer, Message, Order};
 
 /// Number of nodes asked at a time. A node that has the key answers within a round trip, and asking all at once would
@@ -144,9 +146,8 @@ impl SecretKeys {
         };
         let is_used = |key: &ItemKey| {
             view.used.contains(key)
-                || shown.contains(key)
-                || leads_outside(key, view.desired)
-                || opens_backups(key)
+                || shown.contains(key) && view.desired.trust.may_serve(self.me, key.namespace())
+                || is_common(self.me, key, view.desired)
         };
         let needed: BTreeMap<&ItemKey, &Arc<Item>> = secrets
             .iter()
@@ -191,6 +192,12 @@ impl SecretKeys {
         desired: &Desired,
         now: u64,
     ) -> Option<String> {
+        if spec.policy.sealed.is_some() {
+            return Some(
+                "waits for the key of its variables, from an admin's node or one of its pools"
+                    .to_owned(),
+            );
+        }
         for kind in ItemKind::ALL {
             let items = desired.items.of(kind);
             for key in mounted_items(spec, service.namespace(), kind) {

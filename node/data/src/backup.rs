@@ -3,8 +3,10 @@
 mod catalog;
 mod commands;
 pub mod doctor;
+pub mod gateway;
 mod part;
 mod recover;
+mod relay;
 mod restore;
 mod save;
 mod schedule;
@@ -77,7 +79,7 @@ pub async fn serve(
     let _gone = to.shutdown().await;
 }
 
-/// Serves a hosted repository. Every member may use the repository of an existing target; a new target requires the
+/// Serves a hosted repository. Until the cluster is tightened, every member may use that of an existing target; a new one requires the
 /// right to add one.
 async fn files(
     server: &Data,
@@ -89,9 +91,10 @@ async fn files(
     let Ok(secret) = key(target) else {
         return;
     };
-    let known = server
-        .engine
-        .ask(move |engine| engine.desired().items.secrets.contains_key(&secret));
+    let known = server.engine.ask(move |engine| {
+        engine.desired().items.secrets.contains_key(&secret)
+            && !engine.desired().trust.settings.is_tight()
+    });
     if !may_add && !known.await.unwrap_or(false) {
         return;
     }
@@ -167,7 +170,9 @@ async fn act(
         BackupRequest::Forget(volume) => {
             serde_json::to_vec(&patiently(to, removed::delete(server, volume)).await?)
         }
-        BackupRequest::Files { .. } => return Err(failed(&"invalid request")),
+        BackupRequest::Relay { .. } | BackupRequest::Files { .. } => {
+            return Err(failed(&"invalid request"));
+        }
     };
     answer.map_err(|error| failed(&error))
 }
@@ -248,6 +253,17 @@ fn whole(recovered: &Result<Recovered, ErrorBody>) -> Result<&Recovered, ErrorBo
     }
 }
 
+/// The member whose own disk has this node's backups.
+async fn host_of(
+    server: &Data,
+    target: &str,
+) -> Result<Option<dunlin_state::model::NodeId>, ErrorBody> {
+    match relay::is_needed(server) {
+        true => relay::ask(server, target, relay::Request::Host).await,
+        false => Ok(server.backups.target(target)?.host(server.node).await),
+    }
+}
+
 /// Reports a backup of a local volume to the cluster.
 async fn mark(server: &Data, backup: &Backup) -> Result<(), ErrorBody> {
     let now = wall_millis();
@@ -256,11 +272,7 @@ async fn mark(server: &Data, backup: &Backup) -> Result<(), ErrorBody> {
         at: backup.at.min(now),
         due: backup.due.filter(|due| *due <= now),
         target: backup.target.clone(),
-        node: server
-            .backups
-            .target(&backup.target)?
-            .host(server.node)
-            .await,
+        node: host_of(server, &backup.target).await?,
         verified: None,
     };
     switch::tell(server, VolumeEvent::Saved(backup.volume.clone(), mark)).await

@@ -80,6 +80,7 @@ pub(crate) struct RecoveryKey {
 #[derive(Clone)]
 pub(crate) struct Backups {
     pub(crate) turns: Turns,
+    pub(crate) gateway: Arc<crate::backup::gateway::Gateway>,
     /// Held during a verification, which needs room for a whole set.
     pub(crate) verifying: Arc<tokio::sync::Mutex<()>>,
     pub(crate) engine: EngineHandle,
@@ -111,7 +112,7 @@ impl Target {
         let key = key(name)?;
         let value = vault.value(&key).ok_or_else(|| {
             let text = format!("this node cannot open a backup target '{name}'");
-            let hint = "`dunlin backup target ls` lists them; a node gets the key of a new one within seconds";
+            let hint = "`dunlin backup target ls` lists them; a node gets the key of a new one within seconds, but no plain node of a tightened cluster";
             ErrorBody::new(ErrorCode::NoSuchItem, text).with_hint(hint)
         })?;
         let read = serde_json::from_slice::<Self>(&value);
@@ -234,6 +235,7 @@ impl Backups {
     pub(crate) fn new(context: &Context) -> Self {
         Self {
             turns: Turns::default(),
+            gateway: Arc::default(),
             verifying: Arc::default(),
             engine: context.engine.clone(),
             vault: Arc::clone(&context.vault),

@@ -11,7 +11,7 @@ use dunlin_state::model::{NodeId, PluginKind};
 use dunlin_swarm::{Cluster, Filters, invalid, read_time};
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use http_body_util::combinators::{BoxBody, UnsyncBoxBody};
-use http_body_util::{BodyExt, Full, Limited, StreamBody};
+use http_body_util::{BodyExt, Full, StreamBody};
 use hyper::body::{Frame, Incoming};
 use hyper::header::{CONTENT_LENGTH, CONTENT_TYPE, EXPECT, HeaderValue, TRANSFER_ENCODING};
 use hyper::{Request, Response, StatusCode, Version};
@@ -38,6 +38,8 @@ pub(crate) struct Exchange {
     pub(crate) path: String,
     query: BTreeMap<String, String>,
     hijack: mpsc::Sender<Hijack>,
+    /// Held while a large body is in memory.
+    turn: Option<dunlin_base::turns::Turn>,
 }
 
 impl Exchange {
@@ -64,6 +66,7 @@ impl Exchange {
             query: query.into_owned().collect(),
             request: request.map(|body| BoxBody::new(body.map_err(io::Error::other))),
             hijack,
+            turn: None,
         }
     }
 
@@ -98,12 +101,12 @@ impl Exchange {
 
     /// The body, which stays for a later relay.
     pub(crate) async fn json(&mut self) -> Answer<Value> {
-        let body = Limited::new(std::mem::take(self.request.body_mut()), MAX_BODY)
-            .collect()
-            .await;
-        let bytes = body
-            .map_err(|error| invalid(format!("the request cannot be read: {error}")))?
-            .to_bytes();
+        let body = std::mem::take(self.request.body_mut()).into_data_stream();
+        self.turn = None;
+        let (bytes, turn) = dunlin_base::json::read(body, &self.access.caller, MAX_BODY).await?;
+        dunlin_base::json::check_size(&bytes)?;
+        let bytes = Bytes::from(bytes);
+        self.turn = turn;
         self.replace_body(bytes.clone());
         match bytes.is_empty() {
             true => Ok(json!({})),
@@ -149,7 +152,7 @@ impl Exchange {
                     .as_deref(),
                 Ok("admin" | "operator")
             ),
-            false => caller.check(Right::Everywhere, None).is_ok(),
+            false => caller.check(Right::Everywhere, None).is_ok() && caller.bounds().is_none(),
         };
         if *has_engine {
             return Ok(());
@@ -158,7 +161,7 @@ impl Exchange {
             return self.check_admission().await;
         }
         let text = format!(
-            "{} may not use this node's container engine: that takes access to its socket, or the role 'admin' or 'operator'",
+            "{} may not use this node's container engine: that takes access to its socket, or the role 'admin'",
             caller.author()
         );
         Err(Failure::new(ErrorCode::Forbidden, text))

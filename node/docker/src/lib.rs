@@ -28,7 +28,7 @@ use std::collections::BTreeMap;
 use std::ops::Deref;
 use std::sync::Arc;
 
-use dunlin_api::{NodeState, Right};
+use dunlin_api::NodeState;
 use dunlin_base::clock::wall_millis;
 use dunlin_base::{Answer, Caller, views};
 use dunlin_core::engine::Engine;
@@ -88,7 +88,7 @@ impl Docker {
         );
         let (confined, writes) = (
             caller.confined().cloned(),
-            caller.check(Right::Write, None).is_ok(),
+            caller.has(dunlin_api::Verb::Variables),
         );
         let look = move |engine: &Engine| {
             let (states, desired) = (views::states(engine), Arc::clone(engine.desired()));

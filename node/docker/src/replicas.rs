@@ -1,7 +1,9 @@
 //! Requests about a replica. The node that the client asks checks the caller; the replica's node checks that node.
 
 use dunlin_api::ErrorCode;
+use dunlin_api::Verb;
 use dunlin_base::{Answer, Failure, streams};
+use dunlin_state::desired::Extent;
 
 use dunlin_state::model::{NodeId, RestartCondition};
 use dunlin_swarm::{Cluster, Json, Task, conflict};
@@ -20,6 +22,7 @@ pub(crate) const SHORT_DIGITS: usize = 12;
 /// Headers with which a node describes its caller.
 const AUTHOR: &str = "dunlin-author";
 const CONFINED: &str = "dunlin-confined";
+const HAS_CLUSTER: &str = "dunlin-has-cluster";
 /// Characters of an author or a command in an event.
 const MAX_SHOWN: usize = 200;
 
@@ -37,15 +40,36 @@ fn is_peer(exchange: &Exchange) -> bool {
     matches!(exchange.access.origin, Origin::Peer(_))
 }
 
-fn is_confined(exchange: &Exchange) -> bool {
-    exchange.access.caller.confined().is_some() || exchange.header(CONFINED) == "true"
+fn extent(exchange: &Exchange, task: &Task<'_>) -> Extent {
+    let (caller, view) = (
+        &exchange.access.caller,
+        exchange.front.services.authority.directory.view(),
+    );
+    let said = Extent::of_flags(
+        exchange.header(CONFINED) == "true",
+        exchange.header(HAS_CLUSTER) == "true",
+    );
+    match is_peer(exchange) && caller.confined().is_none() {
+        true => said,
+        false => said.min(view.extent(caller, task.slot.service.namespace())),
+    }
 }
 
-/// Every member may read logs and specifications. It gets this node's replicas only.
+/// A member may read the logs and specifications of its pool. It gets this node's replicas only.
 pub(crate) async fn look(exchange: &Exchange) -> Answer<Cluster> {
     let mut cluster = exchange.look().await?;
-    if is_peer(exchange) {
-        cluster.confined = None;
+    if let Origin::Peer(node) = exchange.access.origin {
+        let known = cluster
+            .desired
+            .namespaces()
+            .into_iter()
+            .filter(|namespace| cluster.desired.trust.may_know(node, namespace));
+        cluster.confined = cluster
+            .desired
+            .trust
+            .settings
+            .is_tight()
+            .then(|| known.map(str::to_owned).collect());
         cluster.members.retain(|node, _| *node == cluster.me);
     }
     Ok(cluster)
@@ -54,13 +78,18 @@ pub(crate) async fn look(exchange: &Exchange) -> Answer<Cluster> {
 /// Checks that the caller may enter the replica, as for `dunlin exec`.
 pub(crate) async fn check_entry(exchange: &Exchange, task: &Task<'_>) -> Answer<()> {
     let (services, slot) = (&exchange.front.services, task.slot.clone());
-    exchange.access.caller.may_write(slot.service.namespace())?;
-    if !is_confined(exchange) || task.node != Some(services.node) {
+    exchange
+        .access
+        .caller
+        .to(Verb::Exec)
+        .may_write(slot.service.namespace())?;
+    let extent = extent(exchange, task);
+    if task.node != Some(services.node) {
         return Ok(());
     }
     let Some(why) = services
         .engine
-        .ask(move |engine| engine.escape_from(&slot))
+        .ask(move |engine| engine.escape_from(&slot, extent))
         .await?
     else {
         return Ok(());
@@ -68,7 +97,7 @@ pub(crate) async fn check_entry(exchange: &Exchange, task: &Task<'_>) -> Answer<
     Err(Failure::new(
         ErrorCode::Forbidden,
         format!(
-            "operators of single namespaces may not enter {}: {why}",
+            "roles without access to hosts may not enter {}: {why}",
             task.slot
         ),
     ))
@@ -85,7 +114,14 @@ pub(crate) async fn pass_on(
     };
     for (name, value) in [
         (AUTHOR, encode(&exchange.access.caller.author())),
-        (CONFINED, is_confined(exchange).to_string()),
+        (
+            CONFINED,
+            (extent(exchange, task) < Extent::Host).to_string(),
+        ),
+        (
+            HAS_CLUSTER,
+            (extent(exchange, task) == Extent::Cluster).to_string(),
+        ),
     ] {
         exchange.request.headers_mut().insert(
             name,
@@ -265,7 +301,7 @@ pub(crate) async fn exec(exchange: &mut Exchange, id: &str, verb: &str) -> Answe
     if found["ContainerID"].as_str() != task.container() {
         return Err(unknown());
     }
-    if found["ProcessConfig"]["privileged"] == true && is_confined(exchange) {
+    if found["ProcessConfig"]["privileged"] == true && extent(exchange, &task) < Extent::Host {
         return Err(unknown());
     }
     if verb == "json" {

@@ -1,6 +1,7 @@
 //! Sends each request to the cluster, to a replica's node, or to this node's engine.
 
 use dunlin_api::Right;
+use dunlin_api::Verb;
 use dunlin_base::Answer;
 use dunlin_state::model::ItemKind;
 use dunlin_swarm::invalid;
@@ -32,6 +33,13 @@ pub(crate) async fn answer(mut exchange: Exchange) -> Reply {
             return of_peer(&mut exchange, method.as_str(), &segments).await;
         }
         exchange.access.caller.check(Right::Read, None)?;
+        match segments[..] {
+            [_, _, "logs"] => exchange.access.caller.require(Verb::Logs)?,
+            ["secrets" | "configs", ..] => {
+                exchange.access.caller = exchange.access.caller.to(Verb::Secrets)
+            }
+            _ => {}
+        }
         match exchange.version {
             Some(..OLDEST) => Err(invalid(format!(
                 "client version is too old. Minimum supported API version is 1.{OLDEST}"

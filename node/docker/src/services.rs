@@ -13,7 +13,7 @@ use dunlin_core::placement::Verdict;
 use dunlin_deploy::PROJECT_LABEL;
 use dunlin_images::operations::look_up_all;
 use dunlin_services::{rollouts, services, update};
-use dunlin_state::desired::{Command, check_commands};
+use dunlin_state::desired::Command;
 use dunlin_state::model::{ImageRef, ItemKind, Mode, RegistryLogin, ServiceKey};
 use dunlin_swarm::{
     Change, Cluster, Found, Json, Listed, Outlook, Plan, id_of, insert_defaults, invalid,
@@ -289,9 +289,11 @@ async fn keep_login(
     engine
         .assess(&exchange.access.caller.consent, commands.clone())
         .await?;
-    if cluster.confined.is_some() {
-        check_commands(&cluster.desired, &commands).map_err(Unanswered::from)?;
-    }
+    exchange
+        .access
+        .caller
+        .check_bounds(&cluster.desired, &commands)
+        .map_err(Unanswered::from)?;
     let keys: Vec<_> = RegistryLogin::keys_for(&plan.image, plan.key.namespace()).collect();
     let is_given = keys
         .iter()

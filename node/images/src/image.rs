@@ -292,6 +292,10 @@ fn needs(engine: &Engine, node: NodeId, slot: &SlotId, image: &str) -> bool {
     (holds || engine.gives_to(node) || spares::spare(engine, &slot.service) == Some(node))
         && engine
             .desired()
+            .trust
+            .may_know(node, slot.service.namespace())
+        && engine
+            .desired()
             .services
             .get(&slot.service)
             .is_some_and(|service| {

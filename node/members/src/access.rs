@@ -2,6 +2,7 @@
 
 pub mod logins;
 pub mod peers;
+pub mod roles;
 pub mod tokens;
 pub mod upkeep;
 pub mod users;
@@ -10,6 +11,7 @@ use dunlin_api::{Access, ChangeResponse, ErrorCode};
 use dunlin_base::access::AccessView;
 use dunlin_base::clock::wall_millis;
 use dunlin_base::{Answer, Caller, Failure};
+use dunlin_state::desired::Permit;
 use dunlin_state::desired::{Command, Grant, GrantKind, GrantRecord, MAX_COMMANDS, TrustCommand};
 use dunlin_trust::{PublicKey, Role};
 
@@ -45,6 +47,16 @@ impl Members {
         }
         Ok(ChangeResponse { changed })
     }
+}
+
+/// Writes records of trust, and reports a change as an event.
+pub(crate) async fn write(
+    context: &Members,
+    caller: &Caller,
+    commands: Vec<TrustCommand>,
+    deed: &str,
+) -> Answer<ChangeResponse> {
+    context.record(caller, commands, deed).await
 }
 
 /// The command for a new grant, if the limits allow it.
@@ -116,9 +128,9 @@ fn check_name(name: &str) -> Answer<()> {
     Err(Failure::new(ErrorCode::Invalid, text))
 }
 
-fn parse_role(text: &str) -> Answer<Role> {
-    text.parse().ok().filter(|role| *role != Role::Node).ok_or_else(|| {
-        let text = format!("--role: '{text:.80}' is not a role of users and tokens: use viewer, operator, operator:NAMESPACE[,NAMESPACE…] or admin");
+fn parse_role(context: &Members, text: &str) -> Answer<Permit> {
+    Permit::read(text, &context.access().trust.settings).filter(|permit| permit.role != Role::Node).ok_or_else(|| {
+        let text = format!("--role: '{text:.80}' is not a role of users and tokens: use viewer, operator, operator:NAMESPACE[,NAMESPACE…] or admin, or one of `dunlin role ls`");
         Failure::new(ErrorCode::Invalid, text)
     })
 }

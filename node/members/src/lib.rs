@@ -17,6 +17,7 @@ mod protection;
 pub mod rebalance;
 pub mod redeem;
 pub mod rejoin;
+pub mod rights;
 pub mod roles;
 pub mod tickets;
 pub mod trust;
@@ -112,6 +113,7 @@ impl Members {
     pub async fn run(&self, stop: CancellationToken) {
         let tasks = async {
             tokio::join!(
+                rights::derive(self),
                 lan::run(self),
                 clones::run(self),
                 upgrade::run(self),

@@ -8,6 +8,7 @@ use dunlin_api::{
 };
 use dunlin_base::clock::wall_millis;
 use dunlin_base::{Answer, Call, Failure, views};
+use dunlin_state::desired::InviteRecord;
 use dunlin_state::desired::{Command, TrustCommand};
 use dunlin_trust::{InviteKey, MAX_ADDRESSES, MAX_TICKET_LABELS, Role, Ticket};
 
@@ -42,6 +43,15 @@ pub async fn create(context: &Members, call: Call<op::Ticket>) -> Answer<TicketA
         return Err(Failure::new(ErrorCode::Invalid, text));
     }
     check_labels(&request.labels)?;
+    let (mut labels, is_tight) = (
+        request.labels.clone(),
+        context.access().trust.settings.is_tight(),
+    );
+    labels.remove(InviteRecord::POOL);
+    if let Some(pool) = request.pool {
+        crate::rights::pools::check_name(&pool, is_tight)?;
+        labels.insert(InviteRecord::POOL.to_owned(), pool);
+    }
     let mut secret = [0; 16];
     getrandom::fill(&mut secret)
         .map_err(|e| Failure::new(ErrorCode::Internal, format!("no randomness: {e}")))?;
@@ -50,10 +60,13 @@ pub async fn create(context: &Members, call: Call<op::Ticket>) -> Answer<TicketA
         invite: InviteKey::of(&secret).id().to_string(),
         role: role.to_string(),
         not_after,
-        labels: request.labels.clone(),
-        uses: request
-            .uses
-            .unwrap_or(if role == Role::Node { 0 } else { 1 }),
+        labels,
+        // A host keeps its ticket, and a thief could use it again.
+        uses: request.uses.unwrap_or(if role == Role::Node && !is_tight {
+            0
+        } else {
+            1
+        }),
     };
     let commands = vec![Command::Trust(command)];
     context.engine.propose(&caller, commands).await?;

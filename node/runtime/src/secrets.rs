@@ -15,6 +15,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use dunlin_core::secrets::{Answer, Order};
+use dunlin_state::desired::VariableKeys;
 use dunlin_state::desired::{Item, Items, NewItem};
 use dunlin_state::model::{
     ContentId, FileMount, ItemKey, ItemKind, ItemRef, Keys, NodeId, RegistryLogin, ServiceKey,
@@ -158,6 +159,16 @@ impl SecretVault {
                 state.kept.send_if_modified(|kept| kept.remove(&secret));
                 None
             }
+        }
+    }
+
+    /// The key of variables that has just been opened, if any.
+    pub fn variable_keys(&self, answer: &Answer) -> Option<VariableKeys> {
+        match answer {
+            Answer::Opened { secret, .. } if VariableKeys::is_key(secret) => {
+                VariableKeys::of(secret, &self.value(secret)?)
+            }
+            _ => None,
         }
     }
 

@@ -3,27 +3,16 @@
 //! Axum's own extractor also names the invalid field, but it instantiates a wrapper around each type's deserializer to
 //! do so. That was a tenth of this crate's compiled code.
 
-use std::sync::LazyLock;
-use std::time::Duration;
-
-use axum::body::Body;
 use axum::extract::Request;
 use axum::http::{HeaderMap, header};
-use dunlin_api::{ErrorCode, Right};
-use dunlin_base::turns::{Turn, Turns};
+use dunlin_api::ErrorCode;
+use dunlin_base::turns::Turn;
 use dunlin_base::{Caller, Failure, json};
-use futures::TryStreamExt as _;
+
 use serde::de::DeserializeOwned;
 
 /// Maximum length of a field's path in an error, in characters.
 const MAX_PATH: usize = 200;
-
-/// Every connection may hold a body of this size. A larger one needs a turn, and a caller who may change something.
-const SMALL: usize = 64 * 1024;
-
-const TRANSFER: Duration = Duration::from_secs(60);
-
-static LARGE: LazyLock<Turns> = LazyLock::new(|| Turns::new(3));
 
 /// Reads a body. The caller keeps the turn for as long as it keeps the value.
 pub(crate) async fn read<T: DeserializeOwned>(
@@ -46,48 +35,7 @@ async fn bytes(
         let text = "the request needs the header `Content-Type: application/json`";
         return Err(Failure::new(ErrorCode::BadRequest, text));
     }
-    let max = caller.check(Right::Write, None).map_or(SMALL, |()| max);
-    let body = tokio::time::timeout(TRANSFER, collect(request.into_body(), caller, max)).await;
-    let (body, turn) = body.map_err(|_elapsed| {
-        let text = format!(
-            "the request was not read within {} s; try again",
-            TRANSFER.as_secs()
-        );
-        Failure::new(ErrorCode::Busy, text)
-    })??;
-    // An admin imports the state of a whole cluster, and may wait for long in an operation.
-    if caller.confined().is_none() {
-        return Ok((body, None));
-    }
-    json::check_size(&body)?;
-    Ok((body, turn))
-}
-
-async fn collect(
-    body: Body,
-    caller: &Caller,
-    max: usize,
-) -> Result<(Vec<u8>, Option<Turn>), Failure> {
-    let cut = |error| {
-        Failure::new(
-            ErrorCode::BadRequest,
-            format!("the request is cut: {error}"),
-        )
-    };
-    let (mut bytes, mut turn) = (Vec::new(), None);
-    let mut pieces = body.into_data_stream();
-    while let Some(piece) = pieces.try_next().await.map_err(cut)? {
-        let length = bytes.len() + piece.len();
-        if length > max {
-            let text = format!("the request has more than {} KiB", max >> 10);
-            return Err(Failure::new(ErrorCode::TooLarge, text));
-        }
-        if length > SMALL && turn.is_none() {
-            turn = Some(LARGE.take(caller).await);
-        }
-        bytes.extend_from_slice(&piece);
-    }
-    Ok((bytes, turn))
+    json::read(request.into_body().into_data_stream(), caller, max).await
 }
 
 fn is_json(headers: &HeaderMap) -> bool {

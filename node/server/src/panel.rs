@@ -13,7 +13,7 @@ mod follow;
 mod git;
 mod jobs;
 mod login;
-mod openid;
+pub(crate) mod openid;
 mod pages;
 mod projects;
 mod reader;

@@ -79,7 +79,7 @@ pub async fn serve(
                 return subjects.monitor.traffic.node_link.call(from).await;
             }
             // The peer may have given up, and then the answer is not needed.
-            let _gone = reply.send(answer_peer(&subjects, &bytes).await);
+            let _gone = reply.send(answer_peer(&subjects, from, &bytes).await);
         }
     };
     let questions = async {

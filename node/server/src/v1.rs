@@ -8,6 +8,7 @@ use axum::http::{HeaderMap, Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodFilter, MethodRouter, get, on};
 use axum::{Extension, Json, RequestExt as _, Router};
+use dunlin_api::Verb;
 use dunlin_api::routes::{self, Target};
 use dunlin_api::{
     ARCHIVE_TYPE, EXEC_TYPE, Empty, ErrorCode, FILE_TYPE, LINES_TYPE, METRICS_TYPE, Operation,
@@ -18,6 +19,7 @@ use dunlin_trust::Token;
 use futures::TryStreamExt as _;
 use futures::future::BoxFuture;
 
+use crate::panel::openid;
 use crate::{Subjects, body};
 
 /// Bodies above this are refused. A Compose file of a megabyte becomes less than this.
@@ -37,7 +39,7 @@ pub(crate) struct Head {
 }
 
 macro_rules! route_all {
-    ($($(#[$doc:meta])* $name:ident: $method:ident $path:literal in $tag:literal needs $right:ident,
+    ($($(#[$doc:meta])* $name:ident: $method:ident $path:literal in $tag:literal needs $right:ident $(to $verb:ident)?,
         $transport:ident($(target $target:ident)? $(query $query:ident)? $(body $body:ident)?) -> $response:ident,
         by $handler:path $(, client $client:ident)?;)*) => {
         fn operations() -> Router<Arc<Subjects>> {
@@ -53,7 +55,7 @@ macro_rules! route_all {
                     };
                     respond!(subjects work $name $method $transport)
                 });
-                router = router.route($path, route(MethodFilter::$method, Right::$right, endpoint));
+                router = router.route($path, route(MethodFilter::$method, Right::$right, op::$name::ROUTE.verb, endpoint));
             )*
             router
         }
@@ -119,7 +121,7 @@ pub(crate) fn metrics(subjects: Arc<Subjects>) -> Router {
             Ok(typed(METRICS_TYPE, text.into()))
         })
     };
-    let metrics = route(MethodFilter::GET, op::Metrics::ROUTE.right, endpoint);
+    let metrics = route(MethodFilter::GET, op::Metrics::ROUTE.right, None, endpoint);
     complete(Router::new().route("/metrics", metrics), subjects)
 }
 
@@ -133,10 +135,18 @@ fn complete(router: Router<Arc<Subjects>>, subjects: Arc<Subjects>) -> Router {
         .with_state(subjects)
 }
 
-fn route(method: MethodFilter, right: Right, endpoint: Endpoint) -> MethodRouter<Arc<Subjects>> {
+fn route(
+    method: MethodFilter,
+    right: Right,
+    verb: Option<Verb>,
+    endpoint: Endpoint,
+) -> MethodRouter<Arc<Subjects>> {
     on(
         method,
         move |State(subjects), mut request: Request| async move {
+            if let Some(caller) = request.extensions_mut().get_mut::<Caller>() {
+                *caller = caller.to(verb.unwrap_or(Verb::Deploy));
+            }
             let answer = match authorize(right, &mut request).await {
                 Ok(head) => endpoint(subjects, head, request).await,
                 Err(refusal) => Err(refusal),

@@ -9,6 +9,7 @@ use dunlin_base::streams::relay::{Input, converse};
 use dunlin_base::streams::{Destination, StreamRequest};
 use dunlin_base::{Answer, ByteStream, Failure, Upload};
 use dunlin_core::engine::Engine;
+use dunlin_state::desired::Extent;
 use dunlin_state::model::{Claim, NodeRegister, Phase, ServiceKey, SlotId};
 use tokio::time::timeout;
 
@@ -30,12 +31,17 @@ pub async fn exec(context: &Services, call: Upload<op::Exec>) -> Answer<ByteStre
     let asked = service.clone();
     let find = move |engine: &Engine| find(engine, &asked, wanted.as_deref());
     let (slot, to) = context.engine.ask(find).await??;
-    let confined = caller.confined().is_some();
+    let extent = context
+        .authority
+        .directory
+        .view()
+        .extent(&caller, service.namespace());
     let start = Box::new(start);
     let request = StreamRequest::Exec {
         slot,
         start,
-        confined,
+        confined: extent < Extent::Host,
+        has_cluster: extent == Extent::Cluster,
     };
     converse(context, &caller, input, to, request).await
 }

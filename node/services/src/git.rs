@@ -3,6 +3,7 @@
 
 mod attempt;
 mod build;
+mod dockerfile;
 mod keys;
 pub(crate) mod majority;
 mod poller;
@@ -14,7 +15,7 @@ use std::time::Duration;
 
 use dunlin_api::{
     ChangeResponse, ErrorBody, ErrorCode, GitLog, NewWebhook, Repository, RepositoryList,
-    RepositoryRequest, Right, op,
+    RepositoryRequest, op,
 };
 use dunlin_base::clock::wall_millis;
 use dunlin_base::questions::Question;
@@ -23,6 +24,7 @@ use dunlin_base::{Answer, Call, Caller, Failure, owner};
 use dunlin_compose::read_variables;
 use dunlin_core::engine::Engine;
 use dunlin_core::git;
+use dunlin_state::desired::Extent;
 use dunlin_state::model::{GitPhase, GitQuestion, GitRecord, GitSource, ProjectKey};
 
 use self::records::Secrets;
@@ -156,20 +158,26 @@ pub async fn set(context: &Services, call: Call<op::SetRepository>) -> Answer<Re
         }
     };
     if request.host_access == Some(true) {
-        may_open_hosts(&caller)?;
+        may_open_hosts(context, &caller, &source)?;
     }
     // Otherwise a person could point another's rights at a repository of their own.
     source.owner = owner::of(&context.authority, &caller);
-    source.host_access &= caller.confined().is_none();
+    source.host_access &= may_open_hosts(context, &caller, &source).is_ok();
     apply(request, &mut source, &mut secrets).await?;
     request_deploy(context, &caller, source, Some(&secrets), false).await
 }
 
-fn may_open_hosts(caller: &Caller) -> Answer<()> {
-    let text = "only an operator of all namespaces may give a repository access to hosts";
-    caller
-        .check(Right::Everywhere, None)
-        .map_err(|_refusal| Failure::new(ErrorCode::Forbidden, text))
+fn may_open_hosts(context: &Services, caller: &Caller, source: &GitSource) -> Answer<()> {
+    let text = "only an admin, or an operator of all namespaces in one with --host-access, may give a repository access to hosts";
+    match context
+        .authority
+        .directory
+        .view()
+        .extent(caller, &source.project.namespace)
+    {
+        Extent::Host => Ok(()),
+        Extent::Namespace | Extent::Cluster => Err(Failure::new(ErrorCode::Forbidden, text)),
+    }
 }
 
 async fn apply(
@@ -262,7 +270,7 @@ pub async fn sync(context: &Services, call: Call<op::SyncRepository>) -> Answer<
             ))
         })?;
         if question == GitQuestion::HostAccess {
-            may_open_hosts(&call.caller)?;
+            may_open_hosts(context, &call.caller, &source)?;
             source.host_access = true;
         }
         source

@@ -101,7 +101,12 @@ impl<'a> Reader<'a> {
     }
 
     pub(crate) fn show(&self, job: &ServiceKey, mut run: JobRun) -> JobRun {
-        if self.caller.may_write(job.namespace()).is_err() {
+        if self
+            .caller
+            .to(dunlin_api::Verb::Variables)
+            .may_write(job.namespace())
+            .is_err()
+        {
             run.parameters
                 .values_mut()
                 .for_each(|value| "(hidden)".clone_into(value));

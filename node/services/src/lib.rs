@@ -50,6 +50,7 @@ impl Deref for Services {
 
 impl Services {
     pub fn new(context: Context) -> Self {
+        context.engine.seal_with(&context.vault);
         Self {
             data: Data::new(context.clone()),
             images: Images::new(context.clone()),

@@ -27,6 +27,7 @@ fn look(engine: &Engine) -> Vec<NamespaceSummary> {
             usage: desired.usage(name),
             quota: desired.quotas.get(name).copied().unwrap_or_default(),
             over: desired.over_quota(name),
+            rights: desired.trust.settings.rights(name).clone(),
         }
     });
     namespaces.collect()

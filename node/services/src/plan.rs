@@ -10,7 +10,7 @@ use dunlin_base::{Answer, Call, Caller, Failure, views};
 use dunlin_core::engine::Engine;
 use dunlin_core::plan::{ServicePlan, SlotPlan, Step, VolumePlan};
 use dunlin_data::operations::backups;
-use dunlin_state::desired::{Command, check_commands};
+use dunlin_state::desired::Command;
 use dunlin_state::model::NodeId;
 use dunlin_state::model::ServiceKey;
 
@@ -59,12 +59,12 @@ pub(crate) async fn plan_of(
     }
 
     let notes = context.engine.admit(caller, &commands, true).await?.notes;
-    let confined = caller.confined().is_some();
+    let bounds = caller.bounds();
     let services = context
         .engine
         .ask(move |engine| {
-            if confined {
-                check_commands(engine.desired(), &commands)?;
+            if let Some(bounds) = bounds {
+                bounds.check(engine.desired(), &commands)?;
             }
             let plan = engine.plan(&commands)?;
             let services = plan.services.into_iter();

@@ -13,7 +13,7 @@ use dunlin_base::{Answer, Call, Caller, Failure};
 use dunlin_core::engine::Engine;
 use dunlin_data::operations::{backups, volumes};
 use dunlin_deploy::not_replaced;
-use dunlin_state::desired::{Command, RemovedService, RolloutChange, check_commands};
+use dunlin_state::desired::{Command, RemovedService, RolloutChange};
 use dunlin_state::model::{ServiceKey, VolumeId, both_write};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
@@ -117,12 +117,12 @@ async fn prepare_data(
     {
         return Err(Unanswered::Outdated(service).into());
     }
-    if caller.confined().is_some() {
+    if let Some(bounds) = caller.bounds() {
         // Its risks could tell about the data of other namespaces.
         let asked = commands.to_vec();
         context
             .engine
-            .ask(move |engine| check_commands(engine.desired(), &asked))
+            .ask(move |engine| bounds.check(engine.desired(), &asked))
             .await?
             .map_err(Unanswered::from)?;
     }

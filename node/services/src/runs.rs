@@ -57,7 +57,8 @@ pub(crate) async fn request(
     call: Option<String>,
 ) -> Answer<Submitted> {
     let mut unused = context.run_numbers.lock().await;
-    let is_confined = caller.confined().is_some();
+    let is_confined = caller.confined().is_some()
+        || caller.bounds().is_some() && !caller.has(dunlin_api::Verb::Deploy);
     let checked = context.engine.ask(move |engine| {
         let runs = submission.check(engine.desired(), &key).map_err(refused)?;
         if let Some(job) = engine.desired().services.get(&key).filter(|_| is_confined) {

@@ -72,6 +72,9 @@ impl Teardown {
         for namespace in services.chain(items).chain(volumes) {
             caller.may_write(namespace)?;
         }
+        if !request.volumes.is_empty() {
+            caller.require(dunlin_api::Verb::Data)?;
+        }
         // A refusal must come before the first stage is stopped.
         let stops = Vec::from_iter(
             request

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use dunlin_gossip::net::{Trust, TrustEvent};
 use dunlin_members::cluster::Belonging;
+use dunlin_state::desired::Setting;
 use dunlin_state::desired::{Command, Desired, PERSON, Rules, TrustCommand, TrustRecords};
 use dunlin_state::model::NodeId;
 use dunlin_trust::{
@@ -56,6 +57,7 @@ pub(super) struct TrustManager {
     pub(super) data_dir: PathBuf,
     trust: Trust,
     saved: watch::Sender<Belonging>,
+    records: Arc<TrustRecords>,
     revoked: BTreeSet<PublicKey>,
     proposed: Option<(KeyringOrder, Instant)>,
     pub(super) recorded: Recorded,
@@ -85,6 +87,7 @@ impl TrustManager {
             data_dir,
             trust,
             saved,
+            records: Arc::default(),
             revoked: BTreeSet::new(),
             proposed: None,
             recorded: None,
@@ -124,7 +127,11 @@ impl TrustManager {
                     role: role.to_string(),
                 };
                 let granted = chain.map(|chain| role_record(key, &chain, false));
-                let records = std::iter::once(used).chain(granted);
+                let records = self
+                    .first_pool(node, &invite)
+                    .into_iter()
+                    .chain([used])
+                    .chain(granted);
                 let records = records.map(|record| TrustAction::Propose(Command::Trust(record)));
                 let mut actions = vec![report(false, format!("let {} in as {role}", node.short()))];
                 actions.extend(records);
@@ -175,9 +182,17 @@ impl TrustManager {
         }
     }
 
+    /// A member that joins again keeps its pool.
+    fn first_pool(&self, node: NodeId, invite: &PublicKey) -> Option<TrustCommand> {
+        let (settings, ticket) = (&self.records.settings, self.records.invites.get(invite)?);
+        (settings.is_tight() && settings.pool(node).is_none())
+            .then(|| TrustCommand::Set(Setting::Pool(node, ticket.pool().to_owned())))
+    }
+
     /// Called when desired state has changed.
     pub(super) fn desired(&mut self, desired: &Desired, now: Seconds) -> Vec<TrustAction> {
         let records = &desired.trust;
+        self.records = Arc::clone(records);
         self.trust
             .update(|gate| gate.set_knowledge(knowledge(records)));
         let mut actions = Vec::new();
@@ -391,6 +406,7 @@ fn knowledge(records: &TrustRecords) -> Knowledge {
         invites: invites.collect(),
         uses: records.uses.clone(),
         members: records.members(),
+        is_tight: records.settings.is_tight(),
         admins: records.admins().copied().collect(),
         removed_nodes: records.removed_nodes().copied().collect(),
     }

@@ -3,6 +3,7 @@
 use data_encoding::BASE64;
 use dunlin_api::ItemRequest;
 use dunlin_state::desired::{Command, Item, NewItem, mounted_items};
+use dunlin_state::desired::{VariableKeys, is_own_namespace};
 use dunlin_state::model::{
     ALERT_RULE_PREFIX, DockerRecord, ImageRef, ItemKey, ItemKind, Keys, LogTarget, ProjectFiles,
     Receiver, ServiceKey, is_file_name,
@@ -27,23 +28,12 @@ pub struct ListedItem<'a> {
 
 /// Whether Dunlin keeps a setting of its own under this name.
 fn is_reserved(kind: ItemKind, key: &ItemKey) -> bool {
-    const NAMESPACES: [&str; 8] = [
-        "alerts",
-        "backups",
-        "git",
-        "https",
-        "logs",
-        "panel",
-        "recovery",
-        "registries",
-    ];
     let begins = |prefixes: &[&str]| prefixes.iter().any(|prefix| key.name().starts_with(prefix));
-    key.namespace()
-        .strip_prefix("dunlin-")
-        .is_some_and(|rest| NAMESPACES.contains(&rest))
+    is_own_namespace(key.namespace())
         || match kind {
             ItemKind::Secret => {
                 ProjectFiles::project(key).is_some()
+                    || VariableKeys::is_key(key)
                     || begins(&["login.", LogTarget::PREFIX, Receiver::PREFIX])
             }
             ItemKind::Config => {

@@ -7,7 +7,7 @@ mod compose;
 use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_api::{DeployRequest, DeployService};
-use dunlin_state::desired::{MAX_REGISTER_BYTES, check_confined, check_spec};
+use dunlin_state::desired::{Extent, MAX_REGISTER_BYTES, check_spec};
 use dunlin_state::model::{
     DockerRecord, ImageRef, MAX_JOB_NAME, NodeId, RUN_MARK, ServiceKey, ServiceSpec, pin,
 };
@@ -405,11 +405,10 @@ fn go_back(known: &Listed, spec: &mut ServiceSpec, has_other_image: bool) -> Out
         .as_ref()
         .map(|previous| &*previous.spec);
     // An operator of the namespace can forge the record, and an admin's rollback must not grant what it names.
-    if check_confined(spec).is_err()
-        && earlier
-            .into_iter()
-            .chain([&*known.service.spec])
-            .all(|spec| check_confined(spec).is_ok())
+    if earlier
+        .into_iter()
+        .chain([&*known.service.spec])
+        .all(|kept| Extent::of(kept) < Extent::of(spec))
     {
         return Err(invalid(
             "PreviousSpec has more access to its host than the revisions that Dunlin keeps; send it as an update",

@@ -53,7 +53,7 @@ const EXCUSED: &[(&str, &[Route])] = &[
     (
         "they decide where and whether replicas may run, and change no specification",
         routes! {
-            Labels Maintenance Rebalance Quota PermitImages PermitAllImages
+            Labels Maintenance Rebalance Quota PermitImages PermitAllImages SetRights FillPool Tighten
         },
     ),
     (
@@ -61,7 +61,7 @@ const EXCUSED: &[(&str, &[Route])] = &[
         routes! {
             Admit Join Leave RemoveNode Role Ticket RevokeTicket Redeem Pause Halt AddAddress RemoveAddress
             StartUpgrade CancelUpgrade UploadProgram
-            AddUser UpdateUser RemoveUser LogOutUser UserTicket CreateToken RemoveToken SilenceAlert
+            AddUser UpdateUser RemoveUser LogOutUser UserTicket CreateToken RemoveToken SilenceAlert DefineRole RemoveRole CheckProvider
         },
     ),
 ];

@@ -86,6 +86,8 @@ pub enum Scenario {
     Hostile,
     /// Like `Hostile`, with a hundred megabytes and ten thousand connections for each port.
     Siege,
+    /// A program gets all files of a plain node.
+    Stolen,
     /// A host is removed for good, and comes back as a new node.
     Removed,
     /// Measures how fast a write reaches all hosts.
@@ -114,7 +116,7 @@ pub enum Scenario {
 }
 
 impl Scenario {
-    pub const ALL: [Self; 28] = [
+    pub const ALL: [Self; 29] = [
         Self::Deploy,
         Self::Kill,
         Self::Partition,
@@ -139,6 +141,7 @@ impl Scenario {
         Self::Load,
         Self::Https,
         Self::Siege,
+        Self::Stolen,
         Self::Images,
         Self::SmallDisk,
         Self::Torture,
@@ -162,6 +165,7 @@ impl Scenario {
             Self::Rough => "rough",
             Self::Hostile => "hostile",
             Self::Siege => "siege",
+            Self::Stolen => "stolen",
             Self::Removed => "removed",
             Self::Spread => "spread",
             Self::Names => "names",
@@ -200,6 +204,7 @@ impl Scenario {
             | Self::Https
             | Self::Hostile
             | Self::Siege
+            | Self::Stolen
             | Self::Moved
             | Self::Roaming
             | Self::Behind
@@ -238,6 +243,7 @@ impl Scenario {
             Self::Rough => rough::run(lab, figures).await,
             Self::Hostile => hostile::run(lab, hostile::Force::SHORT, figures).await,
             Self::Siege => hostile::run(lab, hostile::Force::WHOLE, figures).await,
+            Self::Stolen => hostile::stolen::run(lab).await,
             Self::Removed => removed::run(lab, times, figures).await,
             Self::Spread => spread::run(lab, times, figures).await,
             Self::Names => names::run(lab, times, figures).await,

@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use clap::Args;
 use data_encoding::BASE64;
 use dunlin_api::{Exit, ItemRequest};
+use dunlin_api::{ProviderCheck, RoleList};
 use dunlin_state::model::{ItemKind, PanelLogin, PanelSite};
 use dunlin_trust::Role;
 
 use super::publish::{read, write};
 use crate::context::Context;
 use crate::failure::Failure;
-use crate::words;
 
 /// Arguments of `dunlin panel login`.
 #[derive(Debug, Args)]
@@ -25,14 +25,21 @@ pub struct LoginArgs {
     /// A file with the client secret, if the provider gave one
     #[arg(long, value_name = "FILE")]
     pub secret: Option<std::path::PathBuf>,
-    /// The role of an email address, of `group:NAME`, or of all addresses of a domain: ann@example.org=operator,
+    /// The role of an email address, of `openid:SUBJECT`, of `group:NAME`, or of all addresses of a domain: ann@example.org=operator,
     /// @example.org=viewer
-    #[arg(long, value_name = "WHO=ROLE", value_parser = words::pair)]
+    #[arg(long, value_name = "WHO=ROLE", value_parser = rule)]
     pub allow: Vec<(String, String)>,
     /// Accept addresses of which the provider does not say whether they are verified. Only for providers where people
     /// cannot choose their address
     #[arg(long)]
     pub trust_email: bool,
+    /// Take addresses from this claim, such as email or preferred_username, and count them as verified. Only for providers
+    /// where people cannot choose its value
+    #[arg(long, value_name = "CLAIM")]
+    pub address_claim: Option<String>,
+    /// Take groups from this claim, such as roles [default: groups]
+    #[arg(long, value_name = "CLAIM")]
+    pub groups_claim: Option<String>,
 }
 
 pub(super) async fn run(args: &LoginArgs, context: &mut Context) -> Result<Exit, Failure> {
@@ -44,7 +51,20 @@ pub(super) async fn run(args: &LoginArgs, context: &mut Context) -> Result<Exit,
     };
     site.login = match args.issuer.as_str() {
         "off" => None,
-        _ => Some(login(args)?),
+        _ => {
+            // A daemon of an earlier release has neither operation.
+            let defined = context.client.roles().await.ok();
+            let login = login(args, defined.as_ref())?;
+            if defined.is_some() {
+                context
+                    .client
+                    .check_provider(&ProviderCheck {
+                        issuer: login.issuer.clone(),
+                    })
+                    .await?;
+            }
+            Some(login)
+        }
     };
     if let Some(file) = &args.secret {
         let secret = std::fs::read_to_string(file).map_err(|source| Failure::System {
@@ -78,7 +98,13 @@ pub(super) async fn run(args: &LoginArgs, context: &mut Context) -> Result<Exit,
     Ok(Exit::Ok)
 }
 
-fn login(args: &LoginArgs) -> Result<PanelLogin, Failure> {
+/// The name of an LDAP group has `=` in it, and no role has.
+fn rule(text: &str) -> Result<(String, String), &'static str> {
+    let (who, role) = text.rsplit_once('=').ok_or("write WHO=ROLE")?;
+    Ok((who.to_owned(), role.to_owned()))
+}
+
+fn login(args: &LoginArgs, defined: Option<&RoleList>) -> Result<PanelLogin, Failure> {
     if !args.issuer.starts_with("https://") && !args.issuer.starts_with("http://127.") {
         let text = format!("'{}' does not begin with https://", args.issuer);
         return Err(Failure::usage(text));
@@ -91,7 +117,11 @@ fn login(args: &LoginArgs) -> Result<PanelLogin, Failure> {
     }
     let mut roles = BTreeMap::new();
     for (who, role) in &args.allow {
+        let name = role.split(':').next().unwrap_or_default();
+        let is_defined =
+            name != "admin" && defined.is_some_and(|list| list.roles.contains_key(name));
         let known: Role = role
+            .replacen(name, "operator", is_defined.into())
             .parse()
             .map_err(|bad| Failure::usage(format!("--allow: {bad}")))?;
         if let Role::Node | Role::Admin = known {
@@ -103,24 +133,35 @@ fn login(args: &LoginArgs) -> Result<PanelLogin, Failure> {
                 ),
             });
         }
-        let is_group = who
-            .strip_prefix(PanelLogin::GROUP)
-            .is_some_and(|group| !group.is_empty());
-        if !is_group
+        let begins = |prefix| {
+            who.strip_prefix(prefix)
+                .is_some_and(|rest| !rest.is_empty())
+        };
+        if !begins(PanelLogin::GROUP)
+            && !begins(PanelLogin::SUBJECT)
             && who
                 .split_once('@')
                 .is_none_or(|(_, domain)| domain.is_empty())
         {
             return Err(Failure::usage(format!(
-                "--allow: '{who}' is not an address, @DOMAIN or group:NAME"
+                "--allow: '{who}' is not an address, @DOMAIN, group:NAME or openid:SUBJECT"
             )));
         }
-        roles.insert(who.to_ascii_lowercase(), known.to_string());
+        roles.insert(
+            if begins(PanelLogin::SUBJECT) {
+                who.clone()
+            } else {
+                who.to_ascii_lowercase()
+            },
+            role.clone(),
+        );
     }
     Ok(PanelLogin {
         issuer: args.issuer.trim_end_matches('/').to_owned(),
         client: args.client.clone(),
         roles,
         trust_email: args.trust_email,
+        address_claim: args.address_claim.clone(),
+        groups_claim: args.groups_claim.clone(),
     })
 }

@@ -17,6 +17,7 @@ fn shop() -> NamespaceList {
     };
     NamespaceList {
         namespaces: vec![NamespaceSummary {
+            rights: Default::default(),
             name: "shop".to_owned(),
             services: 2,
             usage,

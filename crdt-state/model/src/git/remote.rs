@@ -81,7 +81,8 @@ impl GitSource {
     /// The first setting that is invalid.
     pub fn check(&self) -> Result<GitRemote<'_>, String> {
         let Self { branch, path, .. } = self;
-        if !branch.is_empty() && (!is_word(branch, "/.-_+#@=") || branch.contains("..")) {
+        let ascii = branch.replace(char::is_alphanumeric, "x");
+        if !branch.is_empty() && (!is_word(&ascii, "/.-_+#@=(),") || branch.contains("..")) {
             return Err(format!("'{branch:.80}' is not the name of a branch"));
         }
         if path.len() > 512

@@ -11,6 +11,7 @@ use crate::desired::keys::Key;
 use crate::desired::rejection::Rejection;
 use crate::desired::snapshot::Service;
 use crate::desired::validate::check_labels;
+use crate::desired::variables::VariableKeys;
 use crate::model::{ContentId, ItemKey, ItemKind, MAX_ITEM_BYTES, ServiceKey};
 
 impl Draft {
@@ -25,6 +26,9 @@ impl Draft {
         let item = || key.clone();
         match (&old, new.existing) {
             (Some(_), Some(false)) => return Err(Rejection::ItemExists { kind, item: item() }),
+            (Some(_), _) if kind == ItemKind::Secret && VariableKeys::is_key(key) => {
+                return Err(Rejection::ItemExists { kind, item: item() });
+            }
             (None, Some(true)) => return Err(Rejection::NoSuchItem { kind, item: item() }),
             (None, _) if items.len() >= MAX_ITEMS => {
                 let max = MAX_ITEMS;
@@ -93,6 +97,9 @@ impl Draft {
             let mut specs = previous.map(|previous| &previous.spec).chain([&s.spec]);
             specs
                 .any(|spec| mounted_items(spec, service.namespace(), kind).any(|used| used == *key))
+                || kind == ItemKind::Secret
+                    && VariableKeys::is_key(key)
+                    && service.namespace() == key.namespace()
         };
         if let Some((service, _)) = self.desired.services.iter().find(uses) {
             let service = service.clone();

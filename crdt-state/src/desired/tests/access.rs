@@ -32,7 +32,8 @@ fn role(document: &Document, n: u8) -> Result<Role, NoAccess> {
         .snapshot()
         .trust
         .grants
-        .role(&secret(n).public(), None, NOW)
+        .role(&secret(n).public(), (None, &Settings::default()), NOW)
+        .map(|permit| permit.role)
 }
 
 #[test]
@@ -178,13 +179,50 @@ fn only_verified_addresses_and_real_groups_match_rules() {
             email: Some(email.to_owned()),
             email_verified,
             groups: groups.split(' ').map(str::to_owned).collect(),
+            ..OpenIdAccount::default()
         };
         assert_eq!(
-            openid_role(&rules, &account),
+            openid_role(&rules, &account, &Settings::default()).map(|permit| permit.role),
             expected.parse().ok(),
             "{account:?}"
         );
         account.issuer = "https://previous.test".to_owned();
-        assert_eq!(openid_role(&rules, &account), None);
+        assert_eq!(
+            openid_role(&rules, &account, &Settings::default()).map(|permit| permit.role),
+            None
+        );
+    }
+}
+
+#[test]
+fn a_domain_at_google_must_manage_the_account_and_a_subject_needs_no_address() {
+    let issuer = "https://accounts.google.com".to_owned();
+    let roles = ["@x.org", "openid:U1"]
+        .map(|who| (who.to_owned(), "viewer".to_owned()))
+        .into();
+    let rules = PanelLogin {
+        issuer,
+        roles,
+        ..PanelLogin::default()
+    };
+    for (subject, domain, is_in) in [
+        ("u1", None, false),
+        ("u1", Some("y.org"), false),
+        ("u1", Some("x.org"), true),
+        ("U1", None, true),
+    ] {
+        let account = OpenIdAccount {
+            issuer: rules.issuer.clone(),
+            email: Some("ann@x.org".to_owned()),
+            email_verified: Some(true),
+            groups: Vec::new(),
+            subject: Some(subject.to_owned()),
+            hosted_domain: domain.map(str::to_owned),
+        };
+        assert_eq!(
+            openid_role(&rules, &account, &Settings::default()).is_some(),
+            is_in,
+            "{account:?}"
+        );
     }
 }

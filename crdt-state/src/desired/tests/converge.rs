@@ -293,7 +293,7 @@ proptest! {
         for step in &steps {
             world.run(step);
             for peer in &world.peers {
-                let whole = table::Table::read(&peer.document.engine);
+                let whole = table::Table::read(&peer.document.engine, &Default::default());
                 prop_assert_eq!(whole.desired(), &peer.document.snapshot());
             }
         }

@@ -48,6 +48,10 @@ pub enum Refusal {
     )]
     Outdated,
     #[error(
+        "no admin has admitted this host, as far as is known here; if that lasts, join with a new ticket"
+    )]
+    Unrecorded,
+    #[error(
         "the certificate was vouched for by a member that was removed: join again with a new ticket"
     )]
     RemovedIssuer,

@@ -371,3 +371,21 @@ fn of_two_keyrings_of_one_epoch_the_lesser_is_the_older() {
     let answered = meet(&newer, &mut older, NOW).0;
     assert!(matches!(answered, Ok(Answered::Accepted)), "{answered:?}");
 }
+
+#[test]
+fn in_a_tightened_cluster_only_admins_admit_and_a_returning_device_finds_new_members() {
+    let mut tight = member(3);
+    tight.set_knowledge(Knowledge {
+        is_tight: true,
+        ..invite("node", 1)
+    });
+    assert!(meet(&newcomer(9, 8), &mut tight, NOW).1.verdict.is_err());
+    assert_eq!(
+        meet(&member(9), &mut tight, NOW).1.verdict,
+        Err(Refusal::Unrecorded.into())
+    );
+    assert!(meet(&tight, &mut member(9), NOW).0.is_ok());
+    tight.set_admin(Some(admin()));
+    assert!(meet(&newcomer(9, 8), &mut tight, NOW).1.verdict.is_ok());
+    assert!(meet(&member(9), &mut tight, NOW).1.verdict.is_ok());
+}

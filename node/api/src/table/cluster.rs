@@ -80,17 +80,17 @@ macro_rules! cluster_rows { ($($before:tt)*) => { $crate::operations! { $($befor
         by dunlin_members::nodes::list;
 
     /// Cordons, drains or re-activates a node.
-    Availability: POST "/v1/nodes/{node}/availability" in "nodes" needs Everywhere,
+    Availability: POST "/v1/nodes/{node}/availability" in "nodes" needs Everywhere to Nodes,
         json(target String body AvailabilityRequest) -> ChangeResponse,
         by dunlin_members::nodes::set_availability;
 
     /// Changes a node's cluster labels, which override those of its command line.
-    Labels: POST "/v1/nodes/{node}/labels" in "nodes" needs Everywhere,
+    Labels: POST "/v1/nodes/{node}/labels" in "nodes" needs Everywhere to Nodes,
         json(target String body LabelsRequest) -> ChangeResponse,
         by dunlin_members::nodes::set_labels, client set_labels;
 
     /// Changes a node's maintenance windows. The node is drained during a window and returns automatically afterwards.
-    Maintenance: POST "/v1/nodes/{node}/maintenance" in "nodes" needs Everywhere,
+    Maintenance: POST "/v1/nodes/{node}/maintenance" in "nodes" needs Everywhere to Nodes,
         json(target String body MaintenanceRequest) -> ChangeResponse,
         by dunlin_members::maintenance::set, client set_maintenance;
 
@@ -115,7 +115,7 @@ macro_rules! cluster_rows { ($($before:tt)*) => { $crate::operations! { $($befor
         by dunlin_members::rebalance::plan, client rebalance_plan;
 
     /// Rebalances replicas now, or turns automatic rebalancing on or off.
-    Rebalance: POST "/v1/rebalance" in "nodes" needs Everywhere,
+    Rebalance: POST "/v1/rebalance" in "nodes" needs Everywhere to Nodes,
         json(body RebalanceRequest) -> ChangeResponse,
         by dunlin_members::rebalance::set, client rebalance;
 
@@ -126,18 +126,18 @@ macro_rules! cluster_rows { ($($before:tt)*) => { $crate::operations! { $($befor
         by dunlin_monitor::operations::alerts::list, client alerts;
 
     /// Sends a test message to a receiver.
-    TestAlert: POST "/v1/alerts/{namespace}/{name}/test" in "alerts" needs WriteIn,
+    TestAlert: POST "/v1/alerts/{namespace}/{name}/test" in "alerts" needs WriteIn to Secrets,
         json(target AddressKey) -> ChangeResponse,
         by dunlin_monitor::operations::alerts::test;
 
     /// Silences a receiver for a time.
-    SilenceAlert: POST "/v1/alerts/{namespace}/{name}/silence" in "alerts" needs WriteIn,
+    SilenceAlert: POST "/v1/alerts/{namespace}/{name}/silence" in "alerts" needs WriteIn to Scale,
         json(target AddressKey body SilenceRequest) -> ChangeResponse,
         by dunlin_monitor::operations::alerts::silence;
 
     /// Sends a test line to a log target. A target's address is stored in the secret `logs.NAME`, in the namespace that
     /// it gets logs from, or in `dunlin-logs` for all namespaces.
-    TestLogTarget: POST "/v1/log-targets/{namespace}/{name}/test" in "alerts" needs WriteIn,
+    TestLogTarget: POST "/v1/log-targets/{namespace}/{name}/test" in "alerts" needs WriteIn to Secrets,
         json(target AddressKey) -> ChangeResponse,
         by dunlin_monitor::operations::log_targets::test;
 

@@ -14,17 +14,17 @@ macro_rules! data_rows { ($($before:tt)*) => { $crate::operations! { $($before)*
         by dunlin_services::items::secrets::inspect;
 
     /// Creates a secret, or changes its content or labels.
-    PutSecret: PUT "/v1/secrets/{namespace}/{name}" in "secrets" needs WriteIn,
+    PutSecret: PUT "/v1/secrets/{namespace}/{name}" in "secrets" needs WriteIn to Secrets,
         json(target ItemKey body ItemRequest) -> ChangeReport,
         by dunlin_services::items::secrets::put;
 
     /// Says whether this value would change a secret, and changes nothing. Needs the right to change the secret.
-    PlanSecret: POST "/v1/secrets/{namespace}/{name}/plan" in "secrets" needs WriteIn,
+    PlanSecret: POST "/v1/secrets/{namespace}/{name}/plan" in "secrets" needs WriteIn to Secrets,
         json(target ItemKey body ItemRequest) -> ChangeResponse,
         by dunlin_services::items::plan_secret, client plan_secret;
 
     /// Removes a secret that no service uses.
-    RemoveSecret: DELETE "/v1/secrets/{namespace}/{name}" in "secrets" needs WriteIn,
+    RemoveSecret: DELETE "/v1/secrets/{namespace}/{name}" in "secrets" needs WriteIn to Secrets,
         json(target ItemKey) -> ChangeResponse,
         by dunlin_services::items::secrets::remove;
 
@@ -52,12 +52,12 @@ macro_rules! data_rows { ($($before:tt)*) => { $crate::operations! { $($before)*
         by dunlin_images::operations::stored;
 
     /// Removes unused images that Dunlin pulled or loaded, on all nodes, and returns them.
-    PruneImages: POST "/v1/images" in "images" needs Everywhere,
+    PruneImages: POST "/v1/images" in "images" needs Everywhere to Nodes,
         json(body PruneImages) -> StoredImageList,
         by dunlin_images::operations::prune;
 
     /// Checks a login against a registry without storing it.
-    CheckLogin: POST "/v1/images/{namespace}/login" in "images" needs WriteIn,
+    CheckLogin: POST "/v1/images/{namespace}/login" in "images" needs WriteIn to Secrets,
         json(target String body LoginCheck) -> LoginVerdict,
         by dunlin_images::operations::check_login;
 
@@ -72,12 +72,12 @@ macro_rules! data_rows { ($($before:tt)*) => { $crate::operations! { $($before)*
         by dunlin_services::items::configs::inspect;
 
     /// Creates a config, or changes its content or labels.
-    PutConfig: PUT "/v1/configs/{namespace}/{name}" in "configs" needs WriteIn,
+    PutConfig: PUT "/v1/configs/{namespace}/{name}" in "configs" needs WriteIn to Secrets,
         json(target ItemKey body ItemRequest) -> ChangeReport,
         by dunlin_services::items::configs::put;
 
     /// Removes a config that no service uses.
-    RemoveConfig: DELETE "/v1/configs/{namespace}/{name}" in "configs" needs WriteIn,
+    RemoveConfig: DELETE "/v1/configs/{namespace}/{name}" in "configs" needs WriteIn to Secrets,
         json(target ItemKey) -> ChangeResponse,
         by dunlin_services::items::configs::remove;
 
@@ -98,26 +98,26 @@ macro_rules! data_rows { ($($before:tt)*) => { $crate::operations! { $($before)*
 
     /// Creates an empty volume on the named node, by default one that can run its services. If the volume exists, returns it. With
     /// `force`, creates an empty volume even if an unreachable node has data; that data is no longer used.
-    CreateVolume: POST "/v1/volumes/{namespace}/{volume}" in "volumes" needs WriteIn,
+    CreateVolume: POST "/v1/volumes/{namespace}/{volume}" in "volumes" needs WriteIn to Data,
         json(target VolumeId query VolumeTarget) -> VolumeCreated,
         by dunlin_data::operations::volumes::create, client create_volume;
 
     /// Deletes the data of a volume that no service references.
-    RemoveVolume: DELETE "/v1/volumes/{namespace}/{volume}" in "volumes" needs WriteIn,
+    RemoveVolume: DELETE "/v1/volumes/{namespace}/{volume}" in "volumes" needs WriteIn to Data,
         json(target VolumeId query VolumeTarget) -> VolumeRemoval,
         by dunlin_data::operations::volumes::remove, client remove_volume;
 
     /// Exports a volume as a tar archive. The response uses exec frames: 7 a chunk of the archive; 5 a ping; 8 a note;
     /// and last 9 success (0) or 10 an error (ErrorBody), in which case the archive is incomplete. The request must
     /// stay open until the last frame.
-    ExportVolume: POST "/v1/volumes/{namespace}/{volume}/export" in "volumes" needs WriteIn,
+    ExportVolume: POST "/v1/volumes/{namespace}/{volume}/export" in "volumes" needs WriteIn to Data,
         frames(target VolumeId query VolumeTarget) -> String,
         by dunlin_data::operations::volumes::export, client export_volume;
 
     /// Imports a tar archive as the data of a volume. The request uses exec frames: 2 a chunk of the archive; 5 a ping,
     /// every 3 s; 3 the end. Response frames: 5 a ping; and last 9 success (0), once the data is in effect, or 10 an
     /// error (ErrorBody), in which case nothing has changed. The request must stay open until the last frame.
-    ImportVolume: POST "/v1/volumes/{namespace}/{volume}/import" in "volumes" needs WriteIn,
+    ImportVolume: POST "/v1/volumes/{namespace}/{volume}/import" in "volumes" needs WriteIn to Data,
         frames(target VolumeId query VolumeTarget) -> String,
         by dunlin_data::operations::volumes::import, client import_volume;
 
@@ -125,33 +125,33 @@ macro_rules! data_rows { ($($before:tt)*) => { $crate::operations! { $($before)*
     /// few seconds. The response uses exec frames: 5 a ping; 8 a note; 7 the result (VolumeMoved); and last 9 success
     /// (0) or 10 an error (ErrorBody), in which case nothing has changed. The request must stay open until the last
     /// frame; ending it earlier cancels the move.
-    MoveVolume: POST "/v1/volumes/{namespace}/{volume}/move" in "volumes" needs WriteIn,
+    MoveVolume: POST "/v1/volumes/{namespace}/{volume}/move" in "volumes" needs WriteIn to Data,
         frames(target VolumeId query VolumeMove) -> String,
         by dunlin_data::operations::volumes::relocate, client move_volume;
 
     /// Promotes a copy of a volume after its node is lost: the newest copy, or the one on the named node. All other
     /// volumes of the lost node that the volume's services need are promoted too. With `force`, promotes even if the
     /// node is reachable.
-    PromoteVolume: POST "/v1/volumes/{namespace}/{volume}/promote" in "volumes" needs WriteIn,
+    PromoteVolume: POST "/v1/volumes/{namespace}/{volume}/promote" in "volumes" needs WriteIn to Data,
         json(target VolumeId query VolumeTarget) -> VolumePromoted,
         by dunlin_data::operations::volumes::promote, client promote_volume;
 
     /// Backs up a volume and the others of its services, at one moment. The response uses exec frames: 5 a ping; 8 a
     /// note; 7 the Backup in JSON, with the rest of its set in `others`; and last 9 success (0) or 10 an error
     /// (ErrorBody).
-    BackUpVolume: POST "/v1/volumes/{namespace}/{volume}/backup" in "backups" needs WriteIn,
+    BackUpVolume: POST "/v1/volumes/{namespace}/{volume}/backup" in "backups" needs WriteIn to Data,
         frames(target VolumeId query BackupOrder) -> String,
         by dunlin_data::operations::backups::save, client back_up;
 
     /// Restores a volume, its set or a part of it. The response uses the same frames as a backup; 7 is the
     /// RestoredVolume, with `others`. The existing data is kept. Refused while a replica runs with the volume.
-    RestoreVolume: POST "/v1/volumes/{namespace}/{volume}/restore" in "backups" needs WriteIn,
+    RestoreVolume: POST "/v1/volumes/{namespace}/{volume}/restore" in "backups" needs WriteIn to Data,
         frames(target VolumeId query RestoreOrder) -> String,
         by dunlin_data::operations::backups::restore, client restore;
 
     /// Restores a set into scratch space, runs a command on it, and records the result. The response uses the same
     /// frames as a backup; 7 is the BackupVerified.
-    VerifyBackup: POST "/v1/volumes/{namespace}/{volume}/backup/verification" in "backups" needs WriteIn,
+    VerifyBackup: POST "/v1/volumes/{namespace}/{volume}/backup/verification" in "backups" needs WriteIn to Data,
         frames(target VolumeId query VerifyOrder) -> String,
         by dunlin_data::operations::backups::verify, client verify_backup;
 

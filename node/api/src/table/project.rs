@@ -14,7 +14,7 @@ macro_rules! project_rows { ($($before:tt)*) => { $crate::operations! { $($befor
         by dunlin_services::projects::stored::history, client project_history;
 
     /// Returns the stored files of a project, without the content of its secrets.
-    ProjectSource: GET "/v1/projects/{namespace}/{name}/files" in "projects" needs WriteIn,
+    ProjectSource: GET "/v1/projects/{namespace}/{name}/files" in "projects" needs WriteIn to Variables,
         json(target ProjectKey query VersionQuery) -> StoredFiles,
         by dunlin_services::projects::stored::files, client project_files;
 
@@ -49,7 +49,7 @@ macro_rules! project_rows { ($($before:tt)*) => { $crate::operations! { $($befor
         by dunlin_services::git::sync, client sync_repository;
 
     /// Returns the log of a deploy from git, with the output of its builds.
-    RepositoryLog: GET "/v1/git/{namespace}/{name}/log" in "projects" needs WriteIn,
+    RepositoryLog: GET "/v1/git/{namespace}/{name}/log" in "projects" needs WriteIn to Variables,
         json(target ProjectKey query GitLogQuery) -> GitLog,
         by dunlin_services::git::log, client repository_log;
 

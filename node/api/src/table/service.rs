@@ -82,17 +82,17 @@ macro_rules! service_rows { ($($before:tt)*) => { $crate::operations! { $($befor
         by dunlin_services::services::remove, client remove;
 
     /// Changes the number of replicas.
-    Scale: POST "/v1/services/{namespace}/{name}/scale" in "services" needs WriteIn,
+    Scale: POST "/v1/services/{namespace}/{name}/scale" in "services" needs WriteIn to Scale,
         json(target ServiceKey body ScaleRequest) -> ChangeResponse,
         by dunlin_services::services::scale, client scale_as;
 
     /// Stops all replicas and keeps the service.
-    Stop: POST "/v1/services/{namespace}/{name}/stop" in "services" needs WriteIn,
+    Stop: POST "/v1/services/{namespace}/{name}/stop" in "services" needs WriteIn to Scale,
         json(target ServiceKey) -> ChangeResponse,
         by dunlin_services::services::stop, client stop;
 
     /// Starts a stopped service.
-    Start: POST "/v1/services/{namespace}/{name}/start" in "services" needs WriteIn,
+    Start: POST "/v1/services/{namespace}/{name}/start" in "services" needs WriteIn to Scale,
         json(target ServiceKey) -> ChangeResponse,
         by dunlin_services::services::start, client start;
 
@@ -122,17 +122,17 @@ macro_rules! service_rows { ($($before:tt)*) => { $crate::operations! { $($befor
         by dunlin_services::rollouts::steer, client steer_as;
 
     /// Runs a job now.
-    AskRun: POST "/v1/services/{namespace}/{name}/runs" in "services" needs WriteIn,
+    AskRun: POST "/v1/services/{namespace}/{name}/runs" in "services" needs WriteIn to Run,
         json(target ServiceKey) -> RunResponse,
         by dunlin_services::runs::ask, client run_job;
 
     /// Runs a job with parameters, for a matrix of values, for past instants, or with its dependencies.
-    SubmitRuns: POST "/v1/services/{namespace}/{name}/submissions" in "services" needs WriteIn,
+    SubmitRuns: POST "/v1/services/{namespace}/{name}/submissions" in "services" needs WriteIn to Run,
         json(target ServiceKey body SubmitRequest) -> Submitted,
         by dunlin_services::runs::submit, client submit_runs;
 
     /// Repeats the jobs and slots of a workflow's run that have not succeeded.
-    RetryRun: POST "/v1/services/{namespace}/{name}/retries" in "services" needs WriteIn,
+    RetryRun: POST "/v1/services/{namespace}/{name}/retries" in "services" needs WriteIn to Run,
         json(target ServiceKey query GraphQuery) -> Submitted,
         by dunlin_services::runs::retry, client retry_run;
 
@@ -197,7 +197,7 @@ macro_rules! service_rows { ($($before:tt)*) => { $crate::operations! { $($befor
         by dunlin_services::queues::remove, client remove_queue;
 
     /// Stops a run of a job, or prevents it from starting.
-    CancelRun: DELETE "/v1/services/{namespace}/{name}/runs/{run}" in "services" needs WriteIn,
+    CancelRun: DELETE "/v1/services/{namespace}/{name}/runs/{run}" in "services" needs WriteIn to Run,
         json(target RunKey) -> ChangeResponse,
         by dunlin_services::jobs::cancel;
 
@@ -207,7 +207,7 @@ macro_rules! service_rows { ($($before:tt)*) => { $crate::operations! { $($befor
         by dunlin_services::jobs::list;
 
     /// Streams the logs of a service's replicas, one record per line.
-    Logs: GET "/v1/services/{namespace}/{name}/logs" in "services" needs ReadIn,
+    Logs: GET "/v1/services/{namespace}/{name}/logs" in "services" needs ReadIn to Logs,
         lines(target ServiceKey query LogQuery) -> LogRecord,
         by dunlin_monitor::operations::logs::stream, client logs;
 
@@ -216,7 +216,7 @@ macro_rules! service_rows { ($($before:tt)*) => { $crate::operations! { $($befor
     /// 2 input; 3 the end of input; 4 a new terminal size (TerminalSize); 5 a ping, every 3 s. Response frames: 6 the
     /// replica (ExecStarted), first; 7 standard output; 8 standard error; 5 a ping; and last 9 the exit code (four
     /// bytes) or 10 an error (ErrorBody). Closing the connection ends the command.
-    Exec: POST "/v1/services/{namespace}/{name}/exec" in "services" needs WriteIn,
+    Exec: POST "/v1/services/{namespace}/{name}/exec" in "services" needs WriteIn to Exec,
         frames(target ServiceKey body ExecStart) -> ExecStarted,
         by dunlin_services::exec::exec;
 

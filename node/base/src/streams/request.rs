@@ -19,6 +19,9 @@ pub enum StreamRequest {
         /// specification.
         #[serde(default)]
         confined: bool,
+        /// Whether that user may still use what other namespaces have.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        has_cluster: bool,
     },
     Volume {
         volume: VolumeId,
@@ -148,6 +151,10 @@ pub enum BackupRequest {
     Files {
         target: String,
     },
+    /// Use a repository for the requesting node, which has no key. Its request follows.
+    Relay {
+        target: String,
+    },
     /// List the retained data of removed volumes.
     Removed {
         namespace: String,
@@ -258,6 +265,7 @@ impl StreamRequest {
                     Always(Everywhere, "")
                 }
                 BackupRequest::Files { .. } => Repository,
+                BackupRequest::Relay { .. } => Member,
             },
             Self::LoadImage { namespace } => Remotely(WriteIn, namespace),
             Self::StoredImages { act } => match act {

@@ -8,6 +8,7 @@
 mod alerts;
 mod fleet;
 mod inputs;
+mod pools;
 #[cfg(test)]
 pub(crate) mod tests;
 mod views;
@@ -79,6 +80,8 @@ pub struct Controller {
     dirty: BTreeSet<ServiceKey>,
     /// Daemon services, which every matching node claims by itself.
     globals: BTreeSet<ServiceKey>,
+    /// The whole registers of nodes that have claims outside their pools.
+    overstepping: BTreeMap<NodeId, Arc<NodeRegister>>,
     /// The version of this node's register.
     version: Version,
     /// Whether that version was sent to all nodes.
@@ -118,6 +121,7 @@ impl Controller {
             alerts: Alerts::new(me, start.notices, now),
             dirty: BTreeSet::new(),
             globals: BTreeSet::new(),
+            overstepping: Default::default(),
             version: Version { boot, seq: 0 },
             published: false,
             homes_changed: None,
@@ -333,6 +337,7 @@ impl Controller {
 
     /// Stores a register of this or another node. Returns whether it is that node's first.
     fn take_register(&mut self, register: &Arc<NodeRegister>, now: Now) -> bool {
+        let register = &self.within_pool(register);
         let is_own = register.node == self.view.me();
         self.note_register(register, now);
         if !register.report.nominees.is_empty() {
@@ -419,6 +424,9 @@ impl Controller {
             .extend(held.filter(|key| !new.services.contains_key(*key)).cloned());
         self.replicas.desired_changed(&old, &self.view, now, out);
         self.alerts.desired_changed(&new, now.mono);
+        if new.trust.settings.is_tight() && !Arc::ptr_eq(&old.trust, &new.trust) {
+            self.pools_changed(now);
+        }
         if old.rebalancing != new.rebalancing {
             self.rebalancer.look_soon(now.mono);
         }

@@ -61,6 +61,7 @@ impl Engine {
             | Input::Moved(_)
             | Input::Remote(_)
             | Input::Rules(_)
+            | Input::VariableKeys(_)
             | Input::Volume(_)
             | Input::Handover(_)
             | Input::Copies(_)
@@ -116,6 +117,9 @@ impl Engine {
             Input::Moved(address) => self.on_moved(address, out),
             Input::Remote(nodes) => self.on_remote(nodes, out),
             Input::Rules(rules) => self.on_rules(rules, out),
+            Input::VariableKeys(keys) => {
+                self.replication_input(replication::Input::VariableKeys(keys), out)
+            }
             Input::Volume(of_volume) => self.on_volume(of_volume, out),
             Input::Copies(copies) => self.on_copies(copies, out),
             Input::Handover(change) => self.on_handover(change, out),

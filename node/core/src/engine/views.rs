@@ -7,6 +7,7 @@ use std::sync::Arc;
 use dunlin_gossip::membership::{MemberId, MemberState};
 use dunlin_gossip::replication::Metrics;
 use dunlin_state::Now;
+use dunlin_state::desired::Extent;
 use dunlin_state::desired::{
     AuditRecord, Command, Conflict, Desired, DocumentId, HistoryEntry, InvalidRegister, Rejection,
     Removed, Service, ServiceVersion,
@@ -208,12 +209,22 @@ impl Engine {
         self.controller.running_spec(slot)
     }
 
-    /// Why an operator of single namespaces may not enter the slot's running replica.
-    pub fn escape_from(&self, slot: &SlotId) -> Option<String> {
+    /// Whether a deploy of variables into the namespace must wait for a new key.
+    pub fn lacks_variable_key(&self, namespace: &str) -> bool {
+        self.desired().trust.settings.is_tight()
+            && !self
+                .replication
+                .variable_keys()
+                .is_current(self.desired(), namespace)
+    }
+
+    /// Why a caller of this extent may not enter the slot's running replica.
+    pub fn escape_from(&self, slot: &SlotId, extent: Extent) -> Option<String> {
         match self.running_spec(slot) {
+            _ if extent == Extent::Host => None,
             Some(spec) => Some(
                 self.desired()
-                    .check_enclosed(&slot.service, &spec)
+                    .check_enclosed(&slot.service, &spec, extent)
                     .err()?
                     .to_string(),
             ),

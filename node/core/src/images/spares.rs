@@ -59,6 +59,10 @@ pub fn spare(engine: &Engine, service: &ServiceKey) -> Option<NodeId> {
     let others = engine.reachable().filter(|register| {
         let facts = &register.report.facts;
         register.node != holder
+            && engine
+                .desired()
+                .trust
+                .may_run(register.node, service.namespace())
             && facts.engine.is_some()
             && register.report.supports(Feature::SharedImages)
             && platform(register) == needed

@@ -104,6 +104,9 @@ fn refuse_by_constraints(
     node: &NodeView,
     reasons: &mut Vec<Reason>,
 ) {
+    if !node.trust.may_run(node.id, service.namespace()) {
+        reasons.push(Reason::Pool);
+    }
     for constraint in unmet(spec, service, node) {
         reasons.push(Reason::Constraint {
             constraint: constraint.clone(),
@@ -122,7 +125,7 @@ fn refuse_by_devices(spec: &ServiceSpec, node: &NodeView, reasons: &mut Vec<Reas
 }
 
 pub fn matches_constraints(spec: &ServiceSpec, service: &ServiceKey, node: &NodeView) -> bool {
-    unmet(spec, service, node).next().is_none()
+    node.trust.may_run(node.id, service.namespace()) && unmet(spec, service, node).next().is_none()
 }
 
 pub fn meets(constraint: &Constraint, node: &NodeView) -> bool {

@@ -88,6 +88,8 @@ pub enum Reason {
     /// The offer had expired when the award arrived, or another node had the slot by then.
     Lapsed,
     HoldsSlot,
+    /// The node is in none of the pools of the service's namespace.
+    Pool,
 }
 
 impl From<Elsewhere> for Reason {
@@ -116,6 +118,7 @@ impl Reason {
             | Self::SharedData(_)
             | Self::Runtime(_)
             | Self::NoCommand
+            | Self::Pool
             | Self::Unavailable(_)
             | Self::Maintenance { .. }
             | Self::DiskFailing
@@ -200,6 +203,7 @@ impl Reason {
             }
             Self::DiskFailing => "free space or replace the disk of the data directory".to_owned(),
             Self::Suspect => "wait a moment; check the node's network and load if it stays".into(),
+            Self::Pool => "an admin adds its pool with `dunlin namespace set`".to_owned(),
             Self::Gone => "start its daemon or check its network".to_owned(),
             Self::Busy | Self::MakingRoom | Self::StaleSpec | Self::Lapsed | Self::HoldsSlot => {
                 "wait a moment: the node is asked again automatically".to_owned()
@@ -282,6 +286,7 @@ impl fmt::Display for Reason {
             }
             Self::DiskFailing => f.write_str("its disk is full or refuses writes"),
             Self::Suspect => f.write_str("misses its probes"),
+            Self::Pool => f.write_str("is outside the namespace's pools"),
             Self::Gone => f.write_str("is gone"),
             Self::Busy => f.write_str("its free capacity is offered in another auction"),
             Self::MakingRoom => f.write_str("is stopping lower-priority replicas to make room"),

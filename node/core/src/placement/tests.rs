@@ -16,6 +16,7 @@ fn key(name: &str) -> ServiceKey {
 
 fn node(index: u8) -> NodeView {
     NodeView {
+        trust: Default::default(),
         newcomer: None,
         unreserved: Default::default(),
         id: NodeId::from_bytes([index; 32]),

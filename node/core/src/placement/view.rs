@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use dunlin_state::desired::Desired;
+use dunlin_state::desired::TrustRecords;
 use dunlin_state::model::{
     Availability, Claim, DailyUse, Facts, HeldVolume, HostPort, NodeId, NodeReport, Resources,
     ServiceKey, ServiceSpec,
@@ -51,6 +52,8 @@ pub struct NodeView {
     pub runtimes: Vec<String>,
     pub disk_ok: bool,
     pub health: NodeHealth,
+    /// The records that say which namespaces it may run.
+    pub trust: Arc<TrustRecords>,
 }
 
 impl NodeView {
@@ -101,6 +104,7 @@ impl NodeView {
             maintenance: intent.and_then(|i| i.maintenance),
             runtimes: report.runtimes.clone(),
             disk_ok: report.disk_ok,
+            trust: Arc::clone(&desired.trust),
             health,
         }
     }

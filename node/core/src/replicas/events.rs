@@ -81,7 +81,7 @@ impl Reconciler {
                     code,
                     oom,
                     at: now.wall,
-                    last_words: cut_words(last_words),
+                    last_words: public_words(&id.slot, last_words, view),
                 });
                 let outputs = self.take_outputs(outputs);
                 self.on_ended(&id, End { exit, outputs }, view, now, out);
@@ -448,5 +448,13 @@ impl Reconciler {
             }
             self.shared.changes.voted.insert(slot.service);
         }
+    }
+}
+
+/// Every node reads the report, also those outside the service's pools.
+fn public_words(slot: &SlotId, words: Vec<String>, view: &ClusterView) -> Vec<String> {
+    match view.desired.trust.all_may_know(slot.service.namespace()) {
+        true => cut_words(words),
+        false => Vec::new(),
     }
 }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_state::Now;
+use dunlin_state::desired::VariableKeys;
 use dunlin_state::desired::{Desired, Service, items_of};
 use dunlin_state::model::{
     AcmeSetting, BACKUP_TARGETS, Claim, HttpCertificate, HttpRoute, ItemKey, ItemKind, LogTarget,
@@ -32,9 +33,9 @@ impl SecretKeys {
         {
             return false;
         }
-        leads_outside(secret, view.desired)
-            || opens_backups(secret)
+        is_common(node, secret, view.desired)
             || is_certificate(secret, view.desired)
+                && view.desired.trust.may_serve(node, secret.namespace())
             || proof.is_some_and(|proof| self.proves(node, secret, proof, view.desired, now))
             || users(secret, view.desired).any(|service| holds_slot(node, service, secret, view))
     }
@@ -72,6 +73,13 @@ pub(super) fn certificates(desired: &Desired) -> BTreeSet<ItemKey> {
     named.collect()
 }
 
+/// Whether the node gets the secret whatever it runs at present.
+pub(super) fn is_common(node: NodeId, secret: &ItemKey, desired: &Desired) -> bool {
+    leads_outside(secret, desired)
+        || opens_backups(secret, desired)
+        || VariableKeys::is_key(secret) && desired.trust.may_know(node, secret.namespace())
+}
+
 /// Whether the secret is the address of a receiver of alerts or logs, to which every node may have to send.
 pub(super) fn leads_outside(secret: &ItemKey, desired: &Desired) -> bool {
     let item = desired.items.secrets.get(secret);
@@ -84,8 +92,10 @@ fn is_address(secret: &ItemKey, labels: &BTreeMap<String, String>) -> bool {
 
 /// Whether every member may have the secret: the credentials for a backup target, the panel's login provider or the
 /// ACME authority.
-pub(super) fn opens_backups(secret: &ItemKey) -> bool {
-    [BACKUP_TARGETS, PanelSite::NAMESPACE, AcmeSetting::NAMESPACE].contains(&secret.namespace())
+fn opens_backups(secret: &ItemKey, desired: &Desired) -> bool {
+    !desired.trust.settings.is_tight()
+        && [BACKUP_TARGETS, PanelSite::NAMESPACE, AcmeSetting::NAMESPACE]
+            .contains(&secret.namespace())
 }
 
 fn is_certificate(secret: &ItemKey, desired: &Desired) -> bool {
@@ -123,6 +133,16 @@ pub(crate) fn recipients(
     if is_address(secret, &BTreeMap::new()) {
         return cluster.alive().collect();
     }
+    if VariableKeys::is_key(secret) {
+        // The deploy must outlive the node that accepts it. The other nodes ask these.
+        let mut nodes = Vec::from_iter(
+            cluster
+                .alive()
+                .filter(|node| desired.trust.may_know(*node, secret.namespace())),
+        );
+        nodes.sort_by_key(|node| !desired.is_manager(*node));
+        return nodes.into_iter().take(8).collect();
+    }
     let used = &BTreeSet::new();
     let view = View {
         cluster,
@@ -131,7 +151,8 @@ pub(crate) fn recipients(
     };
     let services: Vec<&ServiceKey> = users(secret, desired).collect();
     let holds = |node: &NodeId| {
-        opens_backups(secret) || services.iter().any(|s| holds_slot(*node, s, secret, view))
+        opens_backups(secret, desired)
+            || services.iter().any(|s| holds_slot(*node, s, secret, view))
     };
     cluster
         .nodes()

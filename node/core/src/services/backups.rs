@@ -5,7 +5,7 @@
 //! the node is back. The repository records the scheduled time of each backup, so that a node that takes over the data
 //! does not repeat one.
 
-use dunlin_state::desired::{Desired, Service};
+use dunlin_state::desired::{Desired, Extent, Service};
 use dunlin_state::model::{BackupPolicy, HeldVolume, ServiceKey, ServiceSpec, VolumeId};
 use dunlin_state::timetable::Timetable;
 use thiserror::Error;
@@ -79,8 +79,8 @@ pub fn commands_in<'a>(
     };
     let policy = declared(service, spec, volume)
         .filter(|policy| !(policy.before.is_empty() && policy.after.is_empty()));
-    let is_confined = |spec| desired.check_enclosed(service, spec).is_ok();
-    if policy.is_some() && is_confined(spec) && !running.is_some_and(is_confined) {
+    let extent = |spec| desired.extent(service, spec);
+    if policy.is_some() && extent(spec) < running.map_or(Extent::Host, extent) {
         return Err(OutdatedReplica(service.clone()));
     }
     Ok(policy)

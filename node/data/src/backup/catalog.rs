@@ -12,6 +12,7 @@ use dunlin_state::model::{Lineage, VolumeId, Wanted};
 use dunlin_state::windows::in_words;
 use futures::future::join_all;
 
+use super::relay::{self, Request};
 use crate::Data;
 use crate::volume::failed;
 
@@ -110,9 +111,12 @@ impl Listing {
             Some(name) => vec![name.to_owned()],
             None => backups.names().await?,
         };
-        let read = names
-            .iter()
-            .map(|name| async move { backups.list(&backups.target(name)?).await });
+        let read = names.iter().map(|name| async move {
+            match relay::is_needed(server) {
+                true => relay::ask(server, name, Request::List).await,
+                false => backups.list(&backups.target(name)?).await,
+            }
+        });
         let mut all = Self::default();
         for (name, read) in names.iter().zip(join_all(read).await) {
             match read {

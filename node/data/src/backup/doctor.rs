@@ -82,7 +82,7 @@ fn of_target(engine: &Engine, target: &Target) -> Option<Check> {
             "its passphrase also accepts saved states that are not sealed".to_owned(),
             rekey,
         ),
-        None => return None,
+        None => exposure(engine, target)?,
     };
     Some(warn("backup target", format!("{name}: {fault}"), fix))
 }
@@ -114,4 +114,27 @@ fn sets(engine: &Engine) -> BTreeSet<Vec<VolumeId>> {
     saved
         .map(|copy| Vec::from_iter(saved_with(engine, copy.node, &copy.held.volume)))
         .collect()
+}
+
+/// How a plain node of a tightened cluster can still reach a target, and the remedy.
+fn exposure(engine: &Engine, target: &Target) -> Option<(String, String)> {
+    let desired = engine.desired();
+    let is_known = desired
+        .items
+        .secrets
+        .get(&crate::targets::key(&target.name).ok()?)?
+        .updated
+        < desired.trust.settings.tight_since()?;
+    let (fault, fix) = match target.node {
+        Some(node) if !desired.is_manager(node) => (
+            "a plain node stores it, and can delete it",
+            "add a target on an admin's node or a server",
+        ),
+        None if is_known => (
+            "plain nodes have its credentials from before `dunlin tighten`",
+            "change them at the storage, or take the folder or ssh key from those nodes; then remove the target, and add it with its passphrase",
+        ),
+        _ => return None,
+    };
+    Some((fault.to_owned(), fix.to_owned()))
 }

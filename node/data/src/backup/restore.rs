@@ -7,11 +7,12 @@ use dunlin_backup::{Fault, Repository, Restored};
 use dunlin_base::Failure;
 use dunlin_base::streams::Restore;
 use dunlin_core::data::switch::{Content, plan};
-use dunlin_runtime::archive::{discard, scratch, sync};
+use dunlin_runtime::archive::{discard, scratch, sync, unpack};
 use dunlin_state::model::{Cause, VolumeId};
 use tokio::io::AsyncWrite;
 use tokio::task::spawn_blocking;
 
+use super::relay::{self, Request};
 use super::save::{Reason, lines_here, save};
 use super::{mark, note, part, patiently};
 use crate::Data;
@@ -66,8 +67,7 @@ pub(super) async fn restore(
     let (mut fetched, mut restored) = (Vec::new(), Vec::new());
     for (volume, backup) in all {
         let path = order.path.as_deref().unwrap_or_default();
-        let (new, written) =
-            patiently(to, fetch(server, backup, path, Repository::restore)).await?;
+        let (new, written) = patiently(to, fetch(server, backup, path, false)).await?;
         let parent = (*volume == backup.volume).then(|| (backup.lineage.clone(), Some(backup.at)));
         fetched.push((volume.clone(), new, parent));
         restored.push(result(server, volume, backup, written));
@@ -99,11 +99,7 @@ async fn graft(
 ) -> Result<RestoredVolume, ErrorBody> {
     let only = [backup.volume.clone()];
     lines_here(server, &only).await?;
-    let (new, written) = patiently(
-        to,
-        fetch(server, backup, path, Repository::restore_with_parents),
-    )
-    .await?;
+    let (new, written) = patiently(to, fetch(server, backup, path, true)).await?;
     let before = save(server, &only, &backup.target, &Reason::Safety, to)
         .await?
         .pop();
@@ -155,16 +151,42 @@ pub(super) async fn fetch(
     server: &Data,
     backup: &Backup,
     path: &str,
-    read: fn(Repository, &str, &Path, &Path) -> Result<Restored, Fault>,
+    with_parents: bool,
 ) -> Result<(Scratch, Restored), ErrorBody> {
-    let target = server.backups.target(&backup.target)?;
     // Older nodes send only the short id.
     let id = (&backup.full_id).max(&backup.id).clone();
-    let (root, path) = (server.volumes.root().to_owned(), PathBuf::from(path));
+    let (root, path) = (server.volumes.root().to_owned(), path.to_owned());
+    if relay::is_needed(server) {
+        let (link, _open) = relay::open(
+            server,
+            &backup.target,
+            Request::Fetch {
+                id,
+                path,
+                with_parents,
+            },
+        )
+        .await?;
+        let written = link.answer().await?;
+        return link
+            .with(move |link| {
+                let new = Scratch(scratch(&root)?);
+                unpack(std::io::BufReader::with_capacity(1 << 16, link), &new.0)
+                    .map_err(std::io::Error::other)?;
+                sync(&new.0).map(|()| (new, written))
+            })
+            .await;
+    }
+    let target = server.backups.target(&backup.target)?;
+    let read = if with_parents {
+        Repository::restore_with_parents
+    } else {
+        Repository::restore
+    };
     let work = server.backups.with(&target, move |open| {
         let broken = |error: std::io::Error| Fault::Failed(error.to_string());
         let new = Scratch(scratch(&root).map_err(broken)?);
-        let written = read(open, &id, &path, &new.0)?;
+        let written = read(open, &id, Path::new(&path), &new.0)?;
         sync(&new.0).map_err(broken)?;
         Ok((new, written))
     });

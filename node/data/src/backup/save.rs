@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use dunlin_api::{Backup, ErrorBody};
 use dunlin_backup::Subject;
+use dunlin_backup::remote::lend;
 use dunlin_base::clock::wall_millis;
 use dunlin_core::data::backups::saved_with;
 use dunlin_runtime::archive::sync;
@@ -14,8 +15,9 @@ use tokio::io::AsyncWrite;
 use tokio::task::spawn_blocking;
 
 use super::catalog::{CLUSTER, DUE, LINEAGE, SAFETY, WHY, WITH, shown};
+use super::relay::{self, Request};
 use super::{commands, mark, note, patiently};
-use crate::targets::Target;
+
 use crate::volume::{failed, unanswered};
 use crate::{Data, copies};
 
@@ -51,28 +53,26 @@ pub(super) async fn save(
     reason: &Reason,
     to: &mut (impl AsyncWrite + Unpin),
 ) -> Result<Vec<Backup>, ErrorBody> {
-    let target = server.backups.target(target)?;
+    let host = patiently(to, super::host_of(server, target)).await?;
     let _turn = patiently(to, server.backups.turns.wait(set)).await;
     for _ in 0..ATTEMPTS {
         let mut saved = Vec::new();
-        let is_sound = attempt(server, set, &target, reason, &mut saved, to).await;
+        let is_sound = attempt(server, set, target, reason, &mut saved, to).await;
+        let closed = patiently(
+            to,
+            close(server, target, &saved, matches!(is_sound, Ok(true))),
+        )
+        .await;
         if matches!(is_sound, Ok(true)) {
             for backup in saved.iter().filter(|backup| !backup.safety) {
                 mark(server, backup).await?;
             }
-            if target.host(server.node).await == Some(server.node) {
-                note(to, format!("warning: {} is on {}, the same host as the data: a loss of that host takes both", target.name, server.name)).await;
+            if host == Some(server.node) {
+                note(to, format!("warning: {target} is on {}, the same host as the data: a loss of that host takes both", server.name)).await;
             }
             return Ok(saved);
         }
-        let mut forgotten = Ok(());
-        if !saved.is_empty() {
-            let work = server.backups.with(&target, move |open| {
-                saved.iter().try_for_each(|part| open.forget(&part.full_id))
-            });
-            forgotten = patiently(to, work).await;
-        }
-        is_sound.and(forgotten)?;
+        is_sound.and(closed)?;
     }
     Err(
         failed(&"replicas started again and again while their data was read")
@@ -84,7 +84,7 @@ pub(super) async fn save(
 async fn attempt(
     server: &Data,
     set: &[VolumeId],
-    target: &Target,
+    target: &str,
     reason: &Reason,
     saved: &mut Vec<Backup>,
     to: &mut (impl AsyncWrite + Unpin),
@@ -131,11 +131,11 @@ async fn attempt(
             at,
             settled,
         };
-        let work = server.backups.with(target, move |open| match &snapshot {
-            Some(snapshot) => open.save_copy(snapshot.directory(), &subject),
-            None => open.save(&path, &subject),
-        });
-        saved.extend(shown(&patiently(to, work).await?, &target.name));
+        let folder = snapshot
+            .as_ref()
+            .map_or(path, |snapshot| snapshot.directory().to_owned());
+        let work = write(server, target, folder, snapshot, subject);
+        saved.extend(shown(&patiently(to, work).await?, target));
     }
     let is_same = lines_here(server, set).await? == lines;
     // Data that was read in place may have been changed by a replica that started in the meantime.
@@ -144,6 +144,57 @@ async fn attempt(
             || patiently(to, copies::writers(&server.engine, set))
                 .await?
                 .is_empty()))
+}
+
+/// Saves a folder. If it is a snapshot, that lives until it is read.
+async fn write(
+    server: &Data,
+    target: &str,
+    folder: PathBuf,
+    snapshot: Option<impl Send + 'static>,
+    subject: Subject,
+) -> Result<dunlin_backup::Backup, ErrorBody> {
+    if relay::is_needed(server) {
+        let settled = subject.settled;
+        let (link, _open) = relay::open(server, target, Request::Save(subject)).await?;
+        link.with(move |link| lend(link, &folder, settled, snapshot.is_some()))
+            .await?;
+        return link.answer().await;
+    }
+    server
+        .backups
+        .with(
+            &server.backups.target(target)?,
+            move |open| match snapshot {
+                Some(_kept) => open.save_copy(&folder, &subject),
+                None => open.save(&folder, &subject),
+            },
+        )
+        .await
+}
+
+/// Forgets the backups of an attempt, unless they show one moment.
+async fn close(
+    server: &Data,
+    target: &str,
+    saved: &[Backup],
+    is_sound: bool,
+) -> Result<(), ErrorBody> {
+    let ids = Vec::from_iter(saved.iter().map(|part| part.full_id.clone()));
+    if ids.is_empty() {
+        Ok(())
+    } else if relay::is_needed(server) {
+        relay::ask(server, target, Request::Close { ids, is_sound }).await
+    } else if is_sound {
+        Ok(())
+    } else {
+        server
+            .backups
+            .with(&server.backups.target(target)?, move |open| {
+                ids.iter().try_for_each(|id| open.forget(id))
+            })
+            .await
+    }
 }
 
 /// The line of each volume. Fails unless all are active on this node.

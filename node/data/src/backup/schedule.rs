@@ -8,10 +8,12 @@ use dunlin_base::clock::{Clock, wall_millis};
 use dunlin_base::host::night::is_night;
 use dunlin_core::data::backups::{BackupRetries, Retention, due_verifications, expired};
 use dunlin_core::services::backups::DueBackup;
+use dunlin_state::model::Lineage;
 use dunlin_state::model::{VolumeId, Wanted};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
+use super::relay::{self, Request};
 use super::save::{Reason, lines_here, save, set_of};
 use super::{Listing, commands, mark, names, record, state, verify};
 use crate::{Data, removed};
@@ -82,7 +84,16 @@ async fn back_up(server: &Data) {
 }
 
 async fn waits_for_night(server: &Data, target: &str) -> bool {
-    server.backups.is_metered(target).await && !is_night(wall_millis())
+    let is_far = |engine: &dunlin_core::engine::Engine| {
+        relay::gateway(engine).is_some_and(|to| {
+            engine.distance(to.node) == Some(dunlin_gossip::membership::Distance::Metered)
+        })
+    };
+    let is_metered = match relay::is_needed(server) {
+        true => server.engine.ask(is_far).await.unwrap_or(false),
+        false => server.backups.is_metered(target).await,
+    };
+    is_metered && !is_night(wall_millis())
 }
 
 async fn make(
@@ -121,18 +132,32 @@ async fn make(
 
 /// Removes old backups. After a failure, the next backup removes them.
 async fn tidy(server: &Data, set: &[VolumeId], target: &str) -> Result<(), ErrorBody> {
+    let set = Vec::from_iter(set.iter().cloned().zip(lines_here(server, set).await?));
+    match relay::is_needed(server) {
+        true => relay::ask(server, target, Request::Tidy(set)).await,
+        false => prune(server, set, target, wall_millis()).await,
+    }
+}
+
+/// Applies `keep` to the backups that were made up to a time.
+pub(super) async fn prune(
+    server: &Data,
+    set: Vec<(VolumeId, Lineage)>,
+    target: &str,
+    until: u64,
+) -> Result<(), ErrorBody> {
     let listing = Listing::read(server, Some(target)).await?;
     let mut volumes = Retention::new();
-    for (volume, line) in set.iter().zip(lines_here(server, set).await?) {
-        let policy = server.backups.policy(volume).await?;
+    for (volume, line) in set {
+        let policy = server.backups.policy(&volume).await?;
         let policy = policy.filter(|policy| policy.to.as_ref().is_none_or(|to| to == target));
-        volumes.insert(volume.clone(), (line, policy.map(|policy| policy.keep)));
+        volumes.insert(volume, (line, policy.map(|policy| policy.keep)));
     }
     let old = expired(
         &listing.catalog,
         &volumes,
         &server.info.cluster.to_string(),
-        wall_millis(),
+        until,
     );
     let ids = listing
         .backups_of(&old)

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use dunlin_api::{Backup, BackupVerified, ErrorBody, ErrorCode, RestoreOrder};
-use dunlin_backup::Repository;
+use dunlin_state::desired::Extent;
+
 use dunlin_base::clock::wall_millis;
 use dunlin_base::streams::Verify;
 use dunlin_core::io::VolumeEvent;
@@ -114,7 +115,7 @@ fn trials(
             }
         }
     }
-    let escapes = |of: &Trial| desired.check_enclosed(&of.slot.service, &of.spec).is_err();
+    let escapes = |of: &Trial| desired.extent(&of.slot.service, &of.spec) > Extent::Namespace;
     match &trials[..] {
         [] if is_given || order.service.is_some() => {
             let text = format!("no such service mounts volume {volume} and has a command to run");
@@ -167,7 +168,7 @@ async fn try_out(
             ),
         )
         .await;
-        let (folder, _) = patiently(to, fetch(server, backup, "", Repository::restore)).await?;
+        let (folder, _) = patiently(to, fetch(server, backup, "", false)).await?;
         folders.insert(backup.volume.clone(), folder);
     }
     for mut trial in trials {

@@ -249,7 +249,7 @@ pub async fn restore(context: &Data, call: Upload<op::RestoreVolume>) -> Answer<
 pub async fn verify(context: &Data, call: Upload<op::VerifyBackup>) -> Answer<ByteStream> {
     let (caller, volume, order) = (call.caller, call.target, call.query);
     let command = serde_json::from_str(order.command.as_deref().unwrap_or("[]"));
-    let command = command
+    let command: Vec<String> = command
         .map_err(|error| bad(format!("the command is not a JSON array of words: {error}")))?;
     let listing = Listing::read(context, order.target.as_deref())
         .await
@@ -269,12 +269,21 @@ pub async fn verify(context: &Data, call: Upload<op::VerifyBackup>) -> Answer<By
     });
     let to = to.await?;
     check_upgraded(context, &to, "verify backups").await?;
+    if !command.is_empty() {
+        caller.require(dunlin_api::Verb::Exec)?;
+    }
+    let confined = context
+        .authority
+        .directory
+        .view()
+        .extent(&caller, backup.volume.namespace())
+        < dunlin_state::desired::Extent::Host;
     let verify = Verify {
         backup,
         with,
         command,
         service: order.service,
-        confined: caller.confined().is_some(),
+        confined,
     };
     let work = StreamRequest::Backup(BackupRequest::Verify(Box::new(verify)));
     converse(context, &caller, call.body, to, work).await

@@ -220,14 +220,22 @@ impl Certificates {
         }))
     }
 
+    fn membership(&self) -> Membership {
+        self.records
+            .get()
+            .map_or_else(Membership::default, |all| all.membership())
+    }
+
     fn me(&self) -> NodeId {
         NodeId::from_bytes(self.setup.own.public().0)
     }
 
-    /// All members, and this node.
+    /// The members that have all certificates, and this node.
     fn members(&self) -> impl Iterator<Item = NodeId> + use<> {
         let (me, table) = (self.me(), self.setup.routes.borrow().clone());
         let mut all: BTreeSet<NodeId> = table.nodes.keys().copied().collect();
+        let membership = self.membership();
+        all.retain(|node| membership.has_all(*node));
         all.insert(me);
         all.into_iter()
     }

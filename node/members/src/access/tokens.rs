@@ -37,7 +37,10 @@ pub async fn list(context: &Members, _call: Call<op::Tokens>) -> Answer<TokenLis
 }
 
 pub async fn create(context: &Members, call: Call<op::CreateToken>) -> Answer<NewToken> {
-    let (name, role) = (&call.target, parse_role(&call.body.role)?.to_string());
+    let (name, role) = (
+        &call.target,
+        parse_role(context, &call.body.role)?.to_string(),
+    );
     check_name(name)?;
     let expires_at = expiry(call.body.ttl_ms.unwrap_or(90 * DAY_MS), 3_650 * DAY_MS)?;
     let _alone = context.grants.lock().await;

@@ -117,7 +117,7 @@ pub async fn list(context: &Members, _call: Call<op::Users>) -> Answer<UserList>
 }
 
 pub async fn add(context: &Members, call: Call<op::AddUser>) -> Answer<ChangeResponse> {
-    let (name, role) = (&call.target, parse_role(&call.body.role)?);
+    let (name, role) = (&call.target, parse_role(context, &call.body.role)?);
     check_name(name)?;
     let _alone = context.grants.lock().await;
     let view = context.access();
@@ -142,17 +142,17 @@ pub async fn add(context: &Members, call: Call<op::AddUser>) -> Answer<ChangeRes
 }
 
 pub async fn update(context: &Members, call: Call<op::UpdateUser>) -> Answer<ChangeResponse> {
-    let (name, role) = (&call.target, parse_role(&call.body.role)?);
+    let (name, role) = (&call.target, parse_role(context, &call.body.role)?);
     let (view, mut commands) = (context.access(), Vec::new());
     for user in users_named(&view, name)? {
-        if view.role(&user).as_ref() != Ok(&role) {
+        if !view.role(&user).is_ok_and(|old| old.name == role.name) {
             let new = Grant {
                 role: Some(role.to_string()),
                 user: Some(user.to_string()),
                 ..Grant::new(GrantKind::Role, name)
             };
             commands.push(grant(&view, &PublicKey(random()?), new)?);
-            if view.role(&user) == Ok(Role::Admin) {
+            if view.role(&user).is_ok_and(|old| old.role == Role::Admin) {
                 commands.extend(end_tickets_by(&view, name));
             }
         }

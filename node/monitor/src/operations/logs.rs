@@ -40,7 +40,7 @@ const PIECE: usize = 64 * 1024;
 
 #[derive(Debug, Serialize, Deserialize)]
 pub struct PeerQuery {
-    slot: SlotId,
+    pub slot: SlotId,
     attempt: Option<(u64, u32)>,
     cursor: Option<u64>,
     tail: Option<u32>,

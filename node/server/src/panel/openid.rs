@@ -51,28 +51,44 @@ type Party = CoreClient<
     EndpointMaybeSet,
 >;
 type IdToken = openidconnect::IdToken<
-    Groups,
+    Further,
     CoreGenderClaim,
     CoreJweContentEncryptionAlgorithm,
     CoreJwsSigningAlgorithm,
 >;
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
-struct Groups {
-    /// A list, or the name of the only group.
-    #[serde(default)]
-    groups: Value,
+struct Further {
+    #[serde(flatten)]
+    claims: serde_json::Map<String, Value>,
 }
 
-impl AdditionalClaims for Groups {}
+impl AdditionalClaims for Further {}
 
-impl Groups {
-    fn names(&self) -> impl Iterator<Item = String> {
-        let listed = self.groups.as_array().into_iter().flatten();
-        listed
-            .chain([&self.groups])
+/// Reads the claims of an ID token or of UserInfo.
+fn account_of(login: &PanelLogin, claims: &impl Serialize) -> OpenIdAccount {
+    let claims = serde_json::to_value(claims).unwrap_or_default();
+    let text = |name: &str| claims[name].as_str().map(str::to_owned);
+    // A list, or the name of the only group.
+    let groups = &claims[login.groups_claim.as_deref().unwrap_or("groups")];
+    OpenIdAccount {
+        issuer: login.issuer.clone(),
+        email: text(login.address_claim.as_deref().unwrap_or("email")),
+        email_verified: login
+            .address_claim
+            .as_ref()
+            .map(|_| true)
+            .or(claims["email_verified"].as_bool()),
+        groups: groups
+            .as_array()
+            .into_iter()
+            .flatten()
+            .chain([groups])
             .filter_map(Value::as_str)
             .map(str::to_owned)
+            .collect(),
+        subject: text("sub").filter(|subject| subject.len() <= MAX_ADDRESS),
+        hosted_domain: text("hd").filter(|domain| domain.len() <= MAX_ADDRESS),
     }
 }
 
@@ -222,14 +238,22 @@ impl SignIn {
         let name = address
             .clone()
             .unwrap_or_else(|| format!("openid:{:.100}", subject.escape_default().to_string()));
-        if openid_role(&login, &account).is_some() {
+        if openid_role(
+            &login,
+            &account,
+            &context.authority.directory.view().trust.settings,
+        )
+        .is_some()
+        {
             return logins::begin_openid_session(context, &PublicKey(self.session), name, account)
                 .await;
         }
         Err(refused(
             match (address, account.email, account.email_verified) {
                 (None, Some(email), Some(false)) => {
-                    format!("the provider has not verified {email}: verify the address there")
+                    format!(
+                        "the provider has not verified {email}: verify the address there. If the provider verifies none, and people cannot choose theirs, an admin adds `--address-claim email` to `dunlin panel login`"
+                    )
                 }
                 (None, Some(email), None) => format!(
                     "the provider does not say that it has verified {email}. If people cannot choose their address there, an admin adds `--trust-email` to `dunlin panel login`"
@@ -297,12 +321,7 @@ impl SignIn {
                 "the ID token is not valid: it is for another client",
             ));
         }
-        let mut account = OpenIdAccount {
-            issuer: login.issuer.clone(),
-            email: claims.email().map(|email| email.to_string()),
-            email_verified: claims.email_verified(),
-            groups: claims.additional_claims().names().collect(),
-        };
+        let mut account = account_of(login, &claims);
         let lacks_address = login.address_of(&account).is_none();
         let lacks_groups = account.groups.is_empty() && has_group_rules(login);
         if (lacks_address || lacks_groups)
@@ -311,20 +330,37 @@ impl SignIn {
                 Some(claims.subject().clone()),
             )
         {
-            let info: UserInfoClaims<Groups, CoreGenderClaim> = request
+            let info: UserInfoClaims<Further, CoreGenderClaim> = request
                 .request_async(&fetch)
                 .await
                 .map_err(|error| failed("the provider's UserInfo cannot be used", &error))?;
-            if let Some(email) = info.email().filter(|_| lacks_address) {
-                account.email = Some(email.to_string());
+            let info = account_of(login, &info);
+            if lacks_address && info.email.is_some() {
+                account.email = info.email;
                 account.email_verified = info
-                    .email_verified()
+                    .email_verified
                     .or(account.email_verified.filter(|verified| !verified));
             }
-            account.groups.extend(info.additional_claims().names());
+            account.groups.extend(info.groups);
         }
         Ok((claims.subject().to_string(), account))
     }
+}
+
+pub(crate) async fn check_provider(
+    _context: &Members,
+    call: dunlin_base::Call<dunlin_api::op::CheckProvider>,
+) -> Answer<dunlin_api::ChangeResponse> {
+    let found = Box::pin(discover(&call.body.issuer))
+        .await
+        .map_err(|Failure(body)| {
+            let hint = match body.message.contains("`keys`") {
+                true => "give the provider a signing key",
+                false => "check the issuer's address, and that admins' nodes reach it",
+            };
+            Failure(dunlin_api::ErrorBody::new(ErrorCode::Refused, body.message).with_hint(hint))
+        });
+    found.map(|_| dunlin_api::ChangeResponse { changed: false })
 }
 
 async fn discover(issuer: &str) -> Answer<CoreProviderMetadata> {

@@ -241,9 +241,14 @@ fn token(headers: &HeaderMap) -> Option<blake3::Hash> {
 
 fn person(caller: &Caller, can_leave: bool) -> Person {
     let writes = match caller.confined() {
+        _ if !dunlin_api::Verb::ALL
+            .into_iter()
+            .any(|verb| verb.changes_something() && caller.has(verb)) =>
+        {
+            Writes::Nowhere
+        }
         Some(names) => Writes::In(names.clone()),
-        None if caller.may_write("").is_ok() => Writes::Everywhere,
-        None => Writes::Nowhere,
+        None => Writes::Everywhere,
     };
     Person {
         name: caller.author(),

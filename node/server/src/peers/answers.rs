@@ -7,31 +7,35 @@ use dunlin_base::questions::Question;
 use dunlin_members::access::logins::LoginRequest;
 use dunlin_members::access::peers::own_last_uses;
 use dunlin_monitor::operations::{logs, stats};
+use dunlin_state::model::{NodeId, ServiceKey};
 use serde::Serialize;
 use serde_json::from_value;
 
 use crate::Subjects;
 use crate::panel::{Redeem, SignIn};
 
-pub(super) async fn answer_peer(subjects: &Subjects, request: &[u8]) -> Bytes {
-    answer(subjects, request).await.unwrap_or_else(|error| {
-        // Released nodes look for "does not understand".
-        let reason = format!("this node does not understand the request: {error}");
-        line(&Err::<(), _>(reason))
-    })
+pub(super) async fn answer_peer(subjects: &Subjects, from: NodeId, request: &[u8]) -> Bytes {
+    answer(subjects, from, request)
+        .await
+        .unwrap_or_else(|error| {
+            // Released nodes look for "does not understand".
+            let reason = format!("this node does not understand the request: {error}");
+            line(&Err::<(), _>(reason))
+        })
 }
 
-async fn answer(subjects: &Subjects, request: &[u8]) -> serde_json::Result<Bytes> {
+async fn answer(subjects: &Subjects, from: NodeId, request: &[u8]) -> serde_json::Result<Bytes> {
     let Subjects {
         monitor, members, ..
     } = subjects;
     let (runtimes, engine, people) = (&monitor.runtimes, &monitor.engine, &*monitor.authority);
     let (question, query) = Question::decode(request)?;
     Ok(match question {
-        Question::Log => line(&logs::read_here(runtimes, from_value(query)?).await),
-        Question::KeptLogs => line(&logs::read_kept(runtimes, from_value(query)?).await),
+        Question::Log | Question::KeptLogs | Question::Events => {
+            within_pool(subjects, from, question, query).await?
+        }
         Question::Usage => done(stats::read_here(runtimes, engine, from_value(query)?).await),
-        Question::Events => done(monitor.events.read(from_value(query)?).await),
+
         Question::Past => line(&stats::look_back(monitor, from_value(query)?).await),
         Question::InUse => done(monitor.history.in_use()),
         Question::Role => line(
@@ -83,4 +87,41 @@ async fn answer(subjects: &Subjects, request: &[u8]) -> serde_json::Result<Bytes
 
 fn done(answer: impl Serialize) -> Bytes {
     line(&Ok::<_, String>(answer))
+}
+
+/// Logs go only to nodes that may run their services. So do events, which quote commands and logs.
+async fn within_pool(
+    subjects: &Subjects,
+    from: NodeId,
+    question: Question,
+    query: serde_json::Value,
+) -> serde_json::Result<Bytes> {
+    let monitor = &subjects.monitor;
+    let trust = monitor.authority.directory.view().trust;
+    let may_know = |service: &ServiceKey| trust.may_know(from, service.namespace());
+    let refusal = || {
+        line(&Err::<(), _>(
+            "the node that you ask is outside the namespace's pools; ask an admin's node",
+        ))
+    };
+    Ok(match question {
+        Question::Log => match from_value::<logs::PeerQuery>(query)? {
+            query if may_know(&query.slot.service) => {
+                line(&logs::read_here(&monitor.runtimes, query).await)
+            }
+            _ => refusal(),
+        },
+        Question::KeptLogs => match from_value::<logs::KeptQuery>(query)? {
+            query if may_know(&query.service) => {
+                line(&logs::read_kept(&monitor.runtimes, query).await)
+            }
+            _ => refusal(),
+        },
+        _ => {
+            let mut past = monitor.events.read(from_value(query)?).await;
+            past.records
+                .retain(|event| event.service.as_ref().is_none_or(may_know));
+            done(past)
+        }
+    })
 }

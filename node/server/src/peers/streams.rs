@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use dunlin_base::streams::BackupRequest;
 use dunlin_base::streams::{Admitted, IncomingStream, StreamRequest, admit};
 use dunlin_data::{adoption, backup, moves, standby, volume};
 use dunlin_images::{blobs, image, stored};
@@ -10,6 +11,7 @@ use dunlin_ingress::http_proxy;
 use dunlin_runtime::ImagePiles;
 use dunlin_services::exec::replica as exec;
 use dunlin_services::tags;
+use dunlin_state::desired::Extent;
 use dunlin_state::model::NodeId;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
@@ -64,11 +66,13 @@ async fn dispatch(subjects: Arc<Subjects>, incoming: IncomingStream, stop: Cance
             slot,
             start,
             confined,
+            has_cluster,
         } => {
+            let is_tenant = from.is_some() && caller.confined().is_some();
             let order = exec::Order {
                 slot,
                 start: *start,
-                confined: confined || (from.is_some() && caller.confined().is_some()),
+                extent: Extent::of_flags(confined || is_tenant, has_cluster && !is_tenant),
                 author: caller.author(),
             };
             exec::serve(services, stream, order, stop).await;
@@ -82,6 +86,15 @@ async fn dispatch(subjects: Arc<Subjects>, incoming: IncomingStream, stop: Cance
             volume::serve(data, stream, order, stop).await;
         }
         StreamRequest::EngineVolumes(names) => adoption::describe(data, stream, &names).await,
+        StreamRequest::Backup(BackupRequest::Relay { target }) => {
+            stop.run_until_cancelled(backup::gateway::serve(
+                data,
+                stream,
+                from.unwrap_or(data.node),
+                &target,
+            ))
+            .await;
+        }
         StreamRequest::Backup(request) => {
             backup::serve(data, stream, request, caller, stop).await;
         }

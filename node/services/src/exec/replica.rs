@@ -10,7 +10,7 @@ use dunlin_base::streams::frames::{self, Frames};
 use dunlin_core::io::WorkloadId;
 use dunlin_data::files;
 use dunlin_runtime::{ExecInput, ExecOrder, ExecOutput, ExecStdio, FileAct};
-
+use dunlin_state::desired::Extent;
 use dunlin_state::model::{CompanionRole, SlotId};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::mpsc;
@@ -27,8 +27,8 @@ const MAX_SHOWN: usize = 200;
 pub struct Order {
     pub slot: SlotId,
     pub start: ExecStart,
-    /// Whether the caller is limited to certain namespaces.
-    pub confined: bool,
+    /// How far the caller may reach.
+    pub extent: Extent,
     pub author: String,
 }
 
@@ -86,16 +86,20 @@ async fn find(server: &Services, order: &Order) -> Result<WorkloadId, ErrorBody>
     if order.start.command.is_empty() {
         return Err(ErrorBody::new(ErrorCode::BadRequest, "no command is named"));
     }
-    let slot = order.slot.clone();
+    let (slot, extent) = (order.slot.clone(), order.extent);
     let running = server.engine.ask(move |engine| {
         let id = engine.running(&slot)?;
-        Some((id, engine.running_spec(&slot), engine.escape_from(&slot)))
+        Some((
+            id,
+            engine.running_spec(&slot),
+            engine.escape_from(&slot, extent),
+        ))
     });
     match running.await {
         Ok(Some((id, spec, escape))) => {
-            if let Some(why) = escape.filter(|_| order.confined) {
+            if let Some(why) = escape {
                 let text = format!(
-                    "operators of single namespaces run no commands beside {}: {why}",
+                    "operators of single namespaces, and other roles without access to hosts, run no commands beside {}: {why}",
                     order.slot
                 );
                 return Err(ErrorBody::new(ErrorCode::Forbidden, text));

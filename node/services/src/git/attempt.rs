@@ -20,6 +20,7 @@ use super::records::{self, Secrets};
 use super::repository::LocalCopy;
 use super::{build, poller, refused};
 use crate::Services;
+use crate::projects::checkout::ask_for_hosts;
 use crate::projects::checkout::{Checkout, HOST_ACCESS};
 use crate::projects::planner::{Files, Job};
 use crate::projects::{self, Settled, Terms, approvals};
@@ -288,19 +289,15 @@ impl<'a> Attempt<'a> {
                 .map(|(_, question)| *question)
                 .collect(),
             // No approval helps an owner who has no such access: the deploy itself is refused.
-            host_access: source.host_access || self.caller.confined().is_some(),
+            host_access: source.host_access
+                || self.caller.bounds().is_some_and(|bounds| !bounds.host),
         };
         let orders = match self.settle(&checkout, terms).await? {
             Settled::Done(deployed) => return Ok(*deployed),
             Settled::Unbuilt(orders) => orders,
         };
-        checkout.built = build::all(
-            self.context,
-            &self.caller,
-            (&source.project.namespace, &orders),
-            &mut self.log,
-        )
-        .await?;
+        checkout.built =
+            build::all(self.context, &self.caller, (source, &orders), &mut self.log).await?;
         // This node may have been cut off during the build, while another has deployed a newer commit.
         match self.copy.fetch().await {
             Ok(head) if head == self.head => self.settle(&checkout, terms).await?.deployed(),
@@ -333,7 +330,19 @@ impl<'a> Attempt<'a> {
             files: Files::Commit(Box::new(checkout.clone())),
             query,
         };
-        projects::deploy(self.context, &caller, &job, terms).await
+        if checkout.host_access {
+            return projects::deploy(self.context, &caller, &job, terms).await;
+        }
+        projects::deploy(self.context, &caller.without_hosts(), &job, terms)
+            .await
+            .map_err(|Failure(error)| {
+                match error.code == ErrorCode::Forbidden
+                    && error.message.ends_with("--host-access`")
+                {
+                    true => ask_for_hosts(&error.message),
+                    false => Failure(error),
+                }
+            })
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use dunlin_api::{ImageLook, ImageQuestion};
@@ -9,15 +10,19 @@ use dunlin_base::{Answer, Caller};
 use dunlin_deploy::Built;
 use dunlin_deploy::builds::tagged;
 use dunlin_images::operations::look_up_all;
+use dunlin_state::desired::{Desired, Extent};
+use dunlin_state::model::{GitSource, ServiceSpec};
 use dunlin_state::model::{ImageRef, RegistryLogin, ServiceKey};
 use serde_json::{Map, Value, json};
 use tokio::process::Command;
 
+use super::dockerfile;
 use super::program::{self, ask, run};
 use super::records::MAX_LOG;
 use super::refused;
 use crate::Services;
 use crate::projects::checkout::BuildOrder;
+use crate::projects::checkout::ask_for_hosts;
 
 const LONGEST: Duration = Duration::from_secs(3_600);
 
@@ -28,14 +33,31 @@ struct Builder<'a> {
     home: &'a Path,
     /// Whether base images must come from their registries. The engine also has the private ones of other namespaces.
     pulls: bool,
+    /// Whether the engine may fetch addresses for the build.
+    has_host: bool,
+    desired: Arc<Desired>,
+    orders: &'a [BuildOrder],
 }
 
 pub(super) async fn all(
     context: &Services,
     caller: &Caller,
-    (namespace, orders): (&str, &[BuildOrder]),
+    (source, orders): (&GitSource, &[BuildOrder]),
     log: &mut String,
 ) -> Answer<BTreeMap<ServiceKey, Built>> {
+    let (namespace, desired) = (
+        &source.project.namespace,
+        context
+            .engine
+            .ask(|engine| Arc::clone(engine.desired()))
+            .await?,
+    );
+    if caller.confined().is_some() && !desired.trust.may_run(context.node, namespace) {
+        return Err(refused(format!(
+            "{} fetches the repository, and is outside the namespace's pools; build its images in a pipeline",
+            context.name
+        )));
+    }
     let (engine, _) = context.runtimes.engine_address().ok_or_else(|| {
         refused("the project has images to build, and no node that fetches has a container engine")
     })?;
@@ -58,6 +80,10 @@ pub(super) async fn all(
         engine,
         home: home.path(),
         pulls: caller.confined().is_some(),
+        has_host: source.host_access
+            && context.authority.directory.view().extent(caller, namespace) == Extent::Host,
+        desired,
+        orders,
     };
     let building = async {
         let mut built = BTreeMap::new();
@@ -111,18 +137,117 @@ impl Builder<'_> {
         docker
     }
 
-    async fn build(&self, order: &BuildOrder, log: &mut String) -> Answer<Built> {
-        let name = order.service.name();
+    fn command(&self, order: &BuildOrder) -> Command {
+        let (mut docker, namespace) = (self.docker(), self.namespace);
+        docker.args(&order.words).args([
+            "--force-rm",
+            "--label",
+            &format!("{}={namespace}", ImageRef::OWNER),
+            "--build-arg",
+            &format!("BUILDKIT_CACHE_MOUNT_NS=dunlin-{namespace}"),
+        ]);
+        if let Some(quota) = self.desired.quotas.get(namespace).filter(|quota| {
+            self.desired.trust.settings.is_tight() && quota.memory.or(quota.cpu_millis).is_some()
+        }) {
+            // BuildKit ignores these limits.
+            docker.env("DOCKER_BUILDKIT", "0");
+            docker.args(quota.memory.map(|bytes| format!("--memory={bytes}")));
+            docker.args(
+                quota
+                    .cpu_millis
+                    .map(|millis| format!("--cpu-quota={}", millis.max(10).saturating_mul(100))),
+            );
+        }
+        docker
+    }
+
+    /// Checks all that the engine would fetch for a build, before any of it runs.
+    async fn admit(&self, order: &BuildOrder) -> Answer<()> {
+        let policy = self.desired.trust.settings.images();
+        if self.has_host && !self.pulls && policy.is_none() {
+            return Ok(());
+        }
+        let fault = |why: String| format!("the build of {} {why}", order.service.name());
+        let check_sources =
+            |text: &str| match dockerfile::remote_source(text).filter(|_| !self.has_host) {
+                Some(why) if self.pulls => Err(refused(fault(why.to_owned()))),
+                Some(why) => Err(ask_for_hosts(&fault(why.to_owned()))),
+                None => Ok(()),
+            };
+        let text = read(order)
+            .await
+            .map_err(|error| refused(fault(format!("cannot read its Dockerfile: {error}"))))?;
+        check_sources(&text)?;
+        if !self.pulls && policy.is_none() {
+            return Ok(());
+        }
+        for image in dockerfile::images(&text, &order.arguments, &order.contexts)
+            .map_err(|why| refused(fault(why)))?
+        {
+            if self.orders.iter().any(|own| own.tag == image) {
+                continue;
+            }
+            let spec = ServiceSpec {
+                image: image.clone(),
+                ..ServiceSpec::default()
+            };
+            if let Some(why) = policy.and_then(|policy| policy.refusal(&spec)) {
+                return Err(refused(fault(format!("is refused: {why}"))));
+            }
+            if self.pulls {
+                let triggers = self
+                    .pull(&image, order)
+                    .await
+                    .map_err(|why| refused(fault(format!("cannot pull {image}: {why}"))))?;
+                check_sources(&triggers)?;
+                if dockerfile::images(&triggers, &BTreeMap::new(), &BTreeMap::new())
+                    .map_or(true, |more| !more.is_empty())
+                {
+                    return Err(refused(fault(format!(
+                        "uses {image}, whose ONBUILD names further images"
+                    ))));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Proves that the namespace may have an image, and returns its `ONBUILD` instructions.
+    async fn pull(&self, image: &str, order: &BuildOrder) -> Result<String, String> {
+        let platform = order
+            .words
+            .windows(2)
+            .find(|pair| pair[0] == "--platform")
+            .unwrap_or_default();
         let ended = run(
             self.docker()
-                .args(&order.words)
-                .arg("--force-rm")
-                .args(self.pulls.then_some("--pull")),
-            &order.input,
+                .args(["pull", "--quiet"])
+                .args(platform)
+                .args(["--", image]),
+            "",
             LONGEST,
             MAX_LOG,
         )
         .await;
+        if !ended.is_success {
+            return Err(ended.errors.trim().to_owned());
+        }
+        let shown = ask(self.docker().args(["image", "inspect", "--", image])).await?;
+        let shown: Value = serde_json::from_str(&shown).map_err(|error| error.to_string())?;
+        Ok(Vec::from_iter(
+            shown[0]["Config"]["OnBuild"]
+                .as_array()
+                .into_iter()
+                .flatten()
+                .filter_map(Value::as_str),
+        )
+        .join("\n"))
+    }
+
+    async fn build(&self, order: &BuildOrder, log: &mut String) -> Answer<Built> {
+        let name = order.service.name();
+        self.admit(order).await?;
+        let ended = run(&mut self.command(order), &order.input, LONGEST, MAX_LOG).await;
         log.drain(..log.floor_char_boundary(log.len().saturating_sub(MAX_LOG)));
         log.push_str(&format!(
             "building {name}\n{}{}\n",
@@ -167,5 +292,15 @@ impl Builder<'_> {
             node: None,
             arch: shown[0]["Architecture"].as_str().map(str::to_owned),
         })
+    }
+}
+
+async fn read(order: &BuildOrder) -> std::io::Result<String> {
+    match &order.file {
+        Some(path) if tokio::fs::metadata(path).await?.len() > 1 << 20 => {
+            Err(std::io::Error::other("it has more than 1 MiB"))
+        }
+        Some(path) => Ok(String::from_utf8_lossy(&tokio::fs::read(path).await?).into_owned()),
+        None => Ok(order.input.clone()),
     }
 }

@@ -40,7 +40,7 @@ impl Default for Shared {
         Self {
             changes: Default::default(),
             fetches: Turns::new(16),
-            builds: Turns::new(2),
+            builds: Turns::new(3),
             workers: Mutex::default(),
             asked: Notify::new(),
         }

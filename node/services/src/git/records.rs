@@ -52,6 +52,17 @@ pub(super) async fn secrets(context: &Services, project: &ProjectKey) -> Answer<
     let value = opened(context, &GitRecord::Source.key(project))
         .await?
         .and_then(|secret| secret.value);
+    if value.is_none()
+        && !context
+            .authority
+            .directory
+            .view()
+            .trust
+            .role_of(context.node)
+            .may_write_in(GitRecord::Source.key(project).namespace())
+    {
+        return Err(context.engine.not_allowed("config".to_owned()).await.into());
+    }
     let text = format!(
         "{} cannot decrypt the credentials of the repository; if no node can, remove it and add it again",
         context.name

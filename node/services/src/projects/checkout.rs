@@ -59,6 +59,11 @@ pub(crate) struct BuildOrder {
     /// The arguments of `docker`, and its standard input.
     pub(crate) words: Vec<String>,
     pub(crate) input: String,
+    /// The path of the Dockerfile, unless it is the input.
+    pub(crate) file: Option<String>,
+    pub(crate) arguments: BTreeMap<String, String>,
+    /// What the names of further contexts stand for.
+    pub(crate) contexts: BTreeMap<String, String>,
 }
 
 /// Records the files that the project reads.
@@ -261,6 +266,10 @@ impl Checkout {
             let (name, tag) = (&service.written.name, self.tag(&service.written.name));
             self.confine_build(&mut build)
                 .map_err(|why| refusal(format!("the build of {name} {why}")))?;
+            let file = build
+                .dockerfile
+                .clone()
+                .filter(|_| build.dockerfile_inline.is_none());
             let (words, input) = (
                 words(&build, &tag),
                 build.dockerfile_inline.unwrap_or_default(),
@@ -271,6 +280,13 @@ impl Checkout {
                 tag,
                 words,
                 input,
+                file,
+                arguments: build
+                    .args
+                    .into_iter()
+                    .filter_map(|(name, value)| Some((name, value?)))
+                    .collect(),
+                contexts: build.additional_contexts.into_iter().collect(),
             });
         }
         Ok(orders)
@@ -333,7 +349,11 @@ impl Checkout {
         build
             .lists
             .retain(|key, _| matches!(*key, "platforms" | "no_cache_filter"));
-        build.args.retain(|_, value| value.is_some());
+        // These arguments choose the program that reads the Dockerfile, and whose caches it uses. Attestations name programs too.
+        build.args.retain(|name, value| {
+            value.is_some() && !name.starts_with("BUILDKIT_") && !name.contains('=')
+        });
+        (build.sbom, build.provenance) = (None, None);
         Ok(())
     }
 
@@ -345,22 +365,10 @@ impl Checkout {
             .filter(|service| !self.host_access && !service.stopped)
         {
             if let Err(escape) = check_confined(&service.spec) {
-                let escape = escape.to_string();
-                let what = escape.split(';').next().unwrap_or_default();
-                let meaning = "gives this and all later commits access to the hosts";
-                let choice = AnswerChoice {
-                    parameter: HOST_ACCESS.to_owned(),
-                    value: "true".to_owned(),
-                    meaning: meaning.to_owned(),
-                };
-                let text = format!(
-                    "{} needs access to its host: {what}; an approval {meaning}",
+                return Err(ask_for_hosts(&format!(
+                    "{} needs access to its host: {escape}",
                     service.service.name()
-                );
-                return Err(Failure(ErrorBody {
-                    choices: vec![choice],
-                    ..refusal(text).0
-                }));
+                )));
             }
         }
         Ok(())
@@ -453,6 +461,23 @@ impl Files for Reading<'_> {
     fn absolute(&self, path: &Path) -> io::Result<PathBuf> {
         Ok(normal(path))
     }
+}
+
+/// The question for a commit with this escape.
+pub(crate) fn ask_for_hosts(escape: &str) -> Failure {
+    let (what, meaning) = (
+        escape.split(';').next().unwrap_or_default(),
+        "gives this and all later commits access to the hosts",
+    );
+    let choice = AnswerChoice {
+        parameter: HOST_ACCESS.to_owned(),
+        value: "true".to_owned(),
+        meaning: meaning.to_owned(),
+    };
+    Failure(ErrorBody {
+        choices: vec![choice],
+        ..refusal(format!("{what}; an approval {meaning}")).0
+    })
 }
 
 #[cfg(test)]

@@ -26,7 +26,17 @@ impl Driver {
                 Effect::Secret(order) => {
                     let vault = &self.outbox.vault;
                     vault.set_items(&self.engine.desired().items);
-                    vault.perform(order).map(Input::Secret)
+                    let answer = vault.perform(order);
+                    if let Some(keys) = answer
+                        .as_ref()
+                        .and_then(|answer| vault.variable_keys(answer))
+                    {
+                        queue.extend(
+                            self.engine
+                                .handle(Input::VariableKeys(keys), self.clock.now()),
+                        );
+                    }
+                    answer.map(Input::Secret)
                 }
                 other => {
                     self.perform_one(other)?;

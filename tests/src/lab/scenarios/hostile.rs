@@ -6,6 +6,7 @@ mod flood;
 mod lies;
 mod mallory;
 mod peace;
+pub(super) mod stolen;
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::{Duration, Instant};
@@ -321,7 +322,7 @@ async fn outcast(
     let Some(welcome) = mallory.welcome.clone() else {
         return Err(LabError::broken("the liar was no member"));
     };
-    let seed = mallory.seed;
+    let seed = mallory.seed[0];
     mallory.vanish().await;
 
     let cluster = ClusterId::of(&welcome.root);

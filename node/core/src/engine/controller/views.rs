@@ -111,6 +111,11 @@ impl Controller {
             let serving = known.health == NodeHealth::Alive && known.trusted;
             route::add_node(&mut table, register, desired, serving);
         }
+        for (service, route) in &mut table.services {
+            if !desired.trust.may_serve(self.view.me(), service.namespace()) {
+                route.traffic.http.clear();
+            }
+        }
         table.lacks_replicas = route::lacks_replicas(&table, desired);
         table
     }

@@ -149,7 +149,8 @@ fn decide(
         return go(held, service, view, why);
     }
     if !outdated {
-        let constrained = !service.spec.placement.constraints.is_empty();
+        let constrained = !service.spec.placement.constraints.is_empty()
+            || view.desired.trust.settings.is_tight();
         return if constrained && !matches_constraints(&service.spec, &claim.slot.service, &node()) {
             go(
                 held,
@@ -471,6 +472,7 @@ pub(crate) fn forbids_update(reason: &Reason) -> bool {
         | Reason::MaxPerNode(_)
         | Reason::AntiAffinity(_)
         | Reason::Runtime(_)
+        | Reason::Pool
         | Reason::NoCommand => true,
         // The target of an affinity may come and go. The replica stays, as it does after its first start.
         Reason::Affinity(_) | Reason::Skew { .. } => false,

@@ -2,7 +2,7 @@
 //! specification is prepared meanwhile.
 
 use dunlin_state::Now;
-use dunlin_state::desired::{Service, check_confined};
+use dunlin_state::desired::{Extent, Service};
 use dunlin_state::model::Trial;
 use dunlin_state::windows::{in_words, window_times};
 
@@ -70,17 +70,16 @@ impl LocalReplica {
 
     pub(super) fn needs_consent(&self, service: &Service, view: &ClusterView) -> bool {
         // The command comes from the new specification, whose author may have no right to enter the old replica.
-        let is_enclosed = |spec| {
-            view.desired
-                .check_enclosed(&self.claim.slot.service, spec)
-                .is_ok()
+        let old = || {
+            self.spec.as_ref().map_or(Extent::Host, |spec| {
+                view.desired.extent(&self.claim.slot.service, spec)
+            })
         };
         !service.spec.policy.update_when.is_empty()
             && self.may_defer()
             && self.is_up()
             && !self.deferral.agrees
-            && (self.spec.as_deref().is_some_and(is_enclosed)
-                || check_confined(&service.spec).is_err())
+            && old() <= view.desired.extent(&self.claim.slot.service, &service.spec)
     }
 
     pub(super) fn note_hold(&mut self, hold: Option<Hold>, around: &mut Surroundings<'_>) {

@@ -106,6 +106,10 @@ impl LocalReplica {
     }
 
     fn lacks_files(&mut self, around: &Surroundings<'_>) -> bool {
+        if let Some(sealed) = self.spec.take_if(|spec| spec.policy.sealed.is_some()) {
+            self.find_spec(around.view);
+            self.spec.get_or_insert(sealed);
+        }
         let Some(spec) = self.spec.clone() else {
             return false;
         };

@@ -28,11 +28,17 @@ pub struct Membership {
     pub admins: BTreeSet<NodeId>,
     /// Nodes that were permanently removed.
     pub removed: BTreeSet<NodeId>,
+    /// How often nodes have lost names without a removal; zero unless the cluster is tightened.
+    pub narrowings: u32,
 }
 
 /// The source of the [`Membership`].
 pub trait Members: Send + Sync {
     fn membership(&self) -> Membership;
+
+    fn may_serve(&self, _node: NodeId, _namespace: &str) -> bool {
+        true
+    }
 }
 
 impl Membership {
@@ -42,7 +48,14 @@ impl Membership {
     }
 
     pub(super) fn removals(&self) -> u32 {
-        u32::try_from(self.removed.len()).unwrap_or(u32::MAX)
+        u32::try_from(self.removed.len())
+            .unwrap_or(u32::MAX)
+            .saturating_add(self.narrowings)
+    }
+
+    /// Whether the node has all certificates, and the account that can order them again.
+    pub(super) fn has_all(&self, node: NodeId) -> bool {
+        self.narrowings == 0 || self.admins.contains(&node)
     }
 
     /// Whether a removed node may have this key.
@@ -125,10 +138,16 @@ pub(super) fn replaced_from(made: u64, heard: u64, place: usize) -> u64 {
 }
 
 impl Members for GateAuthority {
+    fn may_serve(&self, node: NodeId, namespace: &str) -> bool {
+        self.directory.view().trust.may_serve(node, namespace)
+    }
+
     fn membership(&self) -> Membership {
         let Some(gate) = self.gate() else {
             return Membership::default();
         };
+        let narrowings =
+            u32::try_from(self.directory.view().trust.settings.generation()).unwrap_or(u32::MAX);
         gate.update(|gate| {
             let nodes = |keys: &BTreeSet<PublicKey>| {
                 let ids = keys.iter().map(|key| NodeId::from_bytes(key.0));
@@ -138,6 +157,7 @@ impl Members for GateAuthority {
             Membership {
                 admins: nodes(&known.admins),
                 removed: nodes(&known.removed_nodes),
+                narrowings,
             }
         })
     }
@@ -155,6 +175,7 @@ mod tests {
         Membership {
             admins: admins.iter().copied().map(node).collect(),
             removed: removed.iter().copied().map(node).collect(),
+            narrowings: 0,
         }
     }
 

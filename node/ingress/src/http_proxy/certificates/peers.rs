@@ -34,7 +34,7 @@ pub(super) struct Reply {
     pub(super) signs: bool,
 }
 
-/// Answers another node. Every member may have every host certificate, because each serves every host.
+/// Answers another node. A member gets the certificates of the hosts that it may serve.
 pub async fn serve(
     certificates: &Certificates,
     (mut stream, from): (Stream, Option<NodeId>),
@@ -43,6 +43,11 @@ pub async fn serve(
     let reply = match asked {
         CertificateRequest::Certificate(name) if is_authority(&name) => {
             certificates.authority_for(&name, from)
+        }
+        CertificateRequest::Certificate(name)
+            if from.is_some_and(|node| !certificates.is_for(node, &name)) =>
+        {
+            Reply::default()
         }
         CertificateRequest::Certificate(name) => match name.strip_prefix(SIGNED) {
             Some(host) => certificates.signed_for(host),
@@ -65,6 +70,21 @@ pub async fn serve(
 }
 
 impl Certificates {
+    fn is_for(&self, node: NodeId, name: &str) -> bool {
+        let (host, table) = (
+            name.strip_prefix(SIGNED).unwrap_or(name),
+            self.setup.routes.borrow().clone(),
+        );
+        let mut owners = table
+            .services
+            .iter()
+            .filter(|(_, route)| route.traffic.http.iter().any(|http| http.host == host));
+        self.membership().has_all(node)
+            || self.records.get().is_some_and(|records| {
+                owners.any(|(service, _)| records.may_serve(node, service.namespace()))
+            })
+    }
+
     fn reply(&self, name: &str) -> Reply {
         let able = self.is_able(name);
         let directory = self.acme().map(|config| config.directory);

@@ -29,6 +29,9 @@ impl Certificates {
     fn read_setting(&self) -> Option<(AcmeSetting, AcmeConfig)> {
         let (vault, key) = (&self.setup.vault, AcmeSetting::key().ok()?);
         let setting: AcmeSetting = serde_json::from_slice(&vault.config(&key)?).ok()?;
+        if !self.membership().has_all(self.me()) {
+            return None;
+        }
         let binding = setting.binding.clone().zip(vault.value(&key));
         let config = AcmeConfig {
             directory: setting.directory.clone(),

@@ -80,8 +80,7 @@ pub(super) struct Due {
 impl Certificates {
     /// Updates the set of hosts and the cluster's membership.
     pub(super) fn follow(&self, hosts: &Arc<Needs>) {
-        let records = self.records.get();
-        let membership = records.map_or_else(Membership::default, |all| all.membership());
+        let membership = self.membership();
         self.with_state(|state| {
             state.needs = Arc::clone(hosts);
             state.follow(membership);
@@ -110,7 +109,7 @@ impl State {
         if !membership.is_known() {
             return;
         }
-        if membership.removed.len() != self.membership.removed.len() {
+        if membership.removals() != self.membership.removals() {
             self.removal_heard = now();
         }
         self.membership = membership;

@@ -18,7 +18,7 @@ const AT_ONCE: usize = 32;
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct KeptQuery {
-    service: ServiceKey,
+    pub service: ServiceKey,
     #[serde(default)]
     grep: Option<String>,
     #[serde(default)]

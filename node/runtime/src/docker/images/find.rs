@@ -40,6 +40,15 @@ impl Image {
         layers.map_or(&[], Vec::as_slice)
     }
 
+    pub(super) fn is_built_for_another(&self, namespace: &str) -> bool {
+        let owner = self
+            .found
+            .config
+            .as_ref()
+            .and_then(|config| config.labels.as_ref()?.get(ImageRef::OWNER));
+        owner.is_some_and(|owner| owner != namespace)
+    }
+
     pub(super) fn content(&self) -> Option<String> {
         ImageRef::content(&serde_json::to_value(&self.found).ok()?)
     }

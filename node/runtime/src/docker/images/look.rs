@@ -60,6 +60,12 @@ impl Images {
             return Found::Registry(meaning.digest);
         }
         let here = self.find(engine, &image).await.ok().flatten();
+        // A client then sends its own copy of what another namespace has uploaded.
+        let here = here.filter(|here| {
+            !matches!(digest(here, &image, known), Digest::None)
+                || self.permits.permission(here.id(), namespace)
+                    != super::permits::Permission::Unknown
+        });
         let origin = |here: &Image| match digest(here, &image, known) {
             // Podman gives built images a digest too.
             Digest::Pulled(digest) if engine.is_podman && known != Some(&digest) => {

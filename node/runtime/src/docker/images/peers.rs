@@ -292,6 +292,7 @@ impl Images {
         let here = self.find(engine, &with_tag(image)).await;
         let here = here.ok().flatten().ok_or(NotLent::No)?;
         match self.permits.permission(here.id(), namespace) {
+            _ if here.is_built_for_another(namespace) => Err(NotLent::No),
             Permission::Open => Ok((here, false)),
             Permission::Given(_) => Ok((here, true)),
             Permission::Unknown => Err(NotLent::No),
@@ -311,7 +312,12 @@ impl Images {
         let after = sweep::ids(engine).await;
         // Other programs may have created images in the meantime.
         let (before, after) = before.zip(after).unwrap_or_default();
-        for id in after.difference(&before) {
+        let is_closed =
+            |id: &&String| self.permits.permission(id, namespace) == Permission::Unknown;
+        for id in after
+            .iter()
+            .filter(|id| !before.contains(*id) || is_closed(id))
+        {
             let found = find::inspect(engine, id, id).await;
             let found = found.map_err(|error| Refusal::from(&error))?;
             let is_sent = |image: &Image| seen.images.iter().any(|sent| sent == image.layers());
@@ -319,6 +325,10 @@ impl Images {
                 continue;
             };
             self.brought.note(id, id).await;
+            match namespace {
+                dunlin_state::model::RegistryLogin::EVERYWHERE => self.permits.open(id).await,
+                _ => self.permits.close(id, namespace, None).await,
+            }
             if seen.lacks && !find::is_whole(engine, &image).await {
                 return Err(Refusal::transient(LACKS));
             }

@@ -2,7 +2,7 @@
 //!
 //! The engine serves a local image to any container that names it. So a namespace that did not pull a private image may
 //! use it only if the registry accepts that namespace's own login. This is checked once per image and version of the
-//! login. Images that were never pulled with a login are open to all namespaces.
+//! login. An upload belongs to the namespaces that sent it, and a node's build to its own. Other images are open to all.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -95,6 +95,12 @@ impl Inner {
         slot: &SlotId,
     ) -> Result<(), StartError> {
         let namespace = slot.service.namespace();
+        if image.is_built_for_another(namespace) {
+            return Err(StartError::permanent(format!(
+                "image '{}' was built for another namespace",
+                ImageRef::shown(named)
+            )));
+        }
         let permits = &self.images.permits;
         let permission = permits.permission(image.id(), namespace);
         if permission == Permission::Open {

@@ -124,7 +124,11 @@ fn death(mallory: &mut Mallory, honest: &[Honest]) -> Result<(), LabError> {
     Ok(())
 }
 
-fn say_register(mallory: &Mallory, to: &[Honest], register: &Register) -> Result<(), LabError> {
+pub(super) fn say_register(
+    mallory: &Mallory,
+    to: &[Honest],
+    register: &Register,
+) -> Result<(), LabError> {
     let pushed = Pushed::from_bytes(register.encode(None));
     let message = replication::Message::Registers(vec![pushed]);
     let message = PeerMessage::Replication(message);
@@ -132,7 +136,7 @@ fn say_register(mallory: &Mallory, to: &[Honest], register: &Register) -> Result
         .try_for_each(|honest| mallory.say(honest.node, &message))
 }
 
-fn register_of(
+pub(super) fn register_of(
     mallory: &Mallory,
     node: NodeId,
     (boot, seq): (u64, u64),
@@ -158,7 +162,7 @@ fn forged_register(mallory: &mut Mallory, honest: &[Honest]) -> Result<(), LabEr
     Ok(())
 }
 
-fn claim(service: ServiceKey, index: u32, message: Option<String>) -> Claim {
+pub(super) fn claim(service: ServiceKey, index: u32, message: Option<String>) -> Claim {
     Claim {
         gang: None,
         provisional: false,

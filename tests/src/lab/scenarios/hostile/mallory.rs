@@ -45,7 +45,7 @@ impl Seal for NodeSeal {
 }
 
 pub(super) struct Mallory {
-    pub(super) seed: u8,
+    pub(super) seed: [u8; 32],
     pub(super) me: MemberId,
     pub(super) net: Net,
     pub(super) members: Membership,
@@ -98,10 +98,19 @@ pub(super) fn seconds() -> u64 {
 impl Mallory {
     /// Starts on free ports of this address. The same seed gives the same identity as an earlier instance.
     pub(super) fn start(seed: u8, boot: u64, at: IpAddr, role: Role) -> Result<Self, LabError> {
+        Self::with_key([seed; 32], boot, at, &role)
+    }
+
+    pub(super) fn with_key(
+        seed: [u8; 32],
+        boot: u64,
+        at: IpAddr,
+        role: &Role,
+    ) -> Result<Self, LabError> {
         let mut last = None;
         for _ in 0..50 {
             let socket = UdpSocket::bind((at, 0)).map_err(|e| LabError::new("bind", e))?;
-            match Self::start_on(seed, boot, socket, &role) {
+            match Self::start_on(seed, boot, socket, role) {
                 Ok(mallory) => return Ok(mallory),
                 Err(error) => last = Some(error),
             }
@@ -109,8 +118,13 @@ impl Mallory {
         Err(last.unwrap_or_else(|| LabError::broken("no two free ports")))
     }
 
-    fn start_on(seed: u8, boot: u64, socket: UdpSocket, role: &Role) -> Result<Self, LabError> {
-        let key = SecretKey::from_seed([seed; 32]);
+    fn start_on(
+        seed: [u8; 32],
+        boot: u64,
+        socket: UdpSocket,
+        role: &Role,
+    ) -> Result<Self, LabError> {
+        let key = SecretKey::from_seed(seed);
         let address = socket.local_addr();
         let address = address.map_err(|e| LabError::new("bind", e))?;
         let gatekeeper = match role {
@@ -123,7 +137,7 @@ impl Mallory {
             }
         };
         let net = Net::start(NetConfig {
-            seed: NodeSeed([seed; 32]),
+            seed: NodeSeed(seed),
             boot,
             gatekeeper,
             membership: socket,
@@ -142,7 +156,7 @@ impl Mallory {
         let document = Document::new(Actor::new(node, boot));
         Ok(Self {
             seed,
-            members: Membership::new(me, Profile::Lan, u64::from(seed), now),
+            members: Membership::new(me, Profile::Lan, u64::from(seed[0]), now),
             replication: Replication::new(node, boot, document, Arc::clone(&seal), 1, now),
             me,
             net,

@@ -1,0 +1,185 @@
+//! The rights of namespaces.
+
+pub mod pools;
+pub mod tighten;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use dunlin_api::{ErrorCode, NamespaceRights, RightsChange, Verb, op};
+use dunlin_base::{Answer, Call, Caller, Failure};
+use dunlin_core::engine::Engine;
+use dunlin_state::desired::{Desired, Setting, TrustCommand, is_own_namespace};
+use dunlin_state::model::{ANY_POOL, Feature, Network, Policy, check_label};
+
+use crate::Members;
+use crate::access::roles::holders;
+
+pub(crate) fn invalid(why: impl ToString) -> Failure {
+    Failure::new(ErrorCode::Invalid, why.to_string())
+}
+
+fn refused(why: impl Into<String>) -> Failure {
+    Failure::new(ErrorCode::Refused, why.into())
+}
+
+/// The first few names.
+fn some(names: impl IntoIterator<Item = impl ToString>) -> Option<String> {
+    const SHOWN: usize = 8;
+    let names = BTreeSet::from_iter(names.into_iter().map(|name| name.to_string()));
+    let first = Vec::from_iter(names.iter().take(SHOWN).cloned()).join(", ");
+    match names.len() {
+        0 => None,
+        1..=SHOWN => Some(first),
+        many => Some(format!("{first} and {} more", many - SHOWN)),
+    }
+}
+
+fn check_releases(engine: &Engine) -> Answer<()> {
+    engine.node_without(Feature::Rights).map_or(Ok(()), |node| {
+        Err(refused(format!(
+            "{node} runs a release that would ignore this; upgrade or remove it first"
+        )))
+    })
+}
+
+async fn desired(context: &Members) -> Answer<Arc<Desired>> {
+    Ok(context
+        .engine
+        .ask(|engine| Arc::clone(engine.desired()))
+        .await?)
+}
+
+pub async fn set(context: &Members, call: Call<op::SetRights>) -> Answer<RightsChange> {
+    let (name, rights) = (call.target, call.body);
+    context.require_admin().await?;
+    check(&name, &rights, context.access().trust.settings.is_tight())?;
+    let setting = Setting::Namespace(name.clone(), Box::new(rights.clone()));
+    let mut change = pools::apply(
+        context,
+        &call.caller,
+        vec![setting],
+        &format!("set the rights of namespace {name}"),
+    )
+    .await?;
+    let (desired, view) = (desired(context).await?, context.access());
+    change.notes.extend(desired.beyond_rights(&name).take(20));
+    if let Some(node) = context
+        .engine
+        .ask(|engine| engine.node_without(Feature::Rights))
+        .await?
+    {
+        change
+            .notes
+            .push(format!("{node} ignores these rights until it is upgraded"));
+    }
+    if view.trust.settings.is_tight()
+        && !view
+            .trust
+            .nodes()
+            .any(|node| desired.trust.may_run(node, &name))
+    {
+        change
+            .notes
+            .push("no node is in its pools yet: see `dunlin pool ls`".to_owned());
+    }
+    if rights.host_access {
+        let gaining = holders(&view).filter(|(_, _, permit)| {
+            !permit.has_hosts
+                && permit.verbs.contains(&Verb::Host)
+                && permit.role.may_write_in(&name)
+        });
+        let who = some(gaining.map(|(_, who, _)| who)).unwrap_or_else(|| "nobody".to_owned());
+        change.notes.push(format!("roles with the verb host get root on its nodes, and on an admin's node an admin's rights; at present: {who}"));
+    }
+    Ok(change)
+}
+
+fn check(name: &str, rights: &NamespaceRights, is_tight: bool) -> Answer<()> {
+    check_label("namespace", name).map_err(invalid)?;
+    if is_own_namespace(name) {
+        return Err(invalid(format!("the namespace {name} is Dunlin's own")));
+    }
+    if rights.pools.is_empty() {
+        return Err(invalid("a namespace needs a pool"));
+    }
+    for pool in rights
+        .pools
+        .iter()
+        .chain(&rights.ingress)
+        .filter(|pool| *pool != ANY_POOL)
+    {
+        pools::check_name(pool, is_tight)?;
+    }
+    for label in rights
+        .domains
+        .iter()
+        .flatten()
+        .flat_map(|domain| domain.split('.'))
+    {
+        check_label("part of a domain", label).map_err(invalid)?;
+    }
+    for network in rights.networks.iter().flatten() {
+        Network::new(network, true).map_err(invalid)?;
+    }
+    if rights
+        .ports
+        .iter()
+        .flatten()
+        .any(|[first, last]| first > last)
+    {
+        return Err(invalid("a range of ports must begin with its lowest"));
+    }
+    match (0..=Policy::MAX_PRIORITY).contains(&rights.max_priority) {
+        true => Ok(()),
+        false => Err(invalid(format!(
+            "the highest priority is from 0 to {}",
+            Policy::MAX_PRIORITY
+        ))),
+    }
+}
+
+/// After an upgrade, a namespace with operators of its own gets the priorities and subnets that it uses.
+pub(crate) async fn derive(context: &Members) {
+    let Ok(desired) = context.require_admin().await.and(desired(context).await) else {
+        return;
+    };
+    let trust = &desired.trust;
+    let earlier = trust
+        .grants
+        .records
+        .values()
+        .filter(|record| !record.grant.bounded)
+        .filter_map(|record| record.grant.role.as_ref()?.parse().ok());
+    let roles: Vec<dunlin_trust::Role> = earlier
+        .chain(trust.roles.values().map(|record| record.role.clone()))
+        .collect();
+    let names = desired.namespaces().into_iter().filter(|name| {
+        !trust.settings.is_tight()
+            && !trust.settings.namespaces().any(|(known, _)| known == *name)
+            && roles
+                .iter()
+                .any(|role| role.is_confined() && role.may_write_in(name))
+    });
+    let used = names
+        .map(|name| (name, desired.rights_in_use(name)))
+        .filter(|(_, rights)| *rights != NamespaceRights::default());
+    let commands = used
+        .map(|(name, rights)| {
+            TrustCommand::Set(Setting::Namespace(name.to_owned(), Box::new(rights)))
+        })
+        .collect();
+    if let Err(failure) = crate::access::write(
+        context,
+        &Caller::local("upgrade".to_owned()),
+        commands,
+        "gave namespaces the rights that they use",
+    )
+    .await
+    {
+        tracing::warn!(
+            "cannot record the rights of namespaces: {}",
+            failure.0.message
+        );
+    }
+}
