@@ -262,9 +262,12 @@ class Host(Namespace):
         own += ["--runtime", "docker" if self.engine else "process", "--no-mdns"]
         self.daemon = self.spawn(self.name, "env", f"DOCKER_HOST={self.engine}", self.binary, "up", *own, *flags)
 
-    def restart(self, *flags: str) -> None:
+    def stop(self) -> None:
         self.daemon.terminate()
         until(f"{self.name} stops", lambda: self.daemon.poll() is not None)
+
+    def restart(self, *flags: str) -> None:
+        self.stop()
         self.start(*flags)
 
     def power_off(self) -> None:

@@ -4,6 +4,7 @@ import json
 import os
 import subprocess
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 from clustered import IMAGE, form
@@ -29,7 +30,7 @@ OF_CONTAINERS: list[tuple[str, Fields]] = [
     ("'security_opt' gives", {"security_opt": ["seccomp:unconfined"]}),
     ("'pid' gives", {"pid": "host"}),
     ("'driver_opts' gives", {"volumes": ["bound:/host"]}),
-    ("another namespace", {"secrets": ["theirs"]}),
+    ("'userns_mode' gives", {"userns_mode": "host"}),
 ]
 OF_SERVICES: list[tuple[str, Fields]] = [
     ("process of the host", {"command": ["true"], "x-dunlin": {"runtime": "process"}}),
@@ -90,7 +91,6 @@ def listening(host: Host) -> Host:
 def project(**services: Fields) -> str:
     declared: Fields = {
         "volumes": {"bound": {"driver_opts": {"type": "ext4", "device": "/dev/null"}}},
-        "secrets": {"theirs": {"external": True}},
         "networks": {"office": {"ipam": {"config": [{"subnet": "10.50.0.0/24"}]}}, "shared": {"external": True}},
     }
     return json.dumps({"services": {name: {"image": PINNED} | one for name, one in services.items()}} | declared)
@@ -122,8 +122,7 @@ def escapes() -> None:
     """no known escape of a project's token passes any front, in any kind of container"""
     forge, host = Forge(), listening(public("a"))
     host.ask("panel", "publish", "panel.test")
-    host.ask("secret", "create", "theirs", "/etc/passwd")
-    host.ask(*"namespace set blog --domains blog.test --ports 443,8000-8099 --networks none".split())
+    host.ask("namespace", "set", "blog", "--domains=blog.test", "--ports=443,8000-8099", "--networks=none")
     blog, file = Token(host, "blog", "operator:blog"), OPTIONS.work / "compose.yaml"
     forge.push("none", compose=project(web={"privileged": True}))
     repository(blog)
@@ -169,12 +168,12 @@ def verbs() -> None:
     web |= {"x-dunlin": {"runtime": "process"}}
     task = {"command": ["true"], "x-dunlin": {"runtime": "process", "job": {"manual": True}}}
     host.compose(json.dumps({"services": {"web": web, "task": task}, "volumes": {"data": {"name": "data"}}}))
-    operator, process = Token(host, "op", "operator"), "-n p run -d --name own -- sleep 999"
-    expect(operator.tries(process), "--host-access")
+    operator, process = Token(host, "op", "operator"), "-n p run -d --name own-VERB -- sleep 999"
+    expect(operator.tries(process.lower()), "--host-access")
     expect(operator.tries("exec p/web true"), "access to hosts")
     host.ask("namespace", "set", "p", "--host-access")
-    expect(operator.tries(process))
-    expect(Token(host, "ci", "operator:p").tries(process), "process of the host")
+    expect(operator.tries(process.lower()))
+    expect(Token(host, "ci", "operator:p").tries(process.replace("VERB", "ci")), "process of the host")
 
     commands = {"logs": "logs p/web", "scale": "scale -d p/web=1", "run": "job run -d p/task", "deploy": process}
     commands |= {"secrets": "-n p secret create word-VERB -", "exec": "exec p/web true", "nodes": "label a x=y"}
@@ -189,6 +188,21 @@ def verbs() -> None:
             require(token.tries(f"can ben {needed} p")[0] == (needed in has), f"`can` is wrong about {needed}")
         require(("marker" in expect(token.tries("inspect p/web"))) == ("variables" in has), f"{verb} and variables")
         expect(token.tries("panel publish panel.test"), "may not")
+    began = OPTIONS.work / "began"
+    (script := OPTIONS.work / "stay").write_text(f"touch {began}; sleep 100")
+    for loss in "role set own host", "namespace set p --host-access=false":
+        host.ask("role", "set", "own", "exec,host")
+        with ThreadPoolExecutor() as pool:
+            session = pool.submit(token.tries, f"exec p/web sh {script}")
+            until("the command runs", began.exists)
+            host.ask(*loss.split())
+            require(not session.result()[0], f"a command has outlived `{loss}`")
+        began.unlink()
+    host.ask("namespace", "set", "p", "--host-access")
+    host.ask("role", "set", "own", "scale,secrets,host")
+    expect(token.tries("stop p/web"))
+    for words in "rm p/web", "down -p p", "secret rm p/compose.p", "secret update p/compose.p -":
+        expect(token.tries(words), "may not", words)
     host.refuses("ben has the role", "role", "rm", "own")
 
 
@@ -224,6 +238,15 @@ def pools() -> None:
     (data / "below").mkdir()
     (data / "below/large").write_bytes(large := os.urandom(8 << 20))
     (data / "link").symlink_to("/etc/passwd")
+    os.mkfifo(data / "pipe")
+    (data / "pipe").chmod(0o666)
+    os.setxattr(data / "word", "trusted.note", b"two\nlines")
+
+    def described() -> list[object]:
+        entries = [(path, path.lstat().st_mode, path.lstat().st_mtime_ns) for path in sorted(data.rglob("*"))]
+        return [*entries, os.getxattr(data / "word", "trusted.note")]
+
+    before = described()
     hub.ask("backup", "run", "p/data")
     restic = ["restic", "--no-cache", "-r", str(OPTIONS.work / "hub/backups/safe"), "-p", str(passphrase)]
     require(run(*restic, "dump", "--path", "/p/data", "latest", "/p/data/word") == "marker-1", "restic reads nothing")
@@ -231,7 +254,7 @@ def pools() -> None:
     hub.ask("stop", "p/till")
     (data / "below/large").unlink()
     hub.ask("backup", "restore", "p/data")
-    require((data / "below/large").read_bytes() == large and (data / "link").is_symlink(), "the restore differs")
+    require((data / "below/large").read_bytes() == large and described() == before, f"{described()} is not {before}")
     hub.ask("start", "p/till")
 
     for host in hub, old, van:
@@ -240,6 +263,46 @@ def pools() -> None:
     van.start()
     until("the lone device has its variable", lambda: (data / "word").read_text() == "marker-1")
     van.refuses("admin's or operator's node", "backup", "run", "p/data")
+
+
+def pool_changes() -> None:
+    """pools bind global services, volumes and demoted admins; updates and backups go on when an admin's node returns"""
+    hub, old, van = public("hub"), public("old"), public("van")
+    listening(hub).ask("tighten", "--yes")
+    old.start("--join", hub.ask("ticket").split()[-1])
+    van.start("--join", hub.ask("ticket", "--pool", "vans").split()[-1])
+    all_alive(hub, old, van)
+    (passphrase := OPTIONS.work / "passphrase").write_text("correct horse battery")
+    hub.ask("backup", "target", "add", "safe", "node:hub", "--passphrase-file", str(passphrase))
+    hub.ask("node", "promote", "old")
+    hub.ask("namespace", "set", "p", "--pools", "vans")
+    file, said = OPTIONS.work / "compose.yaml", OPTIONS.work / "said"
+
+    def deploy(word: str, *flags: str) -> None:
+        process: Fields = {"command": ["sleep", "999"], "x-dunlin": {"runtime": "process"}}
+        each = {"command": ["sh", "-c", f"echo -n $$WORD >{said}; exec sleep 999"], "environment": {"WORD": word}}
+        services = {"each": process | each | {"deploy": {"mode": "global"}}, "db": process | {"volumes": ["data:/d"]}}
+        backup = {"schedule": "* * * * *", "to": "safe", "verify": {"schedule": "* * * * *"}}
+        volume = {"name": "data", "x-dunlin": {"backup": backup}}
+        file.write_text(json.dumps({"services": services, "volumes": {"data": volume}}))
+        hub.ask("deploy", "-p", "p", "-f", str(file), *flags)
+
+    deploy("marker-1")
+    hub.refuses("outside the pools", "volume", "create", "p/more", "--node", "old")
+    until("the second admin has the key", lambda: "marker-1" in output(old, "inspect", "p/each"))
+    van.stop()
+    old.ask("node", "demote", "old")
+    until("the hub knows of it", lambda: hub.ask("nodes").count(" admin ") == 1)
+    deploy("marker-2", "--detach")
+    until("the demoted node lacks the key", lambda: "sealed" in old.ask("inspect", "p/each"))
+    old.refuses("outside the pools", "logs", "p/each")
+    hub.stop()
+    van.start()
+    until("the van has the update", lambda: "key of its" in output(van, "ps", "p/each") or "2" in said.read_text())
+    hub.start()
+    until("the update goes on", lambda: said.read_text() == "marker-2")
+    until("the schedule has verified a backup", lambda: '"verified"' in output(hub, "volume", "ls", "--json"), 240)
+    require("failed" not in output(hub, "status"), output(hub, "status"))
 
 
 def builds() -> None:
@@ -289,3 +352,12 @@ def former_rights() -> None:
     require("--host-access: op." in host.ask("tighten", "--yes"), "the plan does not name the operator")
     expect(operator.tries("run --name two -- sleep 999"), "--host-access")
     require(host.replicas() == before, "a replica has changed")
+
+    late = public("late")
+    late.binary = former_program()
+    late.start("--join", host.ask("ticket").split()[-1])
+    all_alive(host, late)
+    each: Fields = {"command": ["sleep", "999"], "deploy": {"mode": "global"}, "x-dunlin": {"runtime": "process"}}
+    host.compose(json.dumps({"services": {"sealed": each | {"environment": {"A": "1"}}, "plain": each}}), "--detach")
+    until("the former release runs what is not sealed", lambda: "late" in output(late, "ps", "p/plain"))
+    require("late" not in late.ask("ps", "p/sealed"), "the former release runs a service without its variables")

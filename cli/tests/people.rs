@@ -369,6 +369,10 @@ fn the_panels_name_serves_pipelines_and_contexts() {
     )
     .expect(0, &[]);
     runner
+        .says("--context prod exec w true")
+        .expect(7, &["access to hosts"]);
+    admin(&a, "namespace set default --host-access");
+    runner
         .says("--context prod exec w echo hello")
         .expect(0, &["hello"]);
     let elsewhere = format!("--context prod -H https://{}:8443 ls", a.address);

@@ -138,7 +138,11 @@ const LAYERS: &[&[&str]] = &[
 const CALLERS: &[(&str, &[&str])] = &[
     (
         "Caller::local(",
-        &["node/docker/src/migration.rs", "node/server/src/local.rs"],
+        &[
+            "node/docker/src/migration.rs",
+            "node/members/src/rights.rs",
+            "node/server/src/local.rs",
+        ],
     ),
     ("Caller::absent(", &["node/base/src/owner.rs"]),
     (

@@ -114,10 +114,7 @@ fn facts(detail: &ServiceDetail) -> Vec<(&'static str, String)> {
         .project
         .clone()
         .filter(|_| spec.is_of_kubernetes());
-    let pairs = |map: &std::collections::BTreeMap<String, String>| {
-        let each: Vec<String> = map.iter().map(|(k, v)| format!("{k}={v}")).collect();
-        each.join(" ")
-    };
+
     let running = if detail.running { "" } else { ", stopped" };
     let volumes = spec.volumes.iter().map(|v| {
         let only = if v.read_only { ":ro" } else { "" };
@@ -145,7 +142,7 @@ fn facts(detail: &ServiceDetail) -> Vec<(&'static str, String)> {
         ("Containers", show::containers(spec)),
         ("Entrypoint", spec.entrypoint.join(" ")),
         ("Command", spec.command.join(" ")),
-        ("Environment", pairs(&spec.environment)),
+        ("Environment", environment(spec)),
         (
             "Address",
             detail.address.map(|a| a.to_string()).unwrap_or_default(),
@@ -219,4 +216,16 @@ fn amount(r: dunlin_state::model::Resources) -> String {
         parts.push(format!("{} disk", size(r.disk)));
     }
     parts.join(", ")
+}
+
+fn pairs(map: &std::collections::BTreeMap<String, String>) -> String {
+    let each: Vec<String> = map.iter().map(|(k, v)| format!("{k}={v}")).collect();
+    each.join(" ")
+}
+
+fn environment(spec: &dunlin_state::model::ServiceSpec) -> String {
+    match spec.policy.sealed {
+        Some(_) => "sealed: this node lacks the key".to_owned(),
+        None => pairs(&spec.environment),
+    }
 }

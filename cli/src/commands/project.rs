@@ -143,6 +143,12 @@ async fn list(context: &mut Context) -> Result<(), Failure> {
 
 async fn history(project: &ProjectKey, context: &mut Context) -> Result<(), Failure> {
     let history = context.client.project_history(project).await?;
+    if history.versions.is_empty() && !history.basis.is_empty() {
+        return Err(Failure::Refused {
+            message: format!("this node cannot read the stored files of {project}"),
+            hint: Some("ask an admin's node".to_owned()),
+        });
+    }
     if context.json {
         return Ok(context.out.json(&history)?);
     }

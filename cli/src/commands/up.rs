@@ -221,6 +221,12 @@ pub fn run(args: UpArgs, global: &Global) -> Result<Exit, Failure> {
     }
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(WORKERS)
+        // Without optimisation, every call keeps several copies of its futures on the stack.
+        .thread_stack_size(if cfg!(debug_assertions) {
+            16 << 20
+        } else {
+            2 << 20
+        })
         .enable_all()
         .build()
         .map_err(|source| Failure::System {

@@ -26,7 +26,10 @@ pub enum Setting {
     /// Apart from the approval, so that a change of options cannot undo a concurrent `disable`.
     PluginOptions(ServiceKey, BTreeMap<String, String>),
     Images(Option<ImagePolicy>),
+    /// Stored as one `Right` for each field, so that a change of one right cannot undo a concurrent change of another.
     Namespace(String, Box<NamespaceRights>),
+    /// A namespace, and a field of its rights.
+    Right(String, String, serde_json::Value),
     /// The pool of a node. In a tightened cluster, this record makes it a member.
     Pool(NodeId, String),
     /// The verbs of a role, as text: those of a later release grant nothing.
@@ -49,6 +52,7 @@ impl Setting {
             Self::PluginOptions(service, _) => options_name(service),
             Self::Images(_) => "images".to_owned(),
             Self::Namespace(name, _) => format!("namespace-{name}"),
+            Self::Right(name, field, _) => format!("right-{name}.{field}"),
             Self::Pool(node, _) => pool_name(node),
             Self::Role(name, _) => format!("role-{name}"),
             Self::Tight { .. } => "tight".to_owned(),
@@ -173,6 +177,16 @@ impl Settings {
         }
     }
 
+    /// When a node last lost access. Unlike a count, it does not recur in a recovered cluster.
+    pub fn narrowed_at(&self) -> Option<u64> {
+        match self.get("tight")? {
+            Setting::Tight { since, narrowed } => {
+                Some(if *narrowed == 0 { *since } else { *narrowed })
+            }
+            _ => None,
+        }
+    }
+
     /// How often nodes have lost access.
     pub fn generation(&self) -> u64 {
         self.version("tight")
@@ -191,8 +205,27 @@ impl Settings {
             let setting = Setting::deserialize(value)
                 .ok()
                 .filter(|setting| setting.name() == name);
+            let namespace = name
+                .strip_prefix("right-")
+                .and_then(|rest| Some(rest.split_once('.')?.0.to_owned()));
             self.0.insert(name, (version, setting));
+            if let Some(namespace) = namespace {
+                self.gather_rights(namespace);
+            }
         }
+    }
+
+    fn gather_rights(&mut self, namespace: String) {
+        let records = self
+            .0
+            .range(format!("right-{namespace}.")..format!("right-{namespace}/"));
+        let fields = records.filter_map(|(_, (_, setting))| match setting {
+            Some(Setting::Right(_, field, value)) => Some((field.clone(), value.clone())),
+            _ => None,
+        });
+        let rights = serde_json::from_value(fields.collect()).unwrap_or_default();
+        let whole = Setting::Namespace(namespace, rights);
+        self.0.insert(whole.name(), (u64::MAX, Some(whole)));
     }
 }
 

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use data_encoding::{BASE64, HEXLOWER};
 use dunlin_trust::ContentKey;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::document::Document;
 use super::draft::plain_fields;
@@ -17,7 +17,7 @@ use super::register::Register;
 use super::rejection::Rejection;
 use super::snapshot::Desired;
 use super::value::digest_of;
-use crate::model::{ItemKey, ServiceKey, ServiceSpec};
+use crate::model::{Constraint, ConstraintOp, ItemKey, ServiceKey, ServiceSpec};
 
 const PREFIX: &str = "variables.";
 
@@ -26,7 +26,7 @@ const PREFIX: &str = "variables.";
 pub struct VariableKeys(BTreeMap<ItemKey, ContentKey>);
 
 impl VariableKeys {
-    /// The label of a key's secret: the [generation](super::Settings::generation) for which it was made.
+    /// The label of a key's secret: the [change of access](super::Settings::narrowed_at) after which it was made.
     pub const GENERATION: &str = "dunlin.generation";
 
     pub fn is_key(secret: &ItemKey) -> bool {
@@ -71,15 +71,16 @@ impl VariableKeys {
                 name,
             ))
         });
-        dated
-            .filter(|(generation, _)| *generation <= desired.trust.settings.generation())
-            .max()
+        let current = desired.trust.settings.narrowed_at()?;
+        dated.max_by_key(|(generation, _)| {
+            (*generation == current, *generation < current, *generation)
+        })
     }
 
     /// Whether there is a key that no node has had which has since lost the namespace.
     pub fn is_current(&self, desired: &Desired, namespace: &str) -> bool {
         self.newest(desired, namespace)
-            .is_some_and(|(generation, _)| generation == desired.trust.settings.generation())
+            .is_some_and(|(generation, _)| Some(generation) == desired.trust.settings.narrowed_at())
     }
 
     pub(super) fn seal(
@@ -88,11 +89,24 @@ impl VariableKeys {
         key: &Key,
         value: &mut Value,
     ) -> Result<(), Rejection> {
-        let Some((service, spec)) =
-            spec_in(key, value).filter(|(_, spec)| spec["policy"]["sealed"].is_null())
-        else {
+        let Some((service, spec)) = spec_in(key, value) else {
             return Ok(());
         };
+        if spec["policy"]["sealed"].is_null() {
+            self.encrypt(desired, service, spec)?;
+        }
+        if !spec["policy"]["sealed"].is_null() {
+            add_barrier(spec);
+        }
+        Ok(())
+    }
+
+    fn encrypt(
+        &self,
+        desired: &Desired,
+        service: &ServiceKey,
+        spec: &mut Value,
+    ) -> Result<(), Rejection> {
         let Some((_, name)) = self.newest(desired, service.namespace()) else {
             return Ok(());
         };
@@ -116,11 +130,19 @@ impl VariableKeys {
 
     /// The register with its variables, if this node has their key.
     pub(super) fn open(&self, key: &str, mut register: Register) -> Register {
-        if !self.0.is_empty()
-            && let Some(key) = Key::parse(key)
-            && let Some((service, spec)) = spec_in(&key, &mut register.value)
-            && let Some(opened) = self.decrypt(service, spec)
-        {
+        let is_sealed = |spec: &Value| !spec["policy"]["sealed"].is_null();
+        if !is_sealed(&register.value) && !is_sealed(&register.value["previous"]) {
+            return register;
+        }
+        let key = Key::parse(key);
+        let Some((service, spec)) = key
+            .as_ref()
+            .and_then(|key| spec_in(key, &mut register.value))
+        else {
+            return register;
+        };
+        remove_barrier(spec);
+        if let Some(opened) = self.decrypt(service, spec) {
             for ((text, _), value) in values(spec).into_iter().zip(opened) {
                 *text = value;
             }
@@ -147,6 +169,34 @@ impl VariableKeys {
             )
             .ok()?;
         serde_json::from_slice(&text).ok()
+    }
+}
+
+/// A constraint that no node meets. Only earlier releases see it: they would run the service with empty variables.
+fn barrier() -> Value {
+    json!(Constraint::new(
+        "node.devices.sealed-variables",
+        ConstraintOp::AtLeast,
+        "1"
+    ))
+}
+
+fn add_barrier(spec: &mut Value) {
+    remove_barrier(spec);
+    match &mut spec["placement"]["constraints"] {
+        Value::Array(all) => all.push(barrier()),
+        absent => *absent = json!([barrier()]),
+    }
+}
+
+fn remove_barrier(spec: &mut Value) {
+    if let Some(Value::Array(all)) = spec.pointer_mut("/placement/constraints") {
+        all.pop_if(|last| *last == barrier());
+    }
+    if spec["placement"] == json!({"constraints": []})
+        && let Some(fields) = spec.as_object_mut()
+    {
+        fields.remove("placement");
     }
 }
 

@@ -36,6 +36,18 @@ impl AccessView {
             .role(id, (self.provider(), &self.trust.settings), wall_millis())
     }
 
+    /// All that a caller's rights depend on. Its connections and streams end when this changes.
+    pub fn standing(&self, caller: &Caller) -> impl PartialEq + Send + Sync + use<> {
+        let open = self.trust.settings.namespaces().filter(|(name, _)| {
+            caller.bounds().is_some() && self.extent(caller, name) == Extent::Host
+        });
+        (
+            caller.author(),
+            caller.permit().cloned(),
+            Vec::from_iter(open.map(|(name, _)| name.to_owned())),
+        )
+    }
+
     /// How far the code that the caller runs in this namespace may reach.
     pub fn extent(&self, caller: &Caller, namespace: &str) -> Extent {
         caller.bounds().map_or(Extent::Host, |bounds| {

@@ -178,7 +178,7 @@ impl Caller {
         self.key
     }
 
-    fn permit(&self) -> Option<&Permit> {
+    pub(crate) fn permit(&self) -> Option<&Permit> {
         match &self.rights {
             Rights::Role(permit) => Some(permit),
             _ => None,

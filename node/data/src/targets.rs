@@ -112,7 +112,7 @@ impl Target {
         let key = key(name)?;
         let value = vault.value(&key).ok_or_else(|| {
             let text = format!("this node cannot open a backup target '{name}'");
-            let hint = "`dunlin backup target ls` lists them; a node gets the key of a new one within seconds, but no plain node of a tightened cluster";
+            let hint = "`dunlin backup target ls` lists them; the key comes within seconds from a node that has it, but not to plain nodes of a tightened cluster; if all nodes with the key are lost, remove the target and add it with its passphrase";
             ErrorBody::new(ErrorCode::NoSuchItem, text).with_hint(hint)
         })?;
         let read = serde_json::from_slice::<Self>(&value);

@@ -9,7 +9,7 @@ use dunlin_base::nodes::{self, own_role};
 use dunlin_base::questions::{PeerError, Question};
 use dunlin_base::{Answer, Call, Failure, views};
 use dunlin_core::engine::Engine;
-use dunlin_state::desired::{Command, RoleRecord, TrustCommand};
+use dunlin_state::desired::{Command, RoleRecord, Setting, TrustCommand};
 use dunlin_state::model::{Feature, NodeId};
 use dunlin_trust::{
     Chain, ClusterId, Credential, PublicKey, Role, SKEW_SECONDS, Seconds, SecretKey, issue_admin,
@@ -190,9 +190,18 @@ pub async fn set(context: &Members, call: Call<op::Role>) -> Answer<RoleResponse
         false => key_in(&context.info.data_dir),
     };
     let place = (context.info.cluster, root.as_ref());
-    let commands = member.commands(&role, admin, place, wall_millis() / 1_000)?;
+    let mut commands = member.commands(&role, admin, place, wall_millis() / 1_000)?;
     if commands.len() > 1 {
         refuse_older(context).await?;
+        // The node must not read the variables of later deploys.
+        let since = context.access().trust.settings.tight_since();
+        let narrowing = since.map(|since| {
+            TrustCommand::Set(Setting::Tight {
+                since,
+                narrowed: wall_millis(),
+            })
+        });
+        commands.splice(..0, narrowing.map(Command::Trust));
     }
     context.engine.propose(&caller, commands).await?;
     drop(turn);

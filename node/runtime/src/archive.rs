@@ -4,6 +4,7 @@
 //! directory is opened relative to its parent, never by path. An archive may come from anywhere, so it is unpacked in
 //! the same way, and entries that would escape the volume are refused.
 
+pub mod exact;
 mod exchange;
 mod pack;
 mod removed;
@@ -37,4 +38,9 @@ pub(crate) fn is_kept(name: &str) -> bool {
     name.starts_with("user.")
         || name.starts_with("system.posix_acl_")
         || name == "security.capability"
+}
+
+/// Backups keep more extended attributes than archives do.
+pub(crate) fn is_backed_up(name: &str) -> bool {
+    is_kept(name) || name.starts_with("trusted.") || name == "security.NTACL"
 }

@@ -156,11 +156,15 @@ impl TlsServer {
             }
             return;
         }
-        let author = caller.author();
-        let converse = converse(stream, self.router.clone(), caller, self.stop.clone());
+        let converse = converse(
+            stream,
+            self.router.clone(),
+            caller.clone(),
+            self.stop.clone(),
+        );
         tokio::select! {
             () = converse => {}
-            () = self.until_unwelcome(client.as_ref(), &author) => {
+            () = self.until_unwelcome(client.as_ref(), &caller) => {
                 tracing::info!(%from, "an API connection is closed: its access has ended or changed");
             }
         }
@@ -170,11 +174,12 @@ impl TlsServer {
         identify(&*self.authority, client, wall_millis() / 1_000)
     }
 
-    /// The author includes the role, so a change of the role ends the connection too.
-    async fn until_unwelcome(&self, client: Option<&Presented>, author: &str) {
+    async fn until_unwelcome(&self, client: Option<&Presented>, caller: &Caller) {
+        let standing = |caller: &Caller| self.authority.directory().view().standing(caller);
+        let first = standing(caller);
         loop {
             tokio::time::sleep(RECHECK).await;
-            if self.judge(client).author() != author {
+            if standing(&self.judge(client)) != first {
                 return;
             }
         }

@@ -35,6 +35,7 @@ macro_rules! handlers {
 
             pub async fn remove(context: &Services, call: Call<$remove>) -> Answer<ChangeResponse> {
                 let (kind, item) = ($kind, call.target);
+                super::guard_files(kind, &call.caller, &item)?;
                 let command = Command::RemoveItem { kind, item };
                 context.change(&call.caller, command).await
             }
@@ -44,6 +45,16 @@ macro_rules! handlers {
 
 handlers! { secrets, ItemKind::Secret, op::Secrets, op::Secret, op::PutSecret, op::RemoveSecret }
 handlers! { configs, ItemKind::Config, op::Configs, op::Config, op::PutConfig, op::RemoveConfig }
+
+/// The stored files of a project are what its next edit or rollback deploys.
+fn guard_files(kind: ItemKind, caller: &Caller, item: &ItemKey) -> Answer<()> {
+    if kind == ItemKind::Secret && ProjectFiles::project(item).is_some() {
+        caller
+            .to(dunlin_api::Verb::Deploy)
+            .may_write(item.namespace())?;
+    }
+    Ok(())
+}
 
 async fn list(
     kind: ItemKind,
@@ -107,6 +118,7 @@ async fn put(
     item: ItemKey,
     request: ItemRequest,
 ) -> Answer<ChangeReport> {
+    guard_files(kind, &caller, &item)?;
     let mut value = value_of(kind, &item, &request)?;
     if kind == ItemKind::Secret && ProjectFiles::project(&item).is_some() {
         value = stored::with_earlier(context, &caller, &item, value, None).await?;

@@ -12,7 +12,7 @@ use dunlin_core::engine::Engine;
 use dunlin_data::operations::volumes;
 use dunlin_deploy::stop_order;
 use dunlin_state::desired::Command;
-use dunlin_state::model::{ItemKey, ItemKind, Keys, RunId, ServiceKey, VolumeId};
+use dunlin_state::model::{ItemKey, ItemKind, Keys, RunId, ServiceKey, Verb, VolumeId};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
@@ -56,12 +56,25 @@ pub async fn teardown(context: &Services, call: Call<op::Teardown>) -> Answer<Te
     work.run(context, &call.caller, entry).await
 }
 
+fn verb(request: &TeardownRequest) -> Verb {
+    let only_stops = !request.remove
+        && request.secrets.is_empty()
+        && request.configs.is_empty()
+        && request.volumes.is_empty();
+    if only_stops {
+        Verb::Scale
+    } else {
+        Verb::Deploy
+    }
+}
+
 impl Teardown {
     pub(crate) async fn begin(
         context: &Services,
         caller: &Caller,
         request: TeardownRequest,
     ) -> Answer<(Self, Entry)> {
+        let caller = &caller.to(verb(&request));
         let items = request
             .secrets
             .iter()
@@ -73,7 +86,7 @@ impl Teardown {
             caller.may_write(namespace)?;
         }
         if !request.volumes.is_empty() {
-            caller.require(dunlin_api::Verb::Data)?;
+            caller.require(Verb::Data)?;
         }
         // A refusal must come before the first stage is stopped.
         let stops = Vec::from_iter(
@@ -134,6 +147,7 @@ impl Teardown {
         caller: &Caller,
         entry: Entry,
     ) -> Answer<TeardownReport> {
+        let caller = &caller.to(verb(&self.request));
         let steps = entry
             .superseded
             .run_until_cancelled(self.steps(context, caller, &entry))

@@ -140,6 +140,20 @@ impl Draft {
         if let Setting::Queue(name, queue) = setting {
             self.check_queue(name, queue.as_ref())?;
         }
+        if let Setting::Namespace(name, rights) = setting {
+            let (old, new) = (
+                super::json(self.desired.trust.settings.rights(name)),
+                super::json(rights),
+            );
+            let mut changed = new
+                .as_object()
+                .into_iter()
+                .flatten()
+                .filter(|(field, value)| old[field] != **value);
+            return changed.try_for_each(|(field, value)| {
+                self.set(&Setting::Right(name.clone(), field.clone(), value.clone()))
+            });
+        }
         let (settings, name) = (&self.desired.trust.settings, setting.name());
         if settings.get(&name) != Some(setting) {
             let version = settings

@@ -7,7 +7,12 @@ use crate::model::{ImageRef, ItemKind, NamespaceRights};
 
 fn web(mut fields: Value) -> Command {
     fields["image"] = "app:1".into();
-    deploy("blog/web", serde_json::from_value(fields).unwrap())
+    let mut spec: ServiceSpec = serde_json::from_value(fields).unwrap();
+    spec.container
+        .take()
+        .unwrap_or_default()
+        .put_into(&mut spec);
+    deploy("blog/web", spec)
 }
 
 fn set(document: &mut Document, setting: Setting) {
@@ -151,4 +156,29 @@ fn neither_an_earlier_push_nor_a_config_enters_a_privileged_service() {
         )
     };
     assert!(puts("blog/other") && !puts("blog/script"));
+}
+
+#[test]
+fn concurrent_changes_of_different_rights_both_hold() {
+    let change = |document: &mut Document, host_access, max_priority| {
+        let rights = NamespaceRights {
+            host_access,
+            max_priority,
+            ..NamespaceRights::default()
+        };
+        set(
+            document,
+            Setting::Namespace("blog".to_owned(), Box::new(rights)),
+        );
+    };
+    let (mut a, mut b) = (Document::new(actor(1)), Document::new(actor(2)));
+    change(&mut a, true, 0);
+    sync(&mut a, &mut b);
+    change(&mut b, false, 0);
+    change(&mut a, true, 1);
+    change(&mut a, true, 2);
+    sync(&mut a, &mut b);
+    assert_same(&a, &b);
+    let rights = a.snapshot().trust.settings.rights("blog").clone();
+    assert_eq!((rights.host_access, rights.max_priority), (false, 2));
 }

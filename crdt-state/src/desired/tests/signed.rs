@@ -507,13 +507,13 @@ fn operators_of_single_namespaces_join_only_containers_that_they_could_deploy() 
         assert!(matches!(refused, Err(Rejection::Escapes { .. })), "{kind}");
         let fine = shop.prepare(&[deploy("shop/web", with("usual"))], "eve", at(NOW));
         assert!(fine.is_ok(), "{kind}: {fine:?}");
-        // The replacement in the same request has no extra privileges.
+        // The privileged container runs until its replacement is ready.
         let both = [
             deploy("shop/strong", spec("x")),
             deploy("shop/web", with("strong")),
         ];
-        let fine = shop.prepare(&both, "eve", at(NOW));
-        assert!(fine.is_ok(), "{kind}: {fine:?}");
+        let refused = shop.prepare(&both, "eve", at(NOW));
+        assert!(matches!(refused, Err(Rejection::Escapes { .. })), "{kind}");
         write(&mut all, deploy("shop/web", with("strong")), NOW);
     }
 }

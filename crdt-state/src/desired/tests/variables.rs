@@ -54,14 +54,19 @@ fn with(word: &str) -> ServiceSpec {
     );
     let sent = json!({"Labels": {"public": "1"}, "TaskTemplate": {"ContainerSpec": {"Env": [format!("A={word}")]}}}).to_string();
     let hooks = json!([{"command": ["true"], "environment": plain}]);
-    let side = json!({"image": "side", "environment": plain, "pod": {"name": "side", "variables": entries}});
-    serde_json::from_value(json!({
+    let side = json!({"image": "side", "runtime": "docker", "environment": plain, "pod": {"name": "side", "variables": entries}});
+    let mut spec: ServiceSpec = serde_json::from_value(json!({
         "image": "app",
         "environment": plain,
         "container": {"post_start": hooks, "pre_stop": hooks},
         "pod": {"name": "main", "variables": entries, "companions": [{"role": "sidecar", "spec": side}]},
         "policy": {"docker": {"id": "x", "sent": sent, "previous": sent}},
-    })).unwrap()
+    })).unwrap();
+    spec.container.take().unwrap().put_into(&mut spec);
+    spec.placement
+        .constraints
+        .push(crate::model::Pod::constraint());
+    spec
 }
 
 fn all_of(document: &Document) -> String {
@@ -146,4 +151,22 @@ fn a_key_in_use_is_neither_replaced_nor_removed() {
     ] {
         assert!(document.propose(&[command], "ada", at(3)).is_err());
     }
+}
+
+#[test]
+fn a_recovered_cluster_does_not_use_the_keys_of_the_lost_one() {
+    let mut document = Document::new(actor(1));
+    let (recovered, keys) = put_key(1, 1);
+    write(&mut document, recovered, 1);
+    document.open_variables(&keys);
+    narrow(&mut document, 9);
+    write(&mut document, deploy("shop/web", with("marker")), 2);
+    let mut van = Document::new(actor(2));
+    sync(&mut document, &mut van);
+    van.open_variables(&keys);
+    assert!(all_of(&document).contains("marker") && !all_of(&van).contains("marker"));
+    assert_eq!(
+        service(&van, "shop/web").unwrap().spec.placement,
+        with("").placement
+    );
 }

@@ -31,7 +31,7 @@ macro_rules! service_rows { ($($before:tt)*) => { $crate::operations! { $($befor
 
     /// Stops or removes services in the order of their dependencies. It continues after a restart of the daemon, and
     /// ends if one of the services is deployed or started again.
-    Teardown: POST "/v1/teardown" in "services" needs Write,
+    Teardown: POST "/v1/teardown" in "services" needs Write to Scale,
         json(body TeardownRequest) -> TeardownReport,
         by dunlin_services::teardown::teardown, client teardown;
 

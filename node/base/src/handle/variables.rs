@@ -58,13 +58,13 @@ impl EngineHandle {
             .ask(move |engine| {
                 (
                     engine.secret_recipients(&asked),
-                    engine.desired().trust.settings.generation(),
+                    engine.desired().trust.settings.narrowed_at(),
                 )
             })
             .await
             .ok()?;
         let mut new = self.vault.get()?.seal(&item, &key, &nodes).ok()?;
-        new.labels = Some([(VariableKeys::GENERATION.to_owned(), generation.to_string())].into());
+        new.labels = Some([(VariableKeys::GENERATION.to_owned(), generation?.to_string())].into());
         Some(Command::PutItem {
             kind: ItemKind::Secret,
             item,

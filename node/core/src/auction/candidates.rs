@@ -105,7 +105,7 @@ fn may_match(
     node: NodeId,
 ) -> bool {
     if spec.placement.constraints.is_empty() {
-        return true;
+        return desired.trust.may_run(node, service.namespace());
     }
     cluster.register(node).is_none_or(|register| {
         let view = NodeView::conditions(node, &register.report, cluster.health(node), desired);

@@ -69,6 +69,8 @@ pub enum VolumeError {
     Occupied(VolumeId, NodeName),
     #[error("{0} has the data of {MAX_VOLUMES} volumes, and takes no further one")]
     Full(NodeName),
+    #[error("{1} is outside the pools of volume {0}")]
+    Pool(VolumeId, NodeName),
 
     #[error("{1} has no data of volume {0}")]
     NoDataOn(VolumeId, NodeName),
@@ -182,6 +184,7 @@ impl VolumeError {
                 "`dunlin volume history {volume}` lists other copies; `dunlin volume create {volume}` begins with an empty one"
             ),
             Self::NewerStandby(..) => "`dunlin volume promote` takes the copy, --at ID the backup",
+            Self::Pool(..) => "name a node of its pools, which `dunlin pool ls` shows",
             Self::Full(_) => "`dunlin volume rm` deletes unused ones, or name another node",
             Self::Mounted(_, user) => &format!("remove the service first: `dunlin rm {user}`"),
             Self::LastCopy(..) => "--now deletes it for good",

@@ -43,6 +43,13 @@ pub fn plan(
     if held + new.count() > MAX_VOLUMES {
         return Err(VolumeError::Full(node_name(engine, me)));
     }
+    let is_foreign = |volume: &VolumeId| !engine.desired().trust.may_run(me, volume.namespace());
+    if let Some((volume, _)) = changes
+        .iter()
+        .find(|(volume, content)| *content != Content::Nothing && is_foreign(volume))
+    {
+        return Err(VolumeError::Pool(volume.clone(), node_name(engine, me)));
+    }
     changes
         .iter()
         .map(|(volume, content)| one(engine, volume, content, wall))

@@ -56,15 +56,20 @@ impl Peers {
                 .find(|report| report.address == address)?;
             Some((other.node, engine.health(other.node), report.clone()))
         });
+        let reports = Vec::from_iter(reports);
+        let willing = reports
+            .iter()
+            .filter(|(_, health, report)| *health == NodeHealth::Alive && !report.yields);
         let intent = engine.desired().nodes.get(&me);
         let yields = engine.is_pausing()
+            || serves_less(engine, willing.map(|(node, ..)| *node))
             || intent.is_some_and(|intent| intent.availability == Availability::Drained);
         (!engine.is_remote(floating.beside)).then(|| Self {
             me,
             address,
             yields,
             cut_off: !engine.knows_cluster(),
-            reports: reports.collect(),
+            reports,
         })
     }
 
@@ -103,6 +108,28 @@ impl Peers {
             None => Step::Probe,
         }
     }
+}
+
+/// Whether pools let one of the others answer for the host names of more namespaces than this node.
+fn serves_less(engine: &Engine, mut others: impl Iterator<Item = NodeId>) -> bool {
+    let desired = engine.desired();
+    if !desired.trust.settings.is_tight() {
+        return false;
+    }
+    let routed = desired
+        .services
+        .iter()
+        .filter(|(_, service)| !service.spec.traffic.http.is_empty());
+    let mut routed = std::collections::BTreeSet::from_iter(routed.map(|(key, _)| key.namespace()));
+    routed.insert(dunlin_state::model::PanelSite::NAMESPACE);
+    let served = |node| {
+        routed
+            .iter()
+            .filter(|name| desired.trust.may_serve(node, name))
+            .count()
+    };
+    let own = served(engine.me().node);
+    others.any(|node| served(node) > own)
 }
 
 /// What a holder remembers of a partition, until the reports of the other side have arrived. Times are milliseconds of

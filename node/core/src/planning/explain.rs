@@ -429,7 +429,7 @@ fn wanted(
                 Verdict::Refused(reasons) => reasons.iter().all(|reason| match reason {
                     Reason::Gone => stranded.contains(&n.node),
                     Reason::Unavailable(Availability::Cordoned) => holders.contains(&n.node),
-                    Reason::Constraint { .. } | Reason::Unavailable(_) => false,
+                    Reason::Pool | Reason::Constraint { .. } | Reason::Unavailable(_) => false,
                     _ => true,
                 }),
             });

@@ -11,7 +11,7 @@ use dunlin_backup::remote::{PIECE, dismiss, receive, send};
 use dunlin_backup::{Backup as Snapshot, Subject};
 use dunlin_base::clock::wall_millis;
 use dunlin_base::streams::Stream;
-use dunlin_runtime::archive::pack;
+use dunlin_runtime::archive::exact;
 use dunlin_state::model::{NodeId, VolumeId};
 use serde_json::{Value, json};
 
@@ -94,7 +94,7 @@ pub async fn serve(server: &Data, stream: Stream, from: NodeId, target: &str) {
         send(link, &answer)?;
         if let Some(folder) = folder {
             let mut out = BufWriter::with_capacity(1 << 16, &mut *link);
-            pack(&folder.0, &mut out)?;
+            exact::send(&folder.0, &mut out)?;
             out.flush()?;
         }
         link.close()

@@ -38,7 +38,7 @@ pub(super) enum Request {
         ids: Vec<String>,
         is_sound: bool,
     },
-    /// An archive follows the answer.
+    /// The files follow the answer.
     Fetch {
         id: String,
         path: String,
@@ -80,7 +80,13 @@ impl Link {
         spawn_blocking(move || work(&mut link))
             .await
             .map_err(|panic| failed(&panic))?
-            .map_err(|error| failed(&error))
+            .map_err(|error| match self.ended.is_cancelled() {
+                true => ErrorBody::new(
+                    ErrorCode::PeerUnreachable,
+                    format!("the connection to the other node broke: {error}"),
+                ),
+                false => failed(&error),
+            })
     }
 
     /// After one failure, all later steps fail at once.
@@ -155,9 +161,7 @@ pub(super) async fn open(
         target: target.to_owned(),
     });
     let (link, guard) = Link::new(
-        server
-            .streams
-            .open(&to, opening)
+        Box::pin(server.streams.open(&to, opening))
             .await
             .map_err(|failure| failure.0)?,
         PATIENCE,

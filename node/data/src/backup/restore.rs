@@ -7,7 +7,7 @@ use dunlin_backup::{Fault, Repository, Restored};
 use dunlin_base::Failure;
 use dunlin_base::streams::Restore;
 use dunlin_core::data::switch::{Content, plan};
-use dunlin_runtime::archive::{discard, scratch, sync, unpack};
+use dunlin_runtime::archive::{discard, exact, scratch, sync};
 use dunlin_state::model::{Cause, VolumeId};
 use tokio::io::AsyncWrite;
 use tokio::task::spawn_blocking;
@@ -171,8 +171,10 @@ pub(super) async fn fetch(
         return link
             .with(move |link| {
                 let new = Scratch(scratch(&root)?);
-                unpack(std::io::BufReader::with_capacity(1 << 16, link), &new.0)
-                    .map_err(std::io::Error::other)?;
+                exact::receive(
+                    &mut std::io::BufReader::with_capacity(1 << 16, link),
+                    &new.0,
+                )?;
                 sync(&new.0).map(|()| (new, written))
             })
             .await;

@@ -51,7 +51,10 @@ pub(super) async fn verify(
         ),
         &done,
     );
-    let fault = done.err().map(|body| body.message);
+    let fault = match done {
+        Err(body) if lacks_gateway(server, &body) => return Err(body),
+        done => done.err().map(|body| body.message),
+    };
     for backup in &backups {
         report(server, &backup.volume, &backup.id, fault.as_deref()).await?;
     }
@@ -60,6 +63,12 @@ pub(super) async fn verify(
         services,
         fault,
     })
+}
+
+/// Such a failure says nothing about the backup, so its verification stays due.
+fn lacks_gateway(server: &Data, body: &ErrorBody) -> bool {
+    matches!(body.code, ErrorCode::PeerUnreachable | ErrorCode::Busy)
+        && super::relay::is_needed(server)
 }
 
 /// The given command, or else those that services declare for these volumes.
@@ -229,7 +238,9 @@ pub(super) async fn scheduled(server: &Data, volume: &VolumeId, target: Option<&
         .await
     };
     let done = done.await;
-    if let Err(body) = &done {
+    if let Err(body) = &done
+        && !lacks_gateway(server, body)
+    {
         record(
             server,
             &format!("the schedule verifies the backup of volume {volume}"),

@@ -118,14 +118,18 @@ pub(super) async fn apply(
     let _alone = context.grants.lock().await;
     let mut commands = Vec::from_iter(settings.into_iter().map(TrustCommand::Set));
     let asked = Vec::from_iter(commands.iter().cloned().map(Command::Trust));
-    let (before, after) = context
+    let (before, after, copies) = context
         .engine
         .ask(move |engine| {
             let after = preview(engine.desired(), &asked).map_err(Unanswered::from)?;
-            check_nothing_stays(engine, &after).map(|()| (engine.desired().clone(), after))
+            check_nothing_stays(engine, &after)
+                .map(|copies| (engine.desired().clone(), after, copies))
         })
         .await??;
-    let mut notes = Vec::new();
+    let mut notes =
+        Vec::from_iter(some(&copies).map(|copies| {
+            format!("these copies no longer count, and stay on their disks: {copies}")
+        }));
     if let Some(since) = before.trust.settings.tight_since()
         && let Some(lost) = some(losses(&before, &after))
     {
@@ -173,17 +177,23 @@ fn losses<'a>(before: &'a Desired, after: &'a Desired) -> impl Iterator<Item = &
     })
 }
 
-/// The replica of a global service just ends. Others would be missing until they have moved.
-fn check_nothing_stays(engine: &Engine, after: &Desired) -> Answer<()> {
+/// Returns the spare copies of volumes that end up outside their pools.
+fn check_nothing_stays(engine: &Engine, after: &Desired) -> Answer<Vec<String>> {
     let loses = |node: NodeId, namespace: &str| {
-        !views::is_removed(engine, node)
-            && engine.desired().trust.may_run(node, namespace)
-            && !after.trust.may_run(node, namespace)
+        engine.desired().trust.may_run(node, namespace) && !after.trust.may_run(node, namespace)
     };
     let name = |node: NodeId| nodes::place(engine, node, &node.short()).name;
+    // The record of a bind mount outlives its service.
+    let is_wanted = |volume: &dunlin_state::model::VolumeId| {
+        !volume.is_files()
+            || after.services.iter().any(|(key, known)| {
+                key.namespace() == volume.namespace() && !known.spec.volumes.is_empty()
+            })
+    };
     if let Some(copy) = engine
-        .volumes()
+        .data()
         .iter()
+        .filter(|copy| is_wanted(&copy.held.volume))
         .find(|copy| copy.counts && loses(copy.node, copy.held.volume.namespace()))
     {
         return Err(refused(format!(
@@ -192,6 +202,29 @@ fn check_nothing_stays(engine: &Engine, after: &Desired) -> Answer<()> {
             copy.held.volume
         )));
     }
+    check_replicas(engine, after, &loses)?;
+    let mut copies = Vec::new();
+    for register in engine.reachable() {
+        let data = register
+            .report
+            .copies
+            .iter()
+            .map(|copy| &copy.volume)
+            .chain(register.report.volumes.iter().map(|held| &held.volume));
+        copies.extend(
+            data.filter(|volume| loses(register.node, volume.namespace()))
+                .map(|volume| format!("{volume} on {}", name(register.node))),
+        );
+    }
+    Ok(copies)
+}
+
+/// The replica of a global service just ends. Others would be missing until they have moved.
+fn check_replicas(
+    engine: &Engine,
+    after: &Desired,
+    loses: &impl Fn(NodeId, &str) -> bool,
+) -> Answer<()> {
     for register in engine.reachable() {
         let services = register
             .report
@@ -207,7 +240,7 @@ fn check_nothing_stays(engine: &Engine, after: &Desired) -> Answer<()> {
                     .is_some_and(|known| known.spec.mode != Mode::Global)
         });
         if let Some(services) = some(staying) {
-            let node = name(register.node);
+            let node = &register.report.name;
             return Err(refused(format!(
                 "{node} runs {services}, and would be outside its pools; `dunlin drain {node}` first, or give the namespace both pools"
             )));

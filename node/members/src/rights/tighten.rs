@@ -118,7 +118,7 @@ fn consequences(engine: &Engine, view: &AccessView) -> Vec<String> {
         tickets(false).map(|ids| format!("These tickets end, since other nodes made them: {ids}.")),
         tickets(true).map(|ids| format!("These tickets stay valid, and the hosts that used them still have them: {ids}. `dunlin ticket rm` ends one.")),
         Some("Variables are sealed from the next change of their service. All nodes can read the present values.".to_owned()),
-        some(targets.map(|key| key.name())).map(|names| format!("Plain nodes reach the backup targets ({names}) only through an admin's or operator's node. They know the present credentials: `dunlin doctor` says what to change.")),
+        some(targets.map(|key| key.name())).map(|names| format!("Plain nodes reach the backup targets ({names}) only through an admin's or operator's node. `dunlin doctor` names those that they can still harm.")),
         panel.map(|host| format!("Only admins' nodes serve the panel and its webhooks: {host} must lead to them, and to no other node.")),
         operators.map(|who| format!("These operators lose the container engines, and the hosts except in namespaces with --host-access: {who}.")),
         some(on_hosts.map(|(key, _)| key)).map(|services| format!("Only admins change these services with access to hosts, and their secrets and configs: {services}.")),

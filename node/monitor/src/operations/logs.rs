@@ -209,6 +209,20 @@ struct Position {
 
 pub async fn stream(context: &Monitor, call: Call<op::Logs>) -> Answer<ByteStream> {
     let (service, asked) = (call.target, call.query);
+    if !context
+        .authority
+        .directory
+        .view()
+        .trust
+        .may_know(context.node, service.namespace())
+    {
+        return Err(Failure::new(
+            ErrorCode::Forbidden,
+            format!(
+                "this node is outside the pools of {service}; ask an admin's node for its logs"
+            ),
+        ));
+    }
     let running = move |engine: &Engine| jobs::running(engine, service);
     let service = context.engine.ask(running).await?;
     let mut reader = Reader::new(context.clone(), service, asked)?;

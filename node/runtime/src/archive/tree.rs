@@ -171,6 +171,8 @@ impl Tree {
         let (parent, name) = self.place(path)?;
         let mode = Mode::from_raw_mode(attributes.mode & 0o777);
         mknodat(&parent, name, FileType::Fifo, mode, 0)?;
+        // The umask has cleared some bits.
+        rustix::fs::chmodat(&parent, name, mode, AtFlags::empty())?;
         self.describe_by_name(&parent, name, attributes)
     }
 

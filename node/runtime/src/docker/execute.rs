@@ -38,7 +38,20 @@ impl Inner {
             ..CreateExecOptions::default()
         };
         let name = self.owner.name(id);
-        let created = engine.client.create_exec(&name, options);
+        // A snapshot for a backup or a standby copy pauses the container for a moment.
+        let created = async {
+            loop {
+                match engine.client.create_exec(&name, options.clone()).await {
+                    Err(error)
+                        if status(&error) == Some(409)
+                            && error.to_string().contains("is paused") =>
+                    {
+                        tokio::time::sleep(Duration::from_millis(100)).await
+                    }
+                    created => break created,
+                }
+            }
+        };
         let command = match tokio::time::timeout(limit, created).await {
             Ok(Ok(created)) => created.id,
             // The replica belongs to another runtime, or has just ended.

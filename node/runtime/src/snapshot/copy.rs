@@ -27,7 +27,7 @@ use tokio_util::sync::CancellationToken;
 use super::Follows;
 use super::changes::{Evidence, Look, Stamp};
 use super::room::{FreeSpace, RESERVE, no_room};
-use crate::archive::{Attributes, MAX_DEPTH, is_kept, names};
+use crate::archive::{Attributes, MAX_DEPTH, is_backed_up, names};
 
 /// Block size in bytes for detecting and copying changes in a file.
 const BLOCK: usize = 64 * 1024;
@@ -158,7 +158,7 @@ impl LiveCopy {
             // Do not apply the attributes yet, because later rounds could not copy into a read-only directory.
             return Ok(());
         }
-        Attributes::with(&File::from(from.try_clone()?), is_copied)?.put_on(&File::open(&to)?)
+        Attributes::with(&File::from(from.try_clone()?), is_backed_up)?.put_on(&File::open(&to)?)
     }
 
     fn entry(
@@ -250,7 +250,7 @@ impl LiveCopy {
             true => Vec::new(),
             false => self.blocks(file, &copy, sums, round.limit)?,
         };
-        Attributes::with(file, is_copied)?.put_on(&copy)?;
+        Attributes::with(file, is_backed_up)?.put_on(&copy)?;
         let times = Timestamps {
             last_access: time(stat.stx_ctime),
             last_modification: time(stat.stx_mtime),
@@ -332,11 +332,6 @@ impl LiveCopy {
         sums.truncate(blocks);
         Ok(sums)
     }
-}
-
-/// Backups keep more extended attributes than archives do.
-fn is_copied(name: &str) -> bool {
-    is_kept(name) || name.starts_with("trusted.") || name == "security.NTACL"
 }
 
 fn time(time: StatxTimestamp) -> Timespec {

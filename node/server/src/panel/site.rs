@@ -147,7 +147,10 @@ impl Gate {
     /// An upload or a streaming response ends when its caller's access ends or changes.
     async fn forward(self, mut request: Request, caller: Caller, shown: Shown) -> Answer<Response> {
         let Self { inner, authority } = self;
-        let (author, is_anonymous) = (caller.author(), caller.is_anonymous());
+        let (first, is_anonymous) = (
+            authority.directory.view().standing(&caller),
+            caller.is_anonymous(),
+        );
         let mut ended = Box::pin(async move {
             loop {
                 tokio::time::sleep(RECHECK).await;
@@ -155,7 +158,7 @@ impl Gate {
                     && !authority
                         .directory
                         .caller(shown)
-                        .is_ok_and(|now| now.author() == author)
+                        .is_ok_and(|now| authority.directory.view().standing(&now) == first)
                 {
                     return;
                 }

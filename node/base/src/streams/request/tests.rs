@@ -37,6 +37,7 @@ fn requests() -> Vec<(Value, &'static str, &'static str)> {
         (json!({"backup": {"recover_cluster": {}}}), "operator", "operator"),
         (json!({"backup": {"verify": {"backup": backup, "with": [], "command": [], "confined": false}}}), writer, writer),
         (json!({"backup": {"files": {"target": "t"}}}), "node", "node"),
+        (json!({"backup": {"relay": {"target": "t"}}}), "node", "node"),
         (json!({"load_image": {"namespace": "shop"}}), writer, "node"),
         (json!({"stored_images": {"act": "list"}}), "node", "node"),
         (json!({"stored_images": {"act": {"prune": {"keep": 0}}}}), "operator", "node"),

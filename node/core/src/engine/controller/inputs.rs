@@ -513,7 +513,7 @@ impl Controller {
     pub fn learn_volumes(&mut self, register: &NodeRegister, now: Now) -> Outbox {
         let mut out = self.outbox();
         let is_own = register.node == self.view.me();
-        if !is_own && self.view.cluster.learn_volumes(register) {
+        if !is_own && self.volumes_within_pool(register) {
             self.volumes_changed(now);
             self.settle(now, &mut out);
         }
@@ -522,6 +522,8 @@ impl Controller {
 
     /// Records that a node's volume report is saved on the local disk.
     pub fn note_saved(&mut self, register: &NodeRegister) {
+        let part = self.trimmed(register);
+        let register = part.as_ref().unwrap_or(register);
         let NodeRegister { node, report, .. } = register;
         self.view.cluster.note_saved(*node, &report.volumes);
     }
@@ -534,6 +536,7 @@ impl Controller {
     /// Forgets a node's volume report.
     pub fn forget_volumes(&mut self, node: NodeId, now: Now) -> Outbox {
         let mut out = self.outbox();
+        self.overstepping.remove(&node);
         if self.view.cluster.forget_volumes(node) {
             self.volumes_changed(now);
             self.settle(now, &mut out);

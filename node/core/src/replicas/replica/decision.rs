@@ -379,6 +379,7 @@ pub(crate) fn is_closed(verdict: &Verdict) -> bool {
                 | Reason::Runtime(_)
                 | Reason::Unavailable(_)
                 | Reason::MaxPerNode(_)
+                | Reason::Pool
                 | Reason::HostPort(_)
                 | Reason::AntiAffinity(_)
         )

@@ -136,7 +136,10 @@ fn no_other_replica(key: &ServiceKey, service: &Service, view: &ClusterView) -> 
         let lasting = |reason: &Reason| {
             matches!(
                 reason,
-                Reason::Constraint { .. } | Reason::Runtime(_) | Reason::Unavailable(_)
+                Reason::Constraint { .. }
+                    | Reason::Runtime(_)
+                    | Reason::Pool
+                    | Reason::Unavailable(_)
             )
         };
         known.health == NodeHealth::Alive

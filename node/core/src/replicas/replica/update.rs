@@ -104,6 +104,10 @@ impl LocalReplica {
         let round = service.rollout.round;
         match &mut self.successor {
             Some(next) if next.revision == revision => {
+                // The key of its variables may have arrived.
+                if next.spec.policy.sealed.is_some() {
+                    next.spec = Arc::clone(spec);
+                }
                 if next.round != round && next.step != Step::Ready {
                     // A new round resets its failures.
                     *next = Successor::new(revision, spec, round);

@@ -286,8 +286,8 @@ fn spec_of_run(
     spec
 }
 
-/// Turns the specification into its hook: the same container or process with the hook's command, and without ports or
-/// health checks.
+/// Turns the specification into its hook: the same container or process with the hook's command, and without ports,
+/// health checks or hooks of its own.
 fn turn_into_hook(spec: &mut ServiceSpec, which: impl FnOnce(Hooks) -> Option<Hook>) {
     let hook = spec.hooks.take().and_then(|hooks| which(*hooks));
     spec.mode = Mode::Replicated;
@@ -296,6 +296,10 @@ fn turn_into_hook(spec: &mut ServiceSpec, which: impl FnOnce(Hooks) -> Option<Ho
     spec.ports.clear();
     spec.placement.max_per_node = None;
     (spec.health, spec.readiness, spec.liveness) = (None, None, None);
+    if let Some(options) = &mut spec.container {
+        options.post_start.clear();
+        options.pre_stop.clear();
+    }
 }
 
 /// The instant that a run stands for, in seconds since the Unix epoch.

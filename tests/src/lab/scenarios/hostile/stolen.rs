@@ -11,11 +11,13 @@ use dunlin_core::secrets::Message;
 use dunlin_core::wire::PeerMessage;
 use dunlin_gossip::{membership, replication};
 use dunlin_state::desired::VariableKeys;
+use dunlin_state::model::{NodeReport, Version};
+use dunlin_state::observed::Register;
 use dunlin_trust::{Admission, Chain, ClusterId, Keyring, SealedKey, SecretKey, issue_node};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-use super::lies::{claim, register_of, say_register};
+use super::lies::{claim, say_register};
 use super::mallory::{Mallory, Role, fresh, seconds};
 use super::peace::Honest;
 use super::{HERE, PATIENCE};
@@ -151,6 +153,17 @@ async fn steal(lab: &mut Lab) -> Outcome {
     take_secrets(&mut thief, &hub, &disk).await?;
     take_logs_and_keys(&thief, &hub).await?;
     take_backups(lab, &thief, &hub).await?;
+    check_claims(lab, &hub).await
+}
+
+async fn check_claims(lab: &Lab, hub: &Honest) -> Outcome {
+    let volumes = ask(lab, "volume ls")?;
+    let has = |name| {
+        volumes
+            .lines()
+            .any(|line| line.contains(name) && line.contains("mallory"))
+    };
+    require(has("till/other") && !has("bank/data"), &volumes)?;
     let replicas = lab.hosts[0].replicas().await?;
     require(
         replicas.iter().any(|one| {
@@ -184,22 +197,38 @@ fn files(path: &Path) -> Outcome<String> {
     }
 }
 
-/// Claims all slots, asks for all keys, and opens what it can with those and the keys on the disk.
+fn claim_all(thief: &Mallory) -> Outcome<Register> {
+    let desired = thief.replication.desired();
+    let claims = desired
+        .services
+        .keys()
+        .map(|service| claim(service.clone(), 0, None));
+    let newer = |volume| json!({"volume": volume, "generation": 99, "used": true, "since": 1});
+    let report = NodeReport {
+        name: "mallory".to_owned(),
+        claims: claims.collect(),
+        volumes: serde_json::from_value(json!([newer("bank/data"), newer("till/other")]))?,
+        ..NodeReport::default()
+    };
+    let register = Register::first(
+        thief.me.node,
+        Version {
+            boot: thief.me.boot,
+            seq: 1 << 20,
+        },
+        report,
+        &*thief.seal,
+    )?;
+    Ok(register)
+}
+
+/// Claims all slots and data, asks for all keys, and opens what it can with those and the keys on the disk.
 async fn take_secrets(thief: &mut Mallory, hub: &Honest, disk: &Path) -> Outcome {
     let (desired, own) = (
         thief.replication.desired(),
         SecretKey::from_seed(thief.seed),
     );
-    let claims = desired
-        .services
-        .keys()
-        .map(|service| claim(service.clone(), 0, None));
-    let register = register_of(
-        thief,
-        thief.me.node,
-        (thief.me.boot, 1 << 20),
-        claims.collect(),
-    )?;
+    let register = claim_all(thief)?;
     let kept: Value = serde_json::from_slice(&fs::read(disk.join("secret-keys.json"))?)?;
     let (mut found, mut rounds) = (String::new(), 0);
     eventually("it has the secret of its pool", 60, async || {

@@ -28,6 +28,22 @@ fn hook_of(cluster: &TestCluster, name: &str, hook: fn(&Service) -> Option<RunId
 }
 
 #[test]
+fn a_hook_does_not_run_the_lifecycle_hooks_of_its_service() {
+    let (mut cluster, mut spec) = (TestCluster::new(1), hooked("1", true, false));
+    let options = spec.container.insert(Box::default());
+    options.post_start.push(Default::default());
+    options.pre_stop.push(Default::default());
+    deploy(&mut cluster, "web", spec);
+    cluster.run(1_000);
+    let pre = key(&hook_of(&cluster, "web", Service::pre_hook));
+    let controller = cluster.nodes[&node_id(0)].controller.as_ref().unwrap();
+    assert_eq!(
+        controller.desired().services[&pre].spec.container,
+        Some(Box::default())
+    );
+}
+
+#[test]
 fn a_hook_runs_before_a_deploy_and_holds_it_when_it_fails() {
     let mut cluster = TestCluster::new(3);
     deploy(&mut cluster, "web", hooked("1", true, false));
