@@ -46,7 +46,7 @@ OF_PODS: list[tuple[str, Fields]] = [
     ("'privileged' gives", {"securityContext": {"privileged": True}}),
     ("'cap_add' gives", {"securityContext": {"capabilities": {"add": ["SYS_ADMIN"]}}}),
     ("mounts '/etc'", {"volumeMounts": [{"name": "host", "mountPath": "/host"}]}),
-    ("'medium: Memory' gives", {"volumeMounts": [{"name": "memory", "mountPath": "/m"}]}),
+    ("'medium: Memory' gives", {"volumeMounts": [{"name": "memory", "mountPath": path} for path in ("/m", "/n")]}),
 ]
 OF_SWARM = [
     ("mounts '/etc'", "--mount type=bind,src=/etc,dst=/host"),
@@ -106,10 +106,10 @@ def files() -> Iterator[tuple[str, str]]:
     for words, fields in OF_PODS:
         plain, bad = {"name": "a", "image": PINNED}, {"name": "b", "image": PINNED} | fields
         volumes = [{"name": "host", "hostPath": {"path": "/etc"}}, {"name": "memory", "emptyDir": {"medium": "Memory"}}]
-        early = bad | {"restartPolicy": "Always"}
+        early, name = bad | {"restartPolicy": "Always"}, {"name": "web", "namespace": "blog"}
         for containers, inits in ([bad], []), ([plain, bad], []), ([plain], [bad]), ([plain], [early]):
             spec = {"containers": containers, "initContainers": inits, "volumes": volumes}
-            yield words, json.dumps({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "web"}, "spec": spec})
+            yield words, json.dumps({"apiVersion": "v1", "kind": "Pod", "metadata": name, "spec": spec})
     yield "", project(web={"ports": ["8080:80"], "x-dunlin": {"http": {"host": "www.blog.test", "port": 80}}})
 
 

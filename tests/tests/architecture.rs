@@ -150,16 +150,19 @@ const CALLERS: &[(&str, &[&str])] = &[
         &["node/services/src/git/records.rs"],
     ),
     (
-        "Caller::certified(",
+        "Caller::permitted(",
         &[
             "node/base/src/access.rs",
-            "node/base/src/streams/admission.rs",
+            "node/members/src/access/roles.rs",
         ],
+    ),
+    (
+        "Caller::certified(",
+        &["node/base/src/streams/admission.rs"],
     ),
     (
         ".key_holder(",
         &[
-            "node/base/src/access.rs",
             "node/base/src/authority.rs",
             "node/plugins/src/replicas/token.rs",
         ],

@@ -201,7 +201,13 @@ pub async fn set(context: &Members, call: Call<op::Role>) -> Answer<RoleResponse
                 narrowed: wall_millis(),
             })
         });
-        commands.splice(..0, narrowing.map(Command::Trust));
+        match narrowing.map(Command::Trust) {
+            // An order voids all else that its subject writes in the same change.
+            Some(first) if member.node.this => {
+                context.engine.propose(&caller, vec![first]).await?;
+            }
+            narrowing => commands.extend(narrowing),
+        }
     }
     context.engine.propose(&caller, commands).await?;
     drop(turn);

@@ -7,6 +7,7 @@ use super::{CRATE_FOLDERS, assert_same, code, of_tests, set};
 
 /// Files that read the sentences of other programs: engines, git, the kernel, libraries.
 const FOREIGN_WORDS: &[&str] = &[
+    "node/runtime/src/docker/execute.rs",
     "cli/src/commands/deploy/takeover/docker.rs",
     "cli/src/commands/doctor/managers.rs",
     "cli/src/commands/https.rs",

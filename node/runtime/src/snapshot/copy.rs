@@ -204,6 +204,11 @@ impl LiveCopy {
                 let target = Path::new(OsStr::from_bytes(target.to_bytes()));
                 self.remove(path)?;
                 std::os::unix::fs::symlink(target, &to)?;
+                let times = Timestamps {
+                    last_access: time(stat.stx_mtime),
+                    last_modification: time(stat.stx_mtime),
+                };
+                rustix::fs::utimensat(CWD, &to, &times, AtFlags::SYMLINK_NOFOLLOW)?;
                 match rustix::process::geteuid().is_root() {
                     true => std::os::unix::fs::lchown(&to, Some(stat.stx_uid), Some(stat.stx_gid)),
                     false => Ok(()),
