@@ -154,6 +154,7 @@ def escapes() -> None:
         for front in fronts:
             expect(front(text), words, f"{front.__name__} with {text}")
     docker(socket, f"{create} {PINNED}")
+    docker(socket, "service rm blog_s")
     report("refused attempts", str((len(list(files())) - 1) * len(fronts) + len(OF_SWARM)))
 
     host.ask("-n", "blog", "git", "update", "blog", "--detach")
@@ -301,7 +302,7 @@ def pool_changes() -> None:
     until("the van has the update", lambda: "key of its" in output(van, "ps", "p/each") or "2" in said.read_text())
     hub.start()
     until("the update goes on", lambda: said.read_text() == "marker-2")
-    until("the schedule has verified a backup", lambda: '"verified"' in output(hub, "volume", "ls", "--json"), 240)
+    until("the schedule has verified a backup", lambda: "verified" in output(hub, "backup", "ls"), 240)
     require("failed" not in output(hub, "status"), output(hub, "status"))
 
 
