@@ -495,7 +495,8 @@ fn drop_grants(registers: &mut BTreeMap<String, Chosen>, horizon: u64) {
     }
 }
 
-/// Drops all but the newest versions of each setting. Some stay, in case the newest ones become void.
+/// Drops all but the newest versions of each setting. Some stay, in case the newest ones become void. The pool of a
+/// removed node stays too: it limits the volumes that the node has claimed.
 fn drop_settings(registers: &mut BTreeMap<String, Chosen>) {
     let mut versions: BTreeMap<String, BTreeSet<u64>> = BTreeMap::new();
     for text in registers
@@ -506,21 +507,8 @@ fn drop_settings(registers: &mut BTreeMap<String, Chosen>) {
             versions.entry(name).or_default().insert(version);
         }
     }
-    let removed = registers.keys().filter_map(|text| {
-        text.strip_prefix("trust/revoked/")?
-            .parse::<dunlin_trust::PublicKey>()
-            .ok()
-    });
-    let obsolete = BTreeSet::from_iter(
-        removed.map(|key| super::settings::pool_name(crate::model::NodeId::from_bytes(key.0))),
-    );
     for (name, versions) in versions {
-        let kept = if obsolete.contains(&name) {
-            0
-        } else {
-            MAX_REVISIONS
-        };
-        for version in versions.into_iter().rev().skip(kept) {
+        for version in versions.into_iter().rev().skip(MAX_REVISIONS) {
             registers.remove(&TrustKey::Setting(name.clone(), version).to_string());
         }
     }
