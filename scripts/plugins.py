@@ -208,7 +208,7 @@ def plugin_fronts() -> None:
         "ci", "env", f"DUNLIN_TOKEN={token}", OPTIONS.binary, "-H", f"tcp://{address}", "docker", "serve", str(socket)
     )
     until("the socket answers", lambda: docker(f"unix://{socket}", "version"))
-    refused("only admins", f"unix://{socket}", f"run --privileged {batch.IMAGE} true")
+    refused("may not use this node's container engine", f"unix://{socket}", f"run --privileged {batch.IMAGE} true")
     forge.push("first")
     (file := OPTIONS.work / "token").write_text(TOKEN)
     two.refuses(REFUSAL, "git", "add", "site", URL, "--token-file", str(file))
