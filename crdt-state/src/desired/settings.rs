@@ -243,6 +243,6 @@ fn options_name(service: &ServiceKey) -> String {
     format!("options-{}.{}", service.namespace(), service.name())
 }
 
-pub(super) fn pool_name(node: impl std::fmt::Display) -> String {
+fn pool_name(node: impl std::fmt::Display) -> String {
     format!("pool-{node}")
 }
