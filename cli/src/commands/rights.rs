@@ -29,7 +29,7 @@ enum RoleCommand {
         #[arg(required = true, value_delimiter = ',')]
         verbs: Vec<String>,
     },
-    /// Remove a role that nobody has
+    /// Remove an unused role
     #[command(visible_alias = "remove")]
     Rm {
         /// The role's name

@@ -85,7 +85,7 @@ impl Extent {
     }
 }
 
-/// A writer whom the rights of namespaces bind.
+/// The limits of a writer that must obey the rights of namespaces.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Bounds {
     pub namespaces: Namespaces,

@@ -210,7 +210,7 @@ impl Caller {
         }
     }
 
-    /// The same caller for a commit that nobody has allowed to reach the hosts.
+    /// The same caller without host access, for a commit that lacks approval for it.
     #[must_use]
     pub fn without_hosts(mut self) -> Self {
         if let Rights::Role(permit) = &mut self.rights {

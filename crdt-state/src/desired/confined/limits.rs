@@ -1,4 +1,4 @@
-//! Holds a specification to the [rights](NamespaceRights) of its namespace. A service keeps what it has.
+//! Checks a specification against the [rights](NamespaceRights) of its namespace. Settings that are deployed already stay allowed.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -38,7 +38,7 @@ macro_rules! rights_rows { ($($before:tt)*) => { $crate::operations! { $($before
         json(target String body RoleVerbs) -> RightsChange,
         by dunlin_members::access::roles::define, client define_role;
 
-    /// Remove a role that nobody has.
+    /// Remove an unused role.
     RemoveRole: DELETE "/v1/roles/{name}" in "users" needs Admin,
         json(target String) -> ChangeResponse,
         by dunlin_members::access::roles::remove, client remove_role;
