@@ -406,7 +406,7 @@ impl Document {
         order: &mut serde_json::Value,
         ended: &PublicKey,
     ) -> Vec<(u16, serde_json::Value)> {
-        removal::complete(order, &self.engine, ended, self.credentials())
+        removal::complete(order, &self.engine.whole(), ended, self.credentials())
     }
 
     fn base(&self, key: &Key) -> Option<Stamp> {

@@ -280,14 +280,14 @@ impl Voids {
         if self.0.is_empty() {
             return false;
         }
-        let Ok(stamp) = Register::decode(value).map(|register| register.stamp) else {
-            return false;
-        };
+
         let Some(chain) = chain_of(value) else {
             return false;
         };
         let mut orders = self.0.against(&chain).into_iter();
-        orders.any(|order| order.voids(stamp.counter, value))
+        orders.any(|order| {
+            Register::decode(value).is_ok_and(|register| order.voids(register.stamp.counter, value))
+        })
     }
 
     /// Whether the register's author has lost the right that allowed the write, whether before or after it.

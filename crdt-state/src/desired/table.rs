@@ -29,6 +29,9 @@ use crate::model::{ItemKey, ItemKind, NodeId, Quota, Rebalancing, ServiceKey, Vi
 use cells::NodeCells;
 pub(super) use cells::ServiceCells;
 
+/// From this many keys on, one pass over the document is quicker than looking each up.
+const MANY_KEYS: usize = 256;
+
 /// All registers that this version understands.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Table {
@@ -131,19 +134,34 @@ impl Table {
     /// Reads these keys again and returns the resulting changes of desired state.
     pub(super) fn refresh(
         &mut self,
-        all: &impl Registers,
+        engine: &super::engine::Engine,
         keys: impl IntoIterator<Item = String>,
     ) -> Vec<DesiredChange> {
         let keys: Vec<String> = keys.into_iter().collect();
-        let trust = keys.iter().any(|key| key.starts_with("trust/"));
-        if trust && Voids::read(all) != self.voids {
-            // A member was removed, and it may have written any register.
-            let before = Arc::clone(&self.desired);
-            *self = Self::read(all, &self.keys);
-            return differences(&before, &self.desired);
+        let trust = keys
+            .iter()
+            .any(|key| key.starts_with("trust/"))
+            .then(|| engine.trust());
+        let voids = trust
+            .as_ref()
+            .map(Voids::read)
+            .filter(|voids| *voids != self.voids);
+        let whole = (voids.is_some() || keys.len() > MANY_KEYS).then(|| engine.whole());
+        if let Some((voids, all)) = voids.zip(whole.as_ref()) {
+            // A member was removed, and it may have written any register. Most have written none.
+            let mut values = all.keys().into_iter().flat_map(|key| all.values(&key));
+            if values.any(|value| voids.covers(&value) != self.voids.covers(&value)) {
+                let before = Arc::clone(&self.desired);
+                *self = Self::read(all, &self.keys);
+                return differences(&before, &self.desired);
+            }
+            self.voids = voids;
         }
-        let mut changes = self.refresh_keys(all, keys);
-        if trust {
+        let mut changes = match &whole {
+            Some(all) => self.refresh_keys(all, keys),
+            None => self.refresh_keys(engine, keys),
+        };
+        if let Some(all) = &trust {
             let (records, void) = TrustRecords::read(all, &self.voids);
             self.void_records = void;
             if records != *self.desired.trust {

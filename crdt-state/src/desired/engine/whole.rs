@@ -44,7 +44,15 @@ impl Registers for Whole {
 
 impl Engine {
     pub(in super::super) fn whole(&self) -> Whole {
-        let entries = self.am.map_range(ROOT, ..).map(|entry| {
+        self.part(..)
+    }
+
+    pub(in super::super) fn trust(&self) -> Whole {
+        self.part("trust/".to_owned().."trust0".to_owned())
+    }
+
+    fn part(&self, keys: impl std::ops::RangeBounds<String> + 'static) -> Whole {
+        let entries = self.am.map_range(ROOT, keys).map(|entry| {
             let key = entry.key.into_owned();
             let values = match entry.value {
                 _ if entry.conflict => self.values(&key),
