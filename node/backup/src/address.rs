@@ -74,7 +74,10 @@ impl Address {
                 let (url, login) = Url::read(&whole)?;
                 let path = url.path.trim_matches('/').to_owned();
                 let (bucket, prefix) = path.split_once('/').unwrap_or((&path, ""));
-                if bucket.is_empty() {
+                let may_be_hosted = url.host.contains('.')
+                    && !url.host.starts_with("s3.")
+                    && url.host.parse::<std::net::IpAddr>().is_err();
+                if bucket.is_empty() && !may_be_hosted {
                     let text = format!("{text} names no bucket: use s3:https://HOST/BUCKET");
                     return Err(BadAddress(text));
                 }

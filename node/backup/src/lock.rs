@@ -136,6 +136,38 @@ impl Locks {
         })
     }
 
+    pub(crate) fn round_trip(&self) -> Result<bool, Fault> {
+        if !self.place.may_remove(Kind::Lock) {
+            return Ok(false);
+        }
+        let id = match self.write(false) {
+            Err(error) if !may_pass(&error) => return Ok(false),
+            written => written.map_err(|error| self.place.fault("write", &error))?,
+        };
+        let is_listed = || {
+            Ok::<_, Fault>(
+                self.place
+                    .files(Kind::Lock)?
+                    .iter()
+                    .any(|(listed, _)| *listed == id),
+            )
+        };
+        let is_back = (is_listed()? || {
+            sleep(SETTLE);
+            is_listed()?
+        }) && self
+            .place
+            .fetch(Kind::Lock, &id)?
+            .is_some_and(|file| id_of(&file) == id);
+        self.place.delete(Kind::Lock, &id)?;
+        is_back.then_some(true).ok_or_else(|| {
+            Fault::Failed(format!(
+                "{} has accepted a file, and does not return it",
+                self.place.place
+            ))
+        })
+    }
+
     /// Whether a lock has been in the repository ever since it was taken.
     pub(crate) fn is_held(&self, lock: &Lock) -> bool {
         let file = locked(&lock.file);

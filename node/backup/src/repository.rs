@@ -89,6 +89,20 @@ impl Repository {
             opened => return opened,
         }
         let (repository, faults, place) = connect(address, access, network)?;
+        let has = |kind| match place.retried(|store| store.list(kind)) {
+            Ok(files) => Ok(!files.is_empty()),
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(false),
+            Err(error) => Err(place.fault("read", &error)),
+        };
+        // A list may be wrong or late, and `config` may be the only file that is lost.
+        if has(Kind::Key)?
+            || has(Kind::Snapshot)?
+            || place.fetch(Kind::Config, &Id::default())?.is_some()
+        {
+            return Err(Fault::Failed(format!(
+                "{address} has files of a repository, but does not list its `config`; nothing was written. Check the address, or put that file back"
+            )));
+        }
         let mut config = ConfigOptions::default();
         config.set_datapack_size = FILE_SIZE.parse().ok();
         config.set_datapack_size_limit = MAX_FILE_SIZE.parse().ok();
@@ -96,7 +110,16 @@ impl Repository {
         let open = faults.run(|| repository.init(&credentials, &KeyOptions::default(), &config))?;
         let file = faults.run(|| open.add_key(&access.passphrase, &KeyOptions::default()))?;
         network.keys.remember(&access.passphrase, file, open.key());
-        Ok(Self::new(open, faults, place))
+        // Opening lists and reads what was written.
+        Self::open(address, access, network)
+    }
+
+    /// Writes, lists and reads a lock. Returns false if the storage takes none, as a read-only one does.
+    ///
+    /// # Errors
+    /// When the storage accepts the file and does not return it.
+    pub fn round_trip(&self) -> Result<bool, Fault> {
+        self.locks.round_trip()
     }
 
     /// Opens the repository at an address.

@@ -1,6 +1,7 @@
 //! A repository in an S3 or S3-compatible bucket. Requests are signed with Signature Version 4.
 
 use std::io;
+use std::sync::OnceLock;
 use std::sync::{Arc, Mutex};
 
 use aws_lc_rs::digest::{Context, SHA256};
@@ -25,7 +26,10 @@ const REGION: &str = "us-east-1";
 pub(super) struct S3 {
     endpoint: Mutex<Arc<Endpoint>>,
     network: Network,
+    /// The first part of the address's path. It is a folder, or empty, if the host name has the bucket.
     bucket: String,
+    /// Whether the host name has the bucket, once a listing has shown it. Objects have the same paths in both forms.
+    is_hosted: OnceLock<bool>,
     /// Empty, or ends with a slash.
     prefix: String,
     access: Access,
@@ -66,6 +70,7 @@ impl S3 {
             endpoint: Mutex::new(Endpoint::new(url.clone(), region, network)),
             network: network.clone(),
             bucket: bucket.to_owned(),
+            is_hosted: OnceLock::new(),
             prefix,
             access: access.clone(),
         })
@@ -77,12 +82,9 @@ impl S3 {
         method: &Method,
         (key, query): (&str, &[(&str, &str)]),
         part: Option<(u32, u32)>,
-        content: &[Bytes],
+        (content, is_new): (&[Bytes], bool),
     ) -> io::Result<Request<Vec<Bytes>>> {
-        let path = match key {
-            "" => format!("/{}", encoded(&self.bucket, false)),
-            key => format!("/{}/{}", encoded(&self.bucket, false), encoded(key, true)),
-        };
+        let path = format!("/{}", encoded(key, true));
         // Sorted by name, as signing requires.
         let query = query
             .iter()
@@ -125,6 +127,9 @@ impl S3 {
         for (name, value) in headers {
             request = request.header(name, value);
         }
+        if is_new {
+            request = request.header("if-none-match", "*");
+        }
         if let Some((offset, length)) = part {
             let last = u64::from(offset) + u64::from(length).saturating_sub(1);
             request = request.header(RANGE, format!("bytes={offset}-{last}"));
@@ -140,9 +145,17 @@ impl S3 {
         part: Option<(u32, u32)>,
         content: Vec<Bytes>,
     ) -> io::Result<Response<Bytes>> {
+        // A new `config` would make all backups of an existing repository unreadable.
+        let is_new = method == Method::PUT && key == self.key(Kind::Config, &Id::default());
         let send = |to: &Endpoint| {
-            to.http
-                .ask(self.request(to, &method, (key, query), part, &content)?)
+            let send = |is_new| {
+                to.http
+                    .ask(self.request(to, &method, (key, query), part, (&content, is_new))?)
+            };
+            match send(is_new)? {
+                answer if is_new && is_unsupported(&answer) => send(false),
+                answer => Ok(answer),
+            }
         };
         let to = Arc::clone(&locked(&self.endpoint));
         let mut answer = send(&to)?;
@@ -172,7 +185,32 @@ impl S3 {
 
     /// Lists the keys with this prefix within the repository, with their sizes.
     fn below(&self, prefix: &str) -> io::Result<Vec<(String, u64)>> {
-        let prefix = format!("{}{prefix}", self.prefix);
+        let in_path = || self.listing(&self.bucket, &format!("{}{prefix}", self.prefix));
+        let in_host = || self.listing("", &self.path(prefix));
+        match self.is_hosted.get() {
+            Some(false) => return in_path(),
+            Some(true) => return in_host(),
+            None => {}
+        }
+        let (found, is_hosted) = match in_path() {
+            Err(error)
+                if [
+                    io::ErrorKind::NotFound,
+                    io::ErrorKind::InvalidData,
+                    io::ErrorKind::PermissionDenied,
+                ]
+                .contains(&error.kind())
+                    && !lacks_bucket(&error) =>
+            {
+                (in_host().map_err(|_neither| error)?, true)
+            }
+            found => (found?, false),
+        };
+        self.is_hosted.get_or_init(|| is_hosted);
+        Ok(found)
+    }
+
+    fn listing(&self, bucket: &str, prefix: &str) -> io::Result<Vec<(String, u64)>> {
         let mut found = Vec::new();
         let mut next: Option<String> = None;
         loop {
@@ -180,9 +218,19 @@ impl S3 {
             if let Some(next) = &next {
                 query.push(("continuation-token", next.as_str()));
             }
-            query.extend([("list-type", "2"), ("prefix", prefix.as_str())]);
-            let answer = self.ask(Method::GET, "", &query, None, Vec::new())?;
+            query.extend([("list-type", "2"), ("prefix", prefix)]);
+            let answer = self.ask(Method::GET, bucket, &query, None, Vec::new())?;
             let body = String::from_utf8_lossy(answer.body());
+            let host = locked(&self.endpoint).url.host.clone();
+            let is_other = element(&body, "Name").is_some_and(|name| {
+                !bucket.is_empty() && name != bucket && host.starts_with(&format!("{name}."))
+            });
+            if !body.contains("<ListBucket") || is_other {
+                return Err(io::Error::new(
+                    io::ErrorKind::InvalidData,
+                    "its answer is not the list of a bucket: use s3:https://HOST/BUCKET or s3:https://BUCKET.HOST",
+                ));
+            }
             for entry in body.split("<Contents>").skip(1) {
                 let key = element(entry, "Key").unwrap_or_default();
                 let bytes = element(entry, "Size").and_then(|text| text.parse().ok());
@@ -199,8 +247,26 @@ impl S3 {
     }
 
     fn key(&self, kind: Kind, id: &Id) -> String {
-        format!("{}{}", self.prefix, path(kind, id))
+        self.path(&path(kind, id))
     }
+
+    fn path(&self, within: &str) -> String {
+        format!("{}/{}{within}", self.bucket, self.prefix)
+            .trim_start_matches('/')
+            .to_owned()
+    }
+}
+
+/// Any other 404 may come from a proxy or a wrong address, and says nothing about the repository.
+fn lacks_bucket(error: &io::Error) -> bool {
+    error.kind() == io::ErrorKind::NotFound && error.to_string().contains(" NoSuchBucket:")
+}
+
+/// Whether a server refuses conditional writes.
+fn is_unsupported(answer: &Response<Bytes>) -> bool {
+    answer.status() == 501
+        || element(&String::from_utf8_lossy(answer.body()), "Code")
+            .is_some_and(|code| code == "NotImplemented")
 }
 
 /// Extracts the region from an AWS host name.
@@ -229,6 +295,9 @@ fn region_named(answer: &Response<Bytes>) -> Option<String> {
 fn host_in(host: &str, region: &str) -> String {
     match region_of(host) {
         Some(old) if host != format!("s3-{old}.amazonaws.com") => host.replace(old, region),
+        _ if host.ends_with(".s3.amazonaws.com") => {
+            host.replace(".s3.amazonaws.com", &format!(".s3.{region}.amazonaws.com"))
+        }
         _ if host.starts_with("s3") && host.ends_with(".amazonaws.com") => {
             format!("s3.{region}.amazonaws.com")
         }
@@ -239,9 +308,9 @@ fn host_in(host: &str, region: &str) -> String {
 impl Store for S3 {
     fn create(&self) -> io::Result<()> {
         match self.below("config") {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                self.ask(Method::PUT, "", &[], None, Vec::new()).map(drop)
-            }
+            Err(error) if lacks_bucket(&error) => self
+                .ask(Method::PUT, &self.bucket, &[], None, Vec::new())
+                .map(drop),
             found => found.map(drop),
         }
     }
@@ -253,7 +322,7 @@ impl Store for S3 {
             Kind::Lock | Kind::Key | Kind::Snapshot | Kind::Index | Kind::Pack => &folder,
         };
         let found = match self.below(prefix) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+            Err(error) if lacks_bucket(&error) => return Ok(Vec::new()),
             found => found?,
         };
         let ids = found.into_iter().filter_map(|(name, bytes)| match kind {

@@ -90,3 +90,47 @@ fn a_rest_server_may_list_nothing_as_null() {
     let (store, _) = store(&lab, "rest", &[(200, "null")]);
     assert_eq!(store.list(Kind::Lock).unwrap(), []);
 }
+
+const NO_KEY: (u16, &str) = (404, "<Error><Code>NoSuchKey</Code></Error>");
+
+#[test]
+fn a_bucket_in_the_host_name_is_listed_at_the_top() {
+    const LISTED: (u16, &str) = (
+        200,
+        "<ListBucketResult><Contents><Key>bucket/config</Key><Size>9</Size></Contents></ListBucketResult>",
+    );
+    let lab = Lab::new();
+    let (store, _) = store(&lab, "s3", &[NO_KEY, LISTED, LISTED]);
+    for _ in 0..2 {
+        assert_eq!(store.list(Kind::Config).unwrap(), [(Id::default(), 9)]);
+    }
+}
+
+#[test]
+fn only_a_missing_bucket_means_that_there_is_no_repository() {
+    let lab = Lab::new();
+    let list = |answers| store(&lab, "s3", answers).0.list(Kind::Config);
+    assert_eq!(
+        list(&[(404, "<Error><Code>NoSuchBucket</Code></Error>")]).unwrap(),
+        []
+    );
+    assert!(list(&[NO_KEY, (200, "<ListAllMyBucketsResult/>")]).is_err());
+    assert!(list(&[(404, ""), (404, "")]).is_err());
+    assert!(list(&[(200, "<html>"), (200, "<html>")]).is_err());
+}
+
+#[test]
+fn the_config_is_written_only_if_it_is_absent() {
+    let lab = Lab::new();
+    let (store, seen) = store(&lab, "s3", &[(412, ""), (501, ""), (200, "")]);
+    let write = || store.write(Kind::Config, &Id::default(), vec!["new".into()]);
+    assert!(write().is_err());
+    write().unwrap();
+    assert!(
+        seen.lock()
+            .unwrap()
+            .iter()
+            .map(|headers| headers.contains_key("if-none-match"))
+            .eq([true, true, false])
+    );
+}
