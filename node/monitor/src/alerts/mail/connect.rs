@@ -69,9 +69,10 @@ pub(super) async fn open(reach: &Reach, url: &Url) -> Result<AsyncSmtpConnection
         }
         let login = Credentials::new(user, password);
         server
-            .auth(DEFAULT_MECHANISMS, &login)
-            .await
-            .map_err(failed)?;
+            .auth(DEFAULT_MECHANISMS, &login).await.map_err(|error| match error.to_string() {
+// Microsoft 365's code for a login by password that the tenant has turned off.
+said if said.contains("5.7.139") || said.contains("5.7.30 ") => Undelivered::permanent(format!("{host} takes no passwords, and Dunlin has no OAuth for mail; send through a relay, such as a connector of the tenant or Azure Communication Services ({said})")),
+_ => failed(error) })?;
     }
     Ok(server)
 }
