@@ -1,7 +1,9 @@
 //! The Ethernet and Wi-Fi networks of this host. Those of its containers and of VPNs are left out.
 
+use rtnetlink::packet_route::route::{RouteAddress, RouteAttribute};
 use std::io;
 use std::net::IpAddr;
+use std::net::Ipv6Addr;
 
 use futures::TryStreamExt;
 use rtnetlink::packet_route::address::AddressMessage;
@@ -54,7 +56,10 @@ pub async fn list() -> io::Result<Vec<Subnet>> {
                 && (outer.contains(&name) || !is_inner(&name))
                 && !device.header.flags.contains(LinkFlags::Noarp)
             {
-                let prefix = message.header.prefix_len;
+                let mut prefix = message.header.prefix_len;
+                if let (IpAddr::V6(own), 128) = (own, prefix) {
+                    prefix = on_link(&handle, interface, own).await.unwrap_or(prefix);
+                }
                 subnets.extend(
                     device
                         .attributes
@@ -74,6 +79,31 @@ pub async fn list() -> io::Result<Vec<Subnet>> {
         Ok(subnets)
     })
     .await
+}
+
+/// DHCPv6 gives single addresses, and a route without a gateway says which others are neighbours (RFC 5942).
+async fn on_link(handle: &rtnetlink::Handle, interface: u32, own: Ipv6Addr) -> Option<u8> {
+    let routes: Vec<_> = handle
+        .route()
+        .get(rtnetlink::RouteMessageBuilder::<Ipv6Addr>::new().build())
+        .execute()
+        .try_collect()
+        .await
+        .ok()?;
+    let direct = routes.iter().filter(|route| {
+        let (length, all) = (route.header.destination_prefix_length, &route.attributes);
+        (1..128).contains(&length)
+            && all.contains(&RouteAttribute::Oif(interface))
+            && all.contains(&RouteAttribute::Destination(RouteAddress::Inet6(
+                Ipv6Addr::from_bits(own.to_bits() & !(u128::MAX >> length)),
+            )))
+            && !all
+                .iter()
+                .any(|attribute| matches!(attribute, RouteAttribute::Gateway(_)))
+    });
+    direct
+        .map(|route| route.header.destination_prefix_length)
+        .max()
 }
 
 pub async fn with_netlink<T>(
