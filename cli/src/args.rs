@@ -142,6 +142,8 @@ pub enum Command {
     Pool(rights::PoolArgs),
     /// Limit what a stolen host or an operator can reach; shows first what changes
     Tighten(rights::TightenArgs),
+    /// Make the cluster fit for production: admins, HTTPS, panel, alerts and backups
+    Setup(crate::commands::setup::SetupArgs),
     /// Connect standard input and output to the daemon's socket, for clients that use ssh://
     #[command(hide = true)]
     #[cfg(feature = "daemon")]

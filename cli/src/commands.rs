@@ -69,6 +69,7 @@ pub mod root;
 pub mod routes;
 pub mod run;
 pub mod scale;
+pub mod setup;
 pub mod sharing;
 pub mod ship;
 mod show;
@@ -123,6 +124,7 @@ async fn carry_out(command: Command, context: &mut Context) -> Result<Exit, Fail
     const LOCAL: &str = "this command asks no daemon";
     match command {
         Command::Add(args) => add::run(&args, context).await,
+        Command::Setup(args) => setup::run(&args, context).await,
         Command::Join(args) => join::run(&args, context).await,
         Command::Ticket(args) => ticket::run(&args, context).await,
         Command::Admit(args) => admit::run(args, context).await,

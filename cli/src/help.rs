@@ -8,7 +8,9 @@ use crate::args::ABSENT;
 const GROUPS: [(&str, &[&str]); 7] = [
     (
         "Commands to start with",
-        &["deploy", "status", "ps", "logs", "explain", "panel", "add"],
+        &[
+            "deploy", "status", "ps", "logs", "explain", "panel", "add", "setup", "git",
+        ],
     ),
     (
         "Services",
@@ -37,7 +39,6 @@ const GROUPS: [(&str, &[&str]); 7] = [
             "rollout",
             "rollback",
             "project",
-            "git",
         ],
     ),
     (

@@ -406,6 +406,8 @@ fn run_subjects(
             Box::pin(subjects.members.run(stop.clone())),
             tags::follow(services.clone(), stop.clone()),
             dunlin_services::git::follow(services.clone(), stop.clone()),
+            stop.clone()
+                .run_until_cancelled_owned(Box::pin(dunlin_services::helpers::renew(services))),
             peers::serve(
                 Arc::clone(&subjects),
                 queues.questions,

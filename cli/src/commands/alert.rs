@@ -96,6 +96,24 @@ pub async fn run(args: &AlertArgs, context: &mut Context) -> Result<Exit, Failur
     Ok(Exit::Ok)
 }
 
+/// Sends a test message under a passing name, so that a wrong address replaces no receiver. Returns the address.
+pub(super) async fn prove(address: &str, context: &Context) -> Result<String, Failure> {
+    let address = if address == "-" {
+        outside::read_address()?
+    } else {
+        address.trim().to_owned()
+    };
+    let (_, request) = Purpose::Alerts.request::<AlertAddress>(&address)?;
+    let (kind, key) = (
+        dunlin_state::model::ItemKind::Secret,
+        Purpose::Alerts.key("setup-test", context)?,
+    );
+    context.client.put_item(kind, &key, &request).await?;
+    let sent = context.client.test_alert(&key).await;
+    context.client.remove_item(kind, &key).await?;
+    Ok(sent.map(|_| address)?)
+}
+
 /// Finds the receiver with this name, in the given namespace if there is one.
 async fn find(name: &str, context: &mut Context) -> Result<AlertReceiver, Failure> {
     let known = context.client.alerts().await?.receivers;

@@ -1,8 +1,10 @@
 //! `dunlin backup`
 
 mod recover;
+pub(super) mod recovery_file;
 mod restore;
-mod target;
+mod schedule;
+pub(super) mod target;
 mod verify;
 
 use std::collections::BTreeSet;
@@ -37,8 +39,10 @@ pub enum BackupCommand {
     /// Manage backup targets, the places where backups are stored
     #[command(visible_alias = "targets")]
     Target(target::TargetArgs),
-    /// Back up a volume and the others of its services now, while they run
+    /// Back up a volume and the others of its project now, while they run
     Run(RunArgs),
+    /// Back up all volumes that have no schedule of their own
+    Schedule(schedule::ScheduleArgs),
     /// List backups
     Ls(LsArgs),
     /// Check that all backups can be restored
@@ -104,6 +108,7 @@ pub async fn run(args: &BackupArgs, context: &mut Context) -> Result<Exit, Failu
     match &args.command {
         BackupCommand::Target(args) => target::run(args, context).await,
         BackupCommand::Run(args) => save(args, context).await,
+        BackupCommand::Schedule(args) => schedule::run(args, context).await,
         BackupCommand::Ls(args) => list(args, context).await,
         BackupCommand::Check(args) => check(args, context).await,
         BackupCommand::Restore(args) => restore::run(args, context).await,
@@ -165,12 +170,12 @@ pub(super) async fn named(
     Ok(vec![found.unwrap_or(exact)])
 }
 
-/// Resolves a name among the volumes that have backups. In a project, an id selects the volume that it is a backup of.
+/// Resolves a name among the volumes that have backups. In a project, an id selects the backups of that moment.
 async fn saved(
     text: &str,
     id: Option<&str>,
     context: &mut Context,
-) -> Result<Vec<VolumeId>, Failure> {
+) -> Result<Vec<(VolumeId, Option<String>)>, Failure> {
     let list = context.client.backups(&BackupQuery::default()).await?;
     for text in &list.skipped {
         context.out.note(format!("warning: {text}"))?;
@@ -180,17 +185,29 @@ async fn saved(
         .iter()
         .map(|backup| backup.volume.clone())
         .collect();
-    let mut volumes = named(text, &known, context).await?;
-    if let Some(id) = id {
-        volumes.sort_by_key(|volume| {
-            !list
-                .backups
-                .iter()
-                .any(|backup| backup.volume == *volume && id.starts_with(&backup.id))
-        });
-        volumes.truncate(1);
-    }
-    Ok(volumes)
+    let volumes = named(text, &known, context).await?;
+    let own = list
+        .backups
+        .iter()
+        .filter(|backup| volumes.contains(&backup.volume));
+    let Some(first) = own
+        .clone()
+        .find(|backup| id.is_some_and(|id| id.starts_with(&backup.id)))
+    else {
+        return Ok(volumes
+            .into_iter()
+            .map(|volume| (volume, id.map(str::to_owned)))
+            .collect());
+    };
+    let others = own.filter(|other| {
+        first.project.contains(&other.volume)
+            && (other.at, &other.target) == (first.at, &first.target)
+    });
+    let others = others.map(|other| (other.volume.clone(), Some(other.full_id.clone())));
+    Ok([(first.volume.clone(), id.map(str::to_owned))]
+        .into_iter()
+        .chain(others)
+        .collect())
 }
 
 /// The results for all volumes of a set.
@@ -213,6 +230,7 @@ async fn save(args: &RunArgs, context: &mut Context) -> Result<Exit, Failure> {
     );
     let order = BackupOrder {
         target: args.to.clone(),
+        whole: volumes.len() > 1,
     };
     for volume in &volumes {
         if all.iter().any(|saved| saved.volume == *volume) {
@@ -402,6 +420,7 @@ fn remarks(backup: &Backup) -> String {
         (backup.cluster.is_none(), "unknown origin"),
         (backup.incomplete, "incomplete set"),
         (backup.safety, "before a restore"),
+        (!backup.before_update.is_empty(), "before an update"),
         (is_sound == Some(true), "verified"),
         (is_sound == Some(false), "verification failed"),
     ];

@@ -170,7 +170,10 @@ pub(super) fn read_binding(flag: &str, file: &Path) -> Result<(String, Vec<u8>),
     }
 }
 
-async fn read(key: &ItemKey, context: &Context) -> Result<Option<AcmeSetting>, ClientError> {
+pub(super) async fn read(
+    key: &ItemKey,
+    context: &Context,
+) -> Result<Option<AcmeSetting>, ClientError> {
     let item = match context.client.item(ItemKind::Config, key).await {
         Err(error) if error.code() == ErrorCode::NoSuchItem => return Ok(None),
         item => item?,

@@ -44,6 +44,9 @@ pub struct LoginArgs {
     /// Read the password from standard input
     #[arg(long, requires = "username")]
     pub password_stdin: bool,
+    /// Let the nodes renew the login with their program docker-credential-NAME, such as ecr-login or gcr
+    #[arg(long, value_name = "NAME", requires = "registry", conflicts_with_all = ["username", "password"])]
+    pub helper: Option<String>,
     /// List the stored logins
     #[arg(long, conflicts_with_all = ["registry", "username", "password"])]
     pub list: bool,
@@ -55,6 +58,23 @@ pub async fn run(args: &LoginArgs, context: &mut Context) -> Result<Exit, Failur
         return list(context).await;
     }
     let registry = named(args.registry.as_deref())?;
+    if let Some(helper) = args.helper.clone() {
+        if context.namespace.is_some() {
+            return Err(Failure::usage(
+                "a helper's login is for all namespaces: leave out -n",
+            ));
+        }
+        let text = format!(
+            "logged in to {registry} for all namespaces; nodes with docker-credential-{helper} renew the login"
+        );
+        let request = dunlin_api::RegistryHelper { registry, helper };
+        let answer = super::operation::perform(&context.client, async |client| {
+            client.use_registry_helper(&request).await
+        })
+        .await?;
+        super::user::report(context, &answer, &text)?;
+        return Ok(Exit::Ok);
+    }
     let namespace = namespace(context);
     let login = login(args, &registry, context).await?;
     let is_checked = check(&namespace, &registry, &login, context).await?;

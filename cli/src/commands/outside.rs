@@ -47,6 +47,24 @@ impl Purpose {
         })
     }
 
+    pub(super) fn request<A: FromStr<Err: Display> + Display>(
+        self,
+        address: &str,
+    ) -> Result<(A, ItemRequest), Failure> {
+        let parsed = address.parse::<A>();
+        let parsed = parsed.map_err(|error| Failure::usage(error.to_string()))?;
+        let label = match self {
+            Self::Alerts => Receiver::SHOWN,
+            Self::Logs => LogTarget::SHOWN,
+        };
+        let request = ItemRequest {
+            value: data_encoding::BASE64.encode(address.as_bytes()),
+            labels: Some(BTreeMap::from([(label.to_owned(), parsed.to_string())])),
+            existing: None,
+        };
+        Ok((parsed, request))
+    }
+
     /// Stores an address under a name; `-` reads it from standard input. `test` is the hint on how to test it.
     pub(super) async fn add<A>(
         self,
@@ -61,17 +79,7 @@ impl Purpose {
             "-" => read_address()?,
             address => address.trim().to_owned(),
         };
-        let parsed = address.parse::<A>();
-        let parsed = parsed.map_err(|error| Failure::usage(error.to_string()))?;
-        let label = match self {
-            Self::Alerts => Receiver::SHOWN,
-            Self::Logs => LogTarget::SHOWN,
-        };
-        let request = ItemRequest {
-            value: data_encoding::BASE64.encode(address.as_bytes()),
-            labels: Some(BTreeMap::from([(label.to_owned(), parsed.to_string())])),
-            existing: None,
-        };
+        let (parsed, request) = self.request::<A>(&address)?;
         let (kind, key) = (ItemKind::Secret, self.key(name, context)?);
         let answer = context.client.put_item(kind, &key, &request).await?;
         match context.json {
@@ -100,7 +108,7 @@ pub(super) async fn remove(
     Ok(())
 }
 
-fn read_address() -> Result<String, Failure> {
+pub(super) fn read_address() -> Result<String, Failure> {
     let mut text = String::new();
     // More than any address has, so overlong input fails to parse.
     let read = std::io::stdin()

@@ -1,7 +1,7 @@
 //! `dunlin panel`: serves the connected node's panel on a local port.
 
 mod login;
-mod publish;
+pub(super) mod publish;
 mod serve;
 
 use std::net::{Ipv4Addr, SocketAddr};

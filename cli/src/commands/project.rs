@@ -1,5 +1,7 @@
 //! `dunlin project`
 
+use dunlin_api::client::{Client, ClientError};
+use dunlin_api::{DataRollbackRequest, DeployReport};
 use std::io::Write as _;
 use std::path::{Component, Path, PathBuf};
 
@@ -48,6 +50,12 @@ enum ProjectCommand {
     Rollback {
         /// The project
         project: String,
+        /// Also restore the backup from before that deploy, which gives up all later writes
+        #[arg(long)]
+        data: bool,
+        /// Do not ask
+        #[arg(short, long, requires = "data")]
+        yes: bool,
         #[command(flatten)]
         wait: WaitArgs,
         #[command(flatten)]
@@ -86,20 +94,22 @@ pub async fn run(args: ProjectArgs, context: &mut Context) -> Result<Exit, Failu
         }
         ProjectCommand::Rollback {
             project,
+            data,
+            yes,
             wait,
             risks,
         } => {
             let project = key(&project, context)?;
+            let backup = match data {
+                true => agree_on_backup(&project, yes, context).await?,
+                false => None,
+            };
             let report = sharing::send(
                 Accepted::new(false, risks.list()),
                 context,
                 async |client, accepted| {
-                    let query = RollbackQuery {
-                        basis: None,
-                        accept: accepted.risks,
-                    };
                     operation::perform(client, async |client| {
-                        client.roll_back_project(&project, &query).await
+                        roll_back(client, &project, backup.clone(), accepted.risks).await
                     })
                     .await
                 },
@@ -117,6 +127,59 @@ pub async fn run(args: ProjectArgs, context: &mut Context) -> Result<Exit, Failu
         }
     }
     Ok(Exit::Ok)
+}
+
+async fn roll_back(
+    client: &Client,
+    project: &ProjectKey,
+    backup: Option<String>,
+    accept: String,
+) -> Result<DeployReport, ClientError> {
+    match backup {
+        None => {
+            client
+                .roll_back_project(
+                    project,
+                    &RollbackQuery {
+                        basis: None,
+                        accept,
+                    },
+                )
+                .await
+        }
+        Some(_) => Ok(client
+            .roll_back_data(project, &DataRollbackRequest { backup, accept })
+            .await?
+            .report
+            .unwrap_or_default()),
+    }
+}
+
+/// Says which writes a rollback with data gives up, and returns the backup that the user has agreed to.
+async fn agree_on_backup(
+    project: &ProjectKey,
+    yes: bool,
+    context: &mut Context,
+) -> Result<Option<String>, Failure> {
+    let plan = operation::perform(&context.client, async |client| {
+        client
+            .roll_back_data(project, &DataRollbackRequest::default())
+            .await
+    })
+    .await?;
+    for backup in &plan.backups {
+        context.out.note(format!(
+            "{} gives up the writes of the last {}, since {}",
+            backup.volume,
+            context.out.age(backup.at),
+            crate::output::timestamp(backup.at)
+        ))?;
+    }
+    context.out.note("The project is stopped meanwhile. Its present data is kept for a day: `dunlin volume history` lists it.")?;
+    if !yes {
+        crate::prompt::confirm("Continue?")?;
+    }
+    Ok(plan.backups.into_iter().next().map(|first| first.id))
 }
 
 async fn list(context: &mut Context) -> Result<(), Failure> {

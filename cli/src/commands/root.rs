@@ -3,6 +3,8 @@
 //! These commands read and write the data directory directly, without a daemon: the root key never passes through an
 //! API.
 
+use super::backup::recovery_file::RecoveryFile;
+use data_encoding::BASE64;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -43,7 +45,7 @@ pub enum RootAction {
     },
     /// Bring the root key back: this host's daemon becomes an admin at its next start
     Import {
-        /// The file that export wrote
+        /// The file that export wrote, or the recovery file
         file: PathBuf,
     },
     /// Show whether the root key is on this host
@@ -90,8 +92,20 @@ fn export(args: &RootArgs, dir: &Path, file: &Path, keep: bool) -> Result<Exit, 
 }
 
 fn import(args: &RootArgs, dir: &Path, file: &Path) -> Result<Exit, Failure> {
-    let passphrase = sealed::passphrase(args.passphrase_file.as_deref(), false)?;
-    let opened = sealed::read(file, &passphrase)?;
+    let opened = match RecoveryFile::read(file) {
+        Ok(RecoveryFile { root_keys, .. }) => {
+            let own = cluster_of(dir)
+                .map_err(ended)?
+                .and_then(|id| root_keys.get(&id.to_string()));
+            own.or(root_keys.values().next())
+                .and_then(|key| BASE64.decode(key.as_bytes()).ok())
+                .unwrap_or_default()
+        }
+        Err(_sealed) => sealed::read(
+            file,
+            &sealed::passphrase(args.passphrase_file.as_deref(), false)?,
+        )?,
+    };
     let seed: [u8; 32] = opened
         .try_into()
         .map_err(|_other| Failure::usage("the file does not contain a root key"))?;
@@ -117,6 +131,23 @@ fn import(args: &RootArgs, dir: &Path, file: &Path) -> Result<Exit, Failure> {
     write_root(dir, &root).map_err(ended)?;
     say("the root key is on this host: restart its daemon to make this host an admin");
     Ok(Exit::Ok)
+}
+
+/// Moves the root key of a cluster into its recovery file. Returns false if this user has no such key on this host.
+pub(super) fn move_into(path: &Path, dir: &Path, cluster: &str) -> Result<bool, Failure> {
+    let Some(root) = read_root(dir)
+        .ok()
+        .flatten()
+        .filter(|root| ClusterId::of(&root.public()).to_string() == cluster)
+    else {
+        return Ok(false);
+    };
+    let mut file = RecoveryFile::read(path)?;
+    file.root_keys
+        .insert(cluster.to_owned(), BASE64.encode(&root.seed()));
+    file.write(path)?;
+    fs::remove_file(dir.join(ROOT_FILE)).map_err(system("cannot remove the root key here"))?;
+    Ok(true)
 }
 
 fn status(dir: &Path) -> Result<Exit, Failure> {

@@ -1,5 +1,8 @@
 //! `dunlin status`, and the verdicts that other commands show.
 
+use crate::progress::WaitArgs;
+use dunlin_api::ReplicaQuery;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use clap::Args;
@@ -19,6 +22,8 @@ const MAX_SERVICES: usize = 15;
 
 /// How long a deploy waits for the verdict on a service whose requests failed before it.
 const RECHECK: Duration = Duration::from_secs(15);
+/// A shorter wait needs no explanation.
+const QUIET: Duration = Duration::from_secs(5);
 const ASK_EVERY: Duration = Duration::from_millis(250);
 
 /// Arguments of `dunlin status`.
@@ -74,6 +79,15 @@ fn print(status: &ClusterStatus, all: bool, out: &mut Output) -> Result<(), Fail
     let [incidents, services] =
         [MAX_INCIDENTS, MAX_SERVICES].map(|most| if all { usize::MAX } else { most });
     let headline = match status.incidents.len() {
+        0 if !status.risks.is_empty() => format!(
+            "No incident, but {} open {}",
+            status.risks.len(),
+            if status.risks.len() == 1 {
+                "risk"
+            } else {
+                "risks"
+            }
+        ),
         0 => "Nothing is wrong".to_owned(),
         1 => "1 incident".to_owned(),
         many => format!("{many} incidents"),
@@ -87,6 +101,10 @@ fn print(status: &ClusterStatus, all: bool, out: &mut Output) -> Result<(), Fail
     for incident in status.incidents.iter().take(incidents) {
         out.line(format!("\n{incident}"))?;
         details(incident).try_for_each(|line| out.line(line))?;
+    }
+    for risk in status.risks.iter().take(incidents) {
+        out.line(format!("\nrisk: {risk}"))?;
+        details(risk).try_for_each(|line| out.line(line))?;
     }
     let mut table = Table::new(["SERVICE", "VERDICT", "REASON"]).prose(&["REASON"]);
     for verdict in status.services.iter().take(services) {
@@ -106,7 +124,9 @@ fn print(status: &ClusterStatus, all: bool, out: &mut Output) -> Result<(), Fail
         out.line("")?;
         out.table(&table)?;
     }
-    if status.incidents.len() > incidents || status.services.len() > services {
+    if status.incidents.len().max(status.risks.len()) > incidents
+        || status.services.len() > services
+    {
         out.line("`dunlin status --all` lists the rest")?;
     }
     Ok(())
@@ -165,6 +185,77 @@ pub(super) async fn report(
         Some(Exit::Ok) if fails => Exit::Failed,
         waited => waited.unwrap_or(Exit::Ok),
     })
+}
+
+/// Waits until these services, and those that fail because of them, serve again. Replicas on the nodes that the data has
+/// `left` do not count. Prints nothing on standard output.
+pub(super) async fn until_up(
+    services: &BTreeSet<ServiceKey>,
+    left: &[&String],
+    wait: &WaitArgs,
+    context: &mut Context,
+) -> Result<Exit, Failure> {
+    let (began, mut awaited, mut shown) = (Instant::now(), services.clone(), BTreeSet::new());
+
+    while !wait.detach && !awaited.is_empty() {
+        let status = context.client.status(&ConvergenceQuery::default()).await?;
+        let near = status.services.iter().filter(|verdict| {
+            services
+                .iter()
+                .any(|key| key.namespace() == verdict.service.namespace())
+        });
+        let is_outage = |finding: &&Finding| {
+            ["service-unready", "crash-loop", "requests-failing"].contains(&finding.rule())
+        };
+        awaited.extend(
+            near.filter(|verdict| {
+                verdict
+                    .findings
+                    .iter()
+                    .filter(is_outage)
+                    .filter_map(|finding| finding.cause.as_ref()?.split_once('/'))
+                    .any(|(_, cause)| services.iter().any(|key| key.to_string() == cause))
+            })
+            .map(|verdict| verdict.service.clone()),
+        );
+        let all = context
+            .client
+            .replicas(&ReplicaQuery::default())
+            .await?
+            .replicas;
+        let lingers = |key: &ServiceKey| {
+            let mut ready = all
+                .iter()
+                .filter(|replica| replica.service == *key && replica.ready)
+                .peekable();
+            services.contains(key)
+                && ready.peek().is_some()
+                && ready.all(|replica| left.contains(&&replica.node_name))
+        };
+        let open = Vec::from_iter(status.services.iter().filter(|verdict| {
+            awaited.contains(&verdict.service)
+                && verdict.level != Level::Stopped
+                && (verdict.findings.iter().any(|finding| is_outage(&finding))
+                    || lingers(&verdict.service))
+        }));
+        if open.is_empty() {
+            break;
+        }
+        let is_over = !wait.timeout.is_zero() && began.elapsed() > wait.timeout;
+        for verdict in open.iter().filter(|_| is_over || began.elapsed() > QUIET) {
+            if shown.insert(verdict.service.clone()) || is_over {
+                context.out.note(format!(
+                    "{} is not up yet: {}",
+                    verdict.service, verdict.summary
+                ))?;
+            }
+        }
+        if is_over {
+            return Ok(Exit::TimedOut);
+        }
+        sleep(ASK_EVERY).await;
+    }
+    Ok(Exit::Ok)
 }
 
 fn is_of_requests(finding: &Finding) -> bool {

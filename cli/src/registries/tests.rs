@@ -1,4 +1,5 @@
 use super::*;
+use dunlin_api::credential_helper::read;
 
 fn logins(json: serde_json::Value) -> DockerLogins {
     serde_json::from_value(json).unwrap()

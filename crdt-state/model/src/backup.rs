@@ -8,6 +8,25 @@ use super::{NodeId, Schedule};
 /// member may read them, because any member may hold the data or be the last one left.
 pub const BACKUP_TARGETS: &str = "dunlin-backups";
 
+/// What the last recovery of a cluster has left to do. It is the config [`Self::key`].
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct UnfinishedRecovery {
+    /// If there are any, the recovery is finished once none of them is stopped.
+    pub stopped: Vec<super::ServiceKey>,
+    pub lacking: Vec<String>,
+}
+
+impl UnfinishedRecovery {
+    pub fn key() -> super::ItemKey {
+        super::ItemKey::new("dunlin-recovery", "unfinished").expect("the name is valid")
+    }
+
+    pub fn read(stored: &[u8]) -> Option<Self> {
+        serde_json::from_slice(stored).ok()
+    }
+}
+
 /// The newest backup of a volume.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupMark {

@@ -24,11 +24,13 @@ pub enum Feature {
     Fleet,
     /// Rights of namespaces, pools, sealed variables and relayed backups.
     Rights,
+    /// One pause for a project on several nodes, the default schedule of backups, and backups before updates.
+    ProjectData,
 }
 
 impl Feature {
     /// The level that this release reports.
-    pub const LEVEL: u32 = 4;
+    pub const LEVEL: u32 = 5;
 
     /// The first level that has the feature.
     fn level(self) -> u32 {
@@ -43,6 +45,7 @@ impl Feature {
             Self::Adoption => 2,
             Self::Fleet => 3,
             Self::Rights => 4,
+            Self::ProjectData => 5,
         }
     }
 }

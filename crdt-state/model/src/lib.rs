@@ -73,7 +73,8 @@ pub use alert::{
 };
 pub use autoscale::{Aim, Autoscale, Load, MAX_SCALED, Metric, ScaleDecision, ScaleStamp, Season};
 pub use backup::{
-    BACKUP_TARGETS, BackupMark, BackupPolicy, KeepBackups, Verification, VerifyPolicy,
+    BACKUP_TARGETS, BackupMark, BackupPolicy, KeepBackups, UnfinishedRecovery, Verification,
+    VerifyPolicy,
 };
 pub use constraint::{BadConstraint, Constraint, ConstraintOp, contradiction};
 pub use container::{

@@ -50,6 +50,9 @@ pub struct Policy {
     /// Backup policies of the service's volumes, by their names in the mounts.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub backups: BTreeMap<String, BackupPolicy>,
+    /// Whether the volumes of its project are backed up before the service is added or updated.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub backup_before_update: bool,
     /// Standby copies of the service's volumes on other nodes, by their names in the mounts.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub standby: BTreeMap<String, Standby>,

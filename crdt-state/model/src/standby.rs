@@ -20,6 +20,9 @@ pub struct Standby {
     /// minutes, when absent.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_age_ms: Option<u64>,
+    /// Whether the volumes of its services are copied and promoted without the rest of their project.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub alone: bool,
 }
 
 /// The action taken when the node with the data is lost.
@@ -44,6 +47,7 @@ impl Default for Standby {
             failover: Failover::default(),
             limit: None,
             max_age_ms: None,
+            alone: false,
         }
     }
 }

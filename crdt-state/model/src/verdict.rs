@@ -168,6 +168,9 @@ pub struct ClusterStatus {
     pub incidents: Vec<Finding>,
     /// Worst first.
     pub services: Vec<ServiceVerdict>,
+    /// What would make a later fault costly. Of these, only an unfinished recovery counts for `level`.
+    #[serde(default)]
+    pub risks: Vec<Finding>,
 }
 
 impl ClusterStatus {

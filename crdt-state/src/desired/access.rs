@@ -177,6 +177,22 @@ impl Grants {
         }
     }
 
+    /// The users, logins and tokens that give access at `now`, each user with the present role.
+    pub fn lasting(&self, now: u64) -> impl Iterator<Item = (PublicKey, Grant)> {
+        self.records.keys().filter_map(move |id| {
+            let mut grant = self
+                .valid(id, now)
+                .ok()
+                .filter(|grant| grant.kind != GrantKind::Role)?
+                .clone();
+            self.valid(&grant.user().unwrap_or(*id), now).ok()?;
+            if let Some((_, role, bounded)) = self.roles.get(id) {
+                (grant.role, grant.bounded) = (role.clone(), *bounded);
+            }
+            Some((*id, grant))
+        })
+    }
+
     pub fn has_ended(&self, id: &PublicKey) -> bool {
         self.ended.contains_key(id)
     }

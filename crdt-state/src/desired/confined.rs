@@ -216,6 +216,7 @@ fn check_policy(policy: &Policy) -> Result<(), Escape> {
         co_writers: _,
         project: _,
         apart: _,
+        backup_before_update: _,
         pairs: _,
         quorum: _,
         peers: _,

@@ -3,6 +3,7 @@
 //! Each version has a key of its own and the highest one counts, so a member that replays an old record cannot order
 //! an earlier program. Earlier releases keep these keys without reading them.
 
+use crate::model::BackupPolicy;
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -39,6 +40,10 @@ pub enum Setting {
         since: u64,
         narrowed: u64,
     },
+    /// The policy of volumes that have none of their own, and when it was set.
+    Backups(Option<Box<BackupPolicy>>, u64),
+    /// A registry, and the credential helper that nodes may ask for its login.
+    RegistryHelper(String, String),
 }
 
 impl Setting {
@@ -56,6 +61,11 @@ impl Setting {
             Self::Pool(node, _) => pool_name(node),
             Self::Role(name, _) => format!("role-{name}"),
             Self::Tight { .. } => "tight".to_owned(),
+            Self::Backups(..) => "backups".to_owned(),
+            Self::RegistryHelper(registry, _) => format!(
+                "helper-{:.16}",
+                blake3::hash(registry.as_bytes()).to_hex().as_str()
+            ),
         }
     }
 }
@@ -65,6 +75,23 @@ impl Setting {
 pub struct Settings(BTreeMap<String, (u64, Option<Setting>)>);
 
 impl Settings {
+    pub fn all(&self) -> impl Iterator<Item = &Setting> {
+        self.0.values().filter_map(|(_, setting)| setting.as_ref())
+    }
+
+    /// Whether this setting has been given any value.
+    pub fn has(&self, setting: &Setting) -> bool {
+        self.0.contains_key(&setting.name())
+    }
+
+    /// The policy of volumes that have none of their own, and when it was set.
+    pub fn backups(&self) -> Option<(&BackupPolicy, u64)> {
+        match self.get("backups")? {
+            Setting::Backups(policy, since) => Some((policy.as_deref()?, *since)),
+            _ => None,
+        }
+    }
+
     pub fn admit_until(&self) -> u64 {
         match self.get("admit") {
             Some(Setting::AdmitUntil(until)) => *until,

@@ -20,6 +20,9 @@ pub struct BackupTarget {
     /// Why that member cannot be used.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fault: Option<String>,
+    /// When volumes without a schedule of their own are saved here.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub schedule: Option<String>,
 }
 
 /// The backup targets, ordered by name.
@@ -28,6 +31,37 @@ pub struct BackupTarget {
 pub struct BackupTargetList {
     /// The targets.
     pub targets: Vec<BackupTarget>,
+}
+
+/// The backups of volumes that have no schedule of their own.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(default)]
+pub struct DefaultBackups {
+    /// Their policy, without commands; absent turns them off.
+    pub policy: Option<dunlin_model::BackupPolicy>,
+}
+
+/// Takes a project back to the version and the data before its last update.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(default)]
+pub struct DataRollbackRequest {
+    /// The id of the first backup in an earlier answer. Without it nothing changes, and the answer says what would.
+    pub backup: Option<String>,
+    /// The risks that the caller accepts, separated by commas.
+    pub accept: String,
+}
+
+/// A rollback with data.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(default)]
+pub struct DataRollback {
+    /// The backups that it restores. All later writes are given up.
+    pub backups: Vec<Backup>,
+    /// The result, once it is done.
+    pub report: Option<crate::DeployReport>,
 }
 
 /// A new backup target.
@@ -52,6 +86,9 @@ pub struct BackupTargetRequest {
     /// The session token of a temporary access key.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub session_token: String,
+    /// Whether to fail if there is no repository, instead of creating one.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub existing: bool,
 }
 
 impl std::fmt::Debug for BackupTargetRequest {
@@ -73,6 +110,9 @@ pub struct BackupTargetAdded {
     pub passphrase: Option<String>,
     /// Number of backups that the target already holds.
     pub backups: usize,
+    /// Whether the target has refused a test file, so that it may only be good for restores.
+    #[serde(default)]
+    pub read_only: bool,
 }
 
 /// A backup of a volume.
@@ -123,6 +163,13 @@ pub struct Backup {
     /// The volume's last verification, if it was of this backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub verified: Option<Verification>,
+    /// The volumes of the project's other services that were saved at the same moment.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[cfg_attr(feature = "openapi", schema(value_type = Vec<String>))]
+    pub project: Vec<VolumeId>,
+    /// For a backup before an update: the revisions that the project's services had.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub before_update: Vec<String>,
 }
 
 impl Backup {
@@ -175,6 +222,9 @@ pub struct BackupList {
 #[serde(default)]
 #[cfg_attr(feature = "openapi", into_params(parameter_in = Query))]
 pub struct BackupOrder {
+    /// Whether to fail if the other volumes of its project cannot be saved.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub whole: bool,
     /// The target's name; by default that of the volume's policy, or the only one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub target: Option<String>,
@@ -276,6 +326,9 @@ pub struct Recovered {
     /// What differs from the lost cluster.
     #[serde(default)]
     pub notes: Vec<String>,
+    /// The people, tokens and settings that came back.
+    #[serde(default)]
+    pub settings: Vec<String>,
 }
 
 /// The result for the volume that a request names, and for the others of its set.

@@ -161,6 +161,17 @@ pub struct LoginCheck {
     pub login: RegistryLogin,
 }
 
+/// A registry whose logins expire.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(default)]
+pub struct RegistryHelper {
+    /// Its host, with any port.
+    pub registry: String,
+    /// The end of the name of a program `docker-credential-…` on the nodes.
+    pub helper: String,
+}
+
 impl fmt::Debug for LoginCheck {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "LoginCheck({})", self.registry)

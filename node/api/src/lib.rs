@@ -20,6 +20,8 @@ mod backup;
 #[cfg(feature = "client")]
 pub mod client;
 mod cluster;
+#[cfg(feature = "client")]
+pub mod credential_helper;
 mod difference;
 mod error;
 mod exec;
@@ -76,7 +78,8 @@ pub use alert_rule::{AlertRule, BadAlertRule, Comparison, Trigger, Unit};
 pub use backup::{
     Backup, BackupCheck, BackupChecked, BackupList, BackupOrder, BackupQuery, BackupRemoval,
     BackupTarget, BackupTargetAdded, BackupTargetList, BackupTargetRequest, BackupVerified,
-    RecoverOrder, Recovered, RestoreOrder, RestoredVolume, VerifyOrder, WithSet,
+    DataRollback, DataRollbackRequest, DefaultBackups, RecoverOrder, Recovered, RestoreOrder,
+    RestoredVolume, VerifyOrder, WithSet,
 };
 pub use cluster::{
     AuditEntry, AuditList, AvailabilityRequest, Counts, DnsStatus, DocumentStatus, HaltProgress,
@@ -105,7 +108,8 @@ pub use hosts::{
 pub use http_proxy::{HttpCertificate, HttpPort, HttpProxyRoute, HttpProxyStatus};
 pub use image::{
     ImageContent, ImageList, ImageLook, ImageQuestion, ImagesRequest, LayersFound, LayersRequest,
-    LoginCheck, LoginVerdict, PruneImages, StoredImage, StoredImageList, StoredImages,
+    LoginCheck, LoginVerdict, PruneImages, RegistryHelper, StoredImage, StoredImageList,
+    StoredImages,
 };
 pub use insight::{
     Check, CheckStatus, Convergence, ConvergenceQuery, DoctorReport, Explanation, History,

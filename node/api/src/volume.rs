@@ -154,6 +154,9 @@ pub struct VolumeTarget {
     /// For a promotion: the copy's id in the volume's history.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub copy: Option<String>,
+    /// For a promotion: whether the other services of the volume's project keep their data.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub only: bool,
 }
 
 /// The destination of a volume move.
@@ -183,6 +186,13 @@ pub struct VolumePromoted {
     pub at: Option<u64>,
     /// The name of the node that had the active copies before. It keeps its data.
     pub lost: String,
+    /// The volumes of the same project that have the data of another moment now.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[cfg_attr(feature = "openapi", schema(value_type = Vec<String>))]
+    pub left_out: Vec<VolumeId>,
+    /// Further nodes that had active copies of the project. They keep their data too.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub superseded: Vec<String>,
 }
 
 /// The result of a volume move.

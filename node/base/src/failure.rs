@@ -72,6 +72,7 @@ impl From<VolumeError> for Failure {
             VolumeError::SameNode(..)
             | VolumeError::Diverged(..)
             | VolumeError::MixedSet(..)
+            | VolumeError::LiveCompanion(..)
             | VolumeError::NotLocal(_)
             | VolumeError::PrimaryAlive(..)
             | VolumeError::PrimarySuspect(..)

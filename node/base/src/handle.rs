@@ -2,6 +2,7 @@
 
 mod admission;
 pub mod risks;
+mod safeguard;
 mod variables;
 
 use std::collections::BTreeMap;
@@ -27,6 +28,7 @@ use crate::Caller;
 use crate::rights::NotAllowed;
 
 pub use admission::{Admission, Reviewer, redacted};
+pub use safeguard::Safeguard;
 
 /// Capacity of the request queue. The engine answers within milliseconds; a longer queue would only hide a stall.
 pub const QUEUE: usize = 256;
@@ -164,6 +166,7 @@ pub struct EngineHandle {
     confined: Arc<tokio::sync::Mutex<()>>,
     /// Weak, because the reviewer has a handle itself.
     reviewer: Arc<OnceLock<Weak<dyn Reviewer>>>,
+    safeguard: Arc<OnceLock<Weak<dyn Safeguard>>>,
     vault: Arc<OnceLock<Arc<dunlin_runtime::SecretVault>>>,
 }
 
@@ -182,6 +185,7 @@ impl EngineHandle {
                 requests,
                 confined,
                 reviewer: Arc::default(),
+                safeguard: Arc::default(),
                 vault: Arc::default(),
             },
             queue,
@@ -210,6 +214,7 @@ impl EngineHandle {
             .try_for_each(|command| caller.may_propose(command));
         allowed.map_err(|refusal| Unanswered::Forbidden(refusal.0))?;
         self.admit(caller, &commands, false).await?;
+        Box::pin(self.back_up_before(caller, &commands, &assumed)).await?;
         let _alone;
         if caller.confined().is_some() {
             _alone = self.confined.lock().await;

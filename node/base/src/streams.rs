@@ -13,8 +13,8 @@ mod request;
 
 pub use admission::{Admitted, admit, peer};
 pub use request::{
-    BackupRequest, CertificateRequest, CopyAct, Restore, StoredAct, StreamRequest, Verify,
-    VolumeAct,
+    BackupReason, BackupRequest, CertificateRequest, CopyAct, PauseWork, Restore, StoredAct,
+    StreamRequest, Verify, VolumeAct,
 };
 
 use std::io;

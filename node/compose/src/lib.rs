@@ -224,4 +224,5 @@ struct Scope<'a> {
     profiles: BTreeSet<String>,
     /// Whether the data of services may be on different nodes.
     apart: bool,
+    backup_before_update: bool,
 }

@@ -110,6 +110,7 @@ fn read(
 struct Top<'n> {
     namespace: Option<String>,
     apart: bool,
+    backup_before_update: bool,
     services: Option<View<'n>>,
     volumes: Option<View<'n>>,
     networks: Option<View<'n>>,
@@ -146,6 +147,9 @@ impl<'n> Top<'n> {
                 for (key, field) in report.section(&field, &TOP_DUNLIN) {
                     match key {
                         "namespace" => self.namespace = report.parsed(&field, checked_namespace),
+                        "backup_before_update" => {
+                            self.backup_before_update = report.flag(&field) == Some(true)
+                        }
                         "together" => self.apart = report.flag(&field) == Some(false),
                         _ => report.unhandled(&field),
                     }
@@ -219,6 +223,7 @@ impl<'n> Top<'n> {
             configs,
             profiles: origin.active_profiles.clone(),
             apart: self.apart,
+            backup_before_update: self.backup_before_update,
         };
         let (services, profiles) = match &self.services {
             Some(view) => services(report, &scope, &namespace, view),

@@ -242,6 +242,7 @@ fn standby(report: &mut Report, view: &View<'_>) -> Standby {
                 standby.every_ms = every.unwrap_or(standby.every_ms);
             }
             "max_age" => standby.max_age_ms = report.parsed(&field, every),
+            "alone" => standby.alone = report.flag(&field).unwrap_or(false),
             "limit" => standby.limit = report.parsed(&field, limit),
             "failover" => {
                 standby.failover = report.choice(&field, FAILOVERS).unwrap_or_default();

@@ -11,6 +11,7 @@ mod hosts;
 pub(crate) mod ports;
 mod replicas;
 pub mod requests;
+mod risks;
 mod settings;
 mod updates;
 
@@ -49,6 +50,11 @@ pub mod rule {
     pub const CERTIFICATE_ENDING: &str = "certificate-ending";
     pub const CERTIFICATE_INVALID: &str = "certificate-invalid";
     pub const UNCHECKED: &str = "unchecked";
+    pub const ONE_ADMIN: &str = "one-admin";
+    pub const NO_BACKUP: &str = "no-backup";
+    pub const OLDER_COPY: &str = "older-copy";
+    pub const SPLIT_DATA: &str = "split-data";
+    pub const RECOVERY: &str = "recovery-unfinished";
 
     /// A service has at most one finding of these rules, and passes from one to another within one incident.
     pub const OUTAGES: [&str; 3] = [UNREADY, CRASH_LOOP, REQUESTS];
@@ -70,6 +76,7 @@ pub(crate) struct Fault {
     pub(crate) after: Option<u64>,
     /// For an outage: the service, the services that it needs, and their nodes as `ID`, `NAME` and `NAME/NAMESPACE`.
     pub(crate) upstream: BTreeSet<String>,
+    pub(crate) is_risk: bool,
 }
 
 impl Fault {
@@ -180,6 +187,7 @@ pub(crate) fn faults(view: &ClusterView, scope: Scope<'_>, now: Now) -> Faults {
     faults.retain(|name, _| split(name).0 != rule::REQUESTS);
     causes::link(view, &replicas, &outages, &mut faults);
     groups::gather(&view.desired, &mut faults);
+    risks::faults(view).for_each(|risk| add(&mut faults, risk));
     faults
 }
 
@@ -188,6 +196,17 @@ pub(crate) fn status(view: &ClusterView, scope: Scope<'_>, now: Now) -> ClusterS
     groups::gather_pulls(&view.desired, &mut faults);
     let sees = |namespace: &str| scope.is_none_or(|scope| scope.contains(namespace));
     faults.retain(|_, fault| fault.namespace.as_deref().map_or(scope.is_none(), sees));
+    let risks = Vec::from_iter(
+        faults
+            .extract_if(.., |_, fault| fault.is_risk)
+            .map(|(_, fault)| fault.finding),
+    );
+    // Services that a recovery has left stopped look as if a person had stopped them.
+    let best = if risks.iter().any(|risk| risk.rule() == rule::RECOVERY) {
+        Level::Warning
+    } else {
+        Level::Ok
+    };
     let unchecked = hosts::unchecked(view, services(view, scope));
     let findings = faults
         .values()
@@ -219,7 +238,8 @@ pub(crate) fn status(view: &ClusterView, scope: Scope<'_>, now: Now) -> ClusterS
         .filter(|(_, node)| node.health != NodeHealth::Left);
     let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
     ClusterStatus {
-        level: findings.first().map_or(Level::Ok, |worst| worst.level),
+        level: findings.first().map_or(best, |worst| worst.level.min(best)),
+        risks,
         nodes: count(
             members.count()
                 + view

@@ -4,6 +4,7 @@ mod catalog;
 mod commands;
 pub mod doctor;
 pub mod gateway;
+mod images;
 mod part;
 mod recover;
 mod relay;
@@ -37,6 +38,8 @@ use crate::volume::failed;
 use crate::{Data, removed, switch};
 
 pub(crate) use catalog::Listing;
+pub use recover::Addresses;
+pub(crate) use save::join;
 pub(crate) use schedule::follow;
 pub(crate) use turns::Turns;
 
@@ -47,7 +50,7 @@ pub async fn serve(
     server: &Data,
     stream: Stream,
     request: BackupRequest,
-    caller: Caller,
+    (caller, addresses): (Caller, &dyn Addresses),
 
     stop: CancellationToken,
 ) {
@@ -61,7 +64,7 @@ pub async fn serve(
         return;
     }
     let done = tokio::select! {
-        done = act(server, &request, &caller, &mut to) => done,
+        done = act(server, &request, (&caller, addresses), &mut to) => done,
         () = stop.cancelled() => Err(failed(&"the daemon stops")),
     };
     let last = match done {
@@ -112,14 +115,21 @@ async fn files(
 async fn act(
     server: &Data,
     request: &BackupRequest,
-    caller: &Caller,
+    (caller, addresses): (&Caller, &dyn Addresses),
     to: &mut (impl AsyncWrite + Unpin),
 ) -> Result<Vec<u8>, ErrorBody> {
     let author = &caller.author();
     let answer = match request {
-        BackupRequest::Save { volume, target } => {
-            let set = save::set_of(server, volume).await?;
-            let saved = save::save(server, &set, target, &save::Reason::Manual, to).await;
+        BackupRequest::Save {
+            volume,
+            target,
+            whole,
+            reason,
+        } => {
+            let saved = save::save_project(server, volume, (target, reason), *whole, to).await;
+            let set = saved.as_ref().map_or(vec![volume.clone()], |saved| {
+                saved.iter().map(|backup| backup.volume.clone()).collect()
+            });
             let text = format!("{author} backs up {} to {target}", names(&set));
             record(server, &text, &saved);
             with_set(saved?)
@@ -150,10 +160,12 @@ async fn act(
                 ..RecoverOrder::default()
             };
             // Clients of this request do not read what lacks.
-            serde_json::to_vec(whole(&recover(server, &order, caller, to).await)?)
+            serde_json::to_vec(whole(
+                &recover(server, &order, (caller, addresses), to).await,
+            )?)
         }
         BackupRequest::RecoverCluster(order) => {
-            serde_json::to_vec(&recover(server, order, caller, to).await?)
+            serde_json::to_vec(&recover(server, order, (caller, addresses), to).await?)
         }
         BackupRequest::Removed { namespace } => {
             serde_json::to_vec(&removed::list(server, namespace).await?)
@@ -228,10 +240,10 @@ fn one_namespace(first: &VolumeId, others: &[Backup]) -> Result<Vec<VolumeId>, E
 async fn recover(
     server: &Data,
     order: &RecoverOrder,
-    caller: &Caller,
+    (caller, addresses): (&Caller, &dyn Addresses),
     to: &mut (impl AsyncWrite + Unpin),
 ) -> Result<Recovered, ErrorBody> {
-    let recovered = Box::pin(recover::recover(server, order, caller, to)).await;
+    let recovered = Box::pin(recover::recover(server, order, (caller, addresses), to)).await;
     if !order.dry_run {
         record(
             server,

@@ -1,5 +1,6 @@
 //! Consistent snapshots of volumes that this node's replicas write to.
 
+use dunlin_runtime::Barrier;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::slice::from_ref;
@@ -72,7 +73,7 @@ pub(crate) async fn take_one(
     directory: &Path,
     to: &mut (impl AsyncWrite + Unpin),
 ) -> Result<Snapshot, ErrorBody> {
-    let mut taken = take_from(server, from_ref(volume), &[directory.to_owned()], to).await?;
+    let mut taken = take_from(server, from_ref(volume), &[directory.to_owned()], None, to).await?;
     taken.pop().ok_or_else(|| failed("no copy was made"))
 }
 
@@ -80,19 +81,21 @@ pub(crate) async fn take_one(
 pub(crate) async fn take(
     server: &Data,
     volumes: &[VolumeId],
+    others: Option<&dyn Barrier>,
     to: &mut (impl AsyncWrite + Unpin),
 ) -> Result<Vec<Snapshot>, ErrorBody> {
     let directories: Vec<_> = volumes
         .iter()
         .map(|volume| server.volumes.path(volume))
         .collect();
-    take_from(server, volumes, &directories, to).await
+    take_from(server, volumes, &directories, others, to).await
 }
 
 async fn take_from(
     server: &Data,
     volumes: &[VolumeId],
     directories: &[PathBuf],
+    others: Option<&dyn Barrier>,
     to: &mut (impl AsyncWrite + Unpin),
 ) -> Result<Vec<Snapshot>, ErrorBody> {
     let asked = || -> futures::future::BoxFuture<'_, _> {
@@ -102,7 +105,7 @@ async fn take_from(
                 .map_err(|body| body.message)
         })
     };
-    let mut taking = std::pin::pin!(server.runtimes.snapshot(directories, &asked));
+    let mut taking = std::pin::pin!(server.runtimes.snapshot(directories, &asked, others));
     let taken = loop {
         match timeout(PING_EVERY, &mut taking).await {
             Ok(taken) => break taken,
@@ -128,7 +131,7 @@ async fn take_from(
 
 async fn explain(server: &Data, volumes: &[VolumeId], error: &NoSnapshot) -> ErrorBody {
     let body = ErrorBody::new(ErrorCode::Refused, error.to_string());
-    if matches!(error, NoSnapshot::Stopped) {
+    if matches!(error, NoSnapshot::Stopped | NoSnapshot::Elsewhere(_)) {
         return body;
     }
     let volumes = volumes.to_vec();

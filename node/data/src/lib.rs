@@ -6,6 +6,7 @@ mod copies;
 pub mod files;
 pub mod moves;
 pub mod operations;
+mod pause;
 mod removed;
 mod saved_state;
 pub mod standby;
@@ -13,6 +14,8 @@ mod switch;
 mod targets;
 pub mod volume;
 
+use dunlin_base::streams::{PauseWork, Stream};
+use dunlin_state::model::{NodeId, VolumeId};
 use std::ops::Deref;
 use std::sync::Arc;
 
@@ -33,6 +36,7 @@ pub struct Data {
     backups: Backups,
     copies: Copies,
     moves: Moves,
+    transfers: Arc<standby::Transfers>,
     /// Held while directories of volumes are exchanged, or kept data is deleted.
     switching: Arc<Mutex<()>>,
 }
@@ -53,6 +57,7 @@ impl Data {
             backups: Backups::new(&context),
             copies: Copies::below(volumes.root()),
             moves: Moves::default(),
+            transfers: Arc::default(),
             switching: Arc::default(),
             volumes,
             context,
@@ -78,4 +83,24 @@ impl Data {
             backup::follow(self.clone(), stop)
         );
     }
+}
+
+/// Copies this node's part of a project, in a pause that another node leads.
+pub async fn join_pause(
+    server: &Data,
+    stream: Stream,
+    leader: NodeId,
+    volumes: &[VolumeId],
+    work: PauseWork,
+) {
+    let Ok(pause) = pause::SharedPause::follow(server, volumes, leader, stream).await else {
+        return;
+    };
+    let done = match work {
+        PauseWork::Backup { target, reason } => {
+            backup::join(server, &pause, leader, &target, &reason).await
+        }
+        PauseWork::Refresh(to) => standby::join(server, &pause, leader, to).await,
+    };
+    pause.end(done).await;
 }

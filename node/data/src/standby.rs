@@ -8,6 +8,7 @@ mod keep;
 mod send;
 mod turns;
 
+use crate::pause::lost;
 use std::collections::BTreeSet;
 use std::io;
 use std::path::PathBuf;
@@ -34,8 +35,8 @@ use crate::Data;
 use crate::backup::patiently;
 use crate::switch::{self, Change};
 use crate::volume::{blocking, failed, take, unanswered};
-pub(crate) use keep::{report, run as keep};
-pub(crate) use send::{Pace, Sender, destination};
+pub(crate) use keep::{join, report, run as keep};
+pub(crate) use send::{Pace, Sender, Transfers, destination};
 
 /// Time for the record of newly received data to reach the disk.
 const SAVED: Duration = Duration::from_secs(10);
@@ -319,17 +320,6 @@ async fn update(
     };
     let updated = updated.map_err(|panic| failed(&panic))?;
     updated.map_err(|error| refusal(&error))
-}
-
-async fn lost(server: &Data, node: NodeId) {
-    while server
-        .engine
-        .ask(move |engine| engine.health(node).holds_claims())
-        .await
-        .unwrap_or(true)
-    {
-        sleep(Duration::from_secs(1)).await;
-    }
 }
 
 /// Makes the copies active. Once the first is in place, any further error is reported as transient.

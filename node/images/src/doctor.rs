@@ -70,7 +70,7 @@ fn space(disks: &[ImageDisk]) -> Option<Check> {
 
 fn overdue(engine: &Engine) -> Vec<String> {
     let before = wall_millis().saturating_sub(COPYING_MS);
-    let old = wanted(engine).into_iter().filter(|(_, slot)| {
+    let old = wanted(engine, false).into_iter().filter(|(_, slot)| {
         let mut claims = engine
             .observed()
             .flat_map(|register| &register.report.claims);

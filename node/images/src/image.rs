@@ -288,8 +288,18 @@ fn needs(engine: &Engine, node: NodeId, slot: &SlotId, image: &str) -> bool {
                 .any(|claim| claim.slot == *slot)
     });
     let names = |spec: &ServiceSpec| spec.containers().any(|one| one.image == image);
+    // A node that may read all secrets saves built images with the desired state.
+    let saves = engine
+        .desired()
+        .trust
+        .role_of(node)
+        .may_write_in(dunlin_state::model::BACKUP_TARGETS);
     // The destination of a move gets the image before the replica stops here.
-    (holds || engine.gives_to(node) || spares::spare(engine, &slot.service) == Some(node))
+    (holds
+        || saves
+        || spares::stands_by(engine, node, &slot.service)
+        || engine.gives_to(node)
+        || spares::spare(engine, &slot.service) == Some(node))
         && engine
             .desired()
             .trust

@@ -9,7 +9,10 @@ use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use crate::Images;
 
-const LOOK: Duration = Duration::from_secs(60);
+const LOOK: Duration = Duration::from_secs(5);
+
+/// Images that a registry has, and failed fetches, wait for every twelfth look.
+const LOOKS_PER_ROUND: u64 = 12;
 
 /// Interval for checking that a copy still exists.
 const RECHECK: Duration = Duration::from_secs(3_600);
@@ -25,12 +28,17 @@ pub(crate) async fn follow(server: &Images) {
     ticks.tick().await;
     let (mut seen, mut since) = (BTreeSet::new(), Instant::now());
     let mut rounds: BTreeMap<String, u32> = BTreeMap::new();
-    loop {
+    for look in 1..=u64::MAX {
         ticks.tick().await;
+        let urgent = !look.is_multiple_of(LOOKS_PER_ROUND);
         if since.elapsed() > RECHECK {
             (seen, since) = (BTreeSet::new(), Instant::now());
         }
-        let Ok(wanted) = server.engine.ask(wanted).await else {
+        let Ok(wanted) = server
+            .engine
+            .ask(move |engine| wanted(engine, urgent))
+            .await
+        else {
             return;
         };
         let wanted = BTreeMap::from_iter(
@@ -38,9 +46,12 @@ pub(crate) async fn follow(server: &Images) {
                 .into_iter()
                 .filter(|(image, _)| !seen.contains(image)),
         );
-        rounds.retain(|image, _| wanted.contains_key(image));
+        rounds.retain(|image, _| urgent || wanted.contains_key(image));
         for (image, slot) in wanted {
             let round = rounds.entry(image.clone()).or_default();
+            if urgent && *round >= REPORTED {
+                continue;
+            }
             *round += 1;
             // An attempt may count against a registry's rate limit.
             if !round.is_power_of_two() && !round.is_multiple_of(32) {

@@ -1,7 +1,10 @@
 //! Adds, lists and removes floating addresses.
 
+use dunlin_base::Caller;
 use std::net::IpAddr;
 use std::time::Duration;
+use tokio::net::TcpStream;
+use tokio::time::timeout;
 
 use dunlin_api::{AddressList, AddressStatus, ChangeResponse, ErrorBody, ErrorCode, op};
 use dunlin_base::questions::Question;
@@ -16,6 +19,7 @@ use futures::StreamExt;
 use crate::Members;
 
 const ASKING: Duration = Duration::from_secs(4);
+const SETTLE: Duration = Duration::from_millis(300);
 const AT_ONCE: usize = 8;
 
 pub(crate) async fn run(context: &Members) {
@@ -24,7 +28,20 @@ pub(crate) async fn run(context: &Members) {
     }
 }
 
+/// For an address that a node holds already, the answer says whether this node reaches it.
 pub async fn check(context: &Members, address: IpAddr) -> Check {
+    if let Ok(Some((port, _))) = context
+        .engine
+        .ask(move |engine| witnesses(engine, address))
+        .await
+    {
+        // A refusal has come from the holder too.
+        return match timeout(ASKING / 2, TcpStream::connect((address, port))).await {
+            Ok(Err(error)) if error.kind() != std::io::ErrorKind::ConnectionRefused => Check::Free,
+            Err(_elapsed) => Check::Free,
+            Ok(_) => Check::Used("of its holder".to_owned()),
+        };
+    }
     floating::check(address, context.host.publish_ip)
         .await
         .unwrap_or_else(|error| Check::Unable(error.to_string()))
@@ -98,10 +115,97 @@ fn command(address: IpAddr, floating: Option<FloatingAddress>) -> Command {
     Command::Trust(TrustCommand::Set(Setting::Address(address, floating)))
 }
 
+/// The cluster's port on the holder of an address, and the other nodes that could hold it.
+fn witnesses(engine: &Engine, address: IpAddr) -> Option<(u16, Vec<Destination>)> {
+    let with = |holds| {
+        engine.reachable().filter(move |node| {
+            node.report
+                .floating
+                .iter()
+                .any(|report| report.address == address && report.holds == holds)
+        })
+    };
+    Some((
+        with(true).next()?.report.address?.port(),
+        with(false).map(|node| Destination::of(node)).collect(),
+    ))
+}
+
+async fn ask(context: &Members, to: &Destination, address: IpAddr) -> Option<Check> {
+    match to.node == context.node {
+        true => Some(check(context, address).await),
+        false => context
+            .streams
+            .ask(
+                to.node,
+                to.address,
+                Question::FloatingAddress,
+                &address,
+                ASKING,
+            )
+            .await
+            .ok(),
+    }
+}
+
+/// The name of a second node that does not reach the address while the first holds it.
+async fn unreached_by(context: &Members, address: IpAddr) -> Option<String> {
+    let held = timeout(ASKING, async {
+        loop {
+            tokio::time::sleep(SETTLE).await;
+            if let Ok(Some((_, others))) = context
+                .engine
+                .ask(move |engine| witnesses(engine, address))
+                .await
+            {
+                return others;
+            }
+        }
+    });
+    let other = held.await.ok()?.pop()?;
+    // The other node has to hear of the holder too.
+    tokio::time::sleep(SETTLE).await;
+    (ask(context, &other, address).await? == Check::Free
+        && ask(context, &other, address).await? == Check::Free)
+        .then_some(other.name)
+}
+
 pub async fn add(context: &Members, call: Call<op::AddAddress>) -> Answer<ChangeResponse> {
     let (address, false) = parse(context, &call.target)? else {
         return Ok(ChangeResponse { changed: false });
     };
+    let added = store(context, &call.caller, address).await?;
+    let Some(node) = unreached_by(context, address).await else {
+        return Ok(added);
+    };
+    context.change(&call.caller, command(address, None)).await?;
+    let text =
+        format!("{node} does not reach {address} at its holder, so the address is not added");
+    Err(Failure(ErrorBody::new(ErrorCode::Refused, text).with_hint("this network may deliver only the addresses that it has assigned; use the provider's load balancer, or one DNS record for each host")))
+}
+
+impl dunlin_data::backup::Addresses for Members {
+    fn add<'a>(
+        &'a self,
+        caller: &'a Caller,
+        address: IpAddr,
+    ) -> futures::future::BoxFuture<'a, Answer<ChangeResponse>> {
+        Box::pin(async move {
+            add(
+                self,
+                Call::new(
+                    caller.clone(),
+                    address.to_string(),
+                    Default::default(),
+                    Default::default(),
+                )?,
+            )
+            .await
+        })
+    }
+}
+
+async fn store(context: &Members, caller: &Caller, address: IpAddr) -> Answer<ChangeResponse> {
     context.require_admin().await?;
     let beside = find_site(context, address).await?;
     let _alone = context.grants.lock().await;
@@ -115,10 +219,7 @@ pub async fn add(context: &Members, call: Call<op::AddAddress>) -> Answer<Change
         ));
     }
     context
-        .change(
-            &call.caller,
-            command(address, Some(FloatingAddress { beside })),
-        )
+        .change(caller, command(address, Some(FloatingAddress { beside })))
         .await
 }
 
@@ -145,33 +246,19 @@ async fn find_site(context: &Members, address: IpAddr) -> Answer<NodeId> {
     let mut nodes: Vec<Destination> = alive.map(|(node, _)| node).collect();
     nodes.sort_by_key(|to| to.node != context.node);
     let ask = |to: Destination| async move {
-        let answer = match to.node == context.node {
-            true => Ok(check(context, address).await),
-            false => {
-                context
-                    .streams
-                    .ask(
-                        to.node,
-                        to.address,
-                        Question::FloatingAddress,
-                        &address,
-                        ASKING,
-                    )
-                    .await
-            }
-        };
+        let answer = ask(context, &to, address).await;
         (to, answer)
     };
     let mut answers = futures::stream::iter(nodes).map(ask).buffered(AT_ONCE);
     let mut why = "no live node has it in a subnet".to_owned();
     while let Some((to, answer)) = answers.next().await {
         match answer {
-            Ok(Check::Free) => return Ok(to.node),
-            Ok(Check::Used(device)) => return Err(used(format!("the device {device}"))),
-            Ok(Check::Unable(reason)) => {
+            Some(Check::Free) => return Ok(to.node),
+            Some(Check::Used(device)) => return Err(used(format!("the device {device}"))),
+            Some(Check::Unable(reason)) => {
                 why = format!("{} is in its subnet, but {reason}", to.name)
             }
-            Ok(Check::OtherSubnet) | Err(_) => {}
+            Some(Check::OtherSubnet) | None => {}
         }
     }
     Err(refuse(

@@ -28,6 +28,13 @@ pub(crate) fn checks(engine: &Engine) -> Vec<Check> {
         .is_wrong()
         .then(|| "`dunlin status` has the details".to_owned());
     let mut checks = vec![row("services", worst, status.counts(), fix)];
+    // The admins have a row of their own.
+    let risks = status
+        .risks
+        .iter()
+        .filter(|risk| risk.rule() != rule::ONE_ADMIN)
+        .take(MAX_ROWS);
+    checks.extend(risks.map(|risk| row("risk", risk.level, risk.to_string(), risk.next.clone())));
     let ports = "published ports";
     for incident in status.incidents.iter().take(MAX_ROWS) {
         let name = if incident.rule() == rule::PORT_CLOSED {

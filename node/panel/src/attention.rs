@@ -81,6 +81,25 @@ pub(crate) fn section(items: &[Item]) -> Markup {
     }
 }
 
+pub(crate) fn risks(risks: &[Finding]) -> Markup {
+    html! {
+        section aria-labelledby="risks" {
+            div.bar { h2 #risks { "Open risks" } }
+            ul.todo {
+                @for risk in risks.iter().take(MOST) {
+                    li {
+                        h3 class={ "s " (of_level(risk.level).class()) } { span { (sentence(&risk.title).trim_end_matches('.')) } }
+                        p { @if !risk.reason.is_empty() { (prose(&risk.reason)) " " } (details(risk)) }
+                    }
+                }
+            }
+            @if risks.len() > MOST {
+                p.note.soft { (words::count(risks.len() - MOST, "more risk")) ": " (command("dunlin status --all")) }
+            }
+        }
+    }
+}
+
 fn incident(finding: &Finding) -> Item {
     let service = finding.services.first().or(finding.affects.first());
     let service = service.filter(|key| !PanelSite::is(key));

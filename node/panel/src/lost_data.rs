@@ -170,7 +170,7 @@ impl<'a> LostData<'a> {
                                 }
                             }
                         }
-                        p { strong { "You lose what was written since then." } " It stays unused on " (words::plain(self.host)) ", even if that host returns." }
+                        p { strong { "You lose what was written since then." } " It stays unused on " (words::plain(self.host)) ", even if that host returns. Volumes of the project that were copied in the same pause go back too." }
                         button.main name="do" value="recover" { "Yes, recover" }
                     }
                 }

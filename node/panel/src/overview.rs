@@ -77,6 +77,7 @@ impl Overview {
             h1 { (title) }
             p.lead { (self.lead(&glances)) }
             @if !items.is_empty() { (attention::section(&items)) }
+            @if !self.status.risks.is_empty() { (attention::risks(&self.status.risks)) }
             (self.nodes(&used))
             (crate::queues::section(&self.queues))
             (self.services(&glances, &used))

@@ -97,7 +97,8 @@ pub use docker::{MemberAddresses, RoutingRules, engines_of_users, forget_rules};
 
 pub use secrets::SecretVault;
 pub use snapshot::{
-    NoSnapshot, Snapshot, Writers, disk_usage, has_room, snapshots_fit, times_are_reliable,
+    Barrier, NoSnapshot, Snapshot, Writers, disk_usage, has_room, snapshots_fit,
+    times_are_reliable, wait_out_pause,
 };
 pub use trial::Trial;
 pub use volumes::VolumeRoot;
@@ -509,9 +510,16 @@ impl RuntimesHandle {
         &self,
         directories: &[PathBuf],
         writers: &Writers<'_>,
+        others: Option<&dyn Barrier>,
     ) -> Result<Vec<Snapshot>, NoSnapshot> {
         let volumes = VolumeRoot::below(&self.shared.config.data_dir);
-        snapshot::take((volumes.root(), directories), writers, &*self.shared).await
+        snapshot::take(
+            (volumes.root(), directories),
+            writers,
+            others,
+            &*self.shared,
+        )
+        .await
     }
 
     /// Writes the differences that bring copies up to one point in time, which it returns too. The replicas that write
@@ -520,9 +528,10 @@ impl RuntimesHandle {
         &self,
         sources: Vec<Source>,
         writers: &Writers<'_>,
+        others: Option<&dyn Barrier>,
     ) -> Result<(Vec<Spool>, u64), NoSnapshot> {
         let volumes = VolumeRoot::below(&self.shared.config.data_dir);
-        transfer::spool(volumes.root(), sources, writers, &*self.shared).await
+        transfer::spool(volumes.root(), sources, writers, others, &*self.shared).await
     }
 
     /// Whether a replica is a host process, and so uses the host's file system.

@@ -37,6 +37,11 @@ use crate::supervisor::freezer::Target;
 const PAUSE: Duration = Duration::from_secs(10);
 /// Maximum number of freezes for one copy.
 const PAUSES: usize = 2;
+/// Attempts to freeze, and the time between them. An engine refuses while a container starts a process or ends.
+const FREEZES: usize = 3;
+const REFREEZE: Duration = Duration::from_millis(300);
+/// How long frozen replicas wait until those of other nodes are frozen too.
+const OTHERS: Duration = Duration::from_secs(5);
 /// A round this short has found little to copy.
 const SHORT: Duration = Duration::from_millis(300);
 /// Maximum number of rounds before the replicas are frozen. If data changes faster than it is copied, no round is ever
@@ -51,6 +56,9 @@ pub enum NoSnapshot {
     Io(#[from] io::Error),
     #[error("{0}")]
     Writers(String),
+    /// Another node of the pause has failed.
+    #[error("{0}")]
+    Elsewhere(String),
     #[error("a replica that writes to the data was stopped while it was copied: try again")]
     Stopped,
     /// More changes than can be copied in a pause.
@@ -98,6 +106,30 @@ impl Drop for Snapshot {
 pub type Writers<'a> =
     dyn Fn() -> BoxFuture<'a, Result<Vec<WorkloadId>, String>> + Send + Sync + 'a;
 
+/// Other nodes that copy their part of a project in the same pause. Each waits for all three times: after the bulk of
+/// its data, before it freezes its replicas, and before it thaws them. So at one moment all replicas are frozen.
+pub trait Barrier: Sync {
+    fn wait(&self) -> BoxFuture<'_, Result<(), String>>;
+}
+
+async fn meet(others: Option<&dyn Barrier>) -> Result<(), NoSnapshot> {
+    match others {
+        Some(others) => others.wait().await.map_err(NoSnapshot::Elsewhere),
+        None => Ok(()),
+    }
+}
+
+/// Stands in for a copy on a node whose data has no writers.
+///
+/// # Errors
+/// When another node fails.
+pub async fn wait_out_pause(others: Option<&dyn Barrier>) -> Result<(), NoSnapshot> {
+    for _ in 0..3 {
+        meet(others).await?;
+    }
+    Ok(())
+}
+
 /// The runtimes' interface for freezing replicas.
 pub(crate) trait Freezes: Sync {
     fn freezer(&self) -> &Arc<Freezer>;
@@ -122,6 +154,7 @@ pub(crate) trait Follows: Send + 'static {
 pub(crate) async fn take(
     (root, from): (&Path, &[PathBuf]),
     writers: &Writers<'_>,
+    others: Option<&dyn Barrier>,
     runtimes: &impl Freezes,
 ) -> Result<Vec<Snapshot>, NoSnapshot> {
     let (root, from) = (root.to_owned(), from.to_owned());
@@ -139,7 +172,7 @@ pub(crate) async fn take(
         all.collect::<io::Result<_>>()
     });
     let begun = begun.await.map_err(io::Error::other)??;
-    let (Set { copies, at }, paused) = follow(Set::new(begun), writers, runtimes).await?;
+    let (Set { copies, at }, paused) = follow(Set::new(begun), writers, others, runtimes).await?;
     let taken = copies.into_iter().map(|Taking { mut snapshot, .. }| {
         (snapshot.paused, snapshot.at) = (paused, at);
         snapshot
@@ -190,6 +223,7 @@ impl Follows for Taking {
 pub(crate) async fn follow<F: Follows>(
     copy: F,
     writers: &Writers<'_>,
+    others: Option<&dyn Barrier>,
     runtimes: &impl Freezes,
 ) -> Result<(F, Duration), NoSnapshot> {
     let paused = Duration::ZERO;
@@ -203,18 +237,47 @@ pub(crate) async fn follow<F: Follows>(
             cuts: vec![cut.clone()],
         };
         work = work.catch_up(&live).await?;
-        let ids = writers().await.map_err(NoSnapshot::Writers)?;
-        let (copied, updated) = work.finish(&ids, runtimes, &cut).await?;
+        if others.is_some() {
+            meet(others).await?;
+            work = work.catch_up(&live).await?;
+            // A replica that is starting must not keep those of other nodes frozen.
+            writers().await.map_err(NoSnapshot::Writers)?;
+            meet(others).await?;
+        }
+        let mut frozen = freeze(writers().await, runtimes).await;
+        for _ in 1..FREEZES {
+            if matches!(&frozen, Err(NoSnapshot::Io(error)) if error.kind() != io::ErrorKind::TimedOut)
+            {
+                tokio::time::sleep(REFREEZE).await;
+                frozen = freeze(writers().await, runtimes).await;
+            }
+        }
+        let (ids, frozen) = frozen?;
+        let (copied, updated) = work.finish(frozen, others, &cut).await?;
         work = copied;
         // Another writer may have started in the meantime.
         if updated && writers().await.map_err(NoSnapshot::Writers)? == ids {
             return Ok((work.copy, work.paused));
         }
-        if !work.copy.goes_on() {
+        if others.is_some() || !work.copy.goes_on() {
             break;
         }
     }
     Err(NoSnapshot::TooFast)
+}
+
+async fn freeze(
+    ids: Result<Vec<WorkloadId>, String>,
+    runtimes: &impl Freezes,
+) -> Result<(Vec<WorkloadId>, freeze::Frozen), NoSnapshot> {
+    let (ids, mut targets) = (ids.map_err(NoSnapshot::Writers)?, Vec::new());
+    for id in &ids {
+        for id in runtimes.companions(id).await.iter().chain([id]) {
+            targets.push(runtimes.target(id).await.map_err(io::Error::other)?);
+        }
+    }
+    let frozen = runtimes.freezer().freeze(&ids, targets, PAUSE).await?;
+    Ok((ids, frozen))
 }
 
 struct Work<F> {
@@ -253,24 +316,22 @@ impl<F: Follows> Work<F> {
     /// Copies the remaining changes while the replicas are frozen. Returns whether it finished in time.
     async fn finish(
         mut self,
-        ids: &[WorkloadId],
-        runtimes: &impl Freezes,
+        frozen: freeze::Frozen,
+        others: Option<&dyn Barrier>,
         cut: &CancellationToken,
     ) -> Result<(Self, bool), NoSnapshot> {
-        let mut targets = Vec::new();
-        for id in ids {
-            for id in runtimes.companions(id).await.iter().chain([id]) {
-                targets.push(runtimes.target(id).await.map_err(NoSnapshot::Writers)?);
-            }
-        }
-        let until = Instant::now() + PAUSE;
-        let frozen = runtimes.freezer().freeze(ids, targets, PAUSE).await?;
         let limit = Limit {
-            until: Some(until),
+            until: Some(Instant::now() + PAUSE),
             cuts: vec![cut.clone(), frozen.cut().clone()],
         };
-        let updated = self.update(true, &limit).await;
+        let (updated, met) = tokio::join!(
+            self.update(true, &limit),
+            tokio::time::timeout(OTHERS, meet(others))
+        );
         let paused = frozen.thaw().await?;
+        met.map_err(|_elapsed| {
+            NoSnapshot::Elsewhere("another node has not paused its replicas in time".to_owned())
+        })??;
         let (work, updated) = updated?;
         self = work;
         self.paused += paused;

@@ -3,6 +3,7 @@
 mod changes;
 pub mod exec;
 pub mod git;
+pub mod helpers;
 pub mod items;
 pub mod jobs;
 pub mod namespaces;
@@ -31,7 +32,7 @@ use dunlin_images::Images;
 #[derive(Clone)]
 pub struct Services {
     context: Context,
-    pub data: Data,
+    pub data: Arc<Data>,
     pub images: Images,
     deploys: Arc<Turns>,
     git: Arc<git::Shared>,
@@ -51,8 +52,10 @@ impl Deref for Services {
 impl Services {
     pub fn new(context: Context) -> Self {
         context.engine.seal_with(&context.vault);
+        let data = Arc::new(Data::new(context.clone()));
+        context.engine.safeguard_by(Arc::<Data>::downgrade(&data));
         Self {
-            data: Data::new(context.clone()),
+            data,
             images: Images::new(context.clone()),
             run_numbers: Arc::default(),
             git: Arc::default(),

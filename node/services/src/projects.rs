@@ -15,6 +15,7 @@ pub mod stored;
 #[cfg(test)]
 mod tests;
 pub(crate) mod unfetched;
+pub mod with_data;
 mod write;
 
 use std::collections::BTreeSet;

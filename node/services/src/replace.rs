@@ -254,7 +254,7 @@ impl Pause {
     }
 }
 
-async fn run(
+pub(crate) async fn run(
     context: &Services,
     caller: &Caller,
     services: &[ServiceKey],

@@ -29,6 +29,7 @@ pub(crate) struct File {
     pub(crate) version: u32,
     pub(crate) starts_first: bool,
     pub(crate) has_backup: bool,
+    pub(crate) backs_up_updates: bool,
     pub(crate) has_login: bool,
     pub(crate) has_secret: bool,
     /// The value of the label `dunlin.accept`.
@@ -82,6 +83,9 @@ impl File {
         database["deploy"]["replicas"] = json!(self.writers);
         if self.has_backup {
             database["deploy"]["labels"]["dunlin.backup.schedule"] = json!("0 3 1 1 *");
+        }
+        if self.backs_up_updates {
+            file["x-dunlin"] = json!({"backup_before_update": true});
         }
         if self.has_secret {
             database["secrets"] = json!(["password"]);

@@ -1,5 +1,7 @@
 //! Performs a sequence, and remembers what the user has written and seen.
 
+mod migration;
+
 use std::collections::BTreeMap;
 use std::fs;
 
@@ -77,6 +79,7 @@ pub(crate) async fn run(
         starts_first: rng.random_bool(0.3),
         has_backup: rng.random_bool(0.3),
         has_login: rng.random(),
+        backs_up_updates: false,
         has_secret: rng.random_bool(0.3),
         accept: String::new(),
     };
@@ -141,6 +144,10 @@ impl<C: Cluster> User<'_, C> {
         }
         if !self.is_whole() {
             self.step(Step::Return).await?;
+        }
+        // The key of a repository takes a second to derive.
+        if self.rng.random_bool(0.1) {
+            Box::pin(self.undo_migration()).await?;
         }
         Ok(())
     }

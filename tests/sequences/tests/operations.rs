@@ -10,6 +10,7 @@ const DRAWN: &[Route] = routes! {
     Replace DeployProject EditProject RollBackProject DockerApi PutSecret PutConfig
     Stop Start Scale Update Steer Remove Teardown Undo
     ImportVolume MoveVolume BackUpVolume RestoreVolume
+    AddBackupTarget UpdateBackupTarget RemoveBackupTarget ScheduleBackups RollBackData
 };
 
 const EXCUSED: &[(&str, &[Route])] = &[
@@ -36,7 +37,7 @@ const EXCUSED: &[(&str, &[Route])] = &[
     (
         "they change which copy has the data, and no service; the sequences of copies are their model",
         routes! {
-            CreateVolume PromoteVolume RemoveVolume RemoveBackup AddBackupTarget RemoveBackupTarget RekeyBackupTarget
+            CreateVolume PromoteVolume RemoveVolume RemoveBackup RekeyBackupTarget
         },
     ),
     (
@@ -46,7 +47,7 @@ const EXCUSED: &[(&str, &[Route])] = &[
     (
         "they need programs that run, or real images",
         routes! {
-            Exec AskRun CancelRun RetryRun SubmitRuns SetQueue RemoveQueue LoadImage PruneImages
+            Exec AskRun CancelRun RetryRun SubmitRuns SetQueue RemoveQueue LoadImage PruneImages UseRegistryHelper
             EnablePlugin DisablePlugin SetPluginOptions
         },
     ),

@@ -2,6 +2,8 @@
 
 use clap::Args;
 use dunlin_api::{Exit, RestoreOrder, RestoredVolume, VolumeQuery};
+use dunlin_api::{ReplicaQuery, Volume};
+use dunlin_state::model::{Phase, VolumeId};
 
 use super::{moment, saved, set, show_set};
 use crate::context::Context;
@@ -40,14 +42,17 @@ pub(super) async fn run(args: &RestoreArgs, context: &mut Context) -> Result<Exi
     let volumes = saved(&args.volume, id.as_deref(), context).await?;
     let is_whole = args.path.is_none() && args.new.is_none();
     if (args.only || !is_whole) && volumes.len() > 1 {
-        let names = Vec::from_iter(volumes.iter().map(ToString::to_string)).join(", ");
+        let names = Vec::from_iter(volumes.iter().map(|(volume, _)| volume.to_string())).join(", ");
         return Err(Failure::usage(format!(
             "name one of the volumes of {}: {names}",
             args.volume
         )));
     }
+    if volumes.len() > 1 {
+        check_stopped(&args.volume, &volumes, context).await?;
+    }
     let mut all = Vec::<RestoredVolume>::new();
-    for volume in &volumes {
+    for (volume, id) in &volumes {
         if all.iter().any(|restored| restored.volume == *volume) {
             continue;
         }
@@ -87,7 +92,43 @@ pub(super) async fn run(args: &RestoreArgs, context: &mut Context) -> Result<Exi
     Ok(Exit::Ok)
 }
 
-/// Names the volumes that share a service with a restored one, but have the data of another moment.
+/// The node refuses each volume that is in use, but by then others of the project would be restored.
+async fn check_stopped(
+    project: &str,
+    volumes: &[(VolumeId, Option<String>)],
+    context: &Context,
+) -> Result<(), Failure> {
+    let mut known = context.client.volumes(&VolumeQuery::default()).await?;
+    known.retain(|known| volumes.iter().any(|(volume, _)| *volume == known.volume));
+    let replicas = context
+        .client
+        .replicas(&ReplicaQuery::default())
+        .await?
+        .replicas;
+    let used = replicas
+        .iter()
+        .filter(|replica| replica.phase == Phase::Running)
+        .find_map(|replica| {
+            let is_there = |known: &&Volume| {
+                known.used_by.contains(&replica.service)
+                    && known
+                        .copies
+                        .iter()
+                        .any(|copy| copy.node == replica.node && copy.reachable)
+            };
+            Some((&replica.service, &known.iter().find(is_there)?.volume))
+        });
+    used.map_or(Ok(()), |(service, volume)| {
+        Err(Failure::Refused {
+            message: format!("{service} runs with volume {volume}; nothing was restored"),
+            hint: Some(format!(
+                "`dunlin stop {project}`, restore, and `dunlin start {project}`"
+            )),
+        })
+    })
+}
+
+/// Names the volumes that share a service or project with a restored one, but have the data of another moment.
 async fn warn_of_mixed_moments(
     all: &[RestoredVolume],
     context: &mut Context,
@@ -106,10 +147,22 @@ async fn warn_of_mixed_moments(
     );
     for (one, at) in &known {
         let other = known.iter().find(|(other, then)| {
-            then > at && other.used_by.iter().any(|user| one.used_by.contains(user))
+            let is_pair = |one: &Volume, other: &Volume| {
+                all.iter().any(|restored| {
+                    restored.volume == one.volume && restored.backup.project.contains(&other.volume)
+                })
+            };
+            then > at
+                && (other.used_by.iter().any(|user| one.used_by.contains(user))
+                    || is_pair(one, other)
+                    || is_pair(other, one)
+                    || at.is_some())
         });
         if let Some((other, _)) = other {
-            context.out.note(format!("warning: {} and {} belong to one service, and now have the data of different moments", other.volume, one.volume))?;
+            context.out.note(format!(
+                "warning: {} and {} belong together, and now have the data of different moments",
+                other.volume, one.volume
+            ))?;
         }
     }
     Ok(())

@@ -17,6 +17,7 @@ const MAX_PASSPHRASE: u64 = 4 * 1024;
 const EXAMPLES: &str = "\
 Addresses:
   s3:https://s3.eu-west-1.amazonaws.com/BUCKET/FOLDER   with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY
+  s3:https://BUCKET.s3.eu-west-1.amazonaws.com/FOLDER   the same
   sftp:USER@HOST:/FOLDER                                with the ssh keys of the daemon's user on each node
   rest:https://USER:PASSWORD@HOST:8000/                 restic's REST server
   /FOLDER                                               the same files on every node, such as NFS
@@ -35,6 +36,13 @@ pub struct TargetArgs {
 pub enum TargetCommand {
     /// Add a backup target and print its passphrase
     Add(AddArgs),
+    /// Renew the credentials of a backup target, from the same variables as `add`
+    Update {
+        /// The backup target
+        name: String,
+        /// Its address with a new password, or the place to which its repository has moved
+        address: Option<String>,
+    },
     /// List the backup targets
     Ls,
     /// Give a backup target a new passphrase, which plain nodes do not get
@@ -77,8 +85,13 @@ pub(super) async fn run(args: &TargetArgs, context: &mut Context) -> Result<Exit
     match &args.command {
         TargetCommand::Add(args) => add(args, context).await,
         TargetCommand::Rekey { name } => {
-            show(&context.client.rekey_backup_target(name).await?, context)
+            let rekeyed = context.client.rekey_backup_target(name).await?;
+            context
+                .out
+                .note("If you keep a recovery file, write the new passphrase into it.")?;
+            show(&rekeyed, context)
         }
+        TargetCommand::Update { name, address } => update(name, address.as_deref(), context).await,
         TargetCommand::Ls => list(context).await,
         TargetCommand::Rm(args) => remove(args, context).await,
     }
@@ -115,34 +128,69 @@ fn first(names: &[&str]) -> String {
     found.next().unwrap_or_default()
 }
 
+/// Takes the credentials from the environment.
+pub(in crate::commands) fn request(
+    address: &str,
+    passphrase: Option<String>,
+) -> BackupTargetRequest {
+    let names = match address.split(':').next() {
+        Some("s3") => [
+            &["AWS_ACCESS_KEY_ID"][..],
+            &["AWS_SECRET_ACCESS_KEY"],
+            &["AWS_SESSION_TOKEN"],
+        ],
+        Some("rest") => [
+            &["RESTIC_REST_USERNAME"][..],
+            &["RESTIC_REST_PASSWORD"],
+            &[],
+        ],
+        _ => Default::default(),
+    };
+    let [user, password, session_token] = names.map(first);
+    BackupTargetRequest {
+        address: address.to_owned(),
+        passphrase,
+        user,
+        password,
+        region: first(&["AWS_REGION", "AWS_DEFAULT_REGION"]),
+        session_token,
+        existing: false,
+    }
+}
+
+async fn update(name: &str, address: Option<&str>, context: &mut Context) -> Result<Exit, Failure> {
+    let known = context
+        .client
+        .backup_targets()
+        .await?
+        .into_iter()
+        .find(|target| target.name == name)
+        .map(|target| target.address)
+        .unwrap_or_default();
+    let request = request(address.unwrap_or(&known), None);
+    if address.is_none()
+        && request.password.is_empty()
+        && (known.starts_with("s3:") || known.starts_with("rest:"))
+    {
+        return Err(Failure::usage(
+            "there are no new credentials: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or give the address with its password",
+        ));
+    }
+    let updated = crate::commands::operation::perform(&context.client, async |client| {
+        client.update_backup_target(name, &request).await
+    })
+    .await?;
+    context.out.note("If you keep a recovery file, `dunlin setup --recovery-file FILE` with the same credentials renews it.")?;
+    show(&updated, context)
+}
+
 async fn add(args: &AddArgs, context: &mut Context) -> Result<Exit, Failure> {
     let passphrase = args
         .passphrase_file
         .as_deref()
         .map(passphrase)
         .transpose()?;
-    let (user, password) = match args.address.split(':').next() {
-        Some("s3") => (
-            first(&["AWS_ACCESS_KEY_ID"]),
-            first(&["AWS_SECRET_ACCESS_KEY"]),
-        ),
-        Some("rest") => (
-            first(&["RESTIC_REST_USERNAME"]),
-            first(&["RESTIC_REST_PASSWORD"]),
-        ),
-        _ => Default::default(),
-    };
-    let request = BackupTargetRequest {
-        address: args.address.clone(),
-        passphrase,
-        user,
-        password,
-        region: first(&["AWS_REGION", "AWS_DEFAULT_REGION"]),
-        session_token: match args.address.starts_with("s3:") {
-            true => first(&["AWS_SESSION_TOKEN"]),
-            false => String::new(),
-        },
-    };
+    let request = request(&args.address, passphrase);
     let added = context
         .client
         .add_backup_target(&args.name, &request)
@@ -156,6 +204,11 @@ async fn add(args: &AddArgs, context: &mut Context) -> Result<Exit, Failure> {
 }
 
 fn show(added: &BackupTargetAdded, context: &mut Context) -> Result<Exit, Failure> {
+    if added.read_only {
+        context.out.note(
+            "warning: the target has refused a test file, so backups to it may fail; restores work",
+        )?;
+    }
     if context.json {
         context.out.json(added)?;
         return Ok(Exit::Ok);
@@ -185,7 +238,7 @@ async fn list(context: &mut Context) -> Result<Exit, Failure> {
         context.out.json(&targets)?;
         return Ok(Exit::Ok);
     }
-    let mut table = Table::new(["NAME", "ADDRESS", "STATE"]);
+    let mut table = Table::new(["NAME", "ADDRESS", "STATE", "SCHEDULE"]);
     for target in &targets {
         table.row([
             Cell::from(&target.name),
@@ -195,6 +248,7 @@ async fn list(context: &mut Context) -> Result<Exit, Failure> {
                 (None, true) => Cell::toned("ready", Tone::Good),
                 (None, false) => Cell::toned("waits for its key", Tone::Bad),
             },
+            Cell::from(target.schedule.as_deref().unwrap_or("-")),
         ]);
     }
     context.out.table(&table)?;

@@ -45,7 +45,11 @@ pub(super) async fn run(args: &VerifyArgs, context: &mut Context) -> Result<Exit
         service,
     };
     let mut all = Vec::<BackupVerified>::new();
-    for volume in &volumes {
+    for (volume, id) in &volumes {
+        let order = VerifyOrder {
+            id: id.clone(),
+            ..order.clone()
+        };
         if all
             .iter()
             .flat_map(|done| &done.backups)

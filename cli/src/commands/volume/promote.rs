@@ -1,5 +1,7 @@
 //! `dunlin volume promote`
 
+use crate::commands::status::until_up;
+use crate::progress::WaitArgs;
 use clap::Args;
 use dunlin_api::{Exit, VolumePromoted, VolumeQuery, VolumeTarget};
 use dunlin_state::model::VolumeId;
@@ -24,6 +26,12 @@ pub struct PromoteArgs {
     /// Use the copy with this id from `dunlin volume history`
     #[arg(long, value_name = "ID", conflicts_with = "node")]
     pub at: Option<String>,
+    /// Leave the data of the project's other services as it is
+    #[arg(long)]
+    pub only: bool,
+    /// Options for waiting until the project is up.
+    #[command(flatten)]
+    pub wait: WaitArgs,
 }
 
 pub(super) async fn run(args: &PromoteArgs, context: &mut Context) -> Result<Exit, Failure> {
@@ -47,6 +55,7 @@ pub(super) async fn run(args: &PromoteArgs, context: &mut Context) -> Result<Exi
         node: args.node.clone(),
         force: args.force,
         copy: args.at.clone(),
+        only: args.only,
         ..VolumeTarget::default()
     };
     let mut all: Vec<VolumePromoted> = Vec::new();
@@ -61,7 +70,34 @@ pub(super) async fn run(args: &PromoteArgs, context: &mut Context) -> Result<Exi
         all.push(promoted);
     }
     backup::show_json(&all, context)?;
-    Ok(Exit::Ok)
+    let at = |volume| {
+        all.iter()
+            .find(|promoted| promoted.volumes.contains(volume))
+            .map(|promoted| promoted.at)
+    };
+    let mixed = all.iter().find_map(|promoted| {
+        promoted.volumes.first().zip(
+            promoted
+                .left_out
+                .iter()
+                .find(|other| at(other) != Some(promoted.at)),
+        )
+    });
+    if let Some((one, other)) = mixed {
+        context.out.note(format!("warning: {one} and {other} belong to one project, and now have the data of different moments"))?;
+    }
+    let users = known
+        .iter()
+        .filter(|known| at(&known.volume).is_some())
+        .flat_map(|known| known.used_by.clone());
+    let left = Vec::from_iter(all.iter().flat_map(|promoted| {
+        promoted
+            .superseded
+            .iter()
+            .chain([&promoted.lost])
+            .filter(|node| **node != promoted.node_name)
+    }));
+    until_up(&users.collect(), &left, &args.wait, context).await
 }
 
 fn report(promoted: &VolumePromoted, context: &mut Context) -> Result<(), Failure> {
@@ -83,5 +119,10 @@ fn report(promoted: &VolumePromoted, context: &mut Context) -> Result<(), Failur
         promoted.lost
     );
     context.out.note(text)?;
+    for node in &promoted.superseded {
+        context.out.note(format!(
+            "{node} had another part of the project, and keeps its changes too"
+        ))?;
+    }
     Ok(())
 }

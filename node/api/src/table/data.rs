@@ -185,6 +185,21 @@ macro_rules! data_rows { ($($before:tt)*) => { $crate::operations! { $($before)*
         json(target String) -> BackupTargetAdded,
         by dunlin_data::operations::backups::rekey, client rekey_backup_target;
 
+        /// Replaces the credentials of a backup target, once they have opened its repository. An empty address stays.
+        UpdateBackupTarget: POST "/v1/backup-targets/{target}/credentials" in "backups" needs Admin,
+            json(target String body BackupTargetRequest) -> BackupTargetAdded,
+            by dunlin_data::operations::backups::update, client update_backup_target;
+
+        /// Sets the backups of all volumes that have no schedule of their own.
+        ScheduleBackups: PUT "/v1/backup-schedule" in "backups" needs Admin,
+            json(body DefaultBackups) -> ChangeResponse,
+            by dunlin_data::operations::backups::schedule, client schedule_backups;
+
+        /// Stores the login that a credential helper on this node returns, for all namespaces, and keeps it fresh.
+        UseRegistryHelper: POST "/v1/registry-helpers" in "images" needs Admin,
+            json(body RegistryHelper) -> ChangeResponse,
+            by dunlin_services::helpers::set, client use_registry_helper;
+
     /// Checks a backup target. The response uses the same frames as a backup; 7 is the BackupChecked.
     CheckBackupTarget: POST "/v1/backup-targets/{target}/check" in "backups" needs Everywhere,
         frames(target String query BackupCheck) -> String,

@@ -28,6 +28,11 @@ macro_rules! project_rows { ($($before:tt)*) => { $crate::operations! { $($befor
         json(target ProjectKey query RollbackQuery) -> DeployReport,
         by dunlin_services::projects::stored::roll_back, client roll_back_project;
 
+        /// Stops a project, restores the backup from before its last update, rolls it back, and starts it.
+        RollBackData: POST "/v1/projects/{namespace}/{name}/rollback-data" in "projects" needs WriteIn,
+            json(target ProjectKey body DataRollbackRequest) -> DataRollback,
+            by dunlin_services::projects::with_data::roll_back, client roll_back_data;
+
     /// Lists the git repositories from which projects are deployed, with their last deploys.
     Repositories: GET "/v1/git" in "projects" needs Read,
         json() -> RepositoryList,

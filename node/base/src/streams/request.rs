@@ -104,6 +104,11 @@ pub enum StreamRequest {
         volume: VolumeId,
         act: CopyAct,
     },
+    /// Copy this node's volumes of a project in one pause with the requesting node, which has others of them.
+    Pause {
+        volumes: Vec<VolumeId>,
+        work: PauseWork,
+    },
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -124,6 +129,29 @@ pub enum VolumeAct {
     Adopt,
 }
 
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum PauseWork {
+    Backup {
+        target: String,
+        reason: BackupReason,
+    },
+    /// Refresh the standby copies on this node.
+    Refresh(NodeId),
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum BackupReason {
+    #[default]
+    Manual,
+    Schedule,
+    /// A restore is about to change some files.
+    Safety,
+    /// A project is about to be updated. Its services have these revisions.
+    Update(Vec<String>),
+}
+
 fn is_zero(bytes: &u64) -> bool {
     *bytes == 0
 }
@@ -134,6 +162,11 @@ pub enum BackupRequest {
     Save {
         volume: VolumeId,
         target: String,
+        /// Whether to fail if the rest of the project cannot be saved at the same moment.
+        #[serde(default)]
+        whole: bool,
+        #[serde(default)]
+        reason: BackupReason,
     },
     Restore(Box<Restore>),
     Check {
@@ -278,6 +311,7 @@ impl StreamRequest {
             | Self::DescribeImage { .. }
             | Self::HasImage { .. }
             | Self::Copy { .. }
+            | Self::Pause { .. }
             | Self::Program { .. }
             | Self::Docker
             | Self::EngineVolumes(_)

@@ -77,6 +77,10 @@ pub const TOP_DUNLIN: Section = Section {
     keys: &[
         yes("namespace", "of the services; default: the project's own"),
         yes("together", "default for all services that do not set it"),
+        yes(
+            "backup_before_update",
+            "`true`: each update [begins with a backup](../guides/backups.md#before-updates) of the project",
+        ),
     ],
 };
 
@@ -149,7 +153,7 @@ pub const VOLUME_BACKUP: Section = Section {
         ),
         yes(
             "alone",
-            "saves it without the other volumes of its services, at a moment of its own",
+            "saves it without the other volumes of its project, at a moment of its own",
         ),
         yes(
             "verify",
@@ -201,6 +205,10 @@ pub const STANDBY: Section = Section {
         yes(
             "limit",
             "bytes per second for each copy, at least `64k`; default `32m`",
+        ),
+        yes(
+            "alone",
+            "copies and promotes the volumes of its services without the rest of the project",
         ),
         yes(
             "max_age",

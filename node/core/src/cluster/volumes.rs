@@ -33,7 +33,10 @@ pub use files::path_of_files;
 pub(crate) use known::{KnownData, known_data, needs_confirmation, stamp, successor};
 pub use standby::Spare;
 pub(crate) use standby::{age, setting};
+pub(crate) use together::project_sets;
 pub use together::{Together, sets};
+
+pub(crate) type Hosts = BTreeMap<NodeId, BTreeSet<VolumeId>>;
 
 /// Tracks which node holds a copy of which volume.
 #[derive(Debug, Default)]
@@ -188,6 +191,17 @@ impl Atlas {
         best.filter(|(node, held)| {
             held.given.is_none() || !self.has_ended(volume, &held.lineage_on(*node))
         })
+    }
+
+    /// Groups volumes by the nodes that have their active copies.
+    pub(crate) fn hosts(&self, volumes: &BTreeSet<VolumeId>) -> Hosts {
+        let mut hosts = Hosts::new();
+        for volume in volumes {
+            if let Some((node, _)) = self.home(volume) {
+                hosts.entry(node).or_default().insert(volume.clone());
+            }
+        }
+        hosts
     }
 
     /// Records that this list of a node's volumes is saved on the local disk.

@@ -5,6 +5,7 @@ mod catalog;
 #[cfg(test)]
 mod choice_tests;
 mod keep;
+pub mod records;
 pub mod recovery;
 mod sets;
 
@@ -18,7 +19,7 @@ use crate::engine::VolumeCopy;
 use crate::services::backups::DueBackup;
 pub use catalog::{Catalog, Stored};
 pub use keep::{Retention, expired, retained};
-pub use sets::{due_verifications, saved_with};
+pub use sets::{ProjectSet, due_verifications, saved_with, updated_projects, volumes_of};
 
 /// The backoff doubles with each failure.
 const FIRST_BACKOFF_MS: u64 = 60_000;

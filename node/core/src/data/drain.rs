@@ -69,6 +69,7 @@ impl Drain {
         let has_copy = |node, volume: &VolumeId| {
             standby_on(engine, node, volume).is_some_and(|copy| copy.from == engine.me().node)
         };
+        let project = super::backups::ProjectSet::of(engine, volume).hosts;
         // Least travels to a node with a standby copy. Only a node itself knows whether the paths of files are free, so
         // the nodes take turns after a failure.
         nodes.sort_by_key(|candidate| {
@@ -77,7 +78,12 @@ impl Drain {
                 .iter()
                 .filter(|node| **node == candidate.node)
                 .count();
-            (last, beside, !has_copy(candidate.node, volume))
+            (
+                last,
+                beside,
+                !project.contains_key(&candidate.node),
+                !has_copy(candidate.node, volume),
+            )
         });
         nodes.iter().map(|candidate| candidate.node).find_map(|to| {
             let plan = moves::plan(engine, volume, to).ok()?;

@@ -52,6 +52,10 @@ pub enum VolumeError {
     )]
     MixedSet(VolumeId, NodeName),
     #[error(
+        "volume {0} belongs to the same project, and would give up its writes of the last {1}; `dunlin volume promote` with --force takes all volumes back to one moment, and with --only the lost ones alone"
+    )]
+    LiveCompanion(VolumeId, String),
+    #[error(
         "a standby copy of volume {0} is newer than backup {1}, and a restore would overwrite it"
     )]
     NewerStandby(VolumeId, String),
@@ -137,7 +141,7 @@ impl VolumeError {
     /// What the user can do about it.
     pub fn hint(&self) -> Option<String> {
         let hint: &str = match self {
-            Self::SameNode(..) => return None,
+            Self::SameNode(..) | Self::LiveCompanion(..) => return None,
             Self::NoData(_) => "`dunlin volume ls` lists the volumes of all namespaces",
             Self::NotLocal(_) => "try again",
             Self::AllowsEmpty(..) => {
@@ -169,6 +173,7 @@ impl VolumeError {
             Self::NoSuchCopy(volume, _) => &format!(
                 "`dunlin volume history {volume}` lists the ids; `dunlin backup restore` takes those of backups"
             ),
+
             Self::MixedSet(volume, _) => &format!(
                 "a database may not start on them; --at with an id from `dunlin volume history {volume}` takes them anyway"
             ),

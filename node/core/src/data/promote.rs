@@ -1,5 +1,8 @@
 //! Chooses the standby copies that replace data on a lost node.
 
+use crate::cluster::volumes::{age, project_sets};
+use crate::planning::standby::{copied_sets, setting};
+use dunlin_state::model::Failover;
 use std::collections::BTreeSet;
 
 use dunlin_state::model::{Cause, Choice, CopyKind, DataCopy, NodeId, VolumeId};
@@ -85,6 +88,69 @@ pub fn plan(engine: &Engine, lost: &VolumeCopy, pick: Pick<'_>) -> Result<Promot
         .filter_map(|volume| Some(standby_on(engine, to, volume)?.at))
         .min();
     Ok(Promotion { volumes, to, at })
+}
+
+/// The rest of a project: the volumes whose standby copies were made in the same pause as the promoted ones. Those of live
+/// nodes come first, so that no promoted service writes to data that is about to be superseded.
+///
+/// Without `force`, a live node gives up no more than the copy's `max_age`.
+pub fn companions(
+    engine: &Engine,
+    plan: &Promotion,
+    force: bool,
+    wall: u64,
+) -> Result<Vec<(VolumeId, String)>, VolumeError> {
+    let (cluster, desired) = (engine.cluster(), engine.desired());
+    let (Some(at), mut found) = (plan.at, Vec::new()) else {
+        return Ok(Vec::new());
+    };
+    for volume in copied_sets(cluster, desired, &plan.volumes)
+        .into_iter()
+        .flatten()
+    {
+        let Some(((home, _), (_, standby))) =
+            cluster.atlas().home(&volume).zip(setting(desired, &volume))
+        else {
+            continue;
+        };
+        let fits = standby_on(engine, plan.to, &volume)
+            .is_some_and(|copy| copy.at == at && copy.from == home)
+            && !has_older(engine, plan.to, &volume)
+            && check_set(engine, &set(engine, &volume, home), plan.to, false).is_ok();
+        if plan.volumes.contains(&volume) || !fits || standby.failover == Failover::Never {
+            continue;
+        }
+        let (is_alive, name) = (
+            cluster.health(home) == NodeHealth::Alive,
+            node_name(engine, home),
+        );
+        if is_alive && !force && wall.saturating_sub(at) > standby.max_age() {
+            return Err(VolumeError::LiveCompanion(volume, age(wall - at)));
+        }
+        found.push((!is_alive, volume, name));
+    }
+    found.sort();
+    Ok(found
+        .into_iter()
+        .map(|(_, volume, name)| (volume, name))
+        .collect())
+}
+
+/// The volumes of the same project that keep the data of another moment than the promoted ones.
+pub fn others(engine: &Engine, promoted: &BTreeSet<VolumeId>) -> Vec<VolumeId> {
+    let all = engine
+        .volumes()
+        .into_iter()
+        .filter(|copy| copy.counts && copy.held.used && !copy.held.volume.is_anonymous())
+        .map(|copy| copy.held.volume)
+        .collect();
+    let sets = project_sets(engine.desired(), &all, |policy| {
+        policy.standby.values().all(|standby| !standby.alone)
+    });
+    sets.iter()
+        .filter(|set| !set.is_disjoint(promoted))
+        .flat_map(|set| set - promoted)
+        .collect()
 }
 
 /// The volume, and all others on its node that its services need.

@@ -218,9 +218,18 @@ impl Protection {
             self.lapses
                 .extend(fault.map(|fault| format!("scheduled backups fail: {fault}")));
             let done = held.backup.as_ref().and_then(|backup| backup.due);
+            let default = engine
+                .desired()
+                .trust
+                .settings
+                .backups()
+                .filter(|(default, _)| *default == policy);
+            let since = done
+                .unwrap_or(held.since)
+                .max(default.map_or(0, |(_, since)| since));
             let due = Timetable::of(&policy.schedule)
                 .ok()
-                .and_then(|times| times.next_after(done.unwrap_or(held.since)));
+                .and_then(|times| times.next_after(since));
             if let Some(late) = due
                 .map(|due| wall.saturating_sub(due))
                 .filter(|late| *late >= LATE_BACKUP_MS)

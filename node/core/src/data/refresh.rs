@@ -30,7 +30,11 @@ pub fn wanted(
     // The daemon reads its time zone from disk, which most clusters never need.
     let is_night = LazyCell::new(is_night);
     let mut wanted = BTreeMap::new();
-    for copied in engine.copied() {
+    for copied in engine
+        .copied()
+        .into_iter()
+        .filter(|copied| copied.hosts.keys().next() == Some(&engine.me().node))
+    {
         let mut missing = copied.standby.copies;
         // If the fault is on this node, more attempts only pause the writers more often.
         for node in copied
@@ -63,6 +67,8 @@ pub struct RefreshSchedule(BTreeMap<CopyId, Entry>);
 #[derive(Debug, Default)]
 struct Entry {
     due: u64,
+    /// Replaces `due` if the present transfer succeeds.
+    regular: u64,
     failures: u32,
     is_busy: bool,
 }
@@ -88,6 +94,7 @@ impl RefreshSchedule {
                 // If a transfer takes longer than this, the next one starts at once.
                 entry.due = now.saturating_add(backoff.min(MAX_BACKOFF_MS).max(standby.every_ms));
                 entry.is_busy = true;
+                entry.regular = now.saturating_add(standby.every_ms);
                 transfers.push((id, standby.rate()));
             }
         }
@@ -99,6 +106,12 @@ impl RefreshSchedule {
         let entry = self.0.entry(id.clone()).or_default();
         let before = entry.failures;
         entry.is_busy = false;
+        match (is_ok, before) {
+            (true, _) => entry.due = entry.regular,
+            // One failure is mostly a replica that restarted during the pause.
+            (false, 0) => entry.due = 0,
+            (false, _) => {}
+        }
         entry.failures = if is_ok { 0 } else { before.saturating_add(1) };
         (before >= STALE_AFTER) != (entry.failures >= STALE_AFTER)
     }
@@ -134,13 +147,13 @@ mod tests {
     fn failures_back_off_and_are_reported_once() {
         let mut schedule = RefreshSchedule::default();
         let (mut starts, mut reports) = (Vec::new(), Vec::new());
-        for seconds in 0..2_000 {
+        for seconds in 0..1_570 {
             for id in start(&mut schedule, 1, seconds) {
                 starts.push(seconds);
                 reports.extend(schedule.finish(&id, seconds > 1_000).then_some(seconds));
             }
         }
-        assert_eq!(starts, [0, 30, 90, 210, 450, 930, 1_530]);
-        assert_eq!(reports, [90, 1_530]);
+        assert_eq!(starts, [0, 1, 61, 181, 421, 901, 1_501, 1_531, 1_561]);
+        assert_eq!(reports, [61, 1_501]);
     }
 }

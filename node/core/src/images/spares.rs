@@ -3,6 +3,7 @@
 //! If that host is lost while the registry is down or rejects the credentials, the service can still start elsewhere.
 //! Every node derives the spare's location from shared state, so no messages are needed.
 
+use dunlin_state::model::{ConstraintOp, ProjectKey, Slot};
 use dunlin_state::model::{
     Feature, ImageRef, NodeId, NodeRegister, Phase, RuntimeKind, ServiceKey, SlotId,
 };
@@ -14,7 +15,8 @@ use crate::engine::Engine;
 const HOSTS: [&str; 2] = ["node.id", "node.hostname"];
 
 /// The images of which this node should have a copy, each with the slot that needs it elsewhere.
-pub fn wanted(engine: &Engine) -> Vec<(String, SlotId)> {
+/// With `urgent`, only built images and those of projects with standby copies here.
+pub fn wanted(engine: &Engine, urgent: bool) -> Vec<(String, SlotId)> {
     let me = engine.me().node;
     let services = engine.desired().services.iter();
     let contained = services.filter(|(_, service)| {
@@ -23,18 +25,54 @@ pub fn wanted(engine: &Engine) -> Vec<(String, SlotId)> {
         // An image without a digest needs the registry to resolve its tag, so a spare would not help.
         spec.runtime != RuntimeKind::Process
             && ImageRef::new(&spec.image).digest.is_some()
-            && !constraints.iter().any(|one| HOSTS.contains(&one.key()))
+            && !constraints
+                .iter()
+                .any(|one| HOSTS.contains(&one.key()) && one.op() == ConstraintOp::Equal)
     });
     let wanted = contained.filter_map(|(key, service)| {
-        let (_, slot) = holder(engine, key)?;
+        let stands_by = stands_by(engine, me, key);
+        if urgent && !stands_by && ImageRef::new(&service.spec.image).local_id().is_none() {
+            return None;
+        }
+        let slot = match stands_by {
+            true => SlotId {
+                service: key.clone(),
+                slot: Slot::Replica(0),
+            },
+            false => holder(engine, key)?.1,
+        };
         let pinned = service
             .spec
             .containers()
             .filter(|spec| ImageRef::new(&spec.image).digest.is_some());
-        (spare(engine, key) == Some(me))
+        (stands_by || spare(engine, key) == Some(me))
             .then(|| pinned.map(move |spec| (spec.image.clone(), slot.clone())))
     });
     wanted.flatten().collect()
+}
+
+/// Whether a node has a standby copy of the service's data or its project's, and so may have to run the service.
+pub fn stands_by(engine: &Engine, node: NodeId, key: &ServiceKey) -> bool {
+    let services = &engine.desired().services;
+    let Some((register, service)) = engine.register(node).zip(services.get(key)) else {
+        return false;
+    };
+    let project = ProjectKey::of(key, service.spec.policy.project.as_deref());
+    let mut copies = register
+        .report
+        .copies
+        .iter()
+        .filter(|copy| copy.volume.namespace() == key.namespace());
+    register.report.facts.engine.is_some()
+        && copies.any(|copy| {
+            let mut near = services.iter().filter(|(other, known)| {
+                *other == key
+                    || project
+                        .as_ref()
+                        .is_some_and(|project| project.has(other, &known.spec))
+            });
+            near.any(|(other, known)| copy.volume.is_used_by(other, &known.spec.volumes))
+        })
 }
 
 /// The only node that runs a service, and one of its slots.

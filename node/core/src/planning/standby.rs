@@ -1,7 +1,9 @@
 //! Chooses the nodes that keep standby copies of this node's data.
 
+use crate::cluster::volumes::{Hosts, project_sets};
+use dunlin_state::model::Feature;
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use dunlin_state::desired::Desired;
 use dunlin_state::model::route::ZONE_LABEL;
@@ -21,6 +23,8 @@ pub struct Copied {
     pub standby: Standby,
     /// The nodes that can keep the copies, in order of preference.
     pub nodes: Vec<NodeId>,
+    /// All volumes that share the pause, also those of other nodes. The first node begins each refresh.
+    pub hosts: Hosts,
 }
 
 /// The volumes among a node's own that services want copied.
@@ -30,32 +34,116 @@ pub(crate) fn wanted<'a>(
     me: NodeId,
     own: impl Iterator<Item = &'a HeldVolume>,
 ) -> Vec<Copied> {
-    let counts = |held: &&HeldVolume| {
-        let home = cluster.atlas().home(&held.volume);
-        held.used && held.given.is_none() && home.is_some_and(|(home, _)| home == me)
-    };
-    let settings = own
-        .filter(counts)
-        .filter_map(|held| Some((held.volume.clone(), setting(desired, &held.volume)?)));
-    let settings = settings.filter(|(volume, (_, standby))| {
-        standby.copies > 0 && copies::active(cluster, volume).is_some()
+    let atlas = cluster.atlas();
+    let own = own.filter(|held| {
+        held.used
+            && held.given.is_none()
+            && atlas.home(&held.volume).is_some_and(|(home, _)| home == me)
     });
-    let settings: BTreeMap<_, _> = settings.collect();
-    let wanted = sets(desired, &settings.keys().cloned().collect())
-        .into_iter()
-        .filter_map(|volumes| {
-            let said = || volumes.iter().filter_map(|volume| settings.get(volume));
-            let (service, mut standby) =
-                said().min_by_key(|(_, standby)| standby.every_ms)?.clone();
-            standby.copies = said().map(|(_, standby)| standby.copies).max()?;
-            let nodes = places(cluster, desired, me, &volumes, &service);
-            Some(Copied {
-                volumes,
-                standby,
-                nodes,
-            })
-        });
-    wanted.collect()
+    let own = BTreeSet::from_iter(
+        own.map(|held| held.volume.clone())
+            .filter(|volume| is_copied(cluster, desired, volume)),
+    );
+    let plan = |hosts: Hosts| copied(cluster, desired, me, hosts);
+    let mut wanted = Vec::new();
+    for set in copied_sets(cluster, desired, &own) {
+        let mut hosts = atlas.hosts(&set);
+        let here = &set & &own;
+        hosts.insert(me, here.clone());
+        let is_broken = hosts
+            .keys()
+            .any(|node| cluster.health(*node) != NodeHealth::Alive);
+        // Where no node can keep all of a project, its parts are still worth a copy.
+        let choices = [hosts, Hosts::from([(me, here.clone())])];
+        let mut parts = match choices
+            .into_iter()
+            .filter_map(plan)
+            .find(|whole| !whole.nodes.is_empty())
+        {
+            Some(whole) => vec![whole],
+            None => sets(desired, &here)
+                .into_iter()
+                .filter_map(|part| plan(Hosts::from([(me, part)])))
+                .collect(),
+        };
+        // A refresh would overwrite the only copy that fits the data of the lost node.
+        let has_all = |node| {
+            set.iter()
+                .all(|volume| copies::standby_on(cluster, node, volume).is_some())
+                && copies::is_one_moment(cluster, node, &set)
+        };
+        for part in parts.iter_mut().filter(|_| is_broken) {
+            part.nodes.retain(|node| !has_all(*node));
+        }
+        wanted.append(&mut parts);
+    }
+    wanted
+}
+
+fn is_copied(cluster: &Cluster, desired: &Desired, volume: &VolumeId) -> bool {
+    setting(desired, volume).is_some_and(|(_, standby)| standby.copies > 0)
+        && copies::active(cluster, volume).is_some()
+}
+
+/// The sets that these volumes form with the other copied volumes of their projects, on any node.
+pub(crate) fn copied_sets(
+    cluster: &Cluster,
+    desired: &Desired,
+    volumes: &BTreeSet<VolumeId>,
+) -> Vec<BTreeSet<VolumeId>> {
+    let namespaces = BTreeSet::from_iter(volumes.iter().map(VolumeId::namespace));
+    let known = cluster
+        .atlas()
+        .copies()
+        .take_while(|_| !volumes.is_empty())
+        .filter(|(_, held)| held.used)
+        .map(|(_, held)| &held.volume);
+    let near = known.filter(|volume| {
+        namespaces.contains(volume.namespace())
+            && !volumes.contains(volume)
+            && is_copied(cluster, desired, volume)
+    });
+    let mut all = project_sets(desired, &near.chain(volumes).cloned().collect(), |policy| {
+        policy.standby.values().all(|standby| !standby.alone)
+    });
+    all.retain(|set| !set.is_disjoint(volumes));
+    all
+}
+
+/// Plans the copies of one pause. `None` if one of several hosts cannot take part in it.
+fn copied(cluster: &Cluster, desired: &Desired, me: NodeId, hosts: Hosts) -> Option<Copied> {
+    let is_able = |node: &NodeId| {
+        hosts.len() == 1
+            || cluster.health(*node) == NodeHealth::Alive
+                && cluster.register(*node).is_some_and(|known| {
+                    known.report.supports(Feature::ProjectData) && !is_metered(desired, known)
+                })
+    };
+    let leader = *hosts.keys().next().filter(|_| hosts.keys().all(is_able))?;
+    let all = BTreeSet::from_iter(hosts.values().flatten().cloned());
+    let settings = Vec::from_iter(all.iter().filter_map(|volume| setting(desired, volume)));
+    let (first, mut standby) = settings
+        .iter()
+        .min_by_key(|(_, standby)| standby.every_ms)?
+        .clone();
+    standby.copies = settings.iter().map(|(_, standby)| standby.copies).max()?;
+    let mut nodes = places(cluster, desired, leader, &all, &first);
+    nodes.retain(is_able);
+    for service in BTreeSet::from_iter(
+        settings
+            .iter()
+            .map(|(service, _)| service)
+            .filter(|service| **service != first),
+    ) {
+        let fitting = BTreeSet::from_iter(places(cluster, desired, leader, &all, service));
+        nodes.retain(|node| fitting.contains(node));
+    }
+    Some(Copied {
+        volumes: hosts.get(&me)?.clone(),
+        standby,
+        nodes,
+        hosts,
+    })
 }
 
 /// A volume's standby setting, and the first service that sets it. Of several settings, the one with the shortest time

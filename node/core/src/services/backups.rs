@@ -7,8 +7,12 @@
 
 use dunlin_state::desired::{Desired, Extent, Service};
 use dunlin_state::model::{BackupPolicy, HeldVolume, ServiceKey, ServiceSpec, VolumeId};
+use dunlin_state::model::{Mode, Slot, SlotId};
 use dunlin_state::timetable::Timetable;
 use thiserror::Error;
+
+/// The age at which new data gets its first backup by the cluster's policy, so that its first day is safe too.
+const FIRST_BACKUP_MS: u64 = 600_000;
 
 /// A backup that has to be made.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -21,7 +25,44 @@ pub struct DueBackup {
 
 /// A volume's backup policy, taken from the first service that uses the volume and sets one.
 pub(crate) fn policy_of<'a>(desired: &'a Desired, volume: &VolumeId) -> Option<&'a BackupPolicy> {
-    among(&with_policies(desired), volume)
+    among(&with_policies(desired), volume).or_else(|| default_of(desired, volume))
+}
+
+/// The named volumes without which the replicas of a service do not start.
+pub(crate) fn needed_volumes<'a>(
+    key: &'a ServiceKey,
+    service: &'a Service,
+) -> impl Iterator<Item = VolumeId> + 'a {
+    let has_any = service.spec.mode == Mode::Replicated
+        && service.jobs.run.is_none()
+        && !service.spec.volumes.is_empty();
+    let slots = (0..service.replicas.max(1))
+        .take_while(move |_| has_any)
+        .map(|index| SlotId {
+            service: key.clone(),
+            slot: Slot::Replica(index),
+        });
+    slots
+        .flat_map(|slot| {
+            service
+                .spec
+                .volumes
+                .iter()
+                .filter_map(move |mount| mount.pinning(&slot))
+        })
+        .filter(|volume| !volume.is_anonymous())
+}
+
+/// The cluster's policy. Caches, anonymous volumes and those of global services are left out.
+fn default_of<'a>(desired: &'a Desired, volume: &VolumeId) -> Option<&'a BackupPolicy> {
+    let (policy, _) = desired.trust.settings.backups()?;
+    let mut users = desired
+        .services
+        .iter()
+        .filter(|(key, service)| volume.is_used_by(key, &service.spec.volumes));
+    users
+        .any(|(key, service)| needed_volumes(key, service).any(|needed| needed == *volume))
+        .then_some(policy)
 }
 
 /// The services that have backup policies, which are usually few.
@@ -95,17 +136,20 @@ pub(crate) fn due<'a>(
     now: u64,
 ) -> Vec<DueBackup> {
     let services = with_policies(desired);
-    if services.is_empty() {
+    if services.is_empty() && desired.trust.settings.backups().is_none() {
         return Vec::new();
     }
     let due = held.filter(|held| held.used).filter_map(|held| {
-        let policy = among(&services, &held.volume)?;
+        let own = among(&services, &held.volume);
+        let policy = own.or_else(|| default_of(desired, &held.volume))?;
         let at = Timetable::of(&policy.schedule).ok()?.last_until(now)?;
         let mut all = copies(&held.volume);
         all.push(held);
         let done = all.iter().filter_map(|copy| copy.backup.as_ref()?.due);
         // New data has not missed any backup.
         let begun = all.iter().map(|copy| copy.since).min();
+        let begun =
+            begun.filter(|begun| own.is_some() || now < begun.saturating_add(FIRST_BACKUP_MS));
         (at > done.max().or(begun).unwrap_or(0)).then(|| DueBackup {
             volume: held.volume.clone(),
             policy: policy.clone(),

@@ -20,6 +20,8 @@ use crate::volume::failed;
 pub(super) const DUE: &str = "due=";
 pub(super) const CLUSTER: &str = "from=";
 pub(super) const LINEAGE: &str = "lineage=";
+pub(super) const PROJECT: &str = "project=";
+pub(super) const REVISION: &str = "revision=";
 pub(super) const WHY: &str = "why=";
 pub(super) const WITH: &str = "with=";
 pub(super) const SAFETY: &str = "safety";
@@ -45,10 +47,15 @@ pub(super) fn cluster_of(snapshot: &Snapshot) -> Option<String> {
 /// Converts a snapshot to its API form; `None` if it is not a backup of a volume.
 pub(super) fn shown(found: &Snapshot, target: &str) -> Option<Backup> {
     let volume: VolumeId = found.name.strip_prefix('/')?.parse().ok()?;
-    let with = tagged(found, WITH)
-        .filter_map(|name| format!("{}/{name}", volume.namespace()).parse().ok());
+    let named = |key| {
+        tagged(found, key)
+            .filter_map(|name| format!("{}/{name}", volume.namespace()).parse().ok())
+            .collect()
+    };
     Some(Backup {
-        with: with.collect(),
+        with: named(WITH),
+        project: named(PROJECT),
+        before_update: tagged(found, REVISION).map(str::to_owned).collect(),
         volume,
         id: found.id.clone(),
         full_id: found.full_id.clone(),
@@ -73,7 +80,7 @@ fn stored(backup: &Backup) -> Stored {
     Stored {
         volume: backup.volume.clone(),
         copy: backup.as_copy(),
-        with: backup.with.clone(),
+        with: [&backup.with[..], &backup.project].concat(),
         due: backup.due,
     }
 }
@@ -97,6 +104,7 @@ pub(crate) struct Listing {
     pub(super) catalog: Catalog,
     /// Saved states, each with its target.
     pub(super) states: Vec<(String, Snapshot)>,
+    pub(super) images: Vec<(String, Snapshot)>,
     /// Targets that cannot be read. Each text begins with the name and a colon.
     pub(crate) faults: Vec<String>,
     /// Single backups that cannot be read.
@@ -123,6 +131,11 @@ impl Listing {
                 Ok((found, skipped)) => {
                     all.backups
                         .extend(found.iter().filter_map(|found| shown(found, name)));
+                    let images = found
+                        .iter()
+                        .filter(|found| found.name == super::images::NAME);
+                    all.images
+                        .extend(images.map(|image| (name.clone(), image.clone())));
                     let states = found
                         .into_iter()
                         .filter(|found| found.name == super::state::NAME);
@@ -195,6 +208,12 @@ impl Listing {
             Some(id) => self.set_of(volume, id)?,
             None => self.newest(server, volume, order.at).await?,
         };
+        // The other services of the project may be on other nodes, and get requests of their own.
+        let others = set
+            .first()
+            .map(|named| named.project.clone())
+            .unwrap_or_default();
+        set.retain(|backup| !others.contains(&backup.volume));
         if !order.set {
             set.truncate(1);
         } else if let Some(part) = set.iter().find(|backup| backup.incomplete) {

@@ -58,6 +58,7 @@ fn declared(
 pub(super) async fn take_between(
     server: &Data,
     set: &[VolumeId],
+    others: Option<&dyn dunlin_runtime::Barrier>,
     to: &mut (impl AsyncWrite + Unpin),
 ) -> Result<Vec<Snapshot>, ErrorBody> {
     let mut all: Vec<(&VolumeId, Commands)> = Vec::new();
@@ -90,7 +91,7 @@ pub(super) async fn take_between(
         }
     }
     let mut taken = match taken {
-        Ok(()) => copies::take(server, set, to).await,
+        Ok(()) => copies::take(server, set, others, to).await,
         Err(body) => Err(body),
     };
     for (volume, commands) in begun.into_iter().rev() {

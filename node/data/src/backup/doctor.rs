@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use dunlin_api::{Check, CheckStatus};
 use dunlin_base::Context;
-use dunlin_core::data::backups::saved_with;
+use dunlin_core::data::backups::ProjectSet;
 use dunlin_core::engine::Engine;
 use dunlin_runtime::{VolumeRoot, snapshots_fit};
 use dunlin_state::model::VolumeId;
@@ -112,7 +112,14 @@ fn sets(engine: &Engine) -> BTreeSet<Vec<VolumeId>> {
         copy.held.backup.is_some() || engine.backup_policy(&copy.held.volume).is_some()
     });
     saved
-        .map(|copy| Vec::from_iter(saved_with(engine, copy.node, &copy.held.volume)))
+        .map(|copy| {
+            Vec::from_iter(
+                ProjectSet::of(engine, &copy.held.volume)
+                    .hosts
+                    .remove(&copy.node)
+                    .unwrap_or_default(),
+            )
+        })
         .collect()
 }
 
@@ -132,7 +139,7 @@ fn exposure(engine: &Engine, target: &Target) -> Option<(String, String)> {
         ),
         None if is_known => (
             "plain nodes have its credentials from before `dunlin tighten`",
-            "change them at the storage, or take the folder or ssh key from those nodes; then remove the target, and add it with its passphrase",
+            "change them at the storage, or take the folder or ssh key from those nodes; then run `dunlin backup target update`",
         ),
         _ => return None,
     };

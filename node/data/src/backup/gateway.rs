@@ -1,6 +1,7 @@
 //! Uses a backup target for a plain node, which may be in a thief's hands. That node adds and reads backups of its pool's
 //! namespaces, and deletes none.
 
+use super::catalog::{PROJECT, REVISION};
 use std::collections::BTreeMap;
 use std::io::{BufWriter, Write as _};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -214,7 +215,7 @@ impl Relayed<'_> {
             )));
         }
         subject.tags.retain(|tag| {
-            [DUE, LINEAGE, WHY, WITH]
+            [DUE, LINEAGE, PROJECT, REVISION, WHY, WITH]
                 .iter()
                 .any(|key| tag.starts_with(key))
                 && !tag.contains(',')

@@ -4,7 +4,15 @@
 
 mod source;
 
+use super::images;
+use dunlin_api::ChangeResponse;
+use dunlin_base::{Answer, Failure};
+use dunlin_core::data::backups::{Stored, records::Records};
+use dunlin_state::desired::NewItem;
+use dunlin_state::model::{GitRecord, ItemKind, UnfinishedRecovery, alert_text};
+use futures::future::BoxFuture;
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::path::PathBuf;
 
 use dunlin_api::{
@@ -29,7 +37,17 @@ use crate::saved_state::{adapt, deploy, items, plugin_note, propose, restore_ima
 use crate::targets::addresses;
 use crate::volume::{failed, unanswered};
 
+/// Adds a floating address, if no other device has it.
+pub trait Addresses: Sync {
+    fn add<'a>(
+        &'a self,
+        caller: &'a Caller,
+        address: IpAddr,
+    ) -> BoxFuture<'a, Answer<ChangeResponse>>;
+}
+
 struct Run<'a> {
+    listing: &'a Listing,
     server: &'a Data,
     caller: &'a Caller,
     is_dry: bool,
@@ -41,7 +59,7 @@ struct Run<'a> {
 pub(super) async fn recover(
     server: &Data,
     order: &RecoverOrder,
-    caller: &Caller,
+    (caller, floating): (&Caller, &dyn Addresses),
     to: &mut (impl AsyncWrite + Unpin),
 ) -> Result<Recovered, ErrorBody> {
     let known = server.engine.ask(|engine| {
@@ -91,6 +109,7 @@ pub(super) async fn recover(
         .into_iter()
         .map(|(volume, lack)| (volume, lack.to_string()));
     let mut run = Run {
+        listing: &listing,
         server,
         caller,
         is_dry: order.dry_run,
@@ -98,14 +117,8 @@ pub(super) async fn recover(
         lacks: lacks.collect(),
     };
     run.check_targets(&document, &targets, &here.into_keys().collect());
-    let commands = items(&server.vault, &desired, &document.state)?;
-    run.report.items = commands.len();
-    patiently(to, run.propose(commands)).await?;
-    for set in &plan.sets {
-        run.restore(listing.backups_of(set), to).await;
-    }
-    run.report.lacking.extend(run.lacks.values().cloned());
-    patiently(to, run.finish(document.state, &desired)).await?;
+    run.perform(document, &plan.sets, (&desired, floating), to)
+        .await?;
     Ok(run.report)
 }
 
@@ -128,6 +141,146 @@ fn needed_by(saved: &SavedService) -> BTreeSet<VolumeId> {
 }
 
 impl Run<'_> {
+    async fn perform(
+        &mut self,
+        document: Document,
+        sets: &[Vec<&Stored>],
+        (desired, floating): (&Desired, &dyn Addresses),
+        to: &mut (impl AsyncWrite + Unpin),
+    ) -> Result<(), ErrorBody> {
+        let commands = items(&self.server.vault, desired, &document.state)?;
+        self.report.items = commands.len();
+        patiently(
+            to,
+            self.record(&["it is still running, or was interrupted".to_owned()]),
+        )
+        .await?;
+        patiently(to, self.restore_records(document.records, floating)).await?;
+        // A repository must not deploy its project before the data is back.
+        let (of_git, commands): (Vec<_>, _) = commands.into_iter().partition(|command| matches!(command, Command::PutItem { item, .. } if GitRecord::of(item).is_some()));
+        patiently(to, self.propose(commands)).await?;
+        for set in sets {
+            self.restore(self.listing.backups_of(set), to).await;
+        }
+        self.report.lacking.extend(self.lacks.values().cloned());
+        self.note_moments();
+        patiently(to, self.finish(document.state, desired)).await?;
+        patiently(to, self.propose(of_git)).await?;
+        patiently(to, self.record(&self.report.lacking)).await
+    }
+
+    /// Keeps what lacks in the cluster, where `status` and alerts show it.
+    async fn record(&self, lacking: &[String]) -> Result<(), ErrorBody> {
+        let (kind, item) = (ItemKind::Config, UnfinishedRecovery::key());
+        let record = UnfinishedRecovery {
+            stopped: self.report.stopped.iter().take(100).cloned().collect(),
+            lacking: lacking
+                .iter()
+                .take(5)
+                .map(|text| alert_text(text))
+                .collect(),
+        };
+        let new = NewItem {
+            stored: serde_json::to_vec(&record)
+                .map_err(|error| failed(&error))?
+                .into(),
+            boxes: BTreeMap::new(),
+            labels: None,
+            existing: None,
+        };
+        self.propose(vec![match lacking.is_empty() {
+            true => Command::RemoveItem { kind, item },
+            false => Command::PutItem { kind, item, new },
+        }])
+        .await
+    }
+
+    async fn restore_records(
+        &mut self,
+        records: Option<Records>,
+        floating: &dyn Addresses,
+    ) -> Result<(), ErrorBody> {
+        let Some(records) = records else {
+            self.report.notes.push("the saved state is of an earlier release, without users, tokens, roles, labels of nodes and floating addresses; add them again".to_owned());
+            return Ok(());
+        };
+        let plan = self.server.engine.ask(move |engine| {
+            records.restore(
+                engine.desired(),
+                &engine
+                    .reachable()
+                    .map(|node| (node.report.name.clone(), node.node))
+                    .collect(),
+                wall_millis(),
+            )
+        });
+        let plan = plan.await.map_err(unanswered)?;
+        self.report.notes.extend(plan.left_out);
+        match self.propose(plan.commands).await {
+            Ok(()) => self.report.settings.extend(plan.restored),
+            Err(body) => self.report.lacking.push(format!(
+                "users, tokens and settings are not restored: {}",
+                body.message
+            )),
+        }
+        for address in plan.addresses {
+            if !self.is_dry
+                && let Err(Failure(body)) = floating.add(self.caller, address).await
+            {
+                self.report.lacking.push(format!(
+                    "the floating address {address} is not restored: {}",
+                    body.message
+                ));
+            } else {
+                self.report
+                    .settings
+                    .push(format!("the floating address {address}"));
+            }
+        }
+        Ok(())
+    }
+
+    /// Says where a later backup of one part of a project has replaced that of the whole.
+    fn note_moments(&mut self) {
+        let times = BTreeMap::from_iter(
+            self.report
+                .volumes
+                .iter()
+                .map(|one| (&one.volume, one.backup.at)),
+        );
+        for RestoredVolume { volume, backup, .. } in &self.report.volumes {
+            if let Some(other) = backup
+                .project
+                .iter()
+                .find(|other| times.get(other).is_some_and(|at| *at != backup.at))
+            {
+                self.report.notes.push(format!("{volume} and {other} were saved at different moments; `dunlin backup restore {} --at {}` takes both back to one", volume.namespace(), backup.id));
+            }
+        }
+    }
+
+    async fn restore_built(&self, saved: &SavedService) -> Vec<String> {
+        let mut lacking = Vec::new();
+        for (id, used) in images::built(std::slice::from_ref(saved)) {
+            if let Err(body) = Box::pin(images::restore(
+                self.server,
+                self.listing,
+                (&id, &used),
+                self.is_dry,
+            ))
+            .await
+            {
+                lacking.push(format!(
+                    "no registry has the image {} of {} ({}); deploy its project again",
+                    ImageRef::shown(&used.0),
+                    saved.service,
+                    body.message
+                ));
+            }
+        }
+        lacking
+    }
+
     async fn finish(&mut self, state: SavedState, desired: &Desired) -> Result<(), ErrorBody> {
         self.deploy(state.services, desired).await?;
         let images = state.images.filter(|_| !self.is_dry);
@@ -263,7 +416,11 @@ impl Run<'_> {
                     "the volumes of {service} were saved at different moments"
                 ));
             }
-            let absent = absent(self.server, &saved).await;
+            let absent = [
+                absent(self.server, &saved).await,
+                self.restore_built(&saved).await,
+            ]
+            .concat();
             if saved.running
                 && (!absent.is_empty()
                     || needed.iter().any(|volume| self.lacks.contains_key(volume)))
@@ -315,7 +472,7 @@ impl Run<'_> {
 
 /// Describes what a service needs, no backup has, and this host lacks.
 async fn absent(server: &Data, saved: &SavedService) -> Vec<String> {
-    let (service, image) = (&saved.service, &saved.spec.image);
+    let service = &saved.service;
     let mut paths: Vec<_> = saved
         .spec
         .host_files()
@@ -337,19 +494,10 @@ async fn absent(server: &Data, saved: &SavedService) -> Vec<String> {
             server.name
         )
     };
-    let mut absent: Vec<_> = empty
+    empty
         .await
         .unwrap_or_default()
         .iter()
         .map(describe)
-        .collect();
-    if let Some(id) = ImageRef::new(image).local_id()
-        && !server.runtimes.has_image(id).await
-    {
-        absent.push(format!(
-            "no registry has the image {} of {service}; deploy its project again",
-            ImageRef::shown(image)
-        ));
-    }
-    absent
+        .collect()
 }

@@ -1,5 +1,6 @@
 //! Restores a set of volumes, or a part of one volume.
 
+use dunlin_base::streams::BackupReason;
 use std::path::{Path, PathBuf};
 
 use dunlin_api::{Backup, ErrorBody, RestoredVolume};
@@ -13,7 +14,7 @@ use tokio::io::AsyncWrite;
 use tokio::task::spawn_blocking;
 
 use super::relay::{self, Request};
-use super::save::{Reason, lines_here, save};
+use super::save::{lines_here, save};
 use super::{mark, note, part, patiently};
 use crate::Data;
 use crate::switch::{Incoming, activate};
@@ -100,9 +101,15 @@ async fn graft(
     let only = [backup.volume.clone()];
     lines_here(server, &only).await?;
     let (new, written) = patiently(to, fetch(server, backup, path, true)).await?;
-    let before = save(server, &only, &backup.target, &Reason::Safety, to)
-        .await?
-        .pop();
+    let before = save(
+        server,
+        &[(server.node, only.clone().into())].into(),
+        &backup.target,
+        &BackupReason::Safety,
+        to,
+    )
+    .await?
+    .pop();
     // A replica may have started meanwhile.
     check_free(server, only.to_vec()).await?;
     let (place, path) = (server.volumes.path(&backup.volume), PathBuf::from(path));

@@ -1,6 +1,14 @@
 //! Saves the volumes of a set as they were at one moment.
 
+use super::catalog::{PROJECT, REVISION};
+use crate::pause::{SharedPause, unknown_set};
+use dunlin_api::ErrorCode;
+use dunlin_base::streams::{BackupReason as Reason, PauseWork};
+use dunlin_core::data::backups::ProjectSet;
+use dunlin_runtime::wait_out_pause;
+use dunlin_state::model::NodeId;
 use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use dunlin_api::{Backup, ErrorBody};
@@ -21,75 +29,245 @@ use super::{commands, mark, note, patiently};
 use crate::volume::{failed, unanswered};
 use crate::{Data, copies};
 
+type Hosts = BTreeMap<NodeId, BTreeSet<VolumeId>>;
+
 /// Two changes of a file within this many milliseconds may have the same timestamp.
 const UNSETTLED: u64 = 2_000;
 /// Maximum number of attempts while replicas start or the data is replaced.
 const ATTEMPTS: usize = 3;
 
-pub(super) enum Reason {
-    Manual,
-    /// With the time of each volume that is due.
-    Schedule(BTreeMap<VolumeId, u64>),
-    /// A restore is about to change some files.
-    Safety,
-}
-
-/// A local volume, and then the others that are saved with it.
-pub(super) async fn set_of(server: &Data, volume: &VolumeId) -> Result<Vec<VolumeId>, ErrorBody> {
+pub(super) async fn project_of(server: &Data, volume: &VolumeId) -> Result<ProjectSet, ErrorBody> {
     let asked = volume.clone();
-    let set = server
+    server
         .engine
-        .ask(move |engine| saved_with(engine, engine.me().node, &asked));
-    let mut set = Vec::from_iter(set.await.map_err(unanswered)?);
-    set.sort_by_key(|other| other != volume);
-    Ok(set)
+        .ask(move |engine| ProjectSet::of(engine, &asked))
+        .await
+        .map_err(unanswered)
 }
 
-/// Returns the backups in the order of `set`.
+async fn set_of(server: &Data, volume: &VolumeId) -> Result<BTreeSet<VolumeId>, ErrorBody> {
+    let asked = volume.clone();
+    server
+        .engine
+        .ask(move |engine| saved_with(engine, engine.me().node, &asked))
+        .await
+        .map_err(unanswered)
+}
+
+/// Saves a local volume with its project. Unless `whole` is set, a fault in the rest of the project does not leave the
+/// volume without a backup. Its own backup comes first in the result.
+pub(super) async fn save_project(
+    server: &Data,
+    volume: &VolumeId,
+    (target, reason): (&str, &Reason),
+    whole: bool,
+    to: &mut (impl AsyncWrite + Unpin),
+) -> Result<Vec<Backup>, ErrorBody> {
+    lines_here(server, std::slice::from_ref(volume)).await?;
+    let ProjectSet {
+        hosts,
+        mut left_out,
+    } = project_of(server, volume).await?;
+    let least = Hosts::from([(server.node, set_of(server, volume).await?)]);
+    let mut saved = match save(server, &hosts, target, reason, to).await {
+        Err(body) if !whole && hosts != least => {
+            left_out.push(body.message);
+            save(server, &least, target, reason, to).await?
+        }
+        saved => saved?,
+    };
+    if let Some(why) = left_out.first() {
+        let text = format!(
+            "the backups of {volume} and the rest of its project show different moments: {why}"
+        );
+        note(to, format!("warning: {text}")).await;
+        server.events.note(server.node, true, text);
+    }
+    saved.sort_by_key(|backup| backup.volume != *volume);
+    Ok(saved)
+}
+
+/// Returns nothing if another node has made the scheduled backup meanwhile.
 pub(super) async fn save(
     server: &Data,
-    set: &[VolumeId],
+    hosts: &Hosts,
     target: &str,
     reason: &Reason,
     to: &mut (impl AsyncWrite + Unpin),
 ) -> Result<Vec<Backup>, ErrorBody> {
     let host = patiently(to, super::host_of(server, target)).await?;
-    let _turn = patiently(to, server.backups.turns.wait(set)).await;
-    for _ in 0..ATTEMPTS {
-        let mut saved = Vec::new();
-        let is_sound = attempt(server, set, target, reason, &mut saved, to).await;
-        let closed = patiently(
-            to,
-            close(server, target, &saved, matches!(is_sound, Ok(true))),
-        )
-        .await;
-        if matches!(is_sound, Ok(true)) {
-            for backup in saved.iter().filter(|backup| !backup.safety) {
-                mark(server, backup).await?;
-            }
-            if host == Some(server.node) {
-                note(to, format!("warning: {target} is on {}, the same host as the data: a loss of that host takes both", server.name)).await;
-            }
-            return Ok(saved);
+    let mut saved = Box::pin(lead(server, hosts, target, reason, to)).await;
+    for _ in 1..ATTEMPTS {
+        if matches!(&saved, Err(body) if body.code == ErrorCode::Busy) {
+            saved = Box::pin(lead(server, hosts, target, reason, to)).await;
         }
-        is_sound.and(closed)?;
     }
-    Err(
-        failed(&"replicas started again and again while their data was read")
-            .with_hint("try again, or stop the service first"),
+    if saved.is_ok() && host == Some(server.node) {
+        note(to, format!("warning: {target} is on {}, the same host as the data: a loss of that host takes both", server.name)).await;
+    }
+    saved
+}
+
+async fn lead(
+    server: &Data,
+    hosts: &Hosts,
+    target: &str,
+    reason: &Reason,
+    to: &mut (impl AsyncWrite + Unpin),
+) -> Result<Vec<Backup>, ErrorBody> {
+    let all = Vec::from_iter(hosts.values().flatten().cloned());
+    let own = Vec::from_iter(
+        hosts
+            .get(&server.node)
+            .ok_or_else(unknown_set)?
+            .iter()
+            .cloned(),
+    );
+    let (mut pause, mut turns) = (SharedPause::lead(server, &all), Vec::new());
+    // All nodes take their turns in one order, so that two leaders never wait for each other.
+    for node in hosts.keys() {
+        let work = PauseWork::Backup {
+            target: target.to_owned(),
+            reason: reason.clone(),
+        };
+        match *node == server.node {
+            true => turns.push(patiently(to, server.backups.turns.wait(&own)).await),
+            false => patiently(to, pause.invite(*node, work)).await?,
+        }
+    }
+    if *reason == Reason::Schedule && due(server, &own, target).await?.is_empty() {
+        return Ok(Vec::new());
+    }
+    take_part(server, &own, &pause, (target, reason), to).await
+}
+
+/// Saves this node's part of a project, if the leader has another part.
+pub(crate) async fn join(
+    server: &Data,
+    pause: &SharedPause<'_>,
+    leader: NodeId,
+    target: &str,
+    reason: &Reason,
+) -> Result<(), ErrorBody> {
+    let mut hosts = project_of(server, pause.volumes.first().ok_or_else(unknown_set)?)
+        .await?
+        .hosts;
+    let own = hosts.remove(&server.node).filter(|own| {
+        hosts.contains_key(&leader) && own.iter().all(|volume| pause.volumes.contains(volume))
+    });
+    let own = Vec::from_iter(own.ok_or_else(unknown_set)?);
+    let _turn = server.backups.turns.wait(&own).await;
+    pause.accept().await?;
+    take_part(
+        server,
+        &own,
+        pause,
+        (target, reason),
+        &mut tokio::io::sink(),
     )
+    .await
+    .map(drop)
+}
+
+/// Saves the local volumes, and keeps their backups only if all nodes have saved theirs.
+async fn take_part(
+    server: &Data,
+    own: &[VolumeId],
+    pause: &SharedPause<'_>,
+    (target, reason): (&str, &Reason),
+    to: &mut (impl AsyncWrite + Unpin),
+) -> Result<Vec<Backup>, ErrorBody> {
+    let mut saved = Vec::new();
+    let others = match attempt(server, own, pause, (target, reason), &mut saved, to).await {
+        Ok(true) => patiently(to, pause.step(&saved)).await,
+        Ok(false) => Err(ErrorBody::new(
+            ErrorCode::Busy,
+            "replicas started again and again while their data was read",
+        )
+        .with_hint("try again, or stop the service first")),
+        Err(body) => Err(body),
+    };
+    let closed = patiently(to, close(server, target, &saved, others.is_ok())).await;
+    let others = others.map_err(|body| {
+        closed
+            .err()
+            .filter(|_| body.code == ErrorCode::Busy)
+            .unwrap_or(body)
+    })?;
+    for backup in saved.iter().filter(|backup| !backup.safety) {
+        mark(server, backup).await?;
+    }
+    saved.extend(others.into_iter().flatten());
+    Ok(saved)
+}
+
+/// The scheduled times for which these local volumes lack a backup in the target.
+pub(super) async fn due(
+    server: &Data,
+    volumes: &[VolumeId],
+    target: &str,
+) -> Result<BTreeMap<VolumeId, u64>, ErrorBody> {
+    let all = server
+        .engine
+        .ask(|engine| engine.due_backups(wall_millis()))
+        .await
+        .map_err(unanswered)?;
+    let only = server.backups.choose(None).await.ok();
+    let own = all.into_iter().filter(|due| {
+        volumes.contains(&due.volume)
+            && due.policy.to.as_deref().or(only.as_deref()) == Some(target)
+    });
+    Ok(own.map(|due| (due.volume, due.at)).collect())
+}
+
+/// The tags that say why a backup was made, and with which others.
+async fn tags_of(
+    server: &Data,
+    volume: &VolumeId,
+    all: &[VolumeId],
+    reason: &Reason,
+) -> Result<Vec<String>, ErrorBody> {
+    let set = set_of(server, volume).await?;
+    let others = all.iter().filter(|other| *other != volume);
+    let mut tags = Vec::from_iter(others.map(|other| {
+        format!(
+            "{}{}",
+            if set.contains(other) { WITH } else { PROJECT },
+            other.local_name()
+        )
+    }));
+    let why = match reason {
+        Reason::Manual => "manual",
+        Reason::Safety => SAFETY,
+        Reason::Schedule => "schedule",
+        Reason::Update(revisions) => {
+            let words = revisions
+                .iter()
+                .filter(|word| word.chars().all(|c| c.is_ascii_alphanumeric()));
+            tags.extend(words.map(|revision| format!("{REVISION}{revision}")));
+            "update"
+        }
+    };
+    tags.extend([
+        format!("{WHY}{why}"),
+        format!("{CLUSTER}{}", server.info.cluster),
+    ]);
+    Ok(tags)
 }
 
 /// Adds each backup to `saved`. Returns whether they show one moment.
 async fn attempt(
     server: &Data,
     set: &[VolumeId],
-    target: &str,
-    reason: &Reason,
+    pause: &SharedPause<'_>,
+    (target, reason): (&str, &Reason),
     saved: &mut Vec<Backup>,
     to: &mut (impl AsyncWrite + Unpin),
 ) -> Result<bool, ErrorBody> {
-    let lines = lines_here(server, set).await?;
+    let (lines, due) = (
+        lines_here(server, set).await?,
+        due(server, set, target).await?,
+    );
     let paths: Vec<_> = set
         .iter()
         .map(|volume| server.volumes.path(volume))
@@ -99,31 +277,25 @@ async fn attempt(
         .await?
         .is_empty();
     let snapshots = match is_idle {
-        true => Vec::new(),
-        false => commands::take_between(server, set, to).await?,
+        true => patiently(to, wait_out_pause(pause.barrier()))
+            .await
+            .map(|()| Vec::new())
+            .map_err(|error| failed(&error))?,
+        false => commands::take_between(server, set, pause.barrier(), to).await?,
     };
-    let at = Some(
-        snapshots
-            .first()
-            .map_or_else(wall_millis, |first| first.at()),
-    );
+    let at = pause
+        .moment()
+        .or(snapshots.first().map(|first| first.at()))
+        .or(Some(wall_millis()));
     let mut snapshots = snapshots.into_iter();
     for (((volume, line), path), settled) in set.iter().zip(&lines).zip(paths).zip(settled) {
-        let mut tags = vec![
-            format!("{CLUSTER}{}", server.info.cluster),
-            format!("{LINEAGE}{line}"),
-        ];
-        let others = set.iter().filter(|other| *other != volume);
-        tags.extend(others.map(|other| format!("{WITH}{}", other.local_name())));
-        let why = match reason {
-            Reason::Manual => "manual",
-            Reason::Safety => SAFETY,
-            Reason::Schedule(due) => {
-                tags.extend(due.get(volume).map(|due| format!("{DUE}{due}")));
-                "schedule"
-            }
-        };
-        tags.push(format!("{WHY}{why}"));
+        let mut tags = tags_of(server, volume, pause.volumes, reason).await?;
+        tags.push(format!("{LINEAGE}{line}"));
+        tags.extend(
+            due.get(volume)
+                .filter(|_| *reason == Reason::Schedule)
+                .map(|due| format!("{DUE}{due}")),
+        );
         let (name, snapshot) = (format!("/{volume}"), snapshots.next());
         let subject = Subject {
             name,

@@ -1,6 +1,7 @@
 //! Runs the due backups one after the other, retries failed ones later, and verifies backups when that is due.
 
-use std::collections::BTreeMap;
+use dunlin_base::streams::BackupReason;
+
 use std::time::Duration;
 
 use dunlin_api::{Backup, ErrorBody};
@@ -14,7 +15,7 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use super::relay::{self, Request};
-use super::save::{Reason, lines_here, save, set_of};
+use super::save::{due, lines_here, project_of, save_project};
 use super::{Listing, commands, mark, names, record, state, verify};
 use crate::{Data, removed};
 
@@ -45,40 +46,42 @@ async fn back_up(server: &Data) {
             .ask(|engine| engine.due_backups(wall_millis()))
             .await
             .unwrap_or_default();
-        let mut due = retries.ready(due, clock.now().mono);
-        while let Some(DueBackup { volume, policy, .. }) = due.first().cloned() {
-            let Ok(set) = set_of(server, &volume).await else {
-                break;
-            };
-            let together = due.extract_if(.., |due| {
-                set.contains(&due.volume) && due.policy.to == policy.to
-            });
-            let times: BTreeMap<_, _> = together.map(|due| (due.volume, due.at)).collect();
-            let text = format!("the schedule backs up {}", names(&set));
+        let due = retries.ready(due, clock.now().mono);
+        for DueBackup { volume, policy, .. } in due {
+            let text = format!("the schedule backs up volume {volume}");
             let is_ok = match server.backups.choose(policy.to.as_deref()).await {
                 Ok(target) if waits_for_night(server, &target).await => continue,
-                Ok(target) => {
-                    let made = make(server, &set, &target, &times).await;
-                    record(server, &format!("{text} to {target}"), &made);
-                    if made.is_ok()
-                        && let failure @ Err(_) = tidy(server, &set, &target).await
-                    {
+                Ok(target) => match make(server, &volume, &target).await {
+                    Ok(set) if set.is_empty() => true,
+                    Ok(set) => {
                         record(
                             server,
-                            &format!("old backups of {} are removed from {target}", names(&set)),
-                            &failure,
+                            &format!("the schedule backs up {} to {target}", names(&set)),
+                            &Ok(()),
                         );
+                        if let failure @ Err(_) = tidy(server, &volume, &target).await {
+                            record(
+                                server,
+                                &format!(
+                                    "old backups of {} are removed from {target}",
+                                    names(&set)
+                                ),
+                                &failure,
+                            );
+                        }
+                        true
                     }
-                    made.is_ok()
-                }
+                    failure => {
+                        record(server, &format!("{text} to {target}"), &failure);
+                        false
+                    }
+                },
                 failure => {
                     record(server, &text, &failure);
                     false
                 }
             };
-            for volume in times.into_keys() {
-                retries.finish(volume, is_ok, clock.now().mono);
-            }
+            retries.finish(volume, is_ok, clock.now().mono);
         }
     }
 }
@@ -96,12 +99,13 @@ async fn waits_for_night(server: &Data, target: &str) -> bool {
     is_metered && !is_night(wall_millis())
 }
 
-async fn make(
-    server: &Data,
-    set: &[VolumeId],
-    target: &str,
-    times: &BTreeMap<VolumeId, u64>,
-) -> Result<(), ErrorBody> {
+/// Returns the volumes that were saved; none if the backup of another volume has included this one.
+async fn make(server: &Data, volume: &VolumeId, target: &str) -> Result<Vec<VolumeId>, ErrorBody> {
+    let times = due(server, &project_of(server, volume).await?.volumes(), target).await?;
+    if !times.contains_key(volume) {
+        return Ok(Vec::new());
+    }
+    let set = &Vec::from_iter(times.keys().cloned());
     let listing = Listing::read(server, Some(target)).await?;
     let (lines, cluster) = (
         lines_here(server, set).await?,
@@ -119,20 +123,36 @@ async fn make(
     });
     let made = listing.backups_of(&made.collect::<Vec<_>>());
     if made.len() < times.len() {
-        let reason = Reason::Schedule(times.clone());
-        return save(server, set, target, &reason, &mut tokio::io::sink())
-            .await
-            .map(drop);
+        let saved = save_project(
+            server,
+            volume,
+            (target, &BackupReason::Schedule),
+            false,
+            &mut tokio::io::sink(),
+        )
+        .await?;
+        return Ok(saved.into_iter().map(|backup| backup.volume).collect());
     }
     for backup in &made {
         mark(server, backup).await?;
     }
-    Ok(())
+    Ok(set.clone())
 }
 
 /// Removes old backups. After a failure, the next backup removes them.
-async fn tidy(server: &Data, set: &[VolumeId], target: &str) -> Result<(), ErrorBody> {
-    let set = Vec::from_iter(set.iter().cloned().zip(lines_here(server, set).await?));
+async fn tidy(server: &Data, volume: &VolumeId, target: &str) -> Result<(), ErrorBody> {
+    let mut lines = server
+        .engine
+        .ask(super::catalog::active_lines)
+        .await
+        .map_err(crate::volume::unanswered)?;
+    let set = Vec::from_iter(
+        project_of(server, volume)
+            .await?
+            .volumes()
+            .iter()
+            .filter_map(|volume| lines.remove_entry(volume)),
+    );
     match relay::is_needed(server) {
         true => relay::ask(server, target, Request::Tidy(set)).await,
         false => prune(server, set, target, wall_millis()).await,

@@ -5,6 +5,8 @@
 //!
 //! Every member can read and write a repository. So the state is sealed with the passphrase, which plain nodes lack.
 
+use super::images::{self, IMAGE};
+use dunlin_core::data::backups::records::Records;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -62,6 +64,8 @@ pub(super) struct Document {
     /// The address of each backup target.
     #[serde(default)]
     pub(super) targets: BTreeMap<String, String>,
+    /// Releases up to 0.2.0 saved none.
+    pub(super) records: Option<Records>,
 }
 
 fn look(engine: &Engine) -> Document {
@@ -72,6 +76,11 @@ fn look(engine: &Engine) -> Document {
         origin: None,
         volumes: Some(volumes),
         targets: addresses(engine),
+        records: Some(Records::of(
+            engine.desired(),
+            |node| dunlin_base::nodes::place(engine, node, &node.short()).name,
+            wall_millis(),
+        )),
     }
 }
 
@@ -151,17 +160,12 @@ pub(super) async fn follow(server: &Data) {
 }
 
 /// This cluster's states, the newest first.
-async fn own(server: &Data, target: &str) -> Result<Vec<Snapshot>, ErrorBody> {
-    let states = Listing::read(server, Some(target))
-        .await?
-        .states
-        .into_iter()
-        .rev()
-        .map(|(_, state)| state);
+fn own(server: &Data, listing: &Listing) -> Vec<Snapshot> {
+    let states = listing.states.iter().rev().map(|(_, state)| state.clone());
     let (cluster, now) = (Some(server.info.cluster.to_string()), wall_millis());
-    Ok(states
+    states
         .filter(|state| cluster_of(state) == cluster && state.at <= now)
-        .collect())
+        .collect()
 }
 
 /// Saves the state unless the target has it. Returns its tag, or `None` if this node has none to save.
@@ -175,14 +179,17 @@ pub(crate) async fn save(server: &Data, target: &str) -> Result<Option<String>, 
     else {
         return Ok(None);
     };
-    if own(server, target)
-        .await?
+    let built = images::built(&document.state.services);
+    if own(server, &Listing::read(server, Some(target)).await?)
         .first()
         .is_some_and(|newest| newest.tags.contains(&tag))
     {
-        return Ok(Some(tag));
+        return images::save(server, target, built)
+            .await
+            .map(|()| Some(tag));
     }
     let mut tags = vec![format!("{CLUSTER}{cluster}"), tag.clone()];
+    tags.extend(built.keys().map(|id| format!("{IMAGE}{id}")));
     document.origin = Some((cluster, at));
     let (mut text, random) = (
         serde_json::to_vec(&document).map_err(|error| failed(&error))?,
@@ -207,19 +214,29 @@ pub(crate) async fn save(server: &Data, target: &str) -> Result<Option<String>, 
             },
         )
     });
-    done.await.map(|_| Some(tag))
+    done.await?;
+    images::save(server, &target.name, built)
+        .await
+        .map(|()| Some(tag))
 }
 
 async fn tidy(server: &Data, target: &str) -> Result<(), ErrorBody> {
-    let states = own(server, target).await?;
+    let listing = Listing::read(server, Some(target)).await?;
+    let states = own(server, &listing);
     let kept = retained(&Vec::from_iter(states.iter().map(|state| state.at)), &KEEP);
+    let unneeded = images::unneeded(server, &listing, &states);
     let old = states
         .into_iter()
         .enumerate()
         .filter(|(index, _)| !kept.contains(index));
     server
         .backups
-        .remove(target, old.map(|(_, state)| state.full_id).collect())
+        .remove(
+            target,
+            old.map(|(_, state)| state.full_id)
+                .chain(unneeded)
+                .collect(),
+        )
         .await
 }
 
@@ -253,6 +270,8 @@ pub(super) async fn open(
         let unreadable = |_| "this release cannot read it";
         let mut document: Document = serde_json::from_slice(&text).map_err(unreadable)?;
         document.state = serde_json::from_slice(&text).map_err(unreadable)?;
+        // Any member could make itself an admin of the next cluster.
+        document.records = document.records.filter(|_| is_sealed);
         (document.origin == origin)
             .then_some(document)
             .ok_or("its cluster or time was changed")

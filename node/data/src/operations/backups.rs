@@ -2,7 +2,10 @@
 
 mod guard;
 mod targets;
+mod updates;
 
+use dunlin_base::streams::BackupReason;
+use dunlin_core::data::backups::ProjectSet;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -22,7 +25,8 @@ use dunlin_state::model::{Feature, VolumeId};
 use tokio::time::timeout;
 
 pub use self::guard::{check_deploy, check_start};
-pub use self::targets::{add, rekey, remove, targets};
+pub use self::targets::{add, rekey, remove, schedule, targets, update};
+pub use self::updates::{before_update, restore_all};
 use super::volumes::source;
 use crate::Data;
 use crate::backup::{Listing, state};
@@ -176,7 +180,9 @@ pub async fn save(context: &Data, call: Upload<op::BackUpVolume>) -> Answer<Byte
     let (volume, asked) = (call.target.clone(), call.target);
     let found = context.engine.ask(move |engine| {
         let to = source(engine, &asked, &VolumeTarget::default())?;
-        let set = saved_with(engine, to.node, &asked);
+        let set = saved_with(engine, to.node, &asked)
+            .into_iter()
+            .chain(ProjectSet::of(engine, &asked).volumes());
         Ok::<_, Failure>((to, Vec::from_iter([asked].into_iter().chain(set))))
     });
     let (to, set) = found.await??;
@@ -186,7 +192,12 @@ pub async fn save(context: &Data, call: Upload<op::BackUpVolume>) -> Answer<Byte
     };
     // The node with the data may lack the secrets.
     save_state(context, &target).await;
-    let work = StreamRequest::Backup(BackupRequest::Save { volume, target });
+    let work = StreamRequest::Backup(BackupRequest::Save {
+        volume,
+        target,
+        whole: call.query.whole,
+        reason: BackupReason::Manual,
+    });
     converse(context, &call.caller, call.body, to, work).await
 }
 
@@ -292,7 +303,9 @@ pub async fn verify(context: &Data, call: Upload<op::VerifyBackup>) -> Answer<By
 /// Splits off the first backup. Only it names the set, so that a request does not grow with the square of its size.
 fn split(mut set: Vec<Backup>) -> (Backup, Vec<Backup>) {
     let first = set.remove(0);
-    set.iter_mut().for_each(|other| other.with.clear());
+    for other in &mut set {
+        (other.with, other.project, other.before_update) = Default::default();
+    }
     (first, set)
 }
 

@@ -263,11 +263,24 @@ pub async fn promote(context: &Data, call: Call<op::PromoteVolume>) -> Answer<Vo
         }
     };
 
-    // The first request promotes the whole set, except on a node with release 0.1.0.
-    for volume in &plan.volumes {
-        let opening = act_on(volume, VolumeAct::Promote);
-        act_there(context, &caller, &to, opening).await?;
+    let is_alone = target.only || target.copy.is_some();
+    let (companions, mut plan) = context
+        .engine
+        .ask(move |engine| match is_alone {
+            true => (Ok(Vec::new()), plan),
+            false => (
+                promote::companions(engine, &plan, target.force, wall_millis()),
+                plan,
+            ),
+        })
+        .await?;
+    let (companions, mut superseded): (Vec<_>, BTreeSet<_>) = companions?.into_iter().unzip();
+    superseded.remove(&lost);
+    // Each request promotes all volumes of a service, except on a node with release 0.1.0.
+    for volume in companions.iter().chain(&plan.volumes) {
+        act_there(context, &caller, &to, act_on(volume, VolumeAct::Promote)).await?;
     }
+    plan.volumes.extend(companions);
     let (volumes, node) = (plan.volumes.clone(), plan.to);
     heard(context, move |engine| {
         volumes
@@ -275,12 +288,17 @@ pub async fn promote(context: &Data, call: Call<op::PromoteVolume>) -> Answer<Vo
             .all(|volume| promote::is_done(engine, volume, node))
     })
     .await?;
-    Ok(VolumePromoted {
-        volumes: plan.volumes.into_iter().collect(),
-        node_name: to.name,
-        at: plan.at,
-        lost,
-    })
+    Ok(context
+        .engine
+        .ask(move |engine| VolumePromoted {
+            left_out: promote::others(engine, &plan.volumes),
+            volumes: Vec::from_iter(plan.volumes),
+            superseded: Vec::from_iter(superseded),
+            node_name: to.name,
+            at: plan.at,
+            lost,
+        })
+        .await?)
 }
 
 /// Moves a volume to another node, together with the replicas that use it.

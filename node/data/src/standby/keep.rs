@@ -1,5 +1,10 @@
 //! Keeps the standby copies of this node's volumes up to date.
 
+use crate::pause::{SharedPause, unknown_set};
+use crate::volume::unanswered;
+use dunlin_api::ErrorBody;
+use dunlin_base::streams::PauseWork;
+use dunlin_state::model::NodeId;
 use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 
@@ -44,10 +49,10 @@ pub(crate) async fn run(server: Data, sender: Sender, stop: CancellationToken) {
             .ask(move |engine| wanted(engine, &failing, || is_night(wall_millis())));
         let Ok(wanted) = asked.await else { continue };
         for (key, limit) in schedule.start(wanted, clock.now().mono) {
-            let (engine, sender) = (server.engine.clone(), sender.clone());
+            let (server, sender) = (server.clone(), sender.clone());
             working.spawn(async move {
                 // A transfer that never finished would keep its place in the schedule.
-                let transfer = AssertUnwindSafe(bring(&engine, &sender, &key, limit));
+                let transfer = AssertUnwindSafe(bring(&server, &sender, &key, limit));
                 let result = transfer.catch_unwind().await;
                 (key, result.unwrap_or(Err("the transfer panicked".into())))
             });
@@ -55,21 +60,76 @@ pub(crate) async fn run(server: Data, sender: Sender, stop: CancellationToken) {
     }
 }
 
-async fn bring(
-    engine: &EngineHandle,
-    sender: &Sender,
-    key: &CopyId,
-    limit: u64,
-) -> Result<(), String> {
+async fn bring(server: &Data, sender: &Sender, key: &CopyId, limit: u64) -> Result<(), String> {
     let (volumes, node) = (Vec::from_iter(key.0.iter().cloned()), key.1);
-    let to = engine.ask(move |engine| destination(engine, node)).await;
-    let to = to.map_err(|error| error.to_string())?;
-    let sent = sender.bring(&to, &volumes, Pace::Paused, Some(limit)).await;
+    let asked = key.0.clone();
+    let found = server.engine.ask(move |engine| {
+        (
+            destination(engine, node),
+            engine
+                .copied()
+                .into_iter()
+                .find(|copied| copied.volumes == asked),
+        )
+    });
+    let (to, copied) = found.await.map_err(|error| error.to_string())?;
+    let hosts = copied.map(|copied| copied.hosts).unwrap_or_default();
+    let sent = async {
+        if hosts.len() <= 1 {
+            return sender.bring(&to, &volumes, Pace::Paused, Some(limit)).await;
+        }
+        let all = Vec::from_iter(hosts.values().flatten().cloned());
+        let mut pause = SharedPause::lead(server, &all);
+        for other in hosts.keys().skip(1) {
+            pause.invite(*other, PauseWork::Refresh(node)).await?;
+        }
+        sender
+            .try_bring(&to, &volumes, Pace::Paused, Some(limit), Some(&pause))
+            .await
+    };
+    let sent = Box::pin(sent).await;
     let name = &to.name;
     sent.map(drop).map_err(|body| match body.hint {
         Some(hint) => format!("{name}: {}; {hint}", body.message),
         None => format!("{name}: {}", body.message),
     })
+}
+
+/// Refreshes this node's part of a project, if its own plan has the same volumes, leader and receiver.
+pub(crate) async fn join(
+    server: &Data,
+    pause: &SharedPause<'_>,
+    leader: NodeId,
+    to: NodeId,
+) -> Result<(), ErrorBody> {
+    let (to, plans) = server
+        .engine
+        .ask(move |engine| (destination(engine, to), engine.copied()))
+        .await
+        .map_err(unanswered)?;
+    let own = plans
+        .into_iter()
+        .find(|own| {
+            own.hosts.keys().next() == Some(&leader)
+                && own.nodes.contains(&to.node)
+                && own.hosts.values().flatten().eq(pause.volumes)
+        })
+        .ok_or_else(unknown_set)?;
+    pause.accept().await?;
+    let (sender, volumes) = (
+        Sender::new(server, server.streams.clone()),
+        Vec::from_iter(own.volumes),
+    );
+    sender
+        .try_bring(
+            &to,
+            &volumes,
+            Pace::Paused,
+            Some(own.standby.rate()),
+            Some(pause),
+        )
+        .await
+        .map(drop)
 }
 
 fn record(server: &Data, volume: &str, result: &Result<(), String>) {

@@ -1,5 +1,6 @@
 //! Updates standby copies on other nodes.
 
+use crate::pause::SharedPause;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -68,8 +69,14 @@ pub(crate) struct Sender {
     runtimes: RuntimesHandle,
     volumes: VolumeRoot,
     copies: Copies,
-    kept: Arc<Mutex<BTreeMap<(VolumeId, NodeId), Kept>>>,
-    turns: Arc<Turns>,
+    transfers: Arc<Transfers>,
+}
+
+/// What all senders of a node share.
+#[derive(Default)]
+pub(crate) struct Transfers {
+    kept: Mutex<BTreeMap<(VolumeId, NodeId), Kept>>,
+    turns: Turns,
 }
 
 pub(crate) fn destination(engine: &Engine, node: NodeId) -> Destination {
@@ -85,8 +92,7 @@ impl Sender {
             runtimes: server.runtimes.clone(),
             volumes: server.volumes.clone(),
             copies: server.copies.clone(),
-            kept: Arc::default(),
-            turns: Arc::default(),
+            transfers: Arc::clone(&server.transfers),
         }
     }
 
@@ -114,7 +120,7 @@ impl Sender {
             let is_known = volumes
                 .iter()
                 .any(|volume| self.lock().contains_key(&(volume.clone(), to.node)));
-            match self.try_bring(to, volumes, pace, limit).await {
+            match self.try_bring(to, volumes, pace, limit, None).await {
                 // A copy has changed since it was listed.
                 Err(body) if is_known && body.code == ErrorCode::Conflict => {}
                 Err(body) if body.code == ErrorCode::Busy && Instant::now() < until => {
@@ -125,14 +131,15 @@ impl Sender {
         }
     }
 
-    async fn try_bring(
+    pub(super) async fn try_bring(
         &self,
         to: &Destination,
         volumes: &[VolumeId],
         pace: Pace,
         limit: Option<u64>,
+        shared: Option<&SharedPause<'_>>,
     ) -> Result<u64, ErrorBody> {
-        let Some(_turn) = self.turns.take(volumes, to.node) else {
+        let Some(_turn) = self.transfers.turns.take(volumes, to.node) else {
             let text = "another transfer is still updating this copy";
             return Err(ErrorBody::new(ErrorCode::Busy, text));
         };
@@ -148,7 +155,7 @@ impl Sender {
             }];
             // Send most of a new copy live, so that it need not be staged on this disk.
             if pace != Pace::Still && one[0].state.at.is_none() {
-                bytes += self.send(to, &mut one, Pace::Live, limit).await?;
+                bytes += self.send(to, &mut one, Pace::Live, limit, None).await?;
             }
             all.append(&mut one);
         }
@@ -163,7 +170,11 @@ impl Sender {
             } else {
                 pace
             };
-            bytes += self.send(to, &mut all, pace, limit).await?;
+            bytes += self.send(to, &mut all, pace, limit, shared).await?;
+        }
+        if let Some(shared) = shared {
+            // The receiver drops these differences unless all nodes have sent theirs.
+            shared.step(&()).await?;
         }
         let mut kept = self.lock();
         for known in all.into_iter().chain(live) {
@@ -176,7 +187,10 @@ impl Sender {
     }
 
     fn lock(&self) -> std::sync::MutexGuard<'_, BTreeMap<(VolumeId, NodeId), Kept>> {
-        self.kept.lock().unwrap_or_else(PoisonError::into_inner)
+        self.transfers
+            .kept
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Whether a copy may be updated while services are stopping. A consistent copy must stay consistent, which would
@@ -295,6 +309,7 @@ impl Sender {
         set: &mut Vec<Kept>,
         pace: Pace,
         limit: Option<u64>,
+        shared: Option<&SharedPause<'_>>,
     ) -> Result<u64, ErrorBody> {
         let volumes: Vec<_> = set.iter().map(|known| known.volume.clone()).collect();
         let (mut sources, mut updates) = (Vec::new(), Vec::new());
@@ -315,7 +330,15 @@ impl Sender {
                 renames,
             ));
         }
-        let (read, at) = self.read(&volumes, sources, pace).await?;
+        let (read, at) = self
+            .read(
+                &volumes,
+                sources,
+                pace,
+                shared.and_then(SharedPause::barrier),
+            )
+            .await?;
+        let at = shared.and_then(SharedPause::moment).unwrap_or(at);
         for (next, volume, ..) in &updates {
             if next.lineage != Some(self.held(volume).await?.lineage_on(self.node)) {
                 return Err(failed(&format!(
@@ -323,14 +346,18 @@ impl Sender {
                 )));
             }
         }
-        let mut ring = volumes
-            .iter()
-            .cycle()
-            .skip(1)
-            .take_while(|_| volumes.len() > 1);
+        let all = shared.map_or(&volumes[..], |shared| shared.volumes);
+        let ring = BTreeMap::from_iter(
+            all.iter()
+                .zip(all.iter().cycle().skip(1).cloned())
+                .filter(|_| all.len() > 1),
+        );
         let mut bytes = 0;
         for ((mut next, volume, base, renames), (source, spool)) in updates.into_iter().zip(read) {
-            (next.at, next.with) = ((pace != Pace::Live).then_some(at), ring.next().cloned());
+            (next.at, next.with) = (
+                (pace != Pace::Live).then_some(at),
+                ring.get(&volume).cloned(),
+            );
             let act = CopyAct::Update {
                 base,
                 next: next.clone(),
@@ -354,6 +381,7 @@ impl Sender {
         volumes: &[VolumeId],
         sources: Vec<Source>,
         pace: Pace,
+        others: Option<&dyn dunlin_runtime::Barrier>,
     ) -> Result<(Vec<(Source, Option<File>)>, u64), ErrorBody> {
         if pace != Pace::Paused {
             return Ok((
@@ -367,7 +395,7 @@ impl Sender {
                 writers.map_err(|body| body.message)
             })
         };
-        let spooled = self.runtimes.differences(sources, &asked).await;
+        let spooled = self.runtimes.differences(sources, &asked, others).await;
         let (spools, at) = spooled.map_err(|error| failed(&error))?;
         Ok((
             spools

@@ -140,9 +140,7 @@ impl Copies {
             } else {
                 state(&path)
             };
-            let newest = newest.filter(|state| {
-                *moment.get_or_insert((state.from, state.at)) == (state.from, state.at)
-            });
+            let newest = newest.filter(|state| *moment.get_or_insert(state.at) == state.at);
             let Some(next) = newest.and_then(|state| state.with) else {
                 return Ok(Vec::new());
             };

@@ -1,5 +1,6 @@
 //! Spools point-in-time differences to the local disk, so that replicas never wait for the network.
 
+use crate::snapshot::Barrier;
 use std::fs::File;
 use std::io::{self, BufWriter, Seek as _, SeekFrom, Write as _};
 use std::path::Path;
@@ -52,6 +53,7 @@ pub(crate) async fn spool(
     root: &Path,
     sources: Vec<Source>,
     writers: &Writers<'_>,
+    others: Option<&dyn Barrier>,
     runtimes: &impl Freezes,
 ) -> Result<(Vec<Spool>, u64), NoSnapshot> {
     let root = root.to_owned();
@@ -71,7 +73,7 @@ pub(crate) async fn spool(
         all.collect::<io::Result<_>>()
     });
     let begun = begun.await.map_err(io::Error::other)??;
-    let (mut set, _paused) = follow(Set::new(begun), writers, runtimes).await?;
+    let (mut set, _paused) = follow(Set::new(begun), writers, others, runtimes).await?;
     for spool in &mut set.copies {
         spool.file.rewind()?;
     }

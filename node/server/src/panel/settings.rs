@@ -451,6 +451,7 @@ async fn add_target(api: &Api, fields: &Fields) -> Done {
     let [address, user, password, region] =
         ["address", "user", "password", "region"].map(|name| fields.get(name).to_owned());
     let request = BackupTargetRequest {
+        existing: false,
         address,
         user,
         password,

@@ -96,11 +96,21 @@ async fn dispatch(subjects: Arc<Subjects>, incoming: IncomingStream, stop: Cance
             .await;
         }
         StreamRequest::Backup(request) => {
-            backup::serve(data, stream, request, caller, stop).await;
+            backup::serve(data, stream, request, (caller, &subjects.members), stop).await;
         }
         StreamRequest::Move { volume, to, limit } => {
             let request = moves::Request::new((volume, to), limit, caller.author());
             moves::serve(data, stream, request, stop).await;
+        }
+        StreamRequest::Pause { volumes, work } => {
+            stop.run_until_cancelled(Box::pin(dunlin_data::join_pause(
+                data,
+                stream,
+                from.unwrap_or(data.node),
+                &volumes,
+                work,
+            )))
+            .await;
         }
         StreamRequest::Copy { volume, act } => {
             let from = from.unwrap_or(data.node);

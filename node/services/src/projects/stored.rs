@@ -316,27 +316,79 @@ fn rollbacks(stored: &Stored, mut version: usize, caller: &Caller) -> (usize, Ve
     (version, commands)
 }
 
-/// First rolls the services back, which keeps their exact images and runs no hooks. A deploy of the earlier files then
-/// restores the rest: secrets, scale, schedules, and which services there are.
+/// The revisions to which a rollback would return services, and all present ones.
+pub(super) async fn undone(
+    context: &Services,
+    caller: &Caller,
+    project: &ProjectKey,
+) -> Answer<[Vec<String>; 2]> {
+    let stored = Stored::read(context, project).await?;
+    let previous = stored
+        .versions
+        .previous(&stored.marks)
+        .ok_or_else(|| nothing(project))?;
+    let earlier = rollbacks(&stored, previous, caller)
+        .1
+        .into_iter()
+        .filter_map(|command| match command {
+            Command::Rollout { service, .. } => Some(
+                stored.services[&service]
+                    .rollout
+                    .previous
+                    .as_ref()?
+                    .revision
+                    .clone(),
+            ),
+            _ => None,
+        });
+    Ok([
+        earlier.collect(),
+        stored
+            .services
+            .values()
+            .map(|service| service.revision.clone())
+            .collect(),
+    ])
+}
+
+fn nothing(project: &ProjectKey) -> Failure {
+    Failure::new(
+        ErrorCode::Refused,
+        format!(
+            "the cluster has no earlier version of {project}; its services can be rolled back one by one"
+        ),
+    )
+}
+
 pub async fn roll_back(
     context: &Services,
     call: Call<op::RollBackProject>,
 ) -> Answer<DeployReport> {
-    let (caller, project) = (call.caller, call.target);
+    let caller = call.caller.accepting(&call.query.accept, false);
+    go_back(
+        context,
+        caller,
+        call.target,
+        call.query.basis,
+        Box::pin(async { Ok(()) }),
+    )
+    .await
+}
+
+/// First rolls the services back, which keeps their exact images and runs no hooks. A deploy of the earlier files then
+/// restores the rest: secrets, scale, schedules, and which services there are. `prepare` runs once no question is open.
+pub(crate) async fn go_back(
+    context: &Services,
+    caller: Caller,
+    project: ProjectKey,
+    basis: Option<String>,
+    prepare: futures::future::BoxFuture<'_, Answer<()>>,
+) -> Answer<DeployReport> {
     let stored = Stored::read(context, &project).await?;
-    let caller = caller.accepting(&call.query.accept, false);
-    let basis = call.query.basis;
     if basis.is_some_and(|basis| basis != stored.history().basis) {
         return Err(outdated());
     }
-    let nothing = || {
-        Failure::new(
-            ErrorCode::Refused,
-            format!(
-                "the cluster has no earlier version of {project}; its services can be rolled back one by one"
-            ),
-        )
-    };
+    let nothing = || nothing(&project);
     let previous = stored
         .versions
         .previous(&stored.marks)
@@ -367,6 +419,7 @@ pub async fn roll_back(
         return Err(Failure(question));
     }
     let mut notes = context.engine.warnings(&caller, commands.clone()).await?;
+    prepare.await?;
     let changed = !commands.is_empty() && context.engine.propose(&caller, commands).await?;
     let kept = match stored.files(version)? {
         Ok(kept) => kept,

@@ -271,7 +271,7 @@ async fn serve((services, docker): (Services, Docker), incoming: IncomingStream)
         }
         StreamRequest::EngineVolumes(names) => adoption::describe(data, stream, &names).await,
         StreamRequest::Backup(request) => {
-            backup::serve(data, stream, request, admitted.caller, stop).await
+            backup::serve(data, stream, request, (admitted.caller, &NoNetwork), stop).await
         }
         StreamRequest::Move { volume, to, limit } => {
             moves::serve(
@@ -287,5 +287,17 @@ async fn serve((services, docker): (Services, Docker), incoming: IncomingStream)
         }
         StreamRequest::Docker => dunlin_docker::links::serve(docker, from, stream, stop),
         _ => {}
+    }
+}
+
+struct NoNetwork;
+
+impl backup::Addresses for NoNetwork {
+    fn add<'a>(
+        &'a self,
+        _: &'a dunlin_base::Caller,
+        _: std::net::IpAddr,
+    ) -> futures::future::BoxFuture<'a, dunlin_base::Answer<dunlin_api::ChangeResponse>> {
+        unreachable!("no sequence recovers a cluster")
     }
 }

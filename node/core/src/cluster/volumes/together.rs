@@ -1,6 +1,7 @@
 //! Finds the slots and volumes that must be on one node: a slot needs all its data on its node, and all slots that
 //! share a volume run on that volume's node. The same holds for the files of bind mounts, which services share by path.
 
+use dunlin_state::model::{Policy, ProjectKey};
 use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_state::desired::{Desired, Service};
@@ -109,6 +110,19 @@ fn needed(service: &Service, slot: &SlotId, here: &BTreeSet<VolumeId>) -> BTreeS
 
 /// Groups these volumes so that those of one replica are in one set. A set is copied in one pause.
 pub fn sets(desired: &Desired, volumes: &BTreeSet<VolumeId>) -> Vec<BTreeSet<VolumeId>> {
+    project_sets(desired, volumes, |_| false)
+}
+
+/// Like [`sets`], and unites the sets of those services of a project that `joins` accepts.
+///
+/// Members of a quorum and replicas with a volume each stay apart. They replicate their data themselves, and must not
+/// all be paused or taken back at once.
+pub(crate) fn project_sets(
+    desired: &Desired,
+    volumes: &BTreeSet<VolumeId>,
+    joins: impl Fn(&Policy) -> bool,
+) -> Vec<BTreeSet<VolumeId>> {
+    let mut of_projects: BTreeMap<ProjectKey, Vec<VolumeId>> = BTreeMap::new();
     let mut sets: Vec<_> = volumes
         .iter()
         .map(|volume| BTreeSet::from([volume.clone()]))
@@ -122,6 +136,27 @@ pub fn sets(desired: &Desired, volumes: &BTreeSet<VolumeId>) -> Vec<BTreeSet<Vol
     }
     let services = desired.services.iter().take_while(|_| volumes.len() > 1);
     for (key, service) in services.filter(|(_, service)| !service.spec.volumes.is_empty()) {
+        let policy = &service.spec.policy;
+        if joins(policy)
+            && policy.quorum.is_none()
+            && service.spec.mode == Mode::Replicated
+            && let Some(project) = ProjectKey::of(key, policy.project.as_deref())
+        {
+            let first = super::slot_id(key, Slot::Replica(0));
+            let mounted = service
+                .spec
+                .volumes
+                .iter()
+                .filter_map(|mount| mount.pinning(&first));
+            of_projects
+                .entry(project)
+                .or_default()
+                .extend(mounted.filter(|volume| {
+                    volumes.contains(volume)
+                        && volume.namespace() == key.namespace()
+                        && (volume.replica().is_none() || service.replicas <= 1)
+                }));
+        }
         for index in 0..service.replicas.max(1) {
             let slot = super::slot_id(key, Slot::Replica(index));
             let mounted = service
@@ -135,7 +170,11 @@ pub fn sets(desired: &Desired, volumes: &BTreeSet<VolumeId>) -> Vec<BTreeSet<Vol
                 .extend(mounted.filter(|volume| volumes.contains(volume)));
         }
     }
-    for pair in of_slots.values().flat_map(|used| used.windows(2)) {
+    for pair in of_slots
+        .values()
+        .chain(of_projects.values())
+        .flat_map(|used| used.windows(2))
+    {
         let (mut into, mut from) = (set_of[&pair[0]], set_of[&pair[1]]);
         if sets[into].len() < sets[from].len() {
             std::mem::swap(&mut into, &mut from);

@@ -1,5 +1,12 @@
 //! Decides which volumes are saved together, and when their backups are verified.
 
+use crate::cluster::liveness::NodeHealth;
+use crate::cluster::volumes::{Hosts, project_sets};
+use crate::data::node_name;
+use crate::services::backups::needed_volumes;
+use dunlin_gossip::membership::Distance;
+use dunlin_state::desired::{Command, Desired, revision_of};
+use dunlin_state::model::{Feature, ProjectKey};
 use std::collections::BTreeSet;
 
 use dunlin_state::model::{BackupPolicy, HeldVolume, NodeId, VolumeId};
@@ -8,10 +15,10 @@ use dunlin_state::timetable::Timetable;
 use crate::data::sets;
 use crate::engine::Engine;
 
-/// The volumes on a node that are saved in one pause with this one, and the volume itself.
+/// The volumes of a namespace that are saved with others. A set stays within one namespace, because rights do.
 ///
-/// Volumes that may begin empty join only if they have a schedule. A set stays within one namespace, because rights do.
-pub fn saved_with(engine: &Engine, node: NodeId, volume: &VolumeId) -> BTreeSet<VolumeId> {
+/// Volumes that may begin empty join only if they have a schedule.
+fn joining(engine: &Engine, namespace: &str) -> BTreeSet<VolumeId> {
     let is_needed = |other: &VolumeId| {
         engine.desired().services.iter().any(|(key, service)| {
             let mut mounts = service.spec.volumes.chunks(1);
@@ -19,19 +26,120 @@ pub fn saved_with(engine: &Engine, node: NodeId, volume: &VolumeId) -> BTreeSet<
         })
     };
     let joins = |other: &VolumeId| {
-        other.namespace() == volume.namespace()
+        other.namespace() == namespace
             && !other.is_anonymous()
             && engine
                 .backup_policy(other)
                 .map_or_else(|| is_needed(other), |policy| !policy.alone)
     };
     let copies = engine.volumes().into_iter();
-    let active = copies.filter(|copy| copy.node == node && copy.counts && copy.held.used);
-    let joining = active.map(|copy| copy.held.volume).filter(joins).collect();
-    let set = sets(engine.desired(), &joining)
-        .into_iter()
-        .find(|set| set.contains(volume));
-    set.unwrap_or_else(|| BTreeSet::from([volume.clone()]))
+    let active = copies.filter(|copy| copy.counts && copy.held.used);
+    active.map(|copy| copy.held.volume).filter(joins).collect()
+}
+
+fn containing(volume: &VolumeId, sets: Vec<BTreeSet<VolumeId>>) -> BTreeSet<VolumeId> {
+    sets.into_iter()
+        .find(|set| set.contains(volume))
+        .unwrap_or_else(|| BTreeSet::from([volume.clone()]))
+}
+
+/// The volumes on a node that are always saved and restored with this one, and the volume itself.
+pub fn saved_with(engine: &Engine, node: NodeId, volume: &VolumeId) -> BTreeSet<VolumeId> {
+    let mut hosts = engine
+        .cluster()
+        .atlas()
+        .hosts(&joining(engine, volume.namespace()));
+    containing(
+        volume,
+        sets(engine.desired(), &hosts.remove(&node).unwrap_or_default()),
+    )
+}
+
+/// The volumes of a project that are saved in one pause.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ProjectSet {
+    pub hosts: Hosts,
+    /// Why further volumes of the project cannot take part.
+    pub left_out: Vec<String>,
+}
+
+impl ProjectSet {
+    /// The set of a volume of this node.
+    pub fn of(engine: &Engine, volume: &VolumeId) -> Self {
+        let all = project_sets(
+            engine.desired(),
+            &joining(engine, volume.namespace()),
+            |_| true,
+        );
+        let (mut hosts, mut left_out) = (
+            engine.cluster().atlas().hosts(&containing(volume, all)),
+            Vec::new(),
+        );
+        hosts.retain(|node, volumes| {
+            let why = match engine
+                .register(*node)
+                .filter(|_| engine.health(*node) == NodeHealth::Alive)
+            {
+                _ if volumes.contains(volume) => return true,
+                None => "does not answer",
+                Some(known) if !known.report.supports(Feature::ProjectData) => {
+                    "runs an earlier release"
+                }
+                Some(_) if engine.distance(*node) == Some(Distance::Metered) => {
+                    "is behind a metered link"
+                }
+                Some(_) => return true,
+            };
+            left_out.extend(
+                volumes.iter().map(|volume| {
+                    format!("{volume} is on {}, which {why}", node_name(engine, *node))
+                }),
+            );
+            false
+        });
+        Self { hosts, left_out }
+    }
+
+    pub fn volumes(&self) -> Vec<VolumeId> {
+        self.hosts.values().flatten().cloned().collect()
+    }
+}
+
+/// The projects that ask for a backup before these commands take effect.
+pub fn updated_projects(desired: &Desired, commands: &[Command]) -> BTreeSet<ProjectKey> {
+    let asking = commands.iter().filter_map(|command| match command {
+        Command::Deploy { service, spec, .. }
+            if spec.policy.backup_before_update
+                && desired
+                    .services
+                    .get(service)
+                    .is_none_or(|known| known.revision != revision_of(spec)) =>
+        {
+            ProjectKey::of(service, spec.policy.project.as_deref())
+        }
+        _ => None,
+    });
+    asking.collect()
+}
+
+/// The named volumes with data without which a project's services do not start.
+pub fn volumes_of(engine: &Engine, project: &ProjectKey) -> BTreeSet<VolumeId> {
+    let services = engine
+        .desired()
+        .services
+        .iter()
+        .filter(|(key, service)| project.has(key, &service.spec));
+    let needed = services.flat_map(|(key, service)| needed_volumes(key, service));
+    needed
+        .filter(|volume| {
+            volume.namespace() == project.namespace
+                && engine
+                    .cluster()
+                    .atlas()
+                    .home(volume)
+                    .is_some_and(|(_, held)| held.used)
+        })
+        .collect()
 }
 
 /// The volumes of this node whose newest backup has to be verified now.

@@ -1,5 +1,9 @@
 //! Adds, lists, rekeys and removes backup targets.
 
+use dunlin_base::clock::wall_millis;
+use dunlin_state::desired::{Setting, TrustCommand};
+use dunlin_state::model::BackupPolicy;
+use dunlin_state::timetable::Timetable;
 use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_api::{
@@ -30,7 +34,16 @@ pub async fn targets(context: &Data, _call: Call<op::BackupTargets>) -> Answer<B
             let (node, fault) = target
                 .as_ref()
                 .map_or((None, None), |target| (target.node, target.fault(engine)));
+            let policy = engine
+                .desired()
+                .trust
+                .settings
+                .backups()
+                .filter(|(policy, _)| policy.to.as_ref() == Some(&name));
             BackupTarget {
+                schedule: policy.map(|(policy, _)| {
+                    format!("{} ({})", policy.schedule.cron, policy.schedule.timezone)
+                }),
                 name,
                 address,
                 opens_here: target.is_some(),
@@ -72,17 +85,29 @@ pub async fn add(context: &Data, call: Call<op::AddBackupTarget>) -> Answer<Back
     }
     let mut target = Target::new(&name, &address, node, access);
     let has_older = context.engine.ask(older_node).await?.is_some();
-    let opened = context
-        .backups
-        .try_run(&target, false, Repository::create, move |open| {
+    let opened = context.backups.try_run(
+        &target,
+        false,
+        if request.existing {
+            Repository::open
+        } else {
+            Repository::create
+        },
+        move |open| {
             let key = open.member_key()?;
             if has_older {
                 // Older nodes take the key for a passphrase.
                 open.add_passphrase(&key)?;
             }
-            Ok((key, open.is_marked(), open.backups()?.len()))
-        });
-    let (key, is_marked, backups) = opened
+            Ok((
+                key,
+                open.is_marked(),
+                open.backups()?.len(),
+                !open.round_trip()?,
+            ))
+        },
+    );
+    let (key, is_marked, backups, read_only) = opened
         .await
         .map_err(Failure)?
         .map_err(|fault| with_passphrase(&fault, is_made))?;
@@ -93,8 +118,126 @@ pub async fn add(context: &Data, call: Call<op::AddBackupTarget>) -> Answer<Back
         name,
         address: target.address,
         passphrase: is_made.then_some(passphrase),
+        read_only,
         backups,
     })
+}
+
+/// Replaces the credentials of a target. It never creates a repository, and the stored key opens no other.
+pub async fn update(
+    context: &Data,
+    call: Call<op::UpdateBackupTarget>,
+) -> Answer<BackupTargetAdded> {
+    let (mut target, request) = (context.backups.target(&call.target)?, call.body);
+    may_store(context, &target.name).await?;
+    let passphrase = target
+        .recovery_key(&context.vault)?
+        .map_or_else(|| target.access.passphrase.clone(), |key| key.passphrase);
+    if request.passphrase.is_some_and(|given| given != passphrase) {
+        return Err(super::bad(format!(
+            "{} has another passphrase",
+            target.name
+        )));
+    }
+    let (address, login) = Address::read(if request.address.is_empty() {
+        &target.address
+    } else {
+        &request.address
+    })
+    .map_err(super::bad)?;
+    let (user, password) = login.unwrap_or((request.user, request.password));
+    if address.to_string() != target.address {
+        if target.node.is_some() || matches!(address, Address::Node(_)) {
+            return Err(super::bad(
+                "a target on a node keeps its address: add another target",
+            ));
+        }
+        // Credentials go only to the server for which they were given.
+        target.access = Access {
+            passphrase: target.access.passphrase,
+            ..Access::default()
+        };
+        target.address = address.to_string();
+    }
+    if !user.is_empty() || !password.is_empty() {
+        (
+            target.access.user,
+            target.access.password,
+            target.access.session_token,
+        ) = (user, password, request.session_token);
+    }
+    if !request.region.is_empty() {
+        target.access.region = request.region;
+    }
+    let opened = context
+        .backups
+        .run(&target, false, Repository::open, |open| {
+            Ok((open.backups()?.len(), !open.round_trip()?))
+        });
+    let (backups, read_only) = opened
+        .await
+        .map_err(|body| body.with_hint("the target keeps its address and credentials"))?;
+    store(context, &call.caller, &target, &passphrase, true).await?;
+    Ok(BackupTargetAdded {
+        name: target.name,
+        address: target.address,
+        passphrase: None,
+        backups,
+        read_only,
+    })
+}
+
+pub async fn schedule(context: &Data, call: Call<op::ScheduleBackups>) -> Answer<ChangeResponse> {
+    let mut policy = call.body.policy;
+    if let Some(policy) = &mut policy {
+        if !(policy.before.is_empty()
+            && policy.after.is_empty()
+            && policy.verify.command.is_empty())
+        {
+            return Err(super::bad(
+                "commands belong into the 'backup' key of a volume",
+            ));
+        }
+        Timetable::of(&policy.schedule).map_err(super::bad)?;
+        let target = policy
+            .to
+            .insert(context.backups.choose(policy.to.as_deref()).await?);
+        if !context.backups.names().await?.contains(target) {
+            return Err(Failure(unknown(target)));
+        }
+        if let Some(node) = context
+            .engine
+            .ask(|engine| engine.node_without(Feature::ProjectData))
+            .await?
+        {
+            return Err(Failure::new(
+                ErrorCode::Refused,
+                format!(
+                    "{node} runs an earlier release, which would ignore this schedule: upgrade it first"
+                ),
+            ));
+        }
+    }
+    if default_policy(context).await? == policy {
+        return Ok(ChangeResponse { changed: false });
+    }
+    let setting = Setting::Backups(policy.map(Box::new), wall_millis());
+    Ok(ChangeResponse {
+        changed: context
+            .engine
+            .propose(
+                &call.caller,
+                vec![Command::Trust(TrustCommand::Set(setting))],
+            )
+            .await?,
+    })
+}
+
+async fn default_policy(context: &Data) -> Answer<Option<BackupPolicy>> {
+    Ok(context
+        .engine
+        .ask(|engine| Some(engine.desired().trust.settings.backups()?.0.clone()))
+        .await?)
 }
 
 /// Gives a target a new passphrase, which plain nodes do not get.
@@ -128,6 +271,7 @@ pub async fn rekey(context: &Data, call: Call<op::RekeyBackupTarget>) -> Answer<
         name: target.name,
         address: target.address,
         passphrase: Some(passphrase),
+        read_only: false,
         backups,
     })
 }
@@ -207,7 +351,9 @@ pub(super) async fn may_store(context: &Data, name: &str) -> Answer<()> {
 async fn may_add(context: &Data, name: &str, address: &Address) -> Answer<Option<NodeId>> {
     if context.engine.ask(addresses).await?.contains_key(name) {
         let text = format!("there is a backup target '{name}' already");
-        let hint = format!("`dunlin backup target rm {name}` removes it; its backups stay");
+        let hint = format!(
+            "`dunlin backup target update {name}` renews its credentials; `dunlin backup target rm {name}` removes it; its backups stay"
+        );
         return Err(Failure(
             ErrorBody::new(ErrorCode::Conflict, text).with_hint(hint),
         ));

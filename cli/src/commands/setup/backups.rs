@@ -1,0 +1,174 @@
+//! The step of `dunlin setup` for backups and the recovery file.
+
+use std::path::Path;
+
+use data_encoding::BASE32_NOPAD;
+use dunlin_api::client::ClientError;
+use dunlin_api::{BackupTarget, BackupTargetRequest};
+
+use super::Setup;
+use crate::commands::backup::recovery_file::RecoveryFile;
+use crate::commands::backup::target;
+use crate::commands::operation::perform;
+use crate::failure::Failure;
+use crate::prompt;
+
+const TARGET: &str = "offsite";
+
+fn new_passphrase() -> Result<String, Failure> {
+    let mut bytes = [0; 20];
+    getrandom::fill(&mut bytes).map_err(|error| Failure::Ended(error.to_string()))?;
+    Ok(BASE32_NOPAD.encode(&bytes).to_lowercase())
+}
+
+impl Setup<'_> {
+    pub(super) async fn backups(&mut self) -> Result<(), Failure> {
+        let (args, targets) = (self.args, self.context.client.backup_targets().await?);
+        let known = targets
+            .iter()
+            .max_by_key(|target| (target.schedule.is_some(), target.name == TARGET));
+        let address = self.value(
+            "--backups",
+            &args.backups,
+            known.is_some(),
+            "Place for backups, such as s3:https://BUCKET.HOST/FOLDER",
+        )?;
+        if address.is_none() && known.is_none() {
+            return Ok(());
+        }
+        let (name, path) = (
+            known.map_or(TARGET, |target| &target.name),
+            args.recovery_file
+                .as_deref()
+                .unwrap_or(Path::new("dunlin-recovery.json")),
+        );
+        if address.is_some() || args.recovery_file.is_some() {
+            self.target(name, known, address, path).await?;
+        }
+        if known.is_none_or(|target| target.schedule.is_none()) {
+            self.command(&["backup", "schedule", "nightly", "--to", name])
+                .await?;
+        }
+        for other in targets.iter().filter(|other| other.name != name) {
+            self.context.out.note(format!(
+                "warning: the recovery file lacks the target {}; keep its passphrase too",
+                other.name
+            ))?;
+        }
+        Ok(())
+    }
+
+    /// Adds the target or renews its credentials, and writes the file.
+    async fn target(
+        &mut self,
+        name: &str,
+        known: Option<&BackupTarget>,
+        address: Option<String>,
+        path: &Path,
+    ) -> Result<(), Failure> {
+        let before = path
+            .exists()
+            .then(|| RecoveryFile::read(path))
+            .transpose()?;
+        let mut file = before.clone().unwrap_or_default();
+        let request = self.request(file.targets.get(name), known, address, path)?;
+        file.targets.insert(name.to_owned(), request.clone());
+        let client = &self.context.client;
+        let added = match known {
+            Some(_) => {
+                perform(client, async |client| {
+                    client.update_backup_target(name, &request).await
+                })
+                .await?
+            }
+            None => {
+                // The passphrase is on disk before anything is encrypted with it.
+                if before.is_none() {
+                    file.write(path)?;
+                }
+                let added = perform(client, async |client| {
+                    client.add_backup_target(name, &request).await
+                })
+                .await;
+                if before.is_none()
+                    && matches!(&added, Err(ClientError::Answered(body)) if body.code != dunlin_api::ErrorCode::NotDurable)
+                {
+                    std::fs::remove_file(path)?;
+                }
+                added?
+            }
+        };
+        if added.read_only {
+            self.context
+                .out
+                .note("warning: the target has refused a test file, so backups to it may fail")?;
+        }
+        if request.passphrase.is_none() {
+            return Ok(self.context.out.line(format!("Backups go to {}. Keep its recovery file or passphrase; with the passphrase in DUNLIN_PASSPHRASE, this writes a new file", added.address))?);
+        }
+        file.write(path)?;
+        #[cfg(feature = "daemon")]
+        {
+            let node = self.context.client.node().await?;
+            if crate::commands::root::move_into(path, Path::new(&node.data_dir), &node.cluster)? {
+                self.context
+                    .out
+                    .line("The root key has moved from this host into the recovery file")?;
+            }
+        }
+        Ok(self.context.out.line(format!("Backups go to {}. Move {} to a safe place outside the cluster: it opens all data and secrets", added.address, path.display()))?)
+    }
+
+    fn request(
+        &self,
+        saved: Option<&BackupTargetRequest>,
+        known: Option<&BackupTarget>,
+        address: Option<String>,
+        path: &Path,
+    ) -> Result<BackupTargetRequest, Failure> {
+        let address = address
+            .or(saved.map(|saved| saved.address.clone()))
+            .or(known.map(|known| known.address.clone()))
+            .unwrap_or_default();
+        if known.is_none() && path.exists() && saved.is_none_or(|saved| saved.address != address) {
+            return Err(Failure::usage(format!(
+                "{} is the recovery file of other backups; name a new one with --recovery-file",
+                path.display()
+            )));
+        }
+        if known.is_none() && address.starts_with("node:") {
+            return Err(Failure::usage(
+                "backups on a node are lost with the cluster; name a place outside of it",
+            ));
+        }
+        let given = crate::environment::variable("DUNLIN_PASSPHRASE")
+            .and_then(|text| text.into_string().ok());
+        let passphrase = match (
+            saved.and_then(|saved| saved.passphrase.clone()).or(given),
+            known,
+        ) {
+            (None, None) => Some(new_passphrase()?),
+            (passphrase, _) => passphrase,
+        };
+        let mut request = target::request(&address, passphrase);
+        match saved.filter(|saved| saved.address == address) {
+            _ if !request.password.is_empty() => {}
+            Some(saved) => request = saved.clone(),
+            None if address.starts_with("s3:")
+                && !address.contains('@')
+                && request.passphrase.is_some() =>
+            {
+                let otherwise = "a bucket needs AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY";
+                if !self.asks {
+                    return Err(Failure::usage(otherwise));
+                }
+                (request.user, request.password) = (
+                    prompt::line("Access key id: ", otherwise)?,
+                    prompt::hidden("Secret access key: ", otherwise)?,
+                );
+            }
+            None => {}
+        }
+        Ok(request)
+    }
+}

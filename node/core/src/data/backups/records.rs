@@ -1,0 +1,317 @@
+//! Saves the records of a cluster that belong to no project, and brings them into a new one.
+//!
+//! Every setting is saved, and returns unless [`fate`] says otherwise. The patterns here have no wildcards, so a new kind
+//! of record does not compile until it is saved or excluded.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use dunlin_state::desired::{
+    Command, Desired, Grant, GrantKind, NodeIntent, Setting, TrustCommand, TrustRecords,
+};
+use dunlin_state::model::{NodeId, Window};
+use serde::{Deserialize, Serialize};
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Records {
+    /// As JSON, so that a kind of a later release does not make the others unreadable.
+    settings: Vec<serde_json::Value>,
+    grants: BTreeMap<String, Grant>,
+    /// By name.
+    nodes: BTreeMap<String, Host>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+struct Host {
+    labels: BTreeMap<String, String>,
+    windows: Vec<Window>,
+}
+
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Restoration {
+    pub commands: Vec<Command>,
+    /// They are added like new ones, since the lost cluster may still hold them.
+    pub addresses: Vec<IpAddr>,
+    /// What the commands bring back, in words.
+    pub restored: BTreeSet<String>,
+    /// What does not come back, with advice.
+    pub left_out: BTreeSet<String>,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum Fate {
+    Returns(String),
+    Address(IpAddr),
+    LeftOut(String),
+    /// It is over, or the exported state has it.
+    Needless,
+}
+
+fn fate(setting: &Setting) -> Fate {
+    match setting {
+        Setting::Right(name, field, pools) if field == "pools" => {
+            match pools.as_array().is_some_and(|pools| !pools.is_empty()) {
+                true => Fate::LeftOut(format!(
+                    "the namespace {name} ran only in the pools {pools}, and runs on all hosts until `dunlin namespace set` limits it again"
+                )),
+                false => Fate::Needless,
+            }
+        }
+        Setting::Right(name, ..) => Fate::Returns(format!("the rights of namespace {name}")),
+        Setting::Role(name, Some(_)) => Fate::Returns(format!("the role {name}")),
+        Setting::Backups(Some(_), _) => Fate::Returns("the schedule of backups".to_owned()),
+        Setting::RegistryHelper(registry, _) => {
+            Fate::Returns(format!("the credential helper of {registry}"))
+        }
+        Setting::Address(address, Some(_)) => Fate::Address(*address),
+        Setting::Pool(_, pool) => Fate::LeftOut(format!(
+            "the hosts of the pool '{pool}' are lost; `dunlin pool` lists the present ones"
+        )),
+        Setting::Tight { .. } => Fate::LeftOut(
+            "the lost cluster was tightened; run `dunlin tighten` before plain nodes join"
+                .to_owned(),
+        ),
+        // `Namespace` is derived from `Right`. The recovery of a plugin's service says that it is disabled.
+        Setting::Namespace(..)
+        | Setting::Plugin(..)
+        | Setting::Queue(..)
+        | Setting::PluginOptions(..)
+        | Setting::Images(_)
+        | Setting::AdmitUntil(_)
+        | Setting::Upgrade(_)
+        | Setting::Role(_, None)
+        | Setting::Backups(None, _)
+        | Setting::Address(_, None) => Fate::Needless,
+    }
+}
+
+impl Records {
+    pub fn of(desired: &Desired, name_of: impl Fn(NodeId) -> String, now: u64) -> Self {
+        // The exported state has services, items, quotas and rebalancing. Virtual addresses are given anew.
+        let Desired {
+            services: _,
+            items: _,
+            quotas: _,
+            rebalancing: _,
+            vips: _,
+            nodes,
+            trust,
+        } = desired;
+        // Members, their tickets and their keys end with the cluster's root key.
+        let TrustRecords {
+            revoked: _,
+            invites: _,
+            uses: _,
+            hosts: _,
+            joined: _,
+            keyrings: _,
+            roles: _,
+            orders: _,
+            grants,
+            settings,
+        } = &**trust;
+        let hosts = nodes
+            .iter()
+            .filter(|(node, _)| !trust.revoked.keys().any(|key| key.0 == *node.as_bytes()))
+            .map(|(node, intent)| {
+                let NodeIntent {
+                    labels,
+                    windows,
+                    availability: _,
+                    maintenance: _,
+                    next_maintenance: _,
+                } = intent.clone();
+                (name_of(*node), Host { labels, windows })
+            });
+        // Accounts of a provider log in again by themselves.
+        let grants = grants
+            .lasting(now)
+            .filter(|(_, grant)| grant.account.is_none());
+        Self {
+            settings: settings
+                .all()
+                .map(|setting| serde_json::json!(setting))
+                .collect(),
+            grants: grants.map(|(id, grant)| (id.to_string(), grant)).collect(),
+            nodes: hosts.filter(|(_, host)| *host != Host::default()).collect(),
+        }
+    }
+
+    /// What a cluster with these `nodes` lacks. Its own records stay, and so does what it has removed.
+    pub fn restore(
+        &self,
+        desired: &Desired,
+        nodes: &BTreeMap<String, NodeId>,
+        now: u64,
+    ) -> Restoration {
+        let mut plan = Restoration::default();
+        for value in &self.settings {
+            let Ok(mut setting) = Setting::deserialize(value) else {
+                plan.left_out.insert(format!(
+                    "a later release has saved the setting {:.80}",
+                    value.to_string()
+                ));
+                continue;
+            };
+            if let Setting::Backups(_, since) = &mut setting {
+                *since = now;
+            }
+            match fate(&setting) {
+                _ if desired.trust.settings.has(&setting) => {}
+                Fate::Returns(name) => plan.add(name, Command::Trust(TrustCommand::Set(setting))),
+                Fate::Address(address) => plan.addresses.push(address),
+                Fate::LeftOut(text) => drop(plan.left_out.insert(text)),
+                Fate::Needless => {}
+            }
+        }
+        self.restore_grants(desired, now, &mut plan);
+        for (name, Host { labels, windows }) in self.nodes.clone() {
+            let Some(&node) = nodes.get(&name) else {
+                plan.left_out.insert(format!("the labels {labels:?} and maintenance windows of {name} return if you recover again once a host has that name"));
+                continue;
+            };
+            let known = desired.nodes.get(&node).cloned().unwrap_or_default();
+            if known.labels.is_empty() && !labels.is_empty() {
+                plan.add(
+                    format!("the labels of {name}"),
+                    Command::SetLabels { node, labels },
+                );
+            }
+            if known.windows.is_empty() && !windows.is_empty() {
+                plan.add(
+                    format!("the maintenance windows of {name}"),
+                    Command::SetWindows { node, windows },
+                );
+            }
+        }
+        plan
+    }
+
+    fn restore_grants(&self, desired: &Desired, now: u64, plan: &mut Restoration) {
+        let known = &desired.trust.grants;
+        let taken = BTreeMap::from_iter(
+            known
+                .lasting(now)
+                .map(|(id, grant)| ((grant.kind.as_str(), grant.name), id.to_string())),
+        );
+        let is_taken = |id: &String| {
+            self.grants
+                .get(id)
+                .and_then(|grant| taken.get(&(grant.kind.as_str(), grant.name.clone())))
+                .is_some_and(|other| other != id)
+        };
+        for (id, grant) in &self.grants {
+            if id.parse().map_or(true, |id| known.knows(&id))
+                || grant.expires_at.is_some_and(|end| end <= now)
+            {
+                continue;
+            }
+            let (kind, name) = (grant.kind.as_str(), &grant.name);
+            let restored = match grant.kind {
+                GrantKind::User | GrantKind::Token if is_taken(id) => {
+                    Err(format!("this cluster keeps its own {kind} {name}"))
+                }
+                GrantKind::User | GrantKind::Token => Ok(format!(
+                    "the {kind} {name} ({})",
+                    grant.role.as_deref().unwrap_or_default()
+                )),
+                GrantKind::Device | GrantKind::Browser
+                    if grant.user.as_ref().is_some_and(is_taken) =>
+                {
+                    continue;
+                }
+                GrantKind::Device | GrantKind::Browser => {
+                    Ok("the logins of browsers and contexts".to_owned())
+                }
+                GrantKind::Certificate | GrantKind::Ticket(_) | GrantKind::Role => continue,
+            };
+            match restored {
+                Ok(text) => plan.add(
+                    text,
+                    Command::Trust(TrustCommand::Grant {
+                        id: id.clone(),
+                        grant: Box::new(grant.clone()),
+                    }),
+                ),
+                Err(text) => drop(plan.left_out.insert(text)),
+            }
+        }
+        if !self.grants.is_empty() {
+            plan.left_out.insert("tickets and certificates of the lost cluster have ended; its tokens and contexts work at the panel's name, but not at tcp://".to_owned());
+        }
+    }
+}
+
+impl Restoration {
+    fn add(&mut self, name: String, command: Command) {
+        self.restored.insert(name);
+        self.commands.push(command);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn every_kind_of_setting_returns_or_is_named_or_is_excluded_here() {
+        let node = NodeId::from_bytes([1; 32]);
+        let returning = [
+            json!({"right": ["shop", "host_access", true]}),
+            json!({"role": ["oncall", ["logs"]]}),
+            json!({"backups": [{}, 0]}),
+            json!({"registry_helper": ["registry.test", "gcr"]}),
+            json!({"address": ["192.0.2.50", {"beside": node}]}),
+        ];
+        let named = [
+            json!({"pool": [node, "vans"]}),
+            json!({"tight": {"since": 1, "narrowed": 0}}),
+            json!({"right": ["shop", "pools", ["vans"]]}),
+        ];
+        let excluded = [
+            "admit_until",
+            "upgrade",
+            "namespace",
+            "plugin",
+            "queue",
+            "plugin_options",
+            "images",
+        ];
+        let all = [&returning[..], &named].concat();
+        let error = Setting::deserialize(json!("?")).unwrap_err().to_string();
+        let kinds = Vec::from_iter(error.split('`').skip(3).step_by(2));
+        assert!(kinds.len() > excluded.len(), "{error}");
+        for kind in kinds {
+            assert!(
+                excluded.contains(&kind) || all.iter().any(|one| one.get(kind).is_some()),
+                "{kind}"
+            );
+        }
+
+        let mut lost = Desired::default();
+        Arc::make_mut(&mut lost.trust).settings = all
+            .iter()
+            .map(|one| Setting::deserialize(one).unwrap())
+            .collect();
+        let mut saved = Records::of(&lost, |node| node.to_string(), 0);
+        assert_eq!(
+            saved.restore(&lost, &BTreeMap::new(), 0),
+            Restoration::default()
+        );
+        saved.settings.push(json!({"of_a_later_release": 1}));
+        let plan = saved.restore(&Desired::default(), &BTreeMap::new(), 0);
+        assert_eq!(
+            (
+                plan.commands.len() + plan.addresses.len(),
+                plan.left_out.len()
+            ),
+            (returning.len(), named.len() + 1)
+        );
+    }
+}

@@ -1,0 +1,166 @@
+//! Backs a project up before an update, and finds and restores that backup for a rollback.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use dunlin_api::{Backup, ErrorBody, ErrorCode, RestoreOrder, VolumeTarget, WithSet};
+use dunlin_base::handle::Safeguard;
+use dunlin_base::streams::frames::Frames;
+use dunlin_base::streams::{BackupReason, BackupRequest, Destination, Restore, StreamRequest};
+use dunlin_base::{Answer, Caller, Failure};
+use dunlin_core::data::backups::volumes_of;
+use dunlin_state::model::{Feature, ProjectKey};
+use futures::future::BoxFuture;
+
+use super::{bad, destination, split};
+use crate::Data;
+use crate::backup::Listing;
+use crate::operations::volumes::source;
+
+const LONGEST: Duration = Duration::from_secs(24 * 3_600);
+
+fn short(revision: &str) -> String {
+    format!("{revision:.12}")
+}
+
+impl Safeguard for Data {
+    fn back_up<'a>(
+        &'a self,
+        project: &'a ProjectKey,
+        author: String,
+    ) -> BoxFuture<'a, Result<(), ErrorBody>> {
+        Box::pin(async move {
+            // The project's file has asked for the backup, so its deployer needs no right to the data.
+            save(self, project, &Caller::local(author)).await.map_err(|Failure(body)| {
+let text = format!("{project} is not updated, because the backup before the update has failed: {}", body.message);
+ErrorBody::new(ErrorCode::Refused, text).with_hint("remove the cause, or 'backup_before_update' from the file") })
+        })
+    }
+}
+
+async fn perform(
+    context: &Data,
+    caller: &Caller,
+    to: &Destination,
+    request: BackupRequest,
+) -> Answer<Vec<u8>> {
+    let mut frames = Frames::new(
+        context
+            .streams
+            .open_for(caller, to, StreamRequest::Backup(request))
+            .await?,
+    );
+    frames.output(to, LONGEST).await
+}
+
+async fn save(context: &Data, project: &ProjectKey, caller: &Caller) -> Answer<()> {
+    let asked = project.clone();
+    let found = context.engine.ask(move |engine| {
+        let own =
+            engine.desired().services.iter().filter(|(key, service)| {
+                service.jobs.run.is_none() && asked.has(key, &service.spec)
+            });
+        let revisions = Vec::from_iter(own.map(|(_, service)| short(&service.revision)));
+        let located = volumes_of(engine, &asked).into_iter().map(|volume| {
+            let to = source(engine, &volume, &VolumeTarget::default())?;
+            match engine
+                .register(to.node)
+                .is_some_and(|known| known.report.supports(Feature::ProjectData))
+            {
+                true => Ok((volume, to)),
+                false => Err(bad(format!("{} runs an earlier release", to.name))),
+            }
+        });
+        located
+            .collect::<Answer<Vec<_>>>()
+            .map(|located| (located, revisions))
+    });
+    let ((located, revisions), mut saved) = (found.await??, BTreeSet::new());
+    let all = Vec::from_iter(located.iter().map(|(volume, _)| volume.clone()));
+    for (volume, to) in located {
+        if saved.contains(&volume) {
+            continue;
+        }
+        let request = BackupRequest::Save {
+            volume,
+            target: context.backups.target_of(&all).await?,
+            whole: true,
+            reason: BackupReason::Update(revisions.clone()),
+        };
+        let set: WithSet<Backup> =
+            serde_json::from_slice(&perform(context, caller, &to, request).await?).map_err(bad)?;
+        saved.extend(set.others.into_iter().map(|backup| backup.volume));
+    }
+    Ok(())
+}
+
+/// The newest backup of each volume from the time when the project had the `earlier` revisions, and not all `present` ones.
+pub async fn before_update(
+    context: &Data,
+    project: &ProjectKey,
+    [earlier, present]: [&[String]; 2],
+) -> Answer<Vec<Backup>> {
+    let (listing, asked) = (Listing::read(context, None).await?, project.clone());
+    if let Some(fault) = listing.faults.first() {
+        return Err(Failure::new(
+            ErrorCode::Refused,
+            format!("a target that cannot be read may have the backup: {fault}"),
+        ));
+    }
+    let mut volumes = context
+        .engine
+        .ask(move |engine| volumes_of(engine, &asked))
+        .await?;
+    let had = |backup: &Backup, revisions: &[String]| {
+        revisions
+            .iter()
+            .all(|revision| backup.before_update.contains(&short(revision)))
+    };
+    let mut found = listing.backups;
+    found.retain(|backup| {
+        volumes.contains(&backup.volume)
+            && !backup.before_update.is_empty()
+            && !backup.incomplete
+            && !backup.foreign
+            && had(backup, earlier)
+            && !had(backup, present)
+    });
+    found.reverse();
+    let Some(revisions) = found.first().map(|newest| newest.before_update.clone()) else {
+        let text =
+            format!("{project} has no backup from before its last update; nothing was changed");
+        return Err(Failure(ErrorBody::new(ErrorCode::NoSuchItem, text).with_hint("'x-dunlin: {backup_before_update: true}' in its file makes such backups; `dunlin backup ls` lists the others")));
+    };
+    found.retain(|backup| backup.before_update == revisions && volumes.remove(&backup.volume));
+    Ok(found)
+}
+
+/// Restores backups whose services are stopped. Those that are done leave the list.
+pub async fn restore_all(context: &Data, caller: &Caller, left: &mut Vec<Backup>) -> Answer<()> {
+    while let Some(first) = left.first() {
+        let (set, rest): (Vec<_>, _) = left
+            .iter()
+            .cloned()
+            .partition(|other| other == first || first.with.contains(&other.volume));
+        let (volume, (backup, with)) = (first.volume.clone(), split(set));
+        let to = context
+            .engine
+            .ask(move |engine| destination(engine, &volume, &RestoreOrder::default()))
+            .await??;
+        let restore = Restore {
+            volume: backup.volume.clone(),
+            backup,
+            path: None,
+            with,
+        };
+        perform(
+            context,
+            caller,
+            &to,
+            BackupRequest::Restore(Box::new(restore)),
+        )
+        .await?;
+        *left = rest;
+    }
+    Ok(())
+}

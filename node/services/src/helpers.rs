@@ -1,0 +1,138 @@
+//! Renews registry logins that expire, with Docker's credential helpers.
+//!
+//! A node that may write secrets asks the helper, and stores the answer as an ordinary login. So other nodes need neither
+//! the program nor the cloud's credentials. Only an admin's setting names a helper, since it runs on the host.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use dunlin_api::{ChangeResponse, ErrorCode, credential_helper, op};
+use dunlin_base::clock::wall_millis;
+use dunlin_base::{Answer, Call, Caller, Failure};
+use dunlin_core::engine::Engine;
+use dunlin_runtime::LoginVerdict as Verdict;
+use dunlin_state::desired::{Command, NewItem, Setting, TrustCommand};
+use dunlin_state::model::{ItemKind, RegistryLogin};
+
+use crate::{Services, items};
+
+const LOOK: Duration = Duration::from_secs(60);
+
+/// Google's tokens last an hour, and its helpers may return a cached one.
+const RENEW_MS: u64 = 10 * 60_000;
+
+/// Marks a login as a helper's. A login by hand replaces it, and so ends the renewals.
+const LABEL: &str = "dunlin.helper";
+
+fn refused(text: impl ToString) -> Failure {
+    Failure::new(ErrorCode::Refused, text.to_string())
+}
+
+pub async fn set(context: &Services, call: Call<op::UseRegistryHelper>) -> Answer<ChangeResponse> {
+    let (registry, helper) = (call.body.registry, call.body.helper);
+    let login = fetch(context, &registry, &helper, None).await?;
+    let setting = Command::Trust(TrustCommand::Set(Setting::RegistryHelper(registry, helper)));
+    Ok(ChangeResponse {
+        changed: context
+            .engine
+            .propose(&call.caller, vec![setting, login])
+            .await?,
+    })
+}
+
+async fn fetch(
+    context: &Services,
+    registry: &str,
+    helper: &str,
+    existing: Option<bool>,
+) -> Answer<Command> {
+    let item = RegistryLogin::key(RegistryLogin::EVERYWHERE, registry).map_err(refused)?;
+    let login = credential_helper::ask(helper, registry)
+        .await
+        .and_then(|login| login.ok_or(format!("docker-credential-{helper} has none")));
+    let login = login.map_err(|why| {
+        refused(format!(
+            "{} gets no login to {registry}: {why}",
+            context.name
+        ))
+    })?;
+    if let Verdict::Refused(why) = context.runtimes.check_login(registry, &login).await {
+        return Err(refused(format!(
+            "{registry} refuses the login of docker-credential-{helper}: {why}"
+        )));
+    }
+    let labels = BTreeMap::from(
+        [(RegistryLogin::LABEL, registry), (LABEL, helper)]
+            .map(|(name, value)| (name.to_owned(), value.to_owned())),
+    );
+    let new = NewItem {
+        labels: Some(labels),
+        existing,
+        ..items::sealed(
+            context,
+            &item,
+            &serde_json::to_vec(&login).map_err(refused)?,
+        )
+        .await?
+    };
+    Ok(Command::PutItem {
+        kind: ItemKind::Secret,
+        item,
+        new,
+    })
+}
+
+fn due(engine: &Engine) -> Vec<(String, String)> {
+    let desired = engine.desired();
+    let may = desired
+        .trust
+        .role_of(engine.me().node)
+        .may_write_in(RegistryLogin::EVERYWHERE);
+    let due = desired
+        .trust
+        .settings
+        .all()
+        .take_while(|_| may)
+        .filter_map(|setting| {
+            let Setting::RegistryHelper(registry, helper) = setting else {
+                return None;
+            };
+            let stored = desired
+                .items
+                .secrets
+                .get(&RegistryLogin::key(RegistryLogin::EVERYWHERE, registry).ok()?)?;
+            (stored.labels.get(LABEL) == Some(helper)
+                && stored.updated.abs_diff(wall_millis()) > RENEW_MS)
+                .then(|| (registry.clone(), helper.clone()))
+        });
+    due.collect()
+}
+
+/// Renews logins for as long as it is polled. The first node that finds one due spares the others the work.
+pub async fn renew(context: &Services) {
+    let mut failing = BTreeSet::new();
+    loop {
+        tokio::time::sleep(LOOK).await;
+        for (registry, helper) in context.engine.ask(due).await.unwrap_or_default() {
+            let renewed = async {
+                let command = fetch(context, &registry, &helper, Some(true)).await?;
+                Answer::Ok(
+                    context
+                        .engine
+                        .propose(
+                            &Caller::local(format!("docker-credential-{helper}")),
+                            vec![command],
+                        )
+                        .await?,
+                )
+            };
+            match renewed.await {
+                Ok(_) => drop(failing.remove(&registry)),
+                Err(Failure(body)) if failing.insert(registry.clone()) => {
+                    context.record(true, body.message)
+                }
+                Err(_) => {}
+            }
+        }
+    }
+}
