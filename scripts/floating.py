@@ -48,6 +48,13 @@ def serves(client: Host, address: str, port: int) -> str:
 def address() -> None:
     """one node holds an address through a drain, two partitions and a dead daemon; an address in use is refused"""
     hosts, client, port = form()
+    for host in hosts:
+        # A network that passes ARP, and delivers only the addresses that it knows.
+        host.nft("table inet cloud { chain c { type filter hook input priority 0; ip daddr 192.168.1.70 drop; }; }")
+    hosts[0].refuses("does not reach", "address", "add", "192.168.1.70")
+    hosts[0].ip("addr add 2001:db8:7::1/128 dev wan", "route add 2001:db8:7::/64 dev wan")
+    for verb in "add", "rm":
+        hosts[0].ask("address", verb, "2001:db8:7::50")
     first = hosts[0]
     for wrong, why in ("192.168.1.13", "in use by the device"), ("2001:db8::4", "in use by the device"):
         first.refuses(why, "address", "add", wrong)

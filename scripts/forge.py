@@ -92,13 +92,16 @@ class Forge:
 
     def push(self, page: str, step: str = "", compose: str = MOUNTED) -> str:
         """Commits a site that answers `page`. With a step for its Dockerfile, it has to be built."""
-        (self.folder / "www").mkdir(exist_ok=True)
-        (self.folder / "www/index.html").write_text(page)
-        (self.folder / "compose.yaml").write_text(BUILT if step else compose)
-        (self.folder / "Dockerfile").write_text(f"FROM {IMAGE}\nCOPY www /www\nRUN {step}\n")
+        files = {"compose.yaml": BUILT if step else compose, "Dockerfile": f"FROM {IMAGE}\nCOPY www /www\nRUN {step}\n"}
+        return self.commit({**files, "www/index.html": page}, f"Show {page}")
+
+    def commit(self, files: dict[str, str], subject: str = "Change the site") -> str:
+        for name, text in files.items():
+            (self.folder / name).parent.mkdir(parents=True, exist_ok=True)
+            (self.folder / name).write_text(text)
         git = ["git", "-C", str(self.folder), "-c", "user.name=test", "-c", "user.email=test@example.org"]
         run(*git, "add", "-A")
-        run(*git, "commit", "-qm", f"Show {page}")
+        run(*git, "commit", "-qm", subject)
         return run(*git, "rev-parse", "HEAD").strip()
 
 
