@@ -7,6 +7,7 @@ use crate::progress::WaitArgs;
 use clap::Args;
 use dunlin_api::BackupTargetRequest;
 use dunlin_api::{Exit, RecoverOrder, Recovered};
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use super::{answer, moment};
@@ -35,10 +36,45 @@ pub struct RecoverArgs {
 }
 
 pub(super) async fn run(args: &RecoverArgs, context: &mut Context) -> Result<Exit, Failure> {
-    let (id, at) = moment(args.at.as_deref(), context)?;
-    if let Some(file) = &args.file {
-        add_targets(RecoveryFile::read(file)?, context).await?;
+    let Some(file) = &args.file else {
+        return recover(args, context).await;
+    };
+    let (file, known) = (
+        RecoveryFile::read(file)?,
+        context.client.backup_targets().await?,
+    );
+    let (old, new): (BTreeMap<_, _>, _) = file
+        .targets
+        .into_iter()
+        .partition(|(name, _)| known.iter().any(|target| target.name == *name));
+    for (name, saved) in old {
+        // Without an address and credentials, this only compares the passphrases.
+        let same = BackupTargetRequest {
+            passphrase: saved.passphrase,
+            ..BackupTargetRequest::default()
+        };
+        perform(&context.client, async |client| {
+            client.update_backup_target(&name, &same).await
+        })
+        .await
+        .map_err(|error| Failure::Refused {
+            message: error.to_string(),
+            hint: Some(format!(
+                "`dunlin backup target rm {name}` makes way for the target of this file"
+            )),
+        })?;
     }
+    add_targets(new.clone(), context).await?;
+    let recovered = recover(args, context).await;
+    for name in new.keys().filter(|_| args.dry_run) {
+        context.client.remove_backup_target(name).await?;
+    }
+    recovered
+}
+
+async fn recover(args: &RecoverArgs, context: &mut Context) -> Result<Exit, Failure> {
+    let (id, at) = moment(args.at.as_deref(), context)?;
+
     if args.target.is_none() && context.client.backup_targets().await?.is_empty() {
         return Err(Failure::usage(
             "there is no backup target; `dunlin backup target add` adds those of the lost cluster",
@@ -63,20 +99,20 @@ pub(super) async fn run(args: &RecoverArgs, context: &mut Context) -> Result<Exi
     if !recovered.lacking.is_empty() {
         return Ok(Exit::Failed);
     }
-    let awaited = recovered
-        .services
+    // An earlier run may have deployed them.
+    let all = context.client.status(&Default::default()).await?.services;
+    let awaited = all
         .into_iter()
+        .map(|verdict| verdict.service)
         .filter(|_| args.file.is_some() && !args.dry_run);
     until_up(&awaited.collect(), &[], &args.wait, context).await
 }
 
-async fn add_targets(file: RecoveryFile, context: &Context) -> Result<(), Failure> {
-    let known = context.client.backup_targets().await?;
-    for (name, saved) in file
-        .targets
-        .into_iter()
-        .filter(|(name, _)| known.iter().all(|target| target.name != *name))
-    {
+async fn add_targets(
+    targets: BTreeMap<String, BackupTargetRequest>,
+    context: &Context,
+) -> Result<(), Failure> {
+    for (name, saved) in targets {
         let add = async |request| {
             let request = BackupTargetRequest {
                 existing: true,

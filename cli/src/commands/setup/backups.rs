@@ -49,7 +49,11 @@ impl Setup<'_> {
             self.command(&["backup", "schedule", "nightly", "--to", name])
                 .await?;
         }
-        for other in targets.iter().filter(|other| other.name != name) {
+        let file = RecoveryFile::read(path).ok();
+        for other in targets.iter().filter(|other| {
+            file.as_ref()
+                .is_some_and(|file| !file.targets.contains_key(&other.name))
+        }) {
             self.context.out.note(format!(
                 "warning: the recovery file lacks the target {}; keep its passphrase too",
                 other.name
@@ -126,8 +130,19 @@ impl Setup<'_> {
         address: Option<String>,
         path: &Path,
     ) -> Result<BackupTargetRequest, Failure> {
+        // The cluster's address has no password. It counts if the target has moved since the file was written.
+        let place = |address: &str| {
+            address
+                .rsplit('@')
+                .next()
+                .and_then(|rest| rest.rsplit("://").next())
+                .map(|rest| rest.trim_end_matches('/').to_owned())
+        };
+        let unmoved = saved.filter(|saved| {
+            known.is_none_or(|known| place(&known.address) == place(&saved.address))
+        });
         let address = address
-            .or(saved.map(|saved| saved.address.clone()))
+            .or(unmoved.map(|saved| saved.address.clone()))
             .or(known.map(|known| known.address.clone()))
             .unwrap_or_default();
         if known.is_none() && path.exists() && saved.is_none_or(|saved| saved.address != address) {
@@ -144,7 +159,11 @@ impl Setup<'_> {
         let given = crate::environment::variable("DUNLIN_PASSPHRASE")
             .and_then(|text| text.into_string().ok());
         let passphrase = match (
-            saved.and_then(|saved| saved.passphrase.clone()).or(given),
+            given
+                .clone()
+                .filter(|_| known.is_some())
+                .or(saved.and_then(|saved| saved.passphrase.clone()))
+                .or(given),
             known,
         ) {
             (None, None) => Some(new_passphrase()?),
@@ -153,7 +172,12 @@ impl Setup<'_> {
         let mut request = target::request(&address, passphrase);
         match saved.filter(|saved| saved.address == address) {
             _ if !request.password.is_empty() => {}
-            Some(saved) => request = saved.clone(),
+            Some(saved) => {
+                request = BackupTargetRequest {
+                    passphrase: request.passphrase,
+                    ..saved.clone()
+                }
+            }
             None if address.starts_with("s3:")
                 && !address.contains('@')
                 && request.passphrase.is_some() =>

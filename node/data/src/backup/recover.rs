@@ -124,7 +124,8 @@ pub(super) async fn recover(
 
 /// The volumes without which a service must not start.
 fn needed_by(saved: &SavedService) -> BTreeSet<VolumeId> {
-    let slots = (0..saved.replicas.max(1)).filter(|_| saved.spec.mode == Mode::Replicated);
+    let slots = (0..saved.replicas.max(1))
+        .filter(|_| saved.spec.mode == Mode::Replicated && !saved.spec.policy.is_preview);
     let slots = slots.map(|index| SlotId {
         service: saved.service.clone(),
         slot: Slot::Replica(index),
@@ -148,7 +149,7 @@ impl Run<'_> {
         (desired, floating): (&Desired, &dyn Addresses),
         to: &mut (impl AsyncWrite + Unpin),
     ) -> Result<(), ErrorBody> {
-        let commands = items(&self.server.vault, desired, &document.state)?;
+        let commands = self.missing_items(desired, &document.state).await?;
         self.report.items = commands.len();
         patiently(
             to,
@@ -167,6 +168,35 @@ impl Run<'_> {
         patiently(to, self.finish(document.state, desired)).await?;
         patiently(to, self.propose(of_git)).await?;
         patiently(to, self.record(&self.report.lacking)).await
+    }
+
+    /// The cluster's own items open doors, such as the panel. They are named, and stay away once a person has removed them here.
+    async fn missing_items(
+        &mut self,
+        desired: &Desired,
+        state: &SavedState,
+    ) -> Result<Vec<Command>, ErrorBody> {
+        let mut commands = items(&self.server.vault, desired, state)?;
+        let removed = self
+            .server
+            .engine
+            .ask(|engine| engine.removed().items)
+            .await
+            .map_err(unanswered)?;
+        let mut subjects = BTreeSet::new();
+        commands.retain(|command| {
+            let Command::PutItem { item, .. } = command else {
+                return true;
+            };
+            let Some(subject) = item.namespace().strip_prefix("dunlin-") else {
+                return true;
+            };
+            let returns = removed.iter().all(|gone| gone.item != *item);
+            subjects.extend(returns.then(|| format!("the settings of {subject}")));
+            returns
+        });
+        self.report.settings.extend(subjects);
+        Ok(commands)
     }
 
     /// Keeps what lacks in the cluster, where `status` and alerts show it.

@@ -6,6 +6,7 @@ mod updates;
 
 use dunlin_base::streams::BackupReason;
 use dunlin_core::data::backups::ProjectSet;
+use futures::{StreamExt, stream};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -171,8 +172,11 @@ pub async fn recover_from(context: &Data, call: Upload<op::Recover>) -> Answer<B
 }
 
 /// Saves the desired state now. After a failure, the periodic save reports it and tries again.
-async fn save_state(context: &Data, target: &str) {
-    let _later = timeout(STATE, state::save(context, target)).await;
+async fn save_state(context: &Data, target: &str) -> Option<String> {
+    match timeout(STATE, state::save(context, target)).await {
+        Ok(saved) => saved.err().map(|body| body.message),
+        Err(_elapsed) => Some("that takes longer".to_owned()),
+    }
 }
 
 /// Saves a volume with its set, on the node that has its data.
@@ -191,14 +195,18 @@ pub async fn save(context: &Data, call: Upload<op::BackUpVolume>) -> Answer<Byte
         None => context.backups.target_of(&set).await.map_err(Failure)?,
     };
     // The node with the data may lack the secrets.
-    save_state(context, &target).await;
+    let warning = save_state(context, &target).await.map(|why| format!("warning: {target} does not have the settings and built images for a recovery yet ({why}); the nodes go on saving them\n"));
+    let warning =
+        stream::iter(warning.map(|text| Ok(dunlin_api::ExecFrame::Error(text.into()).encode())));
     let work = StreamRequest::Backup(BackupRequest::Save {
         volume,
         target,
         whole: call.query.whole,
         reason: BackupReason::Manual,
     });
-    converse(context, &call.caller, call.body, to, work).await
+    Ok(warning
+        .chain(converse(context, &call.caller, call.body, to, work).await?)
+        .boxed())
 }
 
 /// Restores a volume, its set or a part of it, on the node that has it or on another one.

@@ -327,20 +327,32 @@ pub(super) async fn undone(
         .versions
         .previous(&stored.marks)
         .ok_or_else(|| nothing(project))?;
-    let earlier = rollbacks(&stored, previous, caller)
-        .1
-        .into_iter()
-        .filter_map(|command| match command {
-            Command::Rollout { service, .. } => Some(
-                stored.services[&service]
-                    .rollout
-                    .previous
-                    .as_ref()?
-                    .revision
-                    .clone(),
+    let (version, commands) = rollbacks(&stored, previous, caller);
+    // The newest backup is then from before an earlier deploy, whose services would stay.
+    if commands.is_empty()
+        && stored
+            .services
+            .keys()
+            .all(|key| stored.versions.services(version).contains(key))
+    {
+        return Err(Failure::new(
+            ErrorCode::Refused,
+            format!(
+                "a rollback of {project} would change no service, so no backup belongs to it; roll back without --data first, or restore a backup of `dunlin backup ls {project}`"
             ),
-            _ => None,
-        });
+        ));
+    }
+    let earlier = commands.into_iter().filter_map(|command| match command {
+        Command::Rollout { service, .. } => Some(
+            stored.services[&service]
+                .rollout
+                .previous
+                .as_ref()?
+                .revision
+                .clone(),
+        ),
+        _ => None,
+    });
     Ok([
         earlier.collect(),
         stored
@@ -419,6 +431,13 @@ pub(crate) async fn go_back(
         return Err(Failure(question));
     }
     let mut notes = context.engine.warnings(&caller, commands.clone()).await?;
+    let desired = context
+        .engine
+        .ask(|engine| engine.desired().clone())
+        .await?;
+    caller
+        .check_bounds(&desired, &commands)
+        .map_err(dunlin_base::handle::Unanswered::from)?;
     prepare.await?;
     let changed = !commands.is_empty() && context.engine.propose(&caller, commands).await?;
     let kept = match stored.files(version)? {

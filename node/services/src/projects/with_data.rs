@@ -40,7 +40,7 @@ pub async fn roll_back(context: &Services, call: Call<op::RollBackData>) -> Answ
         && left.len() < backups.len()
     {
         let text = format!(
-            "{project} stays stopped, because its data is restored in whole or in part and the rollback is not complete: {}; repeat the command, then `dunlin start {project}`",
+            "the data of {project} is restored in whole or in part, and this command has not started it: {}; unless `dunlin project history {project}` shows that it is rolled back, repeat the command; then `dunlin start {project}`",
             body.message.replace("; nothing was changed", "")
         );
         return Err(Failure::new(ErrorCode::Refused, text));

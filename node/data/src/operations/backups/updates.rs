@@ -129,7 +129,7 @@ pub async fn before_update(
     let Some(revisions) = found.first().map(|newest| newest.before_update.clone()) else {
         let text =
             format!("{project} has no backup from before its last update; nothing was changed");
-        return Err(Failure(ErrorBody::new(ErrorCode::NoSuchItem, text).with_hint("'x-dunlin: {backup_before_update: true}' in its file makes such backups; `dunlin backup ls` lists the others")));
+        return Err(Failure(ErrorBody::new(ErrorCode::NoSuchItem, text).with_hint("'x-dunlin: {backup_before_update: true}' in its file makes such backups, and 'keep' removes them; `dunlin backup ls` lists the others")));
     };
     found.retain(|backup| backup.before_update == revisions && volumes.remove(&backup.volume));
     Ok(found)
