@@ -1,15 +1,18 @@
 //! `dunlin git`
 
+mod follow;
+
+use self::follow::follow;
+use dunlin_api::{CatalogueRequest, CommitRequest};
 use std::collections::BTreeMap;
 use std::io::Read;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use dunlin_api::client::ClientError;
 use dunlin_api::{
-    ErrorBody, ErrorCode, Exit, GitLogQuery, GitPhase, ProjectKey, Repository, RepositoryRequest,
-    SyncRequest,
+    ErrorBody, ErrorCode, Exit, GitPhase, ProjectKey, Repository, RepositoryRequest, SyncRequest,
 };
 use dunlin_compose::write_variables;
 
@@ -19,11 +22,8 @@ use super::user::{millis, report};
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::output::{self, Cell, Table};
-use crate::progress::{self, Target, WaitArgs};
+use crate::progress::WaitArgs;
 use crate::words;
-
-/// Lines of its log that a failed deploy prints.
-const LAST_LINES: usize = 20;
 
 /// Arguments of `dunlin git`.
 #[derive(Debug, Args)]
@@ -69,9 +69,31 @@ enum GitCommand {
         name: String,
         /// A number from `dunlin git show` [default: the newest]
         deploy: Option<u64>,
+        /// Keep printing until the deploy has ended
+        #[arg(short, long)]
+        follow: bool,
     },
     /// Deploy the newest commit now, even if it has failed or was rolled back
-    Sync(Waiting),
+    Sync {
+        #[command(flatten)]
+        args: Waiting,
+        /// Deploy this commit or tag instead; it stays until the next push
+        #[arg(
+            long,
+            visible_alias = "tag",
+            value_name = "HASH|TAG",
+            conflicts_with = "alone"
+        )]
+        commit: Option<String>,
+    },
+    /// Cancel the deploy that is under way, and roll back what it has changed
+    Cancel(Name),
+    /// List the templates that the panel offers, or name a repository with further ones
+    #[command(visible_alias = "catalog")]
+    Catalogue {
+        /// A repository that needs no login, with a folder for each template; 'none' removes it
+        url: Option<String>,
+    },
     /// Let the commit that needs approval go on
     Approve(Waiting),
     /// Print an address and a new secret with which the git server announces pushes
@@ -121,6 +143,24 @@ struct Settings {
     /// Set the variables of this file
     #[arg(long, value_name = "FILE")]
     env_file: Option<PathBuf>,
+    /// Seal a local file and lay it over each commit at PATH; 'PATH=' removes it
+    #[arg(long, value_name = "PATH[=LOCAL]")]
+    file: Vec<String>,
+    /// The host name, for a repository that has only a Dockerfile [default port: its EXPOSE, or 80]
+    #[arg(long, value_name = "HOST[:PORT]")]
+    http: Option<String>,
+    /// Give each matching branch a project of its own, such as 'feature/*'; empty for none
+    #[arg(long, value_name = "PATTERN")]
+    previews: Option<String>,
+    /// The domain below which previews get their host names
+    #[arg(long, value_name = "DOMAIN", requires = "previews")]
+    preview_domain: Option<String>,
+    /// The most previews at a time
+    #[arg(long, value_name = "N", default_value_t = 5, requires = "previews")]
+    max_previews: u32,
+    /// A file with all variables of previews, which get none of the project's
+    #[arg(long, value_name = "FILE")]
+    preview_env_file: Option<PathBuf>,
     /// Let commits use paths, processes and privileges of hosts without an approval
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
     host_access: Option<bool>,
@@ -174,25 +214,25 @@ pub async fn run(args: GitArgs, context: &mut Context) -> Result<Exit, Failure> 
             };
             return set(&name, request, settings, context).await;
         }
-        GitCommand::Sync(args) => return sync(&args, false, context).await,
+        GitCommand::Sync { args, commit: None } => return sync(&args, false, context).await,
+        GitCommand::Sync {
+            args,
+            commit: Some(commit),
+        } => return deploy_commit(&args, commit, context).await,
+        GitCommand::Cancel(Name { name }) => {
+            return follow::cancel(&key(&name, context)?, context).await;
+        }
+        GitCommand::Catalogue { url } => catalogue(url, context).await?,
         GitCommand::Approve(args) => return sync(&args, true, context).await,
         GitCommand::Ls => list(context).await?,
         GitCommand::Show(Name { name }) => {
             show(&find(&key(&name, context)?, context).await?, context)?
         }
-        GitCommand::Log { name, deploy } => {
-            let log = context
-                .client
-                .repository_log(&key(&name, context)?, &GitLogQuery { run: deploy })
-                .await?;
-            match context.json {
-                true => context.out.json(&log)?,
-                false => log
-                    .text
-                    .lines()
-                    .try_for_each(|line| context.out.line(line))?,
-            }
-        }
+        GitCommand::Log {
+            name,
+            deploy,
+            follow,
+        } => follow::log(&key(&name, context)?, deploy, follow, context).await?,
         GitCommand::Webhook(Name { name }) => {
             let webhook = context
                 .client
@@ -224,6 +264,20 @@ async fn set(
 ) -> Result<Exit, Failure> {
     let request = RepositoryRequest {
         branch: settings.branch,
+        http: settings.http,
+        files: settings
+            .file
+            .iter()
+            .map(|text| sealed(text))
+            .collect::<Result<_, _>>()?,
+        previews: settings
+            .previews
+            .map(|branches| dunlin_state::model::Previews {
+                branches,
+                domain: settings.preview_domain.unwrap_or_default(),
+                max: settings.max_previews,
+            }),
+        preview_variables: read(settings.preview_env_file.as_deref())?,
         path: settings.path,
         every_ms: settings.every.map(millis),
         host_access: settings.host_access,
@@ -280,6 +334,56 @@ async fn sync(args: &Waiting, approves: bool, context: &mut Context) -> Result<E
     .await
 }
 
+fn sealed(text: &str) -> Result<(String, Option<String>), Failure> {
+    let ((path, local), mut bytes) = (text.split_once('=').unwrap_or((text, text)), Vec::new());
+    if local.is_empty() {
+        return Ok((path.to_owned(), None));
+    }
+    std::fs::File::open(local)
+        .and_then(|file| file.take(64 << 10).read_to_end(&mut bytes))
+        .map_err(|error| Failure::usage(format!("cannot read {local}: {error}")))?;
+    Ok((path.to_owned(), Some(data_encoding::BASE64.encode(&bytes))))
+}
+
+async fn deploy_commit(
+    args: &Waiting,
+    commit: String,
+    context: &mut Context,
+) -> Result<Exit, Failure> {
+    let repository = context
+        .client
+        .deploy_commit(&key(&args.name, context)?, &CommitRequest { commit })
+        .await?;
+    follow(repository, &args.wait, context).await
+}
+
+async fn catalogue(url: Option<String>, context: &mut Context) -> Result<(), Failure> {
+    let found = operation::perform(&context.client, async |client| match url {
+        Some(url) => {
+            client
+                .set_catalogue(&CatalogueRequest {
+                    url: if url == "none" { String::new() } else { url },
+                })
+                .await
+        }
+        None => client.templates().await,
+    })
+    .await?;
+    found
+        .faults
+        .iter()
+        .try_for_each(|fault| context.out.note(format!("warning: {fault}")))?;
+    let mut table = Table::new(["TEMPLATE", "DESCRIPTION"]).prose(&["DESCRIPTION"]);
+    for one in &found.templates {
+        table.row([&one.name, &one.description].map(Cell::from));
+    }
+    Ok(if context.json {
+        context.out.json(&found)
+    } else {
+        context.out.table(&table)
+    }?)
+}
+
 fn failure(code: ErrorCode, text: String, hint: String) -> Failure {
     ClientError::Answered(ErrorBody::new(code, text).with_hint(hint)).into()
 }
@@ -299,121 +403,6 @@ async fn find(project: &ProjectKey, context: &Context) -> Result<Repository, Fai
             "`dunlin git ls` lists those that are".to_owned(),
         )
     })
-}
-
-/// Waits for the result of a requested deploy, and then for its rollout.
-async fn follow(
-    mut repository: Repository,
-    wait: &WaitArgs,
-    context: &mut Context,
-) -> Result<Exit, Failure> {
-    let (project, began) = (repository.project.clone(), Instant::now());
-    let last = repository.runs.first().cloned();
-    if let Some(node) = &repository.fetched_by {
-        let text = format!("{node} fetches and deploys {}", repository.url);
-        if wait.detach {
-            report(context, &repository, &text)?;
-            return Ok(Exit::Ok);
-        }
-        context.out.note(text)?;
-    }
-    while repository.pending {
-        if !wait.timeout.is_zero() && began.elapsed() > wait.timeout {
-            return Err(failure(
-                ErrorCode::Timeout,
-                format!("timed out; the deploy of {project} goes on"),
-                format!("`dunlin git show {project}` shows its result"),
-            ));
-        }
-        tokio::time::sleep(Duration::from_millis(100)).await;
-        repository = find(&project, context).await?;
-    }
-    // After a deploy with --alone, later commits wait again.
-    let has_ended = repository
-        .runs
-        .first()
-        .is_some_and(|run| run.phase.has_result() && Some(run) != last.as_ref());
-    if repository.cut_off && has_ended {
-        (repository.cut_off, repository.fault) = (false, None);
-    }
-    tell_result(&repository, context).await?;
-    let own = context
-        .client
-        .projects()
-        .await?
-        .projects
-        .into_iter()
-        .filter(|one| one.project == project);
-    progress::wait(
-        &Vec::from_iter(own.flat_map(|one| one.services).map(Target::new)),
-        wait,
-        context,
-    )
-    .await
-}
-
-/// Fails unless the last commit is deployed.
-async fn tell_result(repository: &Repository, context: &mut Context) -> Result<(), Failure> {
-    let project = &repository.project;
-    if repository.cut_off {
-        return Err(failure(
-            ErrorCode::Refused,
-            format!("the deploy of {project} waits: {}", repository.state().1),
-            format!(
-                "start or remove the lost nodes; if they are off, `dunlin git sync {project} --alone` deploys without them"
-            ),
-        ));
-    }
-    let Some(run) = repository
-        .runs
-        .first()
-        .filter(|_| repository.fault.is_none())
-    else {
-        let hint = format!(
-            "the cluster keeps trying; `dunlin git update {project}` changes the settings, and `dunlin git rm {project}` ends it"
-        );
-        return Err(failure(
-            ErrorCode::Refused,
-            format!("cannot fetch {}: {}", repository.url, repository.state().1),
-            hint,
-        ));
-    };
-    let commit = run.commit.short();
-    if run.phase == GitPhase::Waiting {
-        return Err(failure(
-            ErrorCode::Refused,
-            format!("commit {commit} needs approval: {}", run.reason),
-            format!("`dunlin git approve {project}` lets it go on"),
-        ));
-    }
-    if run.phase != GitPhase::Deployed {
-        let log = context
-            .client
-            .repository_log(
-                project,
-                &GitLogQuery {
-                    run: Some(run.number),
-                },
-            )
-            .await
-            .unwrap_or_default()
-            .text;
-        log.lines()
-            .skip(log.lines().count().saturating_sub(LAST_LINES))
-            .try_for_each(|line| context.out.note(line))?;
-        return Err(failure(
-            ErrorCode::Refused,
-            format!("commit {commit} was not deployed: {}", run.reason),
-            format!("push a fix; `dunlin git log {project}` has the whole log"),
-        ));
-    }
-    context
-        .out
-        .note(format!("commit {commit}: {}", run.commit.subject))?;
-    if !run.reason.is_empty() {
-        context.out.note(format!("warning: {}", run.reason))?;
-    }
-    Ok(())
 }
 
 async fn list(context: &mut Context) -> Result<(), Failure> {
@@ -469,6 +458,9 @@ fn show(one: &Repository, context: &mut Context) -> Result<(), Failure> {
         ("repository", one.url.as_str()),
         ("branch", or(&one.branch, "(default)")),
         ("path", &one.path),
+        ("host name", &one.http),
+        ("sealed files", &one.files.join(", ")),
+        ("previews", &one.previews.branches),
         ("polled every", &output::age(one.every_ms)),
         ("webhook", yes(one.has_webhook)),
         ("fetched by", one.fetched_by.as_deref().unwrap_or_default()),

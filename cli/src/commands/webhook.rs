@@ -25,7 +25,14 @@ pub struct WebhookArgs {
 #[derive(Debug, Subcommand)]
 pub enum WebhookCommand {
     /// Print an address and a secret: a call updates the service if its tag was pushed again, or runs the job
-    Create(ServiceName),
+    Create {
+        /// The service.
+        #[command(flatten)]
+        service: ServiceName,
+        /// The branches and tags whose events count, such as 'main,v*' [default for a job: the default branch and all tags]
+        #[arg(long, value_name = "PATTERN")]
+        branch: Option<String>,
+    },
     /// List the services with a webhook
     Ls,
     /// Remove a webhook
@@ -43,13 +50,19 @@ pub struct ServiceName {
 /// Runs a command for webhooks.
 pub async fn run(args: &WebhookArgs, context: &mut Context) -> Result<Exit, Failure> {
     match &args.command {
-        WebhookCommand::Create(args) => create(args, context).await,
+        WebhookCommand::Create { service, branch } => {
+            create(service, branch.clone(), context).await
+        }
         WebhookCommand::Ls => list(context).await,
         WebhookCommand::Rm(args) => remove(args, context).await,
     }
 }
 
-async fn create(args: &ServiceName, context: &mut Context) -> Result<Exit, Failure> {
+async fn create(
+    args: &ServiceName,
+    branches: Option<String>,
+    context: &mut Context,
+) -> Result<Exit, Failure> {
     let service = context.service(&args.service).await?;
     // Check that the service exists.
     context.client.inspect(&service).await?;
@@ -65,7 +78,8 @@ async fn create(args: &ServiceName, context: &mut Context) -> Result<Exit, Failu
         source: error.into(),
     })?;
     let secret = BASE64URL_NOPAD.encode(&secret);
-    let labels = BTreeMap::from([(PanelSite::WEBHOOK.to_owned(), service.to_string())]);
+    let mut labels = BTreeMap::from([(PanelSite::WEBHOOK.to_owned(), service.to_string())]);
+    labels.extend(branches.map(|branches| (PanelSite::BRANCHES.to_owned(), branches)));
     let request = ItemRequest {
         value: BASE64.encode(secret.as_bytes()),
         labels: Some(labels),

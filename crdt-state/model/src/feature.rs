@@ -26,6 +26,8 @@ pub enum Feature {
     Rights,
     /// One pause for a project on several nodes, the default schedule of backups, and backups before updates.
     ProjectData,
+    /// Deploys from git that end with a proof and can be cancelled; given commits, sealed files and previews.
+    GitRuns,
 }
 
 impl Feature {
@@ -45,7 +47,7 @@ impl Feature {
             Self::Adoption => 2,
             Self::Fleet => 3,
             Self::Rights => 4,
-            Self::ProjectData => 5,
+            Self::ProjectData | Self::GitRuns => 5,
         }
     }
 }

@@ -4,6 +4,7 @@
 mod remote;
 
 use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
@@ -77,6 +78,84 @@ pub struct GitSource {
     /// The request that a person wants deployed even without a majority of the nodes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub alone: Option<u64>,
+    /// The commit or tag that the last request asks for, in place of the branch's newest.
+    pub commit: String,
+    /// The number of the last run that a person has cancelled.
+    pub cancelled: u64,
+    /// `HOST[:PORT]`, for a repository that has only a Dockerfile.
+    pub http: String,
+    /// The paths of the sealed files that are laid over each commit.
+    pub files: Vec<String>,
+    pub previews: Previews,
+    /// The project whose branch this one shows. Its repository has the credentials and the owner.
+    pub preview_of: Option<ProjectKey>,
+}
+
+/// The branches that each get a project of their own.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(default)]
+pub struct Previews {
+    /// Names separated by commas, in which `*` stands for any text. Empty for no previews.
+    pub branches: String,
+    /// Each preview has a host name directly below this one.
+    pub domain: String,
+    /// The most previews at a time.
+    pub max: u32,
+}
+
+impl Previews {
+    /// The project of a branch. The hash keeps `a/b` apart from `a-b`, and both from projects of people.
+    pub fn project(of: &ProjectKey, branch: &str) -> ProjectKey {
+        let plain = |text: &str, most: usize| {
+            text.chars()
+                .take(most)
+                .map(|c| {
+                    if c.is_ascii_alphanumeric() {
+                        c.to_ascii_lowercase()
+                    } else {
+                        '-'
+                    }
+                })
+                .collect::<String>()
+        };
+        let hash = blake3::hash(format!("{of} {branch}").as_bytes()).to_hex();
+        let name = format!(
+            "{}-{}-{}",
+            plain(&of.name, 16),
+            plain(branch, 24),
+            &hash[..6]
+        );
+        let name = Vec::from_iter(name.split('-').filter(|word| !word.is_empty())).join("-");
+        ProjectKey {
+            namespace: name.clone(),
+            name,
+        }
+    }
+
+    pub fn host(&self, preview: &ProjectKey) -> String {
+        format!("{}.{}", preview.name, self.domain)
+    }
+}
+
+/// Whether a branch matches one of the patterns, which commas separate. `*` stands for any text.
+pub fn is_branch_among(patterns: &str, branch: &str) -> bool {
+    patterns.split(',').map(str::trim).any(|pattern| {
+        let Some((first, rest)) = pattern.split_once('*') else {
+            return !pattern.is_empty() && pattern == branch;
+        };
+        let (middle, last) = rest.rsplit_once('*').unwrap_or(("", rest));
+        let inner = branch
+            .strip_prefix(first)
+            .and_then(|rest| rest.strip_suffix(last));
+        inner
+            .and_then(|inner| {
+                middle
+                    .split('*')
+                    .try_fold(inner, |left, part| Some(left.split_once(part)?.1))
+            })
+            .is_some()
+    })
 }
 
 impl GitSource {
@@ -90,7 +169,11 @@ impl GitSource {
     }
 
     pub fn approves(&self, commit: &GitCommit, question: GitQuestion) -> bool {
-        self.approved.contains(&(commit.id.clone(), question))
+        use GitQuestion::{Data, Older, Secrets, SharedData};
+        // The data of a preview is worth no question, and its branch is often rewritten.
+        self.preview_of.is_some() && matches!(question, Data | Older | Secrets | SharedData)
+            || question == Older && !self.commit.is_empty()
+            || self.approved.contains(&(commit.id.clone(), question))
     }
 }
 
@@ -114,10 +197,18 @@ pub struct GitState {
     pub revisions: BTreeMap<ServiceKey, String>,
     /// The last request that got a run.
     pub request: u64,
+    /// The request at the beginning of the last run.
+    pub begun_for: u64,
     /// Why the repository cannot be fetched, and for which request that was tried.
     pub fault: Option<(String, u64)>,
     /// The server's SSH keys, from the first contact.
     pub known_hosts: String,
+    /// The services that commits have changed, and that have not proven to work yet.
+    pub on_trial: BTreeSet<ServiceKey>,
+    /// The deployed commit before those changes.
+    pub proven: Option<GitCommit>,
+    /// The branch's newest commit when the last run began, if that run was for a given one.
+    pub passed_over: Option<String>,
 }
 
 impl GitState {
@@ -173,7 +264,7 @@ pub struct GitRun {
 pub enum GitPhase {
     #[default]
     Running,
-    /// Its rollout has begun.
+    /// Its services have proven to work.
     Deployed,
     Waiting,
     /// A newer commit came, or its node stopped fetching the repository.
@@ -182,6 +273,7 @@ pub enum GitPhase {
     Approved,
     /// It was rolled back, or another run came while it waited.
     Superseded,
+    Cancelled,
     #[serde(other)]
     Failed,
 }
@@ -196,6 +288,7 @@ impl GitPhase {
             Self::Approved => "approved",
             Self::Superseded => "superseded",
             Self::Failed => "failed",
+            Self::Cancelled => "cancelled",
         }
     }
 
@@ -229,6 +322,8 @@ pub enum GitQuestion {
     OpenRoute,
     /// A service would leave the network of its project.
     OtherNetwork,
+    /// A deleted file would stay in a writable folder, without its content.
+    EmptyFile,
     #[default]
     #[serde(other)]
     Unknown,

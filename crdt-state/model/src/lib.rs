@@ -88,6 +88,7 @@ pub use feature::Feature;
 pub use floating::{FloatingAddress, FloatingReport, hardware_address};
 pub use git::{
     GitCommit, GitOwner, GitPhase, GitQuestion, GitRecord, GitRemote, GitRun, GitSource, GitState,
+    Previews, is_branch_among,
 };
 pub use http::{
     BadHttpRoute, HttpAddress, HttpCertificate, HttpCondition, HttpPatterns, HttpRoute, HttpStep,

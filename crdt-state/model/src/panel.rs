@@ -111,6 +111,8 @@ impl PanelLogin {
 impl PanelSite {
     /// Operators of single namespaces cannot write to this namespace.
     pub const NAMESPACE: &str = "dunlin-panel";
+    /// The label of a webhook's secret that names the branches whose events count.
+    pub const BRANCHES: &str = "dunlin.branches";
 
     const CONFIG: &str = "site";
     const SECRET: &str = "login";

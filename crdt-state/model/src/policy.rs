@@ -53,6 +53,12 @@ pub struct Policy {
     /// Whether the volumes of its project are backed up before the service is added or updated.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub backup_before_update: bool,
+    /// Whether updates start the new replica first, though the file names no order.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub starts_first: bool,
+    /// Whether the service belongs to the preview of a branch, whose data needs no backup.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_preview: bool,
     /// Standby copies of the service's volumes on other nodes, by their names in the mounts.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub standby: BTreeMap<String, Standby>,

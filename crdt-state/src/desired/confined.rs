@@ -217,6 +217,8 @@ fn check_policy(policy: &Policy) -> Result<(), Escape> {
         project: _,
         apart: _,
         backup_before_update: _,
+        starts_first: _,
+        is_preview: _,
         pairs: _,
         quorum: _,
         peers: _,

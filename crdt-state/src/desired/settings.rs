@@ -44,6 +44,8 @@ pub enum Setting {
     Backups(Option<Box<BackupPolicy>>, u64),
     /// A registry, and the credential helper that nodes may ask for its login.
     RegistryHelper(String, String),
+    /// The address of a git repository with templates; empty for none.
+    Catalogue(String),
 }
 
 impl Setting {
@@ -61,6 +63,7 @@ impl Setting {
             Self::Pool(node, _) => pool_name(node),
             Self::Role(name, _) => format!("role-{name}"),
             Self::Tight { .. } => "tight".to_owned(),
+            Self::Catalogue(_) => "catalogue".to_owned(),
             Self::Backups(..) => "backups".to_owned(),
             Self::RegistryHelper(registry, _) => format!(
                 "helper-{:.16}",
@@ -89,6 +92,13 @@ impl Settings {
         match self.get("backups")? {
             Setting::Backups(policy, since) => Some((policy.as_deref()?, *since)),
             _ => None,
+        }
+    }
+
+    pub fn catalogue(&self) -> &str {
+        match self.get("catalogue") {
+            Some(Setting::Catalogue(url)) => url,
+            _ => "",
         }
     }
 

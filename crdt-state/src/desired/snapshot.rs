@@ -170,6 +170,11 @@ impl Service {
             .unwrap_or(&self.spec.update)
     }
 
+    pub fn starts_first(&self) -> bool {
+        self.spec.policy.starts_first
+            || self.update().order == crate::model::UpdateOrder::StartFirst
+    }
+
     /// Milliseconds for which a new replica has to be ready to be proven. The default is short because a user waits
     /// for it; an unattended update has the time to catch a program that crashes after its start.
     pub fn monitor_ms(&self) -> u64 {

@@ -1,7 +1,9 @@
 //! Git repositories from which projects are deployed.
 
+use dunlin_model::Previews;
 use dunlin_model::{GitPhase, GitRun, ProjectKey};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 
 /// Git repositories.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -49,6 +51,14 @@ pub struct Repository {
     pub runs: Vec<GitRun>,
     /// Whether commits wait because this node reaches no majority of the nodes.
     pub cut_off: bool,
+    /// The host name of a repository that has only a Dockerfile, or of a preview.
+    pub http: String,
+    /// The paths of the sealed files that are laid over each commit.
+    pub files: Vec<String>,
+    /// The branches that get previews.
+    pub previews: Previews,
+    /// For a preview: the project of its repository.
+    pub preview_of: Option<ProjectKey>,
 }
 
 impl Repository {
@@ -87,6 +97,18 @@ pub struct RepositoryRequest {
     pub variables: String,
     /// Variables to remove.
     pub unset: Vec<String>,
+    /// `HOST[:PORT]`, for a repository that has only a Dockerfile; empty removes it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub http: Option<String>,
+    /// Files to lay over each commit, in base64 by their paths; `null` removes one.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub files: BTreeMap<String, Option<String>>,
+    /// The branches that get previews.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub previews: Option<Previews>,
+    /// All variables of previews, in the syntax of `.env`. Previews get no other variables or files.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub preview_variables: Option<String>,
 }
 
 /// Asks for a deploy from git.
@@ -104,8 +126,10 @@ pub struct SyncRequest {
 #[cfg_attr(feature = "openapi", derive(utoipa::IntoParams))]
 #[serde(default)]
 pub struct GitLogQuery {
-    /// The number of a deploy; the newest that has ended when absent.
+    /// The number of a deploy; the newest when absent.
     pub run: Option<u64>,
+    /// The `next` of an earlier answer, to get only what has come since.
+    pub from: u64,
 }
 
 /// The log of a deploy from git.
@@ -117,6 +141,80 @@ pub struct GitLog {
     pub run: u64,
     /// The end of the log.
     pub text: String,
+    /// The offset after this text. It is 0 if the node that made the deploy no longer has its log, and the text is the stored one.
+    pub next: u64,
+    /// Whether the deploy is still under way.
+    pub running: bool,
+}
+
+/// Asks for the deploy of one commit. It stays until the next push.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(default)]
+pub struct CommitRequest {
+    /// A hash or a tag.
+    pub commit: String,
+}
+
+/// Cancels a deploy from git.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(default)]
+pub struct CancelRequest {
+    /// Its number, so that no later deploy is hit.
+    pub run: u64,
+}
+
+/// Names the repository with further templates.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(default)]
+pub struct CatalogueRequest {
+    /// An address that needs no login; empty for none.
+    pub url: String,
+}
+
+/// Projects that are ready to deploy.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(default)]
+pub struct Catalogue {
+    /// The repository that adds to the built-in templates, or empty.
+    pub url: String,
+    /// Ordered by name.
+    pub templates: Vec<Template>,
+    /// Why the repository, or some of its folders, cannot be used.
+    pub faults: Vec<String>,
+}
+
+/// A folder with a Compose file.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(default)]
+pub struct Template {
+    /// The folder's name.
+    pub name: String,
+    /// The comment in the first line of its Compose file.
+    pub description: String,
+    /// From its `.env.example`.
+    pub variables: Vec<TemplateVariable>,
+    /// Its other files by name.
+    pub files: BTreeMap<String, String>,
+}
+
+/// A value that a template asks for.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(default)]
+pub struct TemplateVariable {
+    /// Its name.
+    pub name: String,
+    /// The comment above it.
+    pub description: String,
+    /// Its default.
+    pub value: String,
+    /// Whether a random value takes the place of an empty one.
+    pub generated: bool,
 }
 
 /// A new webhook. The cluster does not show its secret again.

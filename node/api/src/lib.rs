@@ -99,7 +99,8 @@ pub use exec::{
     PING_EVERY, SILENCE, TerminalSize,
 };
 pub use git::{
-    GitLog, GitLogQuery, NewWebhook, Repository, RepositoryList, RepositoryRequest, SyncRequest,
+    CancelRequest, Catalogue, CatalogueRequest, CommitRequest, GitLog, GitLogQuery, NewWebhook,
+    Repository, RepositoryList, RepositoryRequest, SyncRequest, Template, TemplateVariable,
 };
 pub use hosts::{
     AddressList, AddressStatus, AdmitRequest, AdmittedHosts, FILE_TYPE, LanCluster, LanSearch,

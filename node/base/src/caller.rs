@@ -221,6 +221,16 @@ impl Caller {
     }
 
     /// `None` if the rights of namespaces do not bind the caller.
+    /// The same person as an operator of one namespace, if they may write there.
+    pub fn confined_to(&self, namespace: &str) -> Result<Self, Failure> {
+        self.may_write(namespace)?;
+        let role = Role::Operator(Namespaces::Only([namespace.to_owned()].into()));
+        Ok(Self {
+            rights: Rights::Role(Permit::preset(role)),
+            ..self.clone()
+        })
+    }
+
     pub fn bounds(&self) -> Option<Bounds> {
         self.permit()?.bounds()
     }

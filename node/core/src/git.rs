@@ -1,6 +1,7 @@
 //! Decides which node fetches a git repository, and what becomes of its newest commit.
 
 mod majority;
+mod trial;
 
 use dunlin_state::desired::{Aspect, Desired};
 use dunlin_state::model::{
@@ -12,6 +13,7 @@ use crate::engine::Engine;
 use crate::images::rendezvous;
 
 pub use majority::Majority;
+pub use trial::{Trial, goes_back, trial};
 
 const MAX_RUNS: usize = 10;
 
@@ -121,6 +123,7 @@ pub fn runs(desired: &Desired, state: &GitState) -> Vec<GitRun> {
     if let Some((run, outcome)) = runs
         .iter_mut()
         .find(|run| run.phase == GitPhase::Deployed)
+        .filter(|_| state.on_trial.is_empty())
         .zip(outcome)
     {
         (run.phase, run.reason) = outcome;
@@ -132,7 +135,7 @@ pub fn runs(desired: &Desired, state: &GitState) -> Vec<GitRun> {
 pub fn is_due(source: &GitSource, state: &GitState, head: &GitCommit, since: Since) -> bool {
     state.request != source.request
         || state.runs.first().is_none_or(|last| {
-            last.commit.id != head.id
+            *state.passed_over.as_ref().unwrap_or(&last.commit.id) != head.id
                 || !last.phase.has_result()
                 || (last.phase == GitPhase::Deployed && since == Since::Overwritten)
         })
@@ -207,6 +210,7 @@ pub fn begin(
         },
     );
     state.runs.truncate(MAX_RUNS);
+    state.begun_for = source.request;
     number
 }
 

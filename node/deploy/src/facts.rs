@@ -16,6 +16,7 @@ pub struct Facts {
     pub is_kept: bool,
     /// Whether no host has the files, because they were typed in the panel or come from git.
     pub is_detached: bool,
+    pub adaptation: crate::Adaptation,
     /// Removed services and earlier revisions of the namespace, newest first. Their folders are still on their nodes.
     pub former: Vec<dunlin_api::KnownService>,
     /// The caller's home directory, which no other host has.

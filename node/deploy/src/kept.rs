@@ -52,6 +52,8 @@ pub struct Kept {
     /// See [`Facts::is_detached`].
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_detached: bool,
+    #[serde(skip_serializing_if = "crate::Adaptation::is_empty")]
+    pub adaptation: crate::Adaptation,
     version: versions::Version,
     /// Newest first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -132,6 +134,7 @@ impl Kept {
             files,
             built: facts.built.clone(),
             is_detached: facts.is_detached,
+            adaptation: facts.adaptation.clone(),
             ..Self::default()
         }
     }

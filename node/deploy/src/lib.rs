@@ -8,6 +8,7 @@
 //! When it needs outside information, it returns [`Undecided`]: a registry must resolve a tag, or an image must be
 //! built. The caller adds the result to its [`Facts`] and calls again.
 
+mod adaptation;
 mod binds;
 pub mod builds;
 mod choice;
@@ -34,6 +35,7 @@ mod stopping;
 #[cfg(test)]
 mod tests;
 
+pub use adaptation::Adaptation;
 pub use binds::files_of;
 pub use choice::choose;
 pub use contents::PROJECT_LABEL;

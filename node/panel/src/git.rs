@@ -14,14 +14,16 @@ pub(crate) fn phase(phase: GitPhase) -> Markup {
         GitPhase::Running => State::Busy,
         GitPhase::Deployed => State::Ok,
         GitPhase::Waiting => State::Wait,
-        GitPhase::Interrupted | GitPhase::Approved | GitPhase::Superseded => State::Off,
+        GitPhase::Interrupted | GitPhase::Approved | GitPhase::Superseded | GitPhase::Cancelled => {
+            State::Off
+        }
         GitPhase::Failed => State::Fail,
     };
     status(state, phase.word())
 }
 
 /// The section of the project's page.
-pub(crate) fn deploys(repository: &Repository, frame: &Frame) -> Markup {
+pub(crate) fn deploys(repository: &Repository, previews: &[Repository], frame: &Frame) -> Markup {
     let Repository {
         project,
         url,
@@ -38,7 +40,7 @@ pub(crate) fn deploys(repository: &Repository, frame: &Frame) -> Markup {
             html! { (words::plain(&run.commit.subject)) small { (run.commit.short()) } },
             html! { (phase(run.phase)) @if !run.reason.is_empty() { small { (prose(&run.reason)) } } },
             html! { (words::ago(frame.at, run.at)) small { "on " (words::plain(&run.node)) } },
-            html! { @if may_write && run.phase.has_result() { a.button href={ (settings) "/" (run.number) } { "Log" } } },
+            html! { @if may_write { a.button href={ (settings) "/" (run.number) } { "Log" } } },
         ]
     });
     let waiting = runs
@@ -59,7 +61,8 @@ pub(crate) fn deploys(repository: &Repository, frame: &Frame) -> Markup {
                     @let also = waiting.map(|run| format!(" This also approves it: {}.", run.reason)).unwrap_or_default();
                     (button(frame, ("alone", "Deploy anyway"), approved, &format!("Are the lost nodes off? If they still run, this commit may later replace a newer one.{also}")))
                 } @else { (button(frame, ("sync", "Deploy the newest commit"), "", "")) }
-                a.button href=(settings) { "Git settings" }
+                @if repository.preview_of.is_none() { a.button href=(settings) { "Git settings" } }
+                @if let Some(run) = runs.first().filter(|run| run.phase == GitPhase::Running) { (cancel(frame, run.number)) }
                 @if let Some(run) = waiting {
                     div id={ "approve-" (run.number) } {
                         (button(frame, ("approve", "Approve"), run.number, &format!("Deploy commit {}? {}", run.commit.short(), words::sentence(&run.reason))))
@@ -69,7 +72,29 @@ pub(crate) fn deploys(repository: &Repository, frame: &Frame) -> Markup {
         }
         (table(["Commit", "Result", "Fetched", ""], rows, "No commit has been fetched yet."))
     };
-    section("git", "Git", &format!("dunlin git show {project}"), content)
+    html! {
+        (section("git", "Git", &format!("dunlin git show {project}"), content))
+        @if !repository.previews.branches.is_empty() { (preview_list(repository, previews)) }
+    }
+}
+
+fn cancel(frame: &Frame, run: u64) -> Markup {
+    html! { div id={ "cancel-" (run) } { (button(frame, ("cancel", "Cancel the deploy"), run, "End the build, or roll back what this commit has changed?")) } }
+}
+
+fn preview_list(of: &Repository, previews: &[Repository]) -> Markup {
+    let rows = previews.iter().map(|one| {
+        [
+            html! { a href=(project_path(&one.project)) { (words::plain(&one.branch)) } },
+            phase(one.state().0),
+            html! { a href={ "https://" (one.http) "/" } rel="noreferrer" { (one.http) } },
+        ]
+    });
+    let content = html! {
+        p.say { "Up to " (of.previews.max) " branches that match " code { (words::plain(&of.previews.branches)) } " each get a project with empty data. Further ones wait." }
+        (table(["Branch", "Result", "Address"], rows, "No branch matches."))
+    };
+    section("previews", "Previews", "dunlin git ls", content)
 }
 
 fn deploy_key(key: &str) -> Markup {
@@ -122,6 +147,13 @@ impl GitSettings {
             (fields.optional("path", "Compose file, manifest or folder", "compose.yaml"))
             (fields.password("access_token", if self.repository.is_some() { "New token for HTTPS" } else { "Token for HTTPS, if it is private" }))
             (fields.optional("every", "Seconds between polls", "60"))
+            div.whole { (fields.optional("http", "Host name, if it has only a Dockerfile", "shop.example.org:3000")) }
+            @if frame.person.may_manage() {
+                (fields.optional("previews", "Branches with previews", "feature/*"))
+                (fields.optional("preview_domain", "Domain of previews", "preview.example.org"))
+                (fields.optional("max_previews", "Most previews", "5"))
+                (fields.area("preview_variables", "Replace what previews get in their .env", "NAME=value", 2))
+            }
             (fields.area("variables", "Variables to set, as if they were in its .env", "NAME=value", 4))
             @for name in self.repository.iter().flat_map(|known| &known.variables) { (fields.tick(&format!("unset:{name}"), &format!("Remove the variable {name}"))) }
             @if frame.person.may_manage() { (fields.tick("host_access", "Let commits use paths, processes and privileges of hosts without an approval")) }
@@ -135,9 +167,12 @@ impl GitSettings {
         let content = html! {
             p.soft { a href=(project_path(project)) { (project) } }
             h1 { (title) }
-            (section("log", "Log", &format!("dunlin git log {project} {}", log.run), lines))
+            (section("log", "Log", &format!("dunlin git log {project} {}", log.run), html! {
+                (lines)
+                div.links.say { @if log.running { (phase(GitPhase::Running)) (cancel(frame, log.run)) } }
+            }))
         };
-        frame.page(Some(Screen::Projects), &title, false, content)
+        frame.page(Some(Screen::Projects), &title, log.running, content)
     }
 }
 

@@ -26,6 +26,7 @@ mod service;
 mod settings;
 mod spec;
 mod state;
+mod templates;
 #[cfg(test)]
 mod tests;
 mod updates;
@@ -51,6 +52,7 @@ pub use project::Project;
 pub use projects::Projects;
 pub use service::{Past, Service};
 pub use settings::{Section, Settings};
+pub use templates::Templates;
 pub use updates::{Found, Updates};
 pub use volume::VolumePage;
 pub use volumes::Volumes;

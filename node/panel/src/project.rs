@@ -33,6 +33,7 @@ pub struct Project {
     /// The names of the secrets that its services mount and its files do not define.
     pub external_secrets: Vec<String>,
     pub repository: Option<Repository>,
+    pub previews: Vec<Repository>,
     pub has_manifests: bool,
     /// With the names of their services, oldest first.
     pub logs: Vec<(String, LogRecord)>,
@@ -48,7 +49,7 @@ impl Project {
         let from_git = self
             .repository
             .as_ref()
-            .map(|repository| git::deploys(repository, frame))
+            .map(|repository| git::deploys(repository, &self.previews, frame))
             .unwrap_or_default();
         let content = html! {
             p.soft { a href="/projects" { "Projects" } }

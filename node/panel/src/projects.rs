@@ -54,7 +54,7 @@ impl Projects {
         let content = html! {
             h1 { (title) }
             @if frame.person.writes != Writes::Nowhere {
-                p.row.gap { a.button href="/deploy" { "Deploy a Compose file" } " " a.button href="/git" { "Deploy from git" } }
+                p.row.gap { a.button href="/deploy" { "Deploy a Compose file" } " " a.button href="/git" { "Deploy from git" } " " a.button href="/templates" { "Install a template" } }
             }
             (section("all", "Projects", "dunlin project ls", table(["Project", "State", "Services", "Git"], rows, "Nothing is deployed yet.")))
         };

@@ -21,6 +21,7 @@ mod redeem;
 mod settings;
 mod shell;
 mod site;
+mod templates;
 mod volumes;
 
 use std::sync::{Arc, LazyLock};
@@ -99,7 +100,15 @@ pub(crate) fn router(context: Services, api: Router) -> Router {
             "/projects/{namespace}/{name}/git",
             get(git::show).post(git::act),
         )
-        .route("/projects/{namespace}/{name}/git/{run}", get(git::log))
+        .route(
+            "/projects/{namespace}/{name}/git/{run}",
+            get(git::log).post(git::cancel),
+        )
+        .route("/templates", get(templates::list))
+        .route(
+            "/templates/{name}",
+            get(templates::show).post(templates::install),
+        )
         .route("/git", get(git::new).post(git::add))
         .route("/jobs", get(jobs::list))
         .route("/jobs/{namespace}/{name}", get(jobs::show).post(jobs::act))

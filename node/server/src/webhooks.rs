@@ -56,7 +56,7 @@ async fn call(
     let key = service
         .as_ref()
         .and_then(|service| PanelSite::webhook(service).ok());
-    let secret = key.and_then(|key| context.vault.value(&key));
+    let secret = key.as_ref().and_then(|key| context.vault.value(key));
     let mut verifier = Verifier::new((&headers, &given), secret.as_deref());
     // A caller without the secret must not learn whether the service exists, so every body is read.
     if let Err(refusal) = verifier.read_in_time(body).await {
@@ -64,12 +64,19 @@ async fn call(
     }
     let hash = verifier.hash.finalize();
     let is_trigger = events::is_trigger(&headers, &verifier.fields);
+    let fields = verifier.fields.clone();
     let Some((caller, service)) = verifier.caller().zip(service) else {
         return NO_MATCH.into_response();
     };
     if !is_trigger {
         return format!("{service} has this webhook; the event is no push or successful build\n")
             .into_response();
+    }
+    if !is_intended(&context, &service, key, &fields).await {
+        return format!(
+            "{service} has this webhook; the event is for another branch, or for a pull request\n"
+        )
+        .into_response();
     }
     let parameters = match declared(&context, &service, parameters).await {
         Ok(parameters) => parameters,
@@ -95,6 +102,33 @@ async fn call(
             (StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")).into_response()
         }
     }
+}
+
+/// Unless its webhook names branches, a service takes the events of all: it only looks at its own tag.
+async fn is_intended(
+    context: &Services,
+    service: &ServiceKey,
+    secret: Option<dunlin_state::model::ItemKey>,
+    body: &Fields,
+) -> bool {
+    let Ok(desired) = context.engine.ask(|engine| engine.desired().clone()).await else {
+        return false;
+    };
+    let branches = secret.and_then(|key| {
+        desired
+            .items
+            .secrets
+            .get(&key)?
+            .labels
+            .get(PanelSite::BRANCHES)
+    });
+    let is_job = desired
+        .services
+        .get(service)
+        .is_some_and(|known| known.is_job());
+    !events::is_of_fork(body)
+        && (branches.is_none() && !is_job
+            || events::is_of_branch(body, branches.map(String::as_str)))
 }
 
 /// The call only causes a poll of the repository, so neither its event nor its order matters.
@@ -131,11 +165,13 @@ struct Verifier {
     proof: Option<Proof>,
     hash: blake3::Hasher,
     fields: Fields,
+    /// The bytes of `payload=` that have not come yet.
+    prefix: usize,
 }
 
 enum Proof {
-    /// A forge's signature, still to be checked.
-    Signature(&'static str, Vec<u8>, Box<Hmac<Sha256>>),
+    /// A forge's signature, still to be checked. GitHub signs the body, and Gitea the JSON within a form.
+    Signature(&'static str, Vec<u8>, Box<[Hmac<Sha256>; 2]>),
     GitLab,
     Token,
 }
@@ -146,6 +182,7 @@ impl Verifier {
             proof: secret.and_then(|secret| proof(request, secret)),
             hash: blake3::Hasher::new(),
             fields: Fields::new(events::FIELDS),
+            prefix: "payload=".len(),
         }
     }
 
@@ -177,9 +214,12 @@ impl Verifier {
 
     fn update(&mut self, piece: &[u8]) {
         self.hash.update(piece);
-        self.fields.read(piece);
+        let decoded = self.fields.read(piece);
+        let skipped = self.prefix.min(decoded.len());
+        self.prefix -= skipped;
         if let Some(Proof::Signature(_, _, mac)) = &mut self.proof {
-            mac.update(piece);
+            mac[0].update(piece);
+            mac[1].update(&decoded[skipped..]);
         }
     }
 
@@ -187,7 +227,10 @@ impl Verifier {
     fn caller(self) -> Option<&'static str> {
         match self.proof? {
             Proof::Signature(forge, signature, mac) => {
-                mac.verify_slice(&signature).is_ok().then_some(forge)
+                let [whole, payload] = *mac;
+                (whole.verify_slice(&signature).is_ok()
+                    || self.prefix == 0 && payload.verify_slice(&signature).is_ok())
+                .then_some(forge)
             }
             Proof::GitLab => Some("GitLab"),
             Proof::Token => Some(events::registry(&self.fields).unwrap_or(SCRIPT)),
@@ -200,7 +243,11 @@ fn proof((headers, given): (&HeaderMap, &str), secret: &[u8]) -> Option<Proof> {
     let signed = |forge, signature: &str| {
         let signature = HEXLOWER_PERMISSIVE.decode(signature.as_bytes()).ok()?;
         let mac = Hmac::new_from_slice(secret).ok()?;
-        Some(Proof::Signature(forge, signature, Box::new(mac)))
+        Some(Proof::Signature(
+            forge,
+            signature,
+            Box::new([mac.clone(), mac]),
+        ))
     };
     // Gitea also sends GitHub's signature header, so check its own first.
     if let Some(signature) = text("x-gitea-signature") {

@@ -3,10 +3,14 @@
 
 mod attempt;
 mod build;
+pub mod catalogue;
 mod dockerfile;
 mod keys;
+mod log;
 pub(crate) mod majority;
+mod overlay;
 mod poller;
+mod previews;
 mod program;
 mod records;
 mod repository;
@@ -14,7 +18,7 @@ mod repository;
 use std::time::Duration;
 
 use dunlin_api::{
-    ChangeResponse, ErrorBody, ErrorCode, GitLog, NewWebhook, Repository, RepositoryList,
+    ChangeResponse, ErrorBody, ErrorCode, NewWebhook, Repository, RepositoryList,
     RepositoryRequest, op,
 };
 use dunlin_base::clock::wall_millis;
@@ -30,6 +34,7 @@ use dunlin_state::model::{GitPhase, GitQuestion, GitRecord, GitSource, ProjectKe
 use self::records::Secrets;
 use crate::Services;
 
+pub use log::{log, serve_log};
 pub use majority::state_here;
 pub(crate) use poller::Shared;
 pub use poller::{follow, poll_here};
@@ -58,7 +63,8 @@ fn unknown(project: &ProjectKey) -> Failure {
     )
 }
 
-fn shown(engine: &Engine, source: GitSource) -> Repository {
+fn shown(engine: &Engine, mut source: GitSource) -> Repository {
+    previews::inherit(engine, &mut source);
     let state = git::state(engine.desired(), &source.project);
     let fetcher = git::fetcher(engine, &source.project).and_then(|node| engine.register(node));
     let runs = git::runs(engine.desired(), &state);
@@ -88,6 +94,14 @@ fn shown(engine: &Engine, source: GitSource) -> Repository {
         },
         cut_off: cut_off && fetcher.is_some(),
         deployed: state.deployed.map(|commit| commit.id),
+        http: if source.preview_of.is_some() {
+            source.previews.host(&source.project)
+        } else {
+            source.http
+        },
+        files: source.files,
+        previews: source.previews,
+        preview_of: source.preview_of,
         runs,
         project: source.project,
         url: source.url,
@@ -125,13 +139,20 @@ pub async fn set(context: &Services, call: Call<op::SetRepository>) -> Answer<Re
         request.existing,
     ) {
         (None, Some(true)) => return Err(unknown(&project)),
-        (Some(known), Some(false)) => {
+        // An `add` that has never fetched anything may be repeated, as with a token.
+        (Some(known), Some(false))
+            if request.url.as_ref() != Some(&known.url)
+                || !records::read(context, &project).await?.1.runs.is_empty() =>
+        {
             return Err(refused(format!(
                 "{project} is deployed from {} already: change its settings instead",
                 known.url
             )));
         }
-        (Some(known), _) => (known.clone(), records::secrets(context, &project).await?),
+        (Some(known), _) => {
+            check_no_preview(known)?;
+            (known.clone(), records::secrets(context, &project).await?)
+        }
         (None, _) => {
             project.check_new().map_err(invalid)?;
             if project.namespace.starts_with("dunlin-") {
@@ -163,8 +184,61 @@ pub async fn set(context: &Services, call: Call<op::SetRepository>) -> Answer<Re
     // Otherwise a person could point another's rights at a repository of their own.
     source.owner = owner::of(&context.authority, &caller);
     source.host_access &= may_open_hosts(context, &caller, &source).is_ok();
+    apply_checkout(context, &caller, &request, (&mut source, &mut secrets)).await?;
     apply(request, &mut source, &mut secrets).await?;
-    request_deploy(context, &caller, source, Some(&secrets), false).await
+    let shown = request_deploy(context, &caller, source, Some(&secrets), false).await?;
+    previews::wake(context, &shown.project)
+        .await
+        .map(|()| shown)
+}
+
+async fn apply_checkout(
+    context: &Services,
+    caller: &Caller,
+    request: &RepositoryRequest,
+    (source, secrets): (&mut GitSource, &mut Secrets),
+) -> Answer<()> {
+    source.commit.clear();
+    if let Some(http) = &request.http {
+        source.http = http.trim().to_lowercase();
+    }
+    if let Some(previews) = &request.previews {
+        source.previews.clone_from(previews);
+    }
+    if let Some(text) = &request.preview_variables {
+        if text.len() > records::MAX_VARIABLES {
+            return Err(invalid("the variables have more than 16 KiB"));
+        }
+        secrets.preview_variables = read_variables(text).map_err(invalid)?.into_iter().collect();
+    }
+    for (path, content) in &request.files {
+        let path = path.trim_start_matches("./");
+        match content {
+            Some(text) if data_encoding::BASE64.decode(text.as_bytes()).is_ok() => {
+                drop(secrets.files.insert(path.to_owned(), text.clone()))
+            }
+            Some(_) => {
+                return Err(invalid(format!(
+                    "the content of '{path:.80}' is not base64"
+                )));
+            }
+            None => drop(secrets.files.remove(path).ok_or_else(|| {
+                invalid(format!("the repository has no sealed file '{path:.80}'"))
+            })?),
+        }
+    }
+    source.files = secrets.files.keys().cloned().collect();
+    let has_previews = !source.previews.branches.is_empty();
+    if has_previews && caller.confined().is_some() {
+        return Err(Failure::new(
+            ErrorCode::Forbidden,
+            "each preview gets a new namespace, so only an operator of all namespaces may save a repository with previews",
+        ));
+    }
+    if has_previews || !source.files.is_empty() || !source.http.is_empty() {
+        check_upgraded(context).await?;
+    }
+    Ok(())
 }
 
 fn may_open_hosts(context: &Services, caller: &Caller, source: &GitSource) -> Answer<()> {
@@ -277,8 +351,12 @@ pub async fn sync(context: &Services, call: Call<op::SyncRepository>) -> Answer<
             .approved
             .retain(|known| known.0 == commit && known.1 != question);
         source.approved.push((commit, question));
+        if state.passed_over.is_none() {
+            source.commit.clear();
+        }
     } else {
         source.approved.clear();
+        source.commit.clear();
     }
     request_deploy(context, &call.caller, source, None, call.body.alone).await
 }
@@ -288,25 +366,72 @@ pub async fn remove(
     call: Call<op::RemoveRepository>,
 ) -> Answer<ChangeResponse> {
     let _alone = context.git.changes.lock().await;
-    records::read(context, &call.target).await?;
+    check_no_preview(&records::read(context, &call.target).await?.0)?;
     records::remove(context, &call.caller, &call.target).await?;
+    previews::wake(context, &call.target).await?;
     Ok(ChangeResponse { changed: true })
 }
 
-pub async fn log(context: &Services, call: Call<op::RepositoryLog>) -> Answer<GitLog> {
-    records::read(context, &call.target).await?;
-    let mut logs = records::logs(context, &call.target).await?;
-    let found = match call.query.run {
-        Some(run) => logs.remove_entry(&run),
-        None => logs.pop_last(),
+/// An earlier release would fetch without these settings, or drop them.
+async fn check_upgraded(context: &Services) -> Answer<()> {
+    match context
+        .engine
+        .ask(|engine| engine.node_without(dunlin_state::model::Feature::GitRuns))
+        .await?
+    {
+        Some(node) => Err(refused(format!(
+            "{node} runs an earlier release, which cannot do this: upgrade it first"
+        ))),
+        None => Ok(()),
+    }
+}
+
+fn check_no_preview(source: &GitSource) -> Answer<()> {
+    source.preview_of.as_ref().map_or(Ok(()), |of| {
+        Err(refused(format!(
+            "{} is a preview, and follows its branch and the settings of {of}",
+            source.project
+        )))
+    })
+}
+
+pub async fn deploy_commit(context: &Services, call: Call<op::DeployCommit>) -> Answer<Repository> {
+    check_upgraded(context).await?;
+    let _alone = context.git.changes.lock().await;
+    let source = GitSource {
+        commit: call.body.commit,
+        approved: Vec::new(),
+        ..records::read(context, &call.target).await?.0
     };
-    let text = format!(
-        "{} has no such log: a deploy stores its log when it ends, and only the newest are kept",
-        call.target
-    );
-    found
-        .map(|(run, text)| GitLog { run, text })
-        .ok_or_else(|| Failure::new(ErrorCode::NoSuchItem, text))
+    check_no_preview(&source)?;
+    if source.commit.is_empty() {
+        return Err(invalid("name a commit or a tag"));
+    }
+    source.check().map_err(invalid)?;
+    request_deploy(context, &call.caller, source, None, false).await
+}
+
+pub async fn cancel(context: &Services, call: Call<op::CancelDeploy>) -> Answer<Repository> {
+    check_upgraded(context).await?;
+    let _alone = context.git.changes.lock().await;
+    let (mut source, state) = records::read(context, &call.target).await?;
+    if state
+        .runs
+        .first()
+        .is_none_or(|last| last.number != call.body.run || last.phase.has_result())
+    {
+        return Err(refused(format!(
+            "deploy {} of {} is not under way",
+            call.body.run, call.target
+        )));
+    }
+    // A request that came during the run would begin it anew.
+    (source.cancelled, source.request) = (call.body.run, state.begun_for);
+    records::write_source(context, &call.caller, &source, None).await?;
+    Ok(context
+        .engine
+        .ask(move |engine| shown(engine, source))
+        .await?)
 }
 
 pub async fn webhook(context: &Services, call: Call<op::RepositoryWebhook>) -> Answer<NewWebhook> {

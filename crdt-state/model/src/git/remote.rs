@@ -1,6 +1,7 @@
 //! Checks the settings of a repository, which become arguments of `git`.
 
 use super::GitSource;
+use super::Previews;
 
 /// The server of a repository.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -19,6 +20,19 @@ fn is_word(text: &str, signs: &str) -> bool {
         && text
             .chars()
             .all(|c| c.is_ascii_alphanumeric() || signs.contains(c))
+}
+
+/// The rules of `git check-ref-format --branch`.
+fn is_reference(name: &str) -> bool {
+    name.len() <= 512
+        && !name.starts_with('-')
+        && !name.ends_with('.')
+        && !name.contains("..")
+        && !name.contains("@{")
+        && !name.contains(|c: char| c.is_control() || " ~^:?*[\\".contains(c))
+        && name.split('/').all(|part| {
+            !part.is_empty() && !part.starts_with('.') && part.strip_suffix(".lock").is_none()
+        })
 }
 
 impl<'a> GitRemote<'a> {
@@ -81,9 +95,48 @@ impl GitSource {
     /// The first setting that is invalid.
     pub fn check(&self) -> Result<GitRemote<'_>, String> {
         let Self { branch, path, .. } = self;
-        let ascii = branch.replace(char::is_alphanumeric, "x");
-        if !branch.is_empty() && (!is_word(&ascii, "/.-_+#@=(),") || branch.contains("..")) {
-            return Err(format!("'{branch:.80}' is not the name of a branch"));
+        if let Some(name) = [branch, &self.commit]
+            .into_iter()
+            .find(|name| !name.is_empty() && !is_reference(name))
+        {
+            return Err(format!(
+                "'{name:.80}' is not the name of a branch, tag or commit"
+            ));
+        }
+        let (host, port) = self.http.split_once(':').unwrap_or((&self.http, "80"));
+        if !self.http.is_empty()
+            && (!crate::is_host(host) || !port.parse::<u16>().is_ok_and(|port| port > 0))
+        {
+            return Err(format!(
+                "'{:.80}' is not a host name with an optional port, such as shop.example.org:3000",
+                self.http
+            ));
+        }
+        let Previews {
+            branches,
+            domain,
+            max,
+        } = &self.previews;
+        if !branches.is_empty()
+            && (branches.len() > 512
+                || !crate::is_host(domain)
+                || domain.contains('*')
+                || !(1..=20).contains(max))
+        {
+            return Err(
+                "previews need a domain such as preview.example.org, and a limit from 1 to 20"
+                    .to_owned(),
+            );
+        }
+        if let Some(file) = self.files.iter().find(|file| {
+            file.contains(char::is_control)
+                || file
+                    .split('/')
+                    .any(|part| ["", ".", "..", ".git"].contains(&part))
+        }) {
+            return Err(format!(
+                "'{file:.80}' is not the path of a file within the repository"
+            ));
         }
         if path.len() > 512
             || path.starts_with('/')

@@ -53,6 +53,26 @@ macro_rules! project_rows { ($($before:tt)*) => { $crate::operations! { $($befor
         json(target ProjectKey body SyncRequest) -> Repository,
         by dunlin_services::git::sync, client sync_repository;
 
+        /// Has a given commit or tag deployed. Responds immediately.
+        DeployCommit: POST "/v1/git/{namespace}/{name}/commit" in "projects" needs WriteIn,
+            json(target ProjectKey body CommitRequest) -> Repository,
+            by dunlin_services::git::deploy_commit, client deploy_commit;
+
+        /// Cancels a deploy from git, and rolls back what it has changed. Responds immediately.
+        CancelDeploy: POST "/v1/git/{namespace}/{name}/cancel" in "projects" needs WriteIn,
+            json(target ProjectKey body CancelRequest) -> Repository,
+            by dunlin_services::git::cancel, client cancel_deploy;
+
+        /// Lists the templates of projects.
+        Templates: GET "/v1/catalogue" in "projects" needs Write,
+            json() -> Catalogue,
+            by dunlin_services::git::catalogue::list, client templates;
+
+        /// Names a git repository with further templates, once this node has read it.
+        SetCatalogue: PUT "/v1/catalogue" in "projects" needs Admin,
+            json(body CatalogueRequest) -> Catalogue,
+            by dunlin_services::git::catalogue::set, client set_catalogue;
+
     /// Returns the log of a deploy from git, with the output of its builds.
     RepositoryLog: GET "/v1/git/{namespace}/{name}/log" in "projects" needs WriteIn to Variables,
         json(target ProjectKey query GitLogQuery) -> GitLog,

@@ -73,6 +73,8 @@ pub enum StreamRequest {
         parameters: Parameters,
     },
     Certificate(CertificateRequest),
+    /// The log of the last deploy from git that this node has begun, from an offset on.
+    GitLog(dunlin_state::model::ProjectKey, u64),
     /// Call a replica of a plugin; the request follows. Older releases close the stream.
     Plugin {
         replica: SlotId,
@@ -300,6 +302,7 @@ impl StreamRequest {
                 BackupRequest::Files { .. } => Repository,
                 BackupRequest::Relay { .. } => Member,
             },
+            Self::GitLog(project, _) => Remotely(WriteIn, &project.namespace),
             Self::LoadImage { namespace } => Remotely(WriteIn, namespace),
             Self::StoredImages { act } => match act {
                 StoredAct::List => Member,

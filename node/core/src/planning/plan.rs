@@ -13,9 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use dunlin_state::desired::{Command, Desired, Rejection, Service, is_resize, preview};
-use dunlin_state::model::{
-    Claim, Mode, NodeId, Phase, ServiceKey, Slot, SlotId, UpdateOrder, beats,
-};
+use dunlin_state::model::{Claim, Mode, NodeId, Phase, ServiceKey, Slot, SlotId, beats};
 
 use crate::cluster::Cluster;
 use crate::cluster::volumes;
@@ -305,7 +303,7 @@ impl Planner<'_, '_> {
         }
         let view = self.room.without(node, &claim.slot);
         let serves = claim.phase == Phase::Running && claim.ready;
-        let start_first = self.after.update().order == UpdateOrder::StartFirst
+        let start_first = self.after.starts_first()
             && !self
                 .after
                 .spec_of(&claim.revision)

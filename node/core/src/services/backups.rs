@@ -33,7 +33,8 @@ pub(crate) fn needed_volumes<'a>(
     key: &'a ServiceKey,
     service: &'a Service,
 ) -> impl Iterator<Item = VolumeId> + 'a {
-    let has_any = service.spec.mode == Mode::Replicated
+    let has_any = !service.spec.policy.is_preview
+        && service.spec.mode == Mode::Replicated
         && service.jobs.run.is_none()
         && !service.spec.volumes.is_empty();
     let slots = (0..service.replicas.max(1))

@@ -23,7 +23,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use dunlin_state::desired::{Desired, RolloutChange, Service};
 use dunlin_state::model::{
     Availability, Claim, FailureAction, Mode, NodeId, Phase, Phrase, ServiceKey, Slot, Trial,
-    UpdateOrder, UpdatePolicy,
+    UpdatePolicy,
 };
 
 use crate::cluster::Cluster;
@@ -94,7 +94,7 @@ impl<'a> Rollout<'a> {
         let wanted = service.wanted_replicas();
         let possible = wanted > 0
             && service.spec.mode == Mode::Replicated
-            && self.policy().order == UpdateOrder::StartFirst
+            && service.starts_first()
             && !service.spec.policy.is_strict()
             && service.jobs.run.is_none()
             && service.rollout.canary.is_none();

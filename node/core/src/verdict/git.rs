@@ -12,10 +12,12 @@ const AWAY_MS: u64 = 300_000;
 
 pub(super) fn faults(view: &ClusterView) -> impl Iterator<Item = Fault> {
     let mut is_cut_off = None;
-    sources(&view.desired).filter_map(move |source| {
-        let is_cut_off = *is_cut_off.get_or_insert_with(|| !Majority::of(view).is_alive());
-        of(&view.desired, &source.project, is_cut_off)
-    })
+    sources(&view.desired)
+        .filter(|source| source.preview_of.is_none())
+        .filter_map(move |source| {
+            let is_cut_off = *is_cut_off.get_or_insert_with(|| !Majority::of(view).is_alive());
+            of(&view.desired, &source.project, is_cut_off)
+        })
 }
 
 fn of(desired: &Desired, project: &ProjectKey, is_cut_off: bool) -> Option<Fault> {

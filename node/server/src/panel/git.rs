@@ -64,6 +64,16 @@ async fn save(
         host_access: Some(fields.has("host_access")),
         token: fields.given("access_token"),
         private_key: None,
+        http: Some(fields.get("http").to_owned()),
+        files: Default::default(),
+        preview_variables: fields.given("preview_variables"),
+        previews: Some(dunlin_state::model::Previews {
+            branches: fields.get("previews").to_owned(),
+            domain: fields.get("preview_domain").to_owned(),
+            max: number(fields, "max_previews", "the most previews", 20)?
+                .map_or(5, |max| max as u32),
+        })
+        .filter(|_| reader.frame.person.may_manage()),
         variables: fields.raw("variables").to_owned(),
         unset: fields
             .below("unset:")
@@ -107,6 +117,16 @@ async fn page(
             ("url", &known.url),
             ("branch", &known.branch),
             ("path", &known.path),
+            ("http", &known.http),
+            ("previews", &known.previews.branches),
+            ("preview_domain", &known.previews.domain),
+            (
+                "max_previews",
+                &Some(known.previews.max)
+                    .filter(|max| *max > 0)
+                    .unwrap_or(5)
+                    .to_string(),
+            ),
             ("every", &(known.every_ms / 1_000).to_string()),
         ] {
             fields.set(name, value);
@@ -161,11 +181,31 @@ pub(super) async fn log(
     let project: ProjectKey = reader.target(&(namespace, name))?;
     let log = reader
         .api
-        .query::<op::RepositoryLog>(&project, &GitLogQuery { run: Some(run) })
+        .query::<op::RepositoryLog>(
+            &project,
+            &GitLogQuery {
+                run: Some(run),
+                from: 0,
+            },
+        )
         .await;
     Ok(html(GitSettings::log_page(
         &reader.frame,
         &project,
         &reader.or_trouble(log)?,
     )))
+}
+
+pub(super) async fn cancel(
+    Path((namespace, name, run)): Path<(String, String, u64)>,
+    Posted(reader, _): Posted,
+) -> Answer<impl IntoResponse> {
+    let project: ProjectKey = reader.target(&(namespace, name))?;
+    reader.or_trouble(
+        reader
+            .api
+            .submit::<op::CancelDeploy>(&project, &dunlin_api::CancelRequest { run })
+            .await,
+    )?;
+    Ok(back(&project_path(&project)))
 }

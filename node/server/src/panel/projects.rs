@@ -98,12 +98,9 @@ async fn services(api: &Api, project: &ProjectKey) -> Result<Vec<ServiceSummary>
 
 async fn gather(api: &Api, project: ProjectKey) -> Result<Project, ErrorBody> {
     let services = services(api, &project).await?;
-    let repository = api
-        .ask::<op::Repositories>(&())
-        .await?
-        .repositories
-        .into_iter()
-        .find(|one| one.project == project);
+    let mut previews = api.ask::<op::Repositories>(&()).await?.repositories;
+    let repository = previews.iter().find(|one| one.project == project).cloned();
+    previews.retain(|one| one.preview_of.as_ref() == Some(&project));
     if services.is_empty() {
         let summary = api
             .ask::<op::Projects>(&())
@@ -119,6 +116,7 @@ async fn gather(api: &Api, project: ProjectKey) -> Result<Project, ErrorBody> {
         })?;
         return Ok(Project {
             summary,
+            previews,
             repository,
             ..Project::default()
         });
@@ -153,6 +151,7 @@ async fn gather(api: &Api, project: ProjectKey) -> Result<Project, ErrorBody> {
         progress: progress.services,
         routes: routes.http_proxy.unwrap_or_default().hosts,
         volumes: volumes.volumes,
+        previews,
         repository,
         ..Project::default()
     };
@@ -267,6 +266,7 @@ async fn perform(
                 "{key} has the new value. Restart the services that read it only when they start"
             )]);
         }
+        "cancel" => cancel(api, project, fields.get("subject")).await?,
         act @ ("sync" | "approve" | "alone") => {
             api.submit::<op::SyncRepository>(
                 project,
@@ -325,4 +325,11 @@ async fn remove(
             .map(|volume| format!("{volume} is kept, since it is not named after the project")),
     );
     Ok(notes)
+}
+
+async fn cancel(api: &Api, project: &ProjectKey, run: &str) -> Result<(), ErrorBody> {
+    let run = run.parse().map_err(bad)?;
+    api.submit::<op::CancelDeploy>(project, &dunlin_api::CancelRequest { run })
+        .await
+        .map(drop)
 }

@@ -144,6 +144,9 @@ async fn dispatch(subjects: Arc<Subjects>, incoming: IncomingStream, stop: Cance
             image::describe(images, stream, order).await;
         }
         StreamRequest::StoredImages { act } => stored::serve(images, stream, act).await,
+        StreamRequest::GitLog(project, from) => {
+            dunlin_services::git::serve_log(services, stream, &project, from).await
+        }
         StreamRequest::LookAtTag {
             service,
             parameters,

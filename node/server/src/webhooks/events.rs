@@ -18,7 +18,66 @@ pub(super) const FIELDS: &[&str] = &[
     "push_data.tag",
     "type",
     "workflow_run.conclusion",
+    "ref",
+    "repository.default_branch",
+    "project.default_branch",
+    "repository.full_name",
+    "workflow_run.event",
+    "workflow_run.head_branch",
+    "workflow_run.head_repository.full_name",
+    "check_suite.head_branch",
+    "object_attributes.ref",
+    "object_attributes.source",
 ];
+
+/// Whether the event is about code that the repository has not taken in yet.
+pub(super) fn is_of_fork(body: &Fields) -> bool {
+    let origin = body.get("workflow_run.head_repository.full_name");
+    // GitHub names no branch for the checks of a fork.
+    let is_nameless = !body.get("check_suite.conclusion").is_empty()
+        && body.get("check_suite.head_branch").is_empty();
+    is_nameless
+        || !origin.is_empty() && origin != body.get("repository.full_name")
+        || body.get("workflow_run.event").starts_with("pull_request")
+        || body
+            .get("object_attributes.source")
+            .ends_with("_request_event")
+}
+
+/// Whether the event is for one of these branches; without any, for the default branch or a tag.
+pub(super) fn is_of_branch(body: &Fields, branches: Option<&str>) -> bool {
+    let first = |paths: &[&str]| {
+        paths
+            .iter()
+            .map(|path| body.get(path))
+            .find(|value| !value.is_empty())
+    };
+    let Some(named) = first(&[
+        "ref",
+        "workflow_run.head_branch",
+        "check_suite.head_branch",
+        "object_attributes.ref",
+    ]) else {
+        return true;
+    };
+    let (tag, branch) = (
+        named.strip_prefix("refs/tags/"),
+        named.strip_prefix("refs/heads/").unwrap_or(named),
+    );
+    // Fields have one character for each byte.
+    match branches {
+        Some(branches) => dunlin_state::model::is_branch_among(
+            &String::from_iter(branches.bytes().map(char::from)),
+            tag.unwrap_or(branch),
+        ),
+        None => {
+            tag.is_some()
+                || body.get("workflow_run.event") == "release"
+                || first(&["repository.default_branch", "project.default_branch"])
+                    .is_none_or(|default| default == branch)
+        }
+    }
+}
 
 /// Recognises a registry by the shape of the body.
 pub(super) fn registry(body: &Fields) -> Option<&'static str> {
@@ -110,9 +169,53 @@ no||{"events":[{"action":"pull","target":{"tag":"1"}}]}"#;
             }
             for body in [json.to_owned(), format!("payload={}", escape(json))] {
                 let mut fields = Fields::new(FIELDS);
-                body.bytes().for_each(|byte| fields.read(&[byte]));
+                body.bytes().for_each(|byte| drop(fields.read(&[byte])));
                 assert_eq!(is_trigger(&headers, &fields), expected == "yes", "{body}");
             }
+        }
+    }
+
+    #[test]
+    fn only_the_intended_branch_counts_and_never_a_fork() {
+        for (expected, branches, event) in [
+            (true, None, r#""ref":"refs/heads/main""#),
+            (false, None, r#""ref":"refs/heads/try""#),
+            (true, None, r#""ref":"refs/tags/v1""#),
+            (true, Some("live,rel*/*"), r#""ref":"refs/heads/release/2""#),
+            (false, Some("live"), r#""ref":"refs/heads/main""#),
+            (
+                true,
+                None,
+                r#""workflow_run":{"head_branch":"main","head_repository":{"full_name":"a/b"}}"#,
+            ),
+            (
+                false,
+                Some("*"),
+                r#""workflow_run":{"head_branch":"main","head_repository":{"full_name":"c/b"}}"#,
+            ),
+            (
+                false,
+                None,
+                r#""check_suite":{"head_branch":null,"conclusion":"success"}"#,
+            ),
+            (
+                false,
+                None,
+                r#""object_attributes":{"ref":"main","source":"merge_request_event"}"#,
+            ),
+        ] {
+            let mut body = Fields::new(FIELDS);
+            body.read(
+                format!(
+                    r#"{{{event},"repository":{{"full_name":"a/b","default_branch":"main"}}}}"#
+                )
+                .as_bytes(),
+            );
+            assert_eq!(
+                !is_of_fork(&body) && is_of_branch(&body, branches),
+                expected,
+                "{event}"
+            );
         }
     }
 }

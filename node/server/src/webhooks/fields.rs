@@ -4,12 +4,12 @@
 
 use std::collections::BTreeSet;
 
-/// Longer strings are cut. A commit's id fits.
-const MAX_TEXT: usize = 40;
+/// Longer strings are cut. The name of a branch fits.
+const MAX_TEXT: usize = 512;
 const MAX_DEPTH: usize = 3;
 const MAX_FOUND: usize = 32;
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct Fields {
     /// Keys joined by dots. Arrays do not count.
     wanted: &'static [&'static str],
@@ -45,20 +45,27 @@ impl Fields {
         self.values(path).next().unwrap_or_default()
     }
 
-    pub(super) fn read(&mut self, piece: &[u8]) {
+    /// Returns the decoded bytes of a form.
+    pub(super) fn read(&mut self, piece: &[u8]) -> Vec<u8> {
+        let mut decoded = Vec::new();
         for next in piece.iter().copied().map(char::from) {
             let is_form = *self.is_form.get_or_insert(next == 'p');
             match self.percent {
                 (0, _) if is_form && next == '%' => self.percent = (2, 0),
-                (0, _) => self.step(next),
+                (0, _) => {
+                    decoded.extend(is_form.then_some(if next == '+' { b' ' } else { next as u8 }));
+                    self.step(next);
+                }
                 (lacking, value) => {
                     self.percent = (lacking - 1, value * 16 + next.to_digit(16).unwrap_or(0));
                     if lacking == 1 {
+                        decoded.push(self.percent.1 as u8);
                         self.step(char::from_u32(self.percent.1).unwrap_or_default());
                     }
                 }
             }
         }
+        decoded
     }
 
     fn step(&mut self, next: char) {

@@ -1,8 +1,14 @@
 //! One poll of a repository, and the deploy of its newest commit. It may be cancelled anywhere: the next one, on any
 //! node, repeats a run that has no result.
 
+mod proof;
+
+use self::proof::Interruption;
+use super::{log::Log, overlay::Overlay, previews, repository::NO_BRANCH};
+use dunlin_state::model::Feature;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
+use tokio::sync::Notify;
 
 use dunlin_api::{ChangedSecrets, DeployedProject, ErrorBody, ErrorCode, ProjectQuery};
 use dunlin_base::clock::wall_millis;
@@ -32,30 +38,49 @@ struct Attempt<'a> {
     caller: Caller,
     copy: LocalCopy<'a>,
     head: GitCommit,
-    log: String,
+    /// The branch's newest commit. It is `head`, unless a person has asked for another.
+    newest: String,
+    number: u64,
+    wake: &'a Notify,
+    log: &'a Log,
     warning: String,
 }
 
 /// An error means that the poll is to be repeated soon.
-pub(super) async fn poll(context: &Services, project: &ProjectKey) -> Answer<()> {
+pub(super) async fn poll(
+    context: &Services,
+    project: &ProjectKey,
+    worker: (&Notify, &Log),
+) -> Answer<()> {
     let (mut source, before) = records::read(context, project).await?;
+    let (is_wanted, mut source) = context
+        .engine
+        .ask(move |engine| (previews::inherit(engine, &mut source), source))
+        .await?;
     let has_majority = context
         .engine
         .ask(|engine| engine.git_majority().is_alive());
     if !has_majority.await? && !source.goes_alone(&before) {
         return Err(refused(git::Majority::LACKING));
     }
+    if !is_wanted {
+        return previews::remove(context, project).await;
+    }
     // An approval counts for the deploy that it has requested.
     if before.request == source.request {
         source.approved.clear();
+        source.commit.clear();
     }
-    let (secrets, mut state) = (records::secrets(context, project).await, before.clone());
+    let (secrets, mut state) = (previews::secrets(context, &source).await, before.clone());
     let fetched = match &secrets {
-        Ok(secrets) => Attempt::fetch(context, &source, secrets, &mut state).await,
+        Ok(secrets) => Attempt::fetch(context, &source, secrets, &mut state, worker).await,
         Err(failure) => Err(refused(&failure.0)),
     };
     let attempt = match fetched {
         Ok(attempt) => attempt,
+        Err(failure) if source.preview_of.is_some() && failure.0.message.starts_with(NO_BRANCH) => {
+            return previews::remove(context, project).await;
+        }
         Err(failure) => {
             // Errors differ in their times and ports, and each change is replicated.
             let plain = |text: &str| text.replace(|c: char| c.is_ascii_digit(), "");
@@ -70,13 +95,18 @@ pub(super) async fn poll(context: &Services, project: &ProjectKey) -> Answer<()>
         }
     };
     state.fault = None;
+    if !source.previews.branches.is_empty() {
+        attempt.look_at_server().await;
+    }
     let known = state.clone();
     let since = context
         .engine
         .ask(move |engine| git::since(engine, &known))
         .await?;
     if git::is_due(&source, &state, &attempt.head, since) {
-        attempt.run(&before, state, since).await?;
+        Box::pin(attempt.run(&before, state, since)).await?;
+        // The run may have taken a request that was meant for the next.
+        worker.0.notify_one();
     } else if state != before {
         records::write_state(context, project, [&before, &state], None).await?;
     }
@@ -102,6 +132,30 @@ fn reason(error: &ErrorBody) -> String {
     alert_text(&text.replace(char::is_control, " "))
 }
 
+/// Every address but those of the cluster and of this host.
+pub(super) async fn outside(context: &Services) -> Answer<Reach> {
+    let denied = context
+        .engine
+        .ask(addresses)
+        .await?
+        .into_iter()
+        .map(|ip| ip..=ip)
+        .collect();
+    Ok(Reach::Filtered(AddressFilter {
+        denied,
+        allowed: Default::default(),
+    }))
+}
+
+/// Whoever can push a branch writes the files of a preview, so it gets no more than its own namespace.
+fn deployer(context: &Services, source: &GitSource) -> Answer<Caller> {
+    let owner = owner_of(context, source)?;
+    match source.preview_of {
+        Some(_) => owner.confined_to(&source.project.namespace),
+        None => Ok(owner),
+    }
+}
+
 fn addresses(engine: &Engine) -> Vec<IpAddr> {
     let reports = engine.observed().map(|register| &register.report);
     let all = reports.flat_map(|report| {
@@ -121,22 +175,13 @@ impl<'a> Attempt<'a> {
         source: &'a GitSource,
         secrets: &'a Secrets,
         state: &mut GitState,
+        (wake, log): (&'a Notify, &'a Log),
     ) -> Answer<Self> {
         let caller = owner_of(context, source)?;
-        let mut reach = None;
-        if caller.confined().is_some() {
-            let denied = context
-                .engine
-                .ask(addresses)
-                .await?
-                .into_iter()
-                .map(|ip| ip..=ip)
-                .collect();
-            reach = Some(Reach::Filtered(AddressFilter {
-                denied,
-                allowed: Default::default(),
-            }));
-        }
+        let reach = match caller.confined() {
+            Some(_) => Some(outside(context).await?),
+            None => None,
+        };
         let folder = poller::folder(context).join(GitRecord::id(&source.project));
         let _turn = context.git.fetches.take(&caller).await;
         let copy = LocalCopy::open(&folder, (source, secrets), &state.known_hosts, reach)
@@ -148,43 +193,58 @@ impl<'a> Attempt<'a> {
             context,
             source,
             secrets,
-            caller,
+            caller: deployer(context, source)?,
             copy,
+            newest: head.id.clone(),
             head,
-            log: String::new(),
+            number: 0,
+            wake,
+            log,
             warning: String::new(),
         })
     }
 
     async fn run(mut self, before: &GitState, mut state: GitState, since: Since) -> Answer<()> {
         let (context, source, project) = (self.context, self.source, &self.source.project);
-        let number = git::begin(
-            source,
-            &mut state,
-            self.head.clone(),
-            context.name.clone(),
-            wall_millis(),
-        );
+        let given = self.choose_commit().await;
+        let is_cancelled = self.begin(&mut state);
         let content = records::write_state(context, project, [before, &state], None).await?;
-        let (begun, ancestry) = (
+        let (mut begun, ancestry) = (
             state.clone(),
             self.copy
                 .ancestry(&self.head, state.deployed.as_ref())
                 .await,
         );
-        self.log = format!("commit {}: {}\n", self.head.id, self.head.subject);
         // A node that has taken over has changed the state, and may have deployed a newer commit.
         let terms = Terms {
             unchanged: Some((ItemKind::Config, GitRecord::State.key(project), content)),
             repository: Some(project.clone()),
             ..Terms::default()
         };
-        let (result, question) = match git::question(source, &state, (&self.head, ancestry), since)
-        {
-            Some((question, why)) => (Err(refused(why)), Some(question)),
-            None => (self.deploy(&terms, &state).await, None),
+        let running = context
+            .engine
+            .ask(|engine| engine.desired().clone())
+            .await?;
+        let (result, question) = match (
+            given,
+            git::question(source, &state, (&self.head, ancestry), since),
+        ) {
+            _ if is_cancelled => (Err(Interruption::Cancelled.into()), None),
+            (Err(why), _) => (Err(refused(why)), None),
+            (Ok(()), Some((question, why))) => (Err(refused(why)), Some(question)),
+            (Ok(()), None) => (self.deploy(&terms, &state).await, None),
         };
-        let phase = self.conclude(&mut state, result, question);
+        self.conclude(&mut state, &running, result, question);
+        if state.runs[0].phase == GitPhase::Running
+            || is_cancelled
+                && !state.on_trial.is_empty()
+                && state.deployed.as_ref() == Some(&self.head)
+        {
+            records::write_state(context, project, [&begun, &state], None).await?;
+            begun = state.clone();
+            self.prove(&mut state).await?;
+        }
+        let phase = state.runs[0].phase;
         if phase.has_result() {
             state.request = source.request;
         }
@@ -192,7 +252,7 @@ impl<'a> Attempt<'a> {
             context,
             project,
             [&begun, &state],
-            Some((number, &self.log)),
+            Some((self.number, &self.log.from(0).text)),
         )
         .await?;
         context.record(
@@ -206,41 +266,95 @@ impl<'a> Attempt<'a> {
         if phase.has_result() {
             Ok(())
         } else {
+            if state.runs[0].reason == proof::NEWER {
+                self.wake.notify_one();
+            }
             Err(refused("the deploy was interrupted"))
         }
     }
 
-    /// Writes the result into the state and the log.
+    /// Adds a run, unless the last one was cancelled and has no result yet. Returns whether it was.
+    fn begin(&mut self, state: &mut GitState) -> bool {
+        let (context, source) = (self.context, self.source);
+        state.passed_over = Some(self.newest.clone()).filter(|newest| *newest != self.head.id);
+        // A cancellation holds for the commit, also if its node was lost before it could act.
+        let is_cancelled = state.runs.first().is_some_and(|last| {
+            last.number == source.cancelled && !last.phase.has_result() && last.commit == self.head
+        });
+        self.number = if is_cancelled {
+            source.cancelled
+        } else {
+            git::begin(
+                source,
+                state,
+                self.head.clone(),
+                context.name.clone(),
+                wall_millis(),
+            )
+        };
+        let number = self.number;
+        self.log.begin(number);
+        self.log
+            .line(format!("commit {}: {}", self.head.id, self.head.subject));
+        is_cancelled
+    }
+
+    async fn choose_commit(&mut self) -> Result<(), String> {
+        let name = &self.source.commit;
+        if !name.is_empty() {
+            self.head = GitCommit {
+                id: name.clone(),
+                ..GitCommit::default()
+            };
+            self.head = self.copy.find(name).await?;
+        }
+        Ok(())
+    }
+
+    /// Writes the result into the state and the log. The run goes on if services have to prove that they work.
     fn conclude(
-        &mut self,
+        &self,
         state: &mut GitState,
+        before: &dunlin_state::desired::Desired,
         result: Answer<DeployedProject>,
         question: Option<GitQuestion>,
-    ) -> GitPhase {
+    ) {
         let run = &mut state.runs[0];
         match result {
             Ok(deployed) => {
+                deployed.notes.iter().for_each(|note| self.log.line(note));
+                deployed.orphans.iter().for_each(|key| {
+                    self.log
+                        .line(format!("removed {key}, which the commit does not have"))
+                });
                 self.log
-                    .extend(deployed.notes.iter().map(|note| format!("{note}\n")));
-                self.log.extend(
-                    deployed
-                        .orphans
-                        .iter()
-                        .map(|key| format!("removed {key}, which the commit does not have\n")),
-                );
-                self.log += if deployed.changed || !deployed.orphans.is_empty() {
-                    "the rollout has begun\n"
-                } else {
-                    "the commit changes no service\n"
-                };
-                (run.phase, run.reason) = (GitPhase::Deployed, self.warning.clone());
-                state.deployed = Some(self.head.clone());
+                    .line(if deployed.changed || !deployed.orphans.is_empty() {
+                        "the rollout has begun"
+                    } else {
+                        "the commit changes no service"
+                    });
+                let last = state.deployed.replace(self.head.clone());
+                if state.on_trial.is_empty() {
+                    state.proven = last;
+                }
                 state.revisions = deployed
                     .services
                     .into_iter()
                     .take(100)
                     .map(|one| (one.service, one.revision))
                     .collect();
+                let changed = state.revisions.iter().filter(|(key, revision)| {
+                    state.on_trial.contains(key)
+                        || before
+                            .services
+                            .get(key)
+                            .is_none_or(|known| known.revision != **revision)
+                });
+                state.on_trial = changed.map(|(key, _)| key.clone()).collect();
+                run.reason.clone_from(&self.warning);
+                if state.on_trial.is_empty() {
+                    run.phase = GitPhase::Deployed;
+                }
             }
             Err(Failure(error)) => {
                 (run.question, run.reason) =
@@ -250,29 +364,38 @@ impl<'a> Attempt<'a> {
                 }
                 run.phase = match error.code {
                     _ if run.question.is_some() => GitPhase::Waiting,
+                    _ if error.message == proof::CANCELLED => GitPhase::Cancelled,
                     ErrorCode::Busy | ErrorCode::Unavailable | ErrorCode::NotDurable => {
                         GitPhase::Interrupted
                     }
                     _ => GitPhase::Failed,
                 };
                 let hint = error.hint.iter().filter(|_| run.question.is_none());
-                self.log.extend(
-                    [&error.message]
-                        .into_iter()
-                        .chain(hint)
-                        .map(|line| format!("{line}\n")),
-                );
+                [&error.message]
+                    .into_iter()
+                    .chain(hint)
+                    .for_each(|line| self.log.line(line));
             }
         }
-        run.phase
     }
 
     async fn deploy(&mut self, terms: &Terms, state: &GitState) -> Answer<DeployedProject> {
         let source = self.source;
-        let (tree, unfetched) = self.copy.check_out(&self.head).await.map_err(refused)?;
+        let (tree, mut unfetched) = self
+            .copy
+            .check_out(&self.head, &outside(self.context).await?, self.log)
+            .await
+            .map_err(refused)?;
+        let _overlay =
+            Overlay::lay(&tree, source, self.secrets, &mut unfetched).map_err(refused)?;
+        let starts_first = self
+            .context
+            .engine
+            .ask(|engine| engine.node_without(Feature::GitRuns).is_none())
+            .await?;
         if let Some(warning) = unfetched.warning() {
             self.warning = alert_text(&warning.replace(char::is_control, " "));
-            self.log += &format!("warning: {}\n", self.warning);
+            self.log.line(format!("warning: {}", self.warning));
         }
         let mut checkout = Checkout {
             project: source.project.clone(),
@@ -281,6 +404,16 @@ impl<'a> Attempt<'a> {
             path: source.path.clone(),
             variables: self.secrets.variables.clone(),
             built: BTreeMap::new(),
+            commit: self.head.id.clone(),
+            sealed: self.secrets.files.keys().cloned().collect(),
+            adaptation: dunlin_deploy::Adaptation {
+                starts_first,
+                preview: source
+                    .preview_of
+                    .as_ref()
+                    .map(|_| source.previews.host(&source.project)),
+                ..Default::default()
+            },
             has_deployed: !state.revisions.is_empty(),
             approved: source
                 .approved
@@ -296,11 +429,15 @@ impl<'a> Attempt<'a> {
             Settled::Done(deployed) => return Ok(*deployed),
             Settled::Unbuilt(orders) => orders,
         };
-        checkout.built =
-            build::all(self.context, &self.caller, (source, &orders), &mut self.log).await?;
+        checkout.built = tokio::select! {
+            built = build::all(self.context, &self.caller, (source, &orders), self.log) => built?,
+            interruption = self.interruption() => return Err(interruption.into()),
+        };
         // This node may have been cut off during the build, while another has deployed a newer commit.
         match self.copy.fetch().await {
-            Ok(head) if head == self.head => self.settle(&checkout, terms).await?.deployed(),
+            Ok(head) if head == self.head || !source.commit.is_empty() => {
+                self.settle(&checkout, terms).await?.deployed()
+            }
             Ok(head) => Err(Failure::new(
                 ErrorCode::Busy,
                 format!("commit {} came during the build", head.short()),
@@ -311,7 +448,7 @@ impl<'a> Attempt<'a> {
 
     async fn settle(&self, checkout: &Checkout, terms: &Terms) -> Answer<Settled<DeployedProject>> {
         let source = self.source;
-        let mut caller = owner_of(self.context, source)?.named(git::author(&self.head, source));
+        let mut caller = deployer(self.context, source)?.named(git::author(&self.head, source));
         caller.consent.is_unattended = true;
         let approved = QUESTIONS
             .iter()

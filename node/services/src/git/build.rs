@@ -1,5 +1,6 @@
 //! Builds a commit's images with this node's engine. Other nodes fetch them from here, as after `dunlin deploy`.
 
+use super::log::Log;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
@@ -43,7 +44,7 @@ pub(super) async fn all(
     context: &Services,
     caller: &Caller,
     (source, orders): (&GitSource, &[BuildOrder]),
-    log: &mut String,
+    log: &Log,
 ) -> Answer<BTreeMap<ServiceKey, Built>> {
     let (namespace, desired) = (
         &source.project.namespace,
@@ -134,6 +135,8 @@ impl Builder<'_> {
             .env("DOCKER_CONFIG", self.home)
             .env("DOCKER_HOST", &self.engine)
             .env("BUILDKIT_PROGRESS", "plain");
+        // BuildKit lets the client fetch the tokens of registries.
+        program::inherit(&mut docker, &program::PROXIES);
         docker
     }
 
@@ -146,6 +149,15 @@ impl Builder<'_> {
             "--build-arg",
             &format!("BUILDKIT_CACHE_MOUNT_NS=dunlin-{namespace}"),
         ]);
+        for name in program::PROXIES
+            .into_iter()
+            .filter(|name| !order.arguments.contains_key(*name))
+        {
+            // The password of the proxy belongs to the host.
+            if std::env::var(name).is_ok_and(|value| self.has_host || !value.contains('@')) {
+                docker.args(["--build-arg", name]);
+            }
+        }
         if let Some(quota) = self.desired.quotas.get(namespace).filter(|quota| {
             self.desired.trust.settings.is_tight() && quota.memory.or(quota.cpu_millis).is_some()
         }) {
@@ -244,16 +256,18 @@ impl Builder<'_> {
         .join("\n"))
     }
 
-    async fn build(&self, order: &BuildOrder, log: &mut String) -> Answer<Built> {
+    async fn build(&self, order: &BuildOrder, log: &Log) -> Answer<Built> {
         let name = order.service.name();
         self.admit(order).await?;
-        let ended = run(&mut self.command(order), &order.input, LONGEST, MAX_LOG).await;
-        log.drain(..log.floor_char_boundary(log.len().saturating_sub(MAX_LOG)));
-        log.push_str(&format!(
-            "building {name}\n{}{}\n",
-            ended.output,
-            ended.errors.trim()
-        ));
+        log.line(format!("building {name}"));
+        let ended = program::run_logged(
+            &mut self.command(order),
+            &order.input,
+            LONGEST,
+            0,
+            Some(log),
+        )
+        .await;
         // Its output may hold passwords, and everybody reads the reason.
         if !ended.is_success {
             return Err(refused(format!(
@@ -264,6 +278,20 @@ impl Builder<'_> {
             .await
             .map_err(refused)?;
         let shown: Value = serde_json::from_str(&shown).map_err(refused)?;
+        let mut volumes = shown[0]["Config"]["Volumes"]
+            .as_object()
+            .into_iter()
+            .flat_map(Map::keys);
+        if let Some(volume) = volumes.find(|volume| {
+            order
+                .mounts
+                .iter()
+                .any(|target| Path::new(target).starts_with(volume))
+        }) {
+            return Err(refused(format!(
+                "the image of {name} has a volume at {volume}, which would keep the mounted files of the first commit; mount them elsewhere"
+            )));
+        }
         let unknown = || {
             refused(format!(
                 "the engine does not show the image that was built for {name}"

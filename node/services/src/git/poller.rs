@@ -1,5 +1,6 @@
 //! Keeps one task for each repository that this node fetches.
 
+use super::log::Log;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -33,6 +34,7 @@ pub(crate) struct Shared {
     pub(super) builds: Turns,
     workers: Mutex<BTreeMap<ProjectKey, Worker>>,
     asked: Notify,
+    pub(super) catalogue: super::catalogue::Cache,
 }
 
 impl Default for Shared {
@@ -43,11 +45,16 @@ impl Default for Shared {
             builds: Turns::new(3),
             workers: Mutex::default(),
             asked: Notify::new(),
+            catalogue: Default::default(),
         }
     }
 }
 
 impl Shared {
+    pub(super) fn log(&self, project: &ProjectKey) -> Option<Log> {
+        Some(self.workers().get(project)?.log.clone())
+    }
+
     fn workers(&self) -> MutexGuard<'_, BTreeMap<ProjectKey, Worker>> {
         self.workers.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -55,6 +62,7 @@ impl Shared {
 
 struct Worker {
     assignment: Assignment,
+    log: Log,
     wake: Arc<Notify>,
     _task: AbortOnDropHandle<()>,
 }
@@ -148,17 +156,19 @@ fn assign(context: &Services, assigned: Vec<Assignment>) {
         let worker = workers
             .entry(assignment.source.project.clone())
             .or_insert_with(|| {
-                let wake = Arc::new(Notify::new());
+                let (wake, log) = (Arc::new(Notify::new()), Log::default());
                 let task = tokio::spawn(
                     work(
                         context.clone(),
                         assignment.source.clone(),
                         Arc::clone(&wake),
+                        log.clone(),
                     )
                     .boxed(),
                 );
                 Worker {
                     assignment: assignment.clone(),
+                    log,
                     wake,
                     _task: AbortOnDropHandle::new(task),
                 }
@@ -170,11 +180,11 @@ fn assign(context: &Services, assigned: Vec<Assignment>) {
     }
 }
 
-async fn work(context: Services, source: GitSource, wake: Arc<Notify>) {
+async fn work(context: Services, source: GitSource, wake: Arc<Notify>, log: Log) {
     let (every, mut retry) = (Duration::from_millis(source.every_ms), FIRST_RETRY);
     loop {
         let pause;
-        (pause, retry) = match attempt::poll(&context, &source.project).await {
+        (pause, retry) = match attempt::poll(&context, &source.project, (&wake, &log)).await {
             Ok(()) => (every, FIRST_RETRY),
             Err(failure) => {
                 tracing::debug!(project = %source.project, error = %failure.0, "a poll of a repository is repeated");

@@ -1,8 +1,10 @@
 //! Runs `git`, `ssh-keygen` and `docker` without the daemon's environment, and within bounds.
 
+use super::log::Log;
 use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
+use tokio::io::AsyncBufReadExt;
 
 use rustix::process::{Pid, Resource, Rlimit, Signal, kill_process_group, prlimit};
 use tempfile::TempDir;
@@ -11,6 +13,15 @@ use tokio::process::Command;
 
 /// The largest pack that a fetch may write, and the size of all files of a commit.
 pub(super) const MAX_BYTES: u64 = 2 << 30;
+
+pub(super) const PROXIES: [&str; 6] = [
+    "http_proxy",
+    "HTTP_PROXY",
+    "https_proxy",
+    "HTTPS_PROXY",
+    "no_proxy",
+    "NO_PROXY",
+];
 
 /// A folder for credentials that a program reads from files. It is in memory, so they reach no disk.
 pub(super) fn private_folder() -> Result<TempDir, String> {
@@ -71,6 +82,17 @@ impl Drop for Group {
 
 /// Keeps the last `most` bytes of each stream.
 pub(super) async fn run(command: &mut Command, input: &str, limit: Duration, most: usize) -> Ended {
+    run_logged(command, input, limit, most, None).await
+}
+
+/// Also writes each line to the log as it comes.
+pub(super) async fn run_logged(
+    command: &mut Command,
+    input: &str,
+    limit: Duration,
+    most: usize,
+    log: Option<&Log>,
+) -> Ended {
     let (mut output, mut errors) = (Vec::new(), Vec::new());
     let name = command.as_std().get_program().display().to_string();
     let running = async {
@@ -92,8 +114,8 @@ pub(super) async fn run(command: &mut Command, input: &str, limit: Duration, mos
         let writing = async move { stdin?.write_all(input.as_bytes()).await.ok() };
         tokio::join!(
             writing,
-            tail(child.stdout.take(), &mut output, most),
-            tail(child.stderr.take(), &mut errors, most)
+            tail(child.stdout.take(), &mut output, most, log),
+            tail(child.stderr.take(), &mut errors, most, log)
         );
         let status = child.wait().await;
         group.0.take();
@@ -111,6 +133,9 @@ pub(super) async fn run(command: &mut Command, input: &str, limit: Duration, mos
             format!("\n{name} has not ended within {} s", limit.as_secs()),
         ),
     };
+    if let Some(log) = log.filter(|_| !more.is_empty()) {
+        log.line(more.trim());
+    }
     let [output, errors] =
         [output, errors].map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
     Ended {
@@ -124,9 +149,18 @@ async fn tail(
     stream: Option<impl AsyncRead + Unpin>,
     kept: &mut Vec<u8>,
     most: usize,
+    log: Option<&Log>,
 ) -> Option<()> {
-    let mut stream = stream?;
-    while (&mut stream).take(64 << 10).read_buf(kept).await.ok()? > 0 {
+    let mut stream = tokio::io::BufReader::new(stream?);
+    while let count @ 1.. = (&mut stream)
+        .take(64 << 10)
+        .read_until(b'\n', kept)
+        .await
+        .ok()?
+    {
+        if let Some(log) = log {
+            log.line(String::from_utf8_lossy(&kept[kept.len() - count..]));
+        }
         if kept.len() > 2 * most {
             kept.drain(..kept.len() - most);
         }

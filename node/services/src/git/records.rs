@@ -29,6 +29,9 @@ pub(super) struct Secrets {
     pub(super) token: String,
     pub(super) key: String,
     pub(super) variables: BTreeMap<String, String>,
+    /// In base64, by path.
+    pub(super) files: BTreeMap<String, String>,
+    pub(super) preview_variables: BTreeMap<String, String>,
 }
 
 /// By the number of the run.
@@ -150,6 +153,11 @@ pub(super) async fn write_source(
     let key = GitRecord::Source.key(&source.project);
     let mut commands = vec![config(key.clone(), json(source)?)];
     if let Some(secrets) = secrets {
+        if json(secrets)?.len() > MAX_ITEM_BYTES {
+            return Err(refused(
+                "the variables, sealed files and credentials of a repository have at most 24 KiB together",
+            ));
+        }
         commands.push(secret(context, key, json(secrets)?).await?);
     }
     write(context, caller.author(), commands).await

@@ -1,5 +1,7 @@
 //! This node's copy of a repository. No setting of the host or of the repository reaches `git`, so it runs no hook or filter.
 
+mod submodules;
+
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -17,6 +19,7 @@ use super::records::Secrets;
 use crate::projects::unfetched::Unfetched;
 
 const TRANSFER: Duration = Duration::from_secs(600);
+pub(super) const NO_BRANCH: &str = "the repository has no branch";
 const FETCHED: &str = "refs/heads/fetched";
 const KNOWN_HOSTS: &str = "known_hosts";
 
@@ -39,6 +42,33 @@ pub(super) struct LocalCopy<'a> {
     home: TempDir,
     /// The server's checked address, if the owner may not reach every one.
     pinned: Option<IpAddr>,
+}
+
+#[derive(Default)]
+pub(super) struct Heads {
+    /// The branch that the project follows.
+    pub(super) own: String,
+    pub(super) commits: std::collections::BTreeMap<String, String>,
+}
+
+async fn download(mut git: Command, url: &str, wanted: &str) -> Result<String, String> {
+    run(
+        git.args([
+            "fetch",
+            "--quiet",
+            "--depth=50",
+            "--no-tags",
+            "--no-recurse-submodules",
+            "--",
+            url,
+            wanted,
+        ]),
+        "",
+        TRANSFER,
+        4_096,
+    )
+    .await
+    .result()
 }
 
 impl<'a> LocalCopy<'a> {
@@ -89,6 +119,10 @@ impl<'a> LocalCopy<'a> {
 
     /// `git` with access to the server.
     fn connected(&self) -> Command {
+        self.connected_to(self.remote, self.pinned)
+    }
+
+    fn connected_to(&self, remote: GitRemote<'_>, pinned: Option<IpAddr>) -> Command {
         let (
             mut git,
             home,
@@ -98,13 +132,13 @@ impl<'a> LocalCopy<'a> {
                 host,
                 port,
             },
-        ) = (self.git(), self.home.path().display(), self.remote);
+        ) = (self.git(), self.home.path().display(), remote);
         let mut ssh = format!(
             "ssh -F /dev/null -i {home}/{} -o IdentitiesOnly=yes -o BatchMode=yes -o ConnectTimeout=10 -o ServerAliveInterval=10 \
              -o LogLevel=ERROR -o StrictHostKeyChecking=accept-new -o UserKnownHostsFile={home}/{KNOWN_HOSTS}",
             keys::FILE
         );
-        if let Some(ip) = self.pinned {
+        if let Some(ip) = pinned {
             ssh += &format!(" -o HostName={ip} -o 'HostKeyAlias={host}'");
             git.args([
                 "-c",
@@ -113,18 +147,9 @@ impl<'a> LocalCopy<'a> {
                 &format!("http.curloptResolve={host}:{port}:{ip}"),
             ]);
         } else {
-            program::inherit(
-                &mut git,
-                &[
-                    "https_proxy",
-                    "HTTPS_PROXY",
-                    "http_proxy",
-                    "no_proxy",
-                    "NO_PROXY",
-                ],
-            );
+            program::inherit(&mut git, &program::PROXIES);
         }
-        if !self.token.is_empty() {
+        if !self.token.is_empty() && remote == self.remote {
             // Other users of the host can read arguments, but not variables. A redirect to another server gets no token.
             let helper = r#"!f() { printf 'username=%s\npassword=%s\n' "$LOGIN" "$TOKEN"; }; f"#;
             git.args([
@@ -155,43 +180,111 @@ impl<'a> LocalCopy<'a> {
     /// Fetches the branch and returns its newest commit.
     pub(super) async fn fetch(&self) -> Result<GitCommit, String> {
         // A killed `git` leaves locks and half a pack behind, so only a copy that was left in order is used again.
-        let (objects, in_order) = (self.folder.join("git"), self.folder.join("in-order"));
+        let in_order = self.folder.join("in-order");
         if fs::remove_file(&in_order).await.is_err() {
-            let _absent = fs::remove_dir_all(&objects).await;
-            ask(self
-                .git()
-                .args(["init", "--quiet", "--bare", "--template="]))
-            .await?;
+            self.init("sha1").await?;
         }
-        let wanted = match self.source.branch.as_str() {
-            "" => format!("+HEAD:{FETCHED}"),
-            branch => format!("+refs/heads/{branch}:{FETCHED}"),
-        };
-        let fetch = [
-            "fetch",
-            "--quiet",
-            "--depth=50",
-            "--no-tags",
-            "--no-recurse-submodules",
-            "--",
-            &self.source.url,
-            &wanted,
-        ];
-        run(self.connected().args(fetch), "", TRANSFER, 4_096)
+        let wanted = format!("+{}:{FETCHED}", self.reference());
+        let mut fetched = download(self.connected(), &self.source.url, &wanted).await;
+        if let Err(said) = &fetched
+            && said.contains("mismatched algorithms")
+        {
+            self.init(if said.contains("server sha256") {
+                "sha256"
+            } else {
+                "sha1"
+            })
+            .await?;
+            fetched = download(self.connected(), &self.source.url, &wanted).await;
+        }
+        fetched.map_err(|said| self.explain(&said))?;
+        let head = self.describe(FETCHED).await?;
+        fs::write(in_order, "")
             .await
-            .result()
-            .map_err(|said| self.explain(&said))?;
+            .map_err(|error| error.to_string())?;
+        Ok(head)
+    }
+
+    async fn init(&self, hash: &str) -> Result<String, String> {
+        let _absent = fs::remove_dir_all(self.folder.join("git")).await;
+        ask(self.git().env("GIT_DEFAULT_HASH", hash).args([
+            "init",
+            "--quiet",
+            "--bare",
+            "--template=",
+        ]))
+        .await
+    }
+
+    pub(super) fn reference(&self) -> String {
+        match self.source.branch.as_str() {
+            "" => "HEAD".to_owned(),
+            branch => format!("refs/heads/{branch}"),
+        }
+    }
+
+    /// The server's newest commits by their references. It changes nothing here, so it may run beside a build.
+    pub(super) async fn heads(&self) -> Result<Heads, String> {
+        let listed = run(
+            self.connected().args([
+                "ls-remote",
+                "--symref",
+                "--",
+                &self.source.url,
+                "HEAD",
+                "refs/heads/*",
+            ]),
+            "",
+            TRANSFER,
+            MAX_LISTING,
+        )
+        .await
+        .result()?;
+        let mut heads = Heads {
+            own: self.source.branch.clone(),
+            ..Heads::default()
+        };
+        for (id, name) in listed.lines().filter_map(|line| line.split_once('\t')) {
+            match (
+                id.strip_prefix("ref: refs/heads/"),
+                name.strip_prefix("refs/heads/"),
+            ) {
+                (Some(default), None) if name == "HEAD" && heads.own.is_empty() => {
+                    default.clone_into(&mut heads.own)
+                }
+                (None, Some(branch)) => {
+                    drop(heads.commits.insert(branch.to_owned(), id.to_owned()))
+                }
+                _ => {}
+            }
+        }
+        Ok(heads)
+    }
+
+    /// Finds a tag, a whole hash, or the beginning of a recent one.
+    pub(super) async fn find(&self, name: &str) -> Result<GitCommit, String> {
+        let is_hash = name.len() >= 7 && name.chars().all(|c| c.is_ascii_hexdigit());
+        if is_hash && let Ok(known) = self.describe(name).await {
+            return Ok(known);
+        }
+        let wanted = if is_hash && name.len() >= 40 {
+            name.to_owned()
+        } else {
+            format!("refs/tags/{name}")
+        };
+        download(self.connected(), &self.source.url, &wanted).await.map_err(|_absent| format!("the server gives no tag or commit '{name}'; a commit before the branch's last 50 needs its whole hash"))?;
+        self.describe("FETCH_HEAD").await
+    }
+
+    async fn describe(&self, name: &str) -> Result<GitCommit, String> {
         let shown = ask(self.git().args([
             "log",
             "-1",
             "--format=%H %ct %<(100,trunc)%s",
-            FETCHED,
+            &format!("{name}^{{commit}}"),
             "--",
         ]))
         .await?;
-        fs::write(in_order, "")
-            .await
-            .map_err(|error| error.to_string())?;
         let mut words = shown.trim().splitn(3, ' ');
         let mut next = || words.next().unwrap_or_default();
         Ok(GitCommit {
@@ -223,7 +316,7 @@ impl<'a> LocalCopy<'a> {
                     .to_owned()
             }
             branch if said.contains("find remote ref") => {
-                format!("the repository has no branch '{branch}'")
+                format!("{NO_BRANCH} '{branch}'")
             }
             _ => Vec::from_iter(
                 said.lines()
@@ -258,14 +351,10 @@ impl<'a> LocalCopy<'a> {
         Ancestry::Unknown
     }
 
-    /// Returns a work tree with exactly the commit's files.
-    pub(super) async fn check_out(
-        &self,
-        commit: &GitCommit,
-    ) -> Result<(PathBuf, Unfetched), String> {
+    async fn list(&self, id: &str) -> Result<String, String> {
         // A few small objects can stand for endless files.
         let listing = run(
-            self.git().args(["ls-tree", "-rlz", &commit.id]),
+            self.git().args(["ls-tree", "-rlz", id]),
             "",
             Duration::from_secs(20),
             MAX_LISTING,
@@ -279,10 +368,21 @@ impl<'a> LocalCopy<'a> {
             return Err("the commit has too many files, or more than 2 GiB".to_owned());
         }
 
+        Ok(listing)
+    }
+
+    /// Returns a work tree with exactly the files of the commit and its submodules. Those on other servers must be within `reach`.
+    pub(super) async fn check_out(
+        &self,
+        commit: &GitCommit,
+        reach: &Reach,
+        log: &super::log::Log,
+    ) -> Result<(PathBuf, Unfetched), String> {
+        let (id, listing) = self.with_submodules(&commit.id, reach, log).await?;
         let tree = self.folder.join("tree");
         let _absent = fs::remove_file(self.folder.join("git/index.lock")).await;
         for words in [
-            &["read-tree", "--reset", "-u", &commit.id][..],
+            &["read-tree", "--reset", "-u", &id][..],
             &["clean", "-qffdx"],
         ] {
             run(
@@ -297,8 +397,25 @@ impl<'a> LocalCopy<'a> {
             .await
             .result()?;
         }
+        let paths = String::from_iter(
+            listing
+                .split_inclusive('\0')
+                .filter_map(|entry| Some(entry.split_once('\t')?.1)),
+        );
+        let attributes = run(
+            self.git()
+                .env("GIT_WORK_TREE", &tree)
+                .current_dir(&tree)
+                .args(["check-attr", "--cached", "--stdin", "-z", "filter"]),
+            &paths,
+            TRANSFER,
+            MAX_LISTING,
+        )
+        .await
+        .result()?;
         let searching = tokio::task::spawn_blocking(move || {
-            let unfetched = Unfetched::find(&tree, &listing);
+            let mut unfetched = Unfetched::find(&tree, &listing);
+            unfetched.add_filtered(&attributes);
             (tree, unfetched)
         });
         searching.await.map_err(|error| error.to_string())

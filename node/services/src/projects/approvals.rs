@@ -6,6 +6,7 @@ use dunlin_core::git::REMOVED;
 use dunlin_deploy::Deployment;
 use dunlin_state::model::GitQuestion;
 use serde_json::json;
+use std::path::Path;
 
 use super::checkout::Checkout;
 
@@ -30,6 +31,10 @@ pub(super) fn check(
         .filter_map(|one| snapshot.service(&one.service));
     let orphans = Vec::from_iter(deployment.orphans.iter().map(|key| key.name())).join(", ");
     let questions = [
+        (
+            GitQuestion::EmptyFile,
+            leftover(checkout, deployment, snapshot),
+        ),
         (
             GitQuestion::Removed,
             (checkout.has_deployed && !exists).then(|| REMOVED.to_owned()),
@@ -60,4 +65,13 @@ pub(super) fn check(
         }
     }
     Ok(())
+}
+
+/// The engine has made an empty file for each mount within a folder of the host, and that file stays.
+fn leftover(checkout: &Checkout, deployment: &Deployment, snapshot: &Snapshot) -> Option<String> {
+    let home = dunlin_deploy::Kept::default_folder(&checkout.project);
+    deployment.request.services.iter().find_map(|new| {
+let mut gone = snapshot.service(&new.service)?.spec.configs.iter().filter(|old| new.spec.configs.iter().all(|kept| kept.target != old.target));
+let file = gone.find(|old| new.spec.volumes.iter().any(|mount| Path::new(&mount.source).starts_with(&home) && Path::new(&old.target).starts_with(&mount.target)))?;
+Some(format!("the deleted {} would stay in {} as an empty file, because its folder is writable; mount that folder with :ro", file.target, new.service)) })
 }

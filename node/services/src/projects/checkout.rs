@@ -3,6 +3,8 @@
 //! The project sees the repository at its default folder, which is the same on every node. [`Checkout::real`] is the only
 //! way from there to this host's disk, and refuses every path and link that leads out of the repository.
 
+mod mounts;
+
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
@@ -22,7 +24,7 @@ use dunlin_state::desired::check_confined;
 use dunlin_state::model::{GitQuestion, GitRecord, ProjectKey, ServiceKey};
 use serde::{Deserialize, Serialize};
 
-use super::detached::{self, MAX_MOUNTED};
+use super::detached::{self};
 use super::unfetched::Unfetched;
 
 /// The parameter of the choice that lets services reach beyond their containers.
@@ -31,8 +33,9 @@ pub(crate) const HOST_ACCESS: &str = "host_access";
 /// The error for a path that the commit has, but this node does not.
 const UNFETCHED: ErrorKind = ErrorKind::Unsupported;
 
-/// Git needs them to keep an empty folder.
-const PLACEHOLDERS: [&str; 3] = [".gitkeep", ".keep", ".gitignore"];
+/// The variable with the hash of the commit. It has a file of its own, since `env_file: .env` would restart all services.
+const COMMIT: &str = "SOURCE_COMMIT";
+const COMMIT_FILE: &str = ".env.commit";
 
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Checkout {
@@ -48,6 +51,11 @@ pub(crate) struct Checkout {
     /// Whether an earlier commit has deployed services.
     pub(crate) has_deployed: bool,
     pub(crate) approved: Vec<GitQuestion>,
+    pub(crate) adaptation: dunlin_deploy::Adaptation,
+    /// The commit's hash.
+    pub(crate) commit: String,
+    /// The files that were laid over the commit.
+    pub(crate) sealed: Vec<String>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -64,6 +72,8 @@ pub(crate) struct BuildOrder {
     pub(crate) arguments: BTreeMap<String, String>,
     /// What the names of further contexts stand for.
     pub(crate) contexts: BTreeMap<String, String>,
+    /// The targets of the mounts that this build puts into the image.
+    pub(crate) mounts: Vec<String>,
 }
 
 /// Records the files that the project reads.
@@ -171,6 +181,7 @@ impl Checkout {
             .map(|(path, _)| path.to_owned())
             .filter(|path| files.is_file(path))
             .collect();
+        kept.adaptation.preview.clone_from(&self.adaptation.preview);
         kept.detach(&top, &self.project);
         Ok(kept)
     }
@@ -216,11 +227,20 @@ impl Checkout {
         }
         if !is_found {
             return Err(refusal(format!(
-                "the repository has no compose.yaml, docker-compose.yml or manifest in ./{}: give the path of its Compose file or manifests",
+                "the repository has no compose.yaml, docker-compose.yml or manifest in ./{}: give the path of its Compose file or manifests, or for a lone Dockerfile a host name with --http",
                 self.path
             )));
         }
-        let env_files = Vec::from_iter(reading.exists(&reading.env).then(|| reading.env.clone()));
+        let mut env_files =
+            Vec::from_iter(reading.exists(&reading.env).then(|| reading.env.clone()));
+        // Otherwise every commit would be a new version of the project's files.
+        if compose
+            .iter()
+            .chain(&env_files)
+            .any(|file| reading.read(file).is_ok_and(|text| text.contains(COMMIT)))
+        {
+            env_files.insert(0, folder.join(COMMIT_FILE));
+        }
         let asked = Asked {
             project: Some(&self.project.name),
             namespace: Some(&self.project.namespace),
@@ -230,37 +250,31 @@ impl Checkout {
         reading.kept.borrow_mut().compose.clone_from(&compose);
         let project = load_from(&reading, &compose, &asked, &none)
             .map_err(|faults| refused(faults, &reading.kept.borrow()))?;
-        for mount in project
-            .services
-            .iter()
-            .flat_map(|service| &service.spec.volumes)
-        {
-            let read = reading.read_all(Path::new(&mount.source), &mut (4 * MAX_MOUNTED));
-            read.map_err(|error| {
-                refusal(format!(
-                    "cannot mount ./{}: {error}",
-                    reading.kept.borrow().name_of(Path::new(&mount.source))
-                ))
-            })?;
-        }
+        let in_images = reading.mounts(&project)?;
         let mut kept = reading.kept.into_inner();
+        kept.adaptation = dunlin_deploy::Adaptation {
+            in_images,
+            ..self.adaptation.clone()
+        };
         (kept.env_files, kept.built) = (env_files, self.built.clone());
         kept.detach(&Kept::default_folder(&self.project), &self.project);
         Ok(kept)
     }
 
     /// The builds that are still to do, in their order.
-    pub(super) fn builds(&self, project: &Project) -> Answer<Vec<BuildOrder>> {
+    pub(super) fn builds(
+        &self,
+        project: &Project,
+        kept: &dunlin_deploy::Adaptation,
+    ) -> Answer<Vec<BuildOrder>> {
         let mut orders = Vec::new();
         for service in order(project)
             .into_iter()
             .map(|index| &project.services[index])
         {
-            let Some(mut build) = service
-                .build
-                .clone()
-                .filter(|_| !self.built.contains_key(&service.key))
-            else {
+            let Some(mut build) = service.build.clone().filter(|build| {
+                !build.context.is_empty() && !self.built.contains_key(&service.key)
+            }) else {
                 continue;
             };
             let (name, tag) = (&service.written.name, self.tag(&service.written.name));
@@ -287,7 +301,17 @@ impl Checkout {
                     .filter_map(|(name, value)| Some((name, value?)))
                     .collect(),
                 contexts: build.additional_contexts.into_iter().collect(),
+                mounts: Vec::new(),
             });
+        }
+        for service in project
+            .services
+            .iter()
+            .filter(|service| !self.built.contains_key(&service.key))
+        {
+            if let Some(mounts) = kept.in_images.get(&service.written.name) {
+                orders.push(self.layer(project, service, mounts)?);
+            }
         }
         Ok(orders)
     }
@@ -376,25 +400,6 @@ impl Checkout {
 }
 
 impl Reading<'_> {
-    /// Reads what the repository has at a path, in at most `left` entries: links can form a circle.
-    fn read_all(&self, path: &Path, left: &mut usize) -> io::Result<()> {
-        *left = left
-            .checked_sub(1)
-            .ok_or_else(|| io::Error::other("it has too many files; build an image with them"))?;
-        match self.checkout.real(path) {
-            Ok(real) if real.is_dir() => real.read_dir()?.try_for_each(|entry| {
-                let name = entry?.file_name();
-                match PLACEHOLDERS.iter().any(|placeholder| name == *placeholder) {
-                    true => Ok(()),
-                    false => self.read_all(&path.join(name), left),
-                }
-            }),
-            Ok(_) => self.read_bytes(path).map(drop),
-            Err(error) if error.kind() == UNFETCHED => Err(error),
-            Err(_absent) => Ok(()),
-        }
-    }
-
     fn has_manifest(&self, path: &Path, depth: usize) -> bool {
         let Some(entries) = self.entries(path) else {
             return are_manifests(self, &[path.to_owned()]);
@@ -412,6 +417,10 @@ impl Reading<'_> {
                 .any(|entry| self.has_manifest(entry, depth - 1))
     }
 
+    fn is_of_commit(&self, path: &Path) -> bool {
+        normal(path) == self.env.with_file_name(COMMIT_FILE)
+    }
+
     fn has_variables(&self, path: &Path) -> bool {
         !self.checkout.variables.is_empty() && normal(path) == self.env
     }
@@ -420,6 +429,10 @@ impl Reading<'_> {
 impl Files for Reading<'_> {
     fn read_bytes(&self, path: &Path) -> io::Result<Vec<u8>> {
         let (mut bytes, mode) = match self.checkout.real(path) {
+            _ if self.is_of_commit(path) => (
+                format!("{COMMIT}={}\n", self.checkout.commit).into_bytes(),
+                0,
+            ),
             Err(error) if error.kind() != UNFETCHED && self.has_variables(path) => (Vec::new(), 0),
             Err(absent) => return Err(absent),
             Ok(real) => (
@@ -451,7 +464,8 @@ impl Files for Reading<'_> {
     }
 
     fn is_file(&self, path: &Path) -> bool {
-        self.has_variables(path)
+        self.is_of_commit(path)
+            || self.has_variables(path)
             || self
                 .checkout
                 .real(path)

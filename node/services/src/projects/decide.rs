@@ -21,6 +21,7 @@ pub(super) struct Decided {
     pub(super) is_changed: BTreeMap<(ItemKind, ItemKey), bool>,
     /// The command that stores the project's files in the cluster.
     pub(super) files: Option<Command>,
+    pub(super) is_unattended: bool,
 }
 
 pub(super) async fn decide(
@@ -71,6 +72,7 @@ pub(super) async fn decide(
                 check(context, &deployment, terms).await?;
                 return Ok(Settled::Done(Box::new(Decided {
                     files,
+                    is_unattended: terms.repository.is_some(),
                     ..decided(*deployment, sealed, &snapshot)
                 })));
             }
@@ -175,6 +177,7 @@ fn decided(
         is_changed,
         deployment,
         files: None,
+        is_unattended: false,
     }
 }
 

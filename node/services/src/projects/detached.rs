@@ -16,7 +16,7 @@ use super::sent::{self, NOWHERE};
 /// Each file of a mounted folder becomes a config.
 pub(super) const MAX_MOUNTED: usize = 50;
 
-const TOO_MUCH: &str = "put such files into an image, or mount an absolute path of the node";
+const TOO_MUCH: &str = "put such files into an image, or mount an absolute path of the node; from git, a mount with :ro may have any size";
 
 fn refusal(text: String, hint: &str) -> Failure {
     Failure(
@@ -163,11 +163,15 @@ pub(super) fn explain(Failure(mut error): Failure, kept: &Kept, facts: &Facts) -
     Failure(error)
 }
 
-/// Turns mounts of the project's files, and of its folders with files, into those that a deploy brings to every node.
-pub(super) fn mount_files(project: &mut Project, kept: &Kept, files: &PackedFiles) -> Answer<()> {
+fn name_warnings(project: &mut Project, kept: &Kept) {
     for warning in &mut project.warnings {
         warning.file = kept.name_of(Path::new(&warning.file));
     }
+}
+
+/// Turns mounts of the project's files, and of its folders with files, into those that a deploy brings to every node.
+pub(super) fn mount_files(project: &mut Project, kept: &Kept, files: &PackedFiles) -> Answer<()> {
+    name_warnings(project, kept);
     let is_content = |path: &&Path| {
         !kept
             .compose
@@ -178,6 +182,10 @@ pub(super) fn mount_files(project: &mut Project, kept: &Kept, files: &PackedFile
     for service in project.services.iter_mut().filter(|_| kept.is_detached) {
         let mounts = std::mem::take(&mut service.spec.volumes);
         for mount in &mounts {
+            if kept.adaptation.is_in_image(&service.written.name, mount) {
+                service.spec.volumes.push(mount.clone());
+                continue;
+            }
             let (source, user) = (Path::new(&mount.source), &service.written.name);
             let is_own = kept.home.iter().any(|home| source.starts_with(home));
             let (is_file, name) = (

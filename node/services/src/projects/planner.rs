@@ -138,8 +138,12 @@ fn work() -> Result<Message, Failure> {
             .0
         }
         Files::Commit(checkout) => {
-            let sent = Sent::kept(Editable::new(checkout.read()?), &query);
-            let orders = checkout.builds(&sent.read(query.namespace.as_deref())?)?;
+            let kept = checkout.read()?;
+            let (adaptation, sent) = (
+                kept.adaptation.clone(),
+                Sent::kept(Editable::new(kept), &query),
+            );
+            let orders = checkout.builds(&sent.read(query.namespace.as_deref())?, &adaptation)?;
             if !orders.is_empty() {
                 return Ok(Message::Unbuilt(orders));
             }

@@ -84,6 +84,7 @@ impl Sent {
                 home: kept.home,
                 built: kept.built,
                 is_detached: kept.is_detached,
+                adaptation: kept.adaptation,
                 ..Facts::default()
             },
             asked: ProjectQuery {
@@ -133,6 +134,7 @@ impl Sent {
         if let Some(kept) = &self.kept {
             let mut project = project.map_err(|faults| detached::refused(faults, kept))?;
             detached::mount_files(&mut project, kept, &self.files)?;
+            kept.adaptation.apply(&mut project);
             return Ok(project);
         }
         let project = project.map_err(|faults| refused(&faults))?;

@@ -1,4 +1,4 @@
-//! The parts of a commit that a fetch does not bring: submodules, and files in Git LFS.
+//! The parts of a commit that a fetch does not bring: submodules out of reach, files in Git LFS, and encrypted files.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -15,6 +15,7 @@ const POINTER_BYTES: Range<u64> = 100..1_024;
 pub(crate) struct Unfetched {
     submodules: BTreeSet<PathBuf>,
     pointers: BTreeSet<PathBuf>,
+    filtered: BTreeSet<PathBuf>,
 }
 
 impl Unfetched {
@@ -41,8 +42,29 @@ impl Unfetched {
         found
     }
 
+    /// `attributes` is the output of `git check-attr -z filter`. A filter may decrypt a file in the developer's folder.
+    pub(crate) fn add_filtered(&mut self, attributes: &str) {
+        const HARMLESS: [&str; 5] = ["unspecified", "unset", "", "lfs", "nbstripout"];
+        let words = Vec::from_iter(attributes.split('\0'));
+        self.filtered.extend(
+            words
+                .chunks_exact(3)
+                .filter(|entry| !HARMLESS.contains(&entry[2]))
+                .map(|entry| entry[0].into()),
+        );
+    }
+
+    /// Takes note that a sealed file has replaced this one.
+    pub(crate) fn replace(&mut self, path: &Path) {
+        self.pointers.remove(path);
+        self.filtered.remove(path);
+    }
+
     fn all(&self) -> impl Iterator<Item = &PathBuf> {
-        self.submodules.iter().chain(&self.pointers)
+        self.submodules
+            .iter()
+            .chain(&self.pointers)
+            .chain(&self.filtered)
     }
 
     /// Why this path has no content.
@@ -51,17 +73,21 @@ impl Unfetched {
             .ancestors()
             .find(|above| self.submodules.contains(*above))
         {
-            Some(submodule) => (submodule, "is a submodule"),
-            None => (self.pointers.get(path)?.as_path(), "is in Git LFS"),
+            Some(submodule) => (submodule, "is a submodule that the node cannot fetch"),
+            None if self.filtered.contains(path) => (
+                path,
+                "is stored through a filter such as git-crypt, which nodes do not run (`git update --file` gives its real content)",
+            ),
+            None => (
+                self.pointers.get(path)?.as_path(),
+                "is in Git LFS, which nodes do not fetch",
+            ),
         };
-        Some(format!(
-            "{} {what}, which nodes do not fetch",
-            path.display()
-        ))
+        Some(format!("{} {what}", path.display()))
     }
 
     /// Why a folder is incomplete. `ignored` is a `.dockerignore`, of which only plain paths count.
-    pub(super) fn below(&self, folder: &Path, ignored: &str) -> Option<String> {
+    pub(crate) fn below(&self, folder: &Path, ignored: &str) -> Option<String> {
         let lines = ignored
             .lines()
             .map(|line| line.trim().trim_start_matches('/'))

@@ -4,6 +4,7 @@ use dunlin_api::{
     DeployReport, DeployedItem, DeployedProject, DeployedService, PlannedChange, ReplaceRequest,
 };
 use dunlin_base::{Caller, Failure};
+use dunlin_state::desired::RolloutChange;
 use dunlin_state::desired::{Command, NewItem};
 use dunlin_state::model::{ItemKey, ItemKind, ServiceKey};
 
@@ -121,7 +122,21 @@ fn answer(decided: Decided, services: Vec<DeployedService>) -> DeployedProject {
 
 /// The commands for each secret, config and service, in their order; fails if the caller lacks the rights.
 fn units(decided: &Decided, caller: &Caller) -> Result<Vec<Vec<Command>>, Failure> {
-    let services = changes::units(&decided.deployment.request, caller)?;
+    let mut services = changes::units(&decided.deployment.request, caller)?;
+    for (unit, one) in services
+        .iter_mut()
+        .zip(&decided.deployment.request.services)
+        .filter(|_| decided.is_unattended)
+    {
+        // The first acts on a service that the commit changes, the second on one that has gone back to what it asks for.
+        unit.extend(
+            [RolloutChange::Unattended, RolloutChange::Withdrawn].map(|change| Command::Rollout {
+                service: one.service.clone(),
+                revision: None,
+                change,
+            }),
+        );
+    }
     for (_, item, _) in &decided.items {
         caller.may_write(item.namespace())?;
     }

@@ -49,6 +49,8 @@ fn requests() -> Vec<(Value, &'static str, &'static str)> {
         (json!({"has_image": {"image": "i"}}), "node", "node"),
         (json!({"plugin": {"replica": slot, "probe": false}}), "node", "node"),
         (json!("docker"), "node", "node"),
+        (json!({"pause": {"volumes": [volume], "work": {"refresh": node}}}), "node", "node"),
+        (json!({"git_log": [{"namespace": "shop", "name": "shop"}, 0]}), writer, "node"),
         (json!({"engine_volumes": ["data"]}), "node", "node"),
         (act(json!("adopt")), "operator", "operator"),
         (json!({"copy": {"volume": volume, "act": "prepare"}}), "node", "node"),

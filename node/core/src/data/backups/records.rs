@@ -65,6 +65,7 @@ fn fate(setting: &Setting) -> Fate {
         Setting::RegistryHelper(registry, _) => {
             Fate::Returns(format!("the credential helper of {registry}"))
         }
+        Setting::Catalogue(_) => Fate::Returns("the catalogue".to_owned()),
         Setting::Address(address, Some(_)) => Fate::Address(*address),
         Setting::Pool(_, pool) => Fate::LeftOut(format!(
             "the hosts of the pool '{pool}' are lost; `dunlin pool` lists the present ones"
@@ -263,6 +264,7 @@ mod tests {
     fn every_kind_of_setting_returns_or_is_named_or_is_excluded_here() {
         let node = NodeId::from_bytes([1; 32]);
         let returning = [
+            json!({"catalogue": "https://example.org/templates"}),
             json!({"right": ["shop", "host_access", true]}),
             json!({"role": ["oncall", ["logs"]]}),
             json!({"backups": [{}, 0]}),

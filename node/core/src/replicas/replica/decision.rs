@@ -6,7 +6,7 @@ use dunlin_state::Now;
 use dunlin_state::desired::{NodeIntent, Service};
 use dunlin_state::model::{
     Availability, Claim, MAX_ACTIVE_RUNS, Mode, NodeId, Phase, RunId, ServiceKey, Slot, SlotId,
-    Trial, UpdateOrder, prevails,
+    Trial, prevails,
 };
 use dunlin_state::windows::in_words;
 
@@ -332,7 +332,7 @@ fn goes_elsewhere(held: &LocalReplica, service: &Service, view: &ClusterView) ->
     moves
         && held.serves()
         && service.rollout.groups.is_empty()
-        && service.update().order == UpdateOrder::StartFirst
+        && service.starts_first()
         && volumes::keeps(
             &view.cluster,
             &held.claim.slot.service,

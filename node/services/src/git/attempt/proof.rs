@@ -1,0 +1,295 @@
+//! Follows a commit's rollout until its services have proven to work, and takes the project back if one fails.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use dunlin_api::ErrorCode;
+use dunlin_base::{Answer, Failure, views};
+use dunlin_core::engine::Engine;
+use dunlin_core::git::{self, Trial};
+use dunlin_state::model::{GitPhase, GitState, ServiceKey, alert_text};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::{Attempt, deployer, previews, reason, records};
+use crate::projects::stored;
+
+const LOOK: Duration = Duration::from_millis(250);
+/// How long a rollout may make no progress. A job or hook may be a long migration, which must not be cut short.
+const PATIENCE: Duration = Duration::from_secs(600);
+const JOB_PATIENCE: Duration = Duration::from_secs(24 * 3_600);
+/// How long no node may be able to start a service. Images and keys take a moment to spread.
+const STUCK: Duration = Duration::from_secs(20);
+
+pub(super) const CANCELLED: &str = "a person has cancelled the deploy";
+pub(super) const NEWER: &str = "a newer commit or request came";
+
+pub(super) enum Interruption {
+    Cancelled,
+    Newer,
+}
+
+impl From<Interruption> for Failure {
+    fn from(interruption: Interruption) -> Self {
+        match interruption {
+            Interruption::Cancelled => Self::new(ErrorCode::Refused, CANCELLED),
+            Interruption::Newer => Self::new(ErrorCode::Busy, NEWER),
+        }
+    }
+}
+
+enum End {
+    Proven,
+    Overtaken(ServiceKey),
+    Failed(ServiceKey, String),
+    Interrupted(Interruption),
+}
+
+/// A service whose rollout is under way.
+struct Pending {
+    service: ServiceKey,
+    counts: String,
+    why: String,
+    patience: Duration,
+}
+
+fn look(engine: &Engine, written: &BTreeMap<ServiceKey, String>) -> Result<Vec<Pending>, End> {
+    let mut open = Vec::new();
+    for (key, revision) in written {
+        match git::trial(engine, key, revision) {
+            Trial::Open => open.push(key),
+            Trial::Excused => {}
+            Trial::Overtaken => return Err(End::Overtaken(key.clone())),
+            Trial::Failed(why) => return Err(End::Failed(key.clone(), why)),
+        }
+    }
+    let has_run = engine.desired().services.iter().any(|(key, service)| {
+        service.jobs.run.is_some()
+            && service.running
+            && open.iter().any(|own| own.namespace() == key.namespace())
+    });
+    let pending = views::progress(engine, |key| open.contains(&key))
+        .into_iter()
+        .filter(|one| !(one.converged && one.proven));
+    let pending = Vec::from_iter(pending.map(|one| {
+        Pending {
+            patience: match (one.halted.is_some(), one.stuck.is_some()) {
+                (true, _) => 4 * LOOK,
+                (_, true) => STUCK,
+                _ if has_run => JOB_PATIENCE,
+                _ => {
+                    PATIENCE
+                        + Duration::from_millis(
+                            engine.desired().services[&one.service].monitor_ms(),
+                        )
+                }
+            },
+            counts: format!(
+                "{}: {} of {} replicas are updated",
+                one.service,
+                one.updated.min(one.wanted),
+                one.wanted
+            ),
+            why: one
+                .halted
+                .or(one.stuck)
+                .or(one.reason)
+                .unwrap_or_else(|| "it has not become ready".to_owned()),
+            service: one.service,
+        }
+    }));
+    if pending.is_empty() {
+        Err(End::Proven)
+    } else {
+        Ok(pending)
+    }
+}
+
+impl Attempt<'_> {
+    /// Returns the branch's newest commit, and lets the previews follow theirs.
+    pub(super) async fn look_at_server(&self) -> Option<String> {
+        let mut heads = self.copy.heads().await.ok()?;
+        let (source, _) = records::read(self.context, &self.source.project)
+            .await
+            .ok()?;
+        if let Err(Failure(error)) = previews::follow(self.context, &source, &heads).await {
+            tracing::warn!(%error, "previews wait for the next poll");
+        }
+        heads.commits.remove(&heads.own)
+    }
+
+    pub(super) async fn interruption(&self) -> Interruption {
+        let by_person = async {
+            loop {
+                match records::read(self.context, &self.source.project).await {
+                    Ok((now, _)) if now.cancelled == self.number => return Interruption::Cancelled,
+                    Ok((now, _))
+                        if now.request != self.source.request
+                            && now.commit != self.source.commit =>
+                    {
+                        return Interruption::Newer;
+                    }
+                    _ => sleep(LOOK).await,
+                }
+            }
+        };
+        let by_push = async {
+            loop {
+                let _elapsed = timeout(
+                    Duration::from_millis(self.source.every_ms),
+                    self.wake.notified(),
+                )
+                .await;
+                if self
+                    .look_at_server()
+                    .await
+                    .is_some_and(|newest| newest != self.newest)
+                    && self.source.commit.is_empty()
+                {
+                    return Interruption::Newer;
+                }
+                sleep(LOOK).await;
+            }
+        };
+        tokio::select! { first = by_person => first, first = by_push => first }
+    }
+
+    async fn watch(&self, written: &BTreeMap<ServiceKey, String>) -> Answer<End> {
+        let (mut shown, mut since) = (Vec::new(), Instant::now());
+        loop {
+            let written = written.clone();
+            let pending = match self
+                .context
+                .engine
+                .ask(move |engine| look(engine, &written))
+                .await?
+            {
+                Ok(pending) => pending,
+                Err(end) => return Ok(end),
+            };
+            let now = Vec::from_iter(pending.iter().map(|one| (one.counts.clone(), one.patience)));
+            if now != shown {
+                now.iter()
+                    .filter(|(line, _)| !shown.iter().any(|(known, _)| known == line))
+                    .for_each(|(line, _)| self.log.line(line));
+                (shown, since) = (now, Instant::now());
+            }
+            if let Some(late) = pending
+                .into_iter()
+                .find(|one| since.elapsed() > one.patience)
+            {
+                return Ok(End::Failed(late.service, late.why));
+            }
+            sleep(LOOK).await;
+        }
+    }
+
+    /// Gives the run its result.
+    pub(super) async fn prove(&self, state: &mut GitState) -> Answer<()> {
+        let mut written = state.revisions.clone();
+        written.retain(|key, _| state.on_trial.contains(key));
+        let end = tokio::select! {
+            biased;
+            interruption = self.interruption() => End::Interrupted(interruption),
+            end = self.watch(&written) => end?,
+        };
+        let (phase, mut text, goes_back) = match end {
+            End::Proven => {
+                state.on_trial.clear();
+                state.runs[0].phase = GitPhase::Deployed;
+                self.log.line("the commit is deployed");
+                return Ok(());
+            }
+            End::Overtaken(key) => {
+                state.on_trial.clear();
+                (
+                    GitPhase::Superseded,
+                    format!("{key} was changed during its rollout"),
+                    false,
+                )
+            }
+            End::Interrupted(Interruption::Newer) => (
+                GitPhase::Superseded,
+                format!("{NEWER} during its rollout"),
+                false,
+            ),
+            End::Interrupted(Interruption::Cancelled) => {
+                (GitPhase::Cancelled, CANCELLED.to_owned(), true)
+            }
+            End::Failed(key, why) => (
+                GitPhase::Failed,
+                format!("the rollout of {key} has failed"),
+                self.explain(key, &why).await?,
+            ),
+        };
+        if goes_back {
+            text += &match self.go_back(state).await {
+                Ok(()) => "; the project is rolled back".to_owned(),
+                Err(Failure(error)) => {
+                    format!("; the project is not rolled back: {}", reason(&error))
+                }
+            };
+        }
+        self.log.line(&text);
+        (state.runs[0].phase, state.runs[0].reason) = (phase, alert_text(&text));
+        Ok(())
+    }
+
+    /// Logs why a service has failed, before a rollback hides it. Returns whether its file allows that rollback.
+    async fn explain(&self, key: ServiceKey, why: &str) -> Answer<bool> {
+        self.log.line(format!("{key}: {why}"));
+        let (lines, goes_back) = self
+            .context
+            .engine
+            .ask(move |engine| {
+                let verdicts = engine
+                    .status(
+                        Some(&[key.namespace().to_owned()].into()),
+                        dunlin_base::clock::wall_millis(),
+                    )
+                    .services;
+                let mut lines = verdicts
+                    .into_iter()
+                    .filter(|verdict| verdict.service == key)
+                    .flat_map(|verdict| verdict.findings)
+                    .map(|finding| finding.last_lines);
+                (
+                    lines.find(|lines| !lines.is_empty()),
+                    engine
+                        .desired()
+                        .services
+                        .get(&key)
+                        .is_some_and(git::goes_back),
+                )
+            })
+            .await?;
+        lines
+            .into_iter()
+            .flatten()
+            .for_each(|line| self.log.line(format!("  | {line}")));
+        Ok(goes_back)
+    }
+
+    async fn go_back(&self, state: &mut GitState) -> Answer<()> {
+        let (context, project) = (self.context, &self.source.project);
+        let caller = deployer(context, self.source)?.named(format!("git on {}", context.name));
+        let confirm = Box::pin(crate::git::majority::confirm(context, project));
+        let report = Box::pin(stored::go_back(
+            context,
+            caller,
+            project.clone(),
+            None,
+            confirm,
+        ))
+        .await?;
+        report.notes.iter().for_each(|note| self.log.line(note));
+        state.on_trial.clear();
+        state.deployed = state.proven.take();
+        state.revisions = report
+            .services
+            .into_iter()
+            .take(100)
+            .map(|one| (one.service, one.revision))
+            .collect();
+        Ok(())
+    }
+}
