@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any
 
 from clustered import IMAGE, form
-from internet import OPTIONS, Host, all_alive, public, report, require, run, until
+from internet import OPTIONS, Failure, Host, all_alive, public, report, require, run, until
 from outages_lab import certificate
 
 ADDRESS = "203.0.113.1"
@@ -166,6 +166,7 @@ def pushes() -> None:
     fetcher.power_off()
     forge.gate.set()
     report("from the death of the building node until the commit is served", f"{serves(host, 'built'):.1f} s")
+    until("the commit has proven to work", lambda: not repository(host)["pending"], 120)
     runs = [(each["phase"], each["node"] == fetcher.name) for each in repository(host)["runs"][:2]]
     require(runs == [("deployed", False), ("interrupted", True)], f"the runs are {runs}")
     require("42 tests fail" in host.ask("git", "log", "site", failed), "the log has gone with its node")
@@ -264,3 +265,53 @@ def commits() -> None:
     forge.push("crash", compose=MOUNTED.replace("-h, /www", "-h, /none"))
     host.ask("git", "sync", "site", "--detach")
     until("the commit counts as failed", lambda: "rollout of site/web" in repository(host)["runs"][0]["reason"], 120)
+
+
+def bad_commits() -> None:
+    """no request fails for a commit that never becomes ready, others heal, and the history says what happened"""
+    forge, _, (host, _) = begin("--every", "1s")
+    failed: list[str] = []
+
+    def request() -> None:
+        while True:
+            try:
+                run("curl", "-sSf", "-m10", f"http://{host.uplink.address}:8080/")
+            except Failure as error:
+                failed.append(str(error))
+            time.sleep(0.1)
+
+    def ends(commit: str, phase: str, reason: str = "") -> None:
+        def last() -> Any:  # noqa: ANN401
+            return next((one for one in repository(host)["runs"] if one["commit"]["id"] == commit), None)
+
+        until(f"the commit has ended as {phase}", lambda: last() and last()["phase"] != "running", 150)
+        require(last()["phase"] == phase and reason in last()["reason"], f"the deploy is {last()}")
+
+    def slow(page: str) -> str:
+        commit = forge.push(page, f"echo {page} $((6 * 7)); wget -qO- http://{ADDRESS}/gate")
+        until("the log shows the build", lambda: f"{page} 42" in host.ask("git", "log", "site"))
+        return commit
+
+    threading.Thread(target=request, daemon=True).start()
+    ends(forge.push("broken", "exit 3"), "failed", "build of web")
+    ends(forge.push("crash", compose=MOUNTED.replace("-h, /www", "-h, /none")), "failed", "is rolled back")
+    cancelled = slow("cancelled")
+    host.ask("git", "cancel", "site")
+    ends(cancelled, "cancelled")
+    serves(host, "first")
+    require(not failed, f"{len(failed)} requests have failed: {failed[:2]}")
+
+    overtaken = slow("overtaken")
+    large = {f"www/{number}/logo": "x" * 60_000 for number in range(60)}
+    ends(forge.commit({**large, "compose.yaml": MOUNTED, "www/index.html": "large"}), "deployed")
+    ends(overtaken, "interrupted")
+    require(len(run("curl", "-sf", f"http://{host.uplink.address}:8080/59/logo")) == 60_000, "a large file is missing")
+    late = MOUNTED.replace("[httpd, -f, -h, /www]", "[sh, -c, 'httpd -h /www; sleep 10; exit 1']")
+    ends(forge.push("late", compose=late), "failed", "is rolled back")
+    serves(host, "large")
+
+    forge.commit({"lone/Dockerfile": f"FROM {IMAGE}\nEXPOSE 81\nCMD echo $WORD >index.html; httpd -fp81\n"})
+    token = str(OPTIONS.work / "token")
+    host.ask("git", "add", "lone", URL, "--token-file", token, "--path=lone", "--http=lone.test", "-eWORD=lone")
+    curl = ["curl", "-sk", "--connect-to", f"::{host.uplink.address}", "https://lone.test/"]
+    until("the Dockerfile is served", lambda: run(*curl) == "lone\n")

@@ -145,7 +145,10 @@ def split() -> None:
     file, store = OPTIONS.work / "recovery.json", str(OPTIONS.work / "store")
     setup = ["setup", "--user", "ann", "--panel", "panel.test", "--address", "192.168.1.50"]
     one.ask(*setup, "--backups", store, "--recovery-file", str(file))
-    first = file.read_text()
+    run("cp", "-a", store, store := store + "-moved")
+    one.ask("backup", "target", "update", "offsite", store)
+    one.ask("setup", "--recovery-file", str(file))
+    require(store in (first := file.read_text()), "the recovery file has the former address")
     one.ask(*setup, "--backups", store, "--recovery-file", str(file))
     require(file.read_text() == first and file.stat().st_mode & 0o077 == 0, "the recovery file has changed, or is open")
     until("the risks are gone", lambda: not risks(two))
@@ -164,6 +167,9 @@ def split() -> None:
     one.compose(project(2))
     updated = time.time()
     until("the new version writes", lambda: last_row(one, two) > updated)
+    one.compose(project(2) + "\n# a comment")
+    one.refuses("would change no service", "project", "rollback", "p", "--data", "--yes")
+    one.ask("project", "rollback", "p")
     one.refuses("gives up the writes", "project", "rollback", "p", "--data")
     asked = time.time()
     two.ask("project", "rollback", "p", "--data", "--yes")
@@ -195,6 +201,8 @@ def recover(last: Host, others: list[Host], new: Host, file: str) -> None:
     last.ask("stop", "p/web")
     found(new)
     saved = time.time()
+    new.ask("backup", "recover", "--file", file, "--dry-run")
+    require("offsite" not in new.ask("backup", "target", "ls"), "a dry run has added the target")
     new.refuses("192.168.1.50 is in use", "backup", "recover", "--file", file)
     new.refuses("recovery of this cluster is not finished", "status")
     for host in last, *others:
@@ -208,6 +216,9 @@ def recover(last: Host, others: list[Host], new: Host, file: str) -> None:
     require(new.ask("token", "ls", "--quiet").split() == ["pipeline"], "other tokens have come back")
     call = f"curl -skf --connect-to ::192.168.1.50 -H 'Authorization: Bearer {token}' https://panel.test/v1/nodes"
     until("the old token works at the old address", lambda: new.router.sh(call))
+    new.ask("logout", "registry.test")
+    new.ask("backup", "recover", "--file", file)
+    require("registry.test" not in new.ask("login", "--list"), "a further recovery has undone the logout")
 
 
 def cut_power(host: Host) -> None:

@@ -328,3 +328,72 @@ fn a_commit_waits_before_it_undoes_what_people_rely_on() {
     commit("web", "dat");
     waits("git sync shop", "stays behind in shop_data");
 }
+
+#[test]
+fn a_checkout_has_submodules_sealed_files_and_the_hash_of_a_given_tag() {
+    let Some(server) = Server::start() else {
+        return;
+    };
+    let node = Daemon::start("n1", &[]);
+    server.commit("colour", "COLOUR=from-the-submodule\n");
+    server.git("clone -q . theme");
+    server.commit(
+        ".gitmodules",
+        "[submodule \"theme\"]\npath = theme\nurl = ../shop\n",
+    );
+    server.commit(".gitattributes", "prod.env filter=git-crypt\n");
+    server.commit("prod.env", "KEY=ciphertext\n");
+    let tagged = server.push(&format!(
+        "{IMAGE}, env_file: [theme/colour, prod.env], environment: ['AT=at-$SOURCE_COMMIT']"
+    ));
+    server.git("tag v1");
+    ask(&node, &format!("git add shop {} --every 1s", server.url))
+        .expect(6, &["prod.env is stored through a filter"]);
+    let plain = server.home.path().join("plain");
+    fs::write(&plain, "KEY=deciphered\n").expect("a file");
+    server.push(IMAGE);
+    ask(
+        &node,
+        &format!("git update shop --file prod.env={}", plain.display()),
+    )
+    .expect(0, &[]);
+    ask(&node, "git sync shop --commit v2").expect(6, &["no tag or commit"]);
+    ask(&node, "git sync shop --commit v1").expect(0, &[]);
+    ask(&node, "inspect shop/web --json").expect(
+        0,
+        &["from-the-submodule", "deciphered", &format!("at-{tagged}")],
+    );
+}
+
+#[test]
+fn a_preview_has_only_its_own_variables_and_goes_with_its_branch() {
+    let Some(server) = Server::start() else {
+        return;
+    };
+    let node = Daemon::start("n1", &[]);
+    server.push(&format!(
+        "{IMAGE}, ports: ['8080:80'], environment: ['KEY=${{KEY:-harmless}}']"
+    ));
+    for branch in ["try/a", "try/b", "other"] {
+        server.git(&format!("branch {branch}"));
+    }
+    ask(&node, &format!("git add shop {} --every 1s -e KEY=production --previews try/* --preview-domain preview.test --max-previews 1", server.url)).expect(0, &[]);
+    let previews = || {
+        Vec::from_iter(
+            ask(&node, "ls")
+                .text
+                .split_whitespace()
+                .filter(|word| word.starts_with("shop-"))
+                .map(|word| word.trim_end_matches("/web").to_owned()),
+        )
+    };
+    let is_only = |start: &str| matches!(&previews()[..], [only] if only.starts_with(start));
+    until("the first preview", || is_only("shop-try-a-"));
+    let name = previews().remove(0);
+    ask(&node, &format!("inspect {name}/web --json")).expect(0, &["harmless"]);
+    ask(&node, &format!("git update {name} --host-access")).expect(6, &["is a preview"]);
+    server.git("branch -D try/a");
+    until("the next preview", || is_only("shop-try-b-"));
+    ask(&node, "git rm shop").expect(0, &[]);
+    until("the end of all previews", || previews().is_empty());
+}

@@ -31,7 +31,7 @@ const EXCUSED: &[(&str, &[Route])] = &[
     (
         "they need a git server, and then deploy as DeployProject does; `sites-swarm_move` mixes them with other fronts",
         routes! {
-            SetRepository SyncRepository RepositoryWebhook RemoveRepository
+            SetRepository SyncRepository DeployCommit CancelDeploy SetCatalogue RepositoryWebhook RemoveRepository
         },
     ),
     (

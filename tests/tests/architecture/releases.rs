@@ -11,7 +11,7 @@ const FOREIGN_WORDS: &[&str] = &[
     "cli/src/commands/deploy/takeover/docker.rs",
     "cli/src/commands/doctor/managers.rs",
     "cli/src/commands/https.rs",
-    "cli/src/registries.rs",
+    "node/api/src/credential_helper.rs",
     "node/backup/src/fault.rs",
     "node/outbound/src/error.rs",
     "node/runtime/src/docker/bridges.rs",
