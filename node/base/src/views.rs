@@ -1,6 +1,7 @@
 //! Converts the engine's state to API response types. These functions run inside the engine's turn, so they copy only
 //! the requested data.
 
+mod explanation;
 pub mod jobs;
 mod outlook;
 pub mod rollouts;
@@ -9,20 +10,19 @@ pub mod standbys;
 use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_api::{
-    AutoscaleStatus, Explanation, Level, Maintenance, NamedWindow, Node, NodeState, NodeVerdict,
-    PortProblem, RefusalReason, Replica, ReplicaList, ServiceDetail, ServiceProgress,
-    ServiceSummary, SlotState, Verdict, WaitingService,
+    AutoscaleStatus, Maintenance, NamedWindow, Node, NodeState, PortProblem, Replica, ReplicaList,
+    ServiceDetail, ServiceProgress, ServiceSummary, WaitingService,
 };
 use dunlin_core::engine::Engine;
-use dunlin_core::placement::{Reason, Verdict as CoreVerdict};
 use dunlin_gossip::membership::MemberState;
 use dunlin_state::desired::{Aspect, Conflict, NodeIntent, Service};
 use dunlin_state::model::{
     Claim, Endpoint, ImageRef, Mode, NodeId, NodeRegister, Phase, Resources, ServiceKey, Slot,
     SlotId, prevails,
 };
-use dunlin_state::windows::in_words;
 use dunlin_trust::PublicKey;
+
+pub use explanation::{explain, refusal};
 
 /// Whether an admin has permanently removed another node. Its last report may still be known.
 pub fn is_removed(engine: &Engine, node: NodeId) -> bool {
@@ -480,94 +480,6 @@ fn holds(states: &BTreeMap<NodeId, NodeState>, node: NodeId) -> bool {
 
 fn count(n: usize) -> u32 {
     u32::try_from(n).unwrap_or(u32::MAX)
-}
-
-pub fn explain(engine: &Engine, key: &ServiceKey) -> Option<Explanation> {
-    let mut explanation = engine.explain(key)?;
-    if let Some(service) = engine.desired().services.get(key) {
-        let problems = engine.closed_ports(key, service);
-        for why in stuck(service)
-            .into_iter()
-            .chain(problems.iter().map(PortProblem::line))
-        {
-            explanation.summary.push_str(&format!("; {why}"));
-        }
-    }
-    let scope = BTreeSet::from([key.namespace().to_owned()]);
-    let verdicts = engine
-        .status(Some(&scope), crate::clock::wall_millis())
-        .services;
-    let verdict = verdicts.into_iter().find(|verdict| verdict.service == *key);
-    let is_placed = explanation.slots.iter().all(|slot| slot.node.is_some());
-    if let Some(verdict) = verdict
-        .as_ref()
-        .filter(|v| is_placed && v.level <= Level::Degraded)
-    {
-        explanation.summary.clone_from(&verdict.summary);
-    }
-    if let Some(conflict) = conflict(engine, key) {
-        explanation.summary.push_str(&format!("; {conflict}"));
-    }
-    Some(Explanation {
-        verdict,
-        networks: explanation.networks,
-        service: explanation.service,
-        summary: explanation.summary,
-        wanted: explanation.wanted,
-        ready: explanation.ready,
-        autoscale: autoscale(engine, key),
-        placement: explanation.placement,
-        slots: explanation
-            .slots
-            .into_iter()
-            .map(|s| SlotState {
-                slot: s.slot,
-                node: s.node,
-                node_name: s.node_name,
-                phase: s.phase,
-                ready: s.ready,
-                message: s.message,
-            })
-            .collect(),
-        nodes: explanation
-            .nodes
-            .into_iter()
-            .filter(|n| !is_removed(engine, n.node))
-            .map(|n| {
-                let (verdict, score, reasons) = match n.verdict {
-                    CoreVerdict::Fit { score } => (Verdict::Fits, Some(score as f64), Vec::new()),
-                    CoreVerdict::Refused(reasons) => (Verdict::Refused, None, reasons),
-                };
-                NodeVerdict {
-                    node: n.node,
-                    name: n.name,
-                    load: Some(n.full_ppm / 10_000),
-                    verdict,
-                    score,
-                    reasons: reasons
-                        .iter()
-                        .map(|reason| dated(refusal(reason), reason, n.silent_since))
-                        .collect(),
-                }
-            })
-            .collect(),
-    })
-}
-
-/// If the reason is that a node is unreachable, appends since when.
-fn dated(mut refusal: RefusalReason, reason: &Reason, since: Option<u64>) -> RefusalReason {
-    if let (Reason::Gone | Reason::Suspect, Some(since)) = (reason, since) {
-        let since = format!(", since {}", in_words(since));
-        refusal.text.push_str(&since);
-    }
-    refusal
-}
-
-pub fn refusal(reason: &Reason) -> RefusalReason {
-    RefusalReason {
-        text: reason.to_string(),
-        fix: Some(reason.fix()),
-    }
 }
 
 /// A service's autoscaling status, if it is autoscaled.
