@@ -48,12 +48,20 @@ impl Fields {
     /// Returns the decoded bytes of a form.
     pub(super) fn read(&mut self, piece: &[u8]) -> Vec<u8> {
         let mut decoded = Vec::new();
+        if piece
+            .first()
+            .is_none_or(|first| !*self.is_form.get_or_insert(*first == b'p'))
+        {
+            for next in piece {
+                self.step(char::from(*next));
+            }
+            return decoded;
+        }
         for next in piece.iter().copied().map(char::from) {
-            let is_form = *self.is_form.get_or_insert(next == 'p');
             match self.percent {
-                (0, _) if is_form && next == '%' => self.percent = (2, 0),
+                (0, _) if next == '%' => self.percent = (2, 0),
                 (0, _) => {
-                    decoded.extend(is_form.then_some(if next == '+' { b' ' } else { next as u8 }));
+                    decoded.push(if next == '+' { b' ' } else { next as u8 });
                     self.step(next);
                 }
                 (lacking, value) => {
