@@ -175,6 +175,7 @@ def split() -> None:
     two.ask("project", "rollback", "p", "--data", "--yes")
     require(last_row(one, two, asked) < updated, "rows of the new version are left")
     require('"EDITION": "1"' in one.ask("inspect", "p/db", "--json"), "the new version runs")
+    interrupt_rollback(one, two)
 
     begun = time.time()
     until("both volumes have fresh copies", lambda: copied_since(three, begun))
@@ -189,6 +190,21 @@ def split() -> None:
     recover(three, [two], new, str(file))
 
 
+def interrupt_rollback(one: Host, two: Host) -> None:
+    def database_has(*texts: str) -> bool:
+        said = two.ask("inspect", "p/db", "--json")
+        return all(text in said for text in texts)
+
+    one.compose(project(3))
+    until("the update has arrived", lambda: database_has('"EDITION": "3"'))
+    words = "project", "rollback", "p", "--data", "--yes"
+    client = two.spawn("commands", OPTIONS.binary, "--host", two.api, *words)
+    until("the rollback stops the database", lambda: database_has('"running": false'))
+    client.kill()
+    until("the rollback ends without its client", lambda: database_has('"EDITION": "1"', '"running": true'))
+    last_row(one, two, time.time())
+
+
 def recover(last: Host, others: list[Host], new: Host, file: str) -> None:
     last.refuses("gets no login", "login", "registry.test", "--helper", "absent")
     last.ask("login", "registry.test", "--helper", "cloud")
@@ -198,7 +214,7 @@ def recover(last: Host, others: list[Host], new: Host, file: str) -> None:
     last.ask("token", "create", "ended", "--role", "admin")
     last.ask("token", "rm", "ended")
     last.ask("backup", "run", "p")
-    last.ask("stop", "p/web")
+    last.ask("stop", "p/web", "--detach")
     found(new)
     saved = time.time()
     new.ask("backup", "recover", "--file", file, "--dry-run")

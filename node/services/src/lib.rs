@@ -35,6 +35,8 @@ pub struct Services {
     pub data: Arc<Data>,
     pub images: Images,
     deploys: Arc<Turns>,
+    /// Held during a rollback with data, so that a repeated command waits for the first one.
+    rolling_back: Arc<tokio::sync::Mutex<()>>,
     git: Arc<git::Shared>,
     pending: Arc<pending::Pending>,
     /// The next unused number of a run. Its holder checks and writes requests without others in between.
@@ -59,6 +61,7 @@ impl Services {
             images: Images::new(context.clone()),
             run_numbers: Arc::default(),
             git: Arc::default(),
+            rolling_back: Arc::default(),
             deploys: Arc::new(Turns::new(projects::AT_ONCE)),
             pending: pending::Pending::new(
                 &context.info.data_dir,

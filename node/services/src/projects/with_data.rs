@@ -11,6 +11,24 @@ use crate::teardown::{stages, still_runs};
 use crate::{Services, replace};
 
 pub async fn roll_back(context: &Services, call: Call<op::RollBackData>) -> Answer<DataRollback> {
+    let (context, turn) = (
+        context.clone(),
+        context.rolling_back.clone().lock_owned().await,
+    );
+    // A task of its own, so that a client that disconnects does not leave the project stopped.
+    let task = tokio::spawn(async move {
+        let _turn = turn;
+        Box::pin(perform(&context, call)).await
+    });
+    task.await.map_err(|error| {
+        Failure::new(
+            ErrorCode::Internal,
+            format!("the rollback has not finished: {error}"),
+        )
+    })?
+}
+
+async fn perform(context: &Services, call: Call<op::RollBackData>) -> Answer<DataRollback> {
     let (caller, project) = (call.caller.accepting(&call.body.accept, false), call.target);
     caller.require(Verb::Data)?;
     let [earlier, present] = stored::undone(context, &caller, &project).await?;
