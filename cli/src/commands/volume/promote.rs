@@ -101,16 +101,17 @@ pub(super) async fn run(args: &PromoteArgs, context: &mut Context) -> Result<Exi
 }
 
 fn report(promoted: &VolumePromoted, context: &mut Context) -> Result<(), Failure> {
-    let volumes: Vec<String> = promoted.volumes.iter().map(ToString::to_string).collect();
-    let (volumes, node) = (volumes.join(", "), &promoted.node_name);
+    let node = &promoted.node_name;
     let text = match promoted.at {
         Some(at) => format!(
-            "{volumes}: the copy on {node} is now in use, {} old",
+            "the copy on {node} is now in use, {} old",
             context.out.age(at)
         ),
-        None => format!("{volumes}: the data on {node} is in use again"),
+        None => format!("the data on {node} is in use again"),
     };
-    context.out.line(text)?;
+    for volume in &promoted.volumes {
+        context.out.line(format!("{volume}: {text}"))?;
+    }
     if promoted.lost.is_empty() || promoted.lost == *node {
         return Ok(());
     }
