@@ -139,9 +139,15 @@ const CALLERS: &[(&str, &[&str])] = &[
     (
         "Caller::local(",
         &[
+            // Writes a backup to a target of the cluster, and gives the deployer no data.
+            "node/data/src/operations/backups/updates.rs",
             "node/docker/src/migration.rs",
             "node/members/src/rights.rs",
             "node/server/src/local.rs",
+            // Adds and removes previews. Their files are deployed with the owner's rights, within one namespace.
+            "node/services/src/git/previews.rs",
+            // Renews a stored registry login.
+            "node/services/src/helpers.rs",
         ],
     ),
     ("Caller::absent(", &["node/base/src/owner.rs"]),

@@ -10,7 +10,7 @@ use crate::cluster::{Cluster, Said};
 use crate::file::Kind;
 use crate::fronts::call;
 use crate::rules::{Verdict, require};
-use crate::steps::{Edit, Front, Step, pick};
+use crate::steps::{Act, Edit, Front, Step, pick};
 
 impl<C: Cluster> User<'_, C> {
     pub(super) async fn undo_migration(&mut self) -> Verdict {
@@ -28,6 +28,11 @@ impl<C: Cluster> User<'_, C> {
         let folder = tempfile::tempdir().expect("a folder is made");
         let added = self.add_target(&folder.path().display().to_string()).await;
         require("a target is added", added.is_ok(), &added)?;
+        // Replicas in memory cannot be paused for a backup. The deploy starts the database again.
+        let stopped = self
+            .attempt(Step::Service(Act::Stop, self.file.database), &[])
+            .await?;
+        require("the database stops", stopped.is_ok(), &stopped)?;
         let (rows, version) = (self.rows.clone(), self.file.version.to_string());
         self.file.backs_up_updates = true;
         let said = self
