@@ -86,7 +86,7 @@ enum GitCommand {
         )]
         commit: Option<String>,
     },
-    /// Cancel the deploy that is under way, and roll back what it has changed
+    /// Cancel the running deploy and roll back its changes
     Cancel(Name),
     /// List the templates that the panel offers, or name a repository with further ones
     #[command(visible_alias = "catalog")]

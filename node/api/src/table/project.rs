@@ -58,7 +58,7 @@ macro_rules! project_rows { ($($before:tt)*) => { $crate::operations! { $($befor
             json(target ProjectKey body CommitRequest) -> Repository,
             by dunlin_services::git::deploy_commit, client deploy_commit;
 
-        /// Cancels a deploy from git, and rolls back what it has changed. Responds immediately.
+        /// Cancels a deploy from git and rolls back its changes. Responds immediately.
         CancelDeploy: POST "/v1/git/{namespace}/{name}/cancel" in "projects" needs WriteIn,
             json(target ProjectKey body CancelRequest) -> Repository,
             by dunlin_services::git::cancel, client cancel_deploy;

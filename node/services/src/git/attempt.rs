@@ -147,7 +147,7 @@ pub(super) async fn outside(context: &Services) -> Answer<Reach> {
     }))
 }
 
-/// Whoever can push a branch writes the files of a preview, so it gets no more than its own namespace.
+/// Limits a preview to its own namespace, because anyone who can push a branch controls its files.
 fn deployer(context: &Services, source: &GitSource) -> Answer<Caller> {
     let owner = owner_of(context, source)?;
     match source.preview_of {

@@ -140,7 +140,7 @@ impl Records {
         }
     }
 
-    /// What a cluster with these `nodes` lacks. Its own records stay, and so does what it has removed.
+    /// Restores the saved records that the cluster lacks. Skips records that it already has or has deleted.
     pub fn restore(
         &self,
         desired: &Desired,
