@@ -42,6 +42,7 @@ class Forge:
         run("git", "init", "-q", "-b", "main", str(self.folder))
         self.alerts: list[dict[str, Any]] = []
         self.messages = 0
+        self.is_public = False
         # A build that asks for /gate waits there until the gate opens.
         self.at_gate, self.gate = threading.Event(), threading.Event()
         forge = self
@@ -54,6 +55,12 @@ class Forge:
 
             do_POST = do_GET
 
+            def do_CONNECT(self) -> None:
+                """As a proxy, it leads every tunnel to itself."""
+                self.wfile.write(b"HTTP/1.0 200 OK\r\n\r\n")
+                with tls.wrap_socket(self.connection.dup(), server_side=True) as tunnel:
+                    Handler(tunnel, self.client_address, self.server)
+
         tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         tls.load_cert_chain(certificate(f"IP:{ADDRESS}"))
         os.environ |= {"SSL_CERT_FILE": str(OPTIONS.work / "ca.pem"), "no_proxy": "*", "NO_PROXY": "*"}
@@ -64,13 +71,14 @@ class Forge:
 
     def answer(self, request: BaseHTTPRequestHandler, body: bytes) -> bytes:
         path, _, query = request.path.partition("?")
+        login = base64.b64decode((request.headers["authorization"] or "")[6:])
         if path == "/alerts":
             self.messages += 1
             self.alerts += json.loads(body)["alerts"]
         elif path == "/gate":
             self.at_gate.set()
             self.gate.wait()
-        elif not base64.b64decode((request.headers["authorization"] or "")[6:]).endswith(f":{TOKEN}".encode()):
+        elif not self.is_public and not login.endswith(f":{TOKEN}".encode()):
             return b'401 Unauthorized\r\nWWW-Authenticate: Basic realm="git"\r\nContent-Length: 0\r\n\r\n'
         elif path != "/v2/":
             cgi = {f"HTTP_{name.upper().replace('-', '_')}": value for name, value in request.headers.items()}
@@ -315,3 +323,16 @@ def bad_commits() -> None:
     host.ask("git", "add", "lone", URL, "--token-file", token, "--path=lone", "--http=lone.test", "-eWORD=lone")
     curl = ["curl", "-sk", "--connect-to", f"::{host.uplink.address}", "https://lone.test/"]
     until("the Dockerfile is served", lambda: run(*curl) == "lone\n")
+
+
+def proxied() -> None:
+    """a node that reaches the git server only through a proxy fetches and builds through it"""
+    forge, host = Forge(), public("one")
+    os.environ |= {"https_proxy": f"http://{ADDRESS}:80", "no_proxy": "", "NO_PROXY": ""}
+    form([host], [host])
+    host.nft("table inet closed { chain c { type filter hook output priority 0; tcp dport 443 reject; }; }")
+    forge.is_public = True
+    forge.push("proxied", "echo the build uses $https_proxy")
+    host.ask("git", "add", "site", URL)
+    serves(host, "proxied")
+    require(f"uses http://{ADDRESS}" in host.ask("git", "log", "site"), "the build has no proxy")

@@ -1,5 +1,6 @@
 """The scenario of `scripts/sites` in which a team uses only the panel. With SITES_KEEP, it keeps pictures."""
 
+import contextlib
 import importlib
 import json
 import os
@@ -7,6 +8,7 @@ import re
 import shutil
 import subprocess
 import sys
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -88,11 +90,11 @@ def install_tools() -> None:
 class Tab:
     """A user without a mouse."""
 
-    def __init__(self, browser: Any, link: str) -> None:  # noqa: ANN401
+    def __init__(self, browser: Any, link: str, album: str = "week") -> None:  # noqa: ANN401
         self.page = browser.new_page(ignore_https_errors=True)
         self.page.set_default_timeout(60_000)
         self.faults: list[str] = []
-        self.seen = 0
+        self.seen, self.album = 0, album
         self.page.on("pageerror", lambda error: self.faults.append(str(error)))
         self.page.goto(link)
         self.root = "/".join(self.page.url.split("/")[:3])
@@ -148,7 +150,7 @@ class Tab:
             if (wide := self.page.evaluate("document.documentElement.scrollWidth")) > width:
                 self.faults.append(f"{name} is {wide} pixels wide instead of {width}")
             if keep := os.environ.get("SITES_KEEP"):
-                self.page.screenshot(path=f"{keep}/week/{width}/{self.seen:02}-{name}.png", full_page=True)
+                self.page.screenshot(path=f"{keep}/{self.album}/{width}/{self.seen:02}-{name}.png", full_page=True)
 
 
 def visit(host: Host, expected: str, command: str = "get") -> None:
@@ -397,35 +399,41 @@ def admit(tab: Tab, host: Host) -> None:
     tab.shows("four", ".nodes")
 
 
+@contextlib.contextmanager
+def opened_panel(first: Host, album: str) -> Iterator[Tab]:
+    served = subprocess.Popen([OPTIONS.binary, "-H", first.api, "--json", "panel", "--no-open"], stdout=subprocess.PIPE)
+    assert served.stdout
+    sys.path.append(TOOLS)
+    playwright = importlib.import_module("playwright.sync_api")
+    names = f"--host-resolver-rules=MAP *.test {first.uplink.address}, MAP * ~NOTFOUND, EXCLUDE 127.0.0.1"
+    with playwright.sync_playwright() as tools:
+        browser = tools.chromium.launch(executable_path=shutil.which("chromium"), args=[names, "--no-proxy-server"])
+        tab = Tab(browser, json.loads(served.stdout.readline())["url"], album)
+        try:
+            yield tab
+        except (Failure, playwright.Error) as error:
+            tab.faults.append(f"{error}\n{tab.page.url} shows:\n{tab.page.inner_text('body')}")
+    require(not tab.faults, "\n".join(tab.faults))
+    report("pages that axe-core accepts and that fit, at 390 and 1360 pixels", str(tab.seen))
+
+
 def week() -> None:
     """a team installs, names, backs up, breaks, rolls back, recovers and removes an application in chromium"""
     forge, first = Forge(), home("one", "port-restricted")
     hosts = [first, beside(first, "two"), beside(first, "three")]
     form(hosts, hosts, "redis-server", "redis-cli")
     first.router.nft(f"add rule inet filter prerouting iifname wan tcp dport 443 dnat ip to {first.router.network}.10")
-    served = subprocess.Popen([OPTIONS.binary, "-H", first.api, "--json", "panel", "--no-open"], stdout=subprocess.PIPE)
-    assert served.stdout
-    sys.path.append(TOOLS)
-    playwright = importlib.import_module("playwright.sync_api")
-    names = f"--host-resolver-rules=MAP panel.test {first.uplink.address}, MAP * ~NOTFOUND, EXCLUDE 127.0.0.1"
-    with playwright.sync_playwright() as tools:
-        browser = tools.chromium.launch(executable_path=shutil.which("chromium"), args=[names, "--no-proxy-server"])
-        tab = Tab(browser, json.loads(served.stdout.readline())["url"])
-        try:
-            install(tab, first)
-            back_up(tab)
-            invite(tab, first)
-            roll_back(tab, first)
-            run_jobs(tab, first)
-            paste_manifests(tab)
-            connect(tab, forge)
-            for path in "", "projects", "jobs", "nodes", "updates", "volumes", "events", "services/guestbook/web":
-                tab.open(f"/{path}")
-                tab.look(path.split("/")[0] or "overview")
-            recover(tab, hosts)
-            remove(tab, first)
-            admit(tab, first)
-        except (Failure, playwright.Error) as error:
-            tab.faults.append(f"{error}\n{tab.page.url} shows:\n{tab.page.inner_text('body')}")
-    require(not tab.faults, "\n".join(tab.faults))
-    report("pages that axe-core accepts and that fit, at 390 and 1360 pixels", str(tab.seen))
+    with opened_panel(first, "week") as tab:
+        install(tab, first)
+        back_up(tab)
+        invite(tab, first)
+        roll_back(tab, first)
+        run_jobs(tab, first)
+        paste_manifests(tab)
+        connect(tab, forge)
+        for path in "", "projects", "jobs", "nodes", "updates", "volumes", "events", "services/guestbook/web":
+            tab.open(f"/{path}")
+            tab.look(path.split("/")[0] or "overview")
+        recover(tab, hosts)
+        remove(tab, first)
+        admit(tab, first)
