@@ -175,7 +175,7 @@ def split() -> None:
     two.ask("project", "rollback", "p", "--data", "--yes")
     require(last_row(one, two, asked) < updated, "rows of the new version are left")
     require('"EDITION": "1"' in one.ask("inspect", "p/db", "--json"), "the new version runs")
-    interrupt_rollback(one, two)
+    interrupt_rollback(one, two, three)
 
     begun = time.time()
     until("both volumes have fresh copies", lambda: copied_since(three, begun))
@@ -190,7 +190,7 @@ def split() -> None:
     recover(three, [two], new, str(file))
 
 
-def interrupt_rollback(one: Host, two: Host) -> None:
+def interrupt_rollback(one: Host, two: Host, three: Host) -> None:
     def database_has(*texts: str) -> bool:
         said = two.ask("inspect", "p/db", "--json")
         return all(text in said for text in texts)
@@ -204,6 +204,20 @@ def interrupt_rollback(one: Host, two: Host) -> None:
     until("the rollback ends without its client", lambda: database_has('"EDITION": "1"', '"running": true'))
     last_row(one, two, time.time())
 
+    one.compose(project(4))
+    until("the update has arrived", lambda: '"EDITION": "4"' in three.ask("inspect", "p/db", "--json"))
+    three.spawn("commands", OPTIONS.binary, "--host", three.api, *words)
+    until("the rollback stops the database", lambda: database_has('"running": false'))
+    three.power_off()
+    two.refuses("another node is rolling p back", *words)
+    three.start()
+    until("the interruption is named", lambda: "rollback-unfinished" in risks(two) & risks(one))
+    clients = [host.spawn("commands", OPTIONS.binary, "--host", host.api, *words) for host in (one, two)]
+    require([client.wait(120) for client in clients].count(0) == 1, "not exactly one of two rollbacks has succeeded")
+    require(database_has('"EDITION": "1"', '"running": true'), "the repeated command has not finished the rollback")
+    require("undoing" not in two.ask("config", "ls"), "the record of the rollback is left")
+    last_row(one, two, time.time())
+
 
 def recover(last: Host, others: list[Host], new: Host, file: str) -> None:
     last.refuses("gets no login", "login", "registry.test", "--helper", "absent")
@@ -213,6 +227,15 @@ def recover(last: Host, others: list[Host], new: Host, file: str) -> None:
     token = last.ask("token", "create", "pipeline", "--role", "viewer").strip()
     last.ask("token", "create", "ended", "--role", "admin")
     last.ask("token", "rm", "ended")
+    marks = OPTIONS.work / "marks"
+    job = {
+        "command": ["sh", "-c", f"echo ran >>{marks}"],
+        "user": "root",
+        "x-dunlin": {"runtime": "process", "job": {}},
+    }
+    (seed := OPTIONS.work / "seed.json").write_text(json.dumps({"name": "seed", "services": {"once": job}}))
+    last.ask("deploy", "--file", str(seed))
+    until("the job has ended", lambda: "succeeded" in last.ask("job", "ls"))
     last.ask("backup", "run", "p")
     last.ask("stop", "p/web", "--detach")
     found(new)
@@ -232,6 +255,7 @@ def recover(last: Host, others: list[Host], new: Host, file: str) -> None:
     require(new.ask("token", "ls", "--quiet").split() == ["pipeline"], "other tokens have come back")
     call = f"curl -skf --connect-to ::192.168.1.50 -H 'Authorization: Bearer {token}' https://panel.test/v1/nodes"
     until("the old token works at the old address", lambda: new.router.sh(call))
+    require("succeeded" in new.ask("job", "ls") and marks.read_text() == "ran\n", "the finished job has run again")
     new.ask("logout", "registry.test")
     new.ask("backup", "recover", "--file", file)
     require("registry.test" not in new.ask("login", "--list"), "a further recovery has undone the logout")

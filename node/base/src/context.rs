@@ -1,5 +1,6 @@
 //! The parts of a node that every subject uses.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -13,6 +14,7 @@ use dunlin_runtime::{RuntimesHandle, SecretVault};
 use dunlin_state::desired::Command;
 use dunlin_state::model::{NodeId, ServiceKey};
 use dunlin_trust::ClusterId;
+use tokio::sync::watch;
 
 use crate::events::{EventLog, record_event};
 use crate::failure::Answer;
@@ -60,6 +62,8 @@ pub struct Context {
     pub vault: Arc<SecretVault>,
     pub authority: Arc<GateAuthority>,
     pub tasks: Tasks,
+    /// The backup targets to which this node cannot save the desired state, each with the reason.
+    pub unsaved: watch::Sender<BTreeMap<String, String>>,
 }
 
 impl Context {

@@ -15,6 +15,7 @@ pub mod liveness;
 mod needs;
 pub(crate) mod quorum;
 mod ranks;
+pub(crate) mod rollback;
 pub mod roster;
 pub(crate) mod sites;
 mod startup;

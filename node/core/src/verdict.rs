@@ -55,6 +55,7 @@ pub mod rule {
     pub const OLDER_COPY: &str = "older-copy";
     pub const SPLIT_DATA: &str = "split-data";
     pub const RECOVERY: &str = "recovery-unfinished";
+    pub const ROLLBACK: &str = "rollback-unfinished";
 
     /// A service has at most one finding of these rules, and passes from one to another within one incident.
     pub const OUTAGES: [&str; 3] = [UNREADY, CRASH_LOOP, REQUESTS];
@@ -201,8 +202,11 @@ pub(crate) fn status(view: &ClusterView, scope: Scope<'_>, now: Now) -> ClusterS
             .extract_if(.., |_, fault| fault.is_risk)
             .map(|(_, fault)| fault.finding),
     );
-    // Services that a recovery has left stopped look as if a person had stopped them.
-    let best = if risks.iter().any(|risk| risk.rule() == rule::RECOVERY) {
+    // Services that a recovery or rollback has left stopped look as if a person had stopped them.
+    let best = if risks
+        .iter()
+        .any(|risk| matches!(risk.rule(), rule::RECOVERY | rule::ROLLBACK))
+    {
         Level::Warning
     } else {
         Level::Ok

@@ -9,6 +9,7 @@ use dunlin_base::streams::relay::{Input, converse};
 use dunlin_base::streams::{Destination, StreamRequest};
 use dunlin_base::{Answer, ByteStream, Failure, Upload};
 use dunlin_core::engine::Engine;
+use dunlin_core::liveness::NodeHealth;
 use dunlin_state::desired::Extent;
 use dunlin_state::model::{Claim, NodeRegister, Phase, ServiceKey, SlotId};
 use tokio::time::timeout;
@@ -75,14 +76,22 @@ fn find(
         let text = format!("{service} has no replica{}", wanted.replace('.', " "));
         return Err(Failure::new(ErrorCode::NoSuchSlot, text));
     }
-    // Prefer a ready replica, then the newest holder of a slot, then a replica on this node, then the first slot.
+    // Prefer a node that answers, a ready replica, one on this node, the first slot, and its newest holder.
     let best = found
         .into_iter()
         .filter(|(_, claim)| claim.phase == Phase::Running)
         .min_by_key(|(register, claim)| {
             let far = register.node != me;
             let newest = std::cmp::Reverse(claim.epoch);
-            (!claim.ready, far, claim.slot.slot, newest, register.node)
+            let is_lost = engine.health(register.node) != NodeHealth::Alive;
+            (
+                is_lost,
+                !claim.ready,
+                far,
+                claim.slot.slot,
+                newest,
+                register.node,
+            )
         });
     let Some((register, claim)) = best else {
         let text = format!("{service}{wanted} does not run now");

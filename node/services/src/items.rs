@@ -239,3 +239,17 @@ pub(crate) fn summary(engine: &Engine, kind: ItemKind, key: &ItemKey, item: &Ite
         used_by: uses.map(|(service, _)| service.clone()).collect(),
     }
 }
+
+pub(crate) fn config(item: ItemKey, value: Vec<u8>) -> Command {
+    let new = NewItem {
+        stored: value.into(),
+        boxes: Default::default(),
+        labels: None,
+        existing: None,
+    };
+    Command::PutItem {
+        kind: ItemKind::Config,
+        item,
+        new,
+    }
+}

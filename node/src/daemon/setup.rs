@@ -310,6 +310,7 @@ fn assemble(
             engine: handle.clone(),
             server: incoming,
         },
+        unsaved: Default::default(),
         engine: handle,
         runtimes: runtimes_handle,
         events: event_log,

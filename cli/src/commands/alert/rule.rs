@@ -12,7 +12,7 @@ use crate::output::{Cell, Table, Tone};
 use crate::words;
 
 /// The alerts that need no user-defined rule.
-const BUILT_IN: [(&str, &str); 22] = [
+const BUILT_IN: [(&str, &str); 23] = [
     ("node-lost", "a node does not answer"),
     ("engine-lost", "a container engine does not answer"),
     ("service-unready", "a service lacks ready replicas for 60 s"),
@@ -26,6 +26,10 @@ const BUILT_IN: [(&str, &str); 22] = [
     ("volume-full", "a volume with a disk of its own is full"),
     ("volume-unprotected", "a volume lacks its copies or backups"),
     ("backup-unverified", "a backup has failed its verification"),
+    (
+        "state-unsaved",
+        "settings or built images cannot be backed up",
+    ),
     ("certificate-invalid", "browsers refuse a certificate"),
     ("job-failed", "a run of a job has failed"),
     (

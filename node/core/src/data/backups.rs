@@ -4,6 +4,7 @@
 mod catalog;
 #[cfg(test)]
 mod choice_tests;
+pub mod finished;
 mod keep;
 pub mod records;
 pub mod recovery;
@@ -12,9 +13,10 @@ mod sets;
 use std::collections::BTreeMap;
 
 use dunlin_state::desired::Command;
-use dunlin_state::model::{BackupPolicy, Slot, SlotId, VolumeId};
+use dunlin_state::model::{BackupPolicy, ProjectKey, Slot, SlotId, VolumeId};
 
 use super::VolumeError;
+pub use crate::cluster::rollback::{RollbackRecord, RollbackState};
 use crate::engine::VolumeCopy;
 use crate::services::backups::DueBackup;
 pub use catalog::{Catalog, Stored};
@@ -104,6 +106,16 @@ pub fn check_no_backup(
         }
     }
     Ok(())
+}
+
+/// The project's rollback with data, unless it is over.
+pub fn open_rollback(
+    engine: &crate::engine::Engine,
+    project: &ProjectKey,
+) -> Option<(RollbackRecord, RollbackState)> {
+    let record = RollbackRecord::all(engine.desired()).find(|record| record.project == *project)?;
+    let state = record.state(engine.desired(), engine.cluster());
+    (state != RollbackState::Over).then_some((record, state))
 }
 
 #[cfg(test)]

@@ -1,12 +1,13 @@
 //! Open risks: nothing fails because of them yet, but a later fault would cost data or control.
 
-use crate::cluster::liveness::NodeHealth;
 use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_state::model::{BACKUP_TARGETS, ItemKey, Level, NodeId, UnfinishedRecovery, VolumeId};
 
 use super::{Fault, rule};
 use crate::cluster::ClusterView;
+use crate::cluster::liveness::NodeHealth;
+use crate::cluster::rollback::{RollbackRecord, RollbackState};
 use crate::services::backups::{declared, needed_volumes};
 
 /// Milliseconds until a risk raises an alert. A person who is setting the cluster up needs none.
@@ -15,6 +16,7 @@ const PATIENCE_MS: u64 = 3_600_000;
 pub(super) fn faults(view: &ClusterView) -> impl Iterator<Item = Fault> {
     recovery(view)
         .into_iter()
+        .chain(rollbacks(view))
         .chain(admins(view))
         .chain(data(view))
 }
@@ -48,6 +50,23 @@ fn recovery(view: &ClusterView) -> Option<Fault> {
     );
     fault.finding.reason = record.lacking.join("; ");
     Some(fault)
+}
+
+fn rollbacks(view: &ClusterView) -> impl Iterator<Item = Fault> {
+    RollbackRecord::all(&view.desired).filter_map(|record| {
+        let (state, project) = (record.state(&view.desired, &view.cluster), &record.project);
+        let title = format!("{project} is stopped, because its rollback was interrupted");
+        matches!(state, RollbackState::Repeatable | RollbackState::NotStarted).then(|| Fault {
+            namespace: Some(project.namespace.clone()),
+            ..risk(
+                rule::ROLLBACK,
+                &project.to_string(),
+                title,
+                record.next(state),
+            )
+            .after(0)
+        })
+    })
 }
 
 fn admins(view: &ClusterView) -> Option<Fault> {

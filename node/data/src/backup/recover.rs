@@ -21,6 +21,7 @@ use dunlin_api::{
 use dunlin_base::Caller;
 use dunlin_base::clock::wall_millis;
 use dunlin_base::streams::Restore;
+use dunlin_core::data::backups::finished::FinishedJobs;
 use dunlin_core::data::backups::recovery::{Lost, Recovery};
 use dunlin_state::desired::{Command, Desired};
 use dunlin_state::model::{ImageRef, Mode, Slot, SlotId, VolumeId};
@@ -50,6 +51,7 @@ struct Run<'a> {
     listing: &'a Listing,
     server: &'a Data,
     caller: &'a Caller,
+    finished: FinishedJobs,
     is_dry: bool,
     report: Recovered,
     /// The volumes that are not restored, each with the reason.
@@ -112,6 +114,7 @@ pub(super) async fn recover(
         listing: &listing,
         server,
         caller,
+        finished: document.finished.clone(),
         is_dry: order.dry_run,
         report,
         lacks: lacks.collect(),
@@ -423,6 +426,29 @@ impl Run<'_> {
         }
     }
 
+    fn commands(&mut self, saved: SavedService) -> Vec<Command> {
+        let mut commands = Vec::from(deploy(saved));
+        if let Command::Deploy { service, spec, .. } = &commands[0]
+            && self.finished.has(service)
+        {
+            let restored = self
+                .report
+                .volumes
+                .iter()
+                .map(|one| (&one.volume, one.backup.at));
+            let all = restored.chain(self.lacks.keys().map(|volume| (volume, 0)));
+            let own = all.filter(|(volume, _)| volume.namespace() == service.namespace());
+            let oldest = own.map(|(_, at)| at).min().unwrap_or(u64::MAX);
+            match self.finished.record(service, spec, oldest) {
+                Some(record) => commands.push(record),
+                None => self.report.notes.push(format!(
+                    "the job {service} runs again, because the restored data is older than its run"
+                )),
+            }
+        }
+        commands
+    }
+
     async fn deploy(
         &mut self,
         services: Vec<SavedService>,
@@ -464,7 +490,7 @@ impl Run<'_> {
                 self.report
                     .notes
                     .extend(adapt(&self.server.engine, &mut saved).await?);
-                changes.push((service, Vec::from(deploy(saved))));
+                changes.push((service, self.commands(saved)));
             } else if saved.running && moments.is_empty() {
                 self.report.notes.push(format!(
                     "{service} is here but stopped: `dunlin start {service}` starts it"

@@ -7,12 +7,13 @@
 
 use super::images::{self, IMAGE};
 use dunlin_core::data::backups::records::Records;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use dunlin_api::{ErrorBody, SavedState};
 use dunlin_backup::{Backup as Snapshot, Fault, Subject};
 use dunlin_base::clock::wall_millis;
+use dunlin_core::data::backups::finished::FinishedJobs;
 use dunlin_core::data::backups::retained;
 use dunlin_core::engine::Engine;
 use dunlin_core::liveness::NodeHealth;
@@ -66,6 +67,8 @@ pub(super) struct Document {
     pub(super) targets: BTreeMap<String, String>,
     /// Releases up to 0.2.0 saved none.
     pub(super) records: Option<Records>,
+    #[serde(default)]
+    pub(super) finished: FinishedJobs,
 }
 
 fn look(engine: &Engine) -> Document {
@@ -74,6 +77,7 @@ fn look(engine: &Engine) -> Document {
     Document {
         state: gather(engine),
         origin: None,
+        finished: FinishedJobs::of(engine.desired()),
         volumes: Some(volumes),
         targets: addresses(engine),
         records: Some(Records::of(
@@ -126,9 +130,10 @@ async fn prepare(server: &Data, target: &str) -> Result<Option<Prepared>, ErrorB
 
 /// Saves desired state whenever it has changed, for as long as it is polled.
 pub(super) async fn follow(server: &Data) {
-    let (mut saved, mut failing) = (BTreeMap::new(), BTreeSet::new());
+    let (mut saved, mut failing) = (BTreeMap::new(), BTreeMap::new());
     loop {
         let mut before = server.engine.ask(nodes_before).await.unwrap_or(0);
+        let reported = std::mem::take(&mut failing);
         for target in server.backups.names().await.unwrap_or_default() {
             let now = prepare(server, &target)
                 .await
@@ -145,9 +150,10 @@ pub(super) async fn follow(server: &Data) {
             };
             let done = done.await;
             // A failure is retried every minute but reported only once.
-            if done.is_ok() {
-                failing.remove(&target);
-            } else if failing.insert(target.clone()) {
+            if let Err(body) = &done {
+                failing.insert(target.clone(), body.message.clone());
+            }
+            if done.is_err() && !reported.contains_key(&target) {
                 record(
                     server,
                     &format!("desired state is saved to {target}"),
@@ -155,6 +161,7 @@ pub(super) async fn follow(server: &Data) {
                 );
             }
         }
+        server.unsaved.send_replace(failing.clone());
         sleep(LOOK).await;
     }
 }

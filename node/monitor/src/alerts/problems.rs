@@ -189,6 +189,10 @@ async fn look(
     found.extend(context.engine.ask(unverified).await.unwrap_or_default());
     found.extend(context.engine.ask(forbidden).await.unwrap_or_default());
     found.extend(unshipped(context, &node));
+    found.extend(context.unsaved.borrow().iter().map(|(target, why)| {
+        let text = format!("a recovery from {target} would lack settings or built images: {why}");
+        problem(format!("state-unsaved/{target}"), None, &text)
+    }));
     if context.runtimes.offer().ignores_memory_limits {
         found.extend(context.engine.ask(unlimited).await.unwrap_or_default());
     }

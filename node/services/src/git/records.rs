@@ -6,7 +6,7 @@ use std::io::{BufReader, Read as _};
 use dunlin_api::ErrorCode;
 use dunlin_base::{Answer, Caller, Failure};
 use dunlin_core::git;
-use dunlin_state::desired::{Command, NewItem};
+use dunlin_state::desired::Command;
 use dunlin_state::model::{
     ContentId, GitRecord, GitSource, GitState, ItemKey, ItemKind, MAX_ITEM_BYTES, ProjectKey,
 };
@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{refused, unknown};
 use crate::Services;
-use crate::items::{opened, sealed};
+use crate::items::{config, opened, sealed};
 
 pub(super) const MAX_VARIABLES: usize = 16 << 10;
 
@@ -111,20 +111,6 @@ fn end_of(text: &str, bytes: usize) -> String {
 
 fn json(value: &impl Serialize) -> Answer<Vec<u8>> {
     serde_json::to_vec(value).map_err(refused)
-}
-
-fn config(item: ItemKey, value: Vec<u8>) -> Command {
-    let new = NewItem {
-        stored: value.into(),
-        boxes: BTreeMap::new(),
-        labels: None,
-        existing: None,
-    };
-    Command::PutItem {
-        kind: ItemKind::Config,
-        item,
-        new,
-    }
 }
 
 async fn secret(context: &Services, item: ItemKey, value: Vec<u8>) -> Answer<Command> {

@@ -316,12 +316,12 @@ fn rollbacks(stored: &Stored, mut version: usize, caller: &Caller) -> (usize, Ve
     (version, commands)
 }
 
-/// The revisions to which a rollback would return services, and all present ones.
+/// The revisions to which a rollback would return services, all present ones, and the basis for [`go_back`].
 pub(super) async fn undone(
     context: &Services,
     caller: &Caller,
     project: &ProjectKey,
-) -> Answer<[Vec<String>; 2]> {
+) -> Answer<([Vec<String>; 2], String)> {
     let stored = Stored::read(context, project).await?;
     let previous = stored
         .versions
@@ -353,14 +353,14 @@ pub(super) async fn undone(
         ),
         _ => None,
     });
-    Ok([
-        earlier.collect(),
-        stored
-            .services
-            .values()
-            .map(|service| service.revision.clone())
-            .collect(),
-    ])
+    let present = stored
+        .services
+        .values()
+        .map(|service| service.revision.clone());
+    Ok((
+        [earlier.collect(), present.collect()],
+        stored.history().basis,
+    ))
 }
 
 fn nothing(project: &ProjectKey) -> Failure {

@@ -1,12 +1,18 @@
 //! Rolls a project back together with its data.
 
+use std::collections::BTreeMap;
+
 use dunlin_api::{Backup, DataRollback, DeployedService, ErrorCode, Verb, op};
 use dunlin_base::{Answer, Call, Caller, Failure};
+use dunlin_core::data::backups::{RollbackRecord, RollbackState, open_rollback};
 use dunlin_data::operations::backups::{before_update, restore_all};
-use dunlin_state::model::{ProjectKey, ServiceKey};
+use dunlin_state::desired::Command;
+use dunlin_state::model::{ItemKind, ProjectKey, ServiceKey};
 use tokio::time::Instant;
 
+use super::planner::broken;
 use super::stored;
+use crate::items::config;
 use crate::teardown::{stages, still_runs};
 use crate::{Services, replace};
 
@@ -28,10 +34,65 @@ pub async fn roll_back(context: &Services, call: Call<op::RollBackData>) -> Answ
     })?
 }
 
+/// The services that an interrupted rollback has stopped. Fails if another rollback must not begin now.
+async fn left_stopped(
+    context: &Services,
+    project: &ProjectKey,
+) -> Answer<BTreeMap<ServiceKey, String>> {
+    let (project, me) = (project.clone(), context.node);
+    let found = context
+        .engine
+        .ask(move |engine| match open_rollback(engine, &project) {
+            Some((_, RollbackState::Running(node))) if node != me => Err(overlaps(&project)),
+            Some((record, state @ RollbackState::NotStarted)) => {
+                let text = format!(
+                    "a rollback of {project} was interrupted: {}",
+                    record.next(state)
+                );
+                Err(Failure::new(ErrorCode::Refused, text))
+            }
+            open => Ok(open.map(|(record, _)| record.stopped).unwrap_or_default()),
+        });
+    found.await?
+}
+
+fn overlaps(project: &ProjectKey) -> Failure {
+    let text = format!(
+        "another node is rolling {project} back; `dunlin project history {project}` shows the result"
+    );
+    Failure::new(ErrorCode::Conflict, text)
+}
+
+/// Replaces or removes the record, unless another node has begun at the same moment and its record has won.
+async fn write(
+    context: &Services,
+    caller: &Caller,
+    project: &ProjectKey,
+    record: Option<&RollbackRecord>,
+) -> Answer<()> {
+    let asked = project.clone();
+    let open = context
+        .engine
+        .ask(move |engine| open_rollback(engine, &asked));
+    if matches!(open.await?, Some((_, RollbackState::Running(node))) if node != context.node) {
+        return Err(overlaps(project));
+    }
+    let item = RollbackRecord::key(project).ok_or_else(|| broken("the record has no name"))?;
+    let command = match record {
+        Some(record) => config(item, serde_json::to_vec(record).map_err(broken)?),
+        None => Command::RemoveItem {
+            kind: ItemKind::Config,
+            item,
+        },
+    };
+    context.change(caller, command).await.map(drop)
+}
+
 async fn perform(context: &Services, call: Call<op::RollBackData>) -> Answer<DataRollback> {
     let (caller, project) = (call.caller.accepting(&call.body.accept, false), call.target);
     caller.require(Verb::Data)?;
-    let [earlier, present] = stored::undone(context, &caller, &project).await?;
+    let mut stopped = left_stopped(context, &project).await?;
+    let ([earlier, present], basis) = stored::undone(context, &caller, &project).await?;
     let backups = before_update(&context.data, &project, [&earlier, &present]).await?;
     match call.body.backup {
         None => {
@@ -43,61 +104,97 @@ async fn perform(context: &Services, call: Call<op::RollBackData>) -> Answer<Dat
         Some(id) if id != backups[0].id => return Err(stored::outdated()),
         Some(_) => {}
     }
-    let (running, mut left) = (services(context, &project, true).await?, backups.clone());
-    let running = Vec::from_iter(running.into_iter().map(|one| one.service));
-    let restoring = Box::pin(restore(context, &caller, &running, &mut left));
-    let mut done = Box::pin(stored::go_back(
+    let was_interrupted = !stopped.is_empty();
+    let running = services(context, &project, true).await?;
+    stopped.extend(running.into_iter().map(|one| (one.service, one.revision)));
+    let started_at = context
+        .engine
+        .ask(|engine| engine.report().started_at)
+        .await?;
+    let mut record = RollbackRecord {
+        project: project.clone(),
+        daemon: Some((context.node, started_at)),
+        stopped,
+        earlier: earlier.into_iter().collect(),
+        is_restored: false,
+    };
+    write(context, &caller, &project, Some(&record)).await?;
+    let mut left = backups.clone();
+    let restoring = Box::pin(restore(context, &caller, &mut record, &mut left));
+    let done = Box::pin(stored::go_back(
         context,
         caller.clone(),
         project.clone(),
-        None,
+        Some(basis),
         restoring,
     ))
     .await;
-    if let Err(Failure(body)) = &done
-        && left.len() < backups.len()
-    {
-        let text = format!(
-            "the data of {project} is restored in whole or in part, and this command has not started it: {}; unless `dunlin project history {project}` shows that it is rolled back, repeat the command; then `dunlin start {project}`",
-            body.message.replace("; nothing was changed", "")
-        );
-        return Err(Failure::new(ErrorCode::Refused, text));
-    }
-    let (paused, stopped): (Vec<_>, _) = services(context, &project, false)
-        .await?
-        .into_iter()
-        .partition(|one| running.contains(&one.service));
-    let paused = Vec::from_iter(paused.into_iter().map(|one| one.service));
-    replace::run(context, &caller, &paused, true).await?;
-    if let Ok(report) = &mut done {
-        report.services = services(context, &project, true).await?;
-        report.notes.extend(stopped.iter().map(|one| {
-            format!(
-                "{0} was stopped before, and stays so: `dunlin start {0}` starts it",
-                one.service
-            )
-        }));
-    }
+    // Whatever fails from here on leaves an interrupted rollback.
+    record.daemon = None;
+    let done = match done {
+        Err(Failure(body)) if was_interrupted || left.len() < backups.len() => {
+            let text = format!(
+                "{project} stays stopped, because its data may not fit its services: {}; `dunlin status` says how to go on",
+                body.message.replace("; nothing was changed", "")
+            );
+            write(context, &caller, &project, Some(&record)).await?;
+            return Err(Failure::new(ErrorCode::Refused, text));
+        }
+        done => done,
+    };
+    left_stopped(context, &project).await?;
+    let notes = start(context, &caller, &record).await;
+    write(
+        context,
+        &caller,
+        &project,
+        notes.is_err().then_some(&record),
+    )
+    .await?;
+    let mut report = done?;
+    report.notes.extend(notes?);
+    report.services = services(context, &project, true).await?;
     Ok(DataRollback {
         backups,
-        report: Some(done?),
+        report: Some(report),
     })
+}
+
+/// Starts what the rollback has stopped. Returns notes on the other services.
+async fn start(
+    context: &Services,
+    caller: &Caller,
+    record: &RollbackRecord,
+) -> Answer<Vec<String>> {
+    let all = services(context, &record.project, false).await?.into_iter();
+    let (paused, others): (Vec<_>, _) = all
+        .map(|one| one.service)
+        .partition(|key| record.stopped.contains_key(key));
+    replace::run(context, caller, &paused, true).await?;
+    let note =
+        |key| format!("{key} was stopped before, and stays so: `dunlin start {key}` starts it");
+    Ok(others.into_iter().map(note).collect())
 }
 
 async fn restore(
     context: &Services,
     caller: &Caller,
-    running: &[ServiceKey],
+    record: &mut RollbackRecord,
     left: &mut Vec<Backup>,
 ) -> Answer<()> {
     let began = Instant::now();
-    for stage in stages(context, running).await? {
+    let running = Vec::from_iter(record.stopped.keys().cloned());
+    for stage in stages(context, &running).await? {
         replace::run(context, caller, &stage.services, false).await?;
         if let Some(writer) = stage.wait(context, began, None).await? {
             return Err(still_runs(&writer, "nothing was restored"));
         }
     }
-    restore_all(&context.data, caller, left).await
+    // The record of a node that began at the same moment has had time to arrive.
+    left_stopped(context, &record.project).await?;
+    restore_all(&context.data, caller, left).await?;
+    record.is_restored = true;
+    write(context, caller, &record.project, Some(record)).await
 }
 
 async fn services(

@@ -215,6 +215,7 @@ pub(super) async fn start(
             engine: handle.clone(),
             server,
         },
+        unsaved: Default::default(),
         engine: handle,
         runtimes,
         events: EventLog::open(folder),
