@@ -317,12 +317,16 @@ def bad_commits() -> None:
     late = MOUNTED.replace("[httpd, -f, -h, /www]", "[sh, -c, 'httpd -h /www; sleep 10; exit 1']")
     ends(forge.push("late", compose=late), "failed", "is rolled back")
     serves(host, "large")
+    worker = f"  worker: {{image: {IMAGE}, command: [sh, -c, 'sleep 10; exit 1']}}"
+    ends(forge.push("large", compose=MOUNTED + worker), "failed", "site/worker has failed; the project is rolled back")
 
     forge.commit({"lone/Dockerfile": f"FROM {IMAGE}\nEXPOSE 81\nCMD echo $WORD >index.html; httpd -fp81\n"})
     token = str(OPTIONS.work / "token")
     host.ask("git", "add", "lone", URL, "--token-file", token, "--path=lone", "--http=lone.test", "-eWORD=lone")
     curl = ["curl", "-sk", "--connect-to", f"::{host.uplink.address}", "https://lone.test/"]
     until("the Dockerfile is served", lambda: run(*curl) == "lone\n")
+    forge.commit({"lone/Dockerfile": f"FROM {IMAGE}\nENV PORT=82\nEXPOSE $PORT\nCMD httpd -fp$PORT\n"})
+    host.refuses("name the port", "git", "sync", "lone")
 
 
 def proxied() -> None:

@@ -359,6 +359,7 @@ fn a_checkout_has_submodules_sealed_files_and_the_hash_of_a_given_tag() {
     .expect(0, &[]);
     ask(&node, "git sync shop --commit v2").expect(6, &["no tag or commit"]);
     ask(&node, "git sync shop --commit v1").expect(0, &[]);
+    ask(&node, "git update shop -e OTHER=1").expect(0, &[&tagged]);
     ask(&node, "inspect shop/web --json").expect(
         0,
         &["from-the-submodule", "deciphered", &format!("at-{tagged}")],
@@ -396,4 +397,20 @@ fn a_preview_has_only_its_own_variables_and_goes_with_its_branch() {
     until("the next preview", || is_only("shop-try-b-"));
     ask(&node, "git rm shop").expect(0, &[]);
     until("the end of all previews", || previews().is_empty());
+}
+
+#[test]
+fn a_repository_with_sha_256_and_an_unusual_branch_is_deployed() {
+    let Some(server) = Server::start() else {
+        return;
+    };
+    let node = Daemon::start("n1", &[]);
+    fs::remove_dir_all(server.home.path().join("shop/.git")).expect("it is removed");
+    server.git("init -q --object-format=sha256 -b größe/#1+$x");
+    let first = server.push(IMAGE);
+    ask(
+        &node,
+        &format!("git add shop {} -b größe/#1+$x", server.url),
+    )
+    .expect(0, &[&first]);
 }

@@ -80,6 +80,9 @@ pub struct GitSource {
     pub alone: Option<u64>,
     /// The commit or tag that the last request asks for, in place of the branch's newest.
     pub commit: String,
+    /// Whether the request changes only settings, so that a commit that a person has chosen stays.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub keeps_commit: bool,
     /// The number of the last run that a person has cancelled.
     pub cancelled: u64,
     /// `HOST[:PORT]`, for a repository that has only a Dockerfile.

@@ -271,6 +271,7 @@ impl Draft {
             rollout: Arc::default(),
             jobs: Arc::default(),
         };
+        self.respecified.insert(key.clone());
         self.desired.services.insert(key.clone(), service);
         Ok(())
     }

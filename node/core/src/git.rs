@@ -1,6 +1,7 @@
 //! Decides which node fetches a git repository, and what becomes of its newest commit.
 
 mod majority;
+pub mod previews;
 mod trial;
 
 use dunlin_state::desired::{Aspect, Desired};
@@ -139,6 +140,19 @@ pub fn is_due(source: &GitSource, state: &GitState, head: &GitCommit, since: Sin
                 || !last.phase.has_result()
                 || (last.phase == GitPhase::Deployed && since == Since::Overwritten)
         })
+}
+
+/// The commit or tag to deploy in place of the branch's `newest` commit.
+pub fn chosen<'a>(source: &'a GitSource, state: &'a GitState, newest: &str) -> Option<&'a str> {
+    if !source.commit.is_empty() {
+        return Some(&source.commit);
+    }
+    let stays = source.keeps_commit && state.passed_over.as_deref() == Some(newest);
+    state
+        .deployed
+        .as_ref()
+        .filter(|_| stays)
+        .map(|commit| &*commit.id)
 }
 
 /// How the newest commit relates to the deployed one.

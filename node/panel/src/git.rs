@@ -148,14 +148,14 @@ impl GitSettings {
             (fields.password("access_token", if self.repository.is_some() { "New token for HTTPS" } else { "Token for HTTPS, if it is private" }))
             (fields.optional("every", "Seconds between polls", "60"))
             div.whole { (fields.optional("http", "Host name, if it has only a Dockerfile", "shop.example.org:3000")) }
+            (fields.area("variables", "Variables to set, as if they were in its .env", "NAME=value", 4))
+            @for name in self.repository.iter().flat_map(|known| &known.variables) { (fields.tick(&format!("unset:{name}"), &format!("Remove the variable {name}"))) }
             @if frame.person.may_manage() {
                 (fields.optional("previews", "Branches with previews", "feature/*"))
                 (fields.optional("preview_domain", "Domain of previews", "preview.example.org"))
                 (fields.optional("max_previews", "Most previews", "5"))
-                (fields.area("preview_variables", "Replace what previews get in their .env", "NAME=value", 2))
+                (fields.area("preview_variables", "All variables of previews. Whoever can push a branch can read them", "NAME=value", 2))
             }
-            (fields.area("variables", "Variables to set, as if they were in its .env", "NAME=value", 4))
-            @for name in self.repository.iter().flat_map(|known| &known.variables) { (fields.tick(&format!("unset:{name}"), &format!("Remove the variable {name}"))) }
             @if frame.person.may_manage() { (fields.tick("host_access", "Let commits use paths, processes and privileges of hosts without an approval")) }
         }
     }

@@ -14,7 +14,7 @@ impl Templates {
     pub fn list(frame: &Frame, catalogue: &Catalogue) -> Markup {
         let rows = catalogue.templates.iter().map(|one| {
             [
-                html! { a href={ "/templates/" (one.name) } { (one.name) } },
+                html! { a.button href={ "/templates/" (one.name) } { (one.name) } },
                 html! { (words::plain(&one.description)) },
             ]
         });

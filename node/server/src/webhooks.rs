@@ -329,6 +329,15 @@ mod tests {
         assert_eq!(caller((&none, secret), BODY, SECRET), Some(SCRIPT));
     }
 
+    #[test]
+    fn gitea_signs_only_the_payload_of_a_form() {
+        let mut headers = HeaderMap::new();
+        headers.insert("x-gitea-signature", SIGNATURE.parse().unwrap());
+        let called = |body| caller((&headers, ""), body, SECRET);
+        assert_eq!(called(b"payload=Hello%2C+World%21"), Some("Gitea"));
+        assert_eq!(called(b"payload=Hello%2C+World%21&ref=main"), None);
+    }
+
     /// The bodies are shortened examples from the registries' documentation.
     #[test]
     fn registries_that_sign_nothing_are_known_by_what_they_say() {

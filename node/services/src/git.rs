@@ -198,6 +198,7 @@ async fn apply_checkout(
     request: &RepositoryRequest,
     (source, secrets): (&mut GitSource, &mut Secrets),
 ) -> Answer<()> {
+    source.keeps_commit = true;
     source.commit.clear();
     if let Some(http) = &request.http {
         source.http = http.trim().to_lowercase();
@@ -356,6 +357,7 @@ pub async fn sync(context: &Services, call: Call<op::SyncRepository>) -> Answer<
         }
     } else {
         source.approved.clear();
+        source.keeps_commit = false;
         source.commit.clear();
     }
     request_deploy(context, &call.caller, source, None, call.body.alone).await

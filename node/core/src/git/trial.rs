@@ -1,9 +1,11 @@
 //! Judges a service that a commit has changed.
 
 use dunlin_state::desired::Service;
-use dunlin_state::model::{FailureAction, Phase, ServiceKey};
+use dunlin_state::model::{self, Claim, FailureAction, Phase, ServiceKey};
 
 use crate::engine::Engine;
+
+const MAX_RESTARTS: u32 = 4;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Trial {
@@ -38,13 +40,22 @@ pub fn trial(engine: &Engine, key: &ServiceKey, revision: &str) -> Trial {
             Trial::Excused
         }
         // A new service has no rollout that could fail.
-        _ if service.update().max_failure_permille == 0
-            && claims.any(|claim| matches!(claim.phase, Phase::CrashLoop | Phase::Failed)) =>
-        {
+        _ if service.update().max_failure_permille == 0 && claims.any(keeps_crashing) => {
             Trial::Failed("its program ends with an error".to_owned())
         }
         _ => Trial::Open,
     }
+}
+
+/// A program may end a few times at first, while its database starts.
+fn keeps_crashing(claim: &Claim) -> bool {
+    let restarts = claim
+        .restarts
+        .saturating_sub(claim.updated_at_restart.unwrap_or(0));
+    matches!(claim.phase, Phase::CrashLoop | Phase::Failed)
+        || restarts >= MAX_RESTARTS
+            && claim.phase == Phase::BackOff
+            && claim.trial != model::Trial::Proven
 }
 
 /// Whether the failure of this service takes its project back.

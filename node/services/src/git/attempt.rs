@@ -206,7 +206,7 @@ impl<'a> Attempt<'a> {
 
     async fn run(mut self, before: &GitState, mut state: GitState, since: Since) -> Answer<()> {
         let (context, source, project) = (self.context, self.source, &self.source.project);
-        let given = self.choose_commit().await;
+        let given = self.choose_commit(&state).await;
         let is_cancelled = self.begin(&mut state);
         let content = records::write_state(context, project, [before, &state], None).await?;
         let (mut begun, ancestry) = (
@@ -299,11 +299,10 @@ impl<'a> Attempt<'a> {
         is_cancelled
     }
 
-    async fn choose_commit(&mut self) -> Result<(), String> {
-        let name = &self.source.commit;
-        if !name.is_empty() {
+    async fn choose_commit(&mut self, state: &GitState) -> Result<(), String> {
+        if let Some(name) = git::chosen(self.source, state, &self.newest) {
             self.head = GitCommit {
-                id: name.clone(),
+                id: name.to_owned(),
                 ..GitCommit::default()
             };
             self.head = self.copy.find(name).await?;
@@ -435,7 +434,7 @@ impl<'a> Attempt<'a> {
         };
         // This node may have been cut off during the build, while another has deployed a newer commit.
         match self.copy.fetch().await {
-            Ok(head) if head == self.head || !source.commit.is_empty() => {
+            Ok(head) if head.id == self.newest || !source.commit.is_empty() => {
                 self.settle(&checkout, terms).await?.deployed()
             }
             Ok(head) => Err(Failure::new(

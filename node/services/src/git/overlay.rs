@@ -55,7 +55,16 @@ impl Overlay {
         }
         if !source.http.is_empty() {
             let folder = Path::new(&source.path);
-            compose(tree, folder, &source.http, secrets).and_then(|text| overlay.write(tree, &folder.join(COMPOSE_FILES[0]), text.as_bytes())).map_err(|error| format!("a host name is for a folder with a Dockerfile and no Compose file, but in ./{}: {error}", source.path))?;
+            compose(tree, folder, &source.http, secrets)
+                .and_then(|text| {
+                    overlay.write(tree, &folder.join(COMPOSE_FILES[0]), text.as_bytes())
+                })
+                .map_err(|error| {
+                    format!(
+                        "cannot deploy ./{} as a lone Dockerfile: {error}",
+                        source.path
+                    )
+                })?;
         }
         Ok(overlay)
     }
@@ -92,14 +101,17 @@ fn compose(tree: &Path, folder: &Path, http: &str, secrets: &Secrets) -> io::Res
             .strip_prefix("EXPOSE")?
             .trim()
             .split([' ', '/'])
-            .next()?
-            .parse::<u16>()
-            .ok()
+            .next()
     });
     let http = if http.contains(':') {
         http.to_owned()
     } else {
-        format!("{http}:{}", exposed.unwrap_or(80))
+        let port: u16 = exposed.unwrap_or("80").parse().map_err(|_no_number| {
+            io::Error::other(format!(
+                "its EXPOSE is no plain number; name the port with --http {http}:PORT"
+            ))
+        })?;
+        format!("{http}:{port}")
     };
     let names = secrets
         .variables

@@ -5,7 +5,7 @@ use dunlin_api::{Empty, TeardownRequest};
 use dunlin_base::{Answer, Call, Caller};
 use dunlin_core::engine::Engine;
 use dunlin_core::git;
-use dunlin_state::model::{GitSource, Previews, ProjectKey, is_branch_among};
+use dunlin_state::model::{GitSource, ProjectKey, is_branch_among};
 
 use super::records::{self, Secrets};
 use super::repository::Heads;
@@ -46,55 +46,18 @@ fn contents(engine: &Engine, namespace: &str) -> TeardownRequest {
 
 /// Adds the missing previews as far as there is room, and wakes those whose branch has changed.
 pub(super) async fn follow(context: &Services, source: &GitSource, heads: &Heads) -> Answer<()> {
-    let desired = context
+    let (source, mut branches) = (source.clone(), heads.commits.clone());
+    branches.remove(&heads.own);
+    let changes = context
         .engine
-        .ask(|engine| engine.desired().clone())
+        .ask(move |engine| git::previews::changes(engine, &source, &branches, MAX_REPOSITORIES))
         .await?;
-    let all = Vec::from_iter(git::sources(&desired));
-    let own = Vec::from_iter(
-        all.iter()
-            .filter(|other| other.preview_of.as_ref() == Some(&source.project)),
-    );
-    for preview in &own {
-        if git::state(&desired, &preview.project)
-            .runs
-            .first()
-            .map(|last| &last.commit.id)
-            != heads.commits.get(&preview.branch)
-        {
-            poll_now(context, &preview.project).await?;
-        }
+    for project in &changes.outdated {
+        poll_now(context, project).await?;
     }
-    let mut room = (source.previews.max as usize)
-        .saturating_sub(own.len())
-        .min(MAX_REPOSITORIES.saturating_sub(all.len()));
-    for branch in heads.commits.keys().filter(|branch| {
-        **branch != heads.own && is_branch_among(&source.previews.branches, branch)
-    }) {
-        let project = Previews::project(&source.project, branch);
-        let namespace = project.namespace.clone();
-        // The end of a preview empties its namespace, so it must have been empty.
-        if room == 0
-            || all.iter().any(|other| other.project.namespace == namespace)
-            || context
-                .engine
-                .ask(move |engine| contents(engine, &namespace))
-                .await?
-                != TeardownRequest::default()
-        {
-            continue;
-        }
-        let preview = GitSource {
-            project,
-            branch: branch.clone(),
-            every_ms: source.every_ms,
-            preview_of: Some(source.project.clone()),
-            request: 1,
-            ..GitSource::default()
-        };
-        records::write_source(context, &author(context), &preview, None).await?;
+    for preview in &changes.new {
+        records::write_source(context, &author(context), preview, None).await?;
         poll_now(context, &preview.project).await?;
-        room -= 1;
     }
     Ok(())
 }

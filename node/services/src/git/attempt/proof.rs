@@ -1,6 +1,6 @@
 //! Follows a commit's rollout until its services have proven to work, and takes the project back if one fails.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use dunlin_api::ErrorCode;
@@ -154,7 +154,7 @@ impl Attempt<'_> {
     }
 
     async fn watch(&self, written: &BTreeMap<ServiceKey, String>) -> Answer<End> {
-        let (mut shown, mut since) = (Vec::new(), Instant::now());
+        let (mut shown, mut limits, mut since) = (BTreeSet::new(), Vec::new(), Instant::now());
         loop {
             let written = written.clone();
             let pending = match self
@@ -166,12 +166,17 @@ impl Attempt<'_> {
                 Ok(pending) => pending,
                 Err(end) => return Ok(end),
             };
-            let now = Vec::from_iter(pending.iter().map(|one| (one.counts.clone(), one.patience)));
-            if now != shown {
-                now.iter()
-                    .filter(|(line, _)| !shown.iter().any(|(known, _)| known == line))
-                    .for_each(|(line, _)| self.log.line(line));
-                (shown, since) = (now, Instant::now());
+            // A replica that is ready only now and then makes no progress.
+            for one in pending
+                .iter()
+                .filter(|one| shown.insert(one.counts.clone()))
+            {
+                self.log.line(&one.counts);
+                since = Instant::now();
+            }
+            let now = Vec::from_iter(pending.iter().map(|one| one.patience));
+            if now != limits {
+                (limits, since) = (now, Instant::now());
             }
             if let Some(late) = pending
                 .into_iter()
