@@ -340,3 +340,24 @@ def proxied() -> None:
     host.ask("git", "add", "site", URL)
     serves(host, "proxied")
     require(f"uses http://{ADDRESS}" in host.ask("git", "log", "site"), "the build has no proxy")
+
+
+def absent_preview() -> None:
+    """a preview whose host is away when its branch ends is removed with its data when the host returns"""
+    forge, fetcher, (host, _) = begin(
+        "--every", "1s", "--previews", "try", "--preview-domain", "preview.test", "-bmain"
+    )
+    git = ["git", "-C", str(forge.folder)]
+    run(*git, "switch", "-qc", "try")
+    placed = f"    deploy: {{placement: {{constraints: [node.hostname=={host.name}]}}}}\nvolumes: {{data: {{}}}}"
+    forge.push("preview", compose=MOUNTED.replace("./www:/www:ro", "data:/www") + placed)
+    until("the preview has data", lambda: host.name in fetcher.ask("volume", "ls"))
+    until("it is deployed", lambda: fetcher.ask("git", "ls").count("deployed") == 2)
+    host.power_off()
+    until("the host is lost", lambda: fetcher.nodes()[host.name]["state"] == "down")
+    run(*git, "switch", "-q", "main")
+    run(*git, "branch", "-D", "try")
+    until("its service is removed", lambda: "site-try" not in fetcher.ask("ls"))
+    host.start_engine()
+    host.start()
+    until("nothing is left", lambda: "site-try" not in fetcher.ask("volume", "ls") + fetcher.ask("git", "ls"), 120)

@@ -89,6 +89,11 @@ def use_templates(tab: Tab, forge: Forge, host: Host) -> None:
     for given, answer in (password, "PONG"), ("wrong", "NOAUTH"):
         require(answer in host.ask("exec", "redis/db", "--", "redis-cli", "-a", given, "ping"), f"no {answer}")
     tab.shows("every day at 3:00 UTC", "#data")
+    host.ask("down", "redis")
+    tab.open("/templates/redis")
+    tab.fill({"name": "redis"})
+    tab.press("Install")
+    tab.shows("has data of an earlier project")
 
 
 def git_panel() -> None:

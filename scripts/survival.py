@@ -261,6 +261,21 @@ def recover(last: Host, others: list[Host], new: Host, file: str) -> None:
     require("registry.test" not in new.ask("login", "--list"), "a further recovery has undone the logout")
 
 
+def unsaved() -> None:
+    """settings that no target takes are reported until they are saved"""
+    found(host := public("one"))
+    host.ask("backup", "target", "add", "offsite", str(store := OPTIONS.work / "store"))
+    moved = store.rename(OPTIONS.work / "unplugged")
+    host.compose("services: {web: {command: [sleep, '999'], x-dunlin: {runtime: process}}}")
+
+    def is_reported() -> bool:
+        return "would lack settings" in host.sh(f"{OPTIONS.binary} --host {host.api} status || true")
+
+    until("the failure is reported", is_reported, 180)
+    moved.rename(store)
+    until("the report ends", lambda: not is_reported(), 180)
+
+
 def cut_power(host: Host) -> None:
     """Also ends the host's containers, which have networks of their own."""
     containers = host.docker("ps", "--quiet", "--no-trunc").split()

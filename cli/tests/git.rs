@@ -372,6 +372,10 @@ fn a_preview_has_only_its_own_variables_and_goes_with_its_branch() {
         return;
     };
     let node = Daemon::start("n1", &[]);
+    server.commit(
+        "compose.override.yaml",
+        "{services: {web: {networks: [proxy]}}, networks: {proxy: {external: true}}}",
+    );
     server.push(&format!(
         "{IMAGE}, ports: ['8080:80'], environment: ['KEY=${{KEY:-harmless}}']"
     ));
@@ -393,9 +397,23 @@ fn a_preview_has_only_its_own_variables_and_goes_with_its_branch() {
     let name = previews().remove(0);
     ask(&node, &format!("inspect {name}/web --json")).expect(0, &["harmless"]);
     ask(&node, &format!("git update {name} --host-access")).expect(6, &["is a preview"]);
+    let shares = |project| {
+        ask(&node, &format!("inspect {project}/web --json"))
+            .text
+            .contains("*/proxy")
+    };
+    assert!(shares("shop") && !shares(&name));
+    server.git("config uploadpack.hideRefs refs");
+    until("the empty list of branches", || {
+        ask(&node, &format!("git show {name}"))
+            .text
+            .contains("no reliable list")
+    });
+    assert!(is_only("shop-try-a-"));
+    server.git("config --unset uploadpack.hideRefs");
     server.git("branch -D try/a");
     until("the next preview", || is_only("shop-try-b-"));
-    ask(&node, "git rm shop").expect(0, &[]);
+    ask(&node, "git rm shop").expect(0, &["preview shop-try-b-"]);
     until("the end of all previews", || previews().is_empty());
 }
 
@@ -413,4 +431,25 @@ fn a_repository_with_sha_256_and_an_unusual_branch_is_deployed() {
         &format!("git add shop {} -b größe/#1+$x", server.url),
     )
     .expect(0, &[&first]);
+}
+
+#[test]
+fn each_rollback_removes_the_service_that_its_commit_has_added() {
+    let Some(server) = Server::start() else {
+        return;
+    };
+    let node = Daemon::start("n1", &[]);
+    server.push(IMAGE);
+    ask(&node, &format!("git add shop {}", server.url)).expect(0, &[]);
+    server.commit(
+        "compose.override.yaml",
+        &format!("services: {{extra: {{deploy: {{replicas: 0}}, {IMAGE}}}}}"),
+    );
+    for round in 0..3 {
+        server.push(&format!("{IMAGE}, environment: [ROUND={round}]"));
+        ask(&node, "git sync shop").expect(0, &[]);
+        ask(&node, "ls").expect(0, &["extra"]);
+        ask(&node, "project rollback shop").expect(0, &[]);
+        assert!(!ask(&node, "ls").text.contains("extra"), "round {round}");
+    }
 }

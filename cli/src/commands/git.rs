@@ -245,15 +245,48 @@ pub async fn run(args: GitArgs, context: &mut Context) -> Result<Exit, Failure> 
         }
         GitCommand::Rm(Name { name }) => {
             let project = key(&name, context)?;
-            let answer = context.client.remove_repository(&project).await?;
-            report(
-                context,
-                &answer,
-                &format!("{name} is no longer deployed from git; its services stay"),
-            )?;
+            remove(&project, context).await?;
         }
     }
     Ok(Exit::Ok)
+}
+
+async fn remove(project: &ProjectKey, context: &mut Context) -> Result<(), Failure> {
+    let ending = ending_previews(project, "", context).await?;
+    let answer = context.client.remove_repository(project).await?;
+    ending.iter().try_for_each(|note| context.out.note(note))?;
+    report(
+        context,
+        &answer,
+        &format!("{project} is no longer deployed from git; its services stay"),
+    )?;
+    Ok(())
+}
+
+/// A note for each preview whose branch is not among `branches`.
+async fn ending_previews(
+    project: &ProjectKey,
+    branches: &str,
+    context: &Context,
+) -> Result<Vec<String>, Failure> {
+    let all = context
+        .client
+        .repositories()
+        .await?
+        .repositories
+        .into_iter();
+    let ending = all.filter(|one| {
+        one.preview_of.as_ref() == Some(project)
+            && !dunlin_state::model::is_branch_among(branches, &one.branch)
+    });
+    Ok(ending
+        .map(|one| {
+            format!(
+                "the preview {} is being removed; `dunlin volume history` lists its data for a day",
+                one.project
+            )
+        })
+        .collect())
 }
 
 async fn set(
@@ -289,10 +322,15 @@ async fn set(
         ..request
     };
     let project = key(name, context)?;
+    let ending = match &request.previews {
+        Some(new) => ending_previews(&project, &new.branches, context).await?,
+        None => Vec::new(),
+    };
     let repository = operation::perform(&context.client, async |client| {
         client.set_repository(&project, &request).await
     })
     .await?;
+    ending.iter().try_for_each(|note| context.out.note(note))?;
     if let Some(public) = repository
         .deploy_key
         .as_ref()
@@ -460,7 +498,16 @@ fn show(one: &Repository, context: &mut Context) -> Result<(), Failure> {
         ("path", &one.path),
         ("host name", &one.http),
         ("sealed files", &one.files.join(", ")),
-        ("previews", &one.previews.branches),
+        (
+            "previews",
+            &match one.previews.branches.as_str() {
+                "" => String::new(),
+                branches => format!(
+                    "{branches}; at most {}, below {}",
+                    one.previews.max, one.previews.domain
+                ),
+            },
+        ),
         ("polled every", &output::age(one.every_ms)),
         ("webhook", yes(one.has_webhook)),
         ("fetched by", one.fetched_by.as_deref().unwrap_or_default()),

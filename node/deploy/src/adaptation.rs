@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_compose::{Project, ProjectService};
-use dunlin_state::model::{Mode, PublishMode};
+use dunlin_state::model::{Mode, Network, PublishMode, ServiceSpec};
 use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -84,6 +84,10 @@ fn preview(project: &mut Project, host: &str) {
         for port in &mut spec.ports {
             (port.published, port.host_ip, port.also, port.publish_mode) = Default::default();
         }
+        isolate(spec);
+        spec.traffic
+            .split
+            .take_if(|split| split.service.namespace() != project.namespace);
         *replicas = replicas.map(|count| count.min(1));
         let policy = &mut spec.policy;
         (
@@ -95,5 +99,20 @@ fn preview(project: &mut Project, host: &str) {
             policy.chooses_voters,
         ) = Default::default();
         (policy.is_preview, policy.priority) = (true, policy.priority.min(0));
+    }
+}
+
+/// Replaces the networks that projects share with the preview's own.
+fn isolate(spec: &mut ServiceSpec) {
+    for network in std::mem::take(&mut spec.networks) {
+        let Ok(own) = Network::new(network.name(), false) else {
+            continue;
+        };
+        if let Some(container) = &mut spec.container
+            && let Some(options) = container.network_options.remove(&network.to_string())
+        {
+            container.network_options.insert(own.to_string(), options);
+        }
+        spec.networks.insert(own);
     }
 }

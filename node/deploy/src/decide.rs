@@ -131,7 +131,9 @@ pub fn decide(
     let request = request(&project, (options, facts), (&orphans, snapshot), &mut notes);
     Contents::after(&project, facts, snapshot).check_stages(&request, snapshot, &mut notes)?;
     let is_project = matches!(options.kind, Kind::Project) && !options.is_look;
-    let files = is_project.then(|| kept::item(read, &project, facts, (&request, snapshot)));
+    let removes = orphans.services.iter().filter(|_| options.remove_orphans);
+    let files =
+        is_project.then(|| kept::item(read, &project, facts, (&request, snapshot), removes));
     Ok(Deployment {
         notes,
         folders,

@@ -242,17 +242,19 @@ impl Kept {
 }
 
 /// The secret with the files of a project; `None` for a project that was parsed from a string.
-pub(crate) fn item(
+pub(crate) fn item<'a>(
     project: &Project,
     decided: &Project,
     facts: &Facts,
     (request, snapshot): (&DeployRequest, &Snapshot),
+    removes: impl Iterator<Item = &'a ServiceKey>,
 ) -> Option<ProjectItem> {
     if project.sources.compose.is_empty() {
         return None;
     }
     let key = ProjectKey::new(&decided.namespace, &decided.name).ok()?;
-    let version = versions::Version::of(&key, request, snapshot);
+    let mut version = versions::Version::of(&key, request, snapshot);
+    version.removes.extend(removes.cloned());
     let kept = Kept {
         version: version.clone(),
         ..Kept::of(project, decided, facts)

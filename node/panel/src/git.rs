@@ -186,6 +186,6 @@ fn more(known: &Repository, frame: &Frame) -> Markup {
             @else { (button(frame, ("webhook", "Create a webhook"), "", "")) }
         }))
         (section("end", "Stop deploying from git", &format!("dunlin git rm {project}"),
-            button(frame, ("disconnect", "Disconnect"), "", "Forget the repository, its credentials and its logs? The services keep running.")))
+            button(frame, ("disconnect", "Disconnect"), "", "Forget the repository, its credentials and its logs? The services keep running. Previews are removed with their data.")))
     }
 }

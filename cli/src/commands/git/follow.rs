@@ -9,6 +9,8 @@ use crate::context::Context;
 use crate::failure::Failure;
 use crate::progress::{self, Target, WaitArgs};
 
+/// How long a majority may lack before the command gives up: a busy node misses a probe now and then.
+const BRIEF_GAP: Duration = Duration::from_secs(5);
 const LOOK: Duration = Duration::from_millis(200);
 
 /// The part of a deploy's log that is printed.
@@ -128,7 +130,11 @@ pub(super) async fn follow(
         context.out.note(text)?;
     }
     let mut printed = Printed::default();
-    while repository.pending {
+    let mut last_pending = began;
+    while repository.pending || repository.cut_off && last_pending.elapsed() < BRIEF_GAP {
+        if repository.pending {
+            last_pending = Instant::now();
+        }
         if !wait.timeout.is_zero() && began.elapsed() > wait.timeout {
             return Err(failure(
                 ErrorCode::Timeout,

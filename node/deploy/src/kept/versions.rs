@@ -44,6 +44,9 @@ pub(super) struct Version {
     /// What commands had made of the services when the next version came. A rollback returns to that.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     last: Marks,
+    /// The services among `marks` that the deploy removes a little later.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub(super) removes: BTreeSet<ServiceKey>,
     at: u64,
     author: String,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -127,7 +130,12 @@ impl Versions {
     pub fn services(&self, index: usize) -> BTreeSet<ServiceKey> {
         self.get(index)
             .into_iter()
-            .flat_map(|kept| kept.version.marks.keys())
+            .flat_map(|Kept { version, .. }| {
+                version
+                    .marks
+                    .keys()
+                    .filter(|key| !version.removes.contains(key))
+            })
             .cloned()
             .collect()
     }
@@ -163,6 +171,10 @@ impl Versions {
     ) -> Option<Vec<u8>> {
         let mut new = Kept::unpack(packed).filter(|new| !new.version.marks.is_empty())?;
         let replaces = std::mem::take(&mut new.version.replaces);
+        let stay = restored
+            .map(|index| self.services(index))
+            .unwrap_or_default();
+        new.version.removes.retain(|key| !stay.contains(key));
         let is_same = |old: &Kept| {
             (&old.files, &old.compose, &old.env_files) == (&new.files, &new.compose, &new.env_files)
                 && new.version.marks.iter().all(|mark| old.version.has(mark))

@@ -45,6 +45,18 @@ pub(super) async fn install(
         let (files, generated) =
             filled_in(&template, &BTreeMap::from_iter(fields.below("variable:")))
                 .map_err(|failure| failure.0)?;
+        let volumes = reader.api.ask::<op::Volumes>(&()).await?.volumes;
+        let left = volumes.iter().find(|one| {
+            one.volume.namespace() == project.namespace
+                && one.used_by.is_empty()
+                && one.volume.name().starts_with(&format!("{}_", project.name))
+        });
+        if let Some((left, (variable, _))) = left.zip(generated.first()) {
+            return Err(bad(format!(
+                "the volume {} has data of an earlier project, which a new {variable} would not open; fill in the earlier value, choose another name, or remove the volume",
+                left.volume
+            )));
+        }
         let edit = ProjectEdit {
             project: Some(project.name.clone()),
             namespace: Some(project.namespace.clone()),

@@ -83,7 +83,6 @@ impl Overlay {
 }
 
 fn compose(tree: &Path, folder: &Path, http: &str, secrets: &Secrets) -> io::Result<String> {
-    let recipe = fs::File::open(within(tree, &folder.join("Dockerfile"))?)?;
     if let Some(name) = COMPOSE_FILES
         .iter()
         .find(|name| tree.join(folder).join(name).exists())
@@ -92,25 +91,22 @@ fn compose(tree: &Path, folder: &Path, http: &str, secrets: &Secrets) -> io::Res
             "there is {name}; write the name into its 'x-dunlin.http', and remove it here with --http="
         )));
     }
+    let recipe = fs::File::open(within(tree, &folder.join("Dockerfile"))?)?;
     let recipe = io::read_to_string(io::Read::take(recipe, 1 << 20))
         .unwrap_or_default()
         .to_ascii_uppercase();
-    let last_stage = recipe.rsplit("\nFROM ").next().unwrap_or_default();
-    let exposed = last_stage.lines().find_map(|line| {
-        line.trim()
-            .strip_prefix("EXPOSE")?
-            .trim()
-            .split([' ', '/'])
-            .next()
-    });
+
     let http = if http.contains(':') {
         http.to_owned()
     } else {
-        let port: u16 = exposed.unwrap_or("80").parse().map_err(|_no_number| {
-            io::Error::other(format!(
-                "its EXPOSE is no plain number; name the port with --http {http}:PORT"
-            ))
-        })?;
+        let port: u16 = exposed(&recipe)
+            .unwrap_or("80")
+            .parse()
+            .map_err(|_no_number| {
+                io::Error::other(format!(
+                    "its EXPOSE is no plain number; name the port with --http {http}:PORT"
+                ))
+            })?;
         format!("{http}:{port}")
     };
     let names = secrets
@@ -126,4 +122,49 @@ fn compose(tree: &Path, folder: &Path, http: &str, secrets: &Secrets) -> io::Res
         .filter(|(name, _)| recipe.contains(&format!("ARG {}", name.to_ascii_uppercase())));
     let web = json!({"build": {"context": ".", "args": Map::from_iter(declared)}, "environment": variables, "x-dunlin": {"http": http}});
     Ok(format!("{:#}\n", json!({"services": {"web": web}})))
+}
+
+/// The first port that the last stage exposes, or else the stage on which it builds. The text is in upper case.
+fn exposed(recipe: &str) -> Option<&str> {
+    let mut stages: Vec<(&str, Option<&str>)> = Vec::new();
+    let mut has_own = false;
+    for line in recipe.trim_start_matches('\u{feff}').lines() {
+        let mut words = line
+            .split_whitespace()
+            .filter(|word| !word.starts_with("--"));
+        match (words.next(), words.next()) {
+            (Some("FROM"), Some(base)) => {
+                let inherited = stages
+                    .iter()
+                    .rev()
+                    .take(100)
+                    .find(|(name, _)| *name == base)
+                    .and_then(|(_, port)| *port);
+                stages.push((words.nth(1).unwrap_or_default(), inherited));
+                has_own = false;
+            }
+            (Some("EXPOSE"), Some(port)) if !has_own => {
+                stages.last_mut()?.1 = port.split('/').next();
+                has_own = true;
+            }
+            _ => {}
+        }
+    }
+    stages.last()?.1
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_stage_inherits_the_port_of_its_base() {
+        let base = "FROM --PLATFORM=X NODE AS BASE\r\nEXPOSE\t3000/TCP 9229\r\n";
+        for (rest, port) in [
+            ("", Some("3000")),
+            ("FROM BASE", Some("3000")),
+            ("FROM BASE\nEXPOSE 1\nEXPOSE 2", Some("1")),
+            ("FROM NGINX", None),
+        ] {
+            assert_eq!(super::exposed(&format!("{base}{rest}")), port, "{rest}");
+        }
+    }
 }

@@ -113,7 +113,8 @@ pub(super) async fn remove(context: &Services, project: &ProjectKey) -> Answer<(
         .ask(move |engine| contents(engine, &namespace))
         .await?;
     if request != TeardownRequest::default() {
-        teardown::teardown(
+        let volumes = request.volumes.len();
+        let report = teardown::teardown(
             context,
             Call::new(
                 author(context),
@@ -126,6 +127,10 @@ pub(super) async fn remove(context: &Services, project: &ProjectKey) -> Answer<(
             )?,
         )
         .await?;
+        // The record stays, so that a later poll removes the data of a host that is away.
+        if report.volumes.len() < volumes {
+            return Err(super::refused(report.notes.join("; ")));
+        }
     }
     context.record(false, format!("the preview {project} is removed"));
     records::remove(context, &author(context), project).await

@@ -197,7 +197,17 @@ impl<'a> LocalCopy<'a> {
             .await?;
             fetched = download(self.connected(), &self.source.url, &wanted).await;
         }
-        fetched.map_err(|said| self.explain(&said))?;
+        if let Err(said) = fetched {
+            let why = self.explain(&said);
+            // Git takes some maintenance pages for an empty repository, and a preview would end with its branch.
+            if self.source.preview_of.is_some() && why.starts_with(NO_BRANCH) {
+                let branches = self.heads().await?.commits;
+                if branches.is_empty() || branches.contains_key(&self.source.branch) {
+                    return Err("the server gives no reliable list of its branches".to_owned());
+                }
+            }
+            return Err(why);
+        }
         let head = self.describe(FETCHED).await?;
         fs::write(in_order, "")
             .await

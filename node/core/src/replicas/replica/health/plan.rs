@@ -249,11 +249,13 @@ impl Plan {
         let tried = deciding.any(|(_, pace)| pace.tries_the_port());
         if has_tcp && traffic.is_none() && !tried {
             // Swarm updates a service whose ports stay closed.
-            let pace = spec
-                .filter(|spec| spec.is_of_swarm())
-                .map_or_else(Pace::connect_once, |spec| {
-                    Pace::awaits(spec.ports.iter().map(|port| port.target).collect())
-                });
+            let pace = spec.filter(|spec| spec.is_of_swarm()).map_or_else(
+                || Pace {
+                    test: Test::Tcp(spec.and_then(site_port)),
+                    ..Pace::connect_once()
+                },
+                |spec| Pace::awaits(spec.ports.iter().map(|port| port.target).collect()),
+            );
             checks.push((Role::Traffic, pace));
         }
         if let Some(pod) = spec.and_then(|spec| spec.pod.as_ref()) {
@@ -273,6 +275,35 @@ impl Plan {
         Self {
             checks,
             sidecars: sidecars.collect(),
+        }
+    }
+}
+
+/// The port of a site that commits update. No other port will do, because nobody watches the update.
+fn site_port(spec: &ServiceSpec) -> Option<u16> {
+    let routes = &spec.traffic.http;
+    let port = routes.first()?.port;
+    port.filter(|_| spec.policy.starts_first && routes.iter().all(|route| route.port == port))
+}
+
+#[cfg(test)]
+mod tests {
+    use dunlin_state::model::HttpRoute;
+
+    use super::*;
+
+    #[test]
+    fn a_site_from_git_is_not_ready_by_another_port() {
+        for (starts_first, later) in [(true, Test::Tcp(Some(80))), (false, Test::InTurn(1))] {
+            let mut spec = ServiceSpec::default();
+            spec.policy.starts_first = starts_first;
+            spec.traffic.http.push(HttpRoute {
+                port: Some(80),
+                ..HttpRoute::default()
+            });
+            let (_, mut pace) = Plan::of(Some(&spec), None, true).checks.remove(0);
+            pace.try_next_port(FIRST_PORT_PATIENCE_MS);
+            assert_eq!(pace.test, later);
         }
     }
 }
