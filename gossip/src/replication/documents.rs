@@ -21,6 +21,9 @@ const BUSY_GATHERINGS: u64 = 4;
 /// Milliseconds between two whole documents to one peer: it needs time to load and to save one.
 const DOCUMENT_GAP_MS: u64 = 1_000;
 
+/// A large document is repeated only once it could have arrived at this rate. Until then, all that the peer sends is outdated.
+const DOCUMENT_BYTES_A_MS: u64 = 100;
+
 /// Minimum milliseconds between two whole documents accepted from one peer; loading one takes up to 0.1 s. It is below
 /// an honest sender's gap, since its messages may bunch up.
 const DOCUMENT_TAKE_GAP_MS: u64 = 500;
@@ -403,11 +406,19 @@ impl Replication {
         let Some(peer) = self.peers.get_mut(&to) else {
             return;
         };
-        let in_turn = may_again(&mut peer.document_sent_at, DOCUMENT_GAP_MS, mono);
+        let document = self.document.id();
+        let same = peer.document_sent.filter(|(sent, _)| *sent == document);
+        let gap = same
+            .map_or(0, |(_, bytes)| bytes / DOCUMENT_BYTES_A_MS)
+            .max(DOCUMENT_GAP_MS);
+        let in_turn = may_again(&mut peer.document_sent_at, gap, mono);
+        // A turn that the rate limit takes must not count as a transfer.
+        peer.document_sent.take_if(|_| in_turn);
         if !in_turn || !self.rate_limiter.may_ask(to, mono) {
             return;
         }
         let saved = self.document.save();
+        peer.document_sent = Some((document, saved.len() as u64));
         if saved.len() > MAX_DOCUMENT_BYTES {
             let text = format!(
                 "cluster state takes {} MiB, and at most {} MiB can be sent to a node that joins; \
@@ -418,7 +429,6 @@ impl Replication {
             self.warn(Topic::DocumentSize, &text, mono);
             return;
         }
-        let document = self.document.id();
         self.send(to, Message::Document { document, saved });
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use dunlin_state::desired::SyncSession;
+use dunlin_state::desired::{DocumentId, SyncSession};
 use dunlin_state::model::{NodeId, Version};
 
 /// Limit of tracked offenders; the one warned about longest ago is dropped first.
@@ -20,6 +20,8 @@ pub(super) struct Peer {
     pub(super) summary_at: Option<u64>,
     /// Mono milliseconds of the last whole document sent to it.
     pub(super) document_sent_at: Option<u64>,
+    /// That document, and its size in bytes.
+    pub(super) document_sent: Option<(DocumentId, u64)>,
     /// Mono milliseconds of the last whole document accepted from it for loading.
     pub(super) document_taken_at: Option<u64>,
 }

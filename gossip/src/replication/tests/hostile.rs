@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use dunlin_state::Now;
-use dunlin_state::desired::{Actor, Document};
+use dunlin_state::desired::{Actor, Command, Document};
 use dunlin_state::model::{Claim, NodeReport, ServiceSpec, Slot, SlotId, Version};
 use proptest::prelude::*;
 
@@ -313,6 +313,55 @@ fn a_greater_document_is_asked_for_once() {
         asked += machine.handle(input, at(10)).len();
     }
     assert_eq!(asked, 1);
+}
+
+#[test]
+fn a_large_document_is_not_repeated_while_it_may_be_on_its_way() {
+    let mut document = Document::new(Actor::new(node(0), 1));
+    let outdated = document.id();
+    for number in 0..30 {
+        let value = |index| {
+            (
+                format!("V{index}"),
+                blake3::hash(&[number, index]).to_string(),
+            )
+        };
+        let spec = ServiceSpec {
+            image: "hello:1".to_owned(),
+            environment: (0..200).map(value).collect(),
+            ..ServiceSpec::default()
+        };
+        let command = Command::Deploy {
+            service: service(&format!("s{number}")),
+            spec: Box::new(spec),
+            replicas: None,
+        };
+        document.propose(&[command], "x", at(1)).unwrap();
+    }
+    assert!(document.compact().unwrap().len() > 200_000);
+    let mut machine = Replication::new(node(0), 1, document, seal(node(0)), 7, at(0));
+    machine.handle(Input::Connected(node(1)), at(0));
+    let sent = [10, 1_500, 30_000].map(|mono| {
+        let summary = Message::Summary {
+            document: outdated,
+            heads: [0; 32],
+            table: None,
+            reply: true,
+        };
+        machine
+            .handle(said(summary), at(mono))
+            .iter()
+            .any(|effect| {
+                matches!(
+                    effect,
+                    Effect::Send {
+                        message: Message::Document { .. },
+                        ..
+                    }
+                )
+            })
+    });
+    assert_eq!(sent, [true, false, true]);
 }
 
 #[test]
