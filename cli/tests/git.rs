@@ -441,10 +441,8 @@ fn each_rollback_removes_the_service_that_its_commit_has_added() {
     let node = Daemon::start("n1", &[]);
     server.push(IMAGE);
     ask(&node, &format!("git add shop {}", server.url)).expect(0, &[]);
-    server.commit(
-        "compose.override.yaml",
-        &format!("services: {{extra: {{deploy: {{replicas: 0}}, {IMAGE}}}}}"),
-    );
+    let extra = format!("services: {{extra: {{deploy: {{replicas: 0}}, {IMAGE}}}}}");
+    fs::write(server.home.path().join("shop/compose.override.yaml"), extra).expect("a file");
     for round in 0..3 {
         server.push(&format!("{IMAGE}, environment: [ROUND={round}]"));
         ask(&node, "git sync shop").expect(0, &[]);
