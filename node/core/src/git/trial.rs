@@ -49,9 +49,7 @@ pub fn trial(engine: &Engine, key: &ServiceKey, revision: &str) -> Trial {
 
 /// A program may end a few times at first, while its database starts.
 fn keeps_crashing(claim: &Claim) -> bool {
-    let restarts = claim
-        .restarts
-        .saturating_sub(claim.updated_at_restart.unwrap_or(0));
+    let restarts = claim.restarts_since_update();
     matches!(claim.phase, Phase::CrashLoop | Phase::Failed)
         || restarts >= MAX_RESTARTS
             && claim.phase == Phase::BackOff

@@ -534,7 +534,9 @@ fn beaten_by(held: &LocalReplica, service: &Service, view: &ClusterView) -> Opti
                 && held.serves()
                 && other.trial != Trial::Proven
                 && !view.pausing;
-            if other.leaving || is_unproven {
+            if other.leaving {
+                surge::makes_room(&held.claim, other, service) && !is_unproven
+            } else if is_unproven {
                 false
             } else if is_settled(other) && !is_about_to_change(other, &held.claim, service, view) {
                 better || held.claim.leaving || is_pointless(&held.claim, service)

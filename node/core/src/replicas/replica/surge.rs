@@ -59,6 +59,19 @@ fn surge(key: &ServiceKey, service: &Service, view: &ClusterView) -> Option<Slot
     (!bound).then_some(slot)
 }
 
+/// Whether a replica yields to its successor although a further update has made that one leave too. Otherwise quick
+/// updates would put an old replica on every node, and no node could take the slot.
+pub(super) fn makes_room(mine: &Claim, other: &Claim, service: &Service) -> bool {
+    let is_outdated =
+        |claim: &Claim| claim.leaving && !service.allows(claim.slot.slot, &claim.revision);
+    service.starts_first()
+        && is_outdated(mine)
+        && is_outdated(other)
+        && other.ready
+        && other.epoch > mine.epoch
+        && other.revision != mine.revision
+}
+
 /// Whether a claim is to the surge, and the update still needs it.
 pub(super) fn is_needed(held: &LocalReplica, service: &Service, view: &ClusterView) -> bool {
     let SlotId { service: key, slot } = &held.claim.slot;

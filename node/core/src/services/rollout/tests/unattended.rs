@@ -86,3 +86,27 @@ fn the_last_lines_of_a_bad_version_outlast_its_rollback() {
     let status = cluster.controller(0).status(None, cluster.now());
     assert_eq!(status.incidents[0].last_lines, ["bad setting"]);
 }
+
+#[test]
+fn quick_updates_that_start_first_end_without_a_gap() {
+    for (nodes, pause) in [(2, 50), (2, 500), (3, 5), (3, 200), (3, 900)] {
+        let mut cluster = proven(nodes, 1);
+        for number in 2..9 {
+            let mut spec = version(number);
+            (spec.policy.starts_first, spec.drain_ms) = (true, Some(5_000));
+            roll(&mut cluster, spec, |rollout| rollout.unattended = true);
+            let newest = cluster.desired.services[&key("web")].revision.clone();
+            let serves = |f: &TestCluster| {
+                f.claims()
+                    .any(|(_, claim)| claim.ready && claim.revision == newest)
+            };
+            assert!(
+                cluster.run_until(60_000, serves).is_some(),
+                "{nodes} nodes, {pause} ms, version {number}"
+            );
+            cluster.run(pause);
+        }
+        assert!(cluster.run_until(60_000, |f| f.is_exact("web")).is_some());
+        assert_eq!(cluster.lowest, 1);
+    }
+}
