@@ -276,6 +276,24 @@ def unsaved() -> None:
     until("the report ends", lambda: not is_reported(), 180)
 
 
+def renewal() -> None:
+    """a node stores the next token of a credential helper by itself"""
+    Forge()
+    (helper := OPTIONS.work / "docker-credential-cloud").write_text(HELPER.replace("expiring", TOKEN))
+    helper.chmod(0o755)
+    os.environ["PATH"] += f":{OPTIONS.work}"
+    found(host := public("one"))
+    host.ask("login", ADDRESS, "--helper", "cloud")
+    helper.write_text(helper.read_text().replace("cloud", "next"))
+
+    def is_renewed() -> bool:
+        time.sleep(5)
+        return "docker-credential-cloud" in host.ask("audit")
+
+    require(not is_renewed(), "a fresh login is renewed")
+    until("the login is renewed", is_renewed, 780)
+
+
 def cut_power(host: Host) -> None:
     """Also ends the host's containers, which have networks of their own."""
     containers = host.docker("ps", "--quiet", "--no-trunc").split()
