@@ -1,5 +1,5 @@
-//! The record of a rollback with data. It keeps other nodes from starting a second one, and tells them what an
-//! interrupted one has left to do.
+//! Records the progress of `project rollback --data` in the cluster. Other nodes read the record to refuse a concurrent
+//! rollback, and to finish an interrupted rollback.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -279,7 +279,8 @@ impl Plan {
     }
 }
 
-/// The port of a site that commits update. No other port will do, because nobody watches the update.
+/// For a service deployed from git: the port that all its HTTP routes use. Readiness requires this port; otherwise a
+/// commit that listens on a different port would count as deployed.
 fn site_port(spec: &ServiceSpec) -> Option<u16> {
     let routes = &spec.traffic.http;
     let port = routes.first()?.port;
