@@ -34,7 +34,10 @@ pub fn of_services(desired: &Desired, range: VipRange) -> RouteTable {
         .iter()
         .filter(|(_, s)| s.spec.job.is_none());
     let services = lasting.map(|(key, service)| {
-        let vip = desired.vips.get(key).map(|assigned| assigned.index);
+        let vip = desired
+            .vips
+            .get(&key.template())
+            .map(|assigned| assigned.index);
         // An older node, or one beyond a partition, may have accepted such a route.
         let mut traffic = service.spec.traffic.clone();
         traffic.http.retain(|route| !own.contains_key(&route.host));
@@ -124,6 +127,7 @@ pub fn add_node(table: &mut RouteTable, register: &NodeRegister, desired: &Desir
         address: report.address,
         zone: label(ZONE_LABEL).cloned(),
         weight: weight.map_or(1, |w| w.min(MAX_WEIGHT)),
+        is_leaf: report.is_leaf(),
         serving,
         host_ports: host_ports.collect(),
     };

@@ -8,6 +8,7 @@ mod contradict;
 mod parse;
 #[cfg(test)]
 mod tests;
+mod values;
 
 use std::cmp::Ordering;
 use std::fmt;

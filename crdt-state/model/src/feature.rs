@@ -28,11 +28,13 @@ pub enum Feature {
     ProjectData,
     /// Deploys from git that end with a proof and can be cancelled; given commits, sealed files and previews.
     GitRuns,
+    /// Instances for sites, leaves, and labels of nodes in variables.
+    Sites,
 }
 
 impl Feature {
     /// The level that this release reports.
-    pub const LEVEL: u32 = 5;
+    pub const LEVEL: u32 = 6;
 
     /// The first level that has the feature.
     fn level(self) -> u32 {
@@ -48,6 +50,7 @@ impl Feature {
             Self::Fleet => 3,
             Self::Rights => 4,
             Self::ProjectData | Self::GitRuns => 5,
+            Self::Sites => 6,
         }
     }
 }

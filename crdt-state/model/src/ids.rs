@@ -193,10 +193,15 @@ impl ServiceKey {
     }
 
     /// Resolves `source`, as named by a service in `namespace`, to a namespace and a name. Only
-    /// [`Self::DEFAULT_NAMESPACE`] can be given as an explicit prefix.
+    /// [`Self::DEFAULT_NAMESPACE`] and the namespace of an instance's template can be given as a prefix.
     pub fn place_of<'a>(namespace: &'a str, source: &'a str) -> (&'a str, &'a str) {
         match source.split_once('/') {
             Some((Self::DEFAULT_NAMESPACE, name)) => (Self::DEFAULT_NAMESPACE, name),
+            Some((template, name))
+                if template != namespace && template == crate::template_namespace(namespace) =>
+            {
+                (template, name)
+            }
             Some(_) | None => (namespace, source),
         }
     }

@@ -235,7 +235,11 @@ impl RegistryLogin {
             let registry = registry.as_deref()?;
             Self::key(namespace, registry).ok()
         };
-        [of(namespace), of(Self::EVERYWHERE)].into_iter().flatten()
+        let template =
+            Some(crate::template_namespace(namespace)).filter(|template| *template != namespace);
+        [of(namespace), template.and_then(of), of(Self::EVERYWHERE)]
+            .into_iter()
+            .flatten()
     }
 }
 

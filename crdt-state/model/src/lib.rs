@@ -52,6 +52,7 @@ mod rights;
 mod risk;
 pub mod route;
 mod sharing;
+mod site;
 mod spec;
 mod stages;
 mod standby;
@@ -141,6 +142,10 @@ pub use resources::Resources;
 pub use rights::{ANY_POOL, DEFAULT_POOL, NamespaceRights, Verb};
 pub use risk::{Consent, Risk, RiskKind};
 pub use sharing::both_write;
+pub use site::{
+    Delivery, INSTANCE_MARK, LEAF_LABEL, MAX_TEMPLATE_NAMESPACE, Per, instance_namespace,
+    names_namespace, site_of, template_namespace,
+};
 pub use spec::{
     Availability, FailureAction, HealthCheck, HealthTest, HostPort, HttpScheme, HttpTest, Mode,
     Placement, PortSpec, Protocol, Publication, PublishMode, RestartCondition, RestartPolicy,
@@ -154,7 +159,7 @@ pub use traffic::{
     BadCidr, Balance, Cidr, EndpointMode, Locality, ProxyProtocol, RateLimit, Split, TrafficPolicy,
 };
 pub use upgrade::{Upgrade, UpgradeFile, UpgradePhase, UpgradeReport};
-pub use verdict::{ClusterStatus, Finding, Level, ServiceVerdict};
+pub use verdict::{ClusterStatus, Finding, Level, ServiceVerdict, SiteCounts};
 pub use vip::{Vip, VipIndex, VipRange};
 pub use volume::{
     BadVolumeName, Given, HeldVolume, MAX_VOLUME_NAME, MAX_VOLUMES, Succession, VolumeId,

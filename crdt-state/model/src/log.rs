@@ -36,7 +36,12 @@ impl LogTarget {
 
     /// Whether the target gets the logs of services in `namespace`.
     pub fn takes(secret: &ItemKey, namespace: &str) -> bool {
-        [Self::EVERYTHING, namespace].contains(&secret.namespace())
+        [
+            Self::EVERYTHING,
+            namespace,
+            crate::template_namespace(namespace),
+        ]
+        .contains(&secret.namespace())
     }
 }
 

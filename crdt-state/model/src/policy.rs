@@ -111,6 +111,9 @@ pub struct Policy {
     /// manual, and no service waits for it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub hook: Option<super::ChartEvent>,
+    /// Makes the service a template, of which each site or node runs an instance.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub per: Option<super::Per>,
 }
 
 fn project_name<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<String>, D::Error> {

@@ -61,7 +61,7 @@ impl Queue {
     pub const MAX_WEIGHT: u32 = 1_000;
 
     pub fn admits(&self, namespace: &str) -> bool {
-        self.namespaces.is_empty() || self.namespaces.contains(namespace)
+        self.namespaces.is_empty() || crate::names_namespace(&self.namespaces, namespace)
     }
 
     pub fn check(&self) -> Result<(), String> {

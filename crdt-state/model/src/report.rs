@@ -100,6 +100,12 @@ pub struct NodeReport {
     /// Whether the daemon is being stopped on purpose. The node takes no replicas until its next start.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub stopping: bool,
+    /// The leaves whose uplink this node is, in order.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub leaves: Vec<NodeId>,
+    /// Set by a leaf that leaves the cluster, since full nodes do not get its membership messages.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub left: bool,
     /// The node's start time, in milliseconds since the Unix epoch by its own clock.
     pub started_at: u64,
 }

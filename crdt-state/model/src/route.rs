@@ -78,6 +78,7 @@ pub struct NodeRoute {
     pub weight: u16,
     /// Whether the node's replicas get traffic: the node responds and its report is up to date.
     pub serving: bool,
+    pub is_leaf: bool,
     /// The ports that its replicas bind themselves, ready or not.
     pub host_ports: BTreeMap<crate::HostPort, ServiceKey>,
 }
@@ -90,6 +91,7 @@ impl Default for NodeRoute {
             zone: None,
             weight: 1,
             serving: true,
+            is_leaf: false,
             host_ports: BTreeMap::new(),
         }
     }

@@ -171,6 +171,21 @@ pub struct ClusterStatus {
     /// What would make a later fault costly. Of these, only an unfinished recovery counts for `level`.
     #[serde(default)]
     pub risks: Vec<Finding>,
+    /// Absent unless the cluster has leaves, or a project for each site.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sites: Option<SiteCounts>,
+}
+
+/// The sites of a fleet, by whether any of their nodes answers.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct SiteCounts {
+    /// Sites with a node that answers.
+    pub up: u32,
+    /// Silent sites whose nodes all have the label `roaming=true`.
+    pub roaming: u32,
+    /// Other silent sites.
+    pub away: u32,
 }
 
 impl ClusterStatus {

@@ -47,6 +47,7 @@ pub enum DesiredChange {
     ItemChanged(ItemKind, ItemKey),
     QuotaChanged(String),
     RebalancingChanged,
+    InstancesChanged,
     /// The cluster's keys, tickets or roles changed.
     TrustChanged,
 }

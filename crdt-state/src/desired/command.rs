@@ -53,6 +53,10 @@ pub enum Command {
     RunsOn {
         service: ServiceKey,
     },
+    /// Replace the replicas of the instance at one site. Other services are restarted by a deploy.
+    RestartInstance {
+        service: ServiceKey,
+    },
     /// Run a job now.
     AskRun {
         service: ServiceKey,
@@ -142,4 +146,31 @@ pub enum RolloutChange {
     Rollback {
         reason: Option<String>,
     },
+}
+
+impl Command {
+    pub fn service(&self) -> Option<&ServiceKey> {
+        match self {
+            Self::Deploy { service, .. }
+            | Self::Scale { service, .. }
+            | Self::SetRunning { service, .. }
+            | Self::Rollout { service, .. }
+            | Self::Proven { service, .. }
+            | Self::RunsOn { service, .. }
+            | Self::RestartInstance { service, .. }
+            | Self::AskRun { service, .. }
+            | Self::CancelRun { service, .. }
+            | Self::RecordRuns { service, .. }
+            | Self::RecordEnds { service, .. }
+            | Self::Remove { service, .. } => Some(service),
+            Self::SetAvailability { .. }
+            | Self::SetLabels { .. }
+            | Self::SetWindows { .. }
+            | Self::SetQuota { .. }
+            | Self::SetRebalancing(_)
+            | Self::PutItem { .. }
+            | Self::RemoveItem { .. }
+            | Self::Trust(_) => None,
+        }
+    }
 }

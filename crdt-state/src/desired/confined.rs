@@ -203,6 +203,7 @@ fn check_policy(policy: &Policy) -> Result<(), Escape> {
     let Policy {
         backups,
         standby,
+        per: _,
         priority: _,
         queue: _,
         preemptible: _,
@@ -437,6 +438,7 @@ fn check_command(current: &Desired, command: &Command, bounds: &Bounds) -> Resul
             .map_or(Ok(()), |job| job.check_declared(service, ask))?,
         Command::Scale { .. }
         | Command::SetRunning { .. }
+        | Command::RestartInstance { .. }
         | Command::Proven { .. }
         | Command::RunsOn { .. }
         | Command::CancelRun { .. }

@@ -4,6 +4,7 @@
 //! aborts the proposal without any effect.
 
 mod ended;
+mod instances;
 mod items;
 mod jobs;
 mod queues;
@@ -61,7 +62,16 @@ pub(super) fn draft(current: &Desired, commands: &[Command]) -> Result<Writes, R
 /// # Errors
 /// When a command would be refused.
 pub fn preview(current: &Desired, commands: &[Command]) -> Result<Desired, Rejection> {
-    Draft::of(current, commands).map(|draft| draft.desired)
+    let mut desired = Draft::of(current, commands)?.desired;
+    desired.add_instances(Arc::clone(&current.fleet), current);
+    let runs = current
+        .services
+        .iter()
+        .filter(|(key, service)| key.is_instance() && service.jobs.run.is_some());
+    desired
+        .services
+        .extend(runs.map(|(key, run)| (key.clone(), run.clone())));
+    Ok(desired)
 }
 
 pub(super) struct Draft {
@@ -92,7 +102,7 @@ impl Draft {
             });
         }
         let mut draft = Self {
-            desired: current.clone(),
+            desired: instances::working_copy(current, commands),
             writes: Writes::new(),
             proven: BTreeSet::new(),
             respecified: BTreeSet::new(),
@@ -100,10 +110,18 @@ impl Draft {
             hosts: OnceCell::new(),
             ports: OnceCell::new(),
         };
+        let before = commands
+            .iter()
+            .filter_map(Command::service)
+            .any(ServiceKey::is_instance)
+            .then(|| draft.desired.clone());
         for command in commands {
+            draft.check_instance(command)?;
             draft.run(command)?;
+            draft.overrule_sites(command);
         }
-        quotas::check(current, &draft.desired, commands)?;
+        quotas::check(before.as_ref().unwrap_or(current), &draft.desired, commands)?;
+        draft.fold_instances();
         Ok(draft)
     }
 
@@ -148,6 +166,7 @@ impl Draft {
             Command::RecordEnds { service, ended } => self.record_ends(service, ended),
             Command::SetRunning { service, running } => self.set_running(service, *running),
             Command::Remove { service } => self.remove(service),
+            Command::RestartInstance { service } => self.restart_instance(service),
             Command::SetAvailability { node, availability } => {
                 self.set_availability(*node, *availability);
                 Ok(())
@@ -263,6 +282,13 @@ impl Draft {
         for (aspect, value) in values {
             self.writes.insert(Key::Service(key.clone(), aspect), value);
         }
+        if spec.policy.per.is_some() {
+            // Its stamp voids the runs that instances of an earlier template have recorded.
+            self.writes.insert(
+                Key::Service(key.clone(), Aspect::Jobs),
+                serde_json::json!({}),
+            );
+        }
         let service = Service {
             spec: Arc::new(spec.clone()),
             revision: revision_of(spec),
@@ -311,7 +337,7 @@ impl Draft {
         if service.running != running {
             service.running = running;
             let hooks = service.next_tries(&service.spec);
-            if running && hooks != service.rollout.hooks {
+            if running && hooks != service.rollout.hooks && !key.is_instance() {
                 Arc::make_mut(&mut service.rollout).hooks = hooks;
                 self.write_rollout(key);
             }
@@ -327,7 +353,10 @@ impl Draft {
         self.existing(key)?;
         self.drop_asks(key);
         self.desired.services.remove(key);
-        for aspect in Aspect::ALL {
+        for aspect in Aspect::ALL
+            .into_iter()
+            .filter(|aspect| *aspect != Aspect::Restarts)
+        {
             let key = Key::Service(key.clone(), aspect);
             self.writes.insert(key, serde_json::Value::Null);
         }

@@ -221,7 +221,7 @@ fn summary(aspect: Aspect, register: &Register, base: Option<&Register>) -> Stri
         (Aspect::Rollout, Value::Object(fields)) => rollout_summary(fields),
         (Aspect::Done, Value::String(_)) => "rollout over".to_owned(),
         (Aspect::Jobs, Value::Object(_)) => "runs recorded".to_owned(),
-        (Aspect::Ended, Value::Object(_)) => "ends recorded".to_owned(),
+        (Aspect::Ended | Aspect::Restarts, Value::Object(_)) => "ends recorded".to_owned(),
         (
             Aspect::Spec
             | Aspect::Image
@@ -230,7 +230,8 @@ fn summary(aspect: Aspect, register: &Register, base: Option<&Register>) -> Stri
             | Aspect::Rollout
             | Aspect::Done
             | Aspect::Jobs
-            | Aspect::Ended,
+            | Aspect::Ended
+            | Aspect::Restarts,
             _,
         ) => "not readable by this version".to_owned(),
     }

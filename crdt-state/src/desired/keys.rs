@@ -60,10 +60,12 @@ pub enum Aspect {
     /// The completed replicas of a service that is not a job. Separate from `Jobs` because earlier releases rewrite
     /// that register without the fields they do not know.
     Ended,
+    /// How often the instance at a site was restarted by itself.
+    Restarts,
 }
 
 impl Aspect {
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 9] = [
         Self::Spec,
         Self::Image,
         Self::Scale,
@@ -72,6 +74,7 @@ impl Aspect {
         Self::Done,
         Self::Jobs,
         Self::Ended,
+        Self::Restarts,
     ];
 
     /// The name used in document keys.
@@ -85,6 +88,7 @@ impl Aspect {
             Self::Done => "done",
             Self::Jobs => "jobs",
             Self::Ended => "ended",
+            Self::Restarts => "restarts",
         }
     }
 
@@ -234,8 +238,12 @@ impl Key {
             // The rollout register already holds a whole specification, and has no history of its own.
             Self::Service(_, Aspect::Rollout) | Self::Revision(_, Aspect::Rollout, _) => None,
             // These record past events, not requests that a user could roll back to.
-            Self::Service(_, Aspect::Jobs | Aspect::Done | Aspect::Ended)
-            | Self::Revision(_, Aspect::Jobs | Aspect::Done | Aspect::Ended, _) => None,
+            Self::Service(_, Aspect::Jobs | Aspect::Done | Aspect::Ended | Aspect::Restarts)
+            | Self::Revision(
+                _,
+                Aspect::Jobs | Aspect::Done | Aspect::Ended | Aspect::Restarts,
+                _,
+            ) => None,
             Self::Service(service, aspect) | Self::Revision(service, aspect, _) => {
                 Some(Self::Revision(service.clone(), *aspect, stamp))
             }

@@ -13,7 +13,11 @@ pub struct PublishedPorts(BTreeMap<HostPort, BTreeSet<ServiceKey>>);
 impl PublishedPorts {
     pub fn of(desired: &Desired) -> Self {
         let mut all = Self::default();
-        for (service, known) in &desired.services {
+        for (service, known) in desired
+            .services
+            .iter()
+            .filter(|(key, _)| !key.is_instance())
+        {
             all.add(service, &known.spec);
         }
         all
@@ -45,7 +49,7 @@ impl PublishedPorts {
                         held.is_some_and(|held| held.spec.endpoint_at(port) == Some(name))
                     });
                 let mut held = held.into_iter().flat_map(|held| publications(&held.spec));
-                *other != service
+                **other != service.template()
                     && !is_shared
                     && held.any(|(held, place, other)| {
                         held == port && meet((&wanted, mode), (&place, other))

@@ -36,7 +36,7 @@ impl Desired {
     }
 
     pub fn over_quota(&self, namespace: &str) -> Vec<Excess> {
-        let quota = self.quotas.get(namespace);
+        let quota = self.quotas.get(crate::model::template_namespace(namespace));
         quota.map_or_else(Vec::new, |quota| quota.exceeded(&self.usage(namespace)))
     }
 

@@ -188,10 +188,10 @@ impl Document {
 }
 
 /// The winning value among a register's concurrent values.
-struct Chosen {
-    bytes: Bytes,
+pub(super) struct Chosen {
+    pub(super) bytes: Bytes,
     /// `None` when the value is not a register; it is preserved anyway.
-    register: Option<Register>,
+    pub(super) register: Option<Register>,
 }
 
 impl Chosen {
@@ -201,7 +201,7 @@ impl Chosen {
 }
 
 /// The newest non-void register of every key, chosen among its current values and its stored versions.
-fn registers(all: &impl Registers, voids: &Voids) -> BTreeMap<String, Chosen> {
+pub(super) fn registers(all: &impl Registers, voids: &Voids) -> BTreeMap<String, Chosen> {
     let keys = all.keys();
     let mut versions: BTreeMap<String, Vec<Bytes>> = BTreeMap::new();
     for text in keys.iter().filter(|text| *text != FORMAT_KEY) {
@@ -261,10 +261,10 @@ fn without_old(mut registers: BTreeMap<String, Chosen>, voids: &Voids) -> BTreeM
 }
 
 /// The key whose tombstone ends this one too.
-fn owner(key: &Key) -> Key {
+pub(super) fn owner(key: &Key) -> Key {
     match key.current() {
         Key::Service(service, _) | Key::Ask(service, _) | Key::Vip(service) => {
-            Key::Service(service, Aspect::Spec)
+            Key::Service(service.template(), Aspect::Spec)
         }
         other => other,
     }
@@ -301,9 +301,11 @@ fn without_surplus(
         };
         let keep = match key {
             Key::Service(service, _) | Key::Ask(service, _) | Key::Vip(service) => {
-                existing.contains(service)
+                existing.contains(&service.template())
             }
-            Key::Revision(service, ..) => existing.contains(service) && is_among(MAX_REVISIONS),
+            Key::Revision(service, ..) => {
+                existing.contains(&service.template()) && is_among(MAX_REVISIONS)
+            }
             Key::NodeRevision(..) | Key::QuotaRevision(..) | Key::RebalancingRevision(_) => {
                 visible.contains(&key.current()) && is_among(MAX_REVISIONS)
             }
@@ -467,6 +469,9 @@ pub(super) fn differences(old: &Desired, new: &Desired) -> Vec<DesiredChange> {
     DesiredChange::of_quotas(&old.quotas, &new.quotas, &mut changes);
     if old.rebalancing != new.rebalancing {
         changes.push(DesiredChange::RebalancingChanged);
+    }
+    if old.instances != new.instances {
+        changes.push(DesiredChange::InstancesChanged);
     }
     if old.trust != new.trust {
         changes.push(DesiredChange::TrustChanged);

@@ -63,6 +63,23 @@ pub enum Rejection {
     GlobalHasNoScale(ServiceKey),
     #[error("service '{service}' cannot be updated in that stage: {why}")]
     BadGroup { service: ServiceKey, why: String },
+    #[error("service '{service}': {why}")]
+    PerSite { service: ServiceKey, why: String },
+    #[error(
+        "service '{service}': {{{{{template}}}}} is not a template that Dunlin knows. A variable takes a node's label by {{{{.Node.Labels.KEY}}}}; to pass braces to the program, write {{{{\"{{{{\"}}}}"
+    )]
+    UnknownTemplate {
+        service: ServiceKey,
+        template: String,
+    },
+    #[error(
+        "this node is a leaf, and changes only the instances and nodes of its own site; run this command on a full node"
+    )]
+    OnLeaf,
+    #[error("a leaf knows only its site, so it cannot be an admin's node")]
+    LeafAsAdmin,
+    #[error("the state is refused: {0}")]
+    BadShare(String),
     /// There is no active rollout to pause.
     #[error("the rollout of service '{0}' is over: there is nothing to pause")]
     RolloutIsOver(ServiceKey),

@@ -182,7 +182,7 @@ impl Rules {
         Ok(())
     }
 
-    fn check_write(&mut self, text: &str, value: &[u8]) -> Result<(), String> {
+    pub(super) fn check_write(&mut self, text: &str, value: &[u8]) -> Result<(), String> {
         let at = |reason: String| format!("what it writes to '{text}' is refused: {reason}");
         let root = self.root.ok_or("this node has not been let in yet")?;
         let key = Key::parse(text);

@@ -4,6 +4,7 @@
 //! an earlier program. Earlier releases keep these keys without reading them.
 
 use crate::model::BackupPolicy;
+use crate::model::{Delivery, template_namespace};
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -46,6 +47,8 @@ pub enum Setting {
     RegistryHelper(String, String),
     /// The address of a git repository with templates; empty for none.
     Catalogue(String),
+    /// A site, and its newest bundle.
+    Delivery(String, Box<Delivery>),
 }
 
 impl Setting {
@@ -63,6 +66,7 @@ impl Setting {
             Self::Pool(node, _) => pool_name(node),
             Self::Role(name, _) => format!("role-{name}"),
             Self::Tight { .. } => "tight".to_owned(),
+            Self::Delivery(site, _) => delivery_name(site),
             Self::Catalogue(_) => "catalogue".to_owned(),
             Self::Backups(..) => "backups".to_owned(),
             Self::RegistryHelper(registry, _) => format!(
@@ -91,6 +95,13 @@ impl Settings {
     pub fn backups(&self) -> Option<(&BackupPolicy, u64)> {
         match self.get("backups")? {
             Setting::Backups(policy, since) => Some((policy.as_deref()?, *since)),
+            _ => None,
+        }
+    }
+
+    pub fn delivery(&self, site: &str) -> Option<&Delivery> {
+        match self.get(&delivery_name(site))? {
+            Setting::Delivery(_, delivery) => Some(delivery),
             _ => None,
         }
     }
@@ -169,7 +180,7 @@ impl Settings {
     /// The rights of a namespace: the defaults, unless it has a record.
     pub fn rights(&self, namespace: &str) -> &NamespaceRights {
         static DEFAULT: LazyLock<NamespaceRights> = LazyLock::new(NamespaceRights::default);
-        match self.get(&format!("namespace-{namespace}")) {
+        match self.get(&format!("namespace-{}", template_namespace(namespace))) {
             Some(Setting::Namespace(_, rights)) => rights,
             _ => &DEFAULT,
         }
@@ -282,4 +293,11 @@ fn options_name(service: &ServiceKey) -> String {
 
 fn pool_name(node: impl std::fmt::Display) -> String {
     format!("pool-{node}")
+}
+
+pub(super) fn delivery_name(site: &str) -> String {
+    format!(
+        "delivery-{:.32}",
+        blake3::hash(site.as_bytes()).to_hex().as_str()
+    )
 }

@@ -26,6 +26,10 @@ pub struct Desired {
     pub quotas: Arc<BTreeMap<String, Quota>>,
     pub rebalancing: Rebalancing,
     pub trust: Arc<TrustRecords>,
+    /// What differs from their templates in the instances at single sites.
+    pub instances: Arc<BTreeMap<ServiceKey, super::InstanceState>>,
+    /// Empty unless the cluster has templates or leaves.
+    pub fleet: Arc<super::Fleet>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -234,6 +238,7 @@ impl Service {
         (spec.job.is_some() || spec.policy.queue.is_some())
             && spec.mode == Mode::Replicated
             && !is_hook
+            && !self.is_template()
             && (self.is_gang() || !Amounts::of(spec).is_zero())
     }
 
@@ -268,7 +273,9 @@ impl Service {
 
     /// Whether the service has runs: it is a job, or has hooks.
     pub fn has_runs(&self) -> bool {
-        self.jobs.run.is_none() && (self.spec.job.is_some() || self.spec.hooks.is_some())
+        !self.is_template()
+            && self.jobs.run.is_none()
+            && (self.spec.job.is_some() || self.spec.hooks.is_some())
     }
 
     /// The unfinished run that deploying this revision starts. Only a job that has no schedule and is not manual has
@@ -315,13 +322,15 @@ impl Service {
         let most = autoscale.map_or(0, |autoscale| autoscale.max);
         match self.wanted_replicas() {
             0 if !self.running => 0,
+            // A quota holds for each site.
+            0 if self.is_template() && !self.is_job() => self.replicas.max(most),
             wanted => wanted.max(most),
         }
     }
 
     /// Replicas that should exist now: none while stopped. Daemon services do not use it.
     pub fn wanted_replicas(&self) -> u32 {
-        if self.running && !self.is_job() {
+        if self.running && !self.is_job() && !self.is_template() {
             self.replicas
         } else {
             0

@@ -343,6 +343,7 @@ impl Table {
             Aspect::Rollout => cells.rollout = self.cell(all, text, &service, aspect, values),
             Aspect::Done => cells.done = self.cell(all, text, &service, aspect, values),
             Aspect::Jobs => cells.jobs = self.cell(all, text, &service, aspect, values),
+            Aspect::Restarts => cells.restarts = self.cell(all, text, &service, aspect, values),
             Aspect::Ended => cells.ended = self.cell(all, text, &service, aspect, values),
         }
         if !cells.is_empty() {

@@ -319,3 +319,9 @@ impl Value for BTreeMap<String, String> {
         Ok(labels)
     }
 }
+
+impl Value for u32 {
+    fn read(json: serde_json::Value) -> Result<Self, String> {
+        serde_json::from_value(json).map_err(|e| format!("it cannot be read: {e}"))
+    }
+}

@@ -308,6 +308,8 @@ pub(super) fn host_of(report: &NodeReport) -> NodeReport {
         floating: report.floating.clone(),
         upgrade: report.upgrade.clone(),
         stopping: report.stopping,
+        leaves: report.leaves.clone(),
+        left: report.left,
         started_at: report.started_at,
     }
 }

@@ -428,6 +428,8 @@ fn same_host(a: &NodeReport, b: &NodeReport) -> bool {
         upgrade,
         stopping,
         started_at,
+        leaves,
+        left,
     } = a;
     *name == b.name
         && *dunlin_version == b.dunlin_version
@@ -448,6 +450,8 @@ fn same_host(a: &NodeReport, b: &NodeReport) -> bool {
         && *floating == b.floating
         && *upgrade == b.upgrade
         && *stopping == b.stopping
+        && *leaves == b.leaves
+        && *left == b.left
         && *closed_ports == b.closed_ports
         && *failed_starts == b.failed_starts
         && *problems == b.problems

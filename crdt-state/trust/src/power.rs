@@ -138,7 +138,13 @@ impl Role {
     pub fn may_write_in(&self, namespace: &str) -> bool {
         match self {
             Self::Admin | Self::Operator(Namespaces::All) => true,
-            Self::Operator(Namespaces::Only(names)) => names.contains(namespace),
+            Self::Operator(Namespaces::Only(names)) => {
+                // The right to a namespace includes its instances at sites.
+                names.contains(namespace)
+                    || namespace
+                        .split_once("--at-")
+                        .is_some_and(|(template, _)| names.contains(template))
+            }
             Self::Node | Self::Viewer => false,
         }
     }

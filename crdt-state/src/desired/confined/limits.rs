@@ -6,6 +6,7 @@ use crate::desired::command::Command;
 use crate::desired::draft::plain_fields;
 use crate::desired::rejection::Rejection;
 use crate::desired::snapshot::Desired;
+use crate::model::names_namespace;
 use crate::model::{Cidr, ItemKind, NamespaceRights, ServiceKey, ServiceSpec};
 
 /// A thing that a service takes from what all namespaces share.
@@ -114,7 +115,7 @@ pub(super) fn check(
     for new in demands(spec).difference(&held) {
         if let Demand::Service(other) = new
             && other.namespace() != namespace
-            && !own.contains(other.namespace())
+            && !names_namespace(own, other.namespace())
         {
             return Err(Rejection::Forbidden(format!(
                 "service '{service}' names {other}, which is outside your namespaces; have an admin deploy it"

@@ -79,7 +79,7 @@ fn check_replicas(current: &Desired, commands: &[Command]) -> Result<(), Rejecti
     let known = current
         .services
         .iter()
-        .filter(|(_, known)| known.jobs.run.is_none());
+        .filter(|(key, known)| known.jobs.run.is_none() && !key.is_instance());
     let before: BTreeMap<_, _> = known
         .map(|(key, known)| (key, (&*known.spec, known.replicas)))
         .collect();

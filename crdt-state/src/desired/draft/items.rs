@@ -12,7 +12,11 @@ use crate::desired::rejection::Rejection;
 use crate::desired::snapshot::Service;
 use crate::desired::validate::check_labels;
 use crate::desired::variables::VariableKeys;
+use crate::model::INSTANCE_MARK;
 use crate::model::{ContentId, ItemKey, ItemKind, MAX_ITEM_BYTES, ServiceKey};
+
+/// Secrets, and configs, that sites have for themselves: a few for each of a thousand sites.
+const MAX_SITE_ITEMS: usize = 4_000;
 
 impl Draft {
     pub(super) fn put_item(
@@ -24,17 +28,15 @@ impl Draft {
         let items = self.desired.items.of(kind);
         let old = items.get(key).cloned();
         let item = || key.clone();
+
         match (&old, new.existing) {
             (Some(_), Some(false)) => return Err(Rejection::ItemExists { kind, item: item() }),
             (Some(_), _) if kind == ItemKind::Secret && VariableKeys::is_key(key) => {
                 return Err(Rejection::ItemExists { kind, item: item() });
             }
             (None, Some(true)) => return Err(Rejection::NoSuchItem { kind, item: item() }),
-            (None, _) if items.len() >= MAX_ITEMS => {
-                let max = MAX_ITEMS;
-                return Err(Rejection::TooManyItems { kind, max });
-            }
-            (Some(_) | None, _) => {}
+            (None, _) => check_room(kind, key, items)?,
+            (Some(_), _) => {}
         }
         // The user-visible size excludes the overhead of sealing a secret.
         let bytes = new.stored.len().saturating_sub(seal_bytes(kind));
@@ -123,5 +125,28 @@ fn seal_bytes(kind: ItemKind) -> usize {
     match kind {
         ItemKind::Secret => dunlin_trust::SECRET_OVERHEAD,
         ItemKind::Config => 0,
+    }
+}
+
+fn check_room(
+    kind: ItemKind,
+    key: &ItemKey,
+    items: &BTreeMap<ItemKey, Arc<Item>>,
+) -> Result<(), Rejection> {
+    let is_of_site = |key: &ItemKey| key.namespace().contains(INSTANCE_MARK);
+    let max = if is_of_site(key) {
+        MAX_SITE_ITEMS
+    } else {
+        MAX_ITEMS
+    };
+    match items.len() >= max
+        && items
+            .keys()
+            .filter(|other| is_of_site(other) == is_of_site(key))
+            .count()
+            >= max
+    {
+        true => Err(Rejection::TooManyItems { kind, max }),
+        false => Ok(()),
     }
 }

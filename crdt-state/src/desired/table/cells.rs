@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::asks::AskCells;
+use crate::desired::InstanceState;
 use crate::desired::confined::check_confined;
 use crate::desired::ended::Ended;
 
@@ -24,6 +25,7 @@ pub(in crate::desired) struct ServiceCells {
     pub(in crate::desired) done: Option<Cell<DoneValue>>,
     pub(super) jobs: Option<Cell<JobsValue>>,
     pub(super) ended: Option<Cell<Ended>>,
+    pub(super) restarts: Option<Cell<u32>>,
     pub(super) asks: AskCells,
 }
 
@@ -54,6 +56,7 @@ impl ServiceCells {
             Aspect::Rollout => self.rollout.as_ref().map(|c| c.stamp),
             Aspect::Done => self.done.as_ref().map(|c| c.stamp),
             Aspect::Jobs => self.jobs.as_ref().map(|c| c.stamp),
+            Aspect::Restarts => self.restarts.as_ref().map(|c| c.stamp),
             Aspect::Ended => self.ended.as_ref().map(|c| c.stamp),
         }
     }
@@ -82,13 +85,55 @@ impl ServiceCells {
                 Arc::make_mut(&mut service.rollout).done = true;
             }
         }
-        if service.has_runs() {
+        if service.has_runs() || service.is_template() {
             service.jobs = Arc::new(self.jobs());
         }
         if let Some(ended) = self.ended() {
             Arc::make_mut(&mut service.jobs).ended = ended.clone();
         }
         Some(service)
+    }
+
+    /// The state of an instance with these registers. Of the instance and its template, the later write counts.
+    pub(super) fn instance_of(&self, template: &Self) -> InstanceState {
+        let is_later = |aspect| self.stamp(aspect) > template.stamp(aspect);
+        let mut asks = self.asks.clone();
+        asks.cancel_before(self.stamp(Aspect::Run).max(template.stamp(Aspect::Run)));
+        let Jobs {
+            since, deployed, ..
+        } = template.jobs();
+        let ended = self
+            .ended()
+            .filter(|_| self.stamp(Aspect::Ended) > template.stamp(Aspect::Run));
+        let recorded = if is_later(Aspect::Jobs) {
+            self.jobs()
+        } else {
+            Jobs::default()
+        };
+        InstanceState {
+            replicas: self
+                .scale
+                .as_ref()
+                .filter(|_| is_later(Aspect::Scale))
+                .and_then(|cell| Some(cell.value?.0)),
+            running: self
+                .run
+                .as_ref()
+                .filter(|_| is_later(Aspect::Run))
+                .and_then(|cell| cell.value),
+            restarts: self
+                .restarts
+                .as_ref()
+                .and_then(|cell| cell.value)
+                .unwrap_or(0),
+            jobs: Arc::new(Jobs {
+                since,
+                deployed,
+                asks: asks.all,
+                ended: ended.cloned().unwrap_or_default(),
+                ..recorded
+            }),
+        }
     }
 
     /// Whether the current rollout is complete. An earlier rollout to the same revision does not count.

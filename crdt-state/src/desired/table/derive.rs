@@ -6,12 +6,21 @@ use std::sync::Arc;
 use super::Table;
 use super::cells::ServiceCells;
 use crate::desired::change::DesiredChange;
+use crate::desired::instances::instances_in;
 use crate::desired::snapshot::{Desired, NodeIntent};
 use crate::desired::vips::{Assigned, Numbers, settle};
 use crate::model::{ItemKey, ItemKind, NodeId, Quota, ServiceKey};
 
 impl Table {
     pub(super) fn derive_service(&mut self, key: ServiceKey, changes: &mut Vec<DesiredChange>) {
+        if key.is_instance() {
+            return self.derive_instance(key, changes);
+        }
+        for instance in
+            Vec::from_iter(instances_in(&self.services, &key).map(|(key, _)| key.clone()))
+        {
+            self.derive_instance(instance, changes);
+        }
         let new = self.services.get(&key).and_then(ServiceCells::service);
         let old = self.desired.services.get(&key);
         let before = changes.len();
@@ -139,5 +148,22 @@ impl Table {
             Some(intent) => desired.nodes.insert(node, intent),
             None => desired.nodes.remove(&node),
         };
+    }
+
+    fn derive_instance(&mut self, key: ServiceKey, changes: &mut Vec<DesiredChange>) {
+        let cells = self
+            .services
+            .get(&key)
+            .zip(self.services.get(&key.template()));
+        let new = cells.map(|(own, template)| own.instance_of(template));
+        if self.desired.instances.get(&key) == new.as_ref() {
+            return;
+        }
+        let instances = Arc::make_mut(&mut Arc::make_mut(&mut self.desired).instances);
+        match new {
+            Some(state) => instances.insert(key, state),
+            None => instances.remove(&key),
+        };
+        changes.push(DesiredChange::InstancesChanged);
     }
 }

@@ -1,0 +1,199 @@
+//! Commands about templates and their instances.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use super::{Draft, json};
+use crate::desired::instances::instances_in;
+use crate::desired::keys::Key;
+use crate::desired::{Aspect, Command, Desired, Rejection, Service};
+use crate::model::{
+    INSTANCE_MARK, MAX_TEMPLATE_NAMESPACE, ServiceKey, ServiceSpec, template_namespace,
+};
+
+fn refused(service: &ServiceKey, why: impl Into<String>) -> Result<(), Rejection> {
+    Err(Rejection::PerSite {
+        service: service.clone(),
+        why: why.into(),
+    })
+}
+
+impl Draft {
+    /// Refuses what only the other of template and instance can do.
+    pub(super) fn check_instance(&self, command: &Command) -> Result<(), Rejection> {
+        match command {
+            Command::Deploy { service, .. }
+            | Command::Rollout { service, .. }
+            | Command::Remove { service }
+                if service.is_instance() =>
+            {
+                refused(
+                    service,
+                    format!(
+                        "'{INSTANCE_MARK}' marks the instance at a site, which follows {}. Change that service; an instance can only be stopped, started, scaled and restarted",
+                        service.template()
+                    ),
+                )
+            }
+            Command::AskRun { service, .. }
+                if self
+                    .desired
+                    .services
+                    .get(service)
+                    .is_some_and(Service::is_template) =>
+            {
+                refused(
+                    service,
+                    format!(
+                        "each site runs it by itself. Name the site: {}{INSTANCE_MARK}SITE/{}",
+                        service.namespace(),
+                        service.name()
+                    ),
+                )
+            }
+            Command::Deploy { service, spec, .. } => self.check_template(service, spec),
+            _ => Ok(()),
+        }
+    }
+
+    fn check_template(&self, key: &ServiceKey, spec: &ServiceSpec) -> Result<(), Rejection> {
+        let known = self.desired.services.get(key).map(|known| &known.spec);
+        let accepted = known
+            .map(|known| known.unknown_templates(key))
+            .unwrap_or_default();
+        if let Some(template) = spec
+            .unknown_templates(key)
+            .into_iter()
+            .find(|one| !accepted.contains(one))
+        {
+            return Err(Rejection::UnknownTemplate {
+                service: key.clone(),
+                template: template.chars().take(80).collect(),
+            });
+        }
+        if known.is_some_and(|known| known.policy.per != spec.policy.per) {
+            return refused(
+                key,
+                "'x-dunlin.per' cannot change, since the new replicas would not have the data of the old ones. Deploy the project under another name, or remove it first",
+            );
+        }
+        if spec.policy.per.is_none() {
+            return Ok(());
+        }
+        if key.namespace().len() > MAX_TEMPLATE_NAMESPACE
+            || key
+                .namespace()
+                .ends_with(INSTANCE_MARK.trim_end_matches('-'))
+        {
+            return refused(
+                key,
+                format!(
+                    "a project for each site needs a name of at most {MAX_TEMPLATE_NAMESPACE} characters that does not end with '--at'"
+                ),
+            );
+        }
+        if spec.policy.is_strict() || spec.policy.chooses_voters {
+            return refused(
+                key,
+                "a site has no voters of its own, so it can have neither 'failover: auto' nor a strict singleton. Use 'failover: ask', and `dunlin volume promote` at the site",
+            );
+        }
+        if spec.policy.plugin.is_some()
+            || spec.policy.scheduler.is_some()
+            || spec.policy.backup_before_update
+        {
+            return refused(
+                key,
+                "a project for each site can have no plugin, scheduler or backup before updates, since a site updates while others are away",
+            );
+        }
+        match spec
+            .containers()
+            .flat_map(|one| &one.volumes)
+            .find(|mount| !mount.is_bind() && mount.source.contains('/'))
+        {
+            Some(mount) => refused(
+                key,
+                format!(
+                    "all sites would share the external volume {}. Declare it without 'external' and 'name'",
+                    mount.source
+                ),
+            ),
+            None => Ok(()),
+        }
+    }
+
+    pub(super) fn restart_instance(&mut self, key: &ServiceKey) -> Result<(), Rejection> {
+        self.existing(key)?;
+        if !key.is_instance() {
+            return refused(key, "it is not the instance at a site");
+        }
+        let state = Arc::make_mut(&mut self.desired.instances)
+            .entry(key.clone())
+            .or_default();
+        state.restarts = state.restarts.wrapping_add(1);
+        self.writes.insert(
+            Key::Service(key.clone(), Aspect::Restarts),
+            json(&state.restarts),
+        );
+        Ok(())
+    }
+
+    /// A stop, start or scale of the template applies to all sites, also where it changes nothing in the template.
+    pub(super) fn overrule_sites(&mut self, command: &Command) {
+        let states =
+            |template| instances_in(&self.desired.instances, template).map(|(_, state)| state);
+        let (service, aspect, value) = match command {
+            Command::Scale { service, replicas }
+                if states(service).any(|state| state.replicas.is_some()) =>
+            {
+                (service, Aspect::Scale, json(replicas))
+            }
+            Command::SetRunning { service, running }
+                if states(service).any(|state| state.running == Some(!running)) =>
+            {
+                (service, Aspect::Run, json(running))
+            }
+            _ => return,
+        };
+        self.writes
+            .insert(Key::Service(service.clone(), aspect), value);
+    }
+
+    /// Takes the instances out of the services again, and keeps what the commands have changed in them.
+    pub(super) fn fold_instances(&mut self) {
+        for (key, service) in self
+            .desired
+            .services
+            .extract_if(.., |key, _| key.is_instance())
+        {
+            let state = Arc::make_mut(&mut self.desired.instances)
+                .entry(key)
+                .or_default();
+            (state.replicas, state.running, state.jobs) =
+                (Some(service.replicas), Some(service.running), service.jobs);
+        }
+    }
+}
+
+/// The written services of `current`, and the instances in the namespaces that the commands name.
+pub(super) fn working_copy(current: &Desired, commands: &[Command]) -> Desired {
+    let mut desired = current.clone();
+    desired.services.retain(|key, _| !key.is_instance());
+    let named = commands
+        .iter()
+        .filter_map(Command::service)
+        .filter(|key| key.is_instance());
+    for namespace in BTreeSet::from_iter(named.map(ServiceKey::namespace)) {
+        let template = template_namespace(namespace);
+        let keys = current
+            .services
+            .keys()
+            .filter(|key| key.namespace() == template)
+            .filter_map(|key| ServiceKey::new(namespace, key.name()).ok());
+        desired
+            .services
+            .extend(keys.filter_map(|key| Some((key.clone(), current.bare_instance(&key)?))));
+    }
+    desired
+}

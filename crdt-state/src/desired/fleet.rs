@@ -1,0 +1,141 @@
+//! The members of the cluster by site. Each node derives this from its roster; it is not written.
+
+use std::collections::BTreeMap;
+
+use super::Desired;
+use crate::model::{Constraint, Facts, NodeId, NodeReport, Per, ServiceSpec, site_of};
+use crate::route::{ZONE_DETECTED_LABEL, ZONE_LABEL};
+
+/// A member, present or away.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Host {
+    pub id: NodeId,
+    pub name: String,
+    pub site: Option<String>,
+    pub is_leaf: bool,
+    labels: BTreeMap<String, String>,
+    facts: Facts,
+}
+
+impl Host {
+    pub fn meets(&self, constraint: &Constraint) -> bool {
+        constraint.holds(
+            Constraint::value_on(
+                constraint.key(),
+                self.id,
+                &self.name,
+                &self.labels,
+                &self.facts,
+            )
+            .as_deref(),
+        )
+    }
+
+    /// Whether users have meant the service for this host. A host that only lacks a device or an engine still counts, so
+    /// that its site reports a replica that cannot be placed.
+    pub fn is_meant_for(&self, spec: &ServiceSpec) -> bool {
+        let is_equipment = |one: &Constraint| {
+            one.key().starts_with(Constraint::DEVICE_PREFIX) || one.key() == "node.engine"
+        };
+        spec.placement
+            .constraints
+            .iter()
+            .all(|one| is_equipment(one) || self.meets(one))
+    }
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Fleet {
+    hosts: BTreeMap<NodeId, Host>,
+    by_site: BTreeMap<String, Vec<NodeId>>,
+    by_name: BTreeMap<String, Vec<NodeId>>,
+}
+
+impl Desired {
+    pub fn site_of(&self, node: NodeId, report: &NodeReport) -> Option<String> {
+        let set = self
+            .nodes
+            .get(&node)
+            .map(|intent| &intent.labels)
+            .filter(|labels| labels.contains_key(ZONE_LABEL));
+        site_of(set.unwrap_or(&report.labels))
+    }
+}
+
+impl Fleet {
+    pub fn of<'a>(
+        desired: &Desired,
+        members: impl Iterator<Item = (NodeId, &'a NodeReport)>,
+    ) -> Self {
+        let mut fleet = Self::default();
+        for (id, report) in members {
+            let (site, mut labels) = (
+                desired.site_of(id, report),
+                desired.labels_of(id, &report.labels),
+            );
+            if let Some(site) = &site {
+                labels.remove(ZONE_DETECTED_LABEL);
+                fleet.by_site.entry(site.clone()).or_default().push(id);
+            }
+            fleet
+                .by_name
+                .entry(report.name.clone())
+                .or_default()
+                .push(id);
+            let facts = desired.facts_of(id, &report.facts);
+            fleet.hosts.insert(
+                id,
+                Host {
+                    id,
+                    name: report.name.clone(),
+                    site,
+                    is_leaf: report.is_leaf(),
+                    labels,
+                    facts,
+                },
+            );
+        }
+        fleet
+    }
+
+    pub fn host(&self, node: NodeId) -> Option<&Host> {
+        self.hosts.get(&node)
+    }
+
+    fn index(&self, per: Per) -> &BTreeMap<String, Vec<NodeId>> {
+        match per {
+            Per::Site => &self.by_site,
+            Per::Node => &self.by_name,
+        }
+    }
+
+    /// The names of all sites, or of all nodes.
+    pub fn places(&self, per: Per) -> impl Iterator<Item = &str> {
+        self.index(per).keys().map(String::as_str)
+    }
+
+    pub fn at(&self, per: Per, place: &str) -> impl Iterator<Item = &Host> + Clone + use<'_> {
+        self.index(per)
+            .get(place)
+            .into_iter()
+            .flatten()
+            .filter_map(|node| self.hosts.get(node))
+    }
+
+    /// The hosts of the node or site that the service's [tie](ServiceSpec::tie) names.
+    pub fn tied(&self, spec: &ServiceSpec) -> Vec<&Host> {
+        let Some(tie) = spec.tie() else {
+            return Vec::new();
+        };
+        let place = tie.value().to_ascii_lowercase();
+        match tie.key().to_ascii_lowercase().as_str() {
+            "node.id" => Vec::from_iter(place.parse().ok().and_then(|node| self.host(node))),
+            "node.hostname" => self.at(Per::Node, &place).collect(),
+            _ => self.at(Per::Site, &place).collect(),
+        }
+    }
+
+    pub fn is_tied_to(&self, spec: &ServiceSpec, node: NodeId) -> bool {
+        self.tied(spec).iter().any(|host| host.id == node)
+    }
+}
