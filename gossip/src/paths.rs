@@ -188,6 +188,29 @@ impl Paths {
         }
     }
 
+    /// This node is a leaf, and searches now for the path to an uplink. The two exchange no membership datagrams.
+    pub fn hail(&mut self, own: SocketAddr, (node, announced): (NodeId, SocketAddr), now: u64) {
+        self.own.is_leaf = true;
+        if self.own.announced() != Some(own) {
+            self.set_addresses(vec![own], now);
+        }
+        if let Some(peer) = self.peer(node, now).filter(|peer| peer.chosen.is_none()) {
+            peer.announces(announced);
+            (peer.used, peer.check) = (now, Some(now));
+            self.reschedule(node);
+        }
+    }
+
+    /// Searches through relays for a member that is not in this node's membership, such as the leaf of another uplink.
+    pub fn seek(&mut self, node: NodeId, now: u64) {
+        if !self.peers.contains_key(&node)
+            && let Some(peer) = self.peer(node, now)
+        {
+            peer.check = Some(now);
+            self.reschedule(node);
+        }
+    }
+
     /// A connection to the member has waited for seconds. If the member answers a ping now, a firewall lets only the
     /// membership port through, and the tunnel takes over.
     pub fn insist(&mut self, node: NodeId, now: u64) {
@@ -210,6 +233,7 @@ impl Paths {
     pub fn packets(&mut self, to: u64, bytes: usize, now: u64) -> Option<(NodeId, Hop)> {
         let node = *self.proven.get(&to)?;
         let peer = self.peers.get_mut(&node)?;
+        peer.used = now;
         peer.unanswered = peer.unanswered.saturating_add(1);
         if bytes > ACKNOWLEDGEMENT || peer.unanswered > 2 {
             peer.ask(now);

@@ -190,7 +190,12 @@ impl Replication {
                 id,
                 commands,
                 author,
-            } => self.propose(id, commands, author),
+            } => self.propose(id, disk::Work::Commands(commands, author)),
+            Input::Import { id, registers } => self.propose(id, disk::Work::Import(registers)),
+            Input::Relayed { from, registers } => {
+                self.registers.welcome(from);
+                self.take_registers(from, registers, now.mono);
+            }
             Input::Report(report) => self.report(*report, now.mono),
             Input::Release => self.release_own(now.mono),
             Input::Connected(peer) => self.connected(peer),
@@ -296,6 +301,10 @@ impl Replication {
 
     pub fn variable_keys(&self) -> &dunlin_state::desired::VariableKeys {
         self.document.variable_keys()
+    }
+
+    pub fn document(&self) -> &Document {
+        &self.document
     }
 
     pub fn document_id(&self) -> DocumentId {

@@ -46,6 +46,9 @@ pub const RELAY_LIMIT: u64 = 125_000_000;
 /// Time after which a connection that is not answered at a public address points to a firewall.
 const INSIST: Duration = Duration::from_secs(3);
 
+/// Time for a plain connection, before a member without any known path is searched through relays.
+const SEEK: Duration = Duration::from_millis(500);
+
 /// Batches that may wait for a QUIC endpoint: 10 MB at most.
 const BATCHES: usize = 512;
 
@@ -182,11 +185,21 @@ impl Tunnel {
         let mut reaches = self.reaches();
         self.0.with(|state, now| state.paths.want(node, now));
         let is_found = |all: &Reaches| is_tunnelled(all.get(&node).copied());
-        // The wait fails only without a sender, which `self` holds.
-        while timeout(INSIST, reaches.wait_for(is_found)).await.is_err() {
+        // The waits fail only without a sender, which `self` holds.
+        if timeout(SEEK, reaches.wait_for(is_found)).await.is_err() {
+            self.0.with(|state, now| state.paths.seek(node, now));
+        }
+        let mut wait = INSIST.saturating_sub(SEEK);
+        while timeout(wait, reaches.wait_for(is_found)).await.is_err() {
+            wait = INSIST;
             self.0.with(|state, now| state.paths.insist(node, now));
         }
         member_address(short(&node))
+    }
+
+    /// See [`Paths::hail`].
+    pub fn hail(&self, own: SocketAddr, uplink: (NodeId, SocketAddr)) {
+        self.0.with(|state, now| state.paths.hail(own, uplink, now));
     }
 
     pub fn reaches(&self) -> watch::Receiver<Reaches> {

@@ -151,7 +151,8 @@ impl Paths {
         let is_blocked = peer.insisted == Some(ping.at) && now < ping.at + PROMPT;
         let is_open = (peer.chosen.is_none() && !is_blocked)
             || peer.announced.is_some_and(|at| is_private(at.ip()));
-        if is_untranslated && is_open {
+        // The keep-alives of a plain connection would cost a leaf ten times as much as the tunnel.
+        if is_untranslated && is_open && peer.card.is_leaf == self.own.is_leaf {
             (peer.chosen, peer.upgrade) = (None, None);
             (peer.plain, peer.confirmed) = (Some(now), Some(by));
             peer.pings.clear();
@@ -160,6 +161,9 @@ impl Paths {
         }
         let had_wire = peer.wire().is_some();
         if is_better(peer, &ping) {
+            if peer.chosen.is_none() {
+                peer.used = now;
+            }
             let is_local = is_untranslated
                 || matches!(ping.path, Path::Direct(Wire::Udp(to)) if peer.is_local(to))
                     && seen.is_some_and(|seen| self.own.is_local(seen));

@@ -58,6 +58,8 @@ pub(super) struct Card {
     pub(super) no_udp: bool,
     #[serde(rename = "r")]
     pub(super) no_relay: bool,
+    #[serde(rename = "f", skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_leaf: bool,
 }
 
 /// Whether an opened datagram belongs to this protocol rather than to membership.

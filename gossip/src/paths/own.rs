@@ -14,6 +14,7 @@ pub(super) struct Own {
     /// The port that the router forwards to this node.
     mapped: Option<u16>,
     relays: bool,
+    pub(super) is_leaf: bool,
 }
 
 /// Whether an address has a meaning only within one network.
@@ -35,6 +36,7 @@ impl Own {
             seen: Vec::new(),
             mapped: None,
             relays,
+            is_leaf: false,
         }
     }
 
@@ -82,7 +84,8 @@ impl Own {
             public: mapped.into_iter().chain(self.seen.clone()).collect(),
             ports_change: self.ports_change(),
             no_udp,
-            no_relay: !self.relays,
+            no_relay: !self.relays || self.is_leaf,
+            is_leaf: self.is_leaf,
         }
     }
 }

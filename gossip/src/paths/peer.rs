@@ -61,6 +61,8 @@ pub(super) struct Peer {
     pub(super) pings: VecDeque<Ping>,
     /// When something was last sent on its direct path.
     pub(super) sent: u64,
+    /// When a connection last used the path, or asked for it.
+    pub(super) used: u64,
     /// When it last answered on the path in use; 0 if it never has.
     pub(super) heard: u64,
     /// Its entry among the timers.
@@ -124,6 +126,7 @@ impl Peer {
             follow_at: 0,
             pings: VecDeque::new(),
             sent: now,
+            used: now,
             heard: 0,
             scheduled: None,
         }

@@ -23,6 +23,10 @@ const RELAYS: usize = 3;
 
 /// Bounds of the pause between searches for a member that does not answer.
 const PAUSE: (u64, u64) = (1_000, 30_000);
+/// The same on a leaf, which pays for each search through its uplink. A node of its site calls when it is back.
+const LEAF_PAUSE: (u64, u64) = (1_000, 900_000);
+/// Time after which a path between a leaf and a full node is given up. An open connection sends more often.
+const UNUSED: u64 = 300_000;
 /// Bounds of the time between attempts to replace a relay.
 const UPGRADE: (u64, u64) = (250, 600_000);
 
@@ -32,6 +36,12 @@ impl Paths {
         let Some(peer) = self.peers.get_mut(&node) else {
             return;
         };
+        if peer.chosen.is_some()
+            && peer.card.is_leaf != self.own.is_leaf
+            && now > peer.used + UNUSED
+        {
+            return self.forget(node);
+        }
         if let Some(Path::Direct(wire)) = peer.path() {
             if now >= peer.sent + KEEP_ALIVE {
                 peer.sent = now;
@@ -73,7 +83,14 @@ impl Paths {
         if misses >= LOST {
             // From now on a search is one round, and only when something is sent.
             peer.check = None;
-            peer.pause.wait(PAUSE, now);
+            peer.pause.wait(
+                if self.own.is_leaf && peer.announced.is_some_and(|at| is_private(at.ip())) {
+                    LEAF_PAUSE
+                } else {
+                    PAUSE
+                },
+                now,
+            );
             (peer.plain, peer.upgrade) = (None, None);
             if peer.chosen.take().is_some() {
                 self.report(node, Reach::Lost);

@@ -18,6 +18,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use dunlin_state::Now;
+use dunlin_state::desired::Signed;
 use dunlin_state::desired::{Command, Document, DocumentId, Rejection};
 use dunlin_state::model::NodeId;
 
@@ -45,8 +46,14 @@ type Answers = Vec<(ProposalId, Result<bool, Rejection>)>;
 #[derive(Debug)]
 struct Proposal {
     id: ProposalId,
-    commands: Vec<Command>,
-    author: String,
+    work: Work,
+}
+
+#[derive(Debug)]
+pub(super) enum Work {
+    /// With their author.
+    Commands(Vec<Command>, String),
+    Import(Signed),
 }
 
 struct Request {
@@ -175,18 +182,14 @@ impl Disk {
 }
 
 impl Replication {
-    pub(super) fn propose(&mut self, id: ProposalId, commands: Vec<Command>, author: String) {
+    pub(super) fn propose(&mut self, id: ProposalId, work: Work) {
         if self.disk.queue.len() >= MAX_QUEUE {
             self.metrics.proposals_busy += 1;
             let result = Err(Rejection::Busy { waiting: MAX_QUEUE });
             self.effects.push(Effect::Proposed { id, result });
             return;
         }
-        self.disk.queue.push_back(Proposal {
-            id,
-            commands,
-            author,
-        });
+        self.disk.queue.push_back(Proposal { id, work });
     }
 
     /// Submits the next request, if there is one and the disk is idle.
@@ -257,7 +260,17 @@ impl Replication {
             let Some(proposal) = self.disk.queue.pop_front() else {
                 break;
             };
-            let result = copy.propose(&proposal.commands, &proposal.author, now);
+            let result = match &proposal.work {
+                Work::Commands(commands, author) => copy.propose(commands, author, now),
+                Work::Import(registers) => {
+                    copy.prepare_import(registers, now.wall).and_then(|change| {
+                        let applied = copy.apply_changes(change.as_slice());
+                        applied
+                            .map(|_| change)
+                            .map_err(|refused| Rejection::BadShare(refused.to_string()))
+                    })
+                }
+            };
             let result = result.map(|change| {
                 let changed = change.is_some();
                 bytes += change.as_ref().map_or(0, Bytes::len);
@@ -276,15 +289,14 @@ impl Replication {
     /// The common case of a single proposal. It avoids copying the document, which costs time in proportion to the
     /// number of services.
     fn next_single(&mut self, now: Now) -> Content {
-        let Some(Proposal {
-            id,
-            commands,
-            author,
-        }) = self.disk.queue.pop_front()
-        else {
+        let Some(Proposal { id, work }) = self.disk.queue.pop_front() else {
             return Content::Nothing;
         };
-        match self.document.prepare(&commands, &author, now) {
+        let change = match work {
+            Work::Commands(commands, author) => self.document.prepare(&commands, &author, now),
+            Work::Import(registers) => self.document.prepare_import(&registers, now.wall),
+        };
+        match change {
             Ok(Some(change)) => Content::Batch {
                 changes: vec![change],
                 answers: vec![(id, Ok(true))],

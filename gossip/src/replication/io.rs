@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use dunlin_state::desired::Signed;
 use dunlin_state::desired::{Command, Rules};
 use dunlin_state::model::{NodeId, NodeReport, Version};
 use dunlin_state::observed::Register;
@@ -28,6 +29,16 @@ pub enum Input {
         commands: Vec<Command>,
         /// Recorded in the history.
         author: String,
+    },
+    /// Registers of desired state from a leaf, an uplink or a bundle. They are answered like a proposal.
+    Import {
+        id: ProposalId,
+        registers: Signed,
+    },
+    /// Registers of nodes from a leaf or an uplink, which is not a peer.
+    Relayed {
+        from: NodeId,
+        registers: Vec<Pushed>,
     },
     Report(Box<NodeReport>),
     /// Stop withholding this node's register from peers: see [`super::Replication::withholding_own`].

@@ -55,7 +55,7 @@ impl Pushed {
     }
 
     /// Reads the node and version without decoding the whole register.
-    pub(super) fn head(&self) -> Result<(NodeId, Version), BadEnvelope> {
+    pub fn head(&self) -> Result<(NodeId, Version), BadEnvelope> {
         match &self.0 {
             Form::Wire(bytes) => {
                 let (header, _) = Envelope::peek(bytes)?;

@@ -237,6 +237,12 @@ impl Registers {
         self.unheard.remove(&node);
     }
 
+    /// A node that sends its own register is back, even if that has not changed since it was forgotten.
+    pub(super) fn welcome(&mut self, node: NodeId) {
+        self.forgotten.remove(&node);
+        self.hear(node);
+    }
+
     /// Returns the nodes evicted since the last call.
     pub(super) fn take_evicted(&mut self) -> Vec<NodeId> {
         std::mem::take(&mut self.evicted)

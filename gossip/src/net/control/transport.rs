@@ -44,8 +44,8 @@ pub(super) const MAX_STREAMS: usize = 128;
 
 const MAX_PENDING_OUTGOING: u32 = 64;
 
-/// Connections that others have dialed. At some 130 kB each, 33 MB at the very worst.
-const MAX_INCOMING: u32 = 256;
+/// Connections that members have dialed, most of them leaves. At some 130 kB each, 270 MB at the very worst.
+const MAX_INCOMING: u32 = 2_048;
 
 /// Connections with one peer: two when both dial at once, and one more when the peer has lost those
 /// and dials again.
