@@ -140,10 +140,9 @@ pub fn forbidden_by(
     desired: &Desired,
     sees: impl Fn(&str) -> bool,
 ) -> Vec<String> {
-    let services = desired
-        .services
-        .iter()
-        .filter(|(key, service)| sees(key.namespace()) && service.jobs.run.is_none());
+    let services = desired.services.iter().filter(|(key, service)| {
+        sees(key.namespace()) && service.jobs.run.is_none() && !key.is_instance()
+    });
     let refusals = services.filter_map(|(key, Service { spec, rollout, .. })| {
         let previous = rollout
             .previous

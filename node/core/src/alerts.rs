@@ -278,7 +278,7 @@ impl Alerts {
             let seed = text_hash(&receiver.to_string());
             let weight = |node: NodeId| (mix(seed, node_hash(node)), node);
             let own = weight(self.me);
-            let nodes = view.cluster.nodes();
+            let nodes = view.cluster.peers();
             // A suspect node may have sent the message already.
             let nodes = nodes.filter(|(_, node)| node.health.holds_claims());
             let ahead = nodes.map(|(id, _)| id).filter(|id| weight(*id) > own);

@@ -7,6 +7,7 @@
 //! proportional to nodes times services.
 
 pub(crate) mod addresses;
+mod circle;
 pub mod contact;
 mod filter;
 mod interest;
@@ -50,6 +51,7 @@ use crate::hashing::node_hash;
 pub(crate) struct Cluster {
     me: NodeId,
     my_hash: u64,
+    is_leaf: bool,
     nodes: BTreeMap<NodeId, Node>,
     /// Every node that is alive, with its hash.
     alive: BTreeMap<NodeId, u64>,
@@ -126,6 +128,7 @@ impl Cluster {
         Self {
             me,
             my_hash: hash,
+            is_leaf: false,
             nodes: BTreeMap::from([(me, myself)]),
             alive: BTreeMap::from([(me, hash)]),
             others: Vec::new(),
@@ -208,11 +211,12 @@ impl Cluster {
 
     /// The number of nodes, excluding those that have left.
     pub(crate) fn known(&self) -> usize {
-        let nodes = self.nodes.values();
-        nodes.filter(|node| node.health != NodeHealth::Left).count()
+        self.peers()
+            .filter(|(_, node)| node.health != NodeHealth::Left)
+            .count()
     }
 
-    /// The live nodes, ordered, including this one.
+    /// The live peers, ordered, including this node.
     pub(crate) fn alive(&self) -> impl ExactSizeIterator<Item = NodeId> + '_ {
         self.alive.keys().copied()
     }
@@ -358,7 +362,11 @@ impl Cluster {
         entry.trusted &= health.holds_claims();
         let hash = entry.hash;
         let was_alive = self.alive.contains_key(&node);
-        let is_alive = health == NodeHealth::Alive;
+        let is_alive = health == NodeHealth::Alive
+            && entry
+                .register
+                .as_ref()
+                .is_none_or(|of| of.report.is_leaf() == self.is_leaf);
         if is_alive && entry.register.is_none() && node != self.me {
             self.missing.insert(node);
         } else {

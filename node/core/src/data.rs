@@ -63,13 +63,20 @@ pub fn failing_over_from(engine: &Engine, node: NodeId) -> Option<VolumeId> {
 
 /// Whether a global service uses the volume, and has written different data to it on several nodes.
 pub fn is_per_node(engine: &Engine, volume: &VolumeId) -> bool {
-    let is_global = |key: &_| {
-        engine
-            .desired()
-            .services
-            .get(key)
-            .is_some_and(|user| user.spec.mode == dunlin_state::model::Mode::Global)
-    };
-    engine.cluster().atlas().kept_on(volume).nth(1).is_some()
-        && remove::users(engine, volume).iter().any(is_global)
+    let may_have_others =
+        engine.is_leaf() || engine.cluster().atlas().kept_on(volume).nth(1).is_some();
+    may_have_others && crate::services::backups::is_of_global(engine.desired(), volume)
+}
+
+/// The copies that this node treats as active in backups: its own of a global service's volume, else the one that counts.
+pub fn active_copies(engine: &Engine) -> impl Iterator<Item = crate::engine::VolumeCopy> {
+    let (me, atlas) = (engine.me().node, engine.cluster().atlas());
+    engine.volumes().into_iter().filter(move |copy| {
+        match atlas.held_by(&copy.held.volume, me).is_some()
+            && is_per_node(engine, &copy.held.volume)
+        {
+            true => copy.node == me,
+            false => copy.counts,
+        }
+    })
 }

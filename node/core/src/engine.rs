@@ -6,15 +6,19 @@
 //! and the controller apart. It decides only two things itself: when this process has stalled, and when to forget a
 //! departed node.
 
+mod bundles;
+mod circle;
 pub(crate) mod controller;
 mod fleet;
 mod holders;
 mod inputs;
+mod leaves;
 mod recall;
 mod routing;
 mod sites;
 #[cfg(test)]
 mod tests;
+mod uplink;
 mod views;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,6 +35,7 @@ use dunlin_state::observed::Seal;
 
 use crate::cluster::sites::Sites;
 use crate::io::{Changed, Effect, Event, NodeConfig, Recovered, Write};
+pub use bundles::Packing;
 pub use controller::{Controller, Start, VolumeCopy};
 use holders::Holders;
 use recall::Recall;
@@ -89,6 +94,9 @@ pub struct Engine {
     holders: Holders,
     inquiry: fleet::Inquiry,
     sites: Sites,
+    circle: circle::Circle,
+    uplink: uplink::Uplink,
+    leaves: leaves::Leaves,
     /// Set while this node asks its peers for the state that it has lost.
     recall: Option<Recall>,
     seal: Arc<dyn Seal>,
@@ -127,8 +135,7 @@ impl Engine {
         let (member, seed) = (config.member, config.seed);
         let actor = Actor::new(member.node, member.boot);
         let desired_known = recovered.document.is_some();
-        let mut out = Vec::new();
-        let rules = recovered.rules;
+        let (mut out, rules) = (Vec::new(), recovered.rules);
         // Write this before the document, which makes the next start look like a normal restart.
         out.extend(forgot.then(|| recall::note(true)));
         let document = open_document(recovered.document, rules.clone(), actor, &mut out)?;
@@ -168,6 +175,9 @@ impl Engine {
             holders: Holders::default(),
             inquiry: fleet::Inquiry::default(),
             sites: Sites::default(),
+            circle: circle::Circle::default(),
+            uplink: uplink::Uplink::default(),
+            leaves: leaves::Leaves::default(),
             recall: forgot.then(Recall::default),
             seal,
             peers: KnownPeers::default(),
@@ -193,7 +203,9 @@ impl Engine {
     fn rejoin(&mut self, peers: Vec<SocketAddr>, out: &mut Vec<Effect>) {
         for address in peers.into_iter().take(MAX_PEERS) {
             self.peers.addresses.insert(address);
-            self.membership_input(membership::Input::Join { address }, out);
+            if !self.is_leaf() {
+                self.membership_input(membership::Input::Join { address }, out);
+            }
         }
     }
 
@@ -206,6 +218,8 @@ impl Engine {
             self.controller.poll_timeout(),
             self.peers.due,
             self.inquiry.due,
+            self.uplink.due,
+            self.leaves.due,
             self.holders.poll_timeout(),
             self.recall.as_ref().and_then(Recall::poll_timeout),
             self.forget.values().min().copied(),
@@ -218,6 +232,12 @@ impl Engine {
         if self.changed != Changed::default() {
             self.review_sites(out);
         }
+        if self.is_leaf() {
+            self.leaf_changed(self.changed, out);
+        } else if self.changed != Changed::default() && !self.leaves.is_idle() {
+            self.tend_leaves_soon();
+        }
+        self.controller.follow_roster(self.now);
         if self.controller.view().roster.is_unsaved() {
             self.save_peers_soon();
         }

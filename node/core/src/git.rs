@@ -56,7 +56,7 @@ pub fn state(desired: &Desired, project: &ProjectKey) -> GitState {
 pub fn fetcher(engine: &Engine, project: &ProjectKey) -> Option<NodeId> {
     let roles = &engine.desired().trust.roles;
     let first = |builds: bool| {
-        let able = engine.reachable().filter(|register| {
+        let able = engine.live_peers().filter(|register| {
             let (facts, record) = (
                 &register.report.facts,
                 roles.get(&PublicKey(*register.node.as_bytes())),

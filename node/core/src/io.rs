@@ -9,6 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use dunlin_gossip::membership::{MemberId, Profile};
 use dunlin_gossip::replication::{PersistId, ProposalId};
+use dunlin_state::desired::Signed;
 use dunlin_state::desired::{Command, Rejection, Rules};
 use dunlin_state::model::{
     BackupMark, Claim, ClosedPort, Facts, FloatingReport, HeldVolume, KeptData, Lineage, Load,
@@ -116,6 +117,11 @@ pub enum Input {
         /// Applied atomically.
         commands: Vec<Command>,
         author: String,
+    },
+    /// Signed registers from a bundle. They are answered like a proposal.
+    Import {
+        id: ProposalId,
+        registers: Signed,
     },
     /// The disk has synced a write.
     Persisted(PersistId),
@@ -225,6 +231,8 @@ pub enum Effect {
         address: SocketAddr,
     },
     Disconnect(NodeId),
+    /// Search for a path from this leaf to a full node at this membership address.
+    Hail(NodeId, SocketAddr),
     /// Probe the peer over the reliable path; answer with [`Input::ProbeDone`] within a second.
     Probe {
         node: NodeId,
@@ -334,6 +342,8 @@ pub enum Request {
     Propose(Command),
     /// The route table may have changed although no register has.
     RoutesChanged,
+    /// The sites, their instances or their turns may have changed.
+    FleetChanged,
     /// This node has changed its view of another node's health.
     NodeHealth { node: NodeId, health: NodeHealth },
 }

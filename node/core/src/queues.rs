@@ -41,7 +41,7 @@ fn held_back(view: &ClusterView) -> BTreeMap<&str, i64> {
     for (key, service) in desired
         .services
         .iter()
-        .filter(|(_, service)| service.is_queued())
+        .filter(|(_, service)| service.is_queued() && view.places(service))
     {
         *held_back.entry(service.queue(key, desired)).or_default() += match &service.jobs.run {
             Some(run) => -i64::from(run.ask.is_some() && run.result.is_none()),

@@ -322,7 +322,7 @@ impl Reconciler {
         let Some(service) = view.desired.services.get(key) else {
             return;
         };
-        let own = service.spec.mode == Mode::Global && !service.is_job();
+        let own = service.spec.mode == Mode::Global && !service.is_job() && !service.is_template();
         let wanted = service.running && own && self.is_adopted();
         let slot = Slot::Node(self.me);
         let held = self.commitments.holds(key, slot);

@@ -129,6 +129,13 @@ pub fn assess(
     let touched: BTreeSet<_> = commands
         .iter()
         .flat_map(|command| touched(before, command))
+        // The data of a template is in its instances.
+        .flat_map(|key| {
+            before
+                .instances_of(key)
+                .map(|(instance, _)| instance)
+                .chain([key])
+        })
         .collect();
     if touched.is_empty() {
         return Ok(found);
@@ -211,6 +218,7 @@ fn touched<'a>(before: &'a Desired, command: &'a Command) -> Vec<&'a ServiceKey>
             users.map(|(key, _)| key).collect()
         }
         Command::SetRunning { .. }
+        | Command::RestartInstance { .. }
         | Command::Rollout { .. }
         | Command::PutItem { .. }
         | Command::Proven { .. }

@@ -9,6 +9,7 @@
 //!   that sends it the secret anyway;
 //! - a node that holds a slot of a service that uses the secret, if the slot exists, the node matches the placement
 //!   constraints, and no live node has a better claim to it;
+//! - every node of a site whose instance uses the secret, since it may have to take over while the site is offline;
 //! - every member, if a route of the HTTP proxy names the secret as its certificate, since each member serves that
 //!   route;
 //! - every member, if the secret is the address of an alert receiver, since each may have to send alerts;
@@ -54,6 +55,9 @@ const FIRST_WAIT_MS: u64 = 250;
 
 /// The longest wait between two rounds of requests, in milliseconds.
 const LONGEST_WAIT_MS: u64 = 4_000;
+
+/// The same on a leaf that has asked for a minute.
+const LEAF_WAIT_MS: u64 = 60_000;
 
 /// Milliseconds after which an unanswered request to open a secret is repeated.
 const OPEN_PATIENCE_MS: u64 = 5_000;
@@ -144,8 +148,13 @@ impl SecretKeys {
             true => BTreeSet::new(),
             false => certificates(view.desired),
         };
+        let of_site = match secrets.is_empty() {
+            true => BTreeSet::new(),
+            false => entitled::of_site(self.me, view.desired),
+        };
         let is_used = |key: &ItemKey| {
-            view.used.contains(key)
+            of_site.contains(key)
+                || view.used.contains(key)
                 || shown.contains(key) && view.desired.trust.may_serve(self.me, key.namespace())
                 || is_common(self.me, key, view.desired)
         };
@@ -291,7 +300,16 @@ impl SecretKeys {
         let first = wanted.rounds as usize * FANOUT;
         wanted.rounds = wanted.rounds.saturating_add(1);
         let wait = FIRST_WAIT_MS << wanted.rounds.min(5).saturating_sub(1);
-        wanted.at = now.saturating_add(wait.min(LONGEST_WAIT_MS));
+        let is_leaf = view
+            .desired
+            .fleet
+            .host(self.me)
+            .is_some_and(|host| host.is_leaf);
+        wanted.at = now.saturating_add(if is_leaf && wanted.rounds > 20 {
+            LEAF_WAIT_MS
+        } else {
+            wait.min(LONGEST_WAIT_MS)
+        });
         // Cycle through the candidates, so that a node that was asked too early or has come back is asked again.
         let chosen = candidates
             .iter()
@@ -327,7 +345,20 @@ impl SecretKeys {
             // Use a different order on every node, so that not all ask the same peer.
             (class, mix(seed ^ node_hash(self.me), node_hash(node)), node)
         };
-        let alive = view.cluster.alive().filter(|node| *node != self.me);
+        // A leaf pays for each question, so it is asked only for what it runs.
+        let is_asked = |node: &NodeId| {
+            view.cluster.register(*node).is_none_or(|of| {
+                !of.report.is_leaf()
+                    || view.cluster.alive().any(|peer| peer == *node)
+                    || runs_user(*node)
+                    || item.boxes.contains_key(node)
+            })
+        };
+        let alive = view
+            .cluster
+            .answering()
+            .filter(|node| *node != self.me)
+            .filter(is_asked);
         let ranked: BTreeSet<_> = alive.map(rank).collect();
         ranked.into_iter().map(|(_, _, node)| node).collect()
     }

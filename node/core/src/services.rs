@@ -7,6 +7,7 @@
 pub mod autoscale;
 pub mod backups;
 pub mod depend;
+pub(crate) mod instances;
 pub(crate) mod jobs;
 mod pins;
 pub(crate) mod rollout;
@@ -30,6 +31,7 @@ use pins::Pins;
 use rollout::Steering;
 
 pub use jobs::scheduled_at;
+pub use rollout::sites::SiteStage;
 
 /// Maximum milliseconds until the wall clock is read again, since it may be set forward or back.
 const LOOK_AGAIN_MS: u64 = 60_000;
@@ -45,7 +47,8 @@ pub(crate) struct Services {
     due: Option<u64>,
     pub(crate) recorder: Recorder,
     ends: Ends,
-    steering: Steering,
+    pub(crate) steering: Steering,
+    pub(crate) instances: instances::Instances,
     dependents: Dependents,
     pub(crate) pins: Pins,
     pub(crate) voters: voters::Replacements,
@@ -63,6 +66,7 @@ impl Services {
             recorder: Recorder::default(),
             ends: Ends::default(),
             steering: Steering::default(),
+            instances: instances::Instances::default(),
             dependents: Dependents::default(),
             pins: Pins::default(),
             voters: voters::Replacements::default(),
@@ -89,8 +93,9 @@ impl Services {
         now: Now,
     ) -> Arc<Desired> {
         let desired = self
-            .expansion
-            .expand(self.ahead.without(&written, now), now.wall, held);
+            .instances
+            .expand(self.ahead.without(&written, now), view, now.wall);
+        let desired = self.expansion.expand(desired, now.wall, held);
         self.written = written;
         self.pins.changed();
         let (mut desired, windows) = with_windows(desired, now.wall);
@@ -101,6 +106,10 @@ impl Services {
         let wait = again.map(|at| at.saturating_sub(now.wall));
         self.due = wait.map(|wait| now.mono.saturating_add(wait));
         self.scaling.apply(desired, view, now)
+    }
+
+    pub(crate) fn derive_again(&mut self, now: Now) {
+        self.due = Some(now.mono);
     }
 
     /// Whether the derived state may have changed with the passing of time.

@@ -13,12 +13,14 @@ mod replicas;
 pub mod requests;
 mod risks;
 mod settings;
+mod sites;
 mod updates;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_state::Now;
 use dunlin_state::desired::Service;
+use dunlin_state::model::names_namespace;
 use dunlin_state::model::{ClusterStatus, Finding, Level, ServiceKey, ServiceVerdict};
 
 use self::replicas::Replicas;
@@ -28,6 +30,7 @@ use crate::cluster::liveness::NodeHealth;
 /// The rules that name findings and alerts.
 pub mod rule {
     pub const NODE_LOST: &str = "node-lost";
+    pub const SITES_LOST: &str = "sites-lost";
     pub const ENGINE_LOST: &str = "engine-lost";
     pub const ADDRESS_LOST: &str = "address-lost";
     pub const UPGRADE_FAILED: &str = "upgrade-failed";
@@ -142,21 +145,28 @@ fn services<'a>(
     scope: Scope<'a>,
 ) -> impl Iterator<Item = (&'a ServiceKey, &'a Service)> {
     view.desired.services.iter().filter(move |(key, service)| {
-        service.jobs.run.is_none() && scope.is_none_or(|scope| scope.contains(key.namespace()))
+        service.jobs.run.is_none()
+            && view.is_concerned(service)
+            && scope.is_none_or(|scope| names_namespace(scope, key.namespace()))
     })
 }
 
 pub(crate) fn faults(view: &ClusterView, scope: Scope<'_>, now: Now) -> Faults {
     let mut faults = hosts::faults(view, now);
+    sites::gather_absences(view, &mut faults);
     for fault in settings::faults(view).chain(git::faults(view)) {
         add(&mut faults, fault);
     }
     let mut replicas = Replicas::new(view, now.wall);
     let mut outages = BTreeMap::new();
-    for (key, service) in services(view, scope).filter(|(_, service)| service.running) {
+    for (key, service) in services(view, scope)
+        .filter(|(key, service)| service.running && !view.is_out_of_sight(key, service))
+    {
         let requests = faults.remove(&format!("{}/{key}", rule::REQUESTS));
         let mut outage = replicas.outage(key, service, requests);
-        let update = updates::rollout(key, service, replicas.of(key));
+        // The template reports the halt of an update, once for all sites.
+        let update = updates::rollout(key, service, replicas.of(key))
+            .filter(|fault| !key.is_instance() || !fault.finding.level.is_wrong());
         if let (Some(outage), Some(update)) = (&mut outage, &update) {
             updates::blame(service, outage, update);
         }
@@ -188,6 +198,7 @@ pub(crate) fn faults(view: &ClusterView, scope: Scope<'_>, now: Now) -> Faults {
     faults.retain(|name, _| split(name).0 != rule::REQUESTS);
     causes::link(view, &replicas, &outages, &mut faults);
     groups::gather(&view.desired, &mut faults);
+    sites::gather_instances(&mut faults);
     risks::faults(view).for_each(|risk| add(&mut faults, risk));
     faults
 }
@@ -195,7 +206,7 @@ pub(crate) fn faults(view: &ClusterView, scope: Scope<'_>, now: Now) -> Faults {
 pub(crate) fn status(view: &ClusterView, scope: Scope<'_>, now: Now) -> ClusterStatus {
     let mut faults = faults(view, scope, now);
     groups::gather_pulls(&view.desired, &mut faults);
-    let sees = |namespace: &str| scope.is_none_or(|scope| scope.contains(namespace));
+    let sees = |namespace: &str| scope.is_none_or(|scope| names_namespace(scope, namespace));
     faults.retain(|_, fault| fault.namespace.as_deref().map_or(scope.is_none(), sees));
     let risks = Vec::from_iter(
         faults
@@ -231,6 +242,7 @@ pub(crate) fn status(view: &ClusterView, scope: Scope<'_>, now: Now) -> ClusterS
     let verdicts = services(view, scope)
         .map(|(key, service)| verdict(key, service, by_service.remove(key).unwrap_or_default()));
     let mut services: Vec<ServiceVerdict> = verdicts.collect();
+    sites::sum_up(view, &mut services);
     services.sort_by_key(|verdict| verdict.level);
     let is_incident = |finding: &&&Finding| {
         let cause = finding.cause.as_ref().and_then(|cause| faults.get(cause));
@@ -243,6 +255,7 @@ pub(crate) fn status(view: &ClusterView, scope: Scope<'_>, now: Now) -> ClusterS
     let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
     ClusterStatus {
         level: findings.first().map_or(best, |worst| worst.level.min(best)),
+        sites: sites::counts(view),
         risks,
         nodes: count(
             members.count()
@@ -251,7 +264,7 @@ pub(crate) fn status(view: &ClusterView, scope: Scope<'_>, now: Now) -> ClusterS
                     .filter(|(node, _)| !view.cluster.has(*node))
                     .count(),
         ),
-        nodes_up: count(view.cluster.alive().len()),
+        nodes_up: count(view.cluster.answering().count()),
         incidents: findings
             .iter()
             .filter(is_incident)

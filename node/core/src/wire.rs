@@ -4,8 +4,14 @@
 //! has no other effect. Sizes are checked before decoding, and the decoder does not trust CBOR's length hints when it
 //! allocates memory.
 
+pub mod uplink;
+
+use std::io::Read;
+
 use bytes::Bytes;
 use dunlin_gossip::replication;
+use flate2::Compression;
+use flate2::bufread::{DeflateDecoder, DeflateEncoder};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
@@ -16,6 +22,10 @@ use crate::{auction, secrets};
 
 /// The version of this format. Fields can be added within a version; meanings cannot change.
 pub const WIRE_VERSION: u8 = 1;
+
+/// Stands before a deflated message. Only leaves and their uplinks send these, since they often pay for each byte.
+const COMPRESSED: u8 = 0x81;
+const COMPRESS_FROM: usize = 256;
 
 /// Maximum message size in bytes: the saved document of a large cluster, plus a margin.
 pub const MAX_MESSAGE_BYTES: usize = 9 * 1024 * 1024;
@@ -42,6 +52,8 @@ pub enum PeerMessage {
     /// Only for releases with [`dunlin_state::model::Feature::Fleet`], like `Echo`.
     Roster(roster::Message),
     Echo(Echo),
+    /// A message of the session with this number.
+    Uplink(u32, uplink::Message),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
@@ -68,7 +80,12 @@ pub fn encode(message: &PeerMessage) -> Result<Bytes, WireError> {
     ciborium::into_writer(message, &mut bytes)
         .map_err(|error| WireError::Malformed(error.to_string()))?;
     check_size(bytes.len(), MAX_MESSAGE_BYTES)?;
-    Ok(bytes.into())
+    let is_worth_it = matches!(message, PeerMessage::Uplink(..)) && bytes.len() > COMPRESS_FROM;
+    Ok(is_worth_it
+        .then(|| compress(&bytes))
+        .flatten()
+        .unwrap_or(bytes)
+        .into())
 }
 
 /// Decodes a message from a peer.
@@ -77,7 +94,12 @@ pub fn encode(message: &PeerMessage) -> Result<Bytes, WireError> {
 /// When it is too large, of another version, or malformed.
 pub fn decode(bytes: &[u8]) -> Result<PeerMessage, WireError> {
     check_size(bytes.len(), MAX_MESSAGE_BYTES)?;
-    let (version, body) = bytes.split_first().ok_or(WireError::Empty)?;
+    let inflated = bytes.strip_prefix(&[COMPRESSED]).map(inflate).transpose()?;
+    let (version, body) = inflated
+        .as_deref()
+        .unwrap_or(bytes)
+        .split_first()
+        .ok_or(WireError::Empty)?;
     if *version != WIRE_VERSION {
         return Err(WireError::Version(*version));
     }
@@ -87,6 +109,26 @@ pub fn decode(bytes: &[u8]) -> Result<PeerMessage, WireError> {
         check_size(bytes.len(), MAX_SWIM_BYTES)?;
     }
     Ok(message)
+}
+
+fn compress(plain: &[u8]) -> Option<Vec<u8>> {
+    let mut bytes = vec![COMPRESSED];
+    DeflateEncoder::new(plain, Compression::default())
+        .read_to_end(&mut bytes)
+        .ok()?;
+    Some(bytes)
+}
+
+fn inflate(compressed: &[u8]) -> Result<Vec<u8>, WireError> {
+    let mut bytes = Vec::new();
+    let read = DeflateDecoder::new(compressed)
+        .take(MAX_MESSAGE_BYTES as u64 + 1)
+        .read_to_end(&mut bytes);
+    check_size(
+        read.map_err(|error| WireError::Malformed(error.to_string()))?,
+        MAX_MESSAGE_BYTES,
+    )?;
+    Ok(bytes)
 }
 
 fn check_size(bytes: usize, max: usize) -> Result<(), WireError> {

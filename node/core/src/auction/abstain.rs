@@ -7,6 +7,7 @@ use crate::cluster::ClusterView;
 use crate::cluster::liveness::NodeHealth;
 use crate::io::Outbox;
 use crate::placement::{NodeView, matches_constraints};
+use crate::services::rollout::sites;
 
 /// Milliseconds for which an echo proves contact: longer than the pause between two rounds.
 const FRESH_MS: u64 = 6_000;
@@ -27,6 +28,13 @@ pub(super) fn abstains(
     else {
         return false;
     };
+    // A hook often migrates the site's data, so it waits for the site's turn like the update itself.
+    if let (RunId::Pre(..), Some(updated)) = (&run.id, view.desired.services.get(&run.job))
+        && run.job.is_instance()
+        && !sites::may_begin(&run.job, updated, view)
+    {
+        return true;
+    }
     let (roams, is_cut_off) = (view.is_roaming(view.me()), view.isolation.is_cut_off());
     if !(roams || is_cut_off && view.lacks_manager()) {
         return false;

@@ -126,7 +126,7 @@ fn times(each: Resources, count: u64) -> Resources {
 /// auctions then do not wait for that size.
 fn vacant_sizes(view: &ClusterView, total: Resources) -> BTreeSet<u32> {
     let mut held: BTreeMap<&ServiceKey, u32> = BTreeMap::new();
-    for (_, node) in view.cluster.nodes() {
+    for (_, node) in view.cluster.peers() {
         let register = node.register.as_ref();
         let register = register.filter(|_| node.health.holds_claims());
         for claim in register.iter().flat_map(|r| &r.report.claims) {

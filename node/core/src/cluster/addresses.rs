@@ -44,7 +44,7 @@ fn leases(view: &ClusterView) -> Vec<Lease<'_>> {
     let mut leases = Vec::new();
     for (node, known) in view
         .cluster
-        .nodes()
+        .peers()
         .filter(|(_, known)| known.health != NodeHealth::Left)
     {
         let answers = node == view.me() || (known.health == NodeHealth::Alive && known.trusted);

@@ -66,15 +66,15 @@ impl ClusterView {
     }
 
     /// The nodes of which a majority is counted: the fixed ones, or all if there are none. A fixed node stops counting
-    /// another after a day of silence, so that survivors go on. A roaming one never does.
+    /// another after a day of silence, so that survivors go on. A roaming one never does. A leaf counts its site.
     pub(crate) fn counted(&self) -> Vec<NodeId> {
         let roams = self.is_roaming(self.me());
-        if roams && self.fixed().next().is_some() {
+        if roams && !self.is_leaf() && self.fixed().next().is_some() {
             return self.fixed().map(|(node, _)| node).collect();
         }
         let known = self
             .cluster
-            .nodes()
+            .peers()
             .filter(|(_, node)| node.health != NodeHealth::Left)
             .map(|(node, _)| node);
         let absent = self
@@ -107,6 +107,9 @@ impl ClusterView {
 
     /// Two witnesses to ask now. They take turns, since one that counts as alive may have just failed.
     pub(crate) fn next_witnesses(&self, now: u64) -> Vec<NodeId> {
+        if self.is_leaf() {
+            return Vec::from_iter(self.uplink);
+        }
         let mut all = Vec::from_iter(self.witnesses());
         all.sort_by_cached_key(|node| {
             (

@@ -7,8 +7,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_state::desired::Desired;
+use dunlin_state::model::LEAF_LABEL;
 use dunlin_state::model::{Facts, NodeId, NodeRegister, NodeReport, Version, roams};
 use dunlin_state::observed;
+use dunlin_state::route::ZONE_LABEL;
 
 use serde::{Deserialize, Serialize};
 
@@ -47,6 +49,10 @@ pub(crate) struct Roster {
     entries: BTreeMap<NodeId, Entry>,
     present: BTreeSet<NodeId>,
     unsaved: BTreeSet<NodeId>,
+    /// A leaf finds its uplinks and its peers by these after a restart.
+    keeps_addresses: bool,
+    /// Whether a member has come, gone or changed since the sites were last derived.
+    pub(crate) has_changed: bool,
 }
 
 pub(crate) fn is_roaming(desired: &Desired, node: NodeId, host: &NodeReport) -> bool {
@@ -56,14 +62,20 @@ pub(crate) fn is_roaming(desired: &Desired, node: NodeId, host: &NodeReport) -> 
             .and_then(|labels| labels.get(name))
             .or(host.labels.get(name))
     };
-    roams(label)
+    host.is_leaf() || roams(label)
 }
 
 /// The part of a report that an entry keeps; `None` if no register could have it.
-fn host_of(node: NodeId, report: &NodeReport) -> Option<NodeReport> {
+pub(crate) fn host_of(node: NodeId, report: &NodeReport) -> Option<NodeReport> {
     let least = NodeReport {
         name: report.name.clone(),
         stopping: report.stopping,
+        labels: report
+            .labels
+            .iter()
+            .filter(|(key, _)| [LEAF_LABEL, ZONE_LABEL].contains(&key.as_str()))
+            .map(|(key, value)| (key.clone(), value.clone()))
+            .collect(),
         disk_ok: true,
         ..report.release()
     };
@@ -91,9 +103,11 @@ fn host_of(node: NodeId, report: &NodeReport) -> Option<NodeReport> {
 }
 
 impl Roster {
-    pub(crate) fn of(entries: BTreeMap<NodeId, Entry>) -> Self {
+    pub(crate) fn of(entries: BTreeMap<NodeId, Entry>, keeps_addresses: bool) -> Self {
         Self {
             entries,
+            keeps_addresses,
+            has_changed: true,
             ..Self::default()
         }
     }
@@ -122,7 +136,8 @@ impl Roster {
 
     /// Returns whether the entry has changed.
     pub(crate) fn note_report(&mut self, node: NodeId, report: &NodeReport) -> bool {
-        if let Some(host) = host_of(node, report)
+        let address = report.address.filter(|_| self.keeps_addresses);
+        if let Some(host) = host_of(node, report).map(|host| NodeReport { address, ..host })
             && self
                 .entries
                 .get(&node)
@@ -133,6 +148,7 @@ impl Roster {
                 entry.resumed_at = report.started_at;
             }
             entry.host = host;
+            self.has_changed = true;
             return true;
         }
         false
@@ -146,7 +162,9 @@ impl Roster {
             NodeHealth::Left => self.present.remove(&node) || self.entries.contains_key(&node),
         };
         if is_news && let Some(entry) = self.edit(node) {
+            let had_left = entry.left;
             (entry.seen, entry.left) = (wall, health == NodeHealth::Left);
+            self.has_changed |= had_left != (health == NodeHealth::Left);
         }
     }
 
@@ -160,6 +178,7 @@ impl Roster {
     }
 
     pub(crate) fn remove(&mut self, node: NodeId) {
+        self.has_changed = true;
         self.present.remove(&node);
         self.unsaved
             .extend(self.entries.remove(&node).map(|_| node));
@@ -217,6 +236,7 @@ impl Roster {
             && let Some(entry) = self.edit(node)
         {
             (entry.seen, entry.left) = (theirs.seen.min(wall), theirs.left);
+            self.has_changed = true;
         }
     }
 }

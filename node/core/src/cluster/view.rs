@@ -1,9 +1,11 @@
 //! The inputs of this node's decisions: the cluster, the desired state and the node's own status.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use dunlin_state::Now;
 use dunlin_state::desired::Desired;
+use dunlin_state::model::ServiceKey;
 use dunlin_state::model::{NodeId, NodeReport};
 
 use super::Cluster;
@@ -38,6 +40,10 @@ pub(crate) struct ClusterView {
     /// When the last answered echo was sent, in milliseconds of the monotonic clock.
     pub(crate) contact: Option<u64>,
     pub(crate) startup: Startup,
+    /// The full node that this leaf is attached to.
+    pub(crate) uplink: Option<NodeId>,
+    /// The updates of a fleet that this node may begin now: a revision for each service.
+    pub(crate) turns: BTreeMap<ServiceKey, String>,
     pub(crate) address_conflicts: Conflicts,
 }
 
@@ -45,14 +51,19 @@ impl ClusterView {
     /// A node that has just started. `peers_known` says whether it knew others before.
     pub(crate) fn new(me: NodeId, host: NodeReport, peers_known: bool, now: u64) -> Self {
         Self {
-            cluster: Cluster::new(me),
+            cluster: Cluster {
+                is_leaf: host.is_leaf(),
+                ..Cluster::new(me)
+            },
+            uplink: None,
+            turns: BTreeMap::new(),
             desired: Arc::default(),
             desired_known: false,
             leaving: false,
             pausing: false,
             halting: false,
             recalling: false,
-            roster: Roster::default(),
+            roster: Roster::of(BTreeMap::new(), host.is_leaf()),
             contact: None,
             address_conflicts: Conflicts::new(),
             host,

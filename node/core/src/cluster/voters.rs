@@ -57,7 +57,7 @@ pub(crate) fn next(
     let zones: Vec<_> = voters.iter().copied().map(zone).collect();
     let others = cluster.registers().filter(|register| {
         let node = register.node;
-        !voters.contains(&node) && !is_gone(node, cluster, desired)
+        !register.report.is_leaf() && !voters.contains(&node) && !is_gone(node, cluster, desired)
     });
     let hash = text_hash(&service.to_string());
     let best = others.min_by_key(|register| {

@@ -196,9 +196,7 @@ impl Protection {
         if policy.is_none() && held.backup.is_none() {
             return None;
         }
-        if super::is_per_node(engine, &held.volume) {
-            self.lapses.push(format!("each node has data of its own, and backups save only that of {}; `dunlin volume export --node` saves the others", node_name(engine, node)));
-        }
+
         let secrets = engine.desired().items.secrets.keys();
         let targets: Vec<_> = secrets
             .filter(|key| key.namespace() == BACKUP_TARGETS)

@@ -112,7 +112,7 @@ fn one(
         }
         Content::Active(cause, parent) => {
             // Only a promotion is meant to stop replicas on other nodes.
-            if *cause != Cause::Promote {
+            if *cause != Cause::Promote && !super::is_per_node(engine, volume) {
                 create::check_unused(engine, volume)?;
             }
             Some(begin(*cause, parent.clone()))

@@ -9,6 +9,7 @@ mod alerts;
 mod fleet;
 mod inputs;
 mod pools;
+mod sites;
 #[cfg(test)]
 pub(crate) mod tests;
 mod views;
@@ -20,7 +21,7 @@ use std::sync::Arc;
 use dunlin_state::Now;
 use dunlin_state::desired::Desired;
 use dunlin_state::model::{
-    Claim, Feature, HeldVolume, Mode, NodeId, NodeRegister, NodeReport, Notice, ServiceKey, Version,
+    Claim, HeldVolume, Mode, NodeId, NodeRegister, Notice, ServiceKey, Version,
 };
 
 use crate::alerts::Alerts;
@@ -92,6 +93,7 @@ pub struct Controller {
     /// Whether conflicts of addresses may have begun or ended.
     addresses_changed: bool,
     saves: Saves,
+    survey: sites::Survey,
 }
 
 /// Deadlines for writing persistent state, including retries of failed writes.
@@ -105,7 +107,7 @@ struct Saves {
 impl Controller {
     pub fn new(config: &NodeConfig, start: Start, now: Now) -> (Self, Outbox) {
         let (me, boot, seed) = (config.member.node, config.member.boot, config.seed);
-        let mut view = ClusterView::new(me, host(config, now), start.peers_known, now.mono);
+        let mut view = ClusterView::new(me, views::host(config, now), start.peers_known, now.mono);
         view.desired_known = start.desired_known;
         let mut controller = Self {
             view,
@@ -127,6 +129,7 @@ impl Controller {
             homes_changed: None,
             addresses_changed: false,
             saves: Saves::default(),
+            survey: sites::Survey::new(now.mono),
         };
         controller.view.host.notices = controller.alerts.notices();
         let mut out = Outbox::new(me);
@@ -161,6 +164,7 @@ impl Controller {
             self.alerts.poll_timeout(),
             self.saves.claims_at,
             self.saves.volumes_at,
+            self.survey.due,
         ];
         times.into_iter().flatten().min()
     }
@@ -188,6 +192,7 @@ impl Controller {
         out.append(of_replicas);
         for node in self.distrusted.take_due(now.mono) {
             self.dirty.extend(self.view.cluster.trust(node));
+            self.claims_changed(now);
             self.addresses_changed = true;
             out.push(Request::RoutesChanged);
         }
@@ -195,11 +200,13 @@ impl Controller {
         if self.view.isolation.handle_timeout(now.mono) {
             self.count_seen(now);
             self.review_isolated();
+            self.claims_changed(now);
         }
         self.rebalancer.handle_timeout(&self.view, now, &mut out);
         self.replicas.votes_due(&self.view, now, &mut out);
         self.try_open(now, &mut out);
         self.auctioneer.handle_timeout(&self.view, now, &mut out);
+        self.survey_fleet(now, &mut out);
         self.look_at_alerts(now, &mut out);
         self.settle(now, &mut out);
         out
@@ -325,6 +332,9 @@ impl Controller {
         if known.is_some_and(|known| known.report == report) {
             return;
         }
+        self.view.roster.has_changed |= known.is_some_and(|known| {
+            (&known.report.labels, &known.report.facts) != (&report.labels, &report.facts)
+        });
         self.version.seq += 1;
         self.published = false;
         let register = Arc::new(NodeRegister {
@@ -340,6 +350,7 @@ impl Controller {
         let register = &self.within_pool(register);
         let is_own = register.node == self.view.me();
         self.note_register(register, now);
+        self.claims_changed(now);
         if !register.report.nominees.is_empty() {
             self.services.voters.changed();
         }
@@ -395,6 +406,7 @@ impl Controller {
             self.publish_own(now);
         }
         let old = std::mem::replace(&mut self.view.desired, Arc::clone(&new));
+        self.fleet_derived(now);
         // Addresses count only once their service is known.
         self.addresses_changed = true;
         let ports = OnceCell::new();
@@ -426,6 +438,9 @@ impl Controller {
         self.alerts.desired_changed(&new, now.mono);
         if new.trust.settings.is_tight() && !Arc::ptr_eq(&old.trust, &new.trust) {
             self.pools_changed(now);
+        }
+        if self.view.is_leaf() && old.trust != new.trust {
+            self.review_all_own();
         }
         if old.rebalancing != new.rebalancing {
             self.rebalancer.look_soon(now.mono);
@@ -500,6 +515,7 @@ impl Controller {
     }
 
     fn set_health(&mut self, node: NodeId, health: NodeHealth, now: Now, out: &mut Outbox) {
+        let is_peer = self.view.is_peer(node);
         let ClusterView {
             cluster, desired, ..
         } = &mut self.view;
@@ -508,14 +524,20 @@ impl Controller {
             self.distrusted.set(&node, Some(at));
         }
         let change = (cluster.health(node), health);
-        self.predictor.health_changed(node, change, now.mono, out);
+        if is_peer {
+            self.predictor.health_changed(node, change, now.mono, out);
+        }
         cluster.note_silence(node, health, now.wall);
         let touched = cluster.set_health(node, health, desired);
         self.dirty.extend(touched);
         self.addresses_changed = true;
         self.alerts.changed(now.mono);
         self.view.roster.note_health(node, health, now.wall);
+        self.claims_changed(now);
         out.push(Request::NodeHealth { node, health });
+        if !is_peer {
+            return;
+        }
         self.count_seen(now);
         self.rebalancer.disturbed(now.mono);
         if health == NodeHealth::Alive {
@@ -531,39 +553,5 @@ impl Controller {
         let committed = self.replicas.commitments.committed();
         let ClusterView { host, startup, .. } = &self.view;
         committed.fits_in(host.capacity) || startup.may_exceed(committed)
-    }
-}
-
-/// This node's report, without its claims.
-fn host(config: &NodeConfig, now: Now) -> NodeReport {
-    NodeReport {
-        kept: Vec::new(),
-        unchecked_tags: Vec::new(),
-        waiting: Vec::new(),
-        floating: Vec::new(),
-        upgrade: None,
-        stopping: false,
-        nominees: BTreeMap::new(),
-        name: config.name.clone(),
-        dunlin_version: config.dunlin_version.clone(),
-        feature_level: Feature::LEVEL,
-        address: Some(config.member.address),
-        facts: config.facts.clone(),
-        labels: config.labels.clone(),
-        capacity: config.capacity,
-        runtimes: config.runtimes.clone(),
-        disk_ok: true,
-        queues: true,
-        claims: Vec::new(),
-        preempted: Vec::new(),
-        volumes: Vec::new(),
-        loads: BTreeMap::new(),
-        scales: BTreeMap::new(),
-        closed_ports: Vec::new(),
-        failed_starts: Vec::new(),
-        problems: Vec::new(),
-        notices: Vec::new(),
-        copies: Vec::new(),
-        started_at: now.wall,
     }
 }

@@ -2,8 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use dunlin_state::desired::TrustCommand;
 use dunlin_state::desired::{Command, Rejection, RolloutChange};
 use dunlin_state::model::{Canary, Feature, Mode, NodeId, ServiceKey};
+use dunlin_state::model::{INSTANCE_MARK, LEAF_LABEL};
 
 use super::Engine;
 use crate::cluster::contact::Echo;
@@ -29,7 +31,10 @@ pub(super) struct Inquiry {
 
 impl Engine {
     pub(super) fn inquire_soon(&mut self) {
-        self.inquiry.due.get_or_insert(self.now.mono + FIRST_MS);
+        // A leaf gets its roster from its uplink.
+        if !self.is_leaf() {
+            self.inquiry.due.get_or_insert(self.now.mono + FIRST_MS);
+        }
     }
 
     pub(super) fn inquire(&mut self, out: &mut Vec<Effect>) {
@@ -110,6 +115,20 @@ impl Engine {
 
     /// Refuses a stage that an earlier release would pass over, or that has no node.
     pub(super) fn check_stage(&self, command: &Command) -> Option<Rejection> {
+        if !self.oversees(command) {
+            return Some(Rejection::OnLeaf);
+        }
+        if let Command::Trust(TrustCommand::Role { key, role, .. }) = command
+            && role == "admin"
+            && key.parse().is_ok_and(|node| !self.is_peer(node))
+        {
+            return Some(Rejection::LeafAsAdmin);
+        }
+        if let Some(what) = needs_sites(command)
+            && let Some(node) = self.node_without(Feature::Sites)
+        {
+            return Some(Rejection::EarlierRelease { node, what });
+        }
         let what = match command {
             Command::Rollout {
                 service,
@@ -201,5 +220,21 @@ impl Engine {
                     .any(|service| service.spec.policy.voters.contains(&node))
         };
         !view.shares_site(other) && is_edge(view.me()) && is_edge(other)
+    }
+}
+
+fn needs_sites(command: &Command) -> Option<&'static str> {
+    match command {
+        Command::Deploy { spec, .. } if spec.policy.per.is_some() => Some("'x-dunlin.per'"),
+        Command::Deploy { spec, .. } if spec.needed_labels().next().is_some() => {
+            Some("a node's label in a variable")
+        }
+        Command::PutItem { item, .. } if item.namespace().contains(INSTANCE_MARK) => {
+            Some("a secret or config of one site")
+        }
+        Command::Trust(TrustCommand::Invite { labels, .. }) if labels.contains_key(LEAF_LABEL) => {
+            Some("a ticket for leaves")
+        }
+        _ => None,
     }
 }

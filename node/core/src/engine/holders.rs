@@ -57,6 +57,14 @@ enum Insertion {
 }
 
 impl Holders {
+    pub(super) fn all(&self) -> impl Iterator<Item = &Arc<Register>> {
+        self.kept.all()
+    }
+
+    pub(super) fn get(&self, node: NodeId) -> Option<&Arc<Register>> {
+        self.kept.get(node)
+    }
+
     pub(super) fn poll_timeout(&self) -> Option<u64> {
         let times = [self.due, self.queue.poll_timeout()];
         times.into_iter().flatten().min()
@@ -180,7 +188,7 @@ impl Engine {
         self.controller.set_recovered();
     }
 
-    fn open_holder(&self, bytes: &[u8]) -> Option<Arc<Register>> {
+    pub(super) fn open_holder(&self, bytes: &[u8]) -> Option<Arc<Register>> {
         let envelope = Envelope::decode(bytes).ok()?;
         let register = Register::open(envelope, None, &*self.seal).ok()?;
         (register.node() != self.config.member.node).then(|| Arc::new(register))

@@ -53,6 +53,7 @@ impl Engine {
             | Input::Disconnected(_)
             | Input::ProbeDone { .. }
             | Input::Propose { .. }
+            | Input::Import { .. }
             | Input::Persisted(_)
             | Input::PersistFailed { .. }
             | Input::Runtime(_)
@@ -87,11 +88,12 @@ impl Engine {
     fn dispatch(&mut self, input: Input, out: &mut Vec<Effect>) {
         let now = self.now;
         match input {
-            Input::Datagram { from, bytes } => {
-                self.membership_input(membership::Input::Datagram { from, bytes }, out);
+            Input::Datagram { from, bytes } => self.on_datagram(from, bytes, out),
+            Input::Connected(node) => self.set_connected(node, true, out),
+            Input::Import { id, registers } => {
+                self.replication_input(replication::Input::Import { id, registers }, out)
             }
-            Input::Connected(node) => self.on_connected(node, out),
-            Input::Disconnected(node) => self.on_disconnected(node, out),
+            Input::Disconnected(node) => self.set_connected(node, false, out),
             Input::Message { from, bytes } => {
                 self.heard(from, out);
                 self.on_message(from, &bytes, out);
@@ -112,6 +114,7 @@ impl Engine {
                 let requests = self.controller.runtime(event, now);
                 self.carry_out(requests, out);
             }
+            Input::Join(address) if self.is_leaf() => self.remember_peer(address),
             Input::Join(address) => self.membership_input(membership::Input::Join { address }, out),
             Input::Seen(address) => self.membership_input(membership::Input::Call { address }, out),
             Input::Moved(address) => self.on_moved(address, out),
@@ -159,7 +162,7 @@ impl Engine {
         self.carry_out(requests, out);
     }
 
-    fn on_connected(&mut self, node: NodeId, out: &mut Vec<Effect>) {
+    pub(super) fn on_connected(&mut self, node: NodeId, out: &mut Vec<Effect>) {
         self.heard(node, out);
         self.overlay_input(overlay::Input::Connected(node), out);
         self.recall_from(node);
@@ -169,7 +172,7 @@ impl Engine {
         self.send_holders(out);
     }
 
-    fn on_disconnected(&mut self, node: NodeId, out: &mut Vec<Effect>) {
+    pub(super) fn on_disconnected(&mut self, node: NodeId, out: &mut Vec<Effect>) {
         self.overlay_input(overlay::Input::Disconnected(node), out);
         self.replication_input(replication::Input::Disconnected(node), out);
         self.holders.disconnected(node);
@@ -180,6 +183,11 @@ impl Engine {
     fn on_moved(&mut self, address: SocketAddr, out: &mut Vec<Effect>) {
         let before = std::mem::replace(&mut self.config.member.address, address);
         self.membership_input(membership::Input::Moved { address }, out);
+        out.extend(
+            self.uplink()
+                .and_then(|node| Some(Effect::Hail(node, self.address_of(node)?))),
+        );
+        self.test_uplink();
         if before == address {
             return;
         }
@@ -375,6 +383,8 @@ impl Engine {
         }
         self.end_recall(out);
         self.inquire(out);
+        self.mind_uplink(out);
+        self.tend_leaves(out);
         self.write_holders(out);
         self.send_holders(out);
         self.forget_departed(out);
@@ -382,6 +392,15 @@ impl Engine {
 
     fn on_peer(&mut self, from: NodeId, message: PeerMessage, out: &mut Vec<Effect>) {
         match message {
+            PeerMessage::Uplink(id, message) if self.is_leaf() => {
+                self.on_uplink(from, id, message, out)
+            }
+            PeerMessage::Uplink(id, message) => self.on_leaf(from, id, message, out),
+            PeerMessage::Swim(_)
+            | PeerMessage::Bidding(_)
+            | PeerMessage::Roster(_)
+            | PeerMessage::Holder(_)
+                if !self.is_peer(from) => {}
             PeerMessage::Swim(bytes) => {
                 self.membership_input(membership::Input::Reliable { from, bytes }, out);
             }
@@ -452,7 +471,7 @@ impl Engine {
 
     /// The node sent an authenticated message outside membership's datagrams.
     fn heard(&mut self, node: NodeId, out: &mut Vec<Effect>) {
-        if self.removed.contains(&node) {
+        if self.removed.contains(&node) || !self.is_peer(node) {
             return;
         }
         self.membership_input(membership::Input::Heard { node }, out);
@@ -480,6 +499,12 @@ impl Engine {
 
     fn expel(&mut self, node: NodeId, out: &mut Vec<Effect>) {
         let name = self.controller.view().name(node);
+        if self.is_leaf() && !self.roster().contains_key(&node) {
+            return self.replication_input(replication::Input::Expel(node), out);
+        }
+        if self.uplink.outside.remove(&node).is_some() {
+            self.drop_node(node, out);
+        }
         self.controller.roster_mut().remove(node);
         let known = self.membership.members().find(|m| m.id.node == node);
         self.membership_input(membership::Input::Expel { node }, out);
@@ -535,12 +560,8 @@ impl Engine {
             self.sites.forget(node);
             // Its volume report may fit now even if it did not before.
             self.note_holders(&[node], out);
-            self.replication_input(replication::Input::Forget(node), out);
-            let requests = self.controller.forget(node, self.now);
-            self.carry_out(requests, out);
-            self.forget_volumes(node, out);
-            self.changed.members = true;
-            self.changed.observed = true;
+            self.uplink.outside.remove(&node);
+            self.drop_node(node, out);
         }
     }
 }

@@ -75,14 +75,17 @@ impl Engine {
         true
     }
 
-    fn on_member_event(&mut self, event: MemberEvent, out: &mut Vec<Effect>) {
+    pub(super) fn on_member_event(&mut self, event: MemberEvent, out: &mut Vec<Effect>) {
         let (id, input) = match event {
             MemberEvent::Alive(id) => (id, overlay::Input::Alive(id.node)),
             // Keep the connection, which may yet show that the node is alive.
             MemberEvent::Suspect(id) => (id, overlay::Input::Alive(id.node)),
             MemberEvent::Down(id) | MemberEvent::Left(id) => (id, overlay::Input::Gone(id.node)),
         };
-        if matches!(event, MemberEvent::Alive(_)) {
+        if !self.hears_membership(id, matches!(event, MemberEvent::Alive(_)), out) {
+            return;
+        }
+        if matches!(event, MemberEvent::Alive(_)) && !self.is_leaf() {
             self.remember_peer(id.address);
         }
         if self.addresses.insert(id.node, id.address).is_none() {
@@ -95,7 +98,7 @@ impl Engine {
         self.carry_out(requests, out);
     }
 
-    fn remember_peer(&mut self, address: SocketAddr) {
+    pub(super) fn remember_peer(&mut self, address: SocketAddr) {
         let known = &mut self.peers.addresses;
         if address == self.config.member.address || !known.insert(address) {
             return;
@@ -145,6 +148,9 @@ impl Engine {
                     let writes = writes.into_iter().map(Write::from).collect();
                     out.push(Effect::Persist { id, writes });
                 }
+                replication::Effect::Proposed { id, result } if self.is_import(id) => {
+                    self.imported(id, result, out)
+                }
                 replication::Effect::Proposed { id, result } if id.0 >= OWN_PROPOSAL => {
                     // A node without the right to write leaves the change to another node, and a busy node proposes it
                     // again.
@@ -192,6 +198,12 @@ impl Engine {
         for register in &registers {
             if register.node != self.config.member.node && !self.removed.contains(&register.node) {
                 self.controller.enrol(register, self.now);
+                self.review_connection(register.node, out);
+                if !self.is_leaf()
+                    && (register.report.is_leaf() || !register.report.leaves.is_empty())
+                {
+                    self.tend_leaves_soon();
+                }
             }
         }
         let requests = self.controller.registers_changed(&registers, self.now);
@@ -218,7 +230,16 @@ impl Engine {
         for request in requests {
             match request {
                 Request::Effect(effect) => out.push(effect),
-                Request::Send { to, message } => self.send(to, message, out),
+                Request::Send { to, message } => {
+                    if matches!(message, PeerMessage::Echo(_)) {
+                        self.test_uplink();
+                    }
+                    self.send(to, message, out);
+                }
+                Request::FleetChanged => {
+                    self.changed.observed = true;
+                    self.changed.desired |= self.leaves.follow(&self.controller.desired().fleet);
+                }
                 Request::Save(write) => self.save(write, out),
                 Request::Report(report) => {
                     self.changed.observed = true;
@@ -253,14 +274,14 @@ impl Engine {
     /// Proposes a change on this node's own initiative, without waiting for the result.
     fn propose_own(&mut self, command: Command, out: &mut Vec<Effect>) {
         // Check the permission first, which is far cheaper than trying the write.
-        let service = match &command {
-            Command::Deploy { service, .. }
-            | Command::Rollout { service, .. }
-            | Command::RecordRuns { service, .. }
-            | Command::RecordEnds { service, .. } => Some(service),
-            _ => None,
-        };
-        if service.is_some_and(|service| !self.replication.may_change(service)) {
+        if !self.oversees(&command)
+            || command
+                .service()
+                .is_some_and(|service| !self.replication.may_change(service))
+        {
+            if let (true, Command::RecordRuns { service, record }) = (self.is_leaf(), command) {
+                self.controller.keep_unrecorded(&service, record, self.now);
+            }
             return;
         }
         self.next_proposal = self.next_proposal.wrapping_add(1) | OWN_PROPOSAL;
@@ -273,7 +294,7 @@ impl Engine {
     }
 
     fn health_event(&self, node: NodeId, health: NodeHealth) -> Effect {
-        let register = self.replication.observed().get(node);
+        let register = self.register(node);
         let name = register.map_or_else(|| node.short(), |r| r.report.name.clone());
         match health {
             NodeHealth::Alive => note(node, false, format!("{}{name} is alive", Phrase::NodeEvent)),
@@ -296,10 +317,12 @@ impl Engine {
         });
     }
 
-    fn address_of(&self, node: NodeId) -> Option<SocketAddr> {
+    pub(super) fn address_of(&self, node: NodeId) -> Option<SocketAddr> {
         self.addresses.get(&node).copied().or_else(|| {
-            let register = self.replication.observed().get(node)?;
-            register.report.address
+            self.register(node)
+                .map(|of| &of.report)
+                .or(self.roster().get(&node).map(|entry| &entry.host))?
+                .address
         })
     }
 }

@@ -4,15 +4,23 @@ use std::collections::BTreeSet;
 
 use dunlin_gossip::membership::{self, Distance};
 use dunlin_gossip::replication;
+use dunlin_state::desired::Service;
 use dunlin_state::model::NodeId;
+use dunlin_state::model::ServiceKey;
 
 use super::Engine;
 use crate::cluster::sites::is_metered;
 use crate::io::Effect;
+use crate::services::rollout::sites::{SiteStage, stage};
 
 impl Engine {
     pub(super) fn on_remote(&mut self, nodes: BTreeSet<NodeId>, out: &mut Vec<Effect>) {
-        self.sites.set_remote(nodes);
+        self.sites.set_remote(
+            nodes
+                .into_iter()
+                .filter(|node| self.is_peer(*node))
+                .collect(),
+        );
         self.review_sites(out);
     }
 
@@ -25,7 +33,12 @@ impl Engine {
         let before = (self.sites.distances.clone(), self.sites.zone.clone());
         self.sites.review(
             (me, &self.replication.desired()),
-            |node| table.get(node).map(|register| &**register),
+            |node| {
+                table
+                    .get(node)
+                    .filter(|other| other.report.is_leaf() == me.report.is_leaf())
+                    .map(|register| &**register)
+            },
             |node| self.controller.health(node).holds_claims(),
         );
         if self.sites.distances != before.0 {
@@ -43,7 +56,18 @@ impl Engine {
 
     /// The link to a member at another site; `None` for a member at this one.
     pub fn distance(&self, node: NodeId) -> Option<Distance> {
-        self.sites.distances.of.get(&node).copied()
+        if self.is_peer(node) || self.controller.view().shares_site(node) {
+            return self.sites.distances.of.get(&node).copied();
+        }
+        let pays = self.is_metered()
+            || self
+                .register(node)
+                .is_some_and(|other| is_metered(self.desired(), other));
+        Some(if pays {
+            Distance::Metered
+        } else {
+            Distance::Far
+        })
     }
 
     /// Whether a router with NAT lies between this node and the member.
@@ -55,5 +79,14 @@ impl Engine {
     pub fn is_metered(&self) -> bool {
         let own = self.replication.observed().get(self.config.member.node);
         own.is_some_and(|own| is_metered(&self.replication.desired(), own))
+    }
+
+    /// Whether only one site can run the service, and none of its nodes answers.
+    pub fn is_out_of_sight(&self, key: &ServiceKey, service: &Service) -> bool {
+        self.controller.view().is_out_of_sight(key, service)
+    }
+
+    pub fn site_stage(&self, instance: &ServiceKey, service: &Service) -> SiteStage {
+        stage(instance, service, self.controller.view())
     }
 }

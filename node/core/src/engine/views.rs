@@ -70,9 +70,12 @@ impl Engine {
         self.controller.desired()
     }
 
-    /// The newest replicated register of every node, including this one, ordered by node.
+    /// The newest replicated register of every node, including this one, ordered by node. On a leaf, the full nodes follow.
     pub fn observed(&self) -> impl Iterator<Item = &Arc<NodeRegister>> {
-        self.replication.observed().iter()
+        self.replication
+            .observed()
+            .iter()
+            .chain(self.uplink.outside.values())
     }
 
     /// The registers of this node and of the nodes that are alive.
@@ -86,9 +89,12 @@ impl Engine {
         self.controller.report()
     }
 
-    /// All members but this node, ordered.
+    /// All members but this node: its peers in order, then the outsiders.
     pub fn members(&self) -> Vec<Member> {
-        let views = self.membership.members();
+        let views = self
+            .membership
+            .members()
+            .filter(|view| self.is_peer(view.id.node) || self.removed.contains(&view.id.node));
         views
             .map(|view| Member {
                 id: view.id,
@@ -96,6 +102,7 @@ impl Engine {
                 health: self.controller.health(view.id.node),
                 last_heard: view.last_heard,
             })
+            .chain(self.outside_members())
             .collect()
     }
 
@@ -433,7 +440,10 @@ impl Engine {
     }
 
     pub fn register(&self, node: NodeId) -> Option<&Arc<NodeRegister>> {
-        self.replication.observed().get(node)
+        self.replication
+            .observed()
+            .get(node)
+            .or_else(|| self.uplink.outside.get(&node))
     }
 
     pub fn credentials(&self) -> &[Credential] {

@@ -27,7 +27,7 @@ impl Majority {
     pub(crate) fn of(view: &ClusterView) -> Self {
         let members = view
             .cluster
-            .nodes()
+            .peers()
             .filter(|(_, node)| node.health != NodeHealth::Left);
         let all = BTreeSet::from_iter(
             members

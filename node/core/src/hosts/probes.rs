@@ -45,7 +45,7 @@ pub fn choose(engine: &Engine) -> Probes {
     let own = Vec::from_iter(own.filter(|claim| is_witness(engine, claim)));
     let container = |claim: &Claim| claim.container.as_deref().map(str::to_owned);
     // Traffic to other sites may cost money.
-    let near = engine.reachable().filter(|other| {
+    let near = engine.live_peers().filter(|other| {
         other.node != me
             && engine.health(other.node) == NodeHealth::Alive
             && engine.distance(other.node).is_none()

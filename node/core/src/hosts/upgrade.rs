@@ -12,22 +12,24 @@ use crate::liveness::NodeHealth;
 /// Milliseconds in which an announcement reaches all nodes, and theirs this one.
 pub const ANNOUNCE_MS: u64 = 1_500;
 
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Turn {
-    Go,
-    /// With the reason, unless the node simply is not next.
-    Wait(String),
-    Stop(String),
-}
+pub use crate::wire::uplink::UpgradeTurn as Turn;
 
 /// The next step of this node, which is in `phase` of the upgrade `id`.
 pub fn turn(engine: &Engine, id: u64, phase: UpgradePhase) -> Turn {
     let me = engine.me().node;
+    let advised = engine
+        .advice()
+        .and_then(|advice| advice.upgrade.as_ref())
+        .filter(|(of, _)| *of == id)
+        .map(|(_, turn)| turn);
     let others = engine.observed().filter(|other| other.node != me);
     let others = others.map(|other| (other.node, engine.health(other.node), &other.report));
     match among((me, phase), id, others, |node| {
         engine.is_independent_of(node)
     }) {
+        Turn::Go if engine.is_leaf() && advised != Some(&Turn::Go) => {
+            advised.cloned().unwrap_or(Turn::Wait(String::new()))
+        }
         Turn::Go if !engine.knows_cluster() => {
             Turn::Wait("it has just started, or sees fewer than half of the nodes".into())
         }
@@ -82,6 +84,25 @@ fn among<'a>(
     wait.map_or(Turn::Go, Turn::Wait)
 }
 
+/// The turn of a leaf among the nodes that it does not see, if it waits for one.
+pub(crate) fn turn_of_leaf(engine: &Engine, leaf: NodeId) -> Option<(u64, Turn)> {
+    let own = engine
+        .register(leaf)?
+        .report
+        .upgrade
+        .as_ref()
+        .filter(|own| !matches!(own.phase, UpgradePhase::Done | UpgradePhase::Failed))?;
+    let others = engine
+        .observed()
+        .filter(|other| other.node != leaf)
+        .map(|other| (other.node, engine.health(other.node), &other.report));
+    Some((
+        own.id,
+        among((leaf, own.phase), own.id, others, |node| {
+            !engine.is_peer(node)
+        }),
+    ))
+}
 #[cfg(test)]
 mod tests {
     use UpgradePhase::{Done, Failed, Fetching, Next, Ready, Stopped, Trying};

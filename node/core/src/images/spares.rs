@@ -3,6 +3,7 @@
 //! If that host is lost while the registry is down or rejects the credentials, the service can still start elsewhere.
 //! Every node derives the spare's location from shared state, so no messages are needed.
 
+use dunlin_state::desired::Service;
 use dunlin_state::model::{ConstraintOp, ProjectKey, Slot};
 use dunlin_state::model::{
     Feature, ImageRef, NodeId, NodeRegister, Phase, RuntimeKind, ServiceKey, SlotId,
@@ -29,25 +30,28 @@ pub fn wanted(engine: &Engine, urgent: bool) -> Vec<(String, SlotId)> {
                 .iter()
                 .any(|one| HOSTS.contains(&one.key()) && one.op() == ConstraintOp::Equal)
     });
-    let wanted = contained.filter_map(|(key, service)| {
-        let stands_by = stands_by(engine, me, key);
-        if urgent && !stands_by && ImageRef::new(&service.spec.image).local_id().is_none() {
-            return None;
-        }
-        let slot = match stands_by {
-            true => SlotId {
-                service: key.clone(),
-                slot: Slot::Replica(0),
-            },
-            false => holder(engine, key)?.1,
-        };
-        let pinned = service
-            .spec
-            .containers()
-            .filter(|spec| ImageRef::new(&spec.image).digest.is_some());
-        (stands_by || spare(engine, key) == Some(me))
-            .then(|| pinned.map(move |spec| (spec.image.clone(), slot.clone())))
-    });
+    let is_near = |service: &Service| engine.desired().fleet.is_tied_to(&service.spec, me);
+    let wanted = contained
+        .filter(|(key, service)| !(key.is_instance() || engine.is_leaf()) || is_near(service))
+        .filter_map(|(key, service)| {
+            let stands_by = stands_by(engine, me, key);
+            if urgent && !stands_by && ImageRef::new(&service.spec.image).local_id().is_none() {
+                return None;
+            }
+            let slot = match stands_by {
+                true => SlotId {
+                    service: key.clone(),
+                    slot: Slot::Replica(0),
+                },
+                false => holder(engine, key)?.1,
+            };
+            let pinned = service
+                .spec
+                .containers()
+                .filter(|spec| ImageRef::new(&spec.image).digest.is_some());
+            (stands_by || spare(engine, key) == Some(me))
+                .then(|| pinned.map(move |spec| (spec.image.clone(), slot.clone())))
+        });
     wanted.flatten().collect()
 }
 
@@ -57,6 +61,16 @@ pub fn stands_by(engine: &Engine, node: NodeId, key: &ServiceKey) -> bool {
     let Some((register, service)) = engine.register(node).zip(services.get(key)) else {
         return false;
     };
+    // Any node of a site may have to take over while the site is offline.
+    if key.is_instance()
+        && register.report.facts.engine.is_some()
+        && engine
+            .desired()
+            .instances_on(node)
+            .any(|(own, _)| own == key)
+    {
+        return true;
+    }
     let project = ProjectKey::of(key, service.spec.policy.project.as_deref());
     let mut copies = register
         .report
@@ -94,7 +108,7 @@ pub fn spare(engine: &Engine, service: &ServiceKey) -> Option<NodeId> {
         (facts.os.clone(), facts.arch.clone())
     };
     let needed = platform(engine.register(holder)?);
-    let others = engine.reachable().filter(|register| {
+    let others = engine.live_peers().filter(|register| {
         let facts = &register.report.facts;
         register.node != holder
             && engine

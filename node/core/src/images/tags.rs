@@ -97,14 +97,14 @@ pub fn hindrance(service: &Service) -> Option<&'static str> {
 
 /// Whether this node polls a tag, or has to report that no node can.
 pub fn is_responsible(engine: &Engine, query: &TagQuery) -> bool {
-    let any = || rendezvous(&query.image, engine.reachable().map(|r| r.node));
+    let any = || rendezvous(&query.image, engine.live_peers().map(|r| r.node));
     poller(engine, &query.namespace, &query.image).or_else(any) == Some(engine.me().node)
 }
 
 /// The node that polls a tag: the first that is able to and may update the namespace's services.
 pub fn poller(engine: &Engine, namespace: &str, image: &str) -> Option<NodeId> {
     let roles = &engine.desired().trust.roles;
-    let able = engine.reachable().filter(|register| {
+    let able = engine.live_peers().filter(|register| {
         let role = roles.get(&PublicKey(*register.node.as_bytes()));
         (image.is_empty() || register.report.facts.engine.is_some())
             && role.is_some_and(|record| record.role.may_write_in(namespace))

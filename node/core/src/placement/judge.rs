@@ -107,6 +107,9 @@ fn refuse_by_constraints(
     if !node.trust.may_run(node.id, service.namespace()) {
         reasons.push(Reason::Pool);
     }
+    if node.is_leaf && !spec.suits_leaves() {
+        reasons.push(Reason::Leaf);
+    }
     for constraint in unmet(spec, service, node) {
         reasons.push(Reason::Constraint {
             constraint: constraint.clone(),
@@ -125,7 +128,9 @@ fn refuse_by_devices(spec: &ServiceSpec, node: &NodeView, reasons: &mut Vec<Reas
 }
 
 pub fn matches_constraints(spec: &ServiceSpec, service: &ServiceKey, node: &NodeView) -> bool {
-    node.trust.may_run(node.id, service.namespace()) && unmet(spec, service, node).next().is_none()
+    node.trust.may_run(node.id, service.namespace())
+        && (!node.is_leaf || spec.suits_leaves())
+        && unmet(spec, service, node).next().is_none()
 }
 
 pub fn meets(constraint: &Constraint, node: &NodeView) -> bool {

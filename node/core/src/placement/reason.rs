@@ -90,6 +90,8 @@ pub enum Reason {
     HoldsSlot,
     /// The node is in none of the pools of the service's namespace.
     Pool,
+    /// The node is a leaf, and the service is not tied to its site.
+    Leaf,
 }
 
 impl From<Elsewhere> for Reason {
@@ -119,6 +121,7 @@ impl Reason {
             | Self::Runtime(_)
             | Self::NoCommand
             | Self::Pool
+            | Self::Leaf
             | Self::Unavailable(_)
             | Self::Maintenance { .. }
             | Self::DiskFailing
@@ -203,6 +206,9 @@ impl Reason {
             }
             Self::DiskFailing => "free space or replace the disk of the data directory".to_owned(),
             Self::Suspect => "wait a moment; check the node's network and load if it stays".into(),
+            Self::Leaf => {
+                "name its site by 'node.labels.zone==SITE', or use 'x-dunlin.per'".to_owned()
+            }
             Self::Pool => "an admin adds its pool with `dunlin namespace set`".to_owned(),
             Self::Gone => "start its daemon or check its network".to_owned(),
             Self::Busy | Self::MakingRoom | Self::StaleSpec | Self::Lapsed | Self::HoldsSlot => {
@@ -286,6 +292,7 @@ impl fmt::Display for Reason {
             }
             Self::DiskFailing => f.write_str("its disk is full or refuses writes"),
             Self::Suspect => f.write_str("misses its probes"),
+            Self::Leaf => f.write_str("is a leaf, which runs only the services of its own site"),
             Self::Pool => f.write_str("is outside the namespace's pools"),
             Self::Gone => f.write_str("is gone"),
             Self::Busy => f.write_str("its free capacity is offered in another auction"),

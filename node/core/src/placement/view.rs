@@ -51,6 +51,7 @@ pub struct NodeView {
     pub maintenance: Option<u64>,
     pub runtimes: Vec<String>,
     pub disk_ok: bool,
+    pub is_leaf: bool,
     pub health: NodeHealth,
     /// The records that say which namespaces it may run.
     pub trust: Arc<TrustRecords>,
@@ -104,6 +105,7 @@ impl NodeView {
             maintenance: intent.and_then(|i| i.maintenance),
             runtimes: report.runtimes.clone(),
             disk_ok: report.disk_ok,
+            is_leaf: report.is_leaf(),
             trust: Arc::clone(&desired.trust),
             health,
         }

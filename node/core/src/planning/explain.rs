@@ -214,7 +214,7 @@ pub(crate) fn default_message(claim: &Claim) -> Option<String> {
 
 fn holders<'a>(key: &ServiceKey, sources: &Sources<'a>) -> BTreeMap<Slot, Vec<Holder<'a>>> {
     let mut holders: BTreeMap<Slot, Vec<Holder<'a>>> = BTreeMap::new();
-    for (node, known) in sources.cluster.nodes() {
+    for (node, known) in nodes_for(key, sources) {
         if !known.health.holds_claims() {
             continue;
         }
@@ -319,7 +319,7 @@ fn domains(
     }
     let alive = sources
         .cluster
-        .nodes()
+        .peers()
         .filter(|(_, n)| n.health == NodeHealth::Alive);
     let nodes: Vec<(NodeView, u32)> = alive
         .filter_map(|(node, known)| {
@@ -341,9 +341,7 @@ fn judge_all(
     let expected = sources
         .cluster
         .expected_use(key, Slot::Replica(service.replicas));
-    let mut nodes: Vec<NodeExplanation> = sources
-        .cluster
-        .nodes()
+    let mut nodes: Vec<NodeExplanation> = nodes_for(key, sources)
         .filter_map(|(node, known)| {
             let report = &known.register.as_ref()?.report;
             let mut view = NodeView::of_report(node, report, known.health, sources.desired);
@@ -429,7 +427,10 @@ fn wanted(
                 Verdict::Refused(reasons) => reasons.iter().all(|reason| match reason {
                     Reason::Gone => stranded.contains(&n.node),
                     Reason::Unavailable(Availability::Cordoned) => holders.contains(&n.node),
-                    Reason::Pool | Reason::Constraint { .. } | Reason::Unavailable(_) => false,
+                    Reason::Pool
+                    | Reason::Leaf
+                    | Reason::Constraint { .. }
+                    | Reason::Unavailable(_) => false,
                     _ => true,
                 }),
             });
@@ -441,7 +442,7 @@ fn wanted(
 fn summarise(service: &Service, wanted: u32, ready: u32, cause: Option<&str>) -> String {
     match cause {
         _ if !service.running => "the service is stopped".to_owned(),
-        None if service.is_job() => job(service),
+        _ if service.is_template() => "each site runs an instance of it; `dunlin ps` lists them, and `dunlin explain` takes their names".to_owned(),None if service.is_job() => job(service),
         Some(cause) if service.is_job() && wanted == 0 => format!("a job; {cause}"),
         None => ready_count(ready as usize, wanted as usize),
         Some(cause) => format!("{}; {cause}", ready_count(ready as usize, wanted as usize)),
@@ -507,4 +508,21 @@ fn quota(key: &ServiceKey, sources: &Sources<'_>) -> String {
         "; the namespace {namespace} is over its quota: {}",
         over.join(", ")
     )
+}
+
+/// The nodes worth showing: for an instance those of its site, out of perhaps thousands.
+fn nodes_for<'a>(
+    key: &ServiceKey,
+    sources: &Sources<'a>,
+) -> impl Iterator<Item = (NodeId, &'a crate::cluster::Node)> + use<'a> {
+    let instance = sources
+        .desired
+        .services
+        .get(key)
+        .filter(|_| key.is_instance());
+    let site = instance.map(|service| sources.desired.fleet.tied(&service.spec));
+    sources.cluster.nodes().filter(move |(node, _)| {
+        site.as_ref()
+            .is_none_or(|hosts| hosts.iter().any(|host| host.id == *node))
+    })
 }

@@ -108,7 +108,7 @@ impl Dispatcher {
             .desired
             .services
             .get(key)
-            .is_some_and(|service| service.is_queued());
+            .is_some_and(|service| service.is_queued() && view.places(service));
         let vacant = view
             .cluster
             .watch(key)

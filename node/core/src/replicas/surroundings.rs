@@ -98,6 +98,17 @@ impl Surroundings<'_> {
 
     /// Describes a secret or config of a specification that is not available yet, if any.
     pub(super) fn lacks_files(&self, spec: &ServiceSpec, service: &ServiceKey) -> Option<String> {
+        let ClusterView { desired, host, .. } = self.view;
+        if let Some(label) = spec.needed_labels().find(|label| {
+            !desired
+                .labels_of(self.view.me(), &host.labels)
+                .contains_key(label)
+        }) {
+            return Some(format!(
+                "waits for the label '{label}' of its node, which a variable needs: `dunlin label {} {label}=VALUE`",
+                host.name
+            ));
+        }
         let keys = &self.shared.keys.secrets;
         keys.lacks(spec, service, &self.view.desired, self.now.mono)
     }

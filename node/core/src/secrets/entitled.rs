@@ -34,6 +34,7 @@ impl SecretKeys {
             return false;
         }
         is_common(node, secret, view.desired)
+            || of_site(node, view.desired).contains(secret)
             || is_certificate(secret, view.desired)
                 && view.desired.trust.may_serve(node, secret.namespace())
             || proof.is_some_and(|proof| self.proves(node, secret, proof, view.desired, now))
@@ -66,10 +67,12 @@ impl SecretKeys {
 /// same namespace.
 pub(super) fn certificates(desired: &Desired) -> BTreeSet<ItemKey> {
     let services = desired.services.iter();
-    let named = services.flat_map(|(key, service)| {
-        let routes = service.spec.traffic.http.iter();
-        routes.filter_map(|route| certificate_of(key, route))
-    });
+    let named = services
+        .filter(|(key, service)| !key.is_instance() && !service.is_template())
+        .flat_map(|(key, service)| {
+            let routes = service.spec.traffic.http.iter();
+            routes.filter_map(|route| certificate_of(key, route))
+        });
     named.collect()
 }
 
@@ -101,7 +104,9 @@ fn opens_backups(secret: &ItemKey, desired: &Desired) -> bool {
 fn is_certificate(secret: &ItemKey, desired: &Desired) -> bool {
     desired.services.iter().any(|(key, service)| {
         let mut routes = service.spec.traffic.http.iter();
-        key.namespace() == secret.namespace()
+        !key.is_instance()
+            && !service.is_template()
+            && key.namespace() == secret.namespace()
             && routes.any(|route| certificate_of(key, route).as_ref() == Some(secret))
     })
 }
@@ -155,7 +160,7 @@ pub(crate) fn recipients(
             || services.iter().any(|s| holds_slot(*node, s, secret, view))
     };
     cluster
-        .nodes()
+        .peers()
         .map(|(node, _)| node)
         .filter(holds)
         .collect()
@@ -220,4 +225,20 @@ fn is_beaten(node: NodeId, claim: &Claim, view: View<'_>) -> bool {
                 && prevails((&other, theirs), (&node, claim))
         })
     })
+}
+
+/// The secrets of the instances that this node may run.
+pub(crate) fn of_site(node: NodeId, desired: &Desired) -> BTreeSet<ItemKey> {
+    let items = desired.instances_on(node).flat_map(|(key, service)| {
+        let specs = service
+            .rollout
+            .previous
+            .iter()
+            .map(|previous| &previous.spec)
+            .chain([&service.spec]);
+        specs.flat_map(|spec| desired.items_for(key, spec))
+    });
+    items
+        .filter_map(|(kind, item)| (kind == ItemKind::Secret).then_some(item))
+        .collect()
 }

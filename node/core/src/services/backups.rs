@@ -33,7 +33,8 @@ pub(crate) fn needed_volumes<'a>(
     key: &'a ServiceKey,
     service: &'a Service,
 ) -> impl Iterator<Item = VolumeId> + 'a {
-    let has_any = !service.spec.policy.is_preview
+    let has_any = !service.is_template()
+        && !service.spec.policy.is_preview
         && service.spec.mode == Mode::Replicated
         && service.jobs.run.is_none()
         && !service.spec.volumes.is_empty();
@@ -160,6 +161,12 @@ pub(crate) fn due<'a>(
     due.collect()
 }
 
+/// Whether a global service uses the volume, so that each node has data of its own in it.
+pub fn is_of_global(desired: &Desired, volume: &VolumeId) -> bool {
+    desired.services.iter().any(|(key, service)| {
+        service.spec.mode == Mode::Global && volume.is_used_by(key, &service.spec.volumes)
+    })
+}
 #[cfg(test)]
 mod tests {
     use std::collections::{BTreeMap, BTreeSet};

@@ -31,6 +31,7 @@ use crate::cluster::Cluster;
 /// Characters of a rollout's reason that desired state keeps.
 const MAX_REASON: usize = 300;
 
+pub(crate) mod sites;
 pub(crate) mod stages;
 mod steering;
 mod stranded;
@@ -144,13 +145,15 @@ impl<'a> Rollout<'a> {
     fn size(&self) -> usize {
         match self.service.spec.mode {
             Mode::Replicated => self.service.wanted_replicas() as usize,
-            Mode::Global => self.cluster.alive().len(),
+            Mode::Global if self.key.is_instance() => self.cluster.all_claims(self.key).len(),
+            Mode::Global => self.cluster.answering().count(),
         }
     }
 
     fn has_failed(&self, tally: Tally) -> bool {
         let allowed = self.policy().max_failure_permille as usize;
-        let excess = tally.failed.saturating_mul(1_000) > allowed.saturating_mul(self.size());
+        let excess = tally.failed > 0
+            && tally.failed.saturating_mul(1_000) > allowed.saturating_mul(self.size());
         excess && !self.service.rollout.done
     }
 
@@ -214,14 +217,15 @@ impl<'a> Rollout<'a> {
         })
     }
 
-    pub(crate) fn may_change(&self, slot: Slot, desired: &Desired) -> bool {
+    /// How many more slots may begin to change; `None` if none may.
+    fn room(&self) -> Option<usize> {
         let tally = self.tally();
         let goes_on = self.policy().failure_action == FailureAction::Continue;
         if self.service.rollout.paused
             || (!goes_on && self.has_failed(tally))
             || !self.stranded().is_empty()
         {
-            return false;
+            return None;
         }
         let underway = tally.pending
             + if goes_on {
@@ -230,7 +234,11 @@ impl<'a> Rollout<'a> {
                 tally.failed.saturating_sub(self.reverted())
             };
         let limit = usize::try_from(self.policy().parallelism.max(1)).unwrap_or(usize::MAX);
-        let Some(room) = limit.checked_sub(underway).filter(|room| *room > 0) else {
+        limit.checked_sub(underway).filter(|room| *room > 0)
+    }
+
+    pub(crate) fn may_change(&self, slot: Slot, desired: &Desired) -> bool {
+        let Some(room) = self.room() else {
             return false;
         };
         let Some(watch) = self.cluster.watch(self.key) else {

@@ -101,7 +101,7 @@ fn group(faults: &mut Faults, least: usize, cause_of: impl Fn(&Finding) -> Optio
 }
 
 /// Creates the cause of the members, with the reason and the next step of the worst.
-fn merge(name: &str, title: &str, members: Vec<&mut Fault>) -> Option<Fault> {
+pub(super) fn merge(name: &str, title: &str, members: Vec<&mut Fault>) -> Option<Fault> {
     let worst = members
         .iter()
         .map(|member| &member.finding)

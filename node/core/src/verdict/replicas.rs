@@ -186,7 +186,7 @@ impl<'a> Replicas<'a> {
 
     fn lacking(&mut self, key: &ServiceKey, service: &Service) -> Option<Fault> {
         let wanted = match service.spec.mode {
-            _ if service.is_job() => return None,
+            _ if service.is_job() || service.is_template() => return None,
             Mode::Replicated => service.wanted_replicas() as usize,
             Mode::Global => self
                 .explain(key)

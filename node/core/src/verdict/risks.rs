@@ -17,7 +17,7 @@ pub(super) fn faults(view: &ClusterView) -> impl Iterator<Item = Fault> {
     recovery(view)
         .into_iter()
         .chain(rollbacks(view))
-        .chain(admins(view))
+        .chain(admins(view).into_iter().filter(|_| !view.is_leaf()))
         .chain(data(view))
 }
 
@@ -78,7 +78,7 @@ fn admins(view: &ClusterView) -> Option<Fault> {
     let only = admins.next().filter(|_| admins.next().is_none())?;
     let (other, _) = view
         .cluster
-        .nodes()
+        .peers()
         .find(|(node, known)| *node != only && known.health != NodeHealth::Left)?;
     Some(risk(
         rule::ONE_ADMIN,

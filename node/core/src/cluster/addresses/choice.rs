@@ -74,7 +74,11 @@ fn subnet_for(
         .iter()
         .map(|lease| lease.address.segment.subnet)
         .collect();
-    for report in view.cluster.registers().map(|register| &register.report) {
+    for report in view
+        .cluster
+        .peers()
+        .filter_map(|(_, node)| Some(&node.register.as_ref()?.report))
+    {
         taken.extend(report.facts.packets.iter().flat_map(|facts| &facts.taken));
         taken.extend(
             report

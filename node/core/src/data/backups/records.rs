@@ -82,6 +82,7 @@ fn fate(setting: &Setting) -> Fate {
         | Setting::Images(_)
         | Setting::AdmitUntil(_)
         | Setting::Upgrade(_)
+        | Setting::Delivery(..)
         | Setting::Role(_, None)
         | Setting::Backups(None, _)
         | Setting::Address(_, None) => Fate::Needless,
@@ -97,6 +98,8 @@ impl Records {
             quotas: _,
             rebalancing: _,
             vips: _,
+            instances: _,
+            fleet: _,
             nodes,
             trust,
         } = desired;

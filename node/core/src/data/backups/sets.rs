@@ -2,6 +2,7 @@
 
 use crate::cluster::liveness::NodeHealth;
 use crate::cluster::volumes::{Hosts, project_sets};
+use crate::data::is_per_node;
 use crate::data::node_name;
 use crate::services::backups::needed_volumes;
 use dunlin_gossip::membership::Distance;
@@ -28,6 +29,7 @@ fn joining(engine: &Engine, namespace: &str) -> BTreeSet<VolumeId> {
     let joins = |other: &VolumeId| {
         other.namespace() == namespace
             && !other.is_anonymous()
+            && !is_per_node(engine, other)
             && engine
                 .backup_policy(other)
                 .map_or_else(|| is_needed(other), |policy| !policy.alone)
@@ -45,6 +47,26 @@ fn containing(volume: &VolumeId, sets: Vec<BTreeSet<VolumeId>>) -> BTreeSet<Volu
 
 /// The volumes on a node that are always saved and restored with this one, and the volume itself.
 pub fn saved_with(engine: &Engine, node: NodeId, volume: &VolumeId) -> BTreeSet<VolumeId> {
+    if is_per_node(engine, volume) {
+        let held = engine
+            .register(node)
+            .into_iter()
+            .flat_map(|of| &of.report.volumes)
+            .filter(|held| held.used)
+            .map(|held| &held.volume);
+        let joins = |other: &&VolumeId| {
+            other.namespace() == volume.namespace()
+                && !other.is_anonymous()
+                && is_per_node(engine, other)
+                && engine
+                    .backup_policy(other)
+                    .is_none_or(|policy| !policy.alone)
+        };
+        return containing(
+            volume,
+            sets(engine.desired(), &held.filter(joins).cloned().collect()),
+        );
+    }
     let mut hosts = engine
         .cluster()
         .atlas()
@@ -66,6 +88,15 @@ pub struct ProjectSet {
 impl ProjectSet {
     /// The set of a volume of this node.
     pub fn of(engine: &Engine, volume: &VolumeId) -> Self {
+        if is_per_node(engine, volume) {
+            return Self {
+                hosts: Hosts::from([(
+                    engine.me().node,
+                    saved_with(engine, engine.me().node, volume),
+                )]),
+                left_out: Vec::new(),
+            };
+        }
         let all = project_sets(
             engine.desired(),
             &joining(engine, volume.namespace()),

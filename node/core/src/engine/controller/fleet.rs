@@ -31,7 +31,9 @@ impl Controller {
         } = &mut self.view;
         if roster.note_report(register.node, &register.report) {
             roster.note_health(register.node, cluster.health(register.node), now.wall);
-            self.count_seen(now);
+            if self.view.is_peer(register.node) || self.view.isolation.is_cut_off() {
+                self.count_seen(now);
+            }
         }
     }
 
@@ -109,7 +111,7 @@ impl Controller {
         roster: BTreeMap<NodeId, Entry>,
         now: Now,
     ) {
-        self.view.roster = Roster::of(roster);
+        self.view.roster = Roster::of(roster, self.view.is_leaf());
         let nodes = nodes
             .into_iter()
             .map(|(node, since)| (node, since.unwrap_or(now.wall).min(now.wall)));
@@ -125,7 +127,7 @@ impl Controller {
             .iter()
             .map(|(node, since)| (*node, Some(*since)));
         let others = cluster
-            .nodes()
+            .peers()
             .filter(|(id, node)| *id != cluster.me() && node.health != NodeHealth::Left);
         let others = others.map(|(id, node)| {
             (
@@ -151,10 +153,11 @@ impl Controller {
             **node == view.me() || !self.liveness.is_alone() && view.is_alive(**node)
         };
         let seen = counted.iter().filter(answers).count();
-        if view
-            .roster
-            .members()
-            .any(|(node, _)| view.is_roaming(node) || view.is_alive(node))
+        if view.is_leaf()
+            || view
+                .roster
+                .members()
+                .any(|(node, _)| view.is_roaming(node) || view.is_alive(node))
         {
             view.isolation.trust_count();
         }

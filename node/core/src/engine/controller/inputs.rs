@@ -157,7 +157,12 @@ impl Controller {
             }
             let scaling = &mut self.services.scaling;
             rescaled |= scaling.note_register(register, &self.view, now);
-            if self.take_register(register, now) {
+            let is_first = self.take_register(register, now);
+            if register.report.is_leaf() != self.view.is_leaf() {
+                self.liveness.forget(register.node);
+                continue;
+            }
+            if is_first {
                 let address = register.report.address;
                 let effects = self.liveness.registered(register.node, address, now.mono);
                 self.on_liveness(effects, now, &mut out);
@@ -363,6 +368,8 @@ impl Controller {
     pub fn leave(&mut self, now: Now) -> Outbox {
         let mut out = self.outbox();
         self.view.leaving = true;
+        self.view.host.left = self.view.is_leaf();
+        self.publish_own(now);
         let held = self.replicas.commitments.claims();
         self.dirty.extend(held.map(|c| c.slot.service.clone()));
         self.replicas.let_go(&mut out);

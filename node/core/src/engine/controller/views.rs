@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use dunlin_state::Now;
 use dunlin_state::desired::{Command, Desired, Rejection};
+use dunlin_state::model::Mode;
 use dunlin_state::model::{
     BackupPolicy, Claim, Feature, HeldVolume, ItemKey, NodeId, NodeRegister, NodeReport,
     QueueStatus, Resources, ScaleDecision, ServiceKey, ServiceSpec, SlotId, Trial, VipRange,
@@ -15,6 +16,7 @@ use dunlin_state::route::{self, Contact, RouteTable};
 use super::Controller;
 use crate::cluster::liveness::NodeHealth;
 use crate::cluster::{Cluster, voters};
+use crate::io::NodeConfig;
 use crate::io::WorkloadId;
 use crate::planning::explain::{Explanation, Sources, explain};
 use crate::planning::plan::{Plan, plan};
@@ -25,6 +27,7 @@ use crate::replicas::quorum;
 use crate::secrets::recipients;
 use crate::services::backups::{self, DueBackup};
 use crate::services::depend::{Gate, Wait};
+use crate::services::rollout::sites::{self, SiteStage};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VolumeCopy {
@@ -91,7 +94,7 @@ impl Controller {
 
     /// The current backends of each service. This node takes virtual addresses from `range`.
     pub fn route_table(&self, range: VipRange) -> RouteTable {
-        let desired = &self.view.desired;
+        let desired = &self.survey.routed;
         let mut table = route::of_services(desired, range);
         for (node, known) in self.view.cluster.nodes() {
             let Some(register) = known.register.as_ref() else {
@@ -104,7 +107,9 @@ impl Controller {
                 NodeHealth::Gone => Contact::Lost,
                 NodeHealth::Left => continue,
             };
-            route::add_replicas(&mut table, register, desired, contact);
+            if !self.view.cluster.is_outsider(known) {
+                route::add_replicas(&mut table, register, desired, contact);
+            }
             if !known.health.holds_claims() {
                 continue;
             }
@@ -114,6 +119,19 @@ impl Controller {
         for (service, route) in &mut table.services {
             if !desired.trust.may_serve(self.view.me(), service.namespace()) {
                 route.traffic.http.clear();
+            }
+            // The site calls such a service, and is no way into it.
+            if self.view.is_leaf()
+                && desired
+                    .services
+                    .get(service)
+                    .is_none_or(|known| known.spec.mode != Mode::Global && !self.view.places(known))
+            {
+                route.traffic.http.clear();
+                route
+                    .ports
+                    .iter_mut()
+                    .for_each(|port| (port.published, port.also) = (None, Vec::new()));
             }
         }
         table.lacks_replicas = route::lacks_replicas(&table, desired);
@@ -177,6 +195,19 @@ impl Controller {
     pub fn is_proven(&self, key: &ServiceKey) -> bool {
         let service = self.view.desired.services.get(key);
         service.is_some_and(|service| {
+            if service.is_template() {
+                let stages = self
+                    .view
+                    .desired
+                    .instances_of(key)
+                    .map(|(key, instance)| sites::stage(key, instance, &self.view));
+                let mut stages = stages
+                    .filter(|stage| !matches!(stage, SiteStage::Away | SiteStage::Idle))
+                    .peekable();
+                return service.rollout.canary.is_none()
+                    && stages.peek().is_some()
+                    && stages.all(|stage| stage == SiteStage::Proven);
+            }
             let claims = self.registers().flat_map(|r| &r.report.claims);
             let mut own = claims.filter(|c| c.slot.service == *key).peekable();
             let same = |c: &Claim| c.revision == service.revision && c.trial == Trial::Proven;
@@ -226,9 +257,16 @@ impl Controller {
         let is_home = |held: &&HeldVolume| {
             let home = atlas.home(&held.volume);
             home.is_some_and(|(home, _)| home == self.view.me())
+                || backups::is_of_global(&self.view.desired, &held.volume)
         };
         let held = self.replicas.volumes().held().filter(is_home);
-        let copies = |volume: &VolumeId| -> Vec<_> { atlas.said_of(volume).collect() };
+        let copies = |volume: &VolumeId| -> Vec<_> {
+            if backups::is_of_global(&self.view.desired, volume) {
+                Vec::new()
+            } else {
+                atlas.said_of(volume).collect()
+            }
+        };
         backups::due(held, copies, &self.view.desired, wall)
     }
 
@@ -318,4 +356,29 @@ impl Controller {
     pub fn rebalance_forecast(&self) -> Forecast {
         forecast(&self.view.cluster, &self.view.desired)
     }
+}
+
+/// This node's report, without its claims.
+pub(super) fn host(config: &NodeConfig, now: Now) -> NodeReport {
+    let mut host = NodeReport {
+        name: config.name.clone(),
+        dunlin_version: config.dunlin_version.clone(),
+        feature_level: Feature::LEVEL,
+        address: Some(config.member.address),
+        facts: config.facts.clone(),
+        labels: config.labels.clone(),
+        capacity: config.capacity,
+        runtimes: config.runtimes.clone(),
+        disk_ok: true,
+        queues: true,
+        started_at: now.wall,
+        ..NodeReport::default()
+    };
+    if host.is_leaf() {
+        // A leaf without a zone is a site of its own.
+        host.labels
+            .entry(route::ZONE_LABEL.to_owned())
+            .or_insert_with(|| config.name.clone());
+    }
+    host
 }

@@ -10,11 +10,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use dunlin_state::desired::Desired;
+use dunlin_state::model::template_namespace;
 use dunlin_state::model::{HeldVolume, NodeId, ServiceKey};
 use dunlin_state::observed::Register;
 
-/// Maximum number of nodes with stored registers: the design size of a cluster.
-pub(in crate::engine) const MAX_HOLDERS: usize = 1_000;
+/// Maximum number of nodes with stored registers: twice the design size of a fleet.
+pub(in crate::engine) const MAX_HOLDERS: usize = 2_000;
 
 /// Maximum total bytes of stored registers. The design size, 1,000 nodes with ten replicas each, takes five million.
 pub(in crate::engine) const MAX_HOLDER_BYTES: usize = 16 * 1024 * 1024;
@@ -56,6 +57,10 @@ enum Rank {
 }
 
 impl Kept {
+    pub(super) fn all(&self) -> impl Iterator<Item = &Arc<Register>> {
+        self.nodes.values().map(|entry| &entry.register)
+    }
+
     pub(super) fn get(&self, node: NodeId) -> Option<&Arc<Register>> {
         self.nodes.get(&node).map(|entry| &entry.register)
     }
@@ -191,7 +196,7 @@ impl Named {
 
     fn any_of(&self, held: &[HeldVolume]) -> bool {
         held.iter().any(|held| {
-            let names = self.0.get(held.volume.namespace());
+            let names = self.0.get(template_namespace(held.volume.namespace()));
             names.is_some_and(|names| names.contains(held.volume.name()))
         })
     }

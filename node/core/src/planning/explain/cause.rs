@@ -115,6 +115,7 @@ fn keeps_out(reason: &Reason) -> bool {
         Reason::Constraint { .. }
             | Reason::Runtime(_)
             | Reason::Pool
+            | Reason::Leaf
             | Reason::NoCommand
             | Reason::Unavailable(_)
             | Reason::Maintenance { .. }
@@ -154,7 +155,7 @@ fn weight(reason: &Reason) -> u8 {
     match reason {
         Reason::DataElsewhere(_) => 4,
         Reason::FailedHere { .. } => 3,
-        Reason::Pool | Reason::Gone | Reason::Unavailable(_) => 0,
+        Reason::Pool | Reason::Leaf | Reason::Gone | Reason::Unavailable(_) => 0,
         // The reason of the named node says more.
         Reason::Constraint { constraint, .. } if constraint.key() == "node.hostname" => 1,
         _ => 2,

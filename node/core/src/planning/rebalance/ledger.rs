@@ -79,7 +79,7 @@ impl<'a> Ledger<'a> {
             last: None,
             preempted: false,
         };
-        let nodes = cluster.nodes().filter(|(_, n)| n.health.holds_claims());
+        let nodes = cluster.peers().filter(|(_, n)| n.health.holds_claims());
         for (node, known) in nodes {
             let Some(register) = &known.register else {
                 continue;

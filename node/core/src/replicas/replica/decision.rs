@@ -245,7 +245,8 @@ fn update(
     }
     let rollout = Rollout::of(&claim.slot.service, service, &view.cluster);
     let waits = if held.is_up() {
-        let turn = claim.leaving || rollout.may_change(claim.slot.slot, &view.desired);
+        let turn = claim.leaving
+            || held.has_turn(service, view) && rollout.may_change(claim.slot.slot, &view.desired);
         !turn || rollout.is_halted()
     } else {
         // A halted rollout replaces no more replicas, not even one that is restarting anyway.
@@ -380,6 +381,7 @@ pub(crate) fn is_closed(verdict: &Verdict) -> bool {
                 | Reason::Unavailable(_)
                 | Reason::MaxPerNode(_)
                 | Reason::Pool
+                | Reason::Leaf
                 | Reason::HostPort(_)
                 | Reason::AntiAffinity(_)
         )
@@ -447,6 +449,9 @@ pub(crate) fn unwanted(slot: Slot, service: &Service, me: NodeId) -> Option<&'st
     if !service.running {
         return Some("the service is stopped");
     }
+    if service.is_template() {
+        return Some("each site has its own instance now");
+    }
     if service.is_job() {
         return Some("the service is a job now, and its runs do the work");
     }
@@ -474,6 +479,7 @@ pub(crate) fn forbids_update(reason: &Reason) -> bool {
         | Reason::AntiAffinity(_)
         | Reason::Runtime(_)
         | Reason::Pool
+        | Reason::Leaf
         | Reason::NoCommand => true,
         // The target of an affinity may come and go. The replica stays, as it does after its first start.
         Reason::Affinity(_) | Reason::Skew { .. } => false,

@@ -9,6 +9,7 @@ use dunlin_state::windows::{in_words, window_times};
 use super::{LocalReplica, Stage, Surroundings, reach};
 use crate::cluster::ClusterView;
 use crate::io::{Probe, ProbeId, ProbeOrder, RuntimeCommand};
+use crate::services::rollout::sites;
 
 /// The number of the probe that asks the application. Health checks count from zero.
 pub(super) const CHECK: u8 = u8::MAX;
@@ -63,6 +64,7 @@ impl LocalReplica {
         }
         // Alone, the node would take its turn at once, and would not hear that the update has failed elsewhere.
         (!view.isolation.is_over()
+            && !view.is_leaf()
             && (view.lacks_manager() || self.deferral.hold == Some(Hold::Contact))
             && reach::is_guarded(service, view))
         .then_some(Hold::Contact)
@@ -162,5 +164,12 @@ impl LocalReplica {
         }
         around.report();
         around.look(&self.claim.slot, around.now.mono);
+    }
+
+    /// Whether the rest of the fleet lets this replica change. A restart at one site, and going back, need no turn.
+    pub(super) fn has_turn(&self, service: &Service, view: &ClusterView) -> bool {
+        sites::may_begin(&self.claim.slot.service, service, view)
+            || self.spec.as_ref() == Some(&service.spec)
+            || service.target(self.claim.slot.slot).0 != service.revision
     }
 }

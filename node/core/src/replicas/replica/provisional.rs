@@ -29,7 +29,7 @@ impl LocalReplica {
         // A roaming node may not have noticed yet, and one that has restarted knows no earlier epochs.
         let is_doubtful = match self.claim.epoch {
             1 => is_apart(view) && view.lacks_manager(),
-            _ => is_apart(view) || view.is_roaming(view.me()),
+            _ => is_apart(view) || view.is_roaming(view.me()) && !view.is_leaf(),
         };
         // Votes and data choose their replica themselves.
         let is_free = self.spec.as_ref().is_some_and(|spec| {

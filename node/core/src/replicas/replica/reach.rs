@@ -59,7 +59,7 @@ impl LocalReplica {
             .on_trial(view)
             .is_some_and(|service| is_update || !service.rollout.done)
             && (view.witnesses().any(|node| view.is_alive(node))
-                || is_update && view.lacks_manager());
+                || is_update && view.lacks_manager() && !view.is_leaf());
         self.reach = is_needed.then_some(Reach {
             since: now,
             asked: now,

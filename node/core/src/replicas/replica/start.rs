@@ -159,10 +159,14 @@ impl LocalReplica {
         (revision, spec): (&str, &Arc<ServiceSpec>),
         around: &Surroundings<'_>,
     ) -> Workload {
-        let view = around.view;
+        let (view, mut filled) = (around.view, Arc::clone(spec));
+        if spec.needed_labels().next().is_some() {
+            Arc::make_mut(&mut filled)
+                .fill_in_labels(&view.desired.labels_of(view.me(), &view.host.labels));
+        }
         Workload {
             revision: revision.to_owned(),
-            spec: Arc::clone(spec),
+            spec: filled,
             given: outputs::given(&id.slot, spec, view),
             reports_outputs: outputs::reports_outputs(&id.slot, spec),
             part_of: None,

@@ -152,6 +152,7 @@ fn no_other_replica(key: &ServiceKey, service: &Service, view: &ClusterView) -> 
                 Reason::Constraint { .. }
                     | Reason::Runtime(_)
                     | Reason::Pool
+                    | Reason::Leaf
                     | Reason::Unavailable(_)
             )
         };

@@ -1,10 +1,12 @@
 //! Writes the outcome of a rollout to desired state.
 
 use dunlin_state::Now;
+use dunlin_state::desired::Service;
 use dunlin_state::desired::{Command, RolloutChange};
 use dunlin_state::model::ServiceKey;
 
 use super::Rollout;
+use super::sites::Pace;
 use crate::cluster::ClusterView;
 use crate::io::{Outbox, Request};
 use crate::services::turns::{PROPOSE_AGAIN_MS, Turns};
@@ -19,6 +21,7 @@ const FINISH_AGAIN_MS: u64 = 60_000;
 #[derive(Debug, Default)]
 pub(crate) struct Steering {
     turns: Turns,
+    pub(crate) pace: Pace,
 }
 
 impl Steering {
@@ -39,19 +42,24 @@ impl Steering {
         now: Now,
         out: &mut Outbox,
     ) {
-        let service = view.desired.services.get(key);
+        // The outcome is that of the whole fleet, which a leaf does not see.
+        let service = view
+            .desired
+            .services
+            .get(key)
+            .filter(|_| !key.is_instance() && !view.is_leaf());
         let is_connected = view.isolation.is_over();
-        let outcome = |s| {
-            Some((
-                s,
-                Rollout {
-                    is_connected,
-                    ..Rollout::of(key, s, &view.cluster)
-                }
-                .outcome()?,
-            ))
+        let outcome = |s: &Service| match self.pace.outcomes.get(key) {
+            Some(((revision, round), change)) => {
+                (*revision == s.revision && *round == s.rollout.round).then(|| change.clone())
+            }
+            None => Rollout {
+                is_connected,
+                ..Rollout::of(key, s, &view.cluster)
+            }
+            .outcome(),
         };
-        let Some((service, change)) = service.and_then(outcome) else {
+        let Some((service, change)) = service.and_then(|s| Some((s, outcome(s)?))) else {
             return self.turns.end(key);
         };
         let (rest, again) = match change == RolloutChange::Finish {

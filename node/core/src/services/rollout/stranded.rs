@@ -31,6 +31,9 @@ impl Rollout<'_> {
                     .register(*node)
                     .is_some_and(|of| !of.report.stopping)
         });
+        if claims.is_empty() {
+            return Vec::new();
+        }
         claims.sort_unstable_by_key(|(node, _)| *node);
         claims.dedup_by_key(|(node, _)| *node);
         let by_ratio = (self.size() + claims.len())

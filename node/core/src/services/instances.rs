@@ -1,0 +1,110 @@
+//! Adds the instances of sites to desired state, and the results of runs that a leaf knows before they are recorded.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use dunlin_state::desired::{Desired, Fleet, NodeIntent, RunRecord};
+use dunlin_state::model::{NodeId, RunId, ServiceKey};
+
+use super::LOOK_AGAIN_MS;
+use crate::cluster::ClusterView;
+
+#[derive(Debug, Default)]
+pub(crate) struct Instances {
+    /// With the settings of nodes from which it was derived.
+    fleet: Option<(Arc<Fleet>, BTreeMap<NodeId, NodeIntent>)>,
+    unrecorded: BTreeMap<ServiceKey, RunRecord>,
+}
+
+/// Other clusters pay nothing for sites.
+pub(crate) fn is_fleet(written: &Desired, view: &ClusterView) -> bool {
+    view.is_leaf()
+        || written.has_templates()
+        || view.roster.members().any(|(_, entry)| entry.host.is_leaf())
+}
+
+impl Instances {
+    pub(crate) fn members_changed(&mut self) {
+        self.fleet = None;
+    }
+
+    /// Keeps the results in a record that this leaf may not write. Without them an offline site would start neither what
+    /// waits for a job nor its next run. Returns whether there are new ones.
+    pub(crate) fn note_results(
+        &mut self,
+        key: &ServiceKey,
+        mut record: RunRecord,
+        view: &ClusterView,
+    ) -> bool {
+        let Some(job) = view
+            .desired
+            .services
+            .get(key)
+            .filter(|job| view.places(job))
+        else {
+            return false;
+        };
+        // An instant that no node has recorded holds nothing up.
+        record.runs.retain(|id, run| {
+            run.result.is_some()
+                && job.jobs.result(id).is_none()
+                && (!matches!(id, RunId::Instant(_)) || job.jobs.runs.contains_key(id))
+        });
+        let is_new = !record.runs.is_empty();
+        self.unrecorded
+            .entry(key.clone())
+            .or_default()
+            .runs
+            .append(&mut record.runs);
+        is_new
+    }
+
+    pub(super) fn expand(
+        &mut self,
+        mut desired: Arc<Desired>,
+        view: &ClusterView,
+        wall: u64,
+    ) -> Arc<Desired> {
+        if !is_fleet(&desired, view) {
+            return desired;
+        }
+        self.fleet.take_if(|(_, nodes)| *nodes != desired.nodes);
+        let (fleet, _) = self.fleet.get_or_insert_with(|| {
+            let members = view
+                .roster
+                .members()
+                .map(|(node, entry)| (node, &entry.host));
+            let near = members.filter(|(node, host)| {
+                !view.is_leaf()
+                    || desired.site_of(*node, host) == desired.site_of(view.me(), &view.host)
+            });
+            (
+                Arc::new(Fleet::of(&desired, near.chain([(view.me(), &view.host)]))),
+                desired.nodes.clone(),
+            )
+        });
+        let whole = Arc::make_mut(&mut desired);
+        whole.add_instances(Arc::clone(fleet), &view.desired);
+        self.unrecorded.retain(|key, record| {
+            let Some(job) = whole.services.get_mut(key) else {
+                return false;
+            };
+            let due = [job.own_run(), job.pre_hook(), job.post_hook()];
+            record.runs.retain(|id, _| {
+                job.jobs.result(id).is_none()
+                    && (job.jobs.runs.contains_key(id)
+                        || job.jobs.asks.get(id).is_some()
+                        || due.contains(&Some(id.clone())))
+            });
+            // The claims must outlast this, since the recorder at the other end of the uplink reads them.
+            record
+                .runs
+                .values_mut()
+                .filter_map(|run| run.result.as_mut())
+                .for_each(|result| result.at = wall + 2 * LOOK_AGAIN_MS);
+            Arc::make_mut(&mut job.jobs).record(record);
+            !record.runs.is_empty()
+        });
+        desired
+    }
+}

@@ -1,0 +1,267 @@
+//! Paces an update across a fleet.
+//!
+//! The instance at a site rolls like any service, once the site has its turn. One site begins, and then as many at a time as
+//! have proven the update. So a bad version reaches one site, and a good one reaches a thousand in eleven rounds. Every full
+//! node computes the turns from the claims, and passes them on to its leaves.
+
+use std::collections::BTreeMap;
+
+use dunlin_state::desired::{Outcome, RolloutChange, Service};
+use dunlin_state::model::{Availability, Claim, FailureAction, Mode, NodeId, ServiceKey};
+
+use super::{Rollout, is_proven};
+use crate::cluster::ClusterView;
+use crate::cluster::liveness::NodeHealth;
+
+/// Where a site stands in the update of a template.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum SiteStage {
+    Away,
+    /// It has no replica to update, or a staged update has not reached it.
+    Idle,
+    Waiting,
+    /// Its application holds the update back, so the next site does not wait for it.
+    Busy,
+    Updating,
+    Proven,
+    Failed(String),
+    /// It went silent while it tried the update.
+    Stranded,
+}
+
+fn is_underway(service: &Service) -> bool {
+    service.rollout.previous.is_some() && !service.rollout.done && !service.is_job()
+}
+
+/// Whether full nodes have turns to give for the service.
+pub(crate) fn is_paced(key: &ServiceKey, service: &Service) -> bool {
+    is_underway(service)
+        && !key.is_instance()
+        && (service.is_template() || service.spec.mode == Mode::Global)
+}
+
+/// Whether the rest of the fleet lets this node begin the service's newest revision.
+pub(crate) fn may_begin(key: &ServiceKey, service: &Service, view: &ClusterView) -> bool {
+    let needs_turn = is_underway(service)
+        && !service.rollout.is_rollback
+        && (key.is_instance() || view.is_leaf() && service.spec.mode == Mode::Global);
+    let is_delivered = || {
+        let delivery = view.desired.trust.settings.delivery(&view.site()?)?;
+        Some(
+            delivery
+                .revisions
+                .contains(&view.desired.services.get(&key.template())?.revision),
+        )
+    };
+    !needs_turn
+        || view.turns.get(key) == Some(&service.revision)
+        || is_delivered() == Some(true)
+        // A site that has begun goes on without its uplink, and a new one has nothing to lose.
+        || key.is_instance() && {
+            let claims = view.cluster.all_claims(key);
+            claims.is_empty() || claims.iter().any(|(_, claim)| claim.revision == service.revision)
+        }
+}
+
+pub(crate) fn stage(key: &ServiceKey, service: &Service, view: &ClusterView) -> SiteStage {
+    let (cluster, rollout) = (&view.cluster, Rollout::of(key, service, &view.cluster));
+    let mut claims = cluster.all_claims(key);
+    let is_new = |claim: &Claim| claim.revision == service.revision;
+    if view.is_out_of_sight(key, service) {
+        let was_cut = |node| {
+            cluster.health(node) == NodeHealth::Gone
+                && cluster.register(node).is_some_and(|of| !of.report.stopping)
+        };
+        let was_trying = is_underway(service)
+            && claims
+                .iter()
+                .any(|(node, claim)| is_new(claim) && !is_proven(claim) && was_cut(*node));
+        return if was_trying {
+            SiteStage::Stranded
+        } else {
+            SiteStage::Away
+        };
+    }
+    claims.retain(|(node, _)| cluster.health(*node).holds_claims());
+    let (tally, hook) = (
+        rollout.tally(),
+        service.pre_hook().and_then(|run| service.jobs.result(&run)),
+    );
+    let mut outdated = claims
+        .iter()
+        .filter(|(_, claim)| !service.allows(claim.slot.slot, &claim.revision) && !claim.leaving)
+        .peekable();
+    match outdated.peek() {
+        _ if !service.running || service.rollout.previous.is_none() => SiteStage::Idle,
+        _ if tally.failed > 0 => SiteStage::Failed(rollout.describe_failure(tally, true)),
+        _ if hook.is_some_and(|result| result.outcome != Outcome::Succeeded) => {
+            SiteStage::Failed("its pre_deploy hook failed".to_owned())
+        }
+        _ if claims
+            .iter()
+            .any(|(_, claim)| is_new(claim) && !is_proven(claim)) =>
+        {
+            SiteStage::Updating
+        }
+        None if claims.iter().any(|(_, claim)| is_new(claim)) => SiteStage::Proven,
+        None => SiteStage::Idle,
+        Some(_) => match outdated.all(|(_, claim)| claim.busy) {
+            true => SiteStage::Busy,
+            false if claims.iter().any(|(_, claim)| is_new(claim)) => SiteStage::Updating,
+            false => SiteStage::Waiting,
+        },
+    }
+}
+
+/// The state of all paced updates.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Pace {
+    /// The revision that each node may begin, by service.
+    pub(crate) turns: BTreeMap<NodeId, BTreeMap<ServiceKey, String>>,
+    /// What is to be written for a template, with the revision and round that it is about.
+    pub(crate) outcomes: BTreeMap<ServiceKey, ((String, u32), RolloutChange)>,
+}
+
+impl Pace {
+    /// `has_heard_all` is false while the leaves may not have found this daemon yet.
+    pub(crate) fn of(view: &ClusterView, has_heard_all: bool) -> Self {
+        let mut pace = Self::default();
+        for (key, service) in view
+            .desired
+            .services
+            .iter()
+            .filter(|(key, service)| is_paced(key, service) && !service.rollout.paused)
+        {
+            match service.is_template() {
+                true => pace.add_template(key, service, view, has_heard_all),
+                false => pace.add_global(key, service, view),
+            }
+        }
+        pace
+    }
+
+    fn give(&mut self, node: NodeId, key: &ServiceKey, service: &Service) {
+        self.turns
+            .entry(node)
+            .or_default()
+            .insert(key.clone(), service.revision.clone());
+    }
+
+    /// Follows the order of [`Rollout::may_change`], by which the full nodes take their own turns.
+    fn add_global(&mut self, key: &ServiceKey, service: &Service, view: &ClusterView) {
+        let (cluster, rollout) = (&view.cluster, Rollout::of(key, service, &view.cluster));
+        let mut room = rollout.room().unwrap_or(0);
+        let mut outdated = cluster.all_claims(key);
+        outdated.retain(|(node, claim)| {
+            cluster.health(*node).holds_claims()
+                && cluster.is_trusted(*node)
+                && view
+                    .desired
+                    .nodes
+                    .get(node)
+                    .is_none_or(|intent| intent.availability != Availability::Drained)
+                && !service.allows(claim.slot.slot, &claim.revision)
+                && !rollout.has_failed_to_change(claim)
+        });
+        outdated.sort_by_key(|(node, claim)| (claim.ready || claim.leaving, *node));
+        for (node, claim) in outdated {
+            if room > 0 {
+                self.give(node, key, service);
+                room -= usize::from(!claim.busy);
+            }
+        }
+    }
+
+    fn add_template(
+        &mut self,
+        key: &ServiceKey,
+        template: &Service,
+        view: &ClusterView,
+        has_heard_all: bool,
+    ) {
+        let sites = Vec::from_iter(
+            view.desired
+                .instances_of(key)
+                .map(|(key, service)| (key, service, stage(key, service, view))),
+        );
+        let count = |wanted: SiteStage| sites.iter().filter(|(.., stage)| *stage == wanted).count();
+        let about = (template.revision.clone(), template.rollout.round);
+        if let Some(halt) = halt(template, &sites, view) {
+            self.outcomes.insert(key.clone(), (about, halt));
+            return;
+        }
+        let (proven, updating) = (count(SiteStage::Proven), count(SiteStage::Updating));
+        let mut room = proven.max(1).saturating_sub(updating);
+        for (key, service, stage) in sites
+            .iter()
+            .filter(|(.., stage)| matches!(stage, SiteStage::Waiting | SiteStage::Busy))
+        {
+            if room > 0 {
+                view.desired
+                    .fleet
+                    .tied(&service.spec)
+                    .iter()
+                    .for_each(|host| self.give(host.id, key, service));
+                room -= usize::from(*stage == SiteStage::Waiting);
+            }
+        }
+        let is_open = updating + count(SiteStage::Waiting) + count(SiteStage::Busy) > 0
+            || template.rollout.canary.is_some();
+        if proven > 0
+            && !is_open
+            && (has_heard_all || count(SiteStage::Away) == 0)
+            && view.isolation.is_over()
+        {
+            self.outcomes
+                .insert(key.clone(), (about, RolloutChange::Finish));
+        }
+    }
+}
+
+/// The failure action, if more sites have failed than the ratio allows. Each resume passes over one more silent site.
+fn halt(
+    template: &Service,
+    sites: &[(&ServiceKey, &Service, SiteStage)],
+    view: &ClusterView,
+) -> Option<RolloutChange> {
+    let (policy, rollout) = (template.update(), &template.rollout);
+    let failed = sites
+        .iter()
+        .filter_map(|(key, service, stage)| match stage {
+            SiteStage::Failed(why) => Some((*key, *service, why.as_str())),
+            _ => None,
+        });
+    // A node that is cut off itself cannot blame the others.
+    let silent = sites.iter().filter(|(.., stage)| {
+        *stage == SiteStage::Stranded && !rollout.is_rollback && view.isolation.is_over()
+    });
+    let silent = silent
+        .skip(rollout.round as usize)
+        .map(|(key, service, _)| {
+            (
+                *key,
+                *service,
+                "it stopped answering while trying the update",
+            )
+        });
+    let all = Vec::from_iter(failed.chain(silent));
+    let (key, service, why) = all
+        .first()
+        .filter(|_| all.len() * 1_000 > policy.max_failure_permille as usize * sites.len())?;
+    let reason = Some(format!(
+        "{} of {} sites failed; at {}: {why}",
+        all.len(),
+        sites.len(),
+        key.site()?
+    ));
+    let goes_back = match policy.failure_action {
+        FailureAction::Continue => return None,
+        FailureAction::Rollback => true,
+        FailureAction::Pause => Rollout::of(key, service, &view.cluster).goes_back_by_default(),
+    };
+    Some(if goes_back && !rollout.is_rollback {
+        RolloutChange::Rollback { reason }
+    } else {
+        RolloutChange::Pause { reason }
+    })
+}
