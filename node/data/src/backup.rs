@@ -33,6 +33,7 @@ use tokio::io::{AsyncWrite, AsyncWriteExt as _};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
+pub(crate) use self::restore::Scratch;
 use crate::targets::key;
 use crate::volume::failed;
 use crate::{Data, removed, switch};

@@ -2,6 +2,7 @@
 
 pub mod adoption;
 pub mod backup;
+pub mod bundle;
 mod copies;
 pub mod files;
 pub mod moves;

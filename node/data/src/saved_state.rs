@@ -23,7 +23,8 @@ use crate::volume::unanswered;
 pub(crate) fn gather(engine: &Engine) -> SavedState {
     let desired = engine.desired();
     let services = desired.services.iter();
-    let services = services.filter(|(_, service)| service.jobs.run.is_none());
+    let services =
+        services.filter(|(key, service)| service.jobs.run.is_none() && !key.is_instance());
     let services = services.map(|(key, service)| SavedService {
         service: key.clone(),
         spec: ServiceSpec::clone(&service.spec),

@@ -22,6 +22,7 @@ pub(super) const CLUSTER: &str = "from=";
 pub(super) const LINEAGE: &str = "lineage=";
 pub(super) const PROJECT: &str = "project=";
 pub(super) const REVISION: &str = "revision=";
+pub(super) const NODE: &str = "data-of=";
 pub(super) const WHY: &str = "why=";
 pub(super) const WITH: &str = "with=";
 pub(super) const SAFETY: &str = "safety";
@@ -72,6 +73,7 @@ pub(super) fn shown(found: &Snapshot, target: &str) -> Option<Backup> {
         safety: tagged(found, WHY).any(|why| why == SAFETY),
         foreign: false,
         incomplete: false,
+        node: tagged(found, NODE).next().map(str::to_owned),
         verified: None,
     })
 }
@@ -87,10 +89,7 @@ fn stored(backup: &Backup) -> Stored {
 
 /// The active line of each volume.
 pub(super) fn active_lines(engine: &Engine) -> BTreeMap<VolumeId, Lineage> {
-    let active = engine
-        .volumes()
-        .into_iter()
-        .filter(|copy| copy.counts && copy.held.used);
+    let active = dunlin_core::data::active_copies(engine).filter(|copy| copy.held.used);
     active
         .map(|copy| (copy.held.volume.clone(), copy.held.lineage_on(copy.node)))
         .collect()
@@ -112,6 +111,20 @@ pub(crate) struct Listing {
 }
 
 impl Listing {
+    /// Leaves out the backups that other nodes have made of their own data in the volumes of global services.
+    pub(crate) fn of_node(mut self, name: &str) -> Self {
+        self.backups
+            .retain(|backup| backup.node.as_ref().is_none_or(|own| own == name));
+        self.catalog = self.backups.iter().map(stored).collect();
+        self
+    }
+
+    /// The same for a restore, which must not guess whose data a backup of an earlier release has.
+    pub(crate) fn only_of_node(mut self, name: &str) -> Self {
+        self.backups.retain(|backup| backup.node.is_some());
+        self.of_node(name)
+    }
+
     /// Reads all targets, or one of them.
     pub(crate) async fn read(server: &Data, target: Option<&str>) -> Result<Self, ErrorBody> {
         let backups = &server.backups;
@@ -237,7 +250,12 @@ impl Listing {
         let lines = server.engine.ask(active_lines).await?;
         let (cluster, now) = (server.info.cluster.to_string(), Some(wall_millis()));
         let wanted = |volume: &VolumeId| Wanted {
-            active: lines.get(volume),
+            // A line that is active on one node says nothing about the data of another.
+            active: lines.get(volume).filter(|_| {
+                self.backups
+                    .iter()
+                    .all(|backup| backup.volume != *volume || backup.node.is_none())
+            }),
             cluster: Some(&cluster),
             until,
             now,

@@ -176,9 +176,15 @@ impl Relayed<'_> {
             }
             Request::Tidy(set) => {
                 set.iter().try_for_each(|(volume, _)| self.check(volume))?;
+                let from = self.from;
+                let name = server
+                    .engine
+                    .ask(move |engine| dunlin_base::nodes::place(engine, from, "").name)
+                    .await
+                    .map_err(crate::volume::unanswered)?;
                 prune(
                     server,
-                    set,
+                    (&name, set),
                     self.target,
                     wall_millis().saturating_sub(PROBATION_MS),
                 )

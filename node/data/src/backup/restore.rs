@@ -21,7 +21,7 @@ use crate::switch::{Incoming, activate};
 use crate::volume::{failed, unanswered};
 
 /// A folder beside the volumes, which is deleted when it is dropped.
-pub(super) struct Scratch(pub(super) PathBuf);
+pub(crate) struct Scratch(pub(crate) PathBuf);
 
 impl Scratch {
     fn release(self) -> PathBuf {

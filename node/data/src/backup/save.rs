@@ -1,10 +1,11 @@
 //! Saves the volumes of a set as they were at one moment.
 
-use super::catalog::{PROJECT, REVISION};
+use super::catalog::{NODE, PROJECT, REVISION};
 use crate::pause::{SharedPause, unknown_set};
 use dunlin_api::ErrorCode;
 use dunlin_base::streams::{BackupReason as Reason, PauseWork};
 use dunlin_core::data::backups::ProjectSet;
+use dunlin_core::services::backups::is_of_global;
 use dunlin_runtime::wait_out_pause;
 use dunlin_state::model::NodeId;
 use std::collections::BTreeMap;
@@ -236,6 +237,15 @@ async fn tags_of(
             other.local_name()
         )
     }));
+    let asked = volume.clone();
+    if server
+        .engine
+        .ask(move |engine| is_of_global(engine.desired(), &asked))
+        .await
+        .map_err(unanswered)?
+    {
+        tags.push(format!("{NODE}{}", server.name));
+    }
     let why = match reason {
         Reason::Manual => "manual",
         Reason::Safety => SAFETY,
@@ -373,13 +383,10 @@ async fn close(
 pub(super) async fn lines_here(server: &Data, set: &[VolumeId]) -> Result<Vec<Lineage>, ErrorBody> {
     let copies = server
         .engine
-        .ask(|engine| engine.volumes())
+        .ask(|engine| Vec::from_iter(dunlin_core::data::active_copies(engine)))
         .await
         .map_err(unanswered)?;
-    let line = |volume: &VolumeId| match copies
-        .iter()
-        .find(|copy| copy.counts && copy.held.volume == *volume)
-    {
+    let line = |volume: &VolumeId| match copies.iter().find(|copy| copy.held.volume == *volume) {
         Some(copy) if copy.node == server.node => Ok(copy.held.lineage_on(copy.node)),
         Some(_) => Err(failed(&format!(
             "another node has the active copy of volume {volume} now"

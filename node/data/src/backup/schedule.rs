@@ -155,18 +155,18 @@ async fn tidy(server: &Data, volume: &VolumeId, target: &str) -> Result<(), Erro
     );
     match relay::is_needed(server) {
         true => relay::ask(server, target, Request::Tidy(set)).await,
-        false => prune(server, set, target, wall_millis()).await,
+        false => prune(server, (&server.name, set), target, wall_millis()).await,
     }
 }
 
 /// Applies `keep` to the backups that were made up to a time.
 pub(super) async fn prune(
     server: &Data,
-    set: Vec<(VolumeId, Lineage)>,
+    (node, set): (&str, Vec<(VolumeId, Lineage)>),
     target: &str,
     until: u64,
 ) -> Result<(), ErrorBody> {
-    let listing = Listing::read(server, Some(target)).await?;
+    let listing = Listing::read(server, Some(target)).await?.of_node(node);
     let mut volumes = Retention::new();
     for (volume, line) in set {
         let policy = server.backups.policy(&volume).await?;

@@ -89,7 +89,7 @@ fn look(engine: &Engine) -> Document {
 }
 
 fn nodes_before(engine: &Engine) -> usize {
-    let nodes = engine.observed().map(|register| register.node);
+    let nodes = engine.live_peers().map(|register| register.node);
     nodes
         .filter(|node| *node < engine.me().node && engine.health(*node) == NodeHealth::Alive)
         .count()
@@ -130,6 +130,10 @@ async fn prepare(server: &Data, target: &str) -> Result<Option<Prepared>, ErrorB
 
 /// Saves desired state whenever it has changed, for as long as it is polled.
 pub(super) async fn follow(server: &Data) {
+    // A recovery would take the share of a leaf for the whole state.
+    if server.engine.is_leaf().await {
+        return;
+    }
     let (mut saved, mut failing) = (BTreeMap::new(), BTreeMap::new());
     loop {
         let mut before = server.engine.ask(nodes_before).await.unwrap_or(0);

@@ -6,6 +6,7 @@ mod updates;
 
 use dunlin_base::streams::BackupReason;
 use dunlin_core::data::backups::ProjectSet;
+use dunlin_core::data::is_per_node;
 use futures::{StreamExt, stream};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -173,6 +174,9 @@ pub async fn recover_from(context: &Data, call: Upload<op::Recover>) -> Answer<B
 
 /// Saves the desired state now. After a failure, the periodic save reports it and tries again.
 async fn save_state(context: &Data, target: &str) -> Option<String> {
+    if context.engine.is_leaf().await {
+        return None;
+    }
     match timeout(STATE, state::save(context, target)).await {
         Ok(saved) => saved.err().map(|body| body.message),
         Err(_elapsed) => Some("that takes longer".to_owned()),
@@ -181,9 +185,16 @@ async fn save_state(context: &Data, target: &str) -> Option<String> {
 
 /// Saves a volume with its set, on the node that has its data.
 pub async fn save(context: &Data, call: Upload<op::BackUpVolume>) -> Answer<ByteStream> {
-    let (volume, asked) = (call.target.clone(), call.target);
+    let (volume, asked, node) = (call.target.clone(), call.target, call.query.node);
     let found = context.engine.ask(move |engine| {
-        let to = source(engine, &asked, &VolumeTarget::default())?;
+        let to = source(
+            engine,
+            &asked,
+            &VolumeTarget {
+                node,
+                ..VolumeTarget::default()
+            },
+        )?;
         let set = saved_with(engine, to.node, &asked)
             .into_iter()
             .chain(ProjectSet::of(engine, &asked).volumes());
@@ -223,13 +234,16 @@ pub async fn restore(context: &Data, call: Upload<op::RestoreVolume>) -> Answer<
     caller.may_write(into.namespace())?;
     let (asked, wanted) = (into.clone(), order.clone());
     // Refuse an impossible restore before the slow read of a remote repository.
-    let to = context
+    let (to, is_own) = context
         .engine
-        .ask(move |engine| destination(engine, &asked, &wanted))
+        .ask(move |engine| {
+            destination(engine, &asked, &wanted).map(|to| (to, is_per_node(engine, &asked)))
+        })
         .await??;
     let listing = Listing::read(context, order.target.as_deref())
         .await
         .map_err(Failure)?;
+    let listing = narrowed(listing, &volume, &order, (&to.name, is_own))?;
     let mut set = listing.choose(context, &volume, &order).await?;
     for name in order.also.iter().flat_map(|names| names.split(',')) {
         let other: VolumeId = format!("{}/{name}", volume.namespace())
@@ -356,6 +370,9 @@ fn destination(
             ErrorBody::new(ErrorCode::Conflict, text).with_hint(hint),
         ));
     }
+    if is_per_node(engine, volume) {
+        return own_destination(engine, volume, order);
+    }
     if let Err(VolumeError::InUse(slot, _)) = check_unused(engine, volume) {
         let text = format!("{slot} runs with volume {volume}");
         let service = &slot.service;
@@ -392,4 +409,49 @@ fn destination(
         ));
     }
     Ok(place(engine, node, &name))
+}
+
+const NAME_THE_NODE: &str =
+    "`dunlin drain NODE`, restore with --node NODE, and `dunlin uncordon NODE`";
+
+/// Each node has its own data in this volume, so only the named one has to stop.
+fn own_destination(
+    engine: &Engine,
+    volume: &VolumeId,
+    order: &RestoreOrder,
+) -> Answer<Destination> {
+    let text = format!("a global service uses volume {volume}, so each node has data of its own");
+    let name = order.node.as_ref().ok_or_else(|| {
+        Failure(ErrorBody::new(ErrorCode::Refused, text).with_hint(NAME_THE_NODE))
+    })?;
+    Ok(place(engine, nodes::resolve(engine, name)?, name))
+}
+
+/// A node gets only its own data back, unless the user names a backup.
+fn narrowed(
+    listing: Listing,
+    volume: &VolumeId,
+    order: &RestoreOrder,
+    (node, is_own): (&str, bool),
+) -> Answer<Listing> {
+    let owners = std::collections::BTreeSet::from_iter(
+        listing
+            .backups
+            .iter()
+            .filter(|backup| backup.volume == *volume)
+            .filter_map(|backup| backup.node.as_deref()),
+    );
+    if order.id.is_some() || !is_own && owners.len() < 2 {
+        return Ok(listing);
+    }
+    if !owners.contains(node) {
+        let text = format!(
+            "each node has data of its own in volume {volume}, and no backup has that of {node}"
+        );
+        return Err(Failure(
+            ErrorBody::new(ErrorCode::NoSuchItem, text)
+                .with_hint("`dunlin backup ls` shows whose data a backup has; name one by its id"),
+        ));
+    }
+    Ok(listing.only_of_node(node))
 }
