@@ -387,6 +387,19 @@ async fn watch_and_keep(
     );
 }
 
+/// The work that changes what the whole cluster runs, which a leaf knows only in part.
+async fn serve_cluster(subjects: &Subjects, stop: &CancellationToken) {
+    let services = &subjects.services;
+    if !services.engine.is_leaf().await {
+        tokio::join!(
+            stop.run_until_cancelled(Box::pin(dunlin_docker::migration::run(&subjects.docker))),
+            tags::follow(services.clone(), stop.clone()),
+            dunlin_services::git::follow(services.clone(), stop.clone()),
+            stop.run_until_cancelled(Box::pin(dunlin_services::helpers::renew(services))),
+        );
+    }
+}
+
 fn run_subjects(
     subjects: Arc<Subjects>,
     queues: setup::Queues,
@@ -399,20 +412,13 @@ fn run_subjects(
             stop.clone().run_until_cancelled_owned(resumed),
             services.data.run(queues.moves, stop.clone()),
             services.images.run(stop.clone()),
-            stop.clone()
-                .run_until_cancelled_owned(Box::pin(dunlin_docker::migration::run(
-                    &subjects.docker
-                ))),
             Box::pin(subjects.members.run(stop.clone())),
-            tags::follow(services.clone(), stop.clone()),
-            dunlin_services::git::follow(services.clone(), stop.clone()),
-            stop.clone()
-                .run_until_cancelled_owned(Box::pin(dunlin_services::helpers::renew(services))),
+            Box::pin(serve_cluster(&subjects, &stop)),
             peers::serve(
                 Arc::clone(&subjects),
                 queues.questions,
                 queues.streams,
-                stop
+                stop.clone()
             )
         );
         Ok("the server for peers' requests")

@@ -157,6 +157,9 @@ pub struct Backup {
     /// Whether the backup of one of those volumes is missing.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub incomplete: bool,
+    /// For the volume of a global service: the name of the node whose data this is.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node: Option<String>,
     /// Whether another cluster has made it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub foreign: bool,
@@ -225,6 +228,9 @@ pub struct BackupOrder {
     /// Whether to fail if the other volumes of its project cannot be saved.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub whole: bool,
+    /// For the volume of a global service: the node whose data is saved.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub node: Option<String>,
     /// The target's name; by default that of the volume's policy, or the only one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub target: Option<String>,

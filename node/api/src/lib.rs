@@ -27,6 +27,7 @@ mod error;
 mod exec;
 #[cfg(feature = "fake")]
 pub mod fake;
+mod fleet;
 mod git;
 mod hosts;
 mod http_proxy;
@@ -98,6 +99,7 @@ pub use exec::{
     BadFrame, EXEC_TYPE, ExecFrame, ExecStart, ExecStarted, FileAct, FrameReader, MAX_FRAME,
     PING_EVERY, SILENCE, TerminalSize,
 };
+pub use fleet::{BundleOrder, NodeFilter, NodeGroup, SiteGroup};
 pub use git::{
     CancelRequest, Catalogue, CatalogueRequest, CommitRequest, GitLog, GitLogQuery, NewWebhook,
     Repository, RepositoryList, RepositoryRequest, SyncRequest, Template, TemplateVariable,

@@ -239,6 +239,9 @@ pub struct RolloutStatus {
     /// The groups of nodes to which a canary is limited.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub groups: Vec<String>,
+    /// For a service that each site runs: its sites by stage. The numbers above then count sites.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub sites: Vec<crate::SiteGroup>,
 }
 
 /// The past and current specifications of a service.

@@ -13,6 +13,7 @@ use dunlin_state::desired::{Bounds, Desired, Permit, Rejection, is_own_namespace
 use dunlin_state::desired::{Command, GrantKind, RolloutChange, Settings, TrustCommand};
 use dunlin_state::model::Consent;
 use dunlin_state::model::Verb;
+use dunlin_state::model::names_namespace;
 use dunlin_state::model::{EntryValue, GitRecord, ServiceKey, ServiceSpec};
 use dunlin_trust::{Namespaces, PublicKey, Role};
 use futures::stream::BoxStream;
@@ -245,7 +246,7 @@ impl Caller {
         self.has(Verb::Read)
             && self
                 .confined()
-                .is_none_or(|names| names.contains(namespace))
+                .is_none_or(|names| names_namespace(names, namespace))
     }
 
     /// The namespaces that the caller may read; `None` if there is no restriction.
@@ -357,6 +358,7 @@ impl Caller {
             Command::Deploy { service, .. }
             | Command::Scale { service, .. }
             | Command::SetRunning { service, .. }
+            | Command::RestartInstance { service }
             | Command::Rollout { service, .. }
             | Command::Proven { service }
             | Command::RunsOn { service }

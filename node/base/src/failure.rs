@@ -110,7 +110,12 @@ fn rejection_code(rejection: &Rejection) -> ErrorCode {
         Rejection::ItemInUse { .. } | Rejection::TooManyItems { .. } => ErrorCode::Refused,
         Rejection::TooManyServices { .. }
         | Rejection::GlobalHasNoScale(_)
-        | Rejection::BadGroup { .. } => ErrorCode::Refused,
+        | Rejection::BadGroup { .. }
+        | Rejection::PerSite { .. }
+        | Rejection::UnknownTemplate { .. }
+        | Rejection::OnLeaf
+        | Rejection::LeafAsAdmin
+        | Rejection::BadShare(_) => ErrorCode::Refused,
         Rejection::RolloutIsOver(_) | Rejection::NothingBefore(_) => ErrorCode::Refused,
         Rejection::NotAllowed { .. }
         | Rejection::Escapes { .. }

@@ -17,7 +17,9 @@ use dunlin_core::io::{ReportPart, VolumeEvent};
 use dunlin_core::risks::Checked;
 use dunlin_core::schedulers;
 use dunlin_runtime::MemberAddresses;
+use dunlin_state::desired::Signed;
 use dunlin_state::desired::{Command, Desired, Rejection};
+use dunlin_state::model::ItemKey;
 use dunlin_state::model::{Load, Problem, ServiceKey, StandbyCopy, UncheckedTag};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
@@ -52,6 +54,10 @@ pub struct Proposal {
 
 pub enum Request {
     Propose(Proposal),
+    /// Registers that their authors have signed, so no caller is checked.
+    Import(Signed, oneshot::Sender<Result<bool, Rejection>>),
+    /// The key of a secret, sealed to this node.
+    Unlock(ItemKey, bytes::Bytes),
     Ask(Question),
     Volume(VolumeEvent),
     Handover(Change),
@@ -278,7 +284,11 @@ impl EngineHandle {
 
     async fn addresses_of_members(&self) -> Vec<IpAddr> {
         let addresses = |engine: &Engine| {
-            let members = engine.members().into_iter();
+            // The private addresses of leaves mean other hosts here.
+            let members = engine
+                .members()
+                .into_iter()
+                .filter(|member| engine.is_leaf() || engine.is_peer(member.id.node));
             members.map(|member| member.id.address.ip()).collect()
         };
         self.ask(addresses).await.unwrap_or_default()
@@ -342,6 +352,31 @@ impl EngineHandle {
 
     pub fn leave(&self) -> Result<(), Unanswered> {
         self.send(Request::Leave)
+    }
+
+    /// Waits for room in the queue, since tasks decide by this whether they run at all.
+    pub async fn is_leaf(&self) -> bool {
+        let (reply, answer) = oneshot::channel();
+        let _closing = self
+            .requests
+            .send(Request::Ask(Box::new(move |engine| {
+                let _gone = reply.send(engine.is_leaf());
+            })))
+            .await;
+        answer.await.unwrap_or(true)
+    }
+
+    pub async fn import(&self, registers: Signed) -> Result<Result<bool, Rejection>, Unanswered> {
+        let (reply, answer) = oneshot::channel();
+        self.send(Request::Import(registers, reply))?;
+        answer.await.map_err(|_dropped| Unanswered::Closing)
+    }
+
+    pub async fn unlock(&self, secret: ItemKey, sealed: bytes::Bytes) -> Result<(), Unanswered> {
+        self.requests
+            .send(Request::Unlock(secret, sealed))
+            .await
+            .map_err(|_closed| Unanswered::Closing)
     }
 
     fn send(&self, request: Request) -> Result<(), Unanswered> {

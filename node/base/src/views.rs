@@ -5,6 +5,7 @@ mod explanation;
 pub mod jobs;
 mod outlook;
 pub mod rollouts;
+pub mod sites;
 pub mod standbys;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,6 +17,7 @@ use dunlin_api::{
 use dunlin_core::engine::Engine;
 use dunlin_gossip::membership::MemberState;
 use dunlin_state::desired::{Aspect, Conflict, NodeIntent, Service};
+use dunlin_state::model::names_namespace;
 use dunlin_state::model::{
     Claim, Endpoint, ImageRef, Mode, NodeId, NodeRegister, Phase, Resources, ServiceKey, Slot,
     SlotId, prevails,
@@ -150,12 +152,15 @@ impl Wanted {
     fn has(&self, service: &ServiceKey) -> bool {
         self.namespace
             .as_deref()
-            .is_none_or(|n| n == service.namespace())
-            && self.service.as_ref().is_none_or(|s| s == service)
+            .is_none_or(|n| n == service.namespace() || n == service.template().namespace())
+            && self
+                .service
+                .as_ref()
+                .is_none_or(|s| s == service || *s == service.template())
             && self
                 .sees
                 .as_ref()
-                .is_none_or(|s| s.contains(service.namespace()))
+                .is_none_or(|s| names_namespace(s, service.namespace()))
     }
 }
 
@@ -225,6 +230,7 @@ fn notes(engine: &Engine, wanted: &Wanted) -> Vec<String> {
         let of_ports = problems.iter().map(PortProblem::line);
         notes.extend(
             stuck(service)
+                .filter(|_| !key.is_instance())
                 .into_iter()
                 .chain(of_ports)
                 .chain(standbys::ages(engine, key, service))
@@ -256,18 +262,20 @@ fn stuck(service: &Service) -> Option<String> {
 fn conflict(engine: &Engine, key: &ServiceKey) -> Option<Conflict> {
     let by_people = |conflict: &Conflict| match conflict.aspect {
         Aspect::Spec | Aspect::Image | Aspect::Scale | Aspect::Run => true,
-        Aspect::Rollout | Aspect::Done | Aspect::Jobs | Aspect::Ended => false,
+        Aspect::Rollout | Aspect::Done | Aspect::Jobs | Aspect::Ended | Aspect::Restarts => false,
     };
     engine.conflicts_of(key).into_iter().find(by_people)
 }
 
 pub fn services(engine: &Engine, which: impl Fn(&ServiceKey) -> bool) -> Vec<ServiceSummary> {
     let states = states(engine);
-    let claims = Claims::gather(engine, &states, &which);
+    let claims = Claims::gather(engine, &states, |key| which(key) || which(&key.template()));
     // Runs are listed under their job, not as services.
     let listed = engine.desired().services.iter();
     let listed = listed
-        .filter(|(key, service)| which(key) && service.jobs.run.is_none())
+        .filter(|(key, service)| {
+            sites::is_listed(engine, key, &which) && service.jobs.run.is_none()
+        })
         .map(|(key, service)| {
             let (wanted, ready) = outlook::count(engine, &claims, key, service, &states);
             ServiceSummary {
@@ -299,7 +307,7 @@ pub fn detail(engine: &Engine, key: &ServiceKey) -> Option<ServiceDetail> {
     };
     let listed = replicas(engine, &wanted);
     let progress = progress(engine, |k| k == key).pop()?;
-    let assigned = engine.desired().vips.get(key);
+    let assigned = engine.desired().vips.get(&key.template());
     let vip = assigned.map(|assigned| engine.config().vips.of(assigned.index));
     Some(ServiceDetail {
         service: key.clone(),
@@ -324,7 +332,7 @@ pub fn detail(engine: &Engine, key: &ServiceKey) -> Option<ServiceDetail> {
 
 pub fn progress(engine: &Engine, which: impl Fn(&ServiceKey) -> bool) -> Vec<ServiceProgress> {
     let states = states(engine);
-    let claims = Claims::gather(engine, &states, &which);
+    let claims = Claims::gather(engine, &states, |key| which(key) || which(&key.template()));
     let listed = engine
         .desired()
         .services
@@ -443,7 +451,9 @@ impl<'a> Claims<'a> {
             .iter()
             .filter(|(key, _)| wanted.has(key));
         services
-            .filter(|(_, service)| service.spec.mode == Mode::Replicated)
+            .filter(|(key, service)| {
+                service.spec.mode == Mode::Replicated && !engine.is_out_of_sight(key, service)
+            })
             .flat_map(|(key, service)| {
                 let wanted = service.wanted_replicas();
                 let closed = service.closed_slots();

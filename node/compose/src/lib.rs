@@ -100,6 +100,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::path::Path;
 
+use dunlin_state::model::Per;
 use dunlin_state::model::{ItemKey, ItemKind, ServiceKey, ServiceSpec};
 
 /// Largest file that is read, in bytes. Large real ones have 50 KiB.
@@ -225,4 +226,5 @@ struct Scope<'a> {
     /// Whether the data of services may be on different nodes.
     apart: bool,
     backup_before_update: bool,
+    per: Option<Per>,
 }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
+use dunlin_state::model::Per;
 use dunlin_state::model::{ItemKind, ServiceKey, is_volume_name};
 
 use super::fault::{ComposeError, Position};
@@ -111,6 +112,7 @@ struct Top<'n> {
     namespace: Option<String>,
     apart: bool,
     backup_before_update: bool,
+    per: Option<Per>,
     services: Option<View<'n>>,
     volumes: Option<View<'n>>,
     networks: Option<View<'n>>,
@@ -150,6 +152,7 @@ impl<'n> Top<'n> {
                         "backup_before_update" => {
                             self.backup_before_update = report.flag(&field) == Some(true)
                         }
+                        "per" => self.per = report.parsed(&field, per),
                         "together" => self.apart = report.flag(&field) == Some(false),
                         _ => report.unhandled(&field),
                     }
@@ -223,6 +226,7 @@ impl<'n> Top<'n> {
             configs,
             profiles: origin.active_profiles.clone(),
             apart: self.apart,
+            per: self.per,
             backup_before_update: self.backup_before_update,
         };
         let (services, profiles) = match &self.services {
@@ -257,5 +261,13 @@ fn checked_namespace(text: &str) -> Result<String, String> {
     match ServiceKey::new(text, "any") {
         Ok(_) => Ok(text.to_owned()),
         Err(error) => Err(error.to_string()),
+    }
+}
+
+fn per(text: &str) -> Result<Per, String> {
+    match text {
+        "site" | "zone" => Ok(Per::Site),
+        "node" => Ok(Per::Node),
+        _ => Err("expected 'site' or 'node'".to_owned()),
     }
 }

@@ -69,6 +69,7 @@ pub(super) fn service(
     let faults = report.faults();
     let mut reader = Reader::default();
     reader.spec.policy.apart = scope.apart;
+    reader.spec.policy.per = scope.per;
     reader.spec.policy.backup_before_update = scope.backup_before_update;
     for (name, field) in report.section(view, &SERVICE) {
         let known = reader.field(report, scope, key, name, &field)

@@ -129,6 +129,7 @@ fn is_tied(service: &ProjectService, (facts, own): (&Facts, &[&Path])) -> bool {
     let mut ties = binds.filter(|mount| tie(mount, own) == Tie::Host);
     spec.mode != Mode::Global
         && !spread
+        && spec.policy.per.is_none()
         && ties.any(|mount| carry::file(spec, mount, facts).is_none())
 }
 

@@ -537,6 +537,9 @@ pub(crate) fn lenders(engine: &Engine) -> impl Iterator<Item = &Arc<NodeRegister
         let facts = &register.report.facts;
         register.node != me
             && register.report.supports(Feature::SharedImages)
+// A leaf lends only within its site.
+&& (!register.report.is_leaf() || engine.is_peer(register.node))
+
             && facts.engine.is_some()
             && engine.health(register.node) == NodeHealth::Alive
     })

@@ -67,7 +67,7 @@ fn status(engine: &Engine, address: IpAddr) -> AddressStatus {
         address: address.to_string(),
         ..AddressStatus::default()
     };
-    for node in engine.reachable().map(|register| &register.report) {
+    for node in engine.live_peers().map(|register| &register.report) {
         for report in node
             .floating
             .iter()
@@ -118,7 +118,7 @@ fn command(address: IpAddr, floating: Option<FloatingAddress>) -> Command {
 /// The cluster's port on the holder of an address, and the other nodes that could hold it.
 fn witnesses(engine: &Engine, address: IpAddr) -> Option<(u16, Vec<Destination>)> {
     let with = |holds| {
-        engine.reachable().filter(move |node| {
+        engine.live_peers().filter(move |node| {
             node.report
                 .floating
                 .iter()

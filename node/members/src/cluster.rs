@@ -13,6 +13,7 @@ use std::{fmt, fs, io};
 
 use dunlin_base::identity::{IdentityError, io_error, write_durably};
 use dunlin_state::desired::Rules;
+use dunlin_state::model::LEAF_LABEL;
 use dunlin_trust::{
     ADMISSION_SECONDS, Admission, Chain, ChainError, ClusterId, Credential, Founding, Gatekeeper,
     InviteKey, Keyring, PublicKey, Role, Seconds, SecretKey, Ticket, Welcome, issue_admin,
@@ -52,6 +53,10 @@ pub struct Membership {
 /// Why the node's cluster cannot be determined. Nothing has been changed on disk.
 #[derive(Debug, Error)]
 pub enum ClusterError {
+    #[error(
+        "a host becomes a leaf only when it joins, and this one has not joined as one: run `dunlin leave` if it is a member, and then `dunlin up --leaf --join TICKET`"
+    )]
+    NotLeaf,
     #[error(transparent)]
     Io(#[from] IdentityError),
     #[error(
@@ -75,6 +80,12 @@ pub enum ClusterError {
 }
 
 impl Belonging {
+    pub fn is_leaf(&self) -> bool {
+        self.ticket
+            .as_ref()
+            .is_some_and(|ticket| ticket.labels.contains_key(LEAF_LABEL))
+    }
+
     /// Determines the node's cluster: the saved one, else the ticket's, else a newly founded one. Refuses a ticket for
     /// a different cluster than the saved one. An unused ticket for the same cluster makes a member ask to be admitted
     /// again.
@@ -97,10 +108,21 @@ impl Belonging {
             (None, None) => Self::found(dir, key, now)?,
         };
         belonging.check(dir, invitation)?;
+        // The disk of a leaf has a part of the state, and that of a full node all of it.
+        let wants_leaf = invitation.is_some_and(|ticket| ticket.labels.contains_key(LEAF_LABEL));
+        if wants_leaf && !belonging.is_leaf() && belonging.membership.is_some() {
+            return Err(ClusterError::NotLeaf);
+        }
+        let is_leaf = wants_leaf || belonging.is_leaf();
         if let Some(ticket) = invitation.filter(|ticket| !belonging.came_by(ticket)) {
             belonging.ticket = Some(ticket.clone());
             let before = belonging.membership.take();
             belonging.root = before.map(|member| member.root).or(belonging.root);
+        }
+        if let Some(ticket) = belonging.ticket.as_mut().filter(|_| is_leaf) {
+            ticket
+                .labels
+                .insert(LEAF_LABEL.to_owned(), "true".to_owned());
         }
         belonging.use_root(dir, now)?;
         belonging.renew(now);

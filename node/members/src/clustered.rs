@@ -25,10 +25,10 @@ fn addresses(engine: &Engine) -> Option<Check> {
         .find(|(key, service)| !service.spec.attachments(key).is_empty())?;
     let local = engine.local_addresses();
     let first = engine
-        .reachable()
+        .live_peers()
         .find_map(|register| register.report.facts.packets.as_ref());
     let (mut faults, mut fixes) = (Vec::new(), BTreeSet::new());
-    for register in engine.reachable() {
+    for register in engine.live_peers() {
         let facts = &register.report.facts;
         let namespaces = local
             .iter()

@@ -110,7 +110,7 @@ fn admission(host: &WaitingHost, seconds: u64) -> Command {
 /// Whether `--all` means this host. A container appears on the LAN with the address of its node.
 fn is_among_all(engine: &Engine, host: &WaitingHost) -> bool {
     let mut members = engine
-        .reachable()
+        .live_peers()
         .filter_map(|member| member.report.address);
     host.would_join()
         && !members.any(|member| member.ip() == host.address)
@@ -120,7 +120,7 @@ fn is_among_all(engine: &Engine, host: &WaitingHost) -> bool {
 pub(crate) fn waiting(engine: &Engine) -> Vec<WaitingHost> {
     let uses = &engine.desired().trust.uses;
     let all = engine
-        .reachable()
+        .live_peers()
         .flat_map(|register| &register.report.waiting);
     let mut hosts: Vec<_> = all
         .filter(|host| host.invite.parse().is_ok_and(|id| !uses.contains_key(&id)))

@@ -144,7 +144,10 @@ pub async fn doctor(context: &Members, _call: Call<op::Doctor>) -> Answer<Doctor
 /// Whether no other member is alive or suspect.
 pub fn alone(engine: &Engine) -> bool {
     let heard = |state| matches!(state, MemberState::Alive | MemberState::Suspect);
-    !engine.members().iter().any(|m| heard(m.state))
+    match engine.is_leaf() {
+        true => engine.uplink().is_none(),
+        false => !engine.members().iter().any(|m| heard(m.state)),
+    }
 }
 
 fn joined(info: &NodeInfo, alone: bool) -> Check {

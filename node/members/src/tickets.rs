@@ -43,6 +43,12 @@ pub async fn create(context: &Members, call: Call<op::Ticket>) -> Answer<TicketA
         return Err(Failure::new(ErrorCode::Invalid, text));
     }
     check_labels(&request.labels)?;
+    if role == Role::Admin && request.labels.contains_key(dunlin_state::model::LEAF_LABEL) {
+        return Err(Failure::new(
+            ErrorCode::Invalid,
+            "a leaf knows only its site, so it cannot be an admin's node",
+        ));
+    }
     let (mut labels, is_tight) = (
         request.labels.clone(),
         context.access().trust.settings.is_tight(),
@@ -88,10 +94,11 @@ pub async fn create(context: &Members, call: Call<op::Ticket>) -> Answer<TicketA
 async fn addresses(context: &Members) -> Result<Vec<std::net::SocketAddr>, Failure> {
     let addresses = context.engine.ask(move |engine| {
         let own = engine.me().address;
-        let others = engine
-            .members()
-            .into_iter()
-            .filter(|m| views::node_state(m.state) == NodeState::Alive && m.id.address != own);
+        let others = engine.members().into_iter().filter(|m| {
+            views::node_state(m.state) == NodeState::Alive
+                && m.id.address != own
+                && engine.is_peer(m.id.node)
+        });
         let others = others.map(|m| m.id.address).take(MAX_ADDRESSES - 1);
         std::iter::once(own).chain(others).collect()
     });

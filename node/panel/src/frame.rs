@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use dunlin_api::ErrorBody;
+use dunlin_model::names_namespace;
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 
 use crate::{parts, words};
@@ -56,7 +57,7 @@ impl Person {
     pub fn may_write_in(&self, namespace: &str) -> bool {
         match &self.writes {
             Writes::Nowhere => false,
-            Writes::In(names) => names.contains(namespace),
+            Writes::In(names) => names_namespace(names, namespace),
             Writes::Everywhere => true,
         }
     }

@@ -1,5 +1,7 @@
 //! The nodes screen: state, resource usage and replica placement.
 
+mod sites;
+
 use std::collections::BTreeMap;
 
 use dunlin_api::{LanStatus, Node, NodeState, Replica};
@@ -30,6 +32,8 @@ pub struct Nodes {
     pub may_admit: bool,
     /// The name of the node that is shown in detail.
     pub chosen: Option<String>,
+    /// Words of names, and conditions such as `state=down`.
+    pub filter: String,
 }
 
 impl Nodes {
@@ -56,6 +60,7 @@ impl Nodes {
         let content = html! {
             h1 { (title) }
             p.lead { (self.lead()) }
+            (self.sites())
             (self.table(frame))
             (self.waiting(frame))
             div.cols.half {
@@ -109,7 +114,7 @@ impl Nodes {
                             th scope="col" { span.hide { "Action" } }
                         }
                     }
-                    tbody { @for node in &self.nodes { (self.row(node, frame)) } }
+                    tbody { @for node in self.shown().take(sites::MAX_ROWS) { (self.row(node, frame)) } }
                 }
                 p.note.soft { "“Drain” does the same as " (command("dunlin drain NODE")) ": it hands the node’s replicas to others and gives it no new ones." }
             }

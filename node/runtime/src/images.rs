@@ -20,6 +20,19 @@ use crate::registry::Registry;
 const NO_CONTAINERS: &str = "this node runs no containers";
 
 impl RuntimesHandle {
+    /// Loads an image of a bundle. `named` is its reference, and the content that [`Self::describe_image`] gave.
+    pub async fn receive_image(
+        &self,
+        named: (&str, &str),
+        slot: &SlotId,
+        lent: Lent,
+    ) -> Result<(), String> {
+        match &self.shared.docker {
+            Some(docker) => docker.receive(named, slot, lent).await,
+            None => Err(NO_CONTAINERS.to_owned()),
+        }
+    }
+
     /// Resolves an image's tag for services of this namespace. `image` is the name, with the digest that the services
     /// currently have.
     pub async fn look_up_image(

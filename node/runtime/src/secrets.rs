@@ -70,6 +70,19 @@ impl fmt::Debug for SecretVault {
 }
 
 impl SecretVault {
+    /// The value of a site's own secret, or else that of its template.
+    pub fn value_at_site(&self, secret: &ItemKey) -> Option<Vec<u8>> {
+        self.value(secret).or_else(|| {
+            self.value(
+                &ItemKey::new(
+                    dunlin_state::model::template_namespace(secret.namespace()),
+                    secret.name(),
+                )
+                .ok()?,
+            )
+        })
+    }
+
     /// Opens a node's vault with the keys that an earlier run saved on disk. An unreadable file is ignored, and the
     /// keys are fetched from other nodes again.
     pub fn open(own: SecretKey, dir: &Path) -> (Arc<Self>, KeyWriter) {

@@ -5,6 +5,7 @@ use dunlin_base::{Answer, Call};
 use dunlin_core::engine::Engine;
 use dunlin_state::desired::{Command, Setting, TrustCommand};
 use dunlin_state::model::Queue;
+use dunlin_state::model::names_namespace;
 
 use crate::Services;
 
@@ -16,7 +17,7 @@ pub async fn list(context: &Services, call: Call<op::Queues>) -> Answer<QueueLis
                 let settings = engine.desired().trust.settings.queue(&queue.name);
                 queue
                     .places
-                    .retain(|place| own.contains(place.service.namespace()));
+                    .retain(|place| names_namespace(own, place.service.namespace()));
                 queue
                     .settings
                     .namespaces

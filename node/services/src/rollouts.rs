@@ -140,7 +140,7 @@ fn look(engine: &Engine, key: &ServiceKey) -> Option<RolloutStatus> {
         u32::try_from(all).unwrap_or(u32::MAX)
     };
     let rollout = &service.rollout;
-    Some(RolloutStatus {
+    Some(counting_sites(RolloutStatus {
         service: key.clone(),
         revision: service.revision.clone(),
         previous: rollout.previous.as_ref().map(|p| p.revision.clone()),
@@ -158,7 +158,8 @@ fn look(engine: &Engine, key: &ServiceKey) -> Option<RolloutStatus> {
         outdated: count(SlotState::Outdated),
         away: u32::try_from(away).unwrap_or(u32::MAX),
         groups: rollout.groups.iter().map(ToString::to_string).collect(),
-    })
+        sites: dunlin_base::views::sites::groups(engine, key, service),
+    }))
 }
 
 /// Changes of a service, newest first.
@@ -181,7 +182,8 @@ pub(crate) fn history(engine: &Engine, key: &ServiceKey) -> Vec<Change> {
         | Aspect::Rollout
         | Aspect::Done
         | Aspect::Jobs
-        | Aspect::Ended => None,
+        | Aspect::Ended
+        | Aspect::Restarts => None,
     };
     entries
         .into_iter()
@@ -245,4 +247,35 @@ pub(crate) fn trace(entries: Vec<HistoryEntry>, current: Option<&str>) -> Vec<Re
     }
     list.reverse();
     list
+}
+
+fn counting_sites(status: RolloutStatus) -> RolloutStatus {
+    let count = |stages: &[&str]| {
+        status
+            .sites
+            .iter()
+            .filter(|group| stages.contains(&group.stage.as_str()))
+            .map(|group| group.sites.len() as u32)
+            .sum::<u32>()
+    };
+    let [proven, pending, failed, outdated, away] = [
+        &["updated"][..],
+        &["updating"],
+        &["failed"],
+        &["waiting", "busy", "held"],
+        &["away"],
+    ]
+    .map(count);
+    match status.sites.is_empty() {
+        true => status,
+        false => RolloutStatus {
+            wanted: proven + pending + failed + outdated,
+            proven,
+            pending,
+            failed,
+            outdated,
+            away,
+            ..status
+        },
+    }
 }

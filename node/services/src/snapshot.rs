@@ -35,7 +35,9 @@ fn gather(engine: &Engine, caller: &Caller, past_of: Option<&str>) -> Snapshot {
     let mut local = engine.local_addresses();
     let services = engine.desired().services.iter();
     let services = services
-        .filter(|(key, service)| caller.sees(key.namespace()) && service.jobs.run.is_none())
+        .filter(|(key, service)| {
+            caller.sees(key.namespace()) && service.jobs.run.is_none() && !key.is_instance()
+        })
         .map(|(key, service)| {
             let nodes = nodes.get(key).into_iter().flatten().copied().collect();
             let past = past_of.filter(|namespace| *namespace == key.namespace());

@@ -443,6 +443,7 @@ async fn running(context: &Context, services: &[ServiceKey]) -> Answer<Option<Se
                 let key = &claim.slot.service;
                 services
                     .get(key)
+                    .or_else(|| services.get(&key.template()))
                     .or_else(|| services.get(&RunId::of_service(key)?.0))
                     .cloned()
             })

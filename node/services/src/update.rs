@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use dunlin_api::DeployedService;
 use dunlin_api::{
     DeployReport, DeployRequest, ErrorBody, ErrorCode, ImageContent, ImageLook, ImageQuestion,
     ReplaceRequest, ServiceChange, UpdateRequest, op,
@@ -11,6 +12,7 @@ use dunlin_base::{Answer, Call, Caller, Failure};
 use dunlin_core::engine::Engine;
 use dunlin_deploy::pin;
 use dunlin_images::operations::look_up_all;
+
 use dunlin_state::desired::{Command, RolloutChange, Service};
 use dunlin_state::model::{ImageRef, RuntimeKind, ServiceKey, ServiceSpec};
 
@@ -23,6 +25,11 @@ pub async fn update(context: &Services, call: Call<op::Update>) -> Answer<Deploy
     for service in &call.body.services {
         call.caller.may_write(service.namespace())?;
     }
+    if call.body.change == (ServiceChange::Restart { pull: false })
+        && call.body.services.iter().any(ServiceKey::is_instance)
+    {
+        return restart_instances(context, &call.caller, &call.body).await;
+    }
     for _ in 1..ATTEMPTS {
         match attempt(context, &call.caller, &call.body).await {
             Err(Failure(body)) if body.code == ErrorCode::Conflict => {}
@@ -30,6 +37,45 @@ pub async fn update(context: &Services, call: Call<op::Update>) -> Answer<Deploy
         }
     }
     attempt(context, &call.caller, &call.body).await
+}
+
+/// An instance has no specification of its own that a deploy could change.
+async fn restart_instances(
+    context: &Services,
+    caller: &Caller,
+    request: &UpdateRequest,
+) -> Answer<DeployReport> {
+    let mut commands = Vec::new();
+    for key in &request.services {
+        let known = present(context, key).await?;
+        derive(
+            context,
+            key,
+            &mut ServiceSpec::clone(&known.spec),
+            &request.change,
+        )
+        .await?;
+        commands.push(Command::RestartInstance {
+            service: key.clone(),
+        });
+        commands.extend((!known.running).then(|| Command::SetRunning {
+            service: key.clone(),
+            running: true,
+        }));
+    }
+    context.engine.propose(caller, commands).await?;
+    let mut services = Vec::new();
+    for key in &request.services {
+        services.push(DeployedService {
+            service: key.clone(),
+            revision: present(context, key).await?.revision,
+        });
+    }
+    Ok(DeployReport {
+        changed: true,
+        services,
+        ..DeployReport::default()
+    })
 }
 
 async fn attempt(

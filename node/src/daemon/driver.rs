@@ -25,6 +25,7 @@ use dunlin_core::alerts::Message;
 use dunlin_core::engine::Engine;
 use dunlin_core::handover;
 use dunlin_core::io::{Effect, Event, Input, RuntimeCommand, RuntimeEvent};
+use dunlin_core::secrets::Order;
 use dunlin_gossip::membership;
 use dunlin_gossip::net::{Control, ControlEvent, Datagram, DatagramSender, Reaches, TrustEvent};
 use dunlin_gossip::paths::Reach;
@@ -94,6 +95,7 @@ pub(crate) struct Inbox {
 pub(crate) struct Outbox {
     pub(crate) datagrams: DatagramSender,
     pub(crate) control: Control,
+    pub(crate) tunnel: dunlin_gossip::net::Tunnel,
     pub(crate) runtime: mpsc::Sender<RuntimeCommand>,
     pub(crate) store: Store,
     pub(crate) peer_requests: mpsc::Sender<PeerRequest>,
@@ -257,7 +259,8 @@ impl Driver {
                 }
                 _ = trust_tick.tick() => {
                     let desired = self.engine.desired();
-                    let actions = self.trust_manager.tick(desired, wall_millis() / 1_000);
+                    let keyring = self.engine.advice().map(|advice| advice.keyring);
+                    let actions = self.trust_manager.tick(desired, keyring, wall_millis() / 1_000);
                     self.fulfil(actions)?;
                     self.call_missed()?;
                 }
@@ -354,6 +357,20 @@ impl Driver {
                 question(&self.engine);
                 Ok(())
             }
+            Request::Import(registers, reply) => {
+                let id = self.proposals.expect(reply);
+                self.input(Input::Import { id, registers })
+            }
+            Request::Unlock(secret, sealed) => {
+                let item = self.engine.desired().items.secrets.get(&secret).cloned();
+                self.perform(Vec::from_iter(item.map(|item| {
+                    Effect::Secret(Order::Open {
+                        secret,
+                        item,
+                        sealed: Some(sealed),
+                    })
+                })))
+            }
             Request::Volume(event) => self.input(Input::Volume(event)),
             Request::Handover(change) => self.input(Input::Handover(change)),
             Request::Report(part) => self.input(Input::Report(part)),
@@ -406,7 +423,12 @@ impl Driver {
                     }
                 }
                 TrustAction::AskForKeyring => {
-                    let members = self.engine.members();
+                    let mut members = self.engine.members();
+                    members.retain(|member| {
+                        self.engine
+                            .uplink()
+                            .is_none_or(|uplink| uplink == member.id.node)
+                    });
                     for member in members.iter().take(MAX_CONTACTS) {
                         self.outbox.control.knock(member.id.address);
                     }

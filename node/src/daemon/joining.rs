@@ -31,6 +31,7 @@ const REMINDER: Duration = Duration::from_secs(60);
 const KNOCK: Duration = Duration::from_secs(2);
 /// Interval between attempts of an isolated member. The others may be down for days.
 const KNOCK_ALONE: Duration = Duration::from_secs(10);
+const KNOCK_AS_LEAF: Duration = Duration::from_secs(600);
 /// Maximum addresses tried in one round.
 const MAX_CONTACTS: usize = 8;
 
@@ -121,9 +122,9 @@ impl Joining {
             let known = self.engine.ask(|engine| {
                 let own = engine.me().address;
                 let known = engine.known_addresses().collect::<Vec<_>>();
-                (alone(engine), known, own)
+                (alone(engine), known, own, engine.is_leaf())
             });
-            let (alone, known, own) = match known.await {
+            let (alone, known, own, is_leaf) = match known.await {
                 Ok(answer) => answer,
                 Err(error) => {
                     tracing::debug!(%error, "cannot look for members");
@@ -131,6 +132,10 @@ impl Joining {
                 }
             };
             missed &= alone;
+            // A leaf calls its uplinks itself, and pays for each call.
+            if is_leaf && alone && !invited {
+                wait = started.elapsed().clamp(KNOCK_ALONE, KNOCK_AS_LEAF);
+            }
             // A member first gives membership's own retries a chance.
             if invited || (alone && started.elapsed() > PATIENCE) {
                 self.knock(&known, own, round);

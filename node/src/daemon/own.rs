@@ -10,6 +10,7 @@ use dunlin_base::identity::{Identity, IdentityError, io_error};
 use dunlin_gossip::membership::{MemberId, Profile};
 use dunlin_lb::proxy::node_link::PORT_OFFSET;
 use dunlin_members::cluster::Belonging;
+use dunlin_members::cluster::ClusterError;
 use dunlin_members::{HostOptions, clones, rejoin, upgrade};
 use dunlin_trust::{InviteKey, SecretKey, Ticket};
 
@@ -38,6 +39,14 @@ pub(super) fn settle(
 ) -> Result<(Own, UdpSocket), UpError> {
     let name = name(config)?;
     let founds_first = invitation.is_none() && rejoin::is_new(&config.data_dir);
+    let wants_leaf = config.labels.get_key_value(dunlin_state::model::LEAF_LABEL);
+    if wants_leaf.is_some() && founds_first {
+        return Err(ClusterError::NotLeaf.into());
+    }
+    let mut invitation = invitation.cloned();
+    if let Some((ticket, (key, value))) = invitation.as_mut().zip(wants_leaf) {
+        ticket.labels.insert(key.clone(), value.clone());
+    }
     let identity = Identity::open(&config.data_dir, wall_millis() / 1_000)?;
     if founds_first {
         rejoin::mark_first(&config.data_dir);
@@ -45,7 +54,10 @@ pub(super) fn settle(
     let seed = identity.key.to_bytes();
     let key = SecretKey::from_seed(seed);
     let now = wall_millis() / 1_000;
-    let belonging = Belonging::settle(&config.data_dir, invitation, &key, now)?;
+    let belonging = Belonging::settle(&config.data_dir, invitation.as_ref(), &key, now)?;
+    if wants_leaf.is_some() && !belonging.is_leaf() {
+        return Err(ClusterError::NotLeaf.into());
+    }
     let name = match may_rename(config) {
         true => clones::name(&config.data_dir, &name, belonging.membership.is_none())?,
         false => name,

@@ -279,6 +279,7 @@ fn assemble(
     );
     let outbox = Outbox {
         datagrams: net.datagrams,
+        tunnel: net.tunnel.clone(),
         control: net.control.clone(),
         runtime: commands_tx,
         store: built.store,

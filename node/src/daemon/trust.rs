@@ -28,6 +28,8 @@ const ROTATION_PATIENCE: Duration = Duration::from_secs(5);
 
 /// Interval at which a node asks for a keyring that was not encrypted for it.
 const ASK_EVERY: Duration = Duration::from_secs(3);
+/// The same for a leaf. Its site keeps the previous keyring for 30 s.
+const ASK_AS_LEAF: Duration = Duration::from_secs(20);
 
 /// How long a node that removed itself keeps running, so that the removal reaches the others.
 const LAST_WORDS: Duration = Duration::from_secs(1);
@@ -213,7 +215,13 @@ impl TrustManager {
         actions
     }
 
-    pub(super) fn tick(&mut self, desired: &Desired, now: Seconds) -> Vec<TrustAction> {
+    /// `advised` is the epoch of the newest keyring, as the uplink of a leaf gives it.
+    pub(super) fn tick(
+        &mut self,
+        desired: &Desired,
+        advised: Option<u64>,
+        now: Seconds,
+    ) -> Vec<TrustAction> {
         if self.ends.is_some_and(|at| at <= Instant::now()) {
             self.ends = None;
             return self.removed();
@@ -223,7 +231,15 @@ impl TrustManager {
             true => self.changed(),
             false => Vec::new(),
         };
-        if self.is_behind(&desired.trust) && self.asked.is_none_or(|at| at.elapsed() >= ASK_EVERY) {
+        let lags = self
+            .belonging
+            .membership
+            .as_ref()
+            .is_some_and(|member| Some(member.keyring.epoch) < advised);
+        let pause = if lags { ASK_AS_LEAF } else { ASK_EVERY };
+        if (lags || self.is_behind(&desired.trust))
+            && self.asked.is_none_or(|at| at.elapsed() >= pause)
+        {
             self.asked = Some(Instant::now());
             actions.push(TrustAction::AskForKeyring);
         }
@@ -268,6 +284,9 @@ impl TrustManager {
         else {
             return None;
         };
+        if self.belonging.is_leaf() {
+            return None;
+        }
         let newest = records.newest_keyring();
         let ours = newest.is_some_and(|(newest, _)| *newest == member.keyring.order());
         let due = records.is_compromised() || (ours && self.belonging.outlives_keyring(now));

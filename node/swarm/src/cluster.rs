@@ -6,6 +6,7 @@ use std::sync::Arc;
 use dunlin_api::{ErrorBody, ErrorCode, NodeState};
 use dunlin_compose::stack;
 use dunlin_state::desired::{Desired, Service, ServiceVersion};
+use dunlin_state::model::names_namespace;
 use dunlin_state::model::route::RouteTable;
 use dunlin_state::model::{Dialect, DockerRecord};
 use dunlin_state::model::{NodeId, NodeRegister, ServiceKey};
@@ -83,7 +84,7 @@ impl Cluster {
     pub(crate) fn sees(&self, namespace: &str) -> bool {
         self.confined
             .as_ref()
-            .is_none_or(|own| own.contains(namespace))
+            .is_none_or(|own| names_namespace(own, namespace))
     }
 
     pub fn services(&self) -> impl Iterator<Item = Listed> {

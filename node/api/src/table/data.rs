@@ -121,6 +121,16 @@ macro_rules! data_rows { ($($before:tt)*) => { $crate::operations! { $($before)*
         frames(target VolumeId query VolumeTarget) -> String,
         by dunlin_data::operations::volumes::import, client import_volume;
 
+    /// Makes a signed file with the state and the images of a site of leaves. The frames are those of a volume's export.
+    CreateBundle: POST "/v1/bundles" in "nodes" needs Admin,
+        frames(query BundleOrder) -> String,
+        by dunlin_data::bundle::create, client create_bundle;
+
+    /// Gives this leaf the state and the images of a bundle. The frames are those of a volume's import.
+    ApplyBundle: POST "/v1/bundles/apply" in "nodes" needs Admin,
+        frames() -> String,
+        by dunlin_data::bundle::apply, client apply_bundle;
+
     /// Moves a volume to another node, with the services that use it and all their volumes. The services pause for a
     /// few seconds. The response uses exec frames: 5 a ping; 8 a note; 7 the result (VolumeMoved); and last 9 success
     /// (0) or 10 an error (ErrorBody), in which case nothing has changed. The request must stay open until the last

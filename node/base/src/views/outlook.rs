@@ -24,9 +24,33 @@ pub(crate) fn progress(
     service: &Service,
     states: &BTreeMap<NodeId, NodeState>,
 ) -> ServiceProgress {
-    if let Some(progress) = of_job(engine, key, service) {
-        return progress;
+    if service.is_template() {
+        let each = super::sites::present(engine, key)
+            .map(|(key, instance)| progress(engine, claims, key, instance, states));
+        return super::sites::progress(engine, key, service, &Vec::from_iter(each));
     }
+    let mut progress = of_job(engine, key, service)
+        .unwrap_or_else(|| of_replicas(engine, claims, key, service, states));
+    if engine.is_out_of_sight(key, service) && !service.is_job() {
+        (
+            progress.converged,
+            progress.settled,
+            progress.halted,
+            progress.stuck,
+        ) = (false, false, None, None);
+        progress.reason =
+            Some("its site does not answer, and gets the change when it returns".to_owned());
+    }
+    progress
+}
+
+fn of_replicas(
+    engine: &Engine,
+    claims: &Claims<'_>,
+    key: &ServiceKey,
+    service: &Service,
+    states: &BTreeMap<NodeId, NodeState>,
+) -> ServiceProgress {
     // Lazy, because it evaluates every node.
     let explained = LazyCell::new(|| engine.explain(key));
     let living: Vec<(&NodeRegister, &Claim)> = living(claims, key, states).collect();
@@ -116,6 +140,11 @@ pub(crate) fn count(
     service: &Service,
     states: &BTreeMap<NodeId, NodeState>,
 ) -> (u32, u32) {
+    if service.is_template() {
+        let each = super::sites::present(engine, key)
+            .map(|(key, instance)| count(engine, claims, key, instance, states));
+        return each.fold((0, 0), |sum, site| (sum.0 + site.0, sum.1 + site.1));
+    }
     if let Some((wanted, done, _)) = jobs::progress(service) {
         return (wanted, done);
     }

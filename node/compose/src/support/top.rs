@@ -76,6 +76,10 @@ pub const TOP_DUNLIN: Section = Section {
     path: "x-dunlin",
     keys: &[
         yes("namespace", "of the services; default: the project's own"),
+        yes(
+            "per",
+            "`site` or `node`: each gets [an instance](../guides/fleet.md) of the project",
+        ),
         yes("together", "default for all services that do not set it"),
         yes(
             "backup_before_update",

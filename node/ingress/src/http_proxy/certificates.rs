@@ -235,7 +235,8 @@ impl Certificates {
         let (me, table) = (self.me(), self.setup.routes.borrow().clone());
         let mut all: BTreeSet<NodeId> = table.nodes.keys().copied().collect();
         let membership = self.membership();
-        all.retain(|node| membership.has_all(*node));
+        let is_leaf = |node: &NodeId| table.nodes.get(node).is_some_and(|route| route.is_leaf);
+        all.retain(|node| membership.has_all(*node) && (is_leaf(&me) || !is_leaf(node)));
         all.insert(me);
         all.into_iter()
     }

@@ -157,8 +157,7 @@ impl Task<'_> {
             self.wait_for_turn().await?;
         }
         let works = |engine: &Engine| {
-            engine
-                .knows_cluster()
+            (engine.knows_cluster() && engine.is_leaf() == engine.uplink().is_some())
                 .then(|| (engine.reachable().count() > 1, engine.report()))
         };
         let (had_peers, report) = loop {
@@ -292,7 +291,8 @@ fn source(engine: &Engine, id: u64, at: usize, prefers_near: bool) -> Option<Des
     };
     let sources = engine
         .reachable()
-        .filter(|other| other.report.upgrade.as_ref().is_some_and(has));
+        .filter(|other| other.report.upgrade.as_ref().is_some_and(has))
+        .filter(|other| !other.report.is_leaf() || engine.is_peer(other.node));
     let salt = wall_millis().to_le_bytes();
     let chosen = sources.min_by_key(|other| {
         let lot = blake3::keyed_hash(other.node.as_bytes(), &salt);

@@ -32,9 +32,9 @@ pub(super) async fn confirm(
         return Ok(());
     }
     let is_cut_off = context.engine.ask(|engine| {
-        let gone = engine
-            .observed()
-            .filter(|known| engine.health(known.node) == NodeHealth::Gone);
+        let gone = engine.observed().filter(|known| {
+            engine.is_peer(known.node) && engine.health(known.node) == NodeHealth::Gone
+        });
         gone.count() >= engine.reachable().count()
     });
     if is_cut_off.await.unwrap_or_default() && !has_proxy() {

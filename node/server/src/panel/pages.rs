@@ -157,6 +157,7 @@ pub(super) async fn nodes(reader: Reader, Query(asked): Query<Asked>) -> Answer<
         may_admit: reader.api.caller().check(Right::Admin, None).is_ok(),
         vacant: replicas.vacant,
         chosen: asked.node,
+        filter: asked.q,
     };
     Ok(html(screen.page(&reader.frame)))
 }

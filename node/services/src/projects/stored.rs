@@ -179,7 +179,7 @@ fn all(engine: &Engine) -> Vec<ProjectSummary> {
         .desired()
         .services
         .iter()
-        .filter(|(_, service)| service.jobs.run.is_none())
+        .filter(|(key, service)| service.jobs.run.is_none() && !key.is_instance())
     {
         if let Some(project) = ProjectKey::of(key, service.spec.policy.project.as_deref()) {
             let entry = found.entry(project).or_default();

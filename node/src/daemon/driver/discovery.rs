@@ -60,6 +60,7 @@ impl Driver {
         membership.set_port(port);
         let members = self.engine.members();
         let is_new = node != self.engine.me().node
+            && (self.engine.is_peer(node) || self.trust_manager.is_invited())
             && self.elsewhere.note(node, membership, &members)
             && self.call_limiter.admit(Instant::now());
         if !is_new {
@@ -68,7 +69,7 @@ impl Driver {
         if self.trust_manager.is_invited() {
             self.outbox.control.knock(membership);
             // Datagrams are useless before this node is admitted, so save the address for later.
-            if self.discovered.len() < MAX_DISCOVERED {
+            if self.discovered.len() < MAX_DISCOVERED && !self.engine.is_leaf() {
                 self.discovered.insert(membership);
             }
         }

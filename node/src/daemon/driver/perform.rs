@@ -67,6 +67,9 @@ impl Driver {
                 Err(error) => tracing::error!(node = %to, %error, "a message cannot be sent"),
             },
             Effect::Connect { node, address } => out.control.connect(node, address),
+            Effect::Hail(node, address) => {
+                out.tunnel.hail(self.engine.me().address, (node, address))
+            }
             Effect::Disconnect(node) => out.control.disconnect(node),
             Effect::Probe { node, address } => {
                 let control = out.control.clone();

@@ -41,6 +41,7 @@ fn event(author: &str, command: &Command) -> Option<EventRecord> {
             change: RolloutChange::Rollback { .. },
             ..
         } => (service, "rolled back"),
+        Command::RestartInstance { service } => (service, "restarted"),
         Command::Remove { service } => (service, "removed"),
         _ => return None,
     };
@@ -91,6 +92,18 @@ impl Proposals {
                 });
             }
         }
+    }
+
+    pub(super) fn expect(&mut self, reply: oneshot::Sender<Result<bool, Rejection>>) -> ProposalId {
+        let id = self.new_id();
+        self.submitted.insert(
+            id,
+            Submitted {
+                reply,
+                events: Vec::new(),
+            },
+        );
+        id
     }
 
     pub(super) fn new_id(&mut self) -> ProposalId {

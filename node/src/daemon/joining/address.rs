@@ -40,7 +40,8 @@ pub(super) async fn follow(engine: &EngineHandle, control: &Control, stop: Cance
 /// This node's address, and those of the live members. If none is alive, returns all known member addresses instead.
 fn places(engine: &Engine) -> (SocketAddr, Vec<IpAddr>) {
     let own = engine.me().address;
-    let members = engine.members();
+    let mut members = engine.members();
+    members.retain(|member| engine.is_leaf() || engine.is_peer(member.id.node));
     let alive = members
         .iter()
         .filter(|m| m.id.address != own && m.state == MemberState::Alive);

@@ -18,7 +18,7 @@ impl Certificates {
     /// A digest of each secret that holds a host's certificate.
     pub(super) fn secrets(&self, needs: &Needs) -> Vec<Option<blake3::Hash>> {
         let secrets = needs.values().filter_map(|source| match source {
-            Source::Secret(secret) => Some(self.setup.vault.value(secret)),
+            Source::Secret(secret) => Some(self.setup.vault.value_at_site(secret)),
             _ => None,
         });
         secrets.map(|value| Some(blake3::hash(&value?))).collect()
@@ -64,7 +64,7 @@ impl Certificates {
         let bundle = match source {
             Source::Public => self.with_state(|state| state.bundles.get(host).cloned()),
             Source::Secret(secret) => {
-                let value = self.setup.vault.value(secret);
+                let value = self.setup.vault.value_at_site(secret);
                 let value =
                     value.ok_or_else(|| format!("is missing: this node has no secret {secret}"))?;
                 Some(Bundle::of_text(&String::from_utf8_lossy(&value), "secret"))

@@ -26,6 +26,26 @@ pub struct Description {
 }
 
 impl DockerRuntime {
+    /// Loads the archive of an image whose content an admin has vouched for, and makes it known by its name.
+    pub(crate) async fn receive(
+        &self,
+        (image, content): (&str, &str),
+        slot: &SlotId,
+        lent: super::peers::Lent,
+    ) -> Result<(), String> {
+        let engine = self.inner.client().ok_or(super::NO_ENGINE)?;
+        let by_content = ImageRef::pinned(image, &format!("{}{content}", ImageRef::LOCAL));
+        let before = super::sweep::ids(&engine).await;
+        let found = self
+            .inner
+            .take(&engine, &by_content, slot, (lent, false))
+            .await
+            .map_err(|refusal| refusal.reason)?;
+        self.inner.images.names.learn(image, found.id()).await;
+        self.inner.images.note(before.as_ref(), &found, image).await;
+        Ok(())
+    }
+
     /// Describes a local image to another node that has a replica in this namespace.
     pub(crate) async fn describe(
         &self,

@@ -46,7 +46,7 @@ impl Image {
             .config
             .as_ref()
             .and_then(|config| config.labels.as_ref()?.get(ImageRef::OWNER));
-        owner.is_some_and(|owner| owner != namespace)
+        owner.is_some_and(|owner| owner != dunlin_state::model::template_namespace(namespace))
     }
 
     pub(super) fn content(&self) -> Option<String> {

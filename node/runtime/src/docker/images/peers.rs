@@ -221,7 +221,7 @@ impl Inner {
         borrow::borrow(&**peers, (image, slot), here, take).await
     }
 
-    async fn take(
+    pub(super) async fn take(
         &self,
         engine: &Engine,
         named: &str,

@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
+use dunlin_state::model::template_namespace;
 use dunlin_state::model::{ContentId, ImageRef, SlotId};
 
 use super::super::super::StartError;
@@ -51,7 +52,7 @@ impl Permits {
         match self.0.get().get(image) {
             None => Permission::Open,
             Some(namespaces) => namespaces
-                .get(namespace)
+                .get(template_namespace(namespace))
                 .map_or(Permission::Unknown, |opener| Permission::Given(*opener)),
         }
     }
@@ -63,7 +64,7 @@ impl Permits {
             if namespaces.len() >= MAX_NAMESPACES {
                 namespaces.clear();
             }
-            namespaces.insert(namespace.to_owned(), opener);
+            namespaces.insert(template_namespace(namespace).to_owned(), opener);
         };
         self.0.change(change).await;
     }

@@ -1,0 +1,149 @@
+//! A template, shown as the sum of its instances.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use dunlin_api::{ServiceProgress, SiteGroup};
+use dunlin_core::engine::Engine;
+use dunlin_core::services::SiteStage;
+use dunlin_state::desired::Service;
+use dunlin_state::model::ServiceKey;
+
+use super::rollouts;
+
+/// A full node lists a template in the place of its instances, and a leaf the instance in the place of its template.
+pub(super) fn is_listed(
+    engine: &Engine,
+    key: &ServiceKey,
+    is_asked: impl Fn(&ServiceKey) -> bool,
+) -> bool {
+    match engine.is_leaf() {
+        true => {
+            (is_asked(key) || is_asked(&key.template()))
+                && !engine
+                    .desired()
+                    .services
+                    .get(key)
+                    .is_some_and(Service::is_template)
+        }
+        false => is_asked(key) && !(key.is_instance() && is_asked(&key.template())),
+    }
+}
+
+pub(super) fn present<'a>(
+    engine: &'a Engine,
+    template: &ServiceKey,
+) -> impl Iterator<Item = (&'a ServiceKey, &'a Service)> + use<'a> {
+    engine
+        .desired()
+        .instances_of(template)
+        .filter(|(key, service)| !engine.is_out_of_sight(key, service))
+}
+
+/// `sites` has the progress of the [`present`] instances.
+pub(super) fn progress(
+    engine: &Engine,
+    key: &ServiceKey,
+    template: &Service,
+    sites: &[ServiceProgress],
+) -> ServiceProgress {
+    let all = engine.desired().instances_of(key).count();
+    let is_staged = !template.rollout.groups.is_empty();
+    let held = present(engine, key)
+        .filter(|(_, instance)| is_staged && instance.rollout.previous.is_none())
+        .count();
+    let untried = (template.running && all > 0 && sites.len() == held).then(|| {
+        "all sites that it is for are away, and get the change when they return".to_owned()
+    });
+    let sum = |of: fn(&ServiceProgress) -> u32| sites.iter().map(of).fold(0, u32::saturating_add);
+    let first = |of: fn(&ServiceProgress) -> &Option<String>| {
+        sites.iter().find_map(|site| {
+            Some(format!(
+                "at {}: {}",
+                site.service.site()?,
+                of(site).as_ref()?
+            ))
+        })
+    };
+    let updated = sites
+        .iter()
+        .filter(|site| site.settled)
+        .count()
+        .saturating_sub(held);
+    let note = match (all, held) {
+        (0, _) => "no site has an instance yet: a node gets one by the label zone, or by joining as a leaf, if it meets the constraints".to_owned(),
+        (_, 0) => format!("sites: {updated} updated, {} away", all - sites.len()),
+        _ => format!("sites: {updated} updated, {held} wait for `dunlin rollout promote`, {} away", all - sites.len()),
+    };
+    ServiceProgress {
+        service: key.clone(),
+        revision: template.revision.clone(),
+        wanted: sum(|site| site.wanted),
+        ready: sum(|site| site.ready),
+        idle: template.running && untried.is_none() && sites.iter().all(|site| site.idle),
+        updated: sum(|site| site.updated),
+        converged: untried.is_none() && sites.iter().all(|site| site.converged),
+        settled: untried.is_none() && sites.iter().all(|site| site.settled),
+        proven: sites.iter().all(|site| site.proven),
+        reason: untried.or_else(|| first(|site| &site.reason)),
+        halted: rollouts::halted(template).or_else(|| first(|site| &site.halted)),
+        stuck: first(|site| &site.stuck),
+        undone: rollouts::undone(template),
+        closed_ports: Vec::new(),
+        notes: Vec::from_iter(template.running.then_some(note)),
+    }
+}
+
+/// The sites of a template by their stage in its update, and by what they run.
+pub fn groups(engine: &Engine, key: &ServiceKey, template: &Service) -> Vec<SiteGroup> {
+    let (desired, mut groups) = (engine.desired(), BTreeMap::<_, Vec<String>>::new());
+    for (key, instance) in desired.instances_of(key) {
+        let known = template
+            .rollout
+            .previous
+            .iter()
+            .map(|old| (&old.spec, &old.revision))
+            .chain([(&template.spec, &template.revision)]);
+        let known = BTreeMap::from_iter(
+            known.map(|(spec, revision)| (desired.revision_at(key, spec, revision), revision)),
+        );
+        let claims = desired
+            .fleet
+            .tied(&instance.spec)
+            .into_iter()
+            .filter_map(|host| engine.register(host.id))
+            .flat_map(|of| &of.report.claims);
+        let revisions = BTreeSet::from_iter(claims.filter(|claim| claim.slot.service == *key).map(
+            |claim| {
+                known
+                    .get(&claim.revision)
+                    .copied()
+                    .unwrap_or(&claim.revision)
+                    .clone()
+            },
+        ));
+        let stage = match engine.site_stage(key, instance) {
+            SiteStage::Away => "away",
+            SiteStage::Proven => "updated",
+            SiteStage::Idle if revisions.contains(&template.revision) || instance.is_job() => {
+                "updated"
+            }
+            SiteStage::Idle => "held",
+            SiteStage::Waiting => "waiting",
+            SiteStage::Busy => "busy",
+            SiteStage::Updating => "updating",
+            SiteStage::Failed(_) | SiteStage::Stranded => "failed",
+        };
+        groups
+            .entry((stage, revisions))
+            .or_default()
+            .extend(key.site().map(str::to_owned));
+    }
+    groups
+        .into_iter()
+        .map(|((stage, revisions), sites)| SiteGroup {
+            stage: stage.to_owned(),
+            revisions,
+            sites,
+        })
+        .collect()
+}
