@@ -5,11 +5,11 @@ use clap::{Args, Parser, Subcommand};
 use crate::commands::docker::{compose, images, port, serve, service, stack, swarm};
 use crate::commands::rights;
 use crate::commands::{
-    add, address, admit, alert, audit, backup, completions, context, cordon, cp, deploy, diff,
-    doctor, down, drain, events, exec, explain, history, https, image, inspect, item, job, join,
-    kubectl, label, leave, login, logout, logs, ls, maintenance, man, metrics, namespace, nodes,
-    panel, plan, plugin, ps, queue, rebalance, remove, restart, rm, rollout, routes, run, scale,
-    ship, start, state, stats, status, stop, ticket, token, upgrade, user, version, volume,
+    add, address, admit, alert, audit, backup, bundle, completions, context, cordon, cp, deploy,
+    diff, doctor, down, drain, events, exec, explain, history, https, image, inspect, item, job,
+    join, kubectl, label, leave, login, logout, logs, ls, maintenance, man, metrics, namespace,
+    nodes, panel, plan, plugin, ps, queue, rebalance, remove, restart, rm, rollout, routes, run,
+    scale, ship, start, state, stats, status, stop, ticket, token, upgrade, user, version, volume,
     webhook,
 };
 use crate::commands::{attach, port_forward};
@@ -258,6 +258,8 @@ pub enum Command {
     Maintenance(maintenance::MaintenanceArgs),
     /// Move running replicas to even out the load on nodes, or show what would move
     Rebalance(rebalance::RebalanceArgs),
+    /// Bring a site without a network its state and images in a signed file
+    Bundle(bundle::BundleArgs),
     /// Change the labels that the cluster assigns to a node
     Label(label::LabelArgs),
     /// Remove a node from the cluster permanently: its key is refused from then on

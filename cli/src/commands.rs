@@ -7,6 +7,7 @@ pub mod alert;
 pub mod attach;
 pub mod audit;
 pub mod backup;
+pub mod bundle;
 pub mod completions;
 pub mod context;
 pub mod cordon;
@@ -73,6 +74,7 @@ pub mod setup;
 pub mod sharing;
 pub mod ship;
 mod show;
+pub mod sites;
 pub mod start;
 pub mod state;
 pub mod stats;
@@ -143,6 +145,7 @@ async fn carry_out(command: Command, context: &mut Context) -> Result<Exit, Fail
         Command::Down(args) => down::run(&args, context).await,
         Command::Namespace(args) => namespace::run(&args, context).await,
         Command::Maintenance(args) => maintenance::run(&args, context).await,
+        Command::Bundle(args) => bundle::run(args, context).await,
         Command::Rebalance(args) => rebalance::run(&args, context).await,
         Command::Plan(args) => plan::run(&args, context).await,
         Command::Run(args) => run::run(&args, context).await,

@@ -67,6 +67,7 @@ const GROUPS: [(&str, &[&str]); 7] = [
             "uncordon",
             "maintenance",
             "rebalance",
+            "bundle",
             "label",
             "leave",
             "remove",

@@ -222,20 +222,53 @@ async fn set<T: DeserializeOwned>(
 
 async fn save(args: &RunArgs, context: &mut Context) -> Result<Exit, Failure> {
     let known = context.client.volumes(&VolumeQuery::default()).await?;
+    let own = known.iter().flat_map(|known| {
+        known
+            .copies
+            .iter()
+            .filter(|copy| copy.own)
+            .map(|copy| (known.volume.clone(), copy.clone()))
+    });
+    let own = Vec::from_iter(own);
     let known = known.into_iter().map(|known| known.volume).collect();
-    let is_partial = super::volume::left_out::report(&args.volume, context).await?;
+    let mut is_partial = super::volume::left_out::report(&args.volume, context).await?;
     let (volumes, mut all) = (
         named(&args.volume, &known, context).await?,
         Vec::<Backup>::new(),
     );
-    let order = BackupOrder {
-        target: args.to.clone(),
-        whole: volumes.len() > 1,
-    };
-    for volume in &volumes {
-        if all.iter().any(|saved| saved.volume == *volume) {
+    // Each node of a global service saves its own data.
+    let places = volumes.iter().flat_map(|volume| {
+        let copies = Vec::from_iter(
+            own.iter()
+                .filter(|(of, _)| of == volume)
+                .map(|(_, copy)| (volume, Some(copy))),
+        );
+        if copies.is_empty() {
+            vec![(volume, None)]
+        } else {
+            copies
+        }
+    });
+    for (volume, copy) in Vec::from_iter(places) {
+        if all.iter().any(|saved| {
+            saved.volume == *volume
+                && copy.is_none_or(|copy| saved.node.as_ref() == Some(&copy.node_name))
+        }) {
             continue;
         }
+        if let Some(copy) = copy.filter(|copy| !copy.reachable) {
+            context.out.note(format!(
+                "{volume} of {} is not saved: that node does not answer",
+                copy.node_name
+            ))?;
+            is_partial = true;
+            continue;
+        }
+        let order = BackupOrder {
+            target: args.to.clone(),
+            whole: volumes.len() > 1,
+            node: copy.map(|copy| copy.node.to_string()),
+        };
         let (_input, output) = context.client.back_up(volume, &order).await?;
         for saved in set::<Backup>(output, context).await? {
             if !context.json {
@@ -247,7 +280,12 @@ async fn save(args: &RunArgs, context: &mut Context) -> Result<Exit, Failure> {
                     ..
                 } = &saved;
                 let (bytes, added) = (size(saved.bytes), size(saved.added));
-                context.out.line(format!("{volume} is in {target} as {id}: {files} files, {bytes}, of which {added} are new there"))?;
+                let whose = saved
+                    .node
+                    .as_ref()
+                    .map(|node| format!(" of {node}"))
+                    .unwrap_or_default();
+                context.out.line(format!("{volume}{whose} is in {target} as {id}: {files} files, {bytes}, of which {added} are new there"))?;
             }
             all.push(saved);
         }
@@ -324,7 +362,17 @@ async fn list(args: &LsArgs, context: &mut Context) -> Result<Exit, Failure> {
             Cell::from(size(backup.bytes)),
             Cell::from(size(backup.added)),
             Cell::from(&backup.target),
-            Cell::from(remarks(backup)),
+            Cell::from(
+                Vec::from_iter(
+                    backup
+                        .node
+                        .iter()
+                        .map(|node| format!("data of {node}"))
+                        .chain([remarks(backup)])
+                        .filter(|text| !text.is_empty()),
+                )
+                .join("; "),
+            ),
         ]);
     }
     context.out.table(&table)?;

@@ -6,6 +6,7 @@ use dunlin_state::model::Resources;
 use dunlin_state::model::devices::GpuVendor;
 
 use super::docker::{run_as, words};
+use super::sites::{Selection, sum_up};
 use super::{remove, role, show};
 use crate::context::Context;
 use crate::failure::Failure;
@@ -18,6 +19,8 @@ pub struct NodesArgs {
     /// Print ids only
     #[arg(short, long)]
     pub quiet: bool,
+    #[command(flatten)]
+    pub selection: Selection,
     /// A subcommand, as with `docker node`
     #[command(subcommand)]
     pub command: Option<NodeCommand>,
@@ -32,6 +35,8 @@ pub enum NodeCommand {
         /// Print ids only
         #[arg(short, long)]
         quiet: bool,
+        #[command(flatten)]
+        selection: Selection,
     },
     /// List the replicas on a node (`dunlin ps --node NODE`)
     Ps {
@@ -123,8 +128,8 @@ impl UpdateArgs {
 
 pub async fn run(args: &NodesArgs, context: &mut Context) -> Result<Exit, Failure> {
     match &args.command {
-        None => list(args.quiet, context).await,
-        Some(NodeCommand::Ls { quiet }) => list(*quiet, context).await,
+        None => list(args.quiet, &args.selection, context).await,
+        Some(NodeCommand::Ls { quiet, selection }) => list(*quiet, selection, context).await,
         Some(NodeCommand::Ps { node }) => {
             let line = words(["ps", "--node"], std::slice::from_ref(node));
             run_as(vec![line], context).await
@@ -199,11 +204,15 @@ async fn inspect(name: &str, context: &mut Context) -> Result<Exit, Failure> {
     Ok(Exit::Ok)
 }
 
-async fn list(quiet: bool, context: &mut Context) -> Result<Exit, Failure> {
-    let nodes = match quiet {
+async fn list(quiet: bool, selection: &Selection, context: &mut Context) -> Result<Exit, Failure> {
+    let mut nodes = match quiet || selection.by.is_some() {
         true => context.client.nodes().await?,
         false => context.client.nodes_and_paths().await?,
     };
+    selection.apply(&mut nodes);
+    if let Some(by) = selection.by {
+        return sum_up(&nodes, by, context);
+    }
     if context.json {
         context.out.json(&nodes)?;
     } else if quiet {

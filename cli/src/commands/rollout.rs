@@ -158,15 +158,37 @@ fn lines(name: &str, status: &RolloutStatus) -> Vec<String> {
         (false, None, _) if status.rollback => "rolling back".to_owned(),
         (false, None, _) => "under way".to_owned(),
     };
+    let unit = if status.sites.is_empty() {
+        "slots"
+    } else {
+        "sites"
+    };
     let mut lines = vec![
         format!("{name}: {state}"),
         format!(
-            "  {} of {} slots proven, {} on trial, {} failed, {} to go",
+            "  {} of {} {unit} proven, {} on trial, {} failed, {} to go",
             status.proven, status.wanted, status.pending, status.failed, status.outdated
         ),
         format!("  revision {}", show::short(&status.revision)),
     ];
-    if status.away > 0 {
+    for group in &status.sites {
+        let revisions = Vec::from_iter(
+            group
+                .revisions
+                .iter()
+                .map(|revision| format!(" at {}", show::short(revision))),
+        )
+        .join(" and");
+        let (some, more) = group.sites.split_at(group.sites.len().min(5));
+        lines.push(format!(
+            "  {} {}{revisions}: {}{}",
+            group.sites.len(),
+            group.stage,
+            some.join(", "),
+            if more.is_empty() { "" } else { ", …" }
+        ));
+    }
+    if status.away > 0 && status.sites.is_empty() {
         lines.push(format!("  {} updated, {} away", status.proven, status.away));
     }
     if let Some(previous) = &status.previous {

@@ -34,6 +34,9 @@ pub struct StatusArgs {
     /// List all incidents and services, not only the worst
     #[arg(short, long)]
     pub all: bool,
+    /// Only the instances at this site
+    #[arg(long, value_name = "SITE", conflicts_with = "service")]
+    pub site: Option<String>,
 }
 
 pub async fn run(args: &StatusArgs, context: &mut Context) -> Result<Exit, Failure> {
@@ -42,10 +45,11 @@ pub async fn run(args: &StatusArgs, context: &mut Context) -> Result<Exit, Failu
         None => None,
     };
     let namespace = context.namespace.clone();
-    let status = context
+    let mut status = context
         .client
         .status(&ConvergenceQuery { namespace, service })
         .await?;
+    super::sites::narrow(&mut status, args.site.as_deref(), args.all || context.json)?;
     if status.nodes_up <= 1 && context.client.node().await.is_ok_and(|node| node.removed) {
         context.out.note(
             "An admin has removed this node from its cluster, so the others no longer answer it.",
@@ -98,6 +102,12 @@ fn print(status: &ClusterStatus, all: bool, out: &mut Output) -> Result<(), Fail
         status.nodes,
         status.counts()
     ))?;
+    if let Some(sites) = status.sites {
+        out.line(format!(
+            "Sites: {} up, {} roaming, {} not answering.",
+            sites.up, sites.roaming, sites.away
+        ))?;
+    }
     for incident in status.incidents.iter().take(incidents) {
         out.line(format!("\n{incident}"))?;
         details(incident).try_for_each(|line| out.line(line))?;

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use dunlin_api::{Exit, TicketRequest};
+use dunlin_state::model::LEAF_LABEL;
 use dunlin_trust::{BadTicket, InviteKey, Ticket};
 
 use super::context::io_ticket;
@@ -34,6 +35,9 @@ pub struct TicketArgs {
     /// The pool of the hosts that join with the ticket, in a tightened cluster [default: default]
     #[arg(long, value_name = "POOL")]
     pub pool: Option<String>,
+    /// Its hosts join as leaves, which get only their site's share of the state
+    #[arg(long)]
+    pub leaf: bool,
     #[command(subcommand)]
     command: Option<TicketCommand>,
 }
@@ -141,7 +145,9 @@ pub async fn run(args: &TicketArgs, context: &mut Context) -> Result<Exit, Failu
         role: Some(args.role.clone()),
         uses: args.uses,
         pool: args.pool.clone(),
-        labels: args.label.iter().cloned().collect(),
+        labels: with_leaf(args.label.clone(), args.leaf)
+            .into_iter()
+            .collect(),
     };
     let ticket = context.client.ticket(&request).await?;
     if context.json {
@@ -168,4 +174,9 @@ pub async fn run(args: &TicketArgs, context: &mut Context) -> Result<Exit, Failu
         context.out.note(note)?;
     }
     Ok(Exit::Ok)
+}
+
+pub(super) fn with_leaf(mut labels: Vec<(String, String)>, is_leaf: bool) -> Vec<(String, String)> {
+    labels.extend(is_leaf.then(|| (LEAF_LABEL.to_owned(), "true".to_owned())));
+    labels
 }

@@ -105,6 +105,9 @@ pub struct UpArgs {
     /// copies for the night. Sets the label metered=true
     #[arg(long)]
     pub metered: bool,
+    /// Join as a leaf: a full peer within its site (the label zone), which gets only that site's share of the state
+    #[arg(long)]
+    pub leaf: bool,
     /// The most that this node passes on for members that cannot reach each other, such as 100mbit; 0 relays nothing
     /// [default: 1gbit]
     #[arg(long, value_name = "RATE", value_parser = words::bit_rate)]
@@ -344,7 +347,10 @@ fn config(args: UpArgs, global: &Global) -> Result<UpConfig, Failure> {
             RuntimeChoice::Docker => RuntimeKind::Docker,
             RuntimeChoice::Auto => RuntimeKind::Auto,
         },
-        labels: labels(args.label, args.metered)?,
+        labels: labels(
+            super::ticket::with_leaf(args.label, args.leaf),
+            args.metered,
+        )?,
         profile: match args.profile {
             ProfileChoice::Lan => Profile::Lan,
             ProfileChoice::Wan => Profile::Wan,

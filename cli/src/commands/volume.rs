@@ -324,18 +324,28 @@ async fn export(args: &ExportArgs, context: &mut Context) -> Result<Exit, Failur
     match &args.output {
         None => receive(output, &mut tokio::io::stdout(), context).await,
         Some(path) => {
-            let (backup, file) = Backup::create(path).map_err(|e| with(path, e))?;
-            let mut file = File::from_std(file);
-            receive(output, &mut file, context).await?;
-            let file = file.into_std().await;
-            backup.keep(&file).map_err(|e| with(path, e))?;
+            receive_file(output, path, context).await?;
             context.out.note(format!("{id} is in {}", path.display()))?;
             Ok(Exit::Ok)
         }
     }
 }
 
-fn with(path: &Path, source: std::io::Error) -> Failure {
+/// The file appears only when it is complete.
+pub(super) async fn receive_file(
+    output: ExecOutput,
+    path: &Path,
+    context: &mut Context,
+) -> Result<(), Failure> {
+    let (backup, file) = Backup::create(path).map_err(|e| with(path, e))?;
+    let mut file = File::from_std(file);
+    receive(output, &mut file, context).await?;
+    backup
+        .keep(&file.into_std().await)
+        .map_err(|e| with(path, e))
+}
+
+pub(super) fn with(path: &Path, source: std::io::Error) -> Failure {
     Failure::System {
         message: format!("cannot use {}", path.display()),
         source,
@@ -392,7 +402,7 @@ async fn import(args: &ImportArgs, context: &mut Context) -> Result<Exit, Failur
 }
 
 /// Sends the archive while it waits for the node's result.
-async fn feed(
+pub(super) async fn feed(
     file: Option<&mut File>,
     input: &mut ExecInput,
     output: ExecOutput,
