@@ -74,7 +74,7 @@ impl Night {
     }
 }
 
-fn receiver() -> Command {
+pub(crate) fn receiver() -> Command {
     let name = format!("{}phone", Receiver::PREFIX);
     let item = ItemKey::new(Receiver::EVERYTHING, &name).expect("the name of an item");
     Command::PutItem {

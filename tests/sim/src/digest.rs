@@ -77,7 +77,7 @@ impl Entry {
             Effect::SendMessage { to, message, .. } => {
                 self.kind("message").node(*to).message(message);
             }
-            Effect::Connect { node, .. } => {
+            Effect::Connect { node, .. } | Effect::Hail(node, _) => {
                 self.kind("connect").node(*node);
             }
             Effect::Disconnect(node) => {
@@ -128,6 +128,9 @@ impl Entry {
             // Registers contain the claims' messages, so only their versions are hashed.
             PeerMessage::Roster(_) | PeerMessage::Echo(_) => {
                 self.kind("fleet").value(message);
+            }
+            PeerMessage::Uplink(session, _) => {
+                self.kind("uplink").value(session);
             }
             PeerMessage::Holder(bytes) => {
                 self.kind("holder");

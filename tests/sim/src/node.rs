@@ -23,6 +23,8 @@ const CLUSTER_SECRET: [u8; 32] = [0x5e; 32];
 /// A host: its disk and its workloads outlive the daemon on it.
 pub struct Host {
     pub(super) knows_pods: bool,
+    /// Labels beyond those that every host has.
+    pub(super) labels: Vec<(String, String)>,
     pub index: usize,
     pub id: NodeId,
     pub engine: Option<Engine>,
@@ -137,6 +139,7 @@ impl Host {
     pub(super) fn new(index: usize, seed: u64, temper: Temper) -> Self {
         Self {
             knows_pods: false,
+            labels: Vec::new(),
             index,
             id: identity(index, seed),
             engine: None,
@@ -171,6 +174,7 @@ impl Host {
         let boot = self.disk.next_boot();
         let mut config = config(self.index, self.id, boot, salt);
         config.facts.packets = packets(self.index);
+        config.labels.extend(self.labels.clone());
         if self.knows_pods {
             config
                 .facts

@@ -1,6 +1,7 @@
 //! The scenarios, and the course of a run from the first start to the final check.
 
 mod fleet;
+mod leaves;
 mod people;
 mod sites;
 mod trouble;
@@ -86,6 +87,8 @@ pub enum Scenario {
     Site,
     /// Three fixed nodes, and devices that come and go for weeks while services and daemons are updated.
     Fleet,
+    /// Hubs, and sites of leaves with an instance each.
+    Leaves,
     /// One large deploy on many nodes, to measure speed.
     Scale,
     /// Like `Scale`, on more nodes, with only the placement state machines.
@@ -128,8 +131,9 @@ impl Scenario {
     ];
 
     /// The scenarios that run only when they are named.
-    pub const ON_REQUEST: [Self; 5] = [
+    pub const ON_REQUEST: [Self; 6] = [
         Self::Fleet,
+        Self::Leaves,
         Self::Scale,
         Self::Placement,
         Self::Tenants,
@@ -169,6 +173,7 @@ impl Scenario {
             Self::Far => "far",
             Self::Site => "site",
             Self::Fleet => "fleet",
+            Self::Leaves => "leaves",
             Self::Scale => "scale",
             Self::Placement => "placement",
             Self::Tenants => "tenants",
@@ -222,6 +227,7 @@ impl Scenario {
             | Self::Scale
             | Self::Placement
             | Self::Fleet
+            | Self::Leaves
             | Self::Tenants => Weather::FAIR,
         }
     }
@@ -259,6 +265,7 @@ impl Scenario {
             | Self::Site
             | Self::Placement
             | Self::Fleet
+            | Self::Leaves
             | Self::Tenants => Temper::CALM,
         }
     }
@@ -273,6 +280,7 @@ impl Scenario {
             | Self::Scale
             | Self::Placement
             | Self::Fleet
+            | Self::Leaves
             | Self::Tenants => Variety::Plain,
             Self::Crash
             | Self::Partition
@@ -396,6 +404,7 @@ pub fn run(
 ) -> Outcome {
     match scenario {
         Scenario::Fleet => return fleet::run(nodes, seed),
+        Scenario::Leaves => return leaves::run(nodes, seed),
         Scenario::Scale => return run_scale(nodes, services, seed),
         Scenario::Tenants => return test_cluster::tenants::run(nodes, seed),
         Scenario::Placement => return test_cluster::run(nodes, services, REPLICAS, STACK, seed),

@@ -406,6 +406,7 @@ impl TestCluster {
                 Request::Send { .. }
                 | Request::Save(_)
                 | Request::RoutesChanged
+                | Request::FleetChanged
                 | Request::NodeHealth { .. } => {}
             }
         }

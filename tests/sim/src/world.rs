@@ -470,7 +470,7 @@ impl Simulation {
                 }
                 Effect::Runtime(command) => self.runtime(host, command, before.as_ref()),
                 // No simulated service has secrets; the agent's tests cover them.
-                Effect::Secret(_) => {}
+                Effect::Hail(..) | Effect::Secret(_) => {}
                 Effect::Notify(message) => {
                     let after = self.rng.random_range(5_000..150_000);
                     let boot = self.hosts[host].boot;

@@ -24,7 +24,7 @@ const DAY: u64 = 86_400 * SECOND;
 const STEP: u64 = SECOND / 4;
 
 /// The error says what did not hold.
-type Checked<T = ()> = Result<T, String>;
+pub(super) type Checked<T = ()> = Result<T, String>;
 
 struct Fleet {
     world: Simulation,
@@ -55,11 +55,11 @@ pub(super) fn run(nodes: usize, seed: u64) -> Outcome {
     fleet.world.finish()
 }
 
-fn require(holds: bool, what: &str) -> Checked {
+pub(super) fn require(holds: bool, what: &str) -> Checked {
     holds.then_some(()).ok_or_else(|| what.to_owned())
 }
 
-fn parse<T: std::str::FromStr>(text: &str) -> Checked<T> {
+pub(super) fn parse<T: std::str::FromStr>(text: &str) -> Checked<T> {
     text.parse().map_err(|_bad| format!("'{text}' is valid"))
 }
 

@@ -37,6 +37,7 @@ fn kind(message: &PeerMessage) -> &'static str {
         PeerMessage::Holder(_) => "holder",
         PeerMessage::Roster(_) => "roster",
         PeerMessage::Echo(_) => "echo",
+        PeerMessage::Uplink(..) => "uplink",
         PeerMessage::Replication(message) => match message {
             Message::Changes { .. } => "changes",
             Message::Summary { .. } => "summary",
@@ -63,7 +64,9 @@ fn weight(message: &PeerMessage) -> usize {
             | PeerMessage::Secrets(_)
             | PeerMessage::Echo(_)
             | PeerMessage::Lease(_) => FRAME,
-            PeerMessage::Roster(_) => encode(message).map_or(0, |bytes| bytes.len()),
+            PeerMessage::Uplink(..) | PeerMessage::Roster(_) => {
+                encode(message).map_or(0, |bytes| bytes.len())
+            }
             PeerMessage::Replication(message) => match message {
                 Message::Changes { changes, .. } => changes.iter().map(|c| c.len() + 4).sum(),
                 Message::Summary { .. } => 2 * FRAME,
@@ -141,7 +144,7 @@ impl Simulation {
     }
 
     /// Opens a connection if possible. Returns the delay until it is up.
-    pub(super) fn dial(&mut self, from: usize, to: usize) -> Option<u64> {
+    pub(crate) fn dial(&mut self, from: usize, to: usize) -> Option<u64> {
         if self.links.contains_key(&pair(from, to)) {
             return Some(0);
         }

@@ -287,7 +287,8 @@ impl Mallory {
                     | PeerMessage::Lease(_)
                     | PeerMessage::Holder(_)
                     | PeerMessage::Roster(_)
-                    | PeerMessage::Echo(_) => {}
+                    | PeerMessage::Echo(_)
+                    | PeerMessage::Uplink(..) => {}
                 }
             }
             ControlEvent::Unreachable { .. }

@@ -1,0 +1,246 @@
+"""The scenarios of `scripts/sites` with leaves, and with one instance of a project for each site."""
+
+import json
+import shutil
+from pathlib import Path
+
+from hosts import output
+from internet import OPTIONS, Host, beside, found, home, public, report, require, run, until
+
+# Each replica writes what it was given to a file of its site.
+TILL = "echo $$VERSION $$STORE $$(cat $$DUNLIN_SECRETS/pin) | tee {}/$$DUNLIN_NAMESPACE; exec sleep 999"
+
+
+def join(hub: Host, leaf: Host, site: str, *flags: str) -> None:
+    labels = ["--label", f"zone={site}", "--label", f"store={site.upper()}"]
+    leaf.start("--join", hub.ask("ticket", "--leaf", *labels, *flags).split()[-1])
+    until(f"{leaf.name} has joined", lambda: leaf.name in hub.alive() and hub.name in leaf.alive())
+
+
+def project(version: int, script: str = TILL, **more: object) -> str:
+    (OPTIONS.work / "pin").write_text("common")
+    till = {
+        "command": ["sh", "-c", script.format(OPTIONS.work)],
+        "environment": {"VERSION": str(version), "STORE": "{{.Node.Labels.store}}"},
+        "secrets": ["pin"],
+        "deploy": {"update_config": {"failure_action": "rollback"}},
+        "x-dunlin": {"runtime": "process"},
+    }
+    services = {"till": till, **more}
+    return json.dumps({"x-dunlin": {"per": "site"}, "services": services, "secrets": {"pin": {"file": "pin"}}})
+
+
+def given(site: str) -> str:
+    file = OPTIONS.work / f"p--at-{site}"
+    return file.read_text().strip() if file.exists() else ""
+
+
+def holders(host: Host, service: str) -> list[str]:
+    replicas = json.loads(host.ask("ps", service, "--json"))["replicas"]
+    return [one["node_name"] for one in replicas if one["ready"]]
+
+
+def leaves() -> None:
+    """each site gets its instance, variables and secrets; a bad update reaches one site; any hub will do"""
+    hub, other = public("hub"), public("other")
+    other.start("--join", found(hub))
+    a, b = home("a1", "port-restricted"), home("b1", "symmetric")
+    join(hub, a, "a")
+    hub.deploy("books")
+    hub.compose(project(1))
+    join(hub, b, "b")
+    until("a new site gets its instance", lambda: (given("a"), given("b")) == ("1 A common", "1 B common"))
+    require("books" not in a.ask("ls") and "b1" not in a.nodes(), "a leaf knows more than its share")
+    a.refuses("leaf", "ticket")
+
+    (pin := OPTIONS.work / "own").write_text("own")
+    hub.ask("-n", "p--at-b", "secret", "create", "pin", str(pin))
+    until("a site gets its own secret", lambda: (given("a"), given("b")) == ("1 A common", "1 B own"))
+    for full in hub, other:
+        require("1 A common" in full.ask("logs", "p--at-a/till"), f"{full.name} does not reach a leaf")
+
+    (file := OPTIONS.work / "bad.yaml").write_text(project(2).replace("Labels.store", "Lables.store"))
+    hub.refuses("is not a template", "deploy", "-p", "p", "-f", str(file))
+    file.write_text(project(2, "touch {}/bad-$$STORE; exit 1"))
+    hub.refuses("rolled back", "deploy", "-p", "p", "-f", str(file))
+    require(len(list(OPTIONS.work.glob("bad-*"))) == 1, "a bad update has reached both sites")
+
+    hub.stop()
+    until("the other hub has both", lambda: all("hub" not in leaf.alive() for leaf in (a, b)), 120)
+    other.compose(project(3))
+    require((given("a"), given("b")) == ("3 A common", "3 B own"), "the deploy has ended before the sites followed")
+    require("2 of 2 sites proven" in other.ask("rollout", "status", "p/till"), "the rollout does not count sites")
+    require("Sites: 2 up" in output(other, "status"), "the status does not count sites")
+    rows = json.loads(other.ask("nodes", "--by", "site", "--filter", "label=store=B", "--json"))
+    require([(row["name"], row["up"]) for row in rows] == [("b", 1)], f"the sites are {rows}")
+    other.ask("down", "p")
+    until("the sites stop", lambda: not a.replicas() and not b.replicas())
+
+
+def bundles() -> None:
+    """an offline site obeys its operator, takes a bundle, and refuses an old, a foreign and a damaged one"""
+    hub, a, b = public("hub"), home("a1", "port-restricted"), home("b1", "port-restricted")
+    found(hub)
+    join(hub, a, "a", "--role", "operator:p--at-a")
+    join(hub, b, "b")
+    hub.compose(project(1, sign={"command": ["sleep", "999"], "x-dunlin": {"runtime": "process"}}))
+    old, new, foreign, damaged = (OPTIONS.work / f"{name}.bundle" for name in ("old", "new", "foreign", "damaged"))
+    for leaf in a, b:
+        leaf.uplink.cut()
+    a.ask("scale", "till=2")
+    a.ask("restart", "till")
+    b.refuses("role", "scale", "till=2")
+
+    hub.ask("bundle", "create", "b", str(old))
+    later = json.loads(project(2, seed={"command": ["true"], "x-dunlin": {"runtime": "process", "job": {}}}))
+    later["services"]["till"]["depends_on"] = {"seed": {"condition": "service_completed_successfully"}}
+    (OPTIONS.work / "pin").write_text("changed")
+    for leaf in a, b:
+        leaf.restart()
+    hub.restart()
+    until("the hub is back", hub.nodes)
+    hub.compose(json.dumps(later), "--detach", "--remove-orphans")
+    hub.ask("bundle", "create", "b", str(new))
+    hub.ask("bundle", "create", "a", str(foreign))
+    b.refuses("is for site a", "bundle", "apply", str(foreign))
+    whole = new.read_bytes()
+    for at in range(0, len(whole), len(whole) // 7):
+        for content in whole[:at], whole[:at] + bytes([whole[at] ^ 1]) + whole[at + 1 :]:
+            damaged.write_bytes(content)
+            b.refuses("nothing was changed", "bundle", "apply", str(damaged))
+    require("seed" not in b.ask("ls"), "a refused bundle has changed the site")
+    for _ in range(2):
+        b.ask("bundle", "apply", str(new))
+    until("the site follows the bundle", lambda: given("b") == "2 B changed" and "sign" not in b.ask("ls"))
+    b.refuses("newer", "bundle", "apply", str(old))
+
+    a.uplink.cut(False)
+    until("the offline change arrives", lambda: len(holders(hub, "p--at-a/till")) == 2, 120)
+    until("the returning site follows", lambda: given("a") == "2 A changed")
+
+
+def add_target(hub: Host) -> None:
+    (words := OPTIONS.work / "words").write_text("words")
+    hub.ask("backup", "target", "add", "t", str(OPTIONS.work / "t"), "--passphrase-file", str(words))
+
+
+def own_backups() -> None:
+    """each node of a global service has its own backups, and gets its own data back"""
+    hub, one, two = public("hub"), public("one"), public("two")
+    one.start("--join", found(hub))
+    join(hub, two, "two")
+    add_target(hub)
+    script = "cd $$DUNLIN_VOLUME_DATA; test -e f || echo $$DUNLIN_NODE >f; exec sleep 999"
+    db = {"command": ["sh", "-c", script], "volumes": ["data:/data"], "deploy": {"mode": "global"}}
+    hub.compose(json.dumps({"services": {"db": db | {"x-dunlin": {"runtime": "process"}}}, "volumes": {"data": {}}}))
+    hub.ask("backup", "run", "p")
+    saved = sorted(backup["node"] for backup in json.loads(hub.ask("backup", "ls", "--json")))
+    require(saved == ["hub", "one", "two"], f"the backups have the data of {saved}")
+
+    def file(name: str) -> Path:
+        return next(path for path in (OPTIONS.work / name / "volumes").glob("p/*/f"))
+
+    for name in saved:
+        file(name).write_text("later")
+    hub.refuses("each node has data of its own", "backup", "restore", "p/p_data", "--yes")
+    for host in one, two:
+        hub.ask("drain", host.name)
+        hub.ask("backup", "restore", "p/p_data", "--node", host.name, "--yes")
+        hub.ask("uncordon", host.name)
+    until("all run again", lambda: len(holders(hub, "p/db")) == 3)
+    require([file(name).read_text().strip() for name in saved] == ["later", "one", "two"], "a node has the wrong data")
+
+
+SHOP = """
+x-dunlin: {per: site}
+services:
+  db:
+    image: shop:%(version)s
+    command: [sh, -c, "touch /data/rows; exec httpd -f -p 5432 -h /data"]
+    expose: [5432]
+    stop_grace_period: 1s
+    volumes: ["data:/data"]
+  web:
+    image: shop:%(version)s
+    command: [httpd, -f, -p, "80", -h, /www]
+    stop_grace_period: 1s
+    ports: ["8080:80"]
+    networks: [default, central]
+networks: {central: {external: true}}
+volumes:
+  data: {x-dunlin: {standby: {every: 10s}}}
+"""
+OFFICE = """
+name: office
+services:
+  prices: {image: "shop:1", command: [httpd, -f, -p, "80", -h, /www], expose: [80], networks: [central]}
+networks: {central: {external: true}}
+"""
+
+
+def make_image(host: Host, version: int) -> None:
+    root = OPTIONS.work / f"image{version}"
+    (root / "www/cgi-bin").mkdir(parents=True)
+    (root / "bin").mkdir()
+    shutil.copy("/bin/busybox", root / "bin")
+    for name in "sh", "httpd", "wget", "touch":
+        (root / "bin" / name).symlink_to("busybox")
+    (root / "www/version").write_text(str(version))
+    for name, url in ("rows", "db:5432/rows"), ("prices", "prices/version"):
+        (script := root / "www/cgi-bin" / name).write_text(f"#!/bin/sh\necho\nwget -qO- http://{url}\n")
+        script.chmod(0o755)
+    run("tar", "-C", str(root), "-cf", f"{root}.tar", ".")
+    host.docker("import", f"{root}.tar", f"shop:{version}")
+
+
+def page(host: Host, path: str) -> str:
+    return host.sh(f"timeout 5 busybox wget -qO- http://127.0.0.1:8080/{path} || true").strip()
+
+
+def shops() -> None:
+    """containers in three shops: one is offline, loses a host and takes a bundle; a replacement gets a shop's rows"""
+    hub, a1, b1, c1 = public("hub"), home("a1", "port-restricted"), home("b1", "symmetric"), home("c1", "carrier")
+    a2, spare = beside(a1, "a2"), beside(b1, "b2")
+    for host in hub, a1, a2, b1, c1, spare:
+        host.start_engine()
+    found(hub)
+    for leaf in a1, a2, b1, c1:
+        join(hub, leaf, leaf.name[0], "--role", f"operator:p--at-{leaf.name[0]}")
+    add_target(hub)
+    make_image(hub, 1)
+    (office := OPTIONS.work / "office.yaml").write_text(OFFICE)
+    hub.ask("deploy", "-f", str(office))
+    hub.compose(SHOP % {"version": 1})
+    for site in "abc":
+        hub.ask("exec", f"p--at-{site}/db", "--", "sh", "-c", f"echo sale at {site} >>/data/rows")
+        hub.ask("backup", "run", f"p--at-{site}")
+    for leaf in a1, a2, b1, c1:
+        require(page(leaf, "cgi-bin/rows") == f"sale at {leaf.name[0]}", f"{leaf.name} shows other rows")
+        require(page(leaf, "cgi-bin/prices") == "1", f"{leaf.name} does not reach the hub's service")
+    hub.ask("stop", "p--at-c/db")
+    require(page(c1, "cgi-bin/rows") == "", "a name has led to another site")
+
+    a1.uplink.cut()
+    lost, left = (a1, a2) if holders(a1, "db") == ["a1"] else (a2, a1)
+    copies = OPTIONS.work / left.name
+    until("the copy has the row", lambda: any("sale" in file.read_text() for file in copies.rglob("rows")))
+    lost.power_off()
+    report("the offline shop serves its pages again after", f"{until('it serves', lambda: page(left, 'version')):.1f} s")
+    until("the copy is promoted", lambda: left.ask("volume", "promote", "p--at-a/p_data", "--yes"))
+    until("the shop has its rows", lambda: page(left, "cgi-bin/rows") == "sale at a")
+
+    b1.power_off()
+    hub.ask("remove", "b1")
+    join(hub, spare, "b")
+    until("the replacement serves", lambda: page(spare, "version") == "1")
+    require(not holders(spare, "db"), "the replacement has started an empty database")
+    hub.ask("backup", "restore", "p--at-b", "--yes")
+    until("it has the shop's rows", lambda: page(spare, "cgi-bin/rows") == "sale at b")
+
+    make_image(hub, 2)
+    hub.compose(SHOP % {"version": 2}, "--detach")
+    hub.ask("bundle", "create", "a", bundle := str(OPTIONS.work / "a.bundle"))
+    left.ask("bundle", "apply", bundle)
+    until("the offline shop is updated", lambda: page(left, "version") + page(left, "cgi-bin/rows") == "2sale at a")
+    a1.uplink.cut(False)
+    until("it returns with the new keyring", lambda: "3 of 3 sites" in hub.ask("rollout", "status", "p/web"), 240)
