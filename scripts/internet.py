@@ -3,6 +3,7 @@
 import argparse
 import contextlib
 import ctypes
+import ipaddress
 import itertools
 import json
 import os
@@ -162,7 +163,7 @@ class Uplink:
         self.number = number = next(NUMBERS)
         self.internet: Namespace = OPTIONS.internet
         self.end, self.device = end, f"up{number}"
-        gateway, self.address = f"{network}.{4 * number + 1}", f"{network}.{4 * number + 2}"
+        gateway, self.address = (str(ipaddress.ip_address(f"{network}.{last}") + 4 * number) for last in (1, 2))
         if rtt:
             self.delay(rtt, loss)
         else:

@@ -8,7 +8,7 @@ from hosts import output
 from internet import OPTIONS, Host, beside, found, home, public, report, require, run, until
 
 # Each replica writes what it was given to a file of its site.
-TILL = "echo $$VERSION $$STORE $$(cat $$DUNLIN_SECRETS/pin) | tee {}/$$DUNLIN_NAMESPACE; exec sleep 999"
+TILL = "echo $$VERSION $$STORE $$(cat $$DUNLIN_SECRETS_DIR/pin) | tee {}/$$DUNLIN_NAMESPACE; exec sleep 999"
 
 
 def join(hub: Host, leaf: Host, site: str, *flags: str) -> None:
@@ -36,7 +36,7 @@ def given(site: str) -> str:
 
 
 def holders(host: Host, service: str) -> list[str]:
-    replicas = json.loads(host.ask("ps", service, "--json"))["replicas"]
+    replicas = json.loads(host.ask("ps", service, "--json"))
     return [one["node_name"] for one in replicas if one["ready"]]
 
 
@@ -142,10 +142,10 @@ def own_backups() -> None:
 
     for name in saved:
         file(name).write_text("later")
-    hub.refuses("each node has data of its own", "backup", "restore", "p/p_data", "--yes")
+    hub.refuses("each node has data of its own", "backup", "restore", "p/p_data")
     for host in one, two:
         hub.ask("drain", host.name)
-        hub.ask("backup", "restore", "p/p_data", "--node", host.name, "--yes")
+        hub.ask("backup", "restore", "p/p_data", "--node", host.name)
         hub.ask("uncordon", host.name)
     until("all run again", lambda: len(holders(hub, "p/db")) == 3)
     require([file(name).read_text().strip() for name in saved] == ["later", "one", "two"], "a node has the wrong data")
@@ -213,7 +213,8 @@ def shops() -> None:
     hub.compose(SHOP % {"version": 1})
     for site in "abc":
         hub.ask("exec", f"p--at-{site}/db", "--", "sh", "-c", f"echo sale at {site} >>/data/rows")
-        hub.ask("backup", "run", f"p--at-{site}")
+    hub.ask("backup", "run", "p")
+    hub.refuses("name one", "backup", "restore", "p")
     for leaf in a1, a2, b1, c1:
         require(page(leaf, "cgi-bin/rows") == f"sale at {leaf.name[0]}", f"{leaf.name} shows other rows")
         require(page(leaf, "cgi-bin/prices") == "1", f"{leaf.name} does not reach the hub's service")
@@ -226,7 +227,7 @@ def shops() -> None:
     until("the copy has the row", lambda: any("sale" in file.read_text() for file in copies.rglob("rows")))
     lost.power_off()
     report("the offline shop serves its pages again after", f"{until('it serves', lambda: page(left, 'version')):.1f} s")
-    until("the copy is promoted", lambda: left.ask("volume", "promote", "p--at-a/p_data", "--yes"))
+    until("the copy is promoted", lambda: left.ask("volume", "promote", "p--at-a/p_data"))
     until("the shop has its rows", lambda: page(left, "cgi-bin/rows") == "sale at a")
 
     b1.power_off()
@@ -234,7 +235,7 @@ def shops() -> None:
     join(hub, spare, "b")
     until("the replacement serves", lambda: page(spare, "version") == "1")
     require(not holders(spare, "db"), "the replacement has started an empty database")
-    hub.ask("backup", "restore", "p--at-b", "--yes")
+    hub.ask("backup", "restore", "p--at-b")
     until("it has the shop's rows", lambda: page(spare, "cgi-bin/rows") == "sale at b")
 
     make_image(hub, 2)
@@ -244,3 +245,4 @@ def shops() -> None:
     until("the offline shop is updated", lambda: page(left, "version") + page(left, "cgi-bin/rows") == "2sale at a")
     a1.uplink.cut(False)
     until("it returns with the new keyring", lambda: "3 of 3 sites" in hub.ask("rollout", "status", "p/web"), 240)
+    hub.refuses("p--at-b/p_data", "down", "p", "--volumes")

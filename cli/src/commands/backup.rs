@@ -12,10 +12,10 @@ use std::collections::BTreeSet;
 use clap::{Args, Subcommand};
 use dunlin_api::client::{ExecOutput, ExecReply};
 use dunlin_api::{
-    Backup, BackupCheck, BackupChecked, BackupOrder, BackupQuery, BackupRemoval, Exit, VolumeQuery,
-    WithSet,
+    Backup, BackupCheck, BackupChecked, BackupOrder, BackupQuery, BackupRemoval, Exit, Volume,
+    VolumeQuery, WithSet,
 };
-use dunlin_state::model::VolumeId;
+use dunlin_state::model::{INSTANCE_MARK, VolumeId};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -165,6 +165,12 @@ pub(super) async fn named(
         if !own.is_empty() {
             return Ok(if used.is_empty() { own } else { used });
         }
+        if let Some(volume) = known.iter().find(|volume| is_at_site(volume, text)) {
+            return Err(Failure::usage(format!(
+                "each site of '{text}' has data of its own; name one, such as {}",
+                volume.namespace()
+            )));
+        }
     }
     let found = context.volume_among(text, known.iter())?;
     Ok(vec![found.unwrap_or(exact)])
@@ -230,12 +236,15 @@ async fn save(args: &RunArgs, context: &mut Context) -> Result<Exit, Failure> {
             .map(|copy| (known.volume.clone(), copy.clone()))
     });
     let own = Vec::from_iter(own);
-    let known = known.into_iter().map(|known| known.volume).collect();
     let mut is_partial = super::volume::left_out::report(&args.volume, context).await?;
-    let (volumes, mut all) = (
-        named(&args.volume, &known, context).await?,
-        Vec::<Backup>::new(),
-    );
+    let (volumes, away) = to_save(&args.volume, known, context).await?;
+    for volume in away {
+        context
+            .out
+            .note(format!("{volume} is not saved: its site does not answer"))?;
+        is_partial = true;
+    }
+    let mut all = Vec::<Backup>::new();
     // Each node of a global service saves its own data.
     let places = volumes.iter().flat_map(|volume| {
         let copies = Vec::from_iter(
@@ -272,26 +281,66 @@ async fn save(args: &RunArgs, context: &mut Context) -> Result<Exit, Failure> {
         let (_input, output) = context.client.back_up(volume, &order).await?;
         for saved in set::<Backup>(output, context).await? {
             if !context.json {
-                let Backup {
-                    volume,
-                    id,
-                    target,
-                    files,
-                    ..
-                } = &saved;
-                let (bytes, added) = (size(saved.bytes), size(saved.added));
-                let whose = saved
-                    .node
-                    .as_ref()
-                    .map(|node| format!(" of {node}"))
-                    .unwrap_or_default();
-                context.out.line(format!("{volume}{whose} is in {target} as {id}: {files} files, {bytes}, of which {added} are new there"))?;
+                context.out.line(describe_saved(&saved))?;
             }
             all.push(saved);
         }
     }
     show_set(all, volumes.len(), context)?;
     Ok(if is_partial { Exit::Failed } else { Exit::Ok })
+}
+
+/// The volumes that a name stands for, and apart from them those of a project's sites that are away.
+async fn to_save(
+    text: &str,
+    known: Vec<Volume>,
+    context: &Context,
+) -> Result<(Vec<VolumeId>, Vec<VolumeId>), Failure> {
+    let at_site = |known: &&Volume| {
+        is_at_site(&known.volume, text) && !known.used_by.is_empty() && !known.volume.is_anonymous()
+    };
+    let (mut present, mut away) = (Vec::new(), Vec::new());
+    for known in known.iter().filter(at_site) {
+        match known.copies.iter().any(|copy| copy.reachable) {
+            true => present.push(known.volume.clone()),
+            false => away.push(known.volume.clone()),
+        }
+    }
+    if present.is_empty() && away.is_empty() {
+        present = named(
+            text,
+            &known.into_iter().map(|known| known.volume).collect(),
+            context,
+        )
+        .await?;
+    }
+    Ok((present, away))
+}
+
+fn is_at_site(volume: &VolumeId, project: &str) -> bool {
+    volume
+        .namespace()
+        .split_once(INSTANCE_MARK)
+        .is_some_and(|(template, _)| template == names::namespace(project))
+}
+
+fn describe_saved(saved: &Backup) -> String {
+    let Backup {
+        volume,
+        id,
+        target,
+        files,
+        ..
+    } = saved;
+    let (bytes, added) = (size(saved.bytes), size(saved.added));
+    let whose = saved
+        .node
+        .as_ref()
+        .map(|node| format!(" of {node}"))
+        .unwrap_or_default();
+    format!(
+        "{volume}{whose} is in {target} as {id}: {files} files, {bytes}, of which {added} are new there"
+    )
 }
 
 /// Like [`show_json`], but the result for one named volume stays an object.

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use dunlin_api::{ItemSummary, ServiceSummary, Volume};
 use dunlin_state::model::DockerRecord;
-use dunlin_state::model::{ItemKey, ServiceKey, VolumeId};
+use dunlin_state::model::{ItemKey, ServiceKey, VolumeId, template_namespace};
 use serde::Serialize;
 
 use crate::PROJECT_LABEL;
@@ -30,7 +30,11 @@ impl ProjectParts {
         volumes: &[Volume],
     ) -> Self {
         let own = ServiceKey::namespace_of(name);
-        let is_here = |namespace: &str| namespaces.iter().any(|n| n == namespace);
+        let is_here = |namespace: &str| {
+            namespaces
+                .iter()
+                .any(|n| n == namespace || n == template_namespace(namespace))
+        };
         let services = services.iter().filter(|service| {
             let namespace = service.service.namespace();
             let is_made = match service.project.as_deref() {
@@ -79,14 +83,20 @@ fn sort(name: &str, own: &str, volume: &Volume, parts: &mut ProjectParts) {
         .name()
         .strip_prefix(name)
         .is_some_and(|rest| rest.starts_with('_'));
-    let is_used = volume.used_by.iter().any(|key| services.contains(key));
+    let is_used = volume
+        .used_by
+        .iter()
+        .any(|key| services.contains(&key.template()));
     // An anonymous volume belongs to its service, and is left over once the service is gone.
-    let is_left = id.namespace() == own && volume.used_by.is_empty();
+    let is_left = template_namespace(id.namespace()) == own && volume.used_by.is_empty();
     let of_service = (id.is_anonymous() && (is_used || is_left))
         || (is_used && id.name().starts_with(VolumeId::CLAIM));
-    let is_free = volume.used_by.iter().all(|key| services.contains(key));
+    let is_free = volume
+        .used_by
+        .iter()
+        .all(|key| services.contains(&key.template()));
     // In a namespace with several projects, `shop_x_data` may belong to the project `shop_x`.
-    let is_certain = is_used || id.namespace() == own;
+    let is_certain = is_used || template_namespace(id.namespace()) == own;
     if is_free && (of_service || (of_project && is_certain)) {
         parts.volumes.push(id.clone());
     } else if is_used {

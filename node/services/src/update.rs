@@ -25,7 +25,7 @@ pub async fn update(context: &Services, call: Call<op::Update>) -> Answer<Deploy
     for service in &call.body.services {
         call.caller.may_write(service.namespace())?;
     }
-    if call.body.change == (ServiceChange::Restart { pull: false })
+    if matches!(call.body.change, ServiceChange::Restart { .. })
         && call.body.services.iter().any(ServiceKey::is_instance)
     {
         return restart_instances(context, &call.caller, &call.body).await;
@@ -52,7 +52,7 @@ async fn restart_instances(
             context,
             key,
             &mut ServiceSpec::clone(&known.spec),
-            &request.change,
+            &ServiceChange::Restart { pull: false },
         )
         .await?;
         commands.push(Command::RestartInstance {

@@ -202,8 +202,16 @@ impl Host {
         Arc::new(SharedSecret::new(self.id, CLUSTER_SECRET))
     }
 
+    pub(super) fn label(&self, key: &str) -> Option<&str> {
+        self.labels
+            .iter()
+            .find(|(known, _)| known == key)
+            .map(|(_, value)| value.as_str())
+    }
+
     pub(super) fn zone(&self) -> String {
-        zone(self.index)
+        self.label("zone")
+            .map_or_else(|| zone(self.index), str::to_owned)
     }
 
     /// The kernel's patch version. Values lie on both sides of the point where the number gains a digit.

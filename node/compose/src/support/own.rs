@@ -99,7 +99,7 @@ pub const SERVICE_DUNLIN: Section = Section {
         ),
         yes(
             "update",
-            "[when replicas may be updated](../guides/fleet.md#windows-and-busy-applications)",
+            "[when replicas may be updated](../guides/devices.md#windows-and-busy-applications)",
         ),
         yes(
             "singleton",

@@ -75,6 +75,12 @@ fn holds(host: &Host, constraint: &Constraint) -> bool {
                 .and_then(|p| p.parse::<usize>().ok());
             patch.is_some_and(|patch| host.kernel_patch() >= patch)
         }
+        (key, ConstraintOp::Equal) => key
+            .strip_prefix("node.labels.")
+            .is_some_and(|label| host.label(label) == Some(value)),
+        (key, ConstraintOp::NotEqual) => key
+            .strip_prefix("node.labels.")
+            .is_some_and(|label| host.label(label) != Some(value)),
         _ => false,
     }
 }
