@@ -52,6 +52,9 @@ def leaves() -> None:
     until("a new site gets its instance", lambda: (given("a"), given("b")) == ("1 A common", "1 B common"))
     require("books" not in a.ask("ls") and "b1" not in a.nodes(), "a leaf knows more than its share")
     a.refuses("leaf", "ticket")
+    for words in ["logs", "p"], ["exec", "p/till", "--", "true"]:
+        hub.refuses("name one", *words)
+    hub.ask("restart", "p--at-a")
 
     (pin := OPTIONS.work / "own").write_text("own")
     hub.ask("-n", "p--at-b", "secret", "create", "pin", str(pin))

@@ -95,6 +95,12 @@ pub async fn run(args: &LogsArgs, context: &mut Context) -> Result<Exit, Failure
             {
                 continue;
             }
+            Err(ClientError::Answered(body))
+                if body.code == ErrorCode::NoSuchSlot && args.services.is_empty() && args.all =>
+            {
+                context.out.note(body.message)?;
+                continue;
+            }
             records => records?,
         };
         sources.push(Source {

@@ -11,7 +11,7 @@ use dunlin_api::{
     ErrorBody, ErrorCode, ItemQuery, ServiceQuery, ServiceSummary, SnapshotQuery, VolumeQuery,
 };
 use dunlin_compose::{closest, label};
-use dunlin_state::model::{BadVolumeName, ItemKey, ItemKind, ServiceKey, VolumeId};
+use dunlin_state::model::{BadVolumeName, INSTANCE_MARK, ItemKey, ItemKind, ServiceKey, VolumeId};
 
 use super::Context;
 use crate::commands::{deploy, ls};
@@ -174,14 +174,24 @@ impl Context {
         for text in texts.iter().filter(|text| !is_foreign(text)) {
             self.exact(service_and_slot(text).0)?;
         }
-        let known = self.client.services(&ServiceQuery::default()).await?;
+        let all = self.client.services(&ServiceQuery::default()).await?;
         let mut names = Vec::with_capacity(texts.len());
         for text in texts {
+            // A full node lists instances only when it is asked for their namespace.
+            let at_site = match text.contains(INSTANCE_MARK) && !self.says_where(text) {
+                true => Some(
+                    self.client
+                        .services(&ServiceQuery::within(Some(text.clone())))
+                        .await?,
+                ),
+                false => None,
+            };
+            let known = at_site.as_ref().unwrap_or(&all);
             let is_it = |service: &ServiceSummary| {
                 service.service.name() == text || is_swarms_name(text, service)
             };
             let is_part = |service: &&ServiceSummary| {
-                ls::project(service) == text && (with_jobs || !service.job)
+                (at_site.is_some() || ls::project(service) == text) && (with_jobs || !service.job)
             };
             let before = names.len();
             if !known.iter().any(is_it) {

@@ -311,7 +311,12 @@ async fn ask(context: &Members, node: &Node) -> Result<String, PeerError> {
 
 /// Checks the number of admins. With only one admin host, losing that host locks the owner out of the cluster.
 pub(crate) fn admins(nodes: &[Node]) -> Check {
-    let members = || nodes.iter().filter(|node| node.state != NodeState::Left);
+    let members = || {
+        nodes.iter().filter(|node| {
+            node.state != NodeState::Left
+                && !node.labels.contains_key(dunlin_state::model::LEAF_LABEL)
+        })
+    };
     let is_admin = |node: &&Node| node.role == Role::Admin.to_string();
     let admins: Vec<&str> = members()
         .filter(is_admin)

@@ -60,6 +60,7 @@ fn find(
     if !engine.desired().services.contains_key(service) {
         return Err(Failure::no_such_service(service));
     }
+    dunlin_base::views::sites::require_instance(engine, service)?;
     let me = engine.me().node;
     let mut found: Vec<(&NodeRegister, &Claim)> = Vec::new();
     for register in engine.observed() {

@@ -2,13 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dunlin_api::{ServiceProgress, SiteGroup};
+use dunlin_api::{ErrorCode, ServiceProgress, SiteGroup};
 use dunlin_core::engine::Engine;
 use dunlin_core::services::SiteStage;
 use dunlin_state::desired::Service;
 use dunlin_state::model::ServiceKey;
 
 use super::rollouts;
+use crate::failure::{Answer, Failure};
 
 /// A full node lists a template in the place of its instances, and a leaf the instance in the place of its template.
 pub(super) fn is_listed(
@@ -146,4 +147,15 @@ pub fn groups(engine: &Engine, key: &ServiceKey, template: &Service) -> Vec<Site
             sites,
         })
         .collect()
+}
+
+/// Refuses a template where an operation needs replicas.
+pub fn require_instance(engine: &Engine, key: &ServiceKey) -> Answer<()> {
+    let Some((first, _)) = engine.desired().instances_of(key).next() else {
+        return Ok(());
+    };
+    Err(Failure::new(
+        ErrorCode::NoSuchSlot,
+        format!("each site runs its own {key}; name one, such as {first}"),
+    ))
 }

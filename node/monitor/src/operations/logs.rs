@@ -16,6 +16,7 @@ use dunlin_base::clock::wall_millis;
 use dunlin_base::events::line;
 use dunlin_base::questions::{PeerError, Question};
 use dunlin_base::views::jobs;
+use dunlin_base::views::sites::require_instance;
 use dunlin_base::{Answer, ByteStream, Call, Failure};
 use dunlin_core::engine::Engine;
 use dunlin_runtime::{LogChunk, LogFilter, LogLine, LogQuery, LogStream as From, RuntimesHandle};
@@ -309,8 +310,11 @@ impl Reader {
         let known = self
             .context
             .engine
-            .ask(move |engine| engine.desired().services.contains_key(&service))
-            .await?;
+            .ask(move |engine| {
+                require_instance(engine, &service)
+                    .map(|()| engine.desired().services.contains_key(&service))
+            })
+            .await??;
         if !known {
             // The logs of a removed service may still exist.
             self.asked.follow = false;

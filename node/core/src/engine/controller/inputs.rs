@@ -600,7 +600,7 @@ pub(super) fn changed_services<'a>(old: &'a Desired, new: &'a Desired) -> Vec<&'
 fn is_same(a: &Service, b: &Service) -> bool {
     // Snapshots share the specifications that have not changed.
     (Arc::ptr_eq(&a.spec, &b.spec) || a.spec == b.spec)
-        && (a.replicas, a.running) == (b.replicas, b.running)
+        && (&a.revision, a.replicas, a.running) == (&b.revision, b.replicas, b.running)
         && (Arc::ptr_eq(&a.rollout, &b.rollout) || a.rollout == b.rollout)
         && (Arc::ptr_eq(&a.jobs, &b.jobs) || a.jobs == b.jobs)
 }
