@@ -50,6 +50,9 @@ struct Listed {
     /// Whether the node can rename files. Older releases do not send this.
     #[serde(default)]
     renames: bool,
+    /// Whether it takes named pipes, and all extended attributes that backups have.
+    #[serde(default)]
+    is_exact: bool,
     /// The generation that the node gave to the requester, if the copy is that data and has not changed since.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     as_given: Option<u64>,
@@ -265,6 +268,7 @@ async fn list(
             state,
             renames,
             as_given,
+            is_exact: true,
         })
     });
     let state = state

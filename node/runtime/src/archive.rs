@@ -40,7 +40,7 @@ pub(crate) fn is_kept(name: &str) -> bool {
         || name == "security.capability"
 }
 
-/// Backups keep more extended attributes than archives do.
+/// Backups and copies keep more extended attributes than archives do.
 pub(crate) fn is_backed_up(name: &str) -> bool {
     is_kept(name) || name.starts_with("trusted.") || name == "security.NTACL"
 }

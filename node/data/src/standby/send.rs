@@ -264,7 +264,9 @@ impl Sender {
             state,
             renames,
             as_given,
+            is_exact,
         } = listed;
+        source.set_for_older(!is_exact);
         if as_given.is_some_and(|given| given.checked_add(1) == Some(held.generation)) {
             source.set_arrived(held.since);
         }

@@ -67,7 +67,7 @@ fn send_entry(place: &Path, path: Vec<OsString>, to: &mut impl Write) -> io::Res
         return Ok(());
     };
     let extended = match &file {
-        Some(file) => Attributes::with(file, is_backed_up)?.extended,
+        Some(file) => Attributes::of(file)?.extended,
         None => Vec::new(),
     };
     let entry = Entry {

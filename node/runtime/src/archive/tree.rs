@@ -36,11 +36,6 @@ pub(crate) struct Attributes {
 
 impl Attributes {
     pub(crate) fn of(file: &File) -> io::Result<Self> {
-        Self::with(file, is_kept)
-    }
-
-    /// Reads the attributes, of the extended ones those that `is_kept` selects.
-    pub(crate) fn with(file: &File, is_kept: fn(&str) -> bool) -> io::Result<Self> {
         let metadata = file.metadata()?;
         Ok(Self {
             mode: metadata.mode(),
@@ -50,7 +45,7 @@ impl Attributes {
                 tv_sec: metadata.mtime(),
                 tv_nsec: metadata.mtime_nsec(),
             },
-            extended: selected(file, is_kept)?,
+            extended: selected(file, super::is_backed_up)?,
         })
     }
 

@@ -27,7 +27,7 @@ use tokio_util::sync::CancellationToken;
 use super::Follows;
 use super::changes::{Evidence, Look, Stamp};
 use super::room::{FreeSpace, RESERVE, no_room};
-use crate::archive::{Attributes, MAX_DEPTH, is_backed_up, names};
+use crate::archive::{Attributes, MAX_DEPTH, names};
 
 /// Block size in bytes for detecting and copying changes in a file.
 const BLOCK: usize = 64 * 1024;
@@ -158,7 +158,7 @@ impl LiveCopy {
             // Do not apply the attributes yet, because later rounds could not copy into a read-only directory.
             return Ok(());
         }
-        Attributes::with(&File::from(from.try_clone()?), is_backed_up)?.put_on(&File::open(&to)?)
+        Attributes::of(&File::from(from.try_clone()?))?.put_on(&File::open(&to)?)
     }
 
     fn entry(
@@ -255,7 +255,7 @@ impl LiveCopy {
             true => Vec::new(),
             false => self.blocks(file, &copy, sums, round.limit)?,
         };
-        Attributes::with(file, is_backed_up)?.put_on(&copy)?;
+        Attributes::of(file)?.put_on(&copy)?;
         let times = Timestamps {
             last_access: time(stat.stx_ctime),
             last_modification: time(stat.stx_mtime),

@@ -11,7 +11,7 @@ use std::path::Path;
 
 use rustix::fs::{
     AtFlags, FileType, Gid, Mode, OFlags, Uid, chownat, fchmod, fremovexattr, fstat, fstatvfs,
-    fsync, mkdirat, openat, renameat, symlinkat, unlinkat,
+    fsync, mkdirat, mkfifoat, openat, renameat, symlinkat, unlinkat,
 };
 use rustix::io::Errno;
 
@@ -120,6 +120,10 @@ impl Copy {
                 Ok(())
             }
             Came::Remove(name) => remove(here()?, &name),
+            Came::Pipe(name, attributes) => {
+                self.changed.is_more = true;
+                pipe(here()?, &name, &attributes)
+            }
             Came::Rename { from, to } => {
                 let here = here()?;
                 remove(here, &to)?;
@@ -168,6 +172,13 @@ impl Copy {
             }
         }
     }
+}
+
+fn pipe(here: &OwnedFd, name: &CStr, attributes: &Attributes) -> io::Result<()> {
+    remove(here, name)?;
+    mkfifoat(here, name, Mode::RUSR)?;
+    let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
+    attributes.put_on(&openat(here, name, flags, Mode::empty())?)
 }
 
 fn no_file() -> io::Error {

@@ -27,6 +27,8 @@ const PIECE: usize = 64 * BLOCK;
 /// A directory on this node, and the known state of its copy.
 #[derive(Debug)]
 pub struct Source {
+    /// Whether the copy's node is of a release that refuses named pipes, and attributes that archives lack.
+    is_for_older: bool,
     from: PathBuf,
     /// `None` if the copy's state is uncertain.
     known: Option<Directory>,
@@ -52,6 +54,7 @@ impl Source {
             from: from.to_owned(),
             known: None,
             renames: false,
+            is_for_older: false,
             only: None,
             arrived: None,
         }
@@ -86,6 +89,10 @@ impl Source {
     /// support that, and must apply the differences only once.
     pub fn set_renames(&mut self, renames: bool) {
         self.renames = renames;
+    }
+
+    pub fn set_for_older(&mut self, is_for_older: bool) {
+        self.is_for_older = is_for_older;
     }
 
     /// Whether the copy has to be listed first.
@@ -167,6 +174,7 @@ fn walk(
         limit,
         is_live: !frozen,
         renames: source.renames,
+        is_for_older: source.is_for_older,
         only: source.only.as_deref(),
         buffer: vec![0; PIECE],
         path: Vec::new(),
@@ -206,20 +214,10 @@ impl Arrival {
 
     /// Whether a file that was only listed so far still equals its copy.
     fn has_kept(self, listed: &KnownFile, stat: &Statx) -> bool {
-        let attributes = || Attributes {
-            mode: stat.stx_mode.into(),
-            uid: stat.stx_uid,
-            gid: stat.stx_gid,
-            modified: Timespec {
-                tv_sec: stat.stx_mtime.tv_sec,
-                tv_nsec: stat.stx_mtime.tv_nsec.into(),
-            },
-            extended: Vec::new(),
-        };
         listed.stamp.is_none()
             && Stamp::new(stat).is_before(self.at)
             && listed.size == stat.stx_size
-            && listed.attributes == sum_of(&attributes())
+            && listed.attributes == sum_of(&basic_attributes(stat))
     }
 }
 
@@ -229,6 +227,7 @@ struct Walk<'a, W> {
     limit: &'a Limit,
     /// Whether files may be created and deleted during the scan.
     is_live: bool,
+    is_for_older: bool,
     renames: bool,
     /// The only entry of the outermost directory that is copied.
     only: Option<&'a CStr>,
@@ -241,6 +240,25 @@ struct Walk<'a, W> {
 }
 
 impl<W: Write> Walk<'_, W> {
+    fn attributes(&self, file: &File) -> io::Result<Attributes> {
+        let mut attributes = Attributes::of(file)?;
+        attributes
+            .extended
+            .retain(|(name, _)| !self.is_for_older || archive::is_kept(name));
+        Ok(attributes)
+    }
+
+    /// Lists have a pipe as a link, so that all releases read them.
+    fn pipe(&mut self, name: &CStr, stat: &Statx, known: &mut Option<Entry>) -> io::Result<()> {
+        let attributes = basic_attributes(stat);
+        let found = Some(Entry::Link(sum_of(&attributes)));
+        if *known != found {
+            self.step(&Step::Pipe(name, &attributes))?;
+        }
+        *known = found;
+        Ok(())
+    }
+
     fn step(&mut self, step: &Step<'_>) -> io::Result<()> {
         while let Some(name) = self.path.get(self.entered) {
             self.out.write(&Step::Enter(name))?;
@@ -286,7 +304,7 @@ impl<W: Write> Walk<'_, W> {
             }
             found.entries.extend(entry.map(|entry| (name, entry)));
         }
-        let attributes = Attributes::of(&File::from(from.try_clone()?))?;
+        let attributes = self.attributes(&File::from(from.try_clone()?))?;
         found.attributes = sum_of(&attributes);
         // A change inside a directory changes its modification time.
         let is_entered = self.entered == self.path.len();
@@ -379,6 +397,7 @@ impl<W: Write> Walk<'_, W> {
                 *known = Some(Entry::File(self.file(&file, name, before)?));
                 Ok(())
             }
+            FileType::Fifo if !self.is_for_older => self.pipe(name, &stat, known),
             FileType::Symlink => {
                 let target = readlinkat(from, name, Vec::new())?;
                 let (target, owner) = (target.to_bytes(), (stat.stx_uid, stat.stx_gid));
@@ -393,7 +412,7 @@ impl<W: Write> Walk<'_, W> {
                 *known = Some(found);
                 Ok(())
             }
-            // Sockets, pipes and devices are runtime state and are not copied.
+            // Sockets and devices are runtime state and are not copied.
             _ => match known.take() {
                 Some(_) => self.step(&Step::Remove(name)),
                 None => Ok(()),
@@ -416,7 +435,7 @@ impl<W: Write> Walk<'_, W> {
         };
         let before = before.unwrap_or_default();
         let blocks = self.blocks(file, &before.blocks, &mut open)?;
-        let attributes = Attributes::of(file)?;
+        let attributes = self.attributes(file)?;
         let found = KnownFile {
             stamp: Some((stamp, self.look.is_settled(&stamp))),
             size: file.metadata()?.size(),
@@ -511,6 +530,19 @@ impl Opened<'_> {
             name: self.name,
             is_new: self.is_new,
         })
+    }
+}
+
+fn basic_attributes(stat: &Statx) -> Attributes {
+    Attributes {
+        mode: stat.stx_mode.into(),
+        uid: stat.stx_uid,
+        gid: stat.stx_gid,
+        modified: Timespec {
+            tv_sec: stat.stx_mtime.tv_sec,
+            tv_nsec: stat.stx_mtime.tv_nsec.into(),
+        },
+        extended: Vec::new(),
     }
 }
 

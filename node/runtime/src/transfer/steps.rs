@@ -28,6 +28,8 @@ pub(super) enum Step<'a> {
     Leave(&'a Attributes),
     /// Remove the entry with this name, recursively.
     Remove(&'a CStr),
+    /// Creates a named pipe.
+    Pipe(&'a CStr, &'a Attributes),
     /// Rename a file within its directory. Earlier releases do not know this step, and it is not idempotent.
     Rename {
         from: &'a CStr,
@@ -68,6 +70,7 @@ const HOLE: u8 = 7;
 const CLOSE: u8 = 8;
 const END: u8 = 9;
 const RENAME: u8 = 10;
+const PIPE: u8 = 11;
 
 pub(super) struct StepWriter<W> {
     to: W,
@@ -96,6 +99,10 @@ impl<W: Write> StepWriter<W> {
                 put_attributes(head, attributes);
             }
             Step::Remove(name) => text(head, REMOVE, name.to_bytes()),
+            Step::Pipe(name, attributes) => {
+                text(head, PIPE, name.to_bytes());
+                put_attributes(head, attributes);
+            }
             Step::Rename { from, to } => {
                 text(head, RENAME, from.to_bytes());
                 number(head, to.to_bytes().len());
@@ -197,6 +204,7 @@ pub(super) enum Came {
     Enter(CString),
     Leave(Attributes),
     Remove(CString),
+    Pipe(CString, Attributes),
     Rename {
         from: CString,
         to: CString,
@@ -280,6 +288,7 @@ impl<R: Read> StepReader<R> {
             ENTER => Came::Enter(name(from)?),
             LEAVE => Came::Leave(take_attributes(from)?),
             REMOVE => Came::Remove(name(from)?),
+            PIPE => Came::Pipe(name(from)?, take_attributes(from)?),
             RENAME => Came::Rename {
                 from: name(from)?,
                 to: name(from)?,
@@ -376,7 +385,7 @@ fn take_attributes(from: &mut impl Read) -> io::Result<Attributes> {
     for _ in 0..count {
         let name = String::from_utf8(bytes(from, MAX_TEXT)?);
         let name = name.map_err(|_bytes| bad("an attribute has no name"))?;
-        if !crate::archive::is_kept(&name) {
+        if !crate::archive::is_backed_up(&name) {
             return Err(bad("an attribute belongs to the host"));
         }
         extended.push((name, bytes(from, MAX_VALUE)?));

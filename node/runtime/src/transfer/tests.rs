@@ -391,3 +391,44 @@ fn the_copies_of_a_set_change_together_or_not_at_all() {
         (vec![4, 4], ["4", "4"].map(str::to_owned))
     );
 }
+
+#[test]
+fn pipes_and_privileged_attributes_travel_unless_the_receiver_is_older() {
+    let mut lab = Lab::new();
+    rustix::fs::mkfifoat(rustix::fs::CWD, lab.at("pipe"), rustix::fs::Mode::RWXU).unwrap();
+    fs::write(lab.at("shared"), "one").unwrap();
+    let names = ["trusted.a", "security.NTACL"];
+    // Only root may set them.
+    let set = names.map(|name| {
+        rustix::fs::setxattr(
+            lab.at("shared"),
+            name,
+            b"v",
+            rustix::fs::XattrFlags::empty(),
+        )
+        .is_ok()
+    });
+    let (pipe, shared) = (lab.to.path().join("pipe"), lab.to.path().join("shared"));
+    let arrived = || {
+        (
+            pipe.exists(),
+            names.map(|name| rustix::fs::getxattr(&shared, name, &mut [0; 1]).is_ok()),
+        )
+    };
+
+    let mut changes = Vec::new();
+    lab.source.set_for_older(true);
+    lab.source.send(true, &mut changes).unwrap();
+    apply(&*changes, lab.to.path()).unwrap();
+    assert_eq!(arrived(), (false, [false; 2]));
+
+    lab.source.set_for_older(false);
+    lab.learn();
+    lab.check("an upgrade of the receiver");
+    assert_eq!(arrived(), (true, set));
+    lab.learn();
+    assert!(lab.source.send(true, io::sink()).unwrap().is_same);
+    fs::remove_file(lab.at("pipe")).unwrap();
+    fs::write(lab.at("pipe"), "now a file").unwrap();
+    lab.check("a file in its place");
+}
