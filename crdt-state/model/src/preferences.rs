@@ -63,8 +63,11 @@ impl SpreadRule {
 #[serde(default)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ScoreWeights {
-    /// CPU time that is reserved or used; network traffic instead, if that is nearer to its limit.
+    /// CPU time that is reserved or used.
     pub cpu: u32,
+    /// Network traffic. Without this weight, traffic counts in place of CPU time when it is nearer to its limit.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub network: Option<u32>,
     /// Memory that is reserved or used.
     pub memory: u32,
     /// Reserved disk space.
@@ -85,6 +88,7 @@ impl Default for ScoreWeights {
     fn default() -> Self {
         Self {
             cpu: 1,
+            network: None,
             memory: 1,
             disk: 0,
             replicas: 1,

@@ -1,6 +1,6 @@
 //! `healthcheck`, `x-dunlin.readiness` and `x-dunlin.liveness`.
 
-use dunlin_state::model::{HealthCheck, HealthTest, HealthTimes, HttpTest};
+use dunlin_state::model::{HealthCheck, HealthTest, HealthTimes, HttpScheme, HttpTest};
 
 use super::deploy::labels;
 use super::read::View;
@@ -72,7 +72,7 @@ fn read(report: &mut Report, view: &View<'_>, section: &Section) -> Option<Read>
     let mut disabled = false;
     for (key, field) in report.section(view, section) {
         match key {
-            "test" | "http" | "tcp" => {
+            "test" | "http" | "tcp" | "grpc" => {
                 if let Some(first) = &tested {
                     let text = format!("{} and {} are given; choose one", first.path, field.path);
                     report.fault(&field, text);
@@ -80,6 +80,11 @@ fn read(report: &mut Report, view: &View<'_>, section: &Section) -> Option<Read>
                 tested = Some(field.clone());
                 check.test = match key {
                     "http" => HealthTest::Http(http(report, &field)?),
+                    "grpc" => HealthTest::Http(HttpTest {
+                        port: Some(port(report, &field)?),
+                        scheme: Some(HttpScheme::Grpc),
+                        ..HttpTest::default()
+                    }),
                     "tcp" => HealthTest::Tcp(Some(port(report, &field)?)),
                     _ => test(report, &field)?,
                 };

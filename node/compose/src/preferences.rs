@@ -197,6 +197,7 @@ fn weights(report: &mut Report, view: &View<'_>) -> ScoreWeights {
             "cpu" => weights.cpu = weight,
             "memory" => weights.memory = weight,
             "disk" => weights.disk = weight,
+            "network" => weights.network = Some(weight),
             "replicas" => weights.replicas = weight,
             _ => report.unhandled(&field),
         }

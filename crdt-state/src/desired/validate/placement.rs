@@ -36,7 +36,11 @@ pub(super) fn check_placement(placement: &Placement) -> Result<(), SpecFault> {
         }
     }
     let weights = placement.weights.all();
-    if let Some(bad) = weights.iter().find(|w| **w > ScoreWeights::MAX_WEIGHT) {
+    if let Some(bad) = weights
+        .iter()
+        .chain(&placement.weights.network)
+        .find(|w| **w > ScoreWeights::MAX_WEIGHT)
+    {
         return Err(SpecFault::BadWeight("a resource", *bad));
     }
     if weights.iter().all(|w| *w == 0) {

@@ -29,6 +29,7 @@ const OWN_CHECK: &[Entry] = &[
     yes("test", "as in `healthcheck`"),
     yes("http", "a path, or a mapping; 200 to 399 is a success"),
     yes("tcp", "a port of the service that must accept a connection"),
+    yes("grpc", "a port of the service with gRPC's health service"),
     yes("interval", ""),
     yes("timeout", ""),
     yes("retries", "failures in a row that count"),

@@ -43,6 +43,10 @@ pub const WEIGHTS: Section = Section {
         yes("cpu", "0 to 100; default 1"),
         yes("memory", "default 1"),
         yes("disk", "default 0"),
+        yes(
+            "network",
+            "beside another weight; by default traffic counts as CPU time",
+        ),
         yes("replicas", "per core; default 1"),
     ],
 };

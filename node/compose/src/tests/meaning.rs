@@ -311,6 +311,16 @@ fn traffic_and_restarts_have_checks_of_their_own() {
     assert_eq!(short.readiness.map(|c| c.test), Some(root));
     assert_eq!(short.liveness.map(|c| c.test), Some(HealthTest::None));
     assert_eq!(spec.health, None);
+    let grpc = service("x-dunlin: {readiness: {grpc: 9000}}")
+        .spec
+        .readiness
+        .expect("a check");
+    let expected = HttpTest {
+        scheme: Some(dunlin_state::model::HttpScheme::Grpc),
+        port: Some(9000),
+        ..HttpTest::default()
+    };
+    assert_eq!(grpc.test, HealthTest::Http(expected));
 }
 
 #[test]

@@ -123,12 +123,20 @@ fn load_after(spec: &ServiceSpec, node: &NodeView) -> i64 {
     let (taken, network) = node.load_with(spec.reservation, node.newcomer.as_deref());
     let room = u64::from(node.facts.cpus.max(1)) * REPLICAS_PER_CORE;
     let weights = spec.placement.weights;
+    let (cpu, network) = (
+        fraction_ppm(taken.cpu_millis, node.capacity.cpu_millis),
+        network_ppm(network, node),
+    );
     let parts = [
         (
             weights.cpu,
-            fraction_ppm(taken.cpu_millis, node.capacity.cpu_millis)
-                .max(network_ppm(network, node)),
+            if weights.network.is_some() {
+                cpu
+            } else {
+                cpu.max(network)
+            },
         ),
+        (weights.network.unwrap_or(0), network),
         (
             weights.memory,
             fraction_ppm(taken.memory, node.capacity.memory),

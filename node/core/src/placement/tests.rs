@@ -16,6 +16,7 @@ fn key(name: &str) -> ServiceKey {
 
 fn node(index: u8) -> NodeView {
     NodeView {
+        is_leaf: false,
         trust: Default::default(),
         newcomer: None,
         unreserved: Default::default(),
@@ -327,6 +328,7 @@ fn weights_say_what_load_is() {
         memory: 1,
         disk: 0,
         replicas: 0,
+        network: None,
     };
     assert!(scored(&spec, &memory_full) > scored(&spec, &cpu_full));
     spec.placement.weights = ScoreWeights {
@@ -334,8 +336,15 @@ fn weights_say_what_load_is() {
         memory: 5,
         disk: 0,
         replicas: 0,
+        network: None,
     };
     assert!(scored(&spec, &memory_full) < scored(&spec, &cpu_full));
+
+    let mut talking = node(3);
+    talking.unreserved.get_or_insert_default().network = [750; 24];
+    assert!(scored(&spec, &talking) > scored(&spec, &memory_full));
+    spec.placement.weights.network = Some(9);
+    assert!(scored(&spec, &talking) < scored(&spec, &memory_full));
 }
 
 #[test]
