@@ -62,6 +62,7 @@ pub fn of_services(desired: &Desired, range: VipRange) -> RouteTable {
         (key.clone(), route)
     });
     let mut table = RouteTable {
+        site_hosts: Vec::new(),
         services: services
             .chain(own.clone().into_iter().map(own_route))
             .collect(),

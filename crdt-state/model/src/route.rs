@@ -27,6 +27,8 @@ pub struct RouteTable {
     pub lacks_replicas: bool,
     /// The members of each named endpoint. Its backends are in `services`, under [`ServiceKey::of_endpoint`].
     pub endpoints: BTreeMap<ServiceKey, Members>,
+    /// The host names that each site serves by itself. A full node routes none of them, but provides their certificates.
+    pub site_hosts: Vec<(ServiceKey, crate::HttpRoute)>,
 }
 
 /// The services that a named endpoint leads to, each with its part in it.

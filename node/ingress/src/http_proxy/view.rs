@@ -167,11 +167,13 @@ impl HttpProxyView {
             }
         });
         let hosts: Vec<HttpProxyRoute> = hosts.collect();
-        (!hosts.is_empty()).then(|| HttpProxyStatus {
-            ports: self.ports.borrow().iter().map(PortState::show).collect(),
-            hosts,
-            authority: self.certificates.authority(),
-        })
+        (!hosts.is_empty() || table.site_hosts.iter().any(|(service, _)| sees(service))).then(
+            || HttpProxyStatus {
+                ports: self.ports.borrow().iter().map(PortState::show).collect(),
+                hosts,
+                authority: self.certificates.authority(),
+            },
+        )
     }
 }
 

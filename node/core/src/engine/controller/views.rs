@@ -96,6 +96,22 @@ impl Controller {
     pub fn route_table(&self, range: VipRange) -> RouteTable {
         let desired = &self.survey.routed;
         let mut table = route::of_services(desired, range);
+        let templates = self
+            .view
+            .desired
+            .services
+            .iter()
+            .filter(|(_, service)| service.is_template() && !self.view.is_leaf());
+        table.site_hosts = templates
+            .flat_map(|(key, service)| {
+                service
+                    .spec
+                    .traffic
+                    .http
+                    .iter()
+                    .map(|route| (key.clone(), route.clone()))
+            })
+            .collect();
         for (node, known) in self.view.cluster.nodes() {
             let Some(register) = known.register.as_ref() else {
                 continue;

@@ -30,6 +30,9 @@ const AT_ONCE: usize = 8;
 const FIRST_REFRESH: u64 = 4;
 const REFRESH: u64 = 600;
 
+/// The same on a leaf, whose link may be metered.
+const LEAF_REFRESH: u64 = 86_400;
+
 /// Seconds after which the certificates are selected again even without a known change.
 const LOOK: u64 = 10;
 
@@ -43,6 +46,20 @@ pub(crate) struct CertificateManager {
 }
 
 impl CertificateManager {
+    fn next_pause(&self, last: u64) -> u64 {
+        match self
+            .certificates
+            .setup
+            .routes
+            .borrow()
+            .nodes
+            .get(&self.certificates.me())
+        {
+            Some(own) if own.is_leaf => LEAF_REFRESH,
+            _ => (last * 2).min(REFRESH),
+        }
+    }
+
     pub(crate) async fn run(self, stop: CancellationToken) {
         let renewals = renewal::run(Arc::clone(&self.certificates), stop.clone());
         tokio::join!(self.keep(stop), renewals);
@@ -68,7 +85,7 @@ impl CertificateManager {
             }
             let refresh = now() >= refreshed + pause;
             if refresh {
-                (pause, refreshed) = ((pause * 2).min(REFRESH), now());
+                (pause, refreshed) = (self.next_pause(pause), now());
             }
             // Certificates age and secrets change without any notification.
             let secrets = certificates.secrets(&hosts);

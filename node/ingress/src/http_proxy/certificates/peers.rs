@@ -75,10 +75,17 @@ impl Certificates {
             name.strip_prefix(SIGNED).unwrap_or(name),
             self.setup.routes.borrow().clone(),
         );
-        let mut owners = table
-            .services
-            .iter()
-            .filter(|(_, route)| route.traffic.http.iter().any(|http| http.host == host));
+        let routes = table.services.iter().flat_map(|(service, route)| {
+            route.traffic.http.iter().map(move |http| (service, http))
+        });
+        let mut owners = routes
+            .chain(
+                table
+                    .site_hosts
+                    .iter()
+                    .map(|(service, http)| (service, http)),
+            )
+            .filter(|(_, http)| http.host == host);
         self.membership().has_all(node)
             || self.records.get().is_some_and(|records| {
                 owners.any(|(service, _)| records.may_serve(node, service.namespace()))

@@ -37,8 +37,17 @@ pub(super) fn needs(table: &RouteTable) -> Needs {
         (!host.is_empty()).then_some((host, source))
     });
     // If a host has several routes, the first one decides.
+    let of_sites = table
+        .site_hosts
+        .iter()
+        .filter(|(_, route)| !route.host.is_empty())
+        .filter_map(|(service, route)| match source(service, route)? {
+            // A site that lacks the secret falls back on the cluster's authority.
+            Source::Secret(_) => Some((route.host.clone(), Source::Internal)),
+            source => Some((route.host.clone(), source)),
+        });
     let mut all = BTreeMap::new();
-    for (host, source) in needs {
+    for (host, source) in needs.chain(of_sites) {
         all.entry(host).or_insert(source);
     }
     all
