@@ -442,6 +442,11 @@ impl Draft {
         if let Err(fault) = check_label("namespace", namespace) {
             return Err(Rejection::BadNamespace(fault.to_string()));
         }
+        if namespace.contains(crate::model::INSTANCE_MARK) {
+            return Err(Rejection::BadNamespace(
+                "each site has its project's quota; set it there".to_owned(),
+            ));
+        }
         let known = self
             .desired
             .quotas

@@ -3,7 +3,10 @@
 use std::collections::BTreeMap;
 
 use super::Desired;
-use crate::model::{Constraint, Facts, NodeId, NodeReport, Per, ServiceSpec, site_of};
+use crate::model::{
+    Constraint, Facts, NodeId, NodeReport, Per, ServiceSpec, instance_namespace, site_of,
+    template_namespace,
+};
 use crate::route::{ZONE_DETECTED_LABEL, ZONE_LABEL};
 
 /// A member, present or away.
@@ -52,6 +55,22 @@ pub struct Fleet {
 }
 
 impl Desired {
+    /// Whether the namespace is that of an instance at another site than this node's.
+    pub fn is_of_other_site(&self, node: NodeId, namespace: &str) -> bool {
+        let template = template_namespace(namespace);
+        let site = self.fleet.host(node).and_then(|host| host.site.as_ref());
+        let hosts = site
+            .into_iter()
+            .flat_map(|site| self.fleet.at(Per::Site, site))
+            .chain(self.fleet.host(node));
+        template != namespace
+            && !self.fleet.hosts.is_empty()
+            && hosts
+                .map(|host| &host.name)
+                .chain(site)
+                .all(|place| instance_namespace(template, place) != namespace)
+    }
+
     pub fn site_of(&self, node: NodeId, report: &NodeReport) -> Option<String> {
         let set = self
             .nodes

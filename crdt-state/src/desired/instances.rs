@@ -49,6 +49,19 @@ impl Service {
 }
 
 impl Desired {
+    /// The instances whose run as a job, or whose hook, has failed for the present revision.
+    pub fn failed_instances(
+        &self,
+        template: &ServiceKey,
+    ) -> impl Iterator<Item = &ServiceKey> + use<'_> {
+        let has_failed = |instance: &Service| {
+            instance.has_failed() || instance.next_tries(&instance.spec) != instance.rollout.hooks
+        };
+        self.instances_of(template)
+            .filter(move |(_, instance)| has_failed(instance))
+            .map(|(key, _)| key)
+    }
+
     pub fn instances_of(
         &self,
         template: &ServiceKey,
@@ -185,17 +198,22 @@ impl Desired {
     }
 
     /// A revision of the template, as the claims of this instance name it. A restart replaces the site's replicas, and so
-    /// does a secret or config that the site gets for itself. A job would run again, so it keeps its revision.
+    /// does a secret or config that the site gets for itself. A job does not run again for those.
     pub fn revision_at(&self, instance: &ServiceKey, spec: &ServiceSpec, revision: &str) -> String {
         let restarts = self
             .instances
             .get(instance)
             .map_or(0, |state| state.restarts);
-        let own = spec
-            .item_sources()
-            .filter(|(kind, name)| self.has_item(*kind, instance.namespace(), name));
+        let own = spec.item_sources().filter(|(kind, name)| {
+            spec.job.is_none()
+                && self.has_item(
+                    *kind,
+                    instance.namespace(),
+                    ServiceKey::place_of("", name).1,
+                )
+        });
         let own = Vec::from_iter(own.map(|(kind, name)| format!("{kind}/{name}")));
-        if spec.job.is_some() || restarts == 0 && own.is_empty() {
+        if restarts == 0 && own.is_empty() {
             return revision.to_owned();
         }
         blake3::hash(format!("{revision} {restarts} {}", own.join(" ")).as_bytes())
@@ -235,11 +253,13 @@ impl Desired {
             (ItemKind::Secret, &mut spec.secrets),
             (ItemKind::Config, &mut spec.configs),
         ] {
-            for mount in mounts.iter_mut().filter(|mount| {
-                !mount.source.contains('/') && !self.has_item(kind, namespace, &mount.source)
-            }) {
-                mount.target = mount.target().to_owned();
-                mount.source = format!("{template}/{}", mount.source);
+            for mount in mounts {
+                let (common, name) = ServiceKey::place_of(template, &mount.source);
+                let source = match self.has_item(kind, namespace, name) {
+                    true => name.to_owned(),
+                    false => format!("{common}/{name}"),
+                };
+                (mount.target, mount.source) = (mount.target().to_owned(), source);
             }
         }
         for companion in spec.pod.iter_mut().flat_map(|pod| &mut pod.companions) {

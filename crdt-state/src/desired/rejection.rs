@@ -25,7 +25,9 @@ pub enum Rejection {
     TooManyReplicas { service: ServiceKey, replicas: u32 },
     /// A namespace's quota would be exceeded.
     #[error(
-        "namespace '{namespace}' would want {excess} of its quota, and wants {used} now{}; remove or shrink something there, or have an admin raise it with 'dunlin namespace set-quota {namespace}'", unit(.excess)
+        "namespace '{namespace}' would want {excess} of its quota, and wants {used} now{}; remove or shrink something there, or have an admin raise it with 'dunlin namespace set-quota {}'",
+        unit(.excess),
+        crate::model::template_namespace(.namespace)
     )]
     OverQuota {
         namespace: String,

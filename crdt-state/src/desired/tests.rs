@@ -7,6 +7,7 @@ mod confined;
 mod converge;
 mod disk;
 mod ended;
+mod fleet;
 mod hooks;
 mod hostile;
 mod hosts;

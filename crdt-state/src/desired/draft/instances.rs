@@ -8,7 +8,7 @@ use crate::desired::instances::instances_in;
 use crate::desired::keys::Key;
 use crate::desired::{Aspect, Command, Desired, Rejection, Service};
 use crate::model::{
-    INSTANCE_MARK, MAX_TEMPLATE_NAMESPACE, ServiceKey, ServiceSpec, template_namespace,
+    INSTANCE_MARK, MAX_TEMPLATE_NAMESPACE, Mode, Per, ServiceKey, ServiceSpec, template_namespace,
 };
 
 fn refused(service: &ServiceKey, why: impl Into<String>) -> Result<(), Rejection> {
@@ -30,7 +30,7 @@ impl Draft {
                 refused(
                     service,
                     format!(
-                        "'{INSTANCE_MARK}' marks the instance at a site, which follows {}. Change that service; an instance can only be stopped, started, scaled and restarted",
+                        "'{INSTANCE_MARK}' marks the instance at a site, which follows {}. Change that service; an instance takes only `dunlin stop`, `start`, `scale` and `restart`",
                         service.template()
                     ),
                 )
@@ -105,6 +105,21 @@ impl Draft {
             return refused(
                 key,
                 "a project for each site can have no plugin, scheduler or backup before updates, since a site updates while others are away",
+            );
+        }
+        Self::check_data(key, spec)
+    }
+
+    fn check_data(key: &ServiceKey, spec: &ServiceSpec) -> Result<(), Rejection> {
+        let may_move = spec.policy.per == Some(Per::Site) && spec.mode != Mode::Global;
+        let mut files = spec.containers().flat_map(ServiceSpec::host_files);
+        if let Some(mount) = files.find(|mount| may_move && !mount.read_only) {
+            return refused(
+                key,
+                format!(
+                    "another host of the site would start it without the files in {}. Use a volume, 'mode: global' or 'per: node'",
+                    mount.source
+                ),
             );
         }
         match spec

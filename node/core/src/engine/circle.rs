@@ -8,7 +8,7 @@ use bytes::Bytes;
 use dunlin_gossip::membership::{self, MemberEvent, MemberId, MemberState};
 use dunlin_gossip::{overlay, replication};
 use dunlin_state::desired::Command;
-use dunlin_state::model::{NodeId, NodeRegister, Per, instance_namespace, template_namespace};
+use dunlin_state::model::{NodeId, NodeRegister, Per, VolumeId, template_namespace};
 
 use super::{Engine, Member};
 use crate::cluster::liveness::NodeHealth;
@@ -24,6 +24,19 @@ pub(super) struct Circle {
 }
 
 impl Engine {
+    /// Whether commands on this node may use a backup of the volume. `owner` names the node whose own data it has.
+    pub fn sees_backup(&self, volume: &VolumeId, owner: Option<&str>) -> bool {
+        let view = self.controller.view();
+        let mut services = view
+            .desired
+            .services
+            .iter()
+            .filter(|(_, service)| view.is_concerned(service));
+        !view.is_leaf()
+            || services.any(|(key, service)| volume.is_used_by(key, &service.spec.volumes))
+                && owner.is_none_or(|name| view.desired.fleet.at(Per::Node, name).next().is_some())
+    }
+
     pub fn is_leaf(&self) -> bool {
         self.controller.view().is_leaf()
     }
@@ -181,15 +194,8 @@ impl Engine {
     pub(super) fn oversees(&self, command: &Command) -> bool {
         let view = self.controller.view();
         let is_of_site = |namespace: &str| {
-            let site = view.site().unwrap_or_default();
-            let mut places = view
-                .desired
-                .fleet
-                .at(Per::Site, &site)
-                .map(|host| &host.name)
-                .chain([&site]);
-            places
-                .any(|place| instance_namespace(template_namespace(namespace), place) == namespace)
+            template_namespace(namespace) != namespace
+                && !view.desired.is_of_other_site(view.me(), namespace)
         };
         match command {
             _ if !view.is_leaf() => true,

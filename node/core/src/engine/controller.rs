@@ -6,6 +6,7 @@
 //! instant does not matter.
 
 mod alerts;
+mod changes;
 mod fleet;
 mod inputs;
 mod pools;
@@ -410,7 +411,7 @@ impl Controller {
         // Addresses count only once their service is known.
         self.addresses_changed = true;
         let ports = OnceCell::new();
-        for service in inputs::changed_services(&old, &new) {
+        for service in changes::changed_services(&old, &new) {
             let mut mine = self.view.cluster.set_service(service, &new);
             let known = new.services.get(service);
             if known.is_some_and(|s| s.spec.mode == Mode::Global) {

@@ -7,6 +7,7 @@ use dunlin_gossip::membership::{self, MemberEvent};
 use dunlin_gossip::{overlay, replication};
 use dunlin_state::Now;
 use dunlin_state::desired::{Command, Rejection, Rules};
+use dunlin_state::desired::{MAX_COMMANDS, RolloutChange};
 use dunlin_state::model::{ClosedPort, Feature, Load, NodeId, Phrase, ServiceKey, StandbyCopy};
 
 use super::{Engine, FORGET_GONE_MS, FORGET_LEFT_MS, OWN_PERSIST, STALL_MS, note};
@@ -345,6 +346,26 @@ impl Engine {
             {
                 // A service that stops autoscaling keeps its current size.
                 *replicas = Some(known.replicas);
+            }
+            if let Command::Deploy { service, .. }
+            | Command::SetRunning {
+                service,
+                running: true,
+            }
+            | Command::Rollout {
+                service,
+                change: RolloutChange::Resume,
+                ..
+            } = &command
+            {
+                // Only the sites where a job or hook has failed run it again.
+                let failed = self
+                    .desired()
+                    .failed_instances(service)
+                    .take(MAX_COMMANDS / 4);
+                all.extend(failed.map(|key| Command::RestartInstance {
+                    service: key.clone(),
+                }));
             }
             if let Command::Deploy { service, .. } = &command
                 && self.controller.is_proven(service)

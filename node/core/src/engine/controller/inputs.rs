@@ -1,14 +1,14 @@
 //! The controller's inputs.
 
 use std::cell::OnceCell;
-use std::cmp::{Ordering, Reverse};
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 use dunlin_gossip::membership::MemberEvent;
 use dunlin_state::Now;
-use dunlin_state::desired::{Desired, PublishedPorts, Rules, Service};
+use dunlin_state::desired::{Desired, PublishedPorts, Rules};
 use dunlin_state::model::{
     BackupMark, ClosedPort, HostPort, KeptData, Lineage, Load, MAX_KEPT, NodeId, NodeRegister,
     NodeReport, PacketFacts, ServiceKey, ServiceSpec, SlotId, StandbyCopy, UncheckedTag, VolumeId,
@@ -570,37 +570,4 @@ pub(super) fn report_port_clash(
         );
         out.effect(Effect::Event(Event::general(true, text)));
     }
-}
-
-/// Services that differ between two snapshots, found in one walk along both.
-pub(super) fn changed_services<'a>(old: &'a Desired, new: &'a Desired) -> Vec<&'a ServiceKey> {
-    let mut changed = Vec::new();
-    let mut olds = old.services.iter().peekable();
-    for (key, service) in &new.services {
-        let mut same = false;
-        while let Some((known, before)) = olds.peek() {
-            match known.cmp(&key) {
-                Ordering::Less => changed.push(*known),
-                Ordering::Equal => same = is_same(before, service),
-                Ordering::Greater => break,
-            }
-            olds.next();
-            if same {
-                break;
-            }
-        }
-        if !same {
-            changed.push(key);
-        }
-    }
-    changed.extend(olds.map(|(key, _)| key));
-    changed
-}
-
-fn is_same(a: &Service, b: &Service) -> bool {
-    // Snapshots share the specifications that have not changed.
-    (Arc::ptr_eq(&a.spec, &b.spec) || a.spec == b.spec)
-        && (&a.revision, a.replicas, a.running) == (&b.revision, b.replicas, b.running)
-        && (Arc::ptr_eq(&a.rollout, &b.rollout) || a.rollout == b.rollout)
-        && (Arc::ptr_eq(&a.jobs, &b.jobs) || a.jobs == b.jobs)
 }

@@ -334,7 +334,11 @@ impl Net {
                 }
                 Effect::Runtime(command) => self.run_command(id, command),
                 // No test here has a secret.
-                Effect::Changed(_) | Effect::Secret(_) | Effect::Notify(_) | Effect::Offer(..) => {}
+                Effect::Changed(_)
+                | Effect::Secret(_)
+                | Effect::Notify(_)
+                | Effect::Offer(..)
+                | Effect::Hail(..) => {}
                 Effect::Handover(task) => self.tasks.push((id, task)),
                 Effect::Event(event) => self.events.push(event.text),
             }

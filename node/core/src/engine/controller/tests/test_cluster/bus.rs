@@ -131,7 +131,7 @@ impl TestCluster {
                     self.proposed.push(command);
                 }
                 Request::Save(write) => self.save(id, write),
-                Request::RoutesChanged | Request::NodeHealth { .. } => {}
+                Request::RoutesChanged | Request::FleetChanged | Request::NodeHealth { .. } => {}
             }
         }
     }
