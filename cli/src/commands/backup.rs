@@ -12,8 +12,8 @@ use std::collections::BTreeSet;
 use clap::{Args, Subcommand};
 use dunlin_api::client::{ExecOutput, ExecReply};
 use dunlin_api::{
-    Backup, BackupCheck, BackupChecked, BackupOrder, BackupQuery, BackupRemoval, Exit, Volume,
-    VolumeQuery, WithSet,
+    Backup, BackupCheck, BackupChecked, BackupOrder, BackupQuery, BackupRemoval, Exit, NodeState,
+    Volume, VolumeCopy, VolumeQuery, WithSet,
 };
 use dunlin_state::model::{INSTANCE_MARK, VolumeId};
 use serde::Serialize;
@@ -228,14 +228,7 @@ async fn set<T: DeserializeOwned>(
 
 async fn save(args: &RunArgs, context: &mut Context) -> Result<Exit, Failure> {
     let known = context.client.volumes(&VolumeQuery::default()).await?;
-    let own = known.iter().flat_map(|known| {
-        known
-            .copies
-            .iter()
-            .filter(|copy| copy.own)
-            .map(|copy| (known.volume.clone(), copy.clone()))
-    });
-    let own = Vec::from_iter(own);
+    let own = own_copies(&known, context).await?;
     let mut is_partial = super::volume::left_out::report(&args.volume, context).await?;
     let (volumes, away) = to_save(&args.volume, known, context).await?;
     for volume in away {
@@ -315,6 +308,29 @@ async fn to_save(
         .await?;
     }
     Ok((present, away))
+}
+
+/// The data that the members have of global services. That of former members stays listed, and is left out.
+async fn own_copies(
+    known: &[Volume],
+    context: &Context,
+) -> Result<Vec<(VolumeId, VolumeCopy)>, Failure> {
+    let all = known.iter().flat_map(|known| {
+        known
+            .copies
+            .iter()
+            .map(|copy| (known.volume.clone(), copy.clone()))
+    });
+    let mut own = Vec::from_iter(all.filter(|(_, copy)| copy.own));
+    if own.iter().any(|(_, copy)| !copy.reachable) {
+        let members = context.client.nodes().await?;
+        own.retain(|(_, copy)| {
+            members
+                .iter()
+                .any(|node| node.id == copy.node && node.state != NodeState::Left)
+        });
+    }
+    Ok(own)
 }
 
 fn is_at_site(volume: &VolumeId, project: &str) -> bool {

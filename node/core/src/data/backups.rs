@@ -51,9 +51,13 @@ impl BackupRetries {
 /// Volumes by namespace and name, each with its backup policy.
 pub type NewVolumes = BTreeMap<String, Option<BackupPolicy>>;
 
-/// The volumes of all replicas of a service share this name.
+/// The volumes of all replicas and instances of a service share this name.
 fn name(volume: &VolumeId) -> String {
-    format!("{}/{}", volume.namespace(), volume.name())
+    format!(
+        "{}/{}",
+        dunlin_state::model::template_namespace(volume.namespace()),
+        volume.name()
+    )
 }
 
 /// The volumes that a deploy would create. Fails if it names a backup target that is not among `targets`.

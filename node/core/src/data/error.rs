@@ -32,6 +32,8 @@ pub enum VolumeError {
     SharedPath(ServiceKey, HostPath),
     #[error("{0} is a run of a job that uses the data")]
     RunningJob(ServiceKey),
+    #[error("{1} is not at the site of {0}")]
+    OtherSite(String, NodeName),
     #[error("{0} has not reported yet")]
     NoReport(NodeName),
     #[error("{0} cannot run on {1}: {2}")]
@@ -156,7 +158,7 @@ impl VolumeError {
             }
             Self::SharedPath(..) => "remove that mount or that service first",
             Self::RunningJob(_) => "wait until it has ended",
-            Self::NoReport(_) => "`dunlin nodes` lists the nodes",
+            Self::NoReport(_) | Self::OtherSite(..) => "`dunlin nodes` lists the nodes",
             Self::Placement(.., reason) => &reason.fix(),
             Self::PrimaryAlive(volume, _) => &format!(
                 "`dunlin volume move {volume} --node NODE` brings it to another node with nothing lost"

@@ -132,9 +132,10 @@ pub fn new_home(engine: &Engine, volume: &VolumeId) -> NodeId {
     });
     let users = Vec::from_iter(users);
     let fits = |node: &NodeId| {
-        users
-            .iter()
-            .all(|(key, service)| check_placement(engine, key, service, *node).is_ok())
+        !engine.desired().is_of_other_site(*node, volume.namespace())
+            && users
+                .iter()
+                .all(|(key, service)| check_placement(engine, key, service, *node).is_ok())
     };
     let others = engine.reachable().map(|register| register.node);
     std::iter::once(me).chain(others).find(fits).unwrap_or(me)
@@ -145,6 +146,9 @@ fn check_placement(engine: &Engine, key: &ServiceKey, service: &Service, to: Nod
         return Err(VolumeError::RunningJob(key.clone()));
     }
     let name = node_name(engine, to);
+    if engine.desired().is_of_other_site(to, key.namespace()) {
+        return Err(VolumeError::OtherSite(key.namespace().to_owned(), name));
+    }
     let nodes = engine.explain(key).map(|explained| explained.nodes);
     let found = nodes.into_iter().flatten().find(|node| node.node == to);
     let found = found.ok_or_else(|| VolumeError::NoReport(name.clone()))?;

@@ -37,11 +37,14 @@ pub struct Protection {
 
 /// `None` for a volume without data. `wall` is the time in milliseconds since the Unix epoch.
 pub fn of(engine: &Engine, volume: &VolumeId, wall: u64) -> Option<Protection> {
-    let (node, held) = engine
-        .cluster()
-        .atlas()
-        .home(volume)
-        .filter(|(_, held)| held.used)?;
+    let (atlas, is_per_node) = (engine.cluster().atlas(), super::is_per_node(engine, volume));
+    // Where each node has data of its own, the least protected counts.
+    let own = atlas
+        .kept_on(volume)
+        .filter(|node| is_per_node && engine.health(*node) == NodeHealth::Alive)
+        .filter_map(|node| Some((node, atlas.held_by(volume, node)?)));
+    let worst = own.min_by_key(|(_, held)| held.backup.as_ref().map(|backup| backup.at));
+    let (node, held) = worst.or(atlas.home(volume)).filter(|(_, held)| held.used)?;
     let mut found = Protection::default();
     let standby = found.check_standbys(engine, (node, volume), wall);
     let backup = found.check_backups(engine, (node, held), wall);
@@ -245,7 +248,11 @@ impl Protection {
             .filter(|backup| targets.contains(&backup.target.as_str()))?;
         let place = match backup.node {
             Some(other) if other == node => "the same host as the data".to_owned(),
-            Some(other) if engine.health(other) != NodeHealth::Alive => {
+            // A leaf does not watch the nodes outside its site.
+            Some(other)
+                if (!engine.is_leaf() || engine.is_peer(other))
+                    && engine.health(other) != NodeHealth::Alive =>
+            {
                 format!("{}, which does not answer", node_name(engine, other))
             }
             Some(_) | None => return Some((backup.at, format!("backup in {}", backup.target))),

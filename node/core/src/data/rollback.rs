@@ -1,10 +1,12 @@
 //! Chooses the removed or replaced data that `rollback` brings back.
 
+use std::cmp::Reverse;
+
 use dunlin_state::model::{Cause, Choice, CopyKind, KeptData, NodeId, VolumeId, Wanted};
 
 use super::history::{self, NodeCopy};
 use super::switch::{Content, outranks};
-use super::{VolumeError, create, sets};
+use super::{VolumeError, create, remove, sets};
 use crate::cluster::volumes::copies;
 use crate::engine::Engine;
 
@@ -28,6 +30,67 @@ pub fn for_service(
         }
         chosen => chosen,
     }
+}
+
+/// The same for a global service: each node without data gets back the last that it had.
+pub fn for_each_node(
+    engine: &Engine,
+    volume: &VolumeId,
+    kept: &[Kept],
+) -> Result<Vec<Kept>, VolumeError> {
+    let mut last =
+        Vec::from_iter(kept.iter().filter(|(node, data)| {
+            data.volume == *volume && remove::is_done(engine, volume, *node)
+        }));
+    last.sort_by_key(|(node, data)| (*node, Reverse(data.at)));
+    last.dedup_by_key(|(node, _)| *node);
+    last.into_iter()
+        .map(
+            |(node, data)| match copies::kept(engine.cluster(), *node, data) {
+                _ if data.deleted => Err(VolumeError::Deleted(volume.clone())),
+                known if !known.is_reachable => {
+                    Err(VolumeError::CopyAway(volume.clone(), known.copy.place))
+                }
+                _ => Ok((
+                    *node,
+                    KeptData {
+                        kind: CopyKind::Removed,
+                        ..data.clone()
+                    },
+                )),
+            },
+        )
+        .collect()
+}
+
+/// Undoes the last replacement of one node's own data, on that node.
+pub fn for_one_node(
+    engine: &Engine,
+    volume: &VolumeId,
+    id: Option<&str>,
+    kept: &[Kept],
+) -> Option<Kept> {
+    let is_meant = |(node, data): &&Kept| {
+        data.volume == *volume
+            && !data.deleted
+            && id.is_none_or(|id| {
+                copies::kept(engine.cluster(), *node, data)
+                    .copy
+                    .id
+                    .starts_with(id)
+            })
+    };
+    let (node, data) = kept
+        .iter()
+        .filter(is_meant)
+        .max_by_key(|(_, data)| data.at)?;
+    Some((
+        *node,
+        KeptData {
+            kind: CopyKind::Removed,
+            ..data.clone()
+        },
+    ))
 }
 
 /// Undoes the last removal or replacement, and each further time the one before it. With none left, it undoes the last

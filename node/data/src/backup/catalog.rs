@@ -160,6 +160,14 @@ impl Listing {
                 Err(body) => all.faults.push(format!("{name}: {}", body.message)),
             }
         }
+        if server.engine.is_leaf().await {
+            let mut found = std::mem::take(&mut all.backups);
+            let own = server.engine.ask(move |engine| {
+                found.retain(|backup| engine.sees_backup(&backup.volume, backup.node.as_deref()));
+                found
+            });
+            (all.backups, all.states) = (own.await.unwrap_or_default(), Vec::new());
+        }
         all.backups.sort_by_key(|backup| backup.at);
         all.catalog = all.backups.iter().map(stored).collect();
         let own = server.info.cluster.to_string();

@@ -1,10 +1,9 @@
 //! Uses a backup target for a plain node, which may be in a thief's hands. That node adds and reads backups of its pool's
 //! namespaces, and deletes none.
 
-use super::catalog::{PROJECT, REVISION};
 use std::collections::BTreeMap;
 use std::io::{BufWriter, Write as _};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use dunlin_api::{ErrorBody, ErrorCode};
@@ -13,10 +12,11 @@ use dunlin_backup::{Backup as Snapshot, Subject};
 use dunlin_base::clock::wall_millis;
 use dunlin_base::streams::Stream;
 use dunlin_runtime::archive::exact;
+use dunlin_state::desired::Desired;
 use dunlin_state::model::{NodeId, VolumeId};
 use serde_json::{Value, json};
 
-use super::catalog::{CLUSTER, DUE, LINEAGE, WHY, WITH, shown};
+use super::catalog::{CLUSTER, DUE, LINEAGE, NODE, PROJECT, REVISION, WHY, WITH, shown};
 use super::relay::{self, Link, Request};
 use super::restore::{Scratch, fetch};
 use super::schedule::prune;
@@ -55,6 +55,8 @@ struct Relayed<'a> {
     from: NodeId,
     target: &'a str,
     link: &'a Link,
+    desired: Arc<Desired>,
+    name: String,
 }
 
 pub async fn serve(server: &Data, stream: Stream, from: NodeId, target: &str) {
@@ -69,6 +71,15 @@ pub async fn serve(server: &Data, stream: Stream, from: NodeId, target: &str) {
             .await
             .map(Some),
     };
+    let known = server.engine.ask(move |engine| {
+        (
+            Arc::clone(engine.desired()),
+            dunlin_base::nodes::place(engine, from, "").name,
+        )
+    });
+    let Ok((desired, name)) = known.await else {
+        return;
+    };
     let answer = match turn.is_ok() && !relay::is_needed(server) {
         true => {
             Relayed {
@@ -76,6 +87,8 @@ pub async fn serve(server: &Data, stream: Stream, from: NodeId, target: &str) {
                 from,
                 target,
                 link: &link,
+                desired,
+                name,
             }
             .perform(request, &mut folder)
             .await
@@ -107,18 +120,14 @@ pub async fn serve(server: &Data, stream: Stream, from: NodeId, target: &str) {
 
 impl Relayed<'_> {
     fn check(&self, volume: &VolumeId) -> Result<(), ErrorBody> {
-        match self
-            .server
-            .authority
-            .directory
-            .view()
-            .trust
-            .may_know(self.from, volume.namespace())
+        let (desired, namespace) = (&self.desired, volume.namespace());
+        match desired.trust.may_know(self.from, namespace)
+            && !desired.is_of_other_site(self.from, namespace)
         {
             true => Ok(()),
             false => Err(ErrorBody::new(
                 ErrorCode::Forbidden,
-                format!("the node is outside the pools of volume {volume}"),
+                format!("the node is outside the pools or the site of volume {volume}"),
             )),
         }
     }
@@ -176,15 +185,10 @@ impl Relayed<'_> {
             }
             Request::Tidy(set) => {
                 set.iter().try_for_each(|(volume, _)| self.check(volume))?;
-                let from = self.from;
-                let name = server
-                    .engine
-                    .ask(move |engine| dunlin_base::nodes::place(engine, from, "").name)
-                    .await
-                    .map_err(crate::volume::unanswered)?;
+
                 prune(
                     server,
-                    (&name, set),
+                    (&self.name, set),
                     self.target,
                     wall_millis().saturating_sub(PROBATION_MS),
                 )
@@ -220,6 +224,7 @@ impl Relayed<'_> {
                 server.name
             )));
         }
+        let is_own = subject.tags.iter().any(|tag| tag.starts_with(NODE));
         subject.tags.retain(|tag| {
             [DUE, LINEAGE, PROJECT, REVISION, WHY, WITH]
                 .iter()
@@ -232,6 +237,9 @@ impl Relayed<'_> {
         subject
             .tags
             .push(format!("{CLUSTER}{}", server.info.cluster));
+        subject
+            .tags
+            .extend(is_own.then(|| format!("{NODE}{}", self.name)));
         subject.name = format!("/{volume}");
         let link = self.link.clone();
         let saved = backups

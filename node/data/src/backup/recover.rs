@@ -24,7 +24,7 @@ use dunlin_base::streams::Restore;
 use dunlin_core::data::backups::finished::FinishedJobs;
 use dunlin_core::data::backups::recovery::{Lost, Recovery};
 use dunlin_state::desired::{Command, Desired};
-use dunlin_state::model::{ImageRef, Mode, Slot, SlotId, VolumeId};
+use dunlin_state::model::{INSTANCE_MARK, ImageRef, Mode, ServiceKey, Slot, SlotId, VolumeId};
 
 use tokio::io::AsyncWrite;
 use tokio::task::spawn_blocking;
@@ -127,8 +127,11 @@ pub(super) async fn recover(
 
 /// The volumes without which a service must not start.
 fn needed_by(saved: &SavedService) -> BTreeSet<VolumeId> {
-    let slots = (0..saved.replicas.max(1))
-        .filter(|_| saved.spec.mode == Mode::Replicated && !saved.spec.policy.is_preview);
+    let slots = (0..saved.replicas.max(1)).filter(|_| {
+        saved.spec.mode == Mode::Replicated
+            && !saved.spec.policy.is_preview
+            && saved.spec.policy.per.is_none()
+    });
     let slots = slots.map(|index| SlotId {
         service: saved.service.clone(),
         slot: Slot::Replica(index),
@@ -142,6 +145,15 @@ fn needed_by(saved: &SavedService) -> BTreeSet<VolumeId> {
                 .filter_map(move |mount| mount.pinning(&slot))
         })
         .collect()
+}
+
+/// Whether the volume has the data of one site, or of each node, for this service.
+fn is_one_of_many(SavedService { service, spec, .. }: &SavedService, volume: &VolumeId) -> bool {
+    let user = ServiceKey::new(volume.namespace(), service.name());
+    (spec.policy.per.is_some() || spec.mode == Mode::Global)
+        && user.is_ok_and(|user| {
+            user.template() == *service && volume.is_used_by(&user, &spec.volumes)
+        })
 }
 
 impl Run<'_> {
@@ -168,6 +180,15 @@ impl Run<'_> {
         }
         self.report.lacking.extend(self.lacks.values().cloned());
         self.note_moments();
+        if let Some(namespace) = self
+            .report
+            .volumes
+            .iter()
+            .map(|one| one.volume.namespace())
+            .find(|namespace| namespace.contains(INSTANCE_MARK))
+        {
+            self.report.notes.push(format!("each site waits for its data: once it has joined, restore it as in `dunlin backup restore {namespace}`"));
+        }
         patiently(to, self.finish(document.state, desired)).await?;
         patiently(to, self.propose(of_git)).await?;
         patiently(to, self.record(&self.report.lacking)).await
@@ -477,10 +498,8 @@ impl Run<'_> {
                 self.restore_built(&saved).await,
             ]
             .concat();
-            if saved.running
-                && (!absent.is_empty()
-                    || needed.iter().any(|volume| self.lacks.contains_key(volume)))
-            {
+            let is_needed = |volume| needed.contains(volume) || is_one_of_many(&saved, volume);
+            if saved.running && (!absent.is_empty() || self.lacks.keys().any(is_needed)) {
                 saved.running = false;
                 self.report.stopped.push(service.clone());
             }

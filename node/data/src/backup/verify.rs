@@ -216,7 +216,7 @@ pub(super) async fn scheduled(server: &Data, volume: &VolumeId, target: Option<&
             set: true,
             ..RestoreOrder::default()
         };
-        let listing = Listing::read(server, target).await?;
+        let listing = Listing::read(server, target).await?.of_node(&server.name);
         let mut with = listing
             .choose(server, volume, &newest)
             .await

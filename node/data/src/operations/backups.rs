@@ -287,6 +287,16 @@ pub async fn verify(context: &Data, call: Upload<op::VerifyBackup>) -> Answer<By
     let listing = Listing::read(context, order.target.as_deref())
         .await
         .map_err(Failure)?;
+    // Of a volume that each node has for itself, the newest backup is meant.
+    let owner = listing
+        .backups
+        .iter()
+        .rfind(|backup| backup.volume == volume)
+        .and_then(|backup| backup.node.clone());
+    let listing = match owner.filter(|_| order.id.is_none()) {
+        Some(owner) => listing.only_of_node(&owner),
+        None => listing,
+    };
     let wanted = RestoreOrder {
         id: order.id,
         at: order.at,
@@ -383,7 +393,12 @@ fn destination(
             ErrorBody::new(ErrorCode::Refused, text).with_hint(hint),
         ));
     }
-    let home = home.filter(|home| home.health == NodeHealth::Alive);
+    let home = home.filter(|home| {
+        home.health == NodeHealth::Alive
+            && !engine
+                .desired()
+                .is_of_other_site(home.node, volume.namespace())
+    });
     if home.is_none() && order.path.is_some() && order.to.is_none() {
         let text = format!(
             "no node that answers has volume {volume}, so the restored part would become the whole volume"
@@ -399,6 +414,13 @@ fn destination(
         (None, Some(home)) => (home.node, home.name),
         (None, None) => (new_home(engine, volume), String::new()),
     };
+    if order.to.is_none() && engine.desired().is_of_other_site(node, volume.namespace()) {
+        let text =
+            format!("volume {volume} can only be restored to a node of its site that answers");
+        return Err(Failure(ErrorBody::new(ErrorCode::Refused, text).with_hint(
+            "join a device with that zone, or restore a copy elsewhere with --as",
+        )));
+    }
     if order.path.is_some() && active.is_some_and(|active| active != node) {
         let text = format!(
             "{name} does not have volume {volume}, so the restored part would become the whole volume"
@@ -412,7 +434,7 @@ fn destination(
 }
 
 const NAME_THE_NODE: &str =
-    "`dunlin drain NODE`, restore with --node NODE, and `dunlin uncordon NODE`";
+    "`dunlin drain --detach NODE`, restore with --node NODE, and `dunlin uncordon NODE`";
 
 /// Each node has its own data in this volume, so only the named one has to stop.
 fn own_destination(

@@ -12,7 +12,7 @@ use dunlin_core::data::rollback::Kept;
 use dunlin_core::data::{history, node_name};
 use dunlin_core::engine::Engine;
 use dunlin_core::liveness::NodeHealth;
-use dunlin_state::model::{KeptData, NodeId, VolumeId};
+use dunlin_state::model::{INSTANCE_MARK, KeptData, NodeId, VolumeId};
 use serde::de::DeserializeOwned;
 
 use crate::Data;
@@ -44,15 +44,29 @@ pub(super) async fn list(
 ) -> Result<Vec<Kept>, Failure> {
     let known = context.engine.ask(|engine| {
         (
-            alive(engine).collect(),
+            alive(engine)
+                .map(|to| (engine.is_peer(to.node), to))
+                .collect(),
             history::kept(engine)
                 .map(|(node, kept)| (node, kept.clone()))
                 .collect(),
         )
     });
-    let (nodes, mut all): (Vec<Destination>, Vec<Kept>) = known.await?;
-    for to in &nodes {
-        for namespace in namespaces {
+    let (nodes, mut all): (Vec<(bool, Destination)>, Vec<Kept>) = known.await?;
+    let held = context.engine.ask(Engine::volumes).await?;
+    let reported = all
+        .iter()
+        .map(|(node, kept)| (*node, &kept.volume))
+        .chain(held.iter().map(|copy| (copy.node, &copy.held.volume)));
+    let reported =
+        BTreeSet::from_iter(reported.map(|(node, volume)| (node, volume.namespace().to_owned())));
+    for (is_peer, to) in &nodes {
+        // A fleet has too many nodes and instances to ask each about each.
+        let may_keep = |namespace: &&String| {
+            *is_peer && !namespace.contains(INSTANCE_MARK)
+                || reported.contains(&(to.node, (*namespace).clone()))
+        };
+        for namespace in Vec::from_iter(namespaces.iter().filter(may_keep)) {
             let request = BackupRequest::Removed {
                 namespace: namespace.clone(),
             };

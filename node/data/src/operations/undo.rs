@@ -6,11 +6,11 @@ use std::sync::Arc;
 use dunlin_api::{ErrorBody, ErrorCode, UndoRequest, Undone, op};
 use dunlin_base::streams::BackupRequest;
 use dunlin_base::{Answer, Call, Caller, Failure};
-use dunlin_core::data::{history, rollback};
+use dunlin_core::data::{history, remove, rollback};
 use dunlin_core::engine::Engine;
 use dunlin_core::risks::{TOGETHER_MS as TOGETHER, contemporaries};
 use dunlin_state::desired::{Command, RemovedItem, RemovedService, mounted_items};
-use dunlin_state::model::{CopyKind, ProjectFiles, ServiceKey, VolumeId};
+use dunlin_state::model::{CopyKind, Mode, ProjectFiles, ServiceKey, VolumeId, template_namespace};
 use dunlin_state::windows::in_words;
 
 use super::volumes::heard;
@@ -53,6 +53,7 @@ pub async fn undo(context: &Data, call: Call<op::Undo>) -> Answer<Undone> {
 }
 
 /// The removed services or volume that a name refers to.
+#[derive(Clone)]
 struct Found {
     name: String,
     services: Vec<RemovedService>,
@@ -99,7 +100,12 @@ fn find(engine: &Engine, request: &UndoRequest) -> Result<Found, Failure> {
     let spaces = services.iter().map(|removed| removed.service.namespace());
     let spaces = spaces.chain(items.iter().map(|item| item.item.namespace()));
     let spaces = spaces.chain(volume.iter().map(VolumeId::namespace));
-    let namespaces: BTreeSet<String> = spaces.map(str::to_owned).collect();
+    let kept = history::kept(engine).map(|(_, kept)| &kept.volume);
+    let at_sites = kept
+        .filter(|volume| services.iter().any(|removed| has_used(removed, volume)))
+        .map(VolumeId::namespace)
+        .filter(|namespace| template_namespace(namespace) != *namespace);
+    let namespaces: BTreeSet<String> = spaces.chain(at_sites).map(str::to_owned).collect();
     Ok(Found {
         name: request.name.clone(),
         copy: request.copy.clone(),
@@ -208,56 +214,107 @@ impl Found {
         if let Some(named) = &self.volume {
             return named == volume;
         }
-        let is_of = |removed: &RemovedService| {
-            let key = &removed.service;
-            let owner = volume.replica().map(|(service, _)| service);
-            let is_mounted = removed.spec.volumes.iter().any(|mount| {
-                let place = ServiceKey::place_of(key.namespace(), &mount.source);
-                place == (volume.namespace(), volume.name())
-            });
-            match owner {
-                Some(owner) => owner == key.name() && volume.namespace() == key.namespace(),
-                None => is_mounted,
-            }
-        };
-        self.services.iter().any(is_of)
+        self.services
+            .iter()
+            .any(|removed| has_used(removed, volume))
     }
+
+    /// The data to bring back: of volumes that each node has for itself, and of the others.
+    fn choose_data(
+        &self,
+        engine: &Engine,
+        known: &[rollback::Kept],
+    ) -> Answer<[Vec<rollback::Kept>; 2]> {
+        let (id, [mut own, mut shared]) = (self.copy.as_deref(), [Vec::new(), Vec::new()]);
+        let volumes = known
+            .iter()
+            .map(|(_, kept)| &kept.volume)
+            .chain(&self.volume);
+        for volume in BTreeSet::from_iter(volumes.filter(|volume| self.wants(volume))) {
+            match self.volume {
+                Some(_) if dunlin_core::data::is_per_node(engine, volume) => {
+                    own.extend(rollback::for_one_node(engine, volume, id, known))
+                }
+                Some(_) => shared.extend(rollback::for_volume(engine, volume, id, known)?),
+                None if self.is_per_node(volume) => {
+                    own.extend(rollback::for_each_node(engine, volume, known)?)
+                }
+                None => shared.extend(rollback::for_service(engine, volume, known)?),
+            }
+        }
+        if let Some(named) = shared.first().filter(|_| self.volume.is_some()) {
+            shared.extend(rollback::removed_with(engine, named, known));
+        }
+        Ok([own, shared])
+    }
+
+    fn is_per_node(&self, volume: &VolumeId) -> bool {
+        !volume.is_anonymous()
+            && self
+                .services
+                .iter()
+                .any(|removed| removed.spec.mode == Mode::Global && has_used(removed, volume))
+    }
+}
+
+fn has_used(RemovedService { service, spec, .. }: &RemovedService, volume: &VolumeId) -> bool {
+    let namespace = match spec.policy.per {
+        Some(_) => template_namespace(volume.namespace()),
+        None => volume.namespace(),
+    };
+    match volume.replica() {
+        Some((owner, _)) => owner == service.name() && namespace == service.namespace(),
+        None => spec.volumes.iter().any(|mount| {
+            ServiceKey::place_of(service.namespace(), &mount.source) == (namespace, volume.name())
+        }),
+    }
+}
+
+/// Gives each node its own data of these volumes back.
+async fn put_back_own(
+    context: &Data,
+    chosen: Vec<rollback::Kept>,
+    caller: &Caller,
+) -> Answer<Undone> {
+    let mut undone = Undone::default();
+    for (node, data) in chosen {
+        let (volume, at) = (data.volume.clone(), in_words(data.at));
+        let (to, _) = context
+            .engine
+            .ask(move |engine| kept::destination(engine, node))
+            .await?;
+        kept::ask::<()>(context, caller, &to, BackupRequest::PutBack(data)).await?;
+        undone
+            .notes
+            .push(format!("{volume} is as it was on {} at {at}", to.name));
+        undone.volumes.push(volume.clone());
+        heard(context, move |engine| {
+            !remove::is_done(engine, &volume, node)
+        })
+        .await?;
+    }
+    undone.volumes.dedup();
+    Ok(undone)
 }
 
 /// Has nodes restore the data that they kept. Nothing is changed unless all of it is within reach.
 async fn put_back(context: &Data, found: &Found, caller: &Caller) -> Answer<Undone> {
     let all = kept::list(context, &found.namespaces, caller).await?;
-    let volumes = all
-        .iter()
-        .map(|(_, kept)| &kept.volume)
-        .chain(&found.volume);
-    let volumes: BTreeSet<_> = volumes
-        .filter(|volume| found.wants(volume))
-        .cloned()
-        .collect();
-    let (is_named, id, known) = (found.volume.is_some(), found.copy.clone(), all.clone());
+    let (found, known) = (found.clone(), all.clone());
     let chosen = context.engine.ask(move |engine| {
-        let chosen = volumes.iter().map(|volume| match is_named {
-            true => rollback::for_volume(engine, volume, id.as_deref(), &known),
-            false => rollback::for_service(engine, volume, &known),
-        });
-        let mut chosen = chosen
-            .filter_map(Result::transpose)
-            .collect::<Result<Vec<_>, _>>()?;
-        if let Some(named) = chosen.first().filter(|_| is_named) {
-            chosen.extend(rollback::removed_with(engine, named, &known));
-        }
-        let located = chosen.into_iter().map(|(node, data)| {
+        let [own, shared] = found.choose_data(engine, &known)?;
+        let located = shared.into_iter().map(|(node, data)| {
             (
                 kept::destination(engine, node).0,
                 history::active(engine, &data.volume),
                 data,
             )
         });
-        Answer::Ok(located.collect::<Vec<_>>())
+        Answer::Ok((own, Vec::from_iter(located)))
     });
-    let mut undone = Undone::default();
-    for (to, before, data) in chosen.await?? {
+    let (own, shared) = chosen.await??;
+    let mut undone = put_back_own(context, own, caller).await?;
+    for (to, before, data) in shared {
         let (volume, name) = (data.volume.clone(), &to.name);
         if undone.volumes.contains(&volume) {
             continue;

@@ -51,7 +51,10 @@ pub async fn list(context: &Data, call: Call<op::Volumes>) -> Answer<VolumeList>
         .await?;
     volumes.retain(|v| {
         let namespace = v.volume.namespace();
-        caller.sees(namespace) && query.namespace.as_ref().is_none_or(|n| n == namespace)
+        caller.sees(namespace)
+            && query.namespace.as_ref().is_none_or(|n| {
+                n == namespace || n == dunlin_state::model::template_namespace(namespace)
+            })
     });
     Ok(VolumeList { volumes })
 }
