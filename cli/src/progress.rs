@@ -149,7 +149,9 @@ impl Target {
         self.revision
             .as_ref()
             .is_none_or(|r| *r == progress.revision)
-            && self.wanted.is_none_or(|w| w == progress.wanted)
+            && self
+                .wanted
+                .is_none_or(|w| w == progress.per_site.unwrap_or(progress.wanted))
             && (!self.started || progress.wanted > 0 || progress.idle)
     }
 }

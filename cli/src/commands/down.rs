@@ -46,6 +46,11 @@ pub struct DownArgs {
 /// Removes a project: its services, secrets and configs, and on request its data.
 pub async fn run(args: &DownArgs, context: &mut Context) -> Result<Exit, Failure> {
     let (name, namespaces) = project(args, context)?;
+    if let Some((template, _)) = name.split_once(dunlin_state::model::INSTANCE_MARK) {
+        return Err(Failure::usage(format!(
+            "an instance goes only with its project: `dunlin stop {name}`, or `dunlin down {template}` for all sites"
+        )));
+    }
     let listed = context.client.services(&ServiceQuery::default()).await?;
     let all = ItemQuery::default();
     let secrets = context.client.items(ItemKind::Secret, &all).await?;

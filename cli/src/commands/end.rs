@@ -137,7 +137,8 @@ pub(super) async fn listed(
         let replicas = client.replicas(&query).await?.replicas;
         found.extend(replicas.into_iter().filter(|replica| {
             let job = RunId::of_service(&replica.service).map(|(job, _)| job);
-            let is_one = |key: &ServiceKey| services.contains(key);
+            let is_one =
+                |key: &ServiceKey| services.contains(key) || services.contains(&key.template());
             let is_gone = replica.phase.has_ended() || replica.node_state == NodeState::Left;
             !is_gone && (is_one(&replica.service) || job.as_ref().is_some_and(is_one))
         }));

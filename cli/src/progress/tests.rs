@@ -13,6 +13,7 @@ use crate::testing::dunlin;
 
 fn progress(ready: u32, wanted: u32) -> ServiceProgress {
     ServiceProgress {
+        per_site: None,
         idle: false,
         service: "web".parse().unwrap(),
         revision: "r1".into(),

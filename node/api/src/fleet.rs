@@ -100,12 +100,14 @@ pub struct NodeGroup {
 impl NodeGroup {
     /// Groups that miss nodes come first.
     pub fn of(nodes: &[Node], name_of: impl Fn(&Node) -> &str) -> Vec<Self> {
-        let mut groups: BTreeMap<&str, Self> = BTreeMap::new();
+        let mut groups: BTreeMap<String, Self> = BTreeMap::new();
         for node in nodes.iter().filter(|node| node.state != NodeState::Left) {
-            let group = groups.entry(name_of(node)).or_insert_with_key(|name| Self {
-                name: (*name).to_owned(),
-                ..Self::default()
-            });
+            let group = groups
+                .entry(name_of(node).to_ascii_lowercase())
+                .or_insert_with_key(|name| Self {
+                    name: name.clone(),
+                    ..Self::default()
+                });
             group.nodes += 1;
             group.up += u32::from(node.is_up());
             group.replicas += if node.is_up() { node.replicas } else { 0 };

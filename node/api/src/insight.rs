@@ -154,6 +154,9 @@ pub struct ServiceProgress {
     pub revision: String,
     /// How many replicas should exist now.
     pub wanted: u32,
+    /// Of a service with an instance for each site: its scale. The other numbers are then sums over the sites that answer.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub per_site: Option<u32>,
     /// Whether it is started and wants no replica now, like a job between its runs.
     #[serde(default)]
     pub idle: bool,

@@ -31,7 +31,13 @@ impl NotAllowed {
         let is_confined = roles.any(Role::is_confined);
         Self {
             message: format!("{me} may not {}", deed(key, is_confined)),
-            hint: hint(&me, &admins(engine)),
+            hint: match engine.is_leaf() {
+                true => format!(
+                    "do it on a full node, or let this leaf manage its site: {}",
+                    role_command(engine, "operator:PROJECT--at-SITE")
+                ),
+                false => hint(&me, &admins(engine)),
+            },
         }
     }
 }

@@ -31,6 +31,7 @@ use crate::cluster::liveness::NodeHealth;
 pub mod rule {
     pub const NODE_LOST: &str = "node-lost";
     pub const SITES_LOST: &str = "sites-lost";
+    pub const SITE_SPLIT: &str = "site-split";
     pub const ENGINE_LOST: &str = "engine-lost";
     pub const ADDRESS_LOST: &str = "address-lost";
     pub const UPGRADE_FAILED: &str = "upgrade-failed";
@@ -154,7 +155,10 @@ fn services<'a>(
 pub(crate) fn faults(view: &ClusterView, scope: Scope<'_>, now: Now) -> Faults {
     let mut faults = hosts::faults(view, now);
     sites::gather_absences(view, &mut faults);
-    for fault in settings::faults(view).chain(git::faults(view)) {
+    for fault in settings::faults(view)
+        .chain(git::faults(view))
+        .chain(sites::splits(view))
+    {
         add(&mut faults, fault);
     }
     let mut replicas = Replicas::new(view, now.wall);

@@ -530,16 +530,14 @@ pub(crate) fn alike(engine: &Engine) -> impl Fn(&NodeRegister) -> bool {
     move |other| own.as_ref() == Some(&platform(&other.report.facts))
 }
 
-/// The other live nodes that have a container engine.
+/// The other live nodes that have a container engine. A leaf lends only within its site.
 pub(crate) fn lenders(engine: &Engine) -> impl Iterator<Item = &Arc<NodeRegister>> {
     let me = engine.me().node;
     engine.observed().filter(move |register| {
         let facts = &register.report.facts;
         register.node != me
             && register.report.supports(Feature::SharedImages)
-// A leaf lends only within its site.
-&& (!register.report.is_leaf() || engine.is_peer(register.node))
-
+            && (!register.report.is_leaf() || engine.is_peer(register.node))
             && facts.engine.is_some()
             && engine.health(register.node) == NodeHealth::Alive
     })

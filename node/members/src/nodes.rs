@@ -1,10 +1,14 @@
 //! Lists, cordons, drains and labels nodes.
 
-use dunlin_api::{ChangeResponse, NodeList, op};
+use std::collections::BTreeMap;
+
+use dunlin_api::{ChangeResponse, ErrorBody, ErrorCode, NodeList, op};
 use dunlin_base::nodes::resolve;
 use dunlin_base::{Answer, Call, Failure, views};
+use dunlin_core::engine::Engine;
 use dunlin_monitor::operations::usage;
 use dunlin_state::desired::Command;
+use dunlin_state::model::{NodeId, Per, ServiceKey, site_of};
 
 use crate::{Members, paths};
 
@@ -36,6 +40,57 @@ pub async fn set_availability(
     context.change(&caller, command).await
 }
 
+/// Under another zone, the node would serve from new, empty volumes.
+fn check_site(engine: &Engine, node: NodeId, labels: &BTreeMap<String, String>) -> Answer<()> {
+    let (desired, all) = (
+        engine.desired(),
+        engine
+            .roster()
+            .get(&node)
+            .map(|entry| entry.host.labels.clone())
+            .unwrap_or_default(),
+    );
+    let site = site_of(labels).or_else(|| site_of(&all));
+    if desired
+        .fleet
+        .host(node)
+        .is_none_or(|host| host.site == site)
+    {
+        return Ok(());
+    }
+    let is_of_site = |key: &ServiceKey| {
+        desired
+            .services
+            .get(&key.template())
+            .is_some_and(|template| template.spec.policy.per == Some(Per::Site))
+    };
+    let data = Vec::from_iter(
+        engine
+            .volumes()
+            .into_iter()
+            .filter(|copy| copy.node == node && copy.counts),
+    );
+    let user = desired.instances_on(node).find(|(key, service)| {
+        service.running
+            && is_of_site(key)
+            && data
+                .iter()
+                .any(|copy| copy.held.volume.is_used_by(key, &service.spec.volumes))
+    });
+    user.map_or(Ok(()), |(key, _)| {
+        Err(Failure(
+            ErrorBody::new(
+                ErrorCode::Refused,
+                format!("the node has the data of {key}, which no other site would use"),
+            )
+            .with_hint(format!(
+                "move the data to a neighbour, or give it up with `dunlin stop {}`",
+                key.namespace()
+            )),
+        ))
+    })
+}
+
 pub async fn set_labels(context: &Members, call: Call<op::Labels>) -> Answer<ChangeResponse> {
     let (caller, node, request) = (call.caller, call.target, call.body);
     let (node, mut labels) = context
@@ -50,6 +105,11 @@ pub async fn set_labels(context: &Members, call: Call<op::Labels>) -> Answer<Cha
     for key in &request.remove {
         labels.remove(key);
     }
+    let wanted = labels.clone();
+    context
+        .engine
+        .ask(move |engine| check_site(engine, node, &wanted))
+        .await??;
     let command = Command::SetLabels { node, labels };
     context.change(&caller, command).await
 }

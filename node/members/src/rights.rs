@@ -97,6 +97,11 @@ pub async fn set(context: &Members, call: Call<op::SetRights>) -> Answer<RightsC
 
 fn check(name: &str, rights: &NamespaceRights, is_tight: bool) -> Answer<()> {
     check_label("namespace", name).map_err(invalid)?;
+    if let Some((template, _)) = name.split_once(dunlin_state::model::INSTANCE_MARK) {
+        return Err(invalid(format!(
+            "all sites have the rights of the namespace {template}; set them there"
+        )));
+    }
     if is_own_namespace(name) {
         return Err(invalid(format!("the namespace {name} is Dunlin's own")));
     }

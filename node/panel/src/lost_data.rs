@@ -97,8 +97,11 @@ impl<'a> LostData<'a> {
             }
         }
         let all = groups.into_iter().map(|((node, host, namespace), lost)| {
-            // A replica makes its anonymous volumes anew.
-            let each = lost.iter().map(|volume| (*volume, remedy(volume, &lost)));
+            // A replica makes its anonymous volumes anew, and nothing waits for a lost node's part of a global service.
+            let each = lost
+                .iter()
+                .filter(|volume| volume.copies.iter().all(|copy| !copy.own))
+                .map(|volume| (*volume, remedy(volume, &lost)));
             let volumes = each
                 .filter(|(volume, remedy)| {
                     !volume.volume.is_anonymous() || !matches!(remedy, Remedy::None)

@@ -189,7 +189,9 @@ impl Project {
         };
         let content = html! {
             div data-often {
-                @if lines.0.is_empty() { (empty("No service has written a line yet.", "")) }
+                @if self.progress.iter().any(|service| service.per_site.is_some()) {
+                    (empty("Each site has its own logs. The page of a service leads to them.", ""))
+                } @else if lines.0.is_empty() { (empty("No service has written a line yet.", "")) }
                 @else { ol.log.named tabindex="0" aria-label="Log lines, oldest first" data-end { (lines) } }
             }
         };

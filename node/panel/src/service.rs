@@ -61,7 +61,7 @@ impl Service {
             div.cols.service {
                 div {
                     (self.replicas(frame.at))
-                    (self.logs())
+                    @if self.detail.spec.policy.per.is_some() { (self.sites()) } @else { (self.logs()) }
                     (self.history(frame, may_write))
                 }
                 div {
@@ -76,6 +76,19 @@ impl Service {
             true,
             content,
         )
+    }
+
+    fn sites(&self) -> Markup {
+        let instances = std::collections::BTreeSet::from_iter(
+            self.detail.replicas.iter().map(|replica| &replica.service),
+        );
+        let links = html! {
+            p.note {
+                "Each site has its own logs: "
+                @for key in instances { a href=(parts::path(key)) { (key.site().unwrap_or_default()) } " " }
+            }
+        };
+        parts::section("logs", "Logs", "", links)
     }
 
     fn project(&self) -> Option<ProjectKey> {

@@ -34,8 +34,14 @@ pub async fn list(context: &Services, call: Call<op::Jobs>) -> Answer<JobList> {
     let from = from.transpose()?;
     let jobs = context
         .engine
-        .ask(move |engine| jobs(engine, &query, from.as_ref(), &caller))
-        .await?;
+        .ask(move |engine| {
+            query
+                .service
+                .iter()
+                .try_for_each(|key| dunlin_base::views::sites::require_instance(engine, key))?;
+            Answer::Ok(jobs(engine, &query, from.as_ref(), &caller))
+        })
+        .await??;
     match asked {
         Some(service) if jobs.is_empty() => Err(Failure::new(
             dunlin_api::ErrorCode::NoSuchService,

@@ -33,11 +33,12 @@ pub async fn list(context: &Services, call: Call<op::Services>) -> Answer<Servic
     if let Some(namespace) = &query.namespace {
         caller.may_read(namespace)?;
     }
-    let mut services = context
+    let services = context
         .engine
-        .ask(move |engine| views::services(engine, |key| query.has(key)))
+        .ask(move |engine| {
+            views::services(engine, |key| query.has(key) && caller.sees(key.namespace()))
+        })
         .await?;
-    services.retain(|s| caller.sees(s.service.namespace()));
     Ok(ServiceList { services })
 }
 

@@ -12,7 +12,8 @@ use dunlin_gossip::net::{Trust, TrustEvent};
 use dunlin_members::cluster::Belonging;
 use dunlin_state::desired::Setting;
 use dunlin_state::desired::{Command, Desired, PERSON, Rules, TrustCommand, TrustRecords};
-use dunlin_state::model::NodeId;
+use dunlin_state::model::{LEAF_LABEL, NodeId};
+use dunlin_state::route::ZONE_LABEL;
 use dunlin_trust::{
     Invite, Keyring, KeyringOrder, KeyringSecret, Knowledge, PublicKey, Redeemed, Seconds,
     issue_admission, open_box, seal_box,
@@ -136,6 +137,7 @@ impl TrustManager {
                     .chain(granted);
                 let records = records.map(|record| TrustAction::Propose(Command::Trust(record)));
                 let mut actions = vec![report(false, format!("let {} in as {role}", node.short()))];
+                actions.extend(self.first_zone(node, &invite).map(TrustAction::Propose));
                 actions.extend(records);
                 actions
             }
@@ -182,6 +184,17 @@ impl TrustManager {
                 }
             }
         }
+    }
+
+    /// Labels in the document override a node's own, so a leaf cannot choose another site and get its secrets.
+    fn first_zone(&self, node: NodeId, invite: &PublicKey) -> Option<Command> {
+        let labels = &self.records.invites.get(invite)?.labels;
+        let zone = (ZONE_LABEL.to_owned(), labels.get(ZONE_LABEL)?.clone());
+        let is_new = self.records.nodes().all(|member| member != node);
+        (is_new && labels.contains_key(LEAF_LABEL)).then(|| Command::SetLabels {
+            node,
+            labels: [zone].into(),
+        })
     }
 
     /// A member that joins again keeps its pool.

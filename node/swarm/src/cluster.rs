@@ -89,7 +89,7 @@ impl Cluster {
 
     pub fn services(&self) -> impl Iterator<Item = Listed> {
         self.all_services()
-            .filter(|listed| self.sees(listed.key.namespace()))
+            .filter(|listed| self.sees(listed.key.namespace()) && !listed.service.is_template())
     }
 
     pub(crate) fn all_services(&self) -> impl Iterator<Item = Listed> {

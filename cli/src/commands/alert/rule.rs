@@ -12,8 +12,10 @@ use crate::output::{Cell, Table, Tone};
 use crate::words;
 
 /// The alerts that need no user-defined rule.
-const BUILT_IN: [(&str, &str); 23] = [
+const BUILT_IN: [(&str, &str); 25] = [
     ("node-lost", "a node does not answer"),
+    ("sites-lost", "sites of a fleet do not answer"),
+    ("site-split", "the leaves of a site do not reach each other"),
     ("engine-lost", "a container engine does not answer"),
     ("service-unready", "a service lacks ready replicas for 60 s"),
     ("crash-loop", "a replica crashes again and again"),

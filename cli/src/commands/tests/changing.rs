@@ -6,6 +6,7 @@ use super::*;
 
 fn progress(name: &str, ready: u32, wanted: u32) -> ServiceProgress {
     ServiceProgress {
+        per_site: None,
         idle: false,
         service: name.parse().unwrap(),
         revision: "r1".into(),

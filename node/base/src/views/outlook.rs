@@ -80,6 +80,7 @@ fn of_replicas(
         },
     };
     ServiceProgress {
+        per_site: None,
         service: key.clone(),
         revision: service.revision.clone(),
         wanted,
@@ -173,6 +174,7 @@ fn living<'a>(
 fn of_job(engine: &Engine, key: &ServiceKey, service: &Service) -> Option<ServiceProgress> {
     let (wanted, done, failed) = jobs::progress(service)?;
     Some(ServiceProgress {
+        per_site: None,
         service: key.clone(),
         revision: service.revision.clone(),
         wanted,

@@ -79,6 +79,7 @@ pub(super) fn progress(
         service: key.clone(),
         revision: template.revision.clone(),
         wanted: sum(|site| site.wanted),
+        per_site: Some(template.replicas),
         ready: sum(|site| site.ready),
         idle: template.running && untried.is_none() && sites.iter().all(|site| site.idle),
         updated: sum(|site| site.updated),

@@ -29,7 +29,7 @@ pub fn of(engine: &Engine, volume: &VolumeId) -> Vec<VolumeStandby> {
 /// Describes the standby copies that a service asks for, one line per volume.
 pub(crate) fn ages(engine: &Engine, key: &ServiceKey, service: &Service) -> Vec<String> {
     let standby = &service.spec.policy.standby;
-    if standby.is_empty() {
+    if standby.is_empty() || service.is_template() {
         return Vec::new();
     }
     let slots = (0..service.replicas).map(|index| SlotId {

@@ -504,7 +504,10 @@ impl Auctioneer {
 /// The service, its indexed claims and this node's rank, if this node is one of its auctioneers.
 fn lot<'a>(service: &ServiceKey, view: &'a ClusterView) -> Option<(&'a Service, &'a Watch, usize)> {
     let known = view.desired.services.get(service)?;
-    if known.is_queued() && view.cluster.has_queues() || !view.places(known) {
+    if known.is_queued() && view.cluster.has_queues()
+        || !view.places(known)
+        || view.yields_to_leaves(service, known)
+    {
         return None;
     }
     let rank = view.cluster.my_rank(service)?;

@@ -82,4 +82,19 @@ impl ClusterView {
         !self.is_leaf()
             || !service.is_template() && (service.spec.mode == Mode::Global || self.places(service))
     }
+
+    /// Leaves and full nodes hold separate auctions. At a site that has both, the full nodes place only what has its data on them.
+    pub(crate) fn yields_to_leaves(&self, key: &ServiceKey, service: &Service) -> bool {
+        let tied = self.desired.fleet.tied(&service.spec);
+        let full = tied
+            .iter()
+            .filter(|host| !host.is_leaf)
+            .filter_map(|host| self.cluster.register(host.id));
+        let mut data = full.flat_map(|register| &register.report.volumes);
+        !self.is_leaf()
+            && tied
+                .iter()
+                .any(|host| host.is_leaf && host.is_meant_for(&service.spec))
+            && !data.any(|held| held.volume.is_used_by(key, &service.spec.volumes))
+    }
 }

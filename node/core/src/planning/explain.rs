@@ -442,7 +442,10 @@ fn wanted(
 fn summarise(service: &Service, wanted: u32, ready: u32, cause: Option<&str>) -> String {
     match cause {
         _ if !service.running => "the service is stopped".to_owned(),
-        _ if service.is_template() => "each site runs an instance of it; `dunlin ps` lists them, and `dunlin explain` takes their names".to_owned(),None if service.is_job() => job(service),
+        _ if service.is_template() => {
+            "each site runs its own instance; `dunlin ps` names them".to_owned()
+        }
+        None if service.is_job() => job(service),
         Some(cause) if service.is_job() && wanted == 0 => format!("a job; {cause}"),
         None => ready_count(ready as usize, wanted as usize),
         Some(cause) => format!("{}; {cause}", ready_count(ready as usize, wanted as usize)),
@@ -519,7 +522,7 @@ fn nodes_for<'a>(
         .desired
         .services
         .get(key)
-        .filter(|_| key.is_instance());
+        .filter(|service| key.is_instance() || service.is_template());
     let site = instance.map(|service| sources.desired.fleet.tied(&service.spec));
     sources.cluster.nodes().filter(move |(node, _)| {
         site.as_ref()

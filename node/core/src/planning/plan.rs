@@ -97,22 +97,41 @@ pub(crate) fn plan(
         let after = desired.services.get(key)?;
         let before = current.services.get(key).cloned();
         let (mut slots, mut refusals) = (Vec::new(), Vec::new());
-        for key in std::iter::once(key).chain(runs.get(key)) {
+        let instances = desired.instances_of(key).map(|(instance, _)| instance);
+        for key in std::iter::once(key)
+            .chain(runs.get(key))
+            .filter(|_| !after.is_template())
+            .chain(instances)
+        {
             let Some(after) = desired.services.get(key) else {
                 continue;
             };
-            let mut planner = Planner {
-                key,
-                before: before.as_ref(),
-                after,
-                room: &mut room,
-                data: &mut data,
-                slots: Vec::new(),
-                refusals: Vec::new(),
-            };
-            planner.run(&holders(cluster, key));
-            slots.append(&mut planner.slots);
-            refusals.append(&mut planner.refusals);
+            let site = key
+                .is_instance()
+                .then(|| present_hosts(cluster, &desired, after));
+            if site.as_ref().is_some_and(Vec::is_empty) {
+                continue;
+            }
+            room.within(site, |room| {
+                let holders = holders(cluster, key, room.nodes());
+                let before = current
+                    .services
+                    .get(key)
+                    .filter(|_| key.is_instance())
+                    .or(before.as_ref());
+                let mut planner = Planner {
+                    key,
+                    before,
+                    after,
+                    room,
+                    data: &mut data,
+                    slots: Vec::new(),
+                    refusals: Vec::new(),
+                };
+                planner.run(&holders);
+                slots.append(&mut planner.slots);
+                refusals.append(&mut planner.refusals);
+            });
         }
         slots.sort_by_key(|slot| slot.slot);
         Some(ServicePlan {
@@ -146,7 +165,7 @@ pub(super) fn replacements(
         let Some(service) = desired.services.get(key) else {
             continue;
         };
-        let mut holders = holders(cluster, key);
+        let mut holders = holders(cluster, key, room.nodes());
         let lost = holders.extract_if(.., |_, (node, claim)| {
             *node == lost && !claim.phase.has_ended()
         });
@@ -204,13 +223,12 @@ fn project<'d>(
 }
 
 /// The holder of each slot of a service, among nodes with valid claims.
-fn holders<'a>(cluster: &'a Cluster, key: &ServiceKey) -> Holders<'a> {
+fn holders<'a>(cluster: &'a Cluster, key: &ServiceKey, nodes: Vec<NodeId>) -> Holders<'a> {
     let mut holders = Holders::new();
-    for (node, known) in cluster.nodes() {
-        let register = known
-            .register
-            .as_ref()
-            .filter(|_| known.health.holds_claims());
+    for node in nodes {
+        let register = cluster
+            .register(node)
+            .filter(|_| cluster.health(node).holds_claims());
         let claims = register.into_iter().flat_map(|r| &r.report.claims);
         for claim in claims.filter(|c| c.slot.service == *key) {
             let holder = holders.entry(claim.slot.slot).or_insert((node, claim));
@@ -465,4 +483,15 @@ impl Planner<'_, '_> {
             data,
         });
     }
+}
+
+fn present_hosts(cluster: &Cluster, desired: &Desired, instance: &Service) -> Vec<NodeId> {
+    let hosts = desired
+        .fleet
+        .tied(&instance.spec)
+        .into_iter()
+        .map(|host| host.id);
+    hosts
+        .filter(|node| cluster.has(*node) && cluster.health(*node).holds_claims())
+        .collect()
 }

@@ -76,10 +76,9 @@ fn admins(view: &ClusterView) -> Option<Fault> {
         .admins()
         .map(|key| NodeId::from_bytes(key.0));
     let only = admins.next().filter(|_| admins.next().is_none())?;
-    let (other, _) = view
-        .cluster
-        .peers()
-        .find(|(node, known)| *node != only && known.health != NodeHealth::Left)?;
+    let (other, _) = view.cluster.peers().find(|(node, known)| {
+        *node != only && !view.is_leaf() && known.health != NodeHealth::Left
+    })?;
     Some(risk(
         rule::ONE_ADMIN,
         "cluster",

@@ -244,3 +244,40 @@ pub(super) fn sum_up(view: &ClusterView, verdicts: &mut [ServiceVerdict]) {
         };
     }
 }
+
+/// Sites whose leaves reach the hubs but not each other, and so each run the same slot.
+pub(super) fn splits(view: &ClusterView) -> impl Iterator<Item = Fault> {
+    let fleet = &view.desired.fleet;
+    fleet
+        .places(Per::Site)
+        .filter(|_| !view.is_leaf())
+        .filter_map(move |site| {
+            let leaves = fleet
+                .at(Per::Site, site)
+                .filter(|host| host.is_leaf && view.is_alive(host.id));
+            let claims = leaves
+                .filter_map(|host| view.cluster.register(host.id))
+                .flat_map(|of| {
+                    of.report
+                        .claims
+                        .iter()
+                        .map(|claim| (claim, &of.report.name))
+                });
+            let mut holders = BTreeMap::new();
+            let mut running = claims.filter(|(claim, _)| claim.ready && !claim.leaving);
+            let (slot, one, other) = running.find_map(|(claim, name)| {
+                Some((&claim.slot, holders.insert(&claim.slot, name)?, name))
+            })?;
+            let mut fault = Fault::new(
+                format!("{}/{site}", rule::SITE_SPLIT),
+                Level::Degraded,
+                format!("the leaves of site {site} do not reach each other"),
+            );
+            fault.finding.reason = format!("both {one} and {other} run {slot}");
+            Some(
+                fault
+                    .after(GATHER_MS)
+                    .next("connect them, or give each place its own zone"),
+            )
+        })
+}

@@ -136,9 +136,12 @@ async fn gather(api: &Api, project: ProjectKey) -> Result<Project, ErrorBody> {
     status
         .services
         .retain(|verdict| own.contains(&verdict.service));
-    volumes
-        .volumes
-        .retain(|volume| volume.used_by.iter().any(|user| own.contains(user)));
+    volumes.volumes.retain(|volume| {
+        volume
+            .used_by
+            .iter()
+            .any(|user| own.contains(user) || own.contains(&user.template()))
+    });
     let mut screen = Project {
         summary: ProjectSummary {
             project,

@@ -91,6 +91,19 @@ impl<'d> FreeCapacity<'d> {
         self.places.keys().copied().collect()
     }
 
+    /// Hides all other nodes than those of a site from `work`, so that a fleet is planned in linear time.
+    pub(super) fn within(&mut self, site: Option<Vec<NodeId>>, work: impl FnOnce(&mut Self)) {
+        let Some(site) = site else { return work(self) };
+        let places = site
+            .iter()
+            .filter_map(|node| self.places.remove_entry(node))
+            .collect();
+        let others = std::mem::replace(&mut self.places, places);
+        work(self);
+        let places = std::mem::replace(&mut self.places, others);
+        self.places.extend(places);
+    }
+
     pub(crate) fn alive(&self) -> usize {
         let places = self.places.values();
         places
