@@ -2,18 +2,23 @@
 
 import json
 import shutil
+import ssl
 from pathlib import Path
 
 from hosts import output
-from internet import OPTIONS, Host, beside, found, home, public, report, require, run, until
+from internet import OPTIONS, Host, answering_node, beside, found, home, public, report, require, run, until
 
 # Each replica writes what it was given to a file of its site.
 TILL = "echo $$VERSION $$STORE $$(cat $$DUNLIN_SECRETS_DIR/pin) | tee {}/$$DUNLIN_NAMESPACE; exec sleep 999"
 
 
-def join(hub: Host, leaf: Host, site: str, *flags: str) -> None:
+def ticket(hub: Host, site: str, *flags: str) -> str:
     labels = ["--label", f"zone={site}", "--label", f"store={site.upper()}"]
-    leaf.start("--join", hub.ask("ticket", "--leaf", *labels, *flags).split()[-1])
+    return hub.ask("ticket", "--leaf", *labels, *flags).split()[-1]
+
+
+def join(hub: Host, leaf: Host, site: str, *flags: str) -> None:
+    leaf.start("--join", ticket(hub, site, *flags))
     until(f"{leaf.name} has joined", lambda: leaf.name in hub.alive() and hub.name in leaf.alive())
 
 
@@ -40,6 +45,30 @@ def holders(host: Host, service: str) -> list[str]:
     return [one["node_name"] for one in replicas if one["ready"]]
 
 
+def secure_page(host: Host, admin: Host) -> str:
+    trust = ssl.create_default_context(cadata=admin.ask("routes", "--authority"))
+    with trust.wrap_socket(host.connect(443), server_hostname="w.test") as connection:
+        return answering_node(connection, "w.test")
+
+
+def repeat_failed_runs(hub: Host) -> None:
+    command = ["sh", "-c", f"cd {OPTIONS.work}; echo run >>$$DUNLIN_NAMESPACE; test -e ok -o $$DUNLIN_NODE = a1"]
+    job = {"command": command, "x-dunlin": {"runtime": "process", "job": {"retries": 0}}}
+    (file := OPTIONS.work / "job.yaml").write_text(json.dumps({"x-dunlin": {"per": "site"}, "services": {"seed": job}}))
+    hub.refuses("at b", "deploy", "-p", "j", "-f", str(file))
+    (OPTIONS.work / "ok").touch()
+    hub.ask("deploy", "-p", "j", "-f", str(file))
+    runs = [(OPTIONS.work / f"j--at-{site}").read_text().count("run") for site in "ab"]
+    require(runs == [1, 2], f"the job has run {runs} times")
+    hooks = {"pre_deploy": {"command": command}}
+    app = {"command": ["sleep", "999"], "x-dunlin": {"runtime": "process", "hooks": hooks}}
+    file.write_text(json.dumps({"x-dunlin": {"per": "site"}, "services": {"app": app}}))
+    (OPTIONS.work / "ok").unlink()
+    hub.refuses("at b", "deploy", "-p", "h", "-f", str(file))
+    (OPTIONS.work / "ok").touch()
+    hub.ask("deploy", "-p", "h", "-f", str(file))
+
+
 def leaves() -> None:
     """each site gets its instance, variables and secrets; a bad update reaches one site; any hub will do"""
     hub, other = public("hub"), public("other")
@@ -55,6 +84,15 @@ def leaves() -> None:
     for words in ["logs", "p"], ["exec", "p/till", "--", "true"]:
         hub.refuses("name one", *words)
     hub.ask("restart", "p--at-a")
+    hub.ask("scale", "p/till=1")
+    hub.refuses("set them there", "namespace", "set", "p--at-a", "--host-access")
+    web = {"command": [OPTIONS.binary, "whoami"], "expose": [80], "x-dunlin": {"runtime": "process", "http": "w.test"}}
+    (file := OPTIONS.work / "web.yaml").write_text(json.dumps({"x-dunlin": {"per": "site"}, "services": {"web": web}}))
+    require("2 to start" in hub.ask("plan", "-p", "w", "-f", str(file)), "the plan lacks the sites")
+    hub.ask("deploy", "-p", "w", "-f", str(file))
+    until("a leaf has the certificate", lambda: secure_page(b, hub) == "b1")
+    hub.ask("down", "w")
+    repeat_failed_runs(hub)
 
     (pin := OPTIONS.work / "own").write_text("own")
     hub.ask("-n", "p--at-b", "secret", "create", "pin", str(pin))
@@ -76,6 +114,10 @@ def leaves() -> None:
     require("Sites: 2 up" in output(other, "status"), "the status does not count sites")
     rows = json.loads(other.ask("nodes", "--by", "site", "--filter", "label=store=B", "--json"))
     require([(row["name"], row["up"]) for row in rows] == [("b", 1)], f"the sites are {rows}")
+    stray = home("a2", "port-restricted")
+    stray.start("--join", ticket(other, "a"), "--label", "zone=b")
+    until("the ticket's zone counts", lambda: "a2" in other.alive() and "p--at-a/till" in stray.ask("ls", "--json"))
+    require("p--at-b" not in stray.ask("secret", "ls", "--json"), "a leaf has chosen another site")
     other.ask("down", "p")
     until("the sites stop", lambda: not a.replicas() and not b.replicas())
 
@@ -132,6 +174,8 @@ def own_backups() -> None:
     hub, one, two = public("hub"), public("one"), public("two")
     one.start("--join", found(hub))
     join(hub, two, "two")
+    hub.ask("tighten", "--yes")
+    hub.ask("namespace", "set", "p", "--host-access")
     add_target(hub)
     script = "cd $$DUNLIN_VOLUME_DATA; test -e f || echo $$DUNLIN_NODE >f; exec sleep 999"
     db = {"command": ["sh", "-c", script], "volumes": ["data:/data"], "deploy": {"mode": "global"}}
@@ -145,13 +189,84 @@ def own_backups() -> None:
 
     for name in saved:
         file(name).write_text("later")
+    hub.ask("backup", "verify", "p")
     hub.refuses("each node has data of its own", "backup", "restore", "p/p_data")
     for host in one, two:
         hub.ask("drain", host.name)
         hub.ask("backup", "restore", "p/p_data", "--node", host.name)
+        hub.ask("rollback", "p/p_data")
+        require(file(host.name).read_text() == "later", "the restore is not undone")
+        hub.ask("rollback", "p/p_data")
         hub.ask("uncordon", host.name)
     until("all run again", lambda: len(holders(hub, "p/db")) == 3)
     require([file(name).read_text().strip() for name in saved] == ["later", "one", "two"], "a node has the wrong data")
+    hub.ask("down", "p", "--volumes", "--yes")
+    hub.ask("rollback", "p")
+    require([file(name).read_text().strip() for name in saved] == ["later", "one", "two"], "a rollback has lost data")
+    two.power_off()
+    hub.ask("remove", "two", "--force")
+    until("a former member is not missed", lambda: hub.ask("backup", "run", "p"))
+
+
+def own_volumes() -> None:
+    """a removed project gets each site's data back, and never starts empty beside its backups"""
+    hub, a, b = public("hub"), public("a1"), public("b1")
+    a.start("--join", found(hub), "--label", "zone=a")
+    join(hub, b, "b")
+    add_target(hub)
+    db = {"command": ["sleep", "999"], "volumes": ["data:/data"], "x-dunlin": {"runtime": "process"}}
+    hub.compose(text := json.dumps({"x-dunlin": {"per": "site"}, "services": {"db": db}, "volumes": {"data": {}}}))
+    files = {site: next(OPTIONS.work.glob(f"{site}1/volumes/p--at-{site}/*data*")) / "f" for site in "ab"}
+    for site, file in files.items():
+        file.write_text(site)
+    hub.refuses("has the data of p--at-b/db", "label", "b1", "zone=c")
+    hub.ask("label", "b1", "ring=1")
+    hub.ask("backup", "run", "p")
+    hub.ask("down", "p", "--volumes", "--yes")
+    require(not any(file.exists() for file in files.values()), "a site has kept its volume")
+    hub.ask("rollback", "p")
+    require(all(file.read_text() == site for site, file in files.items()), "a rollback has lost data")
+    hub.ask("down", "p", "--volumes", "--yes", "--now")
+    hub.refuses("backup", "deploy", "-p", "p", "-f", str(OPTIONS.work / "compose.yaml"))
+    for site in files:
+        hub.ask("backup", "restore", f"p--at-{site}")
+    hub.compose(text)
+    require(all(file.read_text() == site for site, file in files.items()), "a site has other data")
+    b.stop()
+    until("the hub misses the site", lambda: hub.nodes()["b1"]["state"] == "down")
+    hub.refuses("b1 does not answer", "stop", "p/db")
+    hub.refuses("its site does not answer", "backup", "run", "p")
+    recover_site((hub, a, b))
+
+
+def recover_site(lost: tuple[Host, ...]) -> None:
+    for host in lost:
+        host.power_off()
+    hub, b = public("hub2"), public("b2")
+    found(hub)
+    add_target(hub)
+    hub.ask("backup", "recover")
+    join(hub, b, "b")
+    hub.ask("backup", "restore", "p--at-b")
+    hub.ask("start", "p--at-b")
+    require(next(OPTIONS.work.glob("b2/volumes/p--at-b/*/f")).read_text() == "b", "a recovered site lacks its data")
+
+
+def mixed_site() -> None:
+    """a leaf and a full node of one site run each job once, and a site's secret overrides an external one"""
+    hub, full, leaf = public("hub"), public("full"), public("leaf")
+    full.start("--join", found(hub), "--label", "zone=a")
+    join(hub, leaf, "a")
+    for namespace in "default", "p--at-a":
+        (pin := OPTIONS.work / "pin").write_text(namespace)
+        hub.ask("-n", namespace, "secret", "create", "pin", str(pin))
+    script = f"echo $$DUNLIN_RUN $$(cat $$DUNLIN_SECRETS_DIR/pin) >>{OPTIONS.work}/p--at-a"
+    tick = {"command": ["sh", "-c", script], "secrets": ["pin"]}
+    services = {"tick": tick | {"x-dunlin": {"runtime": "process", "schedule": "*/2 * * * * *"}}}
+    hub.compose(json.dumps({"x-dunlin": {"per": "site"}, "services": services, "secrets": {"pin": {"external": True}}}))
+    until("the job has run", lambda: given("a").count("p--at-a") >= 4)
+    runs = given("a").splitlines()
+    require(len(set(runs)) == len(runs), f"the runs are {runs}")
 
 
 SHOP = """
@@ -218,18 +333,23 @@ def shops() -> None:
         hub.ask("exec", f"p--at-{site}/db", "--", "sh", "-c", f"echo sale at {site} >>/data/rows")
     hub.ask("backup", "run", "p")
     hub.refuses("name one", "backup", "restore", "p")
+    a1.refuses("no backup", "backup", "restore", "p--at-b/p_data", "--as", "p--at-a/stolen")
     for leaf in a1, a2, b1, c1:
         require(page(leaf, "cgi-bin/rows") == f"sale at {leaf.name[0]}", f"{leaf.name} shows other rows")
         require(page(leaf, "cgi-bin/prices") == "1", f"{leaf.name} does not reach the hub's service")
     hub.ask("stop", "p--at-c/db")
     require(page(c1, "cgi-bin/rows") == "", "a name has led to another site")
+    hub.refuses("a node of its site", "backup", "restore", "p--at-c", "--node", "b1")
+    hub.refuses("not at the site", "volume", "move", "p--at-c/p_data", "--node", "b1")
 
     a1.uplink.cut()
     lost, left = (a1, a2) if holders(a1, "db") == ["a1"] else (a2, a1)
     copies = OPTIONS.work / left.name
     until("the copy has the row", lambda: any("sale" in file.read_text() for file in copies.rglob("rows")))
     lost.power_off()
-    report("the offline shop serves its pages again after", f"{until('it serves', lambda: page(left, 'version')):.1f} s")
+    report(
+        "the offline shop serves its pages again after", f"{until('it serves', lambda: page(left, 'version')):.1f} s"
+    )
     until("the copy is promoted", lambda: left.ask("volume", "promote", "p--at-a/p_data"))
     until("the shop has its rows", lambda: page(left, "cgi-bin/rows") == "sale at a")
 

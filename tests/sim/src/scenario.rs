@@ -3,10 +3,9 @@
 mod fleet;
 mod leaves;
 mod people;
+mod scale;
 mod sites;
 mod trouble;
-
-use std::time::Instant;
 
 use rand::RngExt as _;
 
@@ -405,7 +404,7 @@ pub fn run(
     match scenario {
         Scenario::Fleet => return fleet::run(nodes, seed),
         Scenario::Leaves => return leaves::run(nodes, seed),
-        Scenario::Scale => return run_scale(nodes, services, seed),
+        Scenario::Scale => return scale::run(nodes, services, seed),
         Scenario::Tenants => return test_cluster::tenants::run(nodes, seed),
         Scenario::Placement => return test_cluster::run(nodes, services, REPLICAS, STACK, seed),
         _ => {}
@@ -492,46 +491,6 @@ fn look(world: &mut Simulation, at: u64) {
     if at.is_multiple_of(COPY_EVERY) {
         world.keep_copies();
     }
-}
-
-/// One deploy of many replicas. The run ends when all of them respond.
-fn run_scale(nodes: usize, services: usize, seed: u64) -> Outcome {
-    let mut world = Simulation::new(nodes, seed, Weather::FAIR, Temper::CALM);
-    world.encode_every = ENCODE_EVERY;
-    Scenario::Scale.set_rules(&mut world);
-    form(&mut world);
-    let formed = world.now + 10 * SECOND;
-    world.run_until(formed);
-    for first in (0..services).step_by(STACK) {
-        let at = world.now + world.rng.random_range(0..SECOND);
-        let stack = Op::Stack {
-            first,
-            count: STACK.min(services - first),
-            replicas: REPLICAS,
-        };
-        world.plan_op(at, stack);
-    }
-    // Excludes the traffic of cluster formation.
-    world.outcome.control.clear();
-    let began = Instant::now();
-    let deadline = world.now + REST;
-    let wanted = services * REPLICAS as usize;
-    while world.answering() < wanted && world.now < deadline {
-        let soon = world.now + SECOND / 20;
-        world.run_until(soon);
-    }
-    world.outcome.placing_s = began.elapsed().as_secs_f64();
-    let (nodes, simulated) = (
-        world.hosts.len(),
-        (world.now - formed) as f64 / SECOND as f64,
-    );
-    world.note(format!(
-        "all {wanted} slots answer on {nodes} nodes after {simulated:.2} s"
-    ));
-    let control = std::mem::take(&mut world.outcome.control);
-    rest_until(&mut world, deadline);
-    world.outcome.control = control;
-    world.finish()
 }
 
 fn form(world: &mut Simulation) {

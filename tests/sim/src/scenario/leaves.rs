@@ -65,7 +65,8 @@ fn hosts_of(site: usize) -> Range<usize> {
 impl Fleet {
     fn live(&mut self) -> Checked {
         self.form()?;
-        let mut episodes: [fn(&mut Self) -> Checked; 8] = [
+        let mut episodes: [fn(&mut Self) -> Checked; 9] = [
+            Self::split_site,
             Self::rest,
             Self::staged_update,
             Self::bad_update,

@@ -252,4 +252,20 @@ impl Fleet {
             &format!("an outage is one alert, and not {alerts:?}"),
         )
     }
+
+    pub(super) fn split_site(&mut self) -> Checked {
+        self.set_away(BTreeSet::new());
+        self.settle()?;
+        self.world.network.cut(HUBS, HUBS + 1);
+        self.world.network.cut(HUBS + 1, HUBS);
+        self.world.links_changed();
+        self.until("a split site raises an alert", |fleet| {
+            let mut alerts = fleet
+                .world
+                .notified
+                .iter()
+                .flat_map(|(_, message)| &message.alerts);
+            alerts.any(|alert| alert.text.contains("site s0 do not reach each other"))
+        })
+    }
 }
