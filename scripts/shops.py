@@ -7,6 +7,7 @@ from pathlib import Path
 
 from hosts import output
 from internet import OPTIONS, Host, answering_node, beside, found, home, public, report, require, run, until
+from team import opened_panel
 
 # Each replica writes what it was given to a file of its site.
 TILL = "echo $$VERSION $$STORE $$(cat $$DUNLIN_SECRETS_DIR/pin) | tee {}/$$DUNLIN_NAMESPACE; exec sleep 999"
@@ -67,6 +68,8 @@ def repeat_failed_runs(hub: Host) -> None:
     hub.refuses("at b", "deploy", "-p", "h", "-f", str(file))
     (OPTIONS.work / "ok").touch()
     hub.ask("deploy", "-p", "h", "-f", str(file))
+    for name in "hj":
+        hub.ask("down", name)
 
 
 def leaves() -> None:
@@ -164,6 +167,30 @@ def bundles() -> None:
     until("the returning site follows", lambda: given("a") == "2 A changed")
 
 
+def fleet_panel() -> None:
+    """the panel sums up and filters sites, and leads to the logs of one"""
+    hub, *sites = (public(name) for name in ("hub", "berlin1", "paris1", "rome1"))
+    found(hub)
+    for leaf in sites:
+        join(hub, leaf, leaf.name[:-1])
+    hub.compose(project(1))
+    sites[-1].stop()
+    until("the hub misses a site", lambda: "site rome does not answer" in output(hub, "status"))
+    with opened_panel(hub, "fleet") as tab:
+        tab.shows("rome does not answer")
+        tab.look("overview")
+        tab.open("/nodes")
+        tab.shows("berlin")
+        tab.look("sites")
+        tab.open("/nodes?q=state%3Ddown")
+        tables = "".join(tab.page.locator("table").all_inner_texts()[:2])
+        require("rome1" in tables and "berlin" not in tables, f"the filter leaves {tables}")
+        tab.open("/services/p/till")
+        tab.look("service")
+        tab.page.get_by_role("link", name="paris", exact=True).click()
+        tab.shows("1 PARIS common")
+
+
 def add_target(hub: Host) -> None:
     (words := OPTIONS.work / "words").write_text("words")
     hub.ask("backup", "target", "add", "t", str(OPTIONS.work / "t"), "--passphrase-file", str(words))
@@ -185,7 +212,7 @@ def own_backups() -> None:
     require(saved == ["hub", "one", "two"], f"the backups have the data of {saved}")
 
     def file(name: str) -> Path:
-        return next(path for path in (OPTIONS.work / name / "volumes").glob("p/*/f"))
+        return next(Path(OPTIONS.work, name, "volumes").glob("p/*/f"))
 
     for name in saved:
         file(name).write_text("later")
@@ -333,7 +360,7 @@ def shops() -> None:
         hub.ask("exec", f"p--at-{site}/db", "--", "sh", "-c", f"echo sale at {site} >>/data/rows")
     hub.ask("backup", "run", "p")
     hub.refuses("name one", "backup", "restore", "p")
-    a1.refuses("no backup", "backup", "restore", "p--at-b/p_data", "--as", "p--at-a/stolen")
+    a1.refuses("no such backup", "backup", "restore", "p--at-b/p_data", "--as", "p--at-a/stolen")
     for leaf in a1, a2, b1, c1:
         require(page(leaf, "cgi-bin/rows") == f"sale at {leaf.name[0]}", f"{leaf.name} shows other rows")
         require(page(leaf, "cgi-bin/prices") == "1", f"{leaf.name} does not reach the hub's service")

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use super::Desired;
+use crate::model::route::{ZONE_DETECTED_LABEL, ZONE_LABEL};
 use crate::model::{
     Constraint, Facts, NodeId, NodeReport, Per, ServiceSpec, instance_namespace, site_of,
     template_namespace,
 };
-use crate::route::{ZONE_DETECTED_LABEL, ZONE_LABEL};
 
 /// A member, present or away.
 #[derive(Debug, Clone, PartialEq, Eq)]

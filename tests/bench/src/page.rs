@@ -21,7 +21,7 @@ const FOOT: &str = "\
 Dunlin encrypts traffic between hosts in user space; Swarm's overlay stays in the kernel and is not encrypted. The
 machine's speed varies between runs, so compare figures only within a row.
 
-More figures: [busy daemons](benchmarks/soak.md), [start and size](benchmarks/start.md), [simulated clusters](benchmarks/simulator.md),
+More figures: [a fleet](benchmarks/fleet.md), [busy daemons](benchmarks/soak.md), [start and size](benchmarks/start.md), [simulated clusters](benchmarks/simulator.md),
 and [single measurements](benchmarks/single.md) of backups, volumes, images, sites, the panel and autoscaling.
 
 ```sh

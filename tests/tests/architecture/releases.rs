@@ -7,6 +7,8 @@ use super::{CRATE_FOLDERS, assert_same, code, of_tests, set};
 
 /// Files that read the sentences of other programs: engines, git, the kernel, libraries.
 const FOREIGN_WORDS: &[&str] = &[
+    // The syntax of Go's templates.
+    "crdt-state/model/src/template.rs",
     "node/runtime/src/docker/execute.rs",
     "cli/src/commands/deploy/takeover/docker.rs",
     "cli/src/commands/doctor/managers.rs",

@@ -310,6 +310,10 @@ pub async fn relocate(context: &Data, call: Upload<op::MoveVolume>) -> Answer<By
     let (asked, node, force) = (volume.clone(), target.node, false);
     let found = context.engine.ask(move |engine| {
         let to = nodes::resolve(engine, &node)?;
+        // A leaf does not know the nodes of other sites.
+        if engine.desired().is_of_other_site(to, asked.namespace()) {
+            return Err(VolumeError::OtherSite(asked.namespace().to_owned(), node).into());
+        }
         let home = VolumeTarget {
             force,
             ..VolumeTarget::default()

@@ -43,7 +43,7 @@ impl Nodes {
                             @for version in &versions { " Dunlin " (version.name) " is on " (words::count(version.nodes, "node")) "." }
                         }
                         form role="search" {
-                            input type="search" name="q" value=(self.filter) aria-label="Filter sites and nodes" placeholder="Name, state=down, version=…";
+                            input type="search" name="q" value=(self.filter) aria-label="Filter sites and nodes" placeholder="Name, state=down";
                         }
                     }
                     table.list {
