@@ -41,6 +41,10 @@ const EXCUSED: &[(&str, &[Route])] = &[
         },
     ),
     (
+        "they need a leaf, and carry only what other operations wrote; `sites-bundles` tests them",
+        routes! { CreateBundle ApplyBundle },
+    ),
+    (
         "they need a second cluster",
         routes! { ImportState Recover RecoverCluster },
     ),
