@@ -10,7 +10,7 @@ from parts import LIST, Problem, parse
 
 NOT_TESTS = {
     "measures, and is run for the benchmarks": "bench bench-dns bench-docker bench-http bench-jobs bench-logs "
-    "bench-proxy coverage rebuild-times soak",
+    "bench-fleet bench-proxy coverage rebuild-times soak",
     "needs Compose projects from elsewhere": "apps",
     "builds and starts a program that the list runs itself": "faults fuzz torture",
     "is a tool": "guests install package test",

@@ -281,6 +281,7 @@ mod tests {
         ];
         let excluded = [
             "admit_until",
+            "delivery",
             "upgrade",
             "namespace",
             "plugin",
