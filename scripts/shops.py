@@ -274,6 +274,7 @@ def recover_site(lost: tuple[Host, ...]) -> None:
     add_target(hub)
     hub.ask("backup", "recover")
     join(hub, b, "b")
+    until("the new leaf has the target's key", lambda: "p--at-b/p_data" in b.ask("backup", "ls"))
     hub.ask("backup", "restore", "p--at-b")
     hub.ask("start", "p--at-b")
     require(next(OPTIONS.work.glob("b2/volumes/p--at-b/*/f")).read_text() == "b", "a recovered site lacks its data")
