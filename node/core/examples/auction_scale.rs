@@ -343,6 +343,7 @@ impl Bus {
                 | Request::Save(_)
                 | Request::Propose(_)
                 | Request::RoutesChanged
+                | Request::FleetChanged
                 | Request::NodeHealth { .. } => {}
             }
         }
