@@ -254,9 +254,10 @@ def own_volumes() -> None:
     hub.ask("rollback", "p")
     require(all(file.read_text() == site for site, file in files.items()), "a rollback has lost data")
     hub.ask("down", "p", "--volumes", "--yes", "--now")
-    hub.refuses("backup", "deploy", "-p", "p", "-f", str(OPTIONS.work / "compose.yaml"))
     for site in files:
+        hub.refuses("backup", "deploy", "-p", "p", "-f", str(OPTIONS.work / "compose.yaml"))
         hub.ask("backup", "restore", f"p--at-{site}")
+    until("the hub knows of both", lambda: all(f"p--at-{site}" in hub.ask("volume", "ls", "--json") for site in files))
     hub.compose(text)
     require(all(file.read_text() == site for site, file in files.items()), "a site has other data")
     b.stop()

@@ -1,5 +1,6 @@
 //! Keeps a service from starting on an empty volume although a backup of it exists, as after the loss of all nodes.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use dunlin_base::Failure;
@@ -8,6 +9,7 @@ use dunlin_core::data::backups::{check_no_backup, new_volumes};
 use dunlin_core::engine::Engine;
 use dunlin_state::desired::Command;
 use dunlin_state::model::ServiceKey;
+use dunlin_state::model::{INSTANCE_MARK, VolumeId};
 use tokio::time::timeout;
 
 use super::find;
@@ -27,6 +29,22 @@ pub async fn check_deploy(
         true => Vec::new(),
         false => context.engine.ask(Engine::volumes).await?,
     };
+    let desired = context
+        .engine
+        .ask(|engine| engine.desired().clone())
+        .await?;
+    // Until a project for each site is deployed, one site's data says nothing about another's.
+    let deployed = BTreeSet::from_iter(desired.services.keys().map(ServiceKey::namespace));
+    let (at_sites, existing): (Vec<_>, Vec<_>) = existing.into_iter().partition(|copy| {
+        let parts = copy.held.volume.namespace().split_once(INSTANCE_MARK);
+        parts.is_some_and(|(template, _)| !deployed.contains(template))
+    });
+    let at_sites = BTreeSet::from_iter(at_sites.into_iter().map(|copy| copy.held.volume));
+    let members = Vec::from_iter(desired.trust.nodes());
+    let would_be_empty = |volume: &VolumeId| {
+        let is_there = |node: &_| !desired.is_of_other_site(*node, volume.namespace());
+        at_sites.is_empty() || !at_sites.contains(volume) && members.iter().any(is_there)
+    };
     let created = new_volumes(commands, &existing, &names)?;
     let found = if names.is_empty() || created.is_empty() {
         return Ok(());
@@ -41,7 +59,9 @@ pub async fn check_deploy(
             .iter()
             .all(|newer| newer.volume != backup.volume || newer.written < backup.at)
     });
-    let backups = backups.map(|backup| (backup.volume, backup.target, backup.at));
+    let backups = backups
+        .filter(|backup| would_be_empty(&backup.volume))
+        .map(|backup| (backup.volume, backup.target, backup.at));
     Ok(check_no_backup(created, backups, &found.faults)?)
 }
 
