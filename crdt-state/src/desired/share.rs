@@ -142,7 +142,7 @@ pub fn short_hash(bytes: &[u8]) -> u64 {
     )
 }
 
-/// Whom a register concerns.
+/// Selects the sites that receive a register.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum Audience {
     All,

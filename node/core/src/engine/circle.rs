@@ -190,7 +190,7 @@ impl Engine {
             })
     }
 
-    /// Whether this node knows enough for the command. A leaf could undo or duplicate what it has never received.
+    /// Whether this node may accept the command. A leaf has only a part of the state, so it changes only its own site.
     pub(super) fn oversees(&self, command: &Command) -> bool {
         let view = self.controller.view();
         let is_of_site = |namespace: &str| {
