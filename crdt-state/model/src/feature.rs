@@ -30,11 +30,16 @@ pub enum Feature {
     GitRuns,
     /// Instances for sites, leaves, and labels of nodes in variables.
     Sites,
+    /// Rules for calls, limits of bandwidth, identities of services, private networks and limits that follow use.
+    Traffic,
+    /// Projects that keep their manifests' objects, revisions that name their configuration, and containers of a pod
+    /// that restart alone.
+    Objects,
 }
 
 impl Feature {
     /// The level that this release reports.
-    pub const LEVEL: u32 = 6;
+    pub const LEVEL: u32 = 7;
 
     /// The first level that has the feature.
     fn level(self) -> u32 {
@@ -51,6 +56,7 @@ impl Feature {
             Self::Rights => 4,
             Self::ProjectData | Self::GitRuns => 5,
             Self::Sites => 6,
+            Self::Traffic | Self::Objects => 7,
         }
     }
 }
