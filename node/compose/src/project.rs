@@ -256,6 +256,28 @@ impl<'n> Top<'n> {
     }
 }
 
+/// Reads the top level's `x-dunlin` into services that a reader of another format has made.
+pub(super) fn extend<'s>(
+    report: &mut Report,
+    view: View<'_>,
+    services: impl Iterator<Item = &'s mut super::ProjectService>,
+) {
+    let mut top = Top {
+        apart: true,
+        ..Top::default()
+    };
+    top.field(report, "x-dunlin", view.clone());
+    if top.namespace.is_some() {
+        let hint = "write metadata.namespace, or deploy with `-n`";
+        report.fault_hint(&view, "the namespace cannot be set here", hint);
+    }
+    for policy in services.map(|service| &mut service.spec.policy) {
+        policy.per = top.per.or(policy.per);
+        policy.backup_before_update |= top.backup_before_update;
+        policy.apart &= top.apart;
+    }
+}
+
 fn checked_namespace(text: &str) -> Result<String, String> {
     // Only the namespace is checked here. Service names are checked where they are read.
     match ServiceKey::new(text, "any") {

@@ -1,5 +1,6 @@
 //! A service of the file, turned into a specification.
 
+pub(super) mod extension;
 mod values;
 
 use dunlin_state::desired::{SpecFault, check_spec};

@@ -202,6 +202,27 @@ pub(super) fn drivers(scope: &Scope<'_>, mounts: &[VolumeMount]) -> BTreeMap<Str
         .collect()
 }
 
+/// The keys of a volume's `x-dunlin`, for the readers of other formats.
+pub struct VolumeKeys {
+    pub backup: Option<BackupPolicy>,
+    /// The service that runs the commands of the backup.
+    pub service: Option<String>,
+    pub standby: Option<Standby>,
+    pub allow_empty: bool,
+}
+
+pub(super) fn keys(report: &mut Report, view: &View<'_>) -> VolumeKeys {
+    let mut volume = Volume::default();
+    describe_own(report, view, &mut volume);
+    let (backup, service) = volume.backup.map(|one| (one.policy, one.service)).unzip();
+    VolumeKeys {
+        backup,
+        service: service.flatten(),
+        standby: volume.standby,
+        allow_empty: volume.allow_empty,
+    }
+}
+
 fn describe_own(report: &mut Report, view: &View<'_>, volume: &mut Volume) {
     for (key, field) in report.section(view, &VOLUME_DUNLIN) {
         match key {

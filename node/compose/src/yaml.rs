@@ -6,11 +6,13 @@ use std::path::Path;
 use std::rc::Rc;
 
 pub use crate::naming::fitting as project_name;
+use crate::read::View;
 use crate::report::Report;
 use crate::source::Source;
 use crate::tree::{self, Budget};
 pub use crate::tree::{Node, Pair, Value};
-use crate::{ComposeError, Position, Project};
+pub use crate::volumes::VolumeKeys;
+use crate::{ComposeError, Position, Project, ProjectService};
 
 /// Reads the files of one project, and collects their faults and warnings.
 pub struct Documents {
@@ -53,6 +55,26 @@ impl Documents {
         self.report.warn(at, path, text);
     }
 
+    /// Reads the keys of a service's `x-dunlin`.
+    pub fn extend_service(&mut self, keys: &Node, path: &str, service: &mut ProjectService) {
+        crate::service::extension::extend(&mut self.report, &view(keys, path), service);
+    }
+
+    /// Reads the keys of the top level's `x-dunlin`.
+    pub fn extend_project<'s>(
+        &mut self,
+        keys: &Node,
+        path: &str,
+        services: impl Iterator<Item = &'s mut ProjectService>,
+    ) {
+        crate::project::extend(&mut self.report, view(keys, path), services);
+    }
+
+    /// Reads the keys of a volume's `x-dunlin`.
+    pub fn volume_keys(&mut self, keys: &Node, path: &str) -> VolumeKeys {
+        crate::volumes::keys(&mut self.report, &view(keys, path))
+    }
+
     pub fn is_clean(&self) -> bool {
         self.report.is_clean()
     }
@@ -63,6 +85,13 @@ impl Documents {
             warnings: self.report.finish()?,
             ..crate::project::unreadable()
         })
+    }
+}
+
+fn view<'n>(node: &'n Node, path: &str) -> View<'n> {
+    View {
+        path: path.to_owned(),
+        ..View::root(node)
     }
 }
 

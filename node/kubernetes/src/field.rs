@@ -1,6 +1,6 @@
 //! Typed access to a manifest. A value of the wrong type is reported, and then counts as absent.
 
-use std::cell::RefCell;
+use std::cell::{RefCell, RefMut};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 
@@ -78,6 +78,26 @@ impl<'a> Field<'a> {
             .documents
             .borrow_mut()
             .error(self.at, &self.path, message.to_string(), hint);
+    }
+
+    pub(crate) fn documents(&self) -> RefMut<'a, Documents> {
+        self.findings.documents.borrow_mut()
+    }
+
+    /// Reads a mapping, which may be written as a text in YAML. Faults in such a text are shown with its own lines.
+    pub(crate) fn with_mapping<T>(&self, read: impl FnOnce(&Field<'_>) -> T) -> Option<T> {
+        let documents = match self.value() {
+            Value::Map(_) => return Some(read(self)),
+            Value::Text(text) => self.documents().add(&self.path, text),
+            _ => Vec::new(),
+        };
+        match &documents[..] {
+            [node] if matches!(node.value, Value::Map(_)) => Some(read(&Field {
+                path: self.path.clone(),
+                ..Field::root(self.findings, node)
+            })),
+            _ => self.expected("a mapping of keys in YAML"),
+        }
     }
 
     /// Each text is shown once, at its first place.

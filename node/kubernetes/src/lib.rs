@@ -13,6 +13,7 @@ mod placement;
 mod pod;
 mod project;
 mod service;
+mod settings;
 mod sources;
 mod support;
 #[cfg(test)]

@@ -13,7 +13,8 @@ use crate::support::{self, Treatment};
 const MAX_OBJECTS: usize = 2_000;
 
 /// The versions whose fields the table describes. Operators have kinds of the same names in other groups.
-const VERSIONS: [&str; 6] = [
+const VERSIONS: [&str; 7] = [
+    "dunlin/v1",
     "v1",
     "apps/v1",
     "batch/v1",

@@ -101,6 +101,7 @@ pub(crate) fn read(
 ) -> (Vec<ProjectService>, Vec<ProjectItem>) {
     let mut workloads = workload::read_all(objects, namespace);
     placement::read_all(&mut workloads);
+    crate::settings::read_all(objects, &mut workloads);
     service::read_all(objects, &mut workloads);
     ingress::read_all(objects, &mut workloads);
     of_kind(objects, "HorizontalPodAutoscaler")

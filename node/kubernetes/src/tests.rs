@@ -6,6 +6,8 @@ use dunlin_state::model::{
 
 use super::*;
 
+mod settings;
+
 const SHOP: &str = include_str!("../../../examples/kubernetes/shop.yaml");
 
 fn read_files(all: &[(&str, &str)], skip: &[String]) -> Result<Project, String> {

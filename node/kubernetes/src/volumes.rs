@@ -68,7 +68,7 @@ pub(crate) fn read<'a>(
     }
 }
 
-fn relative(path: &Field<'_>) -> String {
+pub(crate) fn relative(path: &Field<'_>) -> String {
     let parts: Vec<_> = path
         .str()
         .split('/')

@@ -17,7 +17,7 @@ const MAX_KEPT: u32 = 1_100;
 pub(super) struct Backup {
     pub(super) policy: BackupPolicy,
     /// The service that runs the commands, as written.
-    service: Option<String>,
+    pub(super) service: Option<String>,
     at: Position,
     path: String,
 }
