@@ -12,6 +12,7 @@ pub(crate) mod controller;
 mod fleet;
 mod holders;
 mod inputs;
+mod known_peers;
 mod leaves;
 mod recall;
 mod routing;
@@ -38,16 +39,13 @@ use crate::io::{Changed, Effect, Event, NodeConfig, Recovered, Write};
 pub use bundles::Packing;
 pub use controller::{Controller, Start, VolumeCopy};
 use holders::Holders;
+use known_peers::KnownPeers;
 use recall::Recall;
 pub use views::Member;
 
 /// Milliseconds by which a deadline must be missed before the engine concludes that the process stalled. Schedulers of
 /// healthy hosts are late by tens of milliseconds.
 const STALL_MS: u64 = 1_000;
-
-/// Milliseconds between two writes of the known addresses; losing the last one costs nothing as
-/// long as one old address still answers.
-const PEERS_INTERVAL_MS: u64 = 5_000;
 
 /// Addresses remembered across a restart: enough that some still answer after months.
 const MAX_PEERS: usize = 64;
@@ -109,14 +107,6 @@ pub struct Engine {
     /// The earliest time for another warning about a peer's messages.
     next_complaint: u64,
     removed: BTreeSet<NodeId>,
-}
-
-/// Membership addresses to save for the next start.
-#[derive(Debug, Default)]
-struct KnownPeers {
-    addresses: BTreeSet<SocketAddr>,
-    due: Option<u64>,
-    last: Option<u64>,
 }
 
 impl Engine {

@@ -132,6 +132,9 @@ pub enum Input {
     Runtime(RuntimeEvent),
     /// Join through this membership address.
     Join(SocketAddr),
+    /// The cluster has admitted this node, whose ticket has this membership address. Like `Join`, and the address is
+    /// saved for the next start.
+    Admitted(SocketAddr),
     /// An unknown peer was seen at this membership address. It is contacted once and not remembered, since it may
     /// belong to another cluster.
     Seen(SocketAddr),
@@ -156,6 +159,8 @@ pub enum Input {
     Pause,
     /// Stop this node's replicas: its host is about to go down.
     Halt,
+    /// The daemon exits after this input, so delayed writes are due now.
+    Exit,
     /// Announce the leave and stop all replicas: the daemon is leaving this cluster permanently.
     Leave,
     /// The runtimes on offer or the disk's health have changed.

@@ -241,7 +241,7 @@ impl Driver {
             self.look_at_desired()?;
             let due = self.due();
             tokio::select! {
-                () = stop.cancelled() => return Ok(()),
+                () = stop.cancelled() => return self.input(Input::Exit),
                 request = self.inbox.requests.recv() => {
                     self.request(request.ok_or(DriverError::Ended("the API"))?)?;
                 }
@@ -416,7 +416,7 @@ impl Driver {
                 TrustAction::Expel(node) => self.outbox.control.expel(node),
                 TrustAction::Joined => {
                     for address in self.trust_manager.invited() {
-                        self.input(Input::Join(address))?;
+                        self.input(Input::Admitted(address))?;
                     }
                     for address in std::mem::take(&mut self.discovered) {
                         self.input(Input::Seen(address))?;

@@ -13,7 +13,7 @@ use dunlin_state::model::{ClosedPort, Feature, Load, NodeId, Phrase, ServiceKey,
 use super::{Engine, FORGET_GONE_MS, FORGET_LEFT_MS, OWN_PERSIST, STALL_MS, note};
 use crate::cluster::liveness::NodeHealth;
 use crate::cluster::voters;
-use crate::io::{Effect, Input, ReportPart, VolumeEvent, Write};
+use crate::io::{Effect, Input, ReportPart, VolumeEvent};
 use crate::secrets::Answer;
 use crate::wire::{PeerMessage, decode};
 use crate::{handover, queues, schedulers};
@@ -59,6 +59,7 @@ impl Engine {
             | Input::PersistFailed { .. }
             | Input::Runtime(_)
             | Input::Join(_)
+            | Input::Admitted(_)
             | Input::Seen(_)
             | Input::Moved(_)
             | Input::Remote(_)
@@ -72,6 +73,7 @@ impl Engine {
             | Input::Leave
             | Input::Pause
             | Input::Halt
+            | Input::Exit
             | Input::Host { .. }
             | Input::Devices(_)
             | Input::Packets(_)
@@ -115,8 +117,8 @@ impl Engine {
                 let requests = self.controller.runtime(event, now);
                 self.carry_out(requests, out);
             }
-            Input::Join(address) if self.is_leaf() => self.remember_peer(address),
-            Input::Join(address) => self.membership_input(membership::Input::Join { address }, out),
+            Input::Join(address) => self.on_join(address, out),
+            Input::Admitted(address) => self.on_admitted(address, out),
             Input::Seen(address) => self.membership_input(membership::Input::Call { address }, out),
             Input::Moved(address) => self.on_moved(address, out),
             Input::Remote(nodes) => self.on_remote(nodes, out),
@@ -130,6 +132,7 @@ impl Engine {
             Input::Secret(answer) => self.on_secret(answer, out),
             Input::Pause => self.on_pause(out),
             Input::Halt => self.on_halt(out),
+            Input::Exit => self.save_peers(out),
             Input::Leave | Input::Removed => self.on_leave(out),
             Input::Host {
                 runtimes,
@@ -395,12 +398,7 @@ impl Engine {
         let requests = self.controller.handle_timeout(&heard, now);
         self.carry_out(requests, out);
         if self.peers.due.is_some_and(|due| due <= now.mono) {
-            self.peers.due = None;
-            self.peers.last = Some(now.mono);
-            let addresses = self.peers.addresses.iter().copied().collect();
-            let nodes = Write::Nodes(self.controller.known_nodes());
-            let roster = Write::Roster(self.controller.roster_mut().take_unsaved());
-            self.persist(vec![Write::Peers(addresses), nodes, roster], out);
+            self.save_peers(out);
         }
         self.end_recall(out);
         self.inquire(out);

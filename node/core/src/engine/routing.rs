@@ -10,7 +10,7 @@ use dunlin_state::desired::{Command, Rejection};
 use dunlin_state::model::{NodeId, NodeRegister, Phrase};
 
 use super::OWN_PROPOSAL;
-use super::{Engine, MAX_PEERS, PEERS_INTERVAL_MS, note, warning};
+use super::{Engine, note, warning};
 use crate::cluster::liveness::NodeHealth;
 use crate::io::{Effect, Outbox, Request, Write};
 use crate::wire::PeerMessage;
@@ -96,28 +96,6 @@ impl Engine {
         let heard = |n| self.membership.last_heard(n);
         let requests = self.controller.member(event, &heard, self.now);
         self.carry_out(requests, out);
-    }
-
-    pub(super) fn remember_peer(&mut self, address: SocketAddr) {
-        let known = &mut self.peers.addresses;
-        if address == self.config.member.address || !known.insert(address) {
-            return;
-        }
-        if known.len() > MAX_PEERS {
-            // Evict any address but the new one; the choice does not matter.
-            let other = known.iter().find(|a| **a != address).copied();
-            if let Some(other) = other {
-                known.remove(&other);
-            }
-        }
-        self.save_peers_soon();
-    }
-
-    pub(super) fn save_peers_soon(&mut self) {
-        if self.peers.due.is_none() {
-            let earliest = self.peers.last.map_or(0, |at| at + PEERS_INTERVAL_MS);
-            self.peers.due = Some(earliest.max(self.now.mono));
-        }
     }
 
     pub(super) fn on_overlay(&mut self, effects: Vec<overlay::Effect>, out: &mut Vec<Effect>) {

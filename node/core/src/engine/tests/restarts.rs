@@ -3,7 +3,7 @@
 use dunlin_state::desired::Command;
 use dunlin_state::model::{UpgradePhase, UpgradeReport};
 
-use super::net::{Net, deploy, node_id};
+use super::net::{Net, address, deploy, node_id};
 use crate::io::{Input, ReportPart};
 
 #[test]
@@ -48,4 +48,52 @@ fn replicas_of_a_node_that_upgrades_are_replaced_late() {
     net.kill(2);
     let waited = net.run_until(60_000, |net| net.running_count() == 3);
     assert!(waited.is_some_and(|waited| waited > 40_000), "{waited:?}");
+}
+
+#[test]
+fn a_node_that_loses_power_just_after_it_has_joined_calls_the_members() {
+    let mut net = Net::at(3, 1_000, false);
+    net.run(1);
+    for index in 0..3 {
+        net.kill(index);
+        net.boot(index);
+        let engine = net.host(index).engine.as_ref().unwrap();
+        let others = (0..3).filter(|other| *other != index).map(address);
+        assert_eq!(
+            Vec::from_iter(engine.known_addresses()),
+            Vec::from_iter(others)
+        );
+    }
+}
+
+#[test]
+fn an_admitted_node_finds_its_cluster_after_a_restart_before_any_answer() {
+    let mut net = Net::at(2, 1_000, false);
+    net.split(&[1]);
+    // Neither node knows the other, so only the ticket's address can bring them together.
+    for index in 0..2 {
+        net.kill(index);
+        net.host(index).recovered = Default::default();
+        net.boot(index);
+    }
+    net.run(100);
+    net.input(node_id(1), Input::Admitted(address(0)));
+    net.run(1);
+    net.kill(1);
+    net.heal();
+    net.boot(1);
+    let is_joined = |net: &Net| net.engines().all(|engine| engine.members().len() == 1);
+    net.run_until(5_000, is_joined).expect("the node calls");
+}
+
+#[test]
+fn a_daemon_that_stops_saves_the_addresses_that_wait_for_their_write() {
+    let mut net = Net::at(1, 1_000, false);
+    for index in 1..=20 {
+        net.input(node_id(0), Input::Admitted(address(index)));
+        net.run(1);
+    }
+    assert_eq!(net.host(0).recovered.peers.len(), 8, "the others wait");
+    net.input(node_id(0), Input::Exit);
+    assert_eq!(net.host(0).recovered.peers.len(), 20);
 }
