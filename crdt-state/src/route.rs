@@ -1,6 +1,7 @@
 //! Computes the route table ([`dunlin_model::route`]) from desired and observed state.
 
 mod endpoints;
+mod guards;
 mod lasting;
 mod numbers;
 mod replicas;
@@ -16,6 +17,7 @@ pub use self::lasting::{LastingPorts, SavedPorts, saved_ports};
 pub use self::numbers::ReplicaNumbers;
 pub use self::replicas::{Contact, add_replicas, lacks_replicas, valid_addresses};
 use crate::desired::Desired;
+use crate::model::rules::Guards;
 use crate::model::{
     Claim, DockerRecord, HttpRoute, Mode, NodeId, NodeRegister, Phase, ServiceKey, ServiceSpec,
     Slot, TrafficPolicy, Vip, VipRange, networks_of,
@@ -71,8 +73,10 @@ pub fn of_services(desired: &Desired, range: VipRange) -> RouteTable {
         replicas: replicas::of_services(desired),
         lacks_replicas: false,
         endpoints: BTreeMap::new(),
+        guards: Guards::default(),
     };
     endpoints::add_routes(&mut table);
+    table.guards = guards::of(desired, &table);
     table
 }
 

@@ -65,6 +65,9 @@ pub struct PacketFacts {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[cfg_attr(feature = "openapi", schema(value_type = Vec<String>))]
     pub taken: Vec<Cidr>,
+    /// Why it cannot enforce rules for calls and bandwidth.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub no_rules: Option<String>,
 }
 
 impl PacketFacts {

@@ -51,6 +51,7 @@ mod resources;
 mod rights;
 mod risk;
 pub mod route;
+pub mod rules;
 mod sharing;
 mod site;
 mod spec;

@@ -3,10 +3,12 @@
 use std::collections::BTreeSet;
 use std::fmt;
 use std::str::FromStr;
+use std::sync::LazyLock;
 
 use serde::{Deserialize, Serialize};
 
 use crate::Cidr;
+use crate::rules::NamespaceRules;
 
 /// The pool of a node, and of a namespace, until an admin names another.
 pub const DEFAULT_POOL: &str = "default";
@@ -40,6 +42,16 @@ pub struct NamespaceRights {
     pub networks: Option<BTreeSet<String>>,
     /// The limit for its specifications, secrets and configs together.
     pub state_bytes: u64,
+    /// Its rules for calls and bandwidth, which bind everybody. A change without this field keeps them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub rules: Option<NamespaceRules>,
+}
+
+impl NamespaceRights {
+    pub fn rules(&self) -> &NamespaceRules {
+        static NONE: LazyLock<NamespaceRules> = LazyLock::new(NamespaceRules::default);
+        self.rules.as_ref().unwrap_or(&NONE)
+    }
 }
 
 impl Default for NamespaceRights {
@@ -54,6 +66,7 @@ impl Default for NamespaceRights {
             domains: None,
             networks: None,
             state_bytes: 5 << 20,
+            rules: None,
         }
     }
 }

@@ -4,7 +4,7 @@
 pub enum RiskKind {
     /// A mount's data gives way to empty or older data.
     OtherData,
-    /// A route loses its login or its list of clients.
+    /// A route loses its login or its list of clients, or a service its list of callers or its egress.
     OpenRoute,
     /// A second program writes to data that one had to itself.
     SharedData,

@@ -8,6 +8,7 @@ use std::net::SocketAddr;
 
 pub use self::learned::MAX_LEARNED_PORTS;
 pub use self::replicas::{Presence, ReplicaRoute, ServiceReplicas};
+use crate::rules::{CalledPort, Guards};
 use crate::{
     Endpoint, Networks, NodeId, PortSpec, ServiceKey, Slot, TrafficPolicy, Vip, VipRange,
     share_network,
@@ -29,6 +30,7 @@ pub struct RouteTable {
     pub endpoints: BTreeMap<ServiceKey, Members>,
     /// The host names that each site serves by itself. A full node routes none of them, but provides their certificates.
     pub site_hosts: Vec<(ServiceKey, crate::HttpRoute)>,
+    pub guards: Guards,
 }
 
 /// The services that a named endpoint leads to, each with its part in it.
@@ -115,6 +117,23 @@ pub const ZONE_DETECTED_LABEL: &str = "zone-detected";
 pub const METERED_LABEL: &str = "metered";
 
 impl RouteTable {
+    /// The networks whose members may call a port, if the service's rules name its callers.
+    pub fn callers_of(&self, service: &ServiceKey, port: CalledPort) -> Option<Networks> {
+        let callers = self.guards.services.get(service)?.callers_of(port)?;
+        Some(callers.map(ServiceKey::own_network).collect())
+    }
+
+    /// Whether the rules of `called` admit a caller, if it has any.
+    pub fn admits(
+        &self,
+        caller: &ServiceKey,
+        called: &ServiceKey,
+        port: CalledPort,
+    ) -> Option<bool> {
+        let mut callers = self.guards.services.get(called)?.callers_of(port)?;
+        Some(callers.any(|one| one == caller))
+    }
+
     pub fn share_network(&self, one: &ServiceKey, other: &ServiceKey) -> bool {
         let of = |key| self.services.get(key).map(|route| &route.networks);
         of(one)

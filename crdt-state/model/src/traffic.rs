@@ -11,6 +11,7 @@ use std::str::FromStr;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use thiserror::Error;
 
+use super::rules::{Bandwidth, CallerRule, EgressRule};
 use super::{HttpRoute, ServiceKey};
 
 /// How the proxies balance and forward a service's connections.
@@ -62,6 +63,18 @@ pub struct TrafficPolicy {
     /// The named endpoints of the namespace that lead to the service.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub endpoints: BTreeMap<String, super::NamedEndpoint>,
+    /// The services that may call, such as `web:5432`. When absent, the namespace's default or else the networks decide.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<Vec<String>>))]
+    pub callers: Option<Vec<CallerRule>>,
+    /// The outside destinations that replicas may call, such as `api.example.com:443`. When absent, the namespace's
+    /// default applies, or else any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<Vec<String>>))]
+    pub egress: Option<Vec<EgressRule>>,
+    /// The limits of each replica's traffic.
+    #[serde(skip_serializing_if = "Bandwidth::is_unlimited")]
+    pub bandwidth: Bandwidth,
 }
 
 /// The addresses that all containers get for a service's name.

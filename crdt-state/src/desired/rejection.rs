@@ -80,6 +80,9 @@ pub enum Rejection {
     OnLeaf,
     #[error("a leaf knows only its site, so it cannot be an admin's node")]
     LeafAsAdmin,
+    /// Rules for calls or bandwidth that could not hold.
+    #[error("{0}")]
+    Rules(String),
     #[error("the state is refused: {0}")]
     BadShare(String),
     /// There is no active rollout to pause.

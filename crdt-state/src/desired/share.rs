@@ -80,15 +80,28 @@ impl Share {
         }
         let is_called = |key: &ServiceKey, service: &Service| {
             let tied = desired.fleet.tied(&service.spec);
+            let admits_one = || {
+                let rules = desired.rules_of(key, &service.spec);
+                let runs = share.runs.iter();
+                let mut runs = runs.filter_map(|key| desired.services.get_key_value(key));
+                !rules.callers.is_empty()
+                    && runs.any(|(key, own)| {
+                        !rules
+                            .ports_for(&desired.rules_of(key, &own.spec))
+                            .is_empty()
+                    })
+            };
             !service.is_template()
                 && !service.is_job()
-                && share_network(&networks, &networks_of(key, &service.spec.networks))
+                && (share_network(&networks, &networks_of(key, &service.spec.networks))
+                    || admits_one())
                 && (tied.is_empty() || tied.iter().any(|host| !host.is_leaf))
         };
         let called = written.services.iter().filter(|(key, service)| {
             !share.runs.contains(key) && (needed.contains(key) || is_called(key, service))
         });
-        share.calls = called.map(|(key, _)| key.clone()).collect();
+        let calls = called.map(|(key, _)| key.clone()).collect();
+        share.calls = calls;
         share
     }
 }

@@ -236,3 +236,36 @@ fn named_endpoint_maps_ports_and_shares_a_published_one_among_its_members() {
         (Some(30_080), None)
     );
 }
+
+#[test]
+fn a_named_endpoint_admits_the_callers_that_all_its_members_admit() {
+    use crate::model::Protocol::Tcp;
+
+    let mut desired = desired(true);
+    assert_eq!(of_services(&desired, range()).guards, Guards::default());
+    let usual = desired.services[&key("web")].clone();
+    for (name, callers) in [
+        ("blue", r#"["web:80", "blog/api"]"#),
+        ("green", r#"["web"]"#),
+    ] {
+        let mut spec = ServiceSpec::clone(&usual.spec);
+        let port = r#"{"port": 8080, "target": 80}"#;
+        let traffic =
+            format!(r#"{{"callers": {callers}, "endpoints": {{"site": {{"ports": [{port}]}}}}}}"#);
+        spec.traffic = serde_json::from_str(&traffic).unwrap();
+        let service = Service {
+            spec: Arc::new(spec),
+            ..usual.clone()
+        };
+        desired.services.insert(key(name), service);
+    }
+    desired.services.insert(key("blog/api"), usual);
+    let table = of_services(&desired, range());
+    let (web, api, site) = (key("web"), key("blog/api"), key("site").of_endpoint());
+    assert_eq!(table.admits(&api, &key("blue"), (Tcp, 81)), Some(true));
+    assert_eq!(table.admits(&web, &key("blue"), (Tcp, 81)), Some(false));
+    assert_eq!(table.admits(&api, &web, (Tcp, 80)), None);
+    let callers = table.callers_of(&site, (Tcp, 8080));
+    assert_eq!(callers, Some([web.own_network()].into()));
+    assert!(table.guards.networks.contains("blog/default"));
+}
