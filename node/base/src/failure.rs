@@ -115,6 +115,7 @@ fn rejection_code(rejection: &Rejection) -> ErrorCode {
         | Rejection::UnknownTemplate { .. }
         | Rejection::OnLeaf
         | Rejection::LeafAsAdmin
+        | Rejection::Rules(_)
         | Rejection::BadShare(_) => ErrorCode::Refused,
         Rejection::RolloutIsOver(_) | Rejection::NothingBefore(_) => ErrorCode::Refused,
         Rejection::NotAllowed { .. }

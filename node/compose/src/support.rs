@@ -32,7 +32,8 @@ pub use deploy::{
 };
 pub use http::HTTP;
 pub use own::{
-    FOLLOW, HOOK, HOOKS, JOB, PLUGIN, SCHEDULE, SERVICE_DUNLIN, SINGLETON, SPLIT, UPDATE_GATE,
+    BANDWIDTH, FOLLOW, HOOK, HOOKS, JOB, PLUGIN, SCHEDULE, SERVICE_DUNLIN, SINGLETON, SPLIT,
+    UPDATE_GATE,
 };
 pub use preferences::{PREFERENCE, PREFERRED, SPREAD, WEIGHTS};
 pub use service::SERVICE;
@@ -170,6 +171,7 @@ pub const SECTIONS: &[Section] = &[
     PLUGIN,
     SINGLETON,
     SPLIT,
+    BANDWIDTH,
     AUTOSCALE,
     TARGETS,
     BOUNDED,

@@ -1,5 +1,8 @@
 //! The keys of `x-dunlin` that concern the proxies.
 
+use std::str::FromStr;
+
+use dunlin_state::model::rules::{Bandwidth, MAX_RULES};
 use dunlin_state::model::{
     Balance, Cidr, Locality, ProxyProtocol, RateLimit, ServiceKey, Split, TrafficPolicy,
 };
@@ -7,7 +10,7 @@ use dunlin_state::model::{
 use super::names;
 use super::read::View;
 use super::report::Report;
-use super::support::SPLIT;
+use super::support::{BANDWIDTH, SPLIT};
 use crate::units::duration_ms;
 
 const BALANCES: [(&str, Balance); 5] = [
@@ -51,6 +54,9 @@ pub(super) fn read(
         "rate_limit" => traffic.rate_limit = report.parsed(field, rate),
         "allow" => traffic.allow = networks(report, field),
         "deny" => traffic.deny = networks(report, field),
+        "callers" => traffic.callers = Some(rules(report, field)),
+        "egress" => traffic.egress = Some(rules(report, field)),
+        "bandwidth" => traffic.bandwidth = bandwidth(report, field),
         "proxy_protocol" => traffic.proxy_protocol = report.choice(field, &VERSIONS),
         "split" => traffic.split = split(report, key, field),
         "connect_timeout" => traffic.connect_timeout_ms = report.parsed(field, duration_ms),
@@ -98,6 +104,31 @@ fn networks(report: &mut Report, field: &View<'_>) -> Vec<Cidr> {
         networks.extend(network);
     }
     networks
+}
+
+fn rules<T: FromStr<Err = String>>(report: &mut Report, field: &View<'_>) -> Vec<T> {
+    let items = report.list(field);
+    if items.len() > MAX_RULES {
+        report.fault(field, format!("at most {MAX_RULES} rules can be listed"));
+        return Vec::new();
+    }
+    let rules = items.iter().map(|item| report.parsed(item, str::parse));
+    rules.flatten().collect()
+}
+
+fn bandwidth(report: &mut Report, field: &View<'_>) -> Bandwidth {
+    if field.as_text().is_some() {
+        return report.parsed(field, str::parse).unwrap_or_default();
+    }
+    let mut limits = Bandwidth::default();
+    for (name, part) in report.section(field, &BANDWIDTH) {
+        match name {
+            "in" => limits.inbound = report.parsed(&part, Bandwidth::rate),
+            "out" => limits.outbound = report.parsed(&part, Bandwidth::rate),
+            _ => report.unhandled(&part),
+        }
+    }
+    limits
 }
 
 fn split(report: &mut Report, key: &ServiceKey, field: &View<'_>) -> Option<Split> {

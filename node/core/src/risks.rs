@@ -5,6 +5,7 @@
 mod data;
 mod networks;
 mod routes;
+pub(crate) mod rules;
 mod stages;
 mod successors;
 #[cfg(test)]
@@ -126,6 +127,9 @@ pub fn assess(
     consent: &Consent,
 ) -> Result<Assessment, Rejection> {
     let (before, mut found) = (cluster.desired(), Assessment::default());
+    for command in commands {
+        rules::check(before, command)?;
+    }
     let touched: BTreeSet<_> = commands
         .iter()
         .flat_map(|command| touched(before, command))
@@ -183,6 +187,7 @@ pub fn assess(
         };
         if let Some(old) = old {
             risks.extend(routes::risks(key, old.1, &new.spec));
+            risks.extend(rules::risks(key, old.1, &new.spec));
             if !old.1.volumes.is_empty() || !new.spec.volumes.is_empty() {
                 risks.extend(data::risks(&change, old, &stored));
             }

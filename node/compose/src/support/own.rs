@@ -132,6 +132,18 @@ pub const SERVICE_DUNLIN: Section = Section {
         yes("allow", "networks that may connect; default: all"),
         yes("deny", "networks that may not connect; overrides `allow`"),
         yes(
+            "callers",
+            "the only [services that may call](../guides/rules.md#callers), such as `web:5432`",
+        ),
+        yes(
+            "egress",
+            "the only [outside destinations](../guides/rules.md#egress), such as `api.example.com:443`",
+        ),
+        yes(
+            "bandwidth",
+            "[limits of each replica](../guides/rules.md#bandwidth): `50mbit`, or `in` and `out`",
+        ),
+        yes(
             "proxy_protocol",
             "`v1` or `v2`: sends replicas the client's address; TCP only",
         ),
@@ -221,6 +233,14 @@ pub const SPLIT: Section = Section {
             "percent",
             "0 to 100; none while the other service has no ready replica",
         ),
+    ],
+};
+
+pub const BANDWIDTH: Section = Section {
+    path: "services.<name>.x-dunlin.bandwidth",
+    keys: &[
+        yes("in", "towards the replica, in `kbit`, `mbit` or `gbit`"),
+        yes("out", "from the replica"),
     ],
 };
 

@@ -103,3 +103,26 @@ fn the_examples_give_no_warning() {
     assert_eq!(hello.services[0].replicas, Some(3));
     assert_eq!(hello.services[0].spec.ports[0].target, 80);
 }
+
+#[test]
+fn rules_and_bandwidth_are_read() {
+    let of = |keys: &str| format!("services:\n  db:\n    image: db\n    x-dunlin: {{{keys}}}\n");
+    let keys = "callers: [web:5432, '*/*:53/udp'], egress: [], bandwidth: {out: 1.5mbit}";
+    let traffic = serde_json::to_value(&good(&of(keys)).services[0].spec.traffic).unwrap();
+    let expected = serde_json::json!([["web:5432", "*/*:53/udp"], [], {"out": 1_500_000}]);
+    let read = ["callers", "egress", "bandwidth"].map(|key| traffic[key].clone());
+    assert_eq!(serde_json::json!(read), expected);
+    let both = good(&of("bandwidth: 2mbit")).services[0]
+        .spec
+        .traffic
+        .bandwidth;
+    assert_eq!(both.to_string(), "2mbit");
+    for (keys, expected) in [
+        ("callers: [10.0.0.0/8]", "'allow' restricts addresses"),
+        ("callers: web", "a list"),
+        ("egress: [db]", "not an outside destination"),
+        ("bandwidth: 5mb", "not a rate"),
+    ] {
+        assert!(bad(&of(keys)).contains(expected), "{keys}");
+    }
+}

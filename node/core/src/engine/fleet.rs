@@ -129,6 +129,9 @@ impl Engine {
         {
             return Some(Rejection::EarlierRelease { node, what });
         }
+        if let Some(refusal) = self.check_rules(command) {
+            return Some(refusal);
+        }
         let what = match command {
             Command::Rollout {
                 service,
@@ -166,6 +169,29 @@ impl Engine {
         Some(Rejection::EarlierRelease {
             node: self.node_without(Feature::Fleet)?,
             what,
+        })
+    }
+
+    /// Refuses rules that an earlier release would ignore, or that would stop a running replica.
+    fn check_rules(&self, command: &Command) -> Option<Rejection> {
+        let services = crate::risks::rules::restricted(self.desired(), command)?;
+        if let Some(node) = self.node_without(Feature::Traffic) {
+            let what = "rules for callers, egress or bandwidth";
+            return Some(Rejection::EarlierRelease { node, what });
+        }
+        self.controller.registers().find_map(|register| {
+            let report = &register.report;
+            let why = match &report.facts.packets {
+                Some(packets) => packets.no_rules.as_deref()?,
+                None if report.runtimes == ["process"] => "it has no container engine",
+                None => return None,
+            };
+            let mut held = report.claims.iter().map(|claim| &claim.slot.service);
+            let service = held.find(|service| services.contains(service))?;
+            Some(Rejection::Rules(format!(
+                "{} runs {service} and cannot enforce rules for callers, egress or bandwidth: {why}",
+                report.name
+            )))
         })
     }
 

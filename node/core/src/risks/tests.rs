@@ -334,3 +334,67 @@ fn a_changed_middleware_warns_of_routes_that_keep_the_old_one() {
     );
     assert_eq!(cluster.risks(&[deploy("db", owner("ann,bob"))]), "");
 }
+
+fn with_rules(traffic: &str) -> ServiceSpec {
+    ServiceSpec {
+        traffic: serde_json::from_str(traffic).unwrap(),
+        ..database("")
+    }
+}
+
+#[test]
+fn a_service_loses_its_rules_only_with_consent() {
+    let cluster = Cluster::with(with_rules(r#"{"callers": ["web"], "egress": []}"#));
+    for (new, expected) in [
+        (r#"{"callers": [], "egress": ["public"]}"#, ""),
+        (r#"{"callers": ["web"]}"#, "open-route:db!"),
+        (r#"{"egress": []}"#, "open-route:db!"),
+    ] {
+        assert_eq!(cluster.risks(&[deploy("db", with_rules(new))]), expected);
+    }
+}
+
+#[test]
+fn rules_that_could_not_hold_are_refused() {
+    use dunlin_state::desired::{Setting, TrustCommand};
+    use dunlin_state::model::NamespaceRights;
+
+    let ceiling = r#"{"rules": {"max_callers": ["*"], "max_egress": ["public:443"], "max_bandwidth": {"in": 50000}}}"#;
+    let rights: NamespaceRights = serde_json::from_str(ceiling).unwrap();
+    let setting = Setting::Namespace("default".into(), rights.into());
+    let process = |traffic| ServiceSpec {
+        image: String::new(),
+        command: vec!["sleep".into()],
+        ..with_rules(traffic)
+    };
+    let refusal = |cluster: &Cluster, command| {
+        let assessed = assess(cluster, &[command], &Consent::default());
+        assessed
+            .err()
+            .map(|why| why.to_string())
+            .unwrap_or_default()
+    };
+    let mut cluster = Cluster::with(process("{}"));
+    let set = Command::Trust(TrustCommand::Set(setting.clone()));
+    assert!(refusal(&cluster, set).contains("default/db uses the network of its host"));
+    let own = deploy("new", process(r#"{"egress": []}"#));
+    assert!(refusal(&cluster, own).contains("its rules"));
+    Arc::make_mut(&mut cluster.desired.trust).settings = [setting].into_iter().collect();
+    assert!(refusal(&cluster, deploy("new", process("{}"))).contains("its namespace's rules"));
+    for (traffic, flag) in [
+        (r#"{"callers": ["web:80", "default/api"]}"#, ""),
+        (r#"{"callers": ["blog/web"]}"#, "--max-callers"),
+        (r#"{"egress": ["a.org", "0.0.0.0/0:443"]}"#, ""),
+        (r#"{"egress": ["10.1.0.0/16"]}"#, "--max-egress"),
+        (r#"{"egress": ["a.org:80"]}"#, "--max-egress"),
+        (r#"{"bandwidth": {"in": 50000, "out": 90000}}"#, ""),
+        (r#"{"bandwidth": {"in": 50001}}"#, "--max-bandwidth"),
+        (r#"{"bandwidth": {"out": 1}}"#, "from 16kbit"),
+    ] {
+        let why = refusal(&cluster, deploy("new", with_rules(traffic)));
+        assert!(
+            why.contains(flag) && why.is_empty() == flag.is_empty(),
+            "{traffic}: {why}"
+        );
+    }
+}
