@@ -11,6 +11,7 @@
 mod cache;
 mod exchange;
 mod local;
+mod permits;
 mod stored;
 mod task;
 mod upstreams;
@@ -28,6 +29,7 @@ use crate::server::Datagrams;
 use crate::wire::{Packet, Query, Transport, flag};
 
 use cache::Cache;
+pub use permits::{Permits, Permitting};
 pub(crate) use task::Asking;
 pub use upstreams::Upstreams;
 
@@ -90,6 +92,7 @@ pub(crate) struct Waiter {
     packet: Vec<u8>,
     client: IpAddr,
     back: Back,
+    permits: Option<Arc<dyn Permits>>,
 }
 
 /// Requests to the forwarding task.
@@ -114,6 +117,7 @@ pub(crate) struct Forwarder {
     jobs: mpsc::Sender<Job>,
     policy: Arc<local::Policy>,
     manner: Manner,
+    pub(crate) permits: Option<Arc<dyn Permits>>,
 }
 
 /// Creates a forwarder and its forwarding task. `own` lists the servers' own addresses, which are never used as
@@ -126,6 +130,7 @@ pub(crate) fn forwarder(upstreams: Upstreams, own: Vec<SocketAddr>) -> (Forwarde
         jobs,
         policy: Arc::new(local::Policy::new()),
         manner,
+        permits: None,
     };
     let asking = Asking::new(forwarder.clone(), received, upstreams, own);
     (forwarder, asking)
@@ -178,9 +183,16 @@ impl Forwarder {
             packet: query.packet().to_vec(),
             client,
             back,
+            permits: self.permits.clone(),
         };
         let job = Job::Ask(Arc::new(Key::of(query)), waiter);
         self.jobs.try_send(job).is_ok()
+    }
+
+    /// Whether a client may get an answer from the cache at once. Otherwise it is asked again, and waits for its permit.
+    pub(crate) fn is_permitted(&self, client: IpAddr, reply: &[u8]) -> bool {
+        let permits = self.permits.as_deref();
+        permits.is_none_or(|all| permits::for_reply(all, client, reply).is_none())
     }
 
     pub(crate) fn manner(&self) -> Manner {
@@ -228,6 +240,17 @@ impl Waiter {
             Some(stored) => stored.write(&mut out, Duration::ZERO),
             None => out.empty(ResponseCode::ServFail, 0),
         }
+        let permits = self.permits.as_deref();
+        match permits.and_then(|all| permits::for_reply(all, self.client, &reply)) {
+            Some(permitting) => drop(tokio::spawn(async move {
+                permitting.await;
+                self.send(reply);
+            })),
+            None => self.send(reply),
+        }
+    }
+
+    fn send(self, reply: Vec<u8>) {
         match self.back {
             Back::Datagram {
                 socket,

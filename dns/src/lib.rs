@@ -35,6 +35,7 @@ mod wire;
 pub mod zone;
 
 pub use answer::Manner;
+pub use forward::{Permits, Permitting};
 pub use forward::{Upstreams, relay};
 pub use respond::{Outcome, respond};
 pub use server::{Allow, BindError, Bound, DnsServer, Guests, ServeError};

@@ -27,7 +27,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use crate::forward::{Upstreams, forwarder};
+use crate::forward::{Permits, Upstreams, forwarder};
 use crate::suffix::Suffix;
 use crate::tally::Counters;
 use crate::zone::Zone;
@@ -50,6 +50,7 @@ pub struct DnsServer {
     listeners: Vec<Listener>,
     allow: Option<Allow>,
     guests: Option<Guests>,
+    permits: Option<Arc<dyn Permits>>,
     upstreams: Option<Upstreams>,
     counters: Counters,
 }
@@ -96,6 +97,7 @@ impl DnsServer {
             listeners: vec![listener],
             allow: None,
             guests: None,
+            permits: None,
             upstreams: None,
             counters: Counters::default(),
         })
@@ -110,6 +112,7 @@ impl DnsServer {
             listeners: vec![Listener::on(address, bound)?],
             allow: None,
             guests: None,
+            permits: None,
             upstreams: None,
             counters: Counters::default(),
         })
@@ -132,6 +135,13 @@ impl DnsServer {
     #[must_use]
     pub fn guests(mut self, guests: Guests) -> Self {
         self.guests = Some(guests);
+        self
+    }
+
+    /// Holds back forwarded answers until their clients may call the addresses.
+    #[must_use]
+    pub fn permits(mut self, permits: Arc<dyn Permits>) -> Self {
+        self.permits = Some(permits);
         self
     }
 
@@ -170,7 +180,8 @@ impl DnsServer {
         let (newest, zones) = watch::channel(Arc::new(Zone::new(&suffix, &first)));
         let mut tasks: JoinSet<Result<(), ServeError>> = JoinSet::new();
         let forwarder = self.upstreams.map(|upstreams| {
-            let (forwarder, asking) = forwarder(upstreams, own);
+            let (mut forwarder, asking) = forwarder(upstreams, own);
+            forwarder.permits = self.permits;
             tasks.spawn(async move {
                 asking.run().await;
                 Ok(())

@@ -137,8 +137,8 @@ impl Current {
 
         match &self.forwarder {
             Some(forwarder) => match forwarder.try_now(&query, transport, now, reply) {
-                Now::Answered => Answer::Ready,
-                Now::Ask => Answer::Ask(query),
+                Now::Answered if forwarder.is_permitted(client, reply) => Answer::Ready,
+                Now::Answered | Now::Ask => Answer::Ask(query),
             },
             None => {
                 decline(&query, ResponseCode::Refused, manner, reply);

@@ -111,7 +111,9 @@ impl HttpProxy {
             let route = table.services.get(*service);
             let near = service.namespace() == incoming.service.namespace()
                 || route.is_some_and(|route| share_network(&route.networks, &own.networks));
-            near && (has(service, &name) || service.namespace() == namespace && has(service, label))
+            let by_rules = table.admits(incoming.service, service, (Protocol::Tcp, address.port));
+            by_rules.unwrap_or(near)
+                && (has(service, &name) || service.namespace() == namespace && has(service, label))
         };
         let mut found: Vec<&ServiceKey> = table.services.keys().filter(is_it).collect();
         found.sort_by_key(|service| service.namespace() != incoming.service.namespace());

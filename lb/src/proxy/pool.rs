@@ -178,8 +178,10 @@ impl Pool {
         if *inner.policy != *traffic {
             inner.policy = Arc::new(traffic.clone());
         }
-        if *inner.networks != route.networks {
-            inner.networks = Arc::new(route.networks.clone());
+        let callers = table.callers_of(&self.key.service, (self.key.protocol, self.key.target));
+        let networks = callers.as_ref().unwrap_or(&route.networks);
+        if *inner.networks != *networks {
+            inner.networks = Arc::new(networks.clone());
         }
         // A program may close an undeclared port and keep serving connected clients.
         let declared = route.declared().iter().any(|port| self.key.is(port));

@@ -132,7 +132,10 @@ impl Ports {
             let route = table.services.get(&key.service);
             let other = route.and_then(|r| r.traffic.split.as_ref());
             // Otherwise a split would bypass network isolation.
-            let open = |service: &ServiceKey| table.share_network(&key.service, service);
+            let open = |service: &ServiceKey| {
+                let by_rules = table.admits(&key.service, service, (key.protocol, key.target));
+                by_rules.unwrap_or_else(|| table.share_network(&key.service, service))
+            };
             let aside = other
                 .filter(|split| open(&split.service))
                 .and_then(|split| {

@@ -114,6 +114,9 @@ impl Attempt {
             Ok(chosen) => chosen,
             Err(error) => return self.not_started(error).await,
         };
+        if let Err(error) = self.shared.check_rules(workload, choice).await {
+            return self.not_started(error).await;
+        }
         if let Err(error) = self.shared.prepare_files(workload, choice).await {
             return self.not_started(error).await;
         }

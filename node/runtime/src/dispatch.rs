@@ -140,6 +140,11 @@ impl Dispatch {
             following.await;
             Finished::Side
         });
+        let guarding = docker.guard();
+        self.tasks.spawn(async move {
+            guarding.await;
+            Finished::Side
+        });
         self.look_for_strays(&docker);
         let shared = self.shared.clone();
         self.tasks.spawn(async move {

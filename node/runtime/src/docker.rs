@@ -58,6 +58,7 @@ mod freeze;
 mod front;
 mod gateways;
 mod gpus;
+mod guard;
 mod health;
 mod hooks;
 mod image_volumes;
@@ -182,6 +183,7 @@ struct Inner {
     front: front::Front,
     /// Held while GPUs are chosen for a container.
     gpus: Mutex<()>,
+    guarding: guard::Guarding,
 }
 
 impl Engine {
@@ -261,6 +263,7 @@ impl DockerRuntime {
                 fences: Fences::new(&config.supervisor_command, &config.data_dir),
                 front: front::Front::default(),
                 gpus: Mutex::default(),
+                guarding: guard::Guarding::new(&config.data_dir),
             }),
         };
         // Load the networks before any container connects, so that its source address can be identified.

@@ -64,6 +64,7 @@ mod probe;
 mod process;
 mod rate;
 pub mod registry;
+mod rules;
 mod runtime;
 pub mod secrets;
 mod select;
@@ -231,6 +232,7 @@ struct Shared {
     offer: watch::Sender<Offer>,
     freezer: Arc<Freezer>,
     trial: tokio::sync::Mutex<()>,
+    routes: std::sync::OnceLock<rules::Routes>,
 }
 
 pub struct Runtimes {
@@ -278,6 +280,7 @@ impl Runtimes {
             offer: watch::Sender::new(Offer::default()),
             freezer,
             trial: tokio::sync::Mutex::default(),
+            routes: std::sync::OnceLock::new(),
         });
         shared.refresh_offer();
         let handle = RuntimesHandle {

@@ -3,7 +3,9 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 
-use dunlin_dns::{Allow, BindError, Bound, Counters, DnsServer, Guests, Suffix, Upstreams};
+use dunlin_dns::{
+    Allow, BindError, Bound, Counters, DnsServer, Guests, Permits, Permitting, Suffix, Upstreams,
+};
 use dunlin_lb::publish::Sockets;
 use dunlin_runtime::{Names, Resolver, RuntimesHandle};
 use dunlin_state::model::VipRange;
@@ -172,6 +174,7 @@ impl Naming {
         runtimes: RuntimesHandle,
     ) -> (DnsServer, Suffix) {
         let replicas = runtimes.clone();
+        let server = self.server.permits(Arc::new(Egress(runtimes.clone())));
         let guests: Guests = Arc::new(move |client| replicas.networks_at(client));
         let allow: Allow = Arc::new(move |client: IpAddr| {
             let routes = routes.borrow().clone();
@@ -181,6 +184,19 @@ impl Naming {
                 .any(|ip| ip == client)
                 || runtimes.has_container(client)
         });
-        (self.server.allow(allow).guests(guests), self.suffix)
+        (server.allow(allow).guests(guests), self.suffix)
+    }
+}
+
+/// The outside names that this host's containers may call.
+struct Egress(RuntimesHandle);
+
+impl Permits for Egress {
+    fn watches(&self, client: IpAddr) -> bool {
+        self.0.calls_names(client)
+    }
+
+    fn permit(&self, client: IpAddr, name: &str, addresses: &[IpAddr]) -> Option<Permitting> {
+        self.0.permit_name(client, name, addresses)
     }
 }

@@ -299,6 +299,7 @@ fn assemble(
     let maps = config.port_mapping && !of_this_host_only(config);
     let joining = joining.mapping(&net.tunnel, NonZeroU16::new(config.port).filter(|_| maps));
     let dns = (built.naming).map(|n| n.serving(routes.clone(), runtimes_handle.clone()));
+    runtimes_handle.follow_rules(&routes);
     runtimes_handle.spare_members(Arc::new(handle.clone()));
     let context = Context {
         node,

@@ -58,10 +58,21 @@ impl Inner {
 
     /// After an error the container does not run, and will not.
     pub(super) async fn start_surely(&self, engine: &Engine, container: &str) -> Result<(), Error> {
+        let unguarded = |why| Error::DockerStreamError {
+            error: format!("its rules for callers, egress or bandwidth cannot be loaded: {why}"),
+        };
+        let gate = self.open_gate(engine, container).await.map_err(unguarded)?;
         match engine.patient().start_container(container, None).await {
-            Err(error) if status(&error).is_none() && self.is_running(container).await => Ok(()),
-            answer => answer,
+            Err(error) if status(&error).is_none() && self.is_running(container).await => {}
+            answer => answer?,
         }
+        if let Some(gate) = gate
+            && let Err(why) = self.close_gate(gate).await
+        {
+            self.stop_surely(container, 0).await;
+            return Err(unguarded(why));
+        }
+        Ok(())
     }
 
     /// Returns once the container does not run.

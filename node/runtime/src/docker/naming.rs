@@ -43,6 +43,8 @@ pub(super) struct Labelled {
     pub(super) published: Vec<String>,
     /// The full names of the service's networks when the container was created.
     pub(super) networks: Networks,
+    /// The service of the replica, also for the further containers of a pod.
+    pub(super) service: ServiceKey,
 }
 
 impl Owner {
@@ -229,7 +231,11 @@ impl Owner {
         };
         // A container that a user has renamed still belongs to this node.
         let named = name.and_then(|name| self.attempt(name, &made_for.slot));
+        let own = &made_for.slot.service;
+        let of_pod = super::pod::service_of(labels)
+            .filter(|pod| own.is_companion() && pod.namespace() == own.namespace());
         Some(Labelled {
+            service: of_pod.unwrap_or_else(|| own.clone()),
             id: named.unwrap_or_else(|| made_for.clone()),
             made_for,
             setting: get("setting").map(str::to_owned),

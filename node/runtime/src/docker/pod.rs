@@ -59,6 +59,11 @@ pub(super) fn label(workload: &Workload, labels: &mut HashMap<String, String>) {
     );
 }
 
+pub(super) fn service_of(labels: &HashMap<String, String>) -> Option<ServiceKey> {
+    let label: Label = serde_json::from_str(labels.get(LABEL)?).ok()?;
+    Some(label.service)
+}
+
 pub(super) fn label_of(container: &ContainerSummary) -> Option<Label> {
     serde_json::from_str(container.labels.as_ref()?.get(LABEL)?).ok()
 }

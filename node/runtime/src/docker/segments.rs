@@ -33,6 +33,7 @@ impl DockerRuntime {
         };
         Some(PacketFacts {
             obstacle,
+            no_rules: self.rules_obstacle(),
             taken: self.inner.networks.taken.borrow().clone(),
             ..with_pools(&engine)
         })

@@ -119,8 +119,9 @@ impl Inner {
         };
         let ends = container.network_settings.and_then(|s| s.networks);
         let ends = ends.unwrap_or_default();
+        let networks = labelled.service.calls_from(labelled.networks);
         self.sources
-            .note(&id, ends.values().flat_map(addresses), &labelled.networks);
+            .note(&id, ends.values().flat_map(addresses), &networks);
     }
 }
 

@@ -7,7 +7,9 @@ use bollard::errors::Error;
 use bollard::models::ContainerInspectResponse;
 use bollard::query_parameters::{CreateContainerOptions, RemoveContainerOptions};
 use dunlin_core::io::{Running, Workload, WorkloadId};
-use dunlin_state::model::{Endpoint, Networks, PortSpec, Protocol, PublishMode, networks_of};
+use dunlin_state::model::{
+    Endpoint, Networks, PortSpec, Protocol, PublishMode, ServiceKey, networks_of,
+};
 use tokio::sync::RwLockReadGuard;
 use tracing::warn;
 
@@ -271,6 +273,7 @@ impl Inner {
         let id = workload.id.clone();
         self.note_source(
             found,
+            &workload.replica().slot.service,
             &networks_of(&id.slot.service, &workload.spec.networks),
         );
         self.ask_directly(engine, found).await;
@@ -286,12 +289,18 @@ impl Inner {
         }
     }
 
-    fn note_source(&self, found: &ContainerInspectResponse, networks: &Networks) {
+    fn note_source(
+        &self,
+        found: &ContainerInspectResponse,
+        service: &ServiceKey,
+        networks: &Networks,
+    ) {
         let ends = found.network_settings.as_ref();
         let ends = ends.and_then(|s| s.networks.as_ref()).into_iter().flatten();
         let container = found.id.as_deref().unwrap_or_default();
         let addresses = ends.flat_map(|(_name, end)| sources::addresses(end));
-        self.sources.note(container, addresses, networks);
+        self.sources
+            .note(container, addresses, &service.calls_from(networks.clone()));
     }
 
     /// The address at which a container's own ports are reachable from this host, if any.
@@ -359,7 +368,7 @@ impl Inner {
             .iter()
             .filter_map(|name| create::parse_port(name))
             .collect();
-        self.note_source(found, &labelled.networks);
+        self.note_source(found, &labelled.service, &labelled.networks);
         self.ask_directly(engine, found).await;
         let published = ports.iter().filter(|port| {
             let name = create::port_name(port);

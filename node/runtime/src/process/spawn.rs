@@ -54,7 +54,8 @@ impl Inner {
     ) -> Result<Live, StartError> {
         let inner = self.clone();
         let asked = workload.clone();
-        let networks = networks_of(&workload.id.slot.service, &workload.spec.networks);
+        let service = &workload.id.slot.service;
+        let networks = service.calls_from(networks_of(service, &workload.spec.networks));
         let prepared = blocking(move || inner.prepare(&asked, dead_by))
             .await
             .unwrap_or_else(|| Err(StartError::transient("preparing it failed")))?;
@@ -238,7 +239,8 @@ impl Inner {
             ports: spec.ports.iter().map(wanted_port).collect(),
             volumes,
             resolv_conf: self.names.as_ref().and_then(|n| n.resolv_conf(namespace)),
-            networks: networks_of(&workload.id.slot.service, &spec.networks),
+            networks: (workload.id.slot.service)
+                .calls_from(networks_of(&workload.id.slot.service, &spec.networks)),
             cgroup: cgroups.map(|hierarchy| hierarchy.plan(&leaf, spec.limit)),
             dead_by: None,
             on_term: signal::parse(spec.stop_signal.as_deref().unwrap_or("SIGTERM"))

@@ -97,8 +97,11 @@ async fn containers_that_share_no_network_do_not_reach_each_other() {
     let known = lab
         .handle
         .known(&peer(ip), &["default/front".to_owned()].into());
-    let back = Arc::new(["default/back".to_owned()].into());
-    assert_eq!(known, Some(Origin::Replica(back)));
+    let Some(Origin::Replica(known)) = known else {
+        panic!("the container is not known: {known:?}");
+    };
+    let (own, shared): (Vec<_>, Vec<_>) = known.iter().partition(|name| name.starts_with('@'));
+    assert_eq!((own.len(), shared), (1, vec![&"default/back".to_owned()]));
     // A daemon that knows nothing yet asks the engine.
     let other = Lab::with(RuntimeKind::Docker, lab.config.node).await;
     let networks = Arc::new(["default/front".to_owned()].into());

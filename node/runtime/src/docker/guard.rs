@@ -1,0 +1,405 @@
+//! Enforces the guards of the route table on this host's containers, by the packet filter and token buckets.
+//!
+//! The kernel keeps both while no daemon runs. Each pass computes the whole filter from the containers that run or are
+//! starting, and loads it in one transaction if it has changed. A cluster without guards costs no pass.
+
+mod filter;
+mod links;
+mod names;
+mod shaping;
+mod tools;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::{Duration, Instant};
+
+use bollard::models::ContainerInspectResponse;
+use dunlin_state::model::rules::Guard;
+use dunlin_state::model::{Cidr, Networks, ServiceKey};
+use dunlin_state::route::RouteTable;
+use tokio::sync::Notify;
+use tracing::warn;
+
+use self::filter::Filter;
+use self::links::Port;
+use super::follow::is_alive;
+use super::{DockerRuntime, Engine, Inner, segments};
+use crate::rules::Routes;
+
+/// Interval at which the filter is restored, since other programs flush all tables when they start.
+const REVIEW: Duration = Duration::from_secs(5);
+
+/// A burst of changes of the route table costs one pass.
+const PAUSE: Duration = Duration::from_millis(20);
+
+/// How long a container may run without its present rules. A busy host can fail to load them once.
+const GRACE: Duration = Duration::from_secs(30);
+
+/// A container with a network of its own.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct Guest {
+    service: ServiceKey,
+    networks: Networks,
+    /// Its IPv4 addresses with their subnets. Before the start, only own addresses are known.
+    addresses: BTreeMap<Ipv4Addr, Cidr>,
+    /// Its interfaces, once it runs.
+    ports: Vec<Port>,
+    /// While it starts: the highest interface index from before. Its own interfaces get higher ones.
+    starts_above: Option<u32>,
+    guard: Guard,
+}
+
+impl Guest {
+    /// A container that outlives its service keeps its last rules.
+    fn follow(&mut self, table: &RouteTable) {
+        match table.guards.services.get(&self.service) {
+            Some(guard) if *guard != self.guard => self.guard = guard.clone(),
+            None if table.services.contains_key(&self.service) => self.guard = Guard::default(),
+            _ => {}
+        }
+    }
+}
+
+pub(super) struct Guarding {
+    routes: OnceLock<Routes>,
+    /// Exists while the kernel may have rules, so that the next daemon looks for them only then.
+    mark: PathBuf,
+    /// The containers that are being started, by id.
+    starting: Mutex<BTreeMap<String, Guest>>,
+    state: tokio::sync::Mutex<State>,
+    /// Notified when a container has started or ended.
+    changed: Notify,
+    names: names::Names,
+}
+
+#[derive(Default)]
+struct State {
+    /// The running containers by id.
+    guests: BTreeMap<String, Guest>,
+    is_listed: bool,
+    /// The loaded filter, and the number of its rules in the kernel.
+    loaded: Option<(Filter, usize)>,
+    shaped: shaping::Shaped,
+    /// The guard with which each container is known to run.
+    enforced: BTreeMap<String, Guard>,
+    failing_since: Option<Instant>,
+}
+
+impl Guarding {
+    pub(super) fn new(data_dir: &Path) -> Self {
+        Self {
+            routes: OnceLock::new(),
+            mark: data_dir.join("rules-loaded"),
+            starting: Mutex::default(),
+            state: tokio::sync::Mutex::default(),
+            changed: Notify::new(),
+            names: names::Names::default(),
+        }
+    }
+
+    pub(super) fn container_ended(&self) {
+        self.changed.notify_one();
+    }
+
+    fn starting(&self) -> MutexGuard<'_, BTreeMap<String, Guest>> {
+        self.starting.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn has_guards(&self) -> bool {
+        (self.routes.get()).is_some_and(|routes| !routes.borrow().guards.services.is_empty())
+    }
+}
+
+/// Holds the new interfaces of the host to the rules of a starting container, until it is dropped.
+pub(super) struct Gate<'a> {
+    guarding: &'a Guarding,
+    container: String,
+}
+
+impl Drop for Gate<'_> {
+    fn drop(&mut self) {
+        self.guarding.starting().remove(&self.container);
+        self.guarding.changed.notify_one();
+    }
+}
+
+/// How much a pass reads from the engine and the kernel.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Depth {
+    Table,
+    Containers,
+    Kernel,
+}
+
+impl DockerRuntime {
+    pub(crate) fn follow_rules(&self, routes: Routes) {
+        let _set_before = self.inner.guarding.routes.set(routes);
+    }
+
+    /// Why this node cannot enforce rules.
+    pub(crate) fn rules_obstacle(&self) -> Option<String> {
+        self.inner.rules_obstacle(&self.inner.client()?)
+    }
+
+    /// Keeps the kernel's rules current, forever.
+    pub(crate) fn guard(&self) -> impl Future<Output = ()> + Send + 'static {
+        let inner = self.inner.clone();
+        async move {
+            if let Some(routes) = inner.guarding.routes.get() {
+                inner.keep_guarding(routes.clone()).await;
+            }
+            std::future::pending().await
+        }
+    }
+}
+
+impl Inner {
+    fn rules_obstacle(&self, engine: &Engine) -> Option<String> {
+        self.host_obstacle(engine).or_else(tools::missing)
+    }
+
+    fn host_obstacle(&self, engine: &Engine) -> Option<String> {
+        if engine.rootless || engine.remote {
+            return Some("its container engine is rootless or remote".to_owned());
+        }
+        let is_unprivileged = self.clients.range().is_none();
+        is_unprivileged.then(|| "its daemon does not manage the host's routes".to_owned())
+    }
+
+    async fn keep_guarding(&self, mut routes: Routes) {
+        let guarding = &self.guarding;
+        let (mut depth, mut is_used) = (Depth::Kernel, guarding.mark.exists());
+        let mut review = tokio::time::interval(REVIEW);
+        review.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        loop {
+            if is_used || guarding.has_guards() {
+                let mut state = guarding.state.lock().await;
+                match self.pass(&mut state, depth).await {
+                    Ok(()) => state.failing_since = None,
+                    Err(why) => self.fail(&mut state, &why).await,
+                }
+                is_used = guarding.has_guards() || guarding.mark.exists();
+                // Starts and ends go unnoticed from now on.
+                state.is_listed &= is_used;
+                drop(state);
+                tokio::time::sleep(PAUSE).await;
+            }
+            depth = tokio::select! {
+                changed = routes.changed() => match changed {
+                    Ok(()) => Depth::Table,
+                    Err(_shutdown) => return,
+                },
+                () = guarding.changed.notified() => Depth::Containers,
+                _ = review.tick(), if is_used => Depth::Kernel,
+            };
+        }
+    }
+
+    /// Stops the containers that run without their rules. Their next start is refused, with the reason.
+    async fn fail(&self, state: &mut State, why: &str) {
+        if state.failing_since.is_none() {
+            warn!(why, "the rules of containers cannot be loaded");
+        }
+        let since = *state.failing_since.get_or_insert_with(Instant::now);
+        if since.elapsed() < GRACE {
+            return;
+        }
+        for (container, guest) in &state.guests {
+            let has_rules = guest.guard != Guard::default();
+            if has_rules && !state.enforced.contains_key(container) {
+                warn!(service = %guest.service, why, "stopping a container that runs without its rules");
+                let _goes_on =
+                    tokio::time::timeout(GRACE, self.stop_surely(container, 10_000)).await;
+            }
+        }
+    }
+
+    /// Loads the rules of a container that is about to start.
+    pub(super) async fn open_gate(
+        &self,
+        engine: &Engine,
+        container: &str,
+    ) -> Result<Option<Gate<'_>>, String> {
+        let guarding = &self.guarding;
+        let Some(routes) = guarding.routes.get().filter(|_| guarding.has_guards()) else {
+            return Ok(None);
+        };
+        let found = engine.inspect(container).await.map_err(|e| e.to_string())?;
+        let Some(mut guest) = self.guest(&found) else {
+            return Ok(None);
+        };
+        guest.follow(&routes.borrow());
+        let has_rules = guest.guard != Guard::default();
+        if self.rules_obstacle(engine).is_some() && !has_rules {
+            return Ok(None);
+        }
+        let mut state = guarding.state.lock().await;
+        guest.starts_above = Some(links::of_host().await?.highest());
+        let container = found.id.unwrap_or_default();
+        // A container that starts again gets other interfaces.
+        state.guests.remove(&container);
+        guarding.starting().insert(container.clone(), guest);
+        let gate = Gate {
+            guarding,
+            container,
+        };
+        // The filter may have been flushed since the last review.
+        let depth = match has_rules {
+            true => Depth::Kernel,
+            false => Depth::Containers,
+        };
+        match self.pass(&mut state, depth).await {
+            Err(why) if has_rules => Err(why),
+            _ => Ok(Some(gate)),
+        }
+    }
+
+    /// Ties the rules of a started container to its interfaces. After an error the caller stops the container.
+    pub(super) async fn close_gate(&self, gate: Gate<'_>) -> Result<(), String> {
+        let mut state = self.guarding.state.lock().await;
+        let guest = self.guarding.starting().remove(&gate.container);
+        match self.pass(&mut state, Depth::Containers).await {
+            Err(why) if guest.is_some_and(|guest| guest.guard != Guard::default()) => Err(why),
+            _ => Ok(()),
+        }
+    }
+
+    async fn pass(&self, state: &mut State, depth: Depth) -> Result<(), String> {
+        let guarding = &self.guarding;
+        let table = guarding.routes.get().map(|routes| routes.borrow().clone());
+        // Without a table or an engine, the rules of the previous daemon are the best there are.
+        let Some((table, engine)) = table.filter(|t| !t.nodes.is_empty()).zip(self.client()) else {
+            return Ok(());
+        };
+        let obstacle = self.host_obstacle(&engine);
+        if depth == Depth::Kernel && obstacle.is_none() {
+            // A user may have restarted a container at the engine.
+            let host = links::of_host().await?;
+            (state.guests).retain(|_, guest| guest.ports.iter().all(|port| host.has(port)));
+        }
+        if depth >= Depth::Containers || !state.is_listed {
+            self.list_guests(&engine, state, obstacle.is_none()).await?;
+        }
+        for (container, guest) in &mut state.guests {
+            guest.follow(&table);
+            if state.enforced.get(container) != Some(&guest.guard) {
+                state.enforced.remove(container);
+            }
+        }
+        obstacle.map_or(Ok(()), Err)?;
+        let mut guests = BTreeMap::new();
+        for (container, guest) in guarding.starting().iter_mut() {
+            guest.follow(&table);
+            guests.insert(container.clone(), guest.clone());
+        }
+        guests.extend(state.guests.clone());
+        let filter = Filter::of(&guests, &table);
+        let is_needed = !filter.is_empty() || guests.values().any(|g| g.guard != Guard::default());
+        let is_marked = guarding.mark.exists();
+        if !is_needed && !is_marked {
+            return Ok(());
+        }
+        if !is_marked {
+            std::fs::write(&guarding.mark, "").map_err(|error| error.to_string())?;
+        }
+        self.load(state, filter, depth).await?;
+        guarding.names.follow(guests.values());
+        state.shaped.follow(&guests).await?;
+        let enforced = guests.into_iter();
+        state.enforced = enforced.map(|(id, guest)| (id, guest.guard)).collect();
+        if !is_needed {
+            let _tried_again = std::fs::remove_file(&guarding.mark);
+        }
+        Ok(())
+    }
+
+    async fn load(&self, state: &mut State, filter: Filter, depth: Depth) -> Result<(), String> {
+        let same = state.loaded.as_ref().filter(|(known, _)| *known == filter);
+        let rules = same.map(|(_, rules)| *rules);
+        if rules.is_some() && depth < Depth::Kernel {
+            return Ok(());
+        }
+        let present = filter::present().await?;
+        match rules {
+            Some(rules) if rules == present.rules => return Ok(()),
+            Some(_) => {
+                warn!("another program has removed the rules of containers; they are restored");
+                state.enforced.clear();
+            }
+            None => {}
+        }
+        tools::nft(&["-f", "-"], &filter.script(&present)).await?;
+        self.guarding.names.forget();
+        let rules = filter.rules();
+        state.loaded = Some((filter, rules));
+        Ok(())
+    }
+
+    async fn list_guests(
+        &self,
+        engine: &Engine,
+        state: &mut State,
+        sees_links: bool,
+    ) -> Result<(), String> {
+        let list = engine.list(&self.owner.filter()).await;
+        let mut alive = BTreeSet::new();
+        for container in list.map_err(|error| error.to_string())? {
+            let ends = container.network_settings.and_then(|all| all.networks);
+            let id = container.id.unwrap_or_default();
+            if ends.is_none_or(|ends| ends.is_empty()) || !container.state.is_some_and(is_alive) {
+                continue;
+            }
+            alive.insert(id.clone());
+            if state.guests.contains_key(&id) || self.guarding.starting().contains_key(&id) {
+                continue;
+            }
+            let found = match engine.inspect(&id).await {
+                Err(error) if super::start::status(&error) == Some(404) => continue,
+                found => found.map_err(|error| error.to_string())?,
+            };
+            let Some(mut guest) = self.guest(&found) else {
+                continue;
+            };
+            let pid = found.state.and_then(|state| state.pid).unwrap_or(0);
+            if sees_links {
+                match links::of_container(pid, &guest.addresses).await {
+                    Ok(ports) => guest.ports = ports,
+                    Err(why) if self.goes_on(&id).await => return Err(why),
+                    Err(_ended) => continue,
+                }
+            }
+            state.guests.insert(id, guest);
+        }
+        state.guests.retain(|id, _| alive.contains(id));
+        state.is_listed = true;
+        Ok(())
+    }
+
+    /// `None` for a container in the network of the host or of another container.
+    fn guest(&self, found: &ContainerInspectResponse) -> Option<Guest> {
+        let labels = found.config.as_ref()?.labels.as_ref()?;
+        let labelled = self.owner.read(labels, None)?;
+        let mode = found.host_config.as_ref()?.network_mode.as_deref()?;
+        if matches!(mode, "host" | "none") || mode.starts_with("container:") {
+            return None;
+        }
+        let ends = found.network_settings.as_ref()?.networks.as_ref();
+        let own = segments::addresses(ends.into_iter().flatten()).into_iter();
+        let mut addresses = BTreeMap::from_iter(own.map(|(segment, ip)| (ip, segment.subnet)));
+        addresses.extend(ends.into_iter().flatten().filter_map(|(_, end)| {
+            let ip: Ipv4Addr = end.ip_address.as_ref()?.parse().ok()?;
+            let prefix = end.ip_prefix_len?.try_into().ok()?;
+            Some((ip, Cidr::new(ip.into(), prefix)?))
+        }));
+        Some(Guest {
+            service: labelled.service,
+            networks: labelled.networks,
+            addresses,
+            ports: Vec::new(),
+            starts_above: None,
+            guard: Guard::default(),
+        })
+    }
+}

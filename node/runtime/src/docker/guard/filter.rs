@@ -1,0 +1,375 @@
+//! Translates the guards of this host's containers into two tables of nftables.
+//!
+//! The bridge table judges calls between own addresses, on the host of the called container. It cannot use connection
+//! tracking, which many kernels lack for bridges: it judges the first segment of TCP, and remembers UDP flows in a set.
+//! It also ties addresses to ports, so that a container cannot pass as another. The inet table judges calls to the
+//! outside, which the host routes.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::{Display, Write as _};
+use std::net::Ipv4Addr;
+
+use dunlin_state::model::route::Presence;
+use dunlin_state::model::rules::{Destination, EgressRule, Ports};
+use dunlin_state::model::{Cidr, ServiceKey, VipRange, share_network};
+use dunlin_state::route::RouteTable;
+
+use super::{Guest, tools};
+
+const BRIDGE: &str = "bridge dunlin-rules";
+pub(super) const INET: &str = "inet dunlin-rules";
+
+const NEIGHBOURS: &str = "icmpv6 type { nd-neighbor-solicit, nd-neighbor-advert } return";
+const NO_FIRST_SEGMENT: &str = "tcp flags & (syn | ack) != syn return";
+
+/// The source addresses of other nodes' proxies on the direct path. They have judged their callers.
+const PROXIES: &str = "240.0.0.0/8";
+
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub(super) struct Filter {
+    /// By table and name. A load keeps their elements.
+    sets: BTreeMap<(&'static str, String), String>,
+    /// The hook and the rules of each chain, by table and name.
+    chains: BTreeMap<(&'static str, String), (&'static str, Vec<String>)>,
+}
+
+/// The contents of the tables in the kernel.
+#[derive(Debug, PartialEq, Eq, Default)]
+pub(super) struct Present {
+    /// The table, kind and name of each chain and set.
+    objects: Vec<(&'static str, String, String)>,
+    pub(super) rules: usize,
+}
+
+pub(super) async fn present() -> Result<Present, String> {
+    let mut present = Present::default();
+    let tables = tools::nft(&["list", "tables"], "").await?;
+    for table in [BRIDGE, INET].into_iter().filter(|t| tables.contains(t)) {
+        let words = ["--json", "--terse", "list", "table"].into_iter();
+        let words = Vec::from_iter(words.chain(table.split(' ')));
+        let listed = serde_json::from_str(&tools::nft(&words, "").await?);
+        let listed: serde_json::Value = listed.map_err(|error| format!("nft's list: {error}"))?;
+        let entries = listed["nftables"].as_array().into_iter().flatten();
+        for (kind, entry) in entries.filter_map(|one| one.as_object()?.iter().next()) {
+            match (kind.as_str(), entry["name"].as_str()) {
+                ("rule", _) => present.rules += 1,
+                ("chain" | "set", Some(name)) => {
+                    present.objects.push((table, kind.clone(), name.to_owned()));
+                }
+                _ => {}
+            }
+        }
+    }
+    Ok(present)
+}
+
+/// The set of the addresses that DNS answers have given for a pattern of names.
+pub(super) fn set_of_name(pattern: &str, is_ipv6: bool) -> String {
+    let (hash, version) = (
+        blake3::hash(pattern.as_bytes()),
+        if is_ipv6 { 6 } else { 4 },
+    );
+    format!("name{version}_{:.20}", hash.to_hex().as_str())
+}
+
+/// An anonymous set; `None` if it would be empty.
+fn set(elements: impl IntoIterator<Item = impl Display>) -> Option<String> {
+    let elements = BTreeSet::from_iter(elements.into_iter().map(|one| one.to_string()));
+    (!elements.is_empty()).then(|| format!("{{ {} }}", Vec::from_iter(elements).join(", ")))
+}
+
+fn matching(ports: Ports) -> String {
+    if ports == Ports::ALL {
+        return String::new();
+    }
+    let protocol = ports.protocol.map(|protocol| protocol.to_string());
+    let (protocol, first, last) = (protocol.as_deref(), ports.first, ports.last);
+    let range = match first == last {
+        true => first.to_string(),
+        false => format!("{first}-{last}"),
+    };
+    let protocol = protocol.unwrap_or("{ tcp, udp }");
+    format!("meta l4proto {protocol} th dport {range} ")
+}
+
+fn virtual_ranges(range: VipRange) -> impl Iterator<Item = (&'static str, Cidr)> {
+    let v4 = range.v4().map(|ip| ("ip", ip.into(), VipRange::V4_PREFIX));
+    let v6 = range.v6().map(|ip| ("ip6", ip.into(), 64));
+    (v4.into_iter().chain(v6)).filter_map(|(of, ip, prefix)| Some((of, Cidr::new(ip, prefix)?)))
+}
+
+/// Each pair of a port and an address of these containers.
+fn ties<'a>(guests: impl Iterator<Item = &'a Guest>) -> Option<String> {
+    set(guests.flat_map(|guest| {
+        let tie = |ip| (guest.ports.iter()).map(move |port| format!("{} . {ip}", port.index));
+        guest.addresses.keys().flat_map(tie)
+    }))
+}
+
+fn ports<'a>(guests: impl Iterator<Item = &'a Guest>) -> Option<String> {
+    set(guests.flat_map(|guest| &guest.ports).map(|port| port.index))
+}
+
+impl Filter {
+    pub(super) fn of(guests: &BTreeMap<String, Guest>, table: &RouteTable) -> Self {
+        let mut filter = Self::default();
+        let is_watched = |guest: &&Guest| {
+            guest.guard.filters() || share_network(&guest.networks, &table.guards.networks)
+        };
+        if !table.guards.networks.is_empty() {
+            filter.tie_callers_of_proxy(guests, table.range);
+        }
+        let watched = Vec::from_iter(guests.values().filter(is_watched));
+        filter.tie_addresses(&watched);
+        filter.hold_new_ports(guests, &watched);
+        let mut called = BTreeMap::new();
+        for (id, guest) in guests {
+            let id = format!("{id:.12}");
+            if let Some(callers) = &guest.guard.callers {
+                filter.admit(&id, guest, &addresses_by_port(callers, guests, table));
+                called.extend(guest.addresses.keys().map(|ip| (*ip, id.clone())));
+            }
+            if !guest.guard.egress.is_empty() {
+                filter.confine(&id, guest, table.range);
+            }
+        }
+        // A container that is starting is known only by its addresses.
+        let jumps = called.iter().map(|(ip, id)| format!("{ip} : jump in_{id}"));
+        if let Some(jumps) = set(jumps) {
+            filter.add_to_hook("calls", format!("ip daddr vmap {jumps}"));
+        }
+        filter
+    }
+
+    fn add(&mut self, table: &'static str, chain: &str, rules: impl IntoIterator<Item = String>) {
+        let chain = self.chains.entry((table, chain.to_owned())).or_default();
+        chain.1.extend(rules);
+    }
+
+    fn add_to_hook(&mut self, chain: &str, rule: String) {
+        let (table, hook) = match chain {
+            "sources" => (BRIDGE, "prerouting priority -250"),
+            "calls" => (BRIDGE, "forward priority -250"),
+            "detours" => (BRIDGE, "input priority -250"),
+            // After connection tracking, and before an engine translates the address.
+            _ => (INET, "prerouting priority -140"),
+        };
+        let chain = self.chains.entry((table, chain.to_owned())).or_default();
+        chain.0 = hook;
+        chain.1.push(rule);
+    }
+
+    /// The proxy knows a caller by its address, and takes an unknown one for a program of the host.
+    fn tie_callers_of_proxy(&mut self, guests: &BTreeMap<String, Guest>, range: VipRange) {
+        let all = ports(guests.values()).zip(ties(guests.values()));
+        if let Some(((ports, ties), (_, range))) = all.zip(virtual_ranges(range).next()) {
+            let forged = format!("meta iif {ports} meta iif . ip saddr != {ties}");
+            self.add_to_hook("sources", format!("ip daddr {range} {forged} drop"));
+        }
+    }
+
+    fn tie_addresses(&mut self, watched: &[&Guest]) {
+        let running = || watched.iter().copied().filter(|g| !g.ports.is_empty());
+        let Some((ports, ties)) = ports(running()).zip(ties(running())) else {
+            return;
+        };
+        let addresses = set(running().flat_map(|guest| guest.addresses.keys()));
+        let macs = running().flat_map(|guest| &guest.ports);
+        let macs = set(macs.map(|port| format!("{} . {}", port.index, port.mac)));
+        let (addresses, macs) = addresses.zip(macs).unwrap_or_default();
+        for rule in [
+            format!("meta iif {ports} ether type != {{ ip, arp, ip6 }} drop"),
+            format!("meta iif {ports} meta iif . ether saddr != {macs} drop"),
+            format!("meta iif {ports} meta iif . ip saddr != {ties} drop"),
+            format!("meta iif {ports} meta iif . arp saddr ip != {ties} drop"),
+            format!("iifname \"veth*\" ip saddr {addresses} meta iif . ip saddr != {ties} drop"),
+        ] {
+            self.add_to_hook("sources", rule);
+        }
+    }
+
+    /// A container's ports appear only at its start. Until they are known, new ports carry nothing but the addresses
+    /// of starting containers, whose rules are loaded.
+    fn hold_new_ports(&mut self, guests: &BTreeMap<String, Guest>, watched: &[&Guest]) {
+        let Some(above) = watched.iter().filter_map(|one| one.starts_above).min() else {
+            return;
+        };
+        let starting = guests.values().filter(|one| one.starts_above.is_some());
+        let expected = set(starting.flat_map(|guest| guest.addresses.keys()));
+        for (chain, side, address) in [("sources", "iif", "saddr"), ("calls", "oif", "daddr")] {
+            let known = ports(guests.values()).map(|ports| format!("meta {side} != {ports} "));
+            let new = format!("{side}name \"veth*\" meta {side} > {above} ");
+            let held = format!("held_{side}");
+            self.add_to_hook(
+                chain,
+                format!("{new}{}jump {held}", known.unwrap_or_default()),
+            );
+            let expected = expected
+                .iter()
+                .map(|all| format!("ip {address} {all} return"));
+            let rest = ["ether type arp return", NEIGHBOURS, "drop"].map(str::to_owned);
+            self.add(BRIDGE, &held, expected.chain(rest));
+        }
+    }
+
+    fn admit(&mut self, id: &str, guest: &Guest, callers: &BTreeMap<Ports, BTreeSet<Ipv4Addr>>) {
+        let (chain, flows) = (format!("in_{id}"), format!("flows_{id}"));
+        let ends = "ipv4_addr . inet_service . ipv4_addr . inet_service";
+        let declared = format!("type {ends}; flags dynamic, timeout; timeout 2m; size 65535;");
+        self.sets.insert((BRIDGE, flows.clone()), declared);
+        if let Some(own) = set(guest.addresses.keys()) {
+            let flow = "ip saddr . udp sport . ip daddr . udp dport";
+            let rule = format!("ip saddr {own} meta l4proto udp update @{flows} {{ {flow} }}");
+            self.add_to_hook("calls", rule);
+        }
+        if let Some(ports) = ports([guest].into_iter()) {
+            self.add_to_hook("calls", format!("meta oif {ports} jump {chain}"));
+        }
+        // The host would route a packet that a neighbour sends to the gateway's hardware address.
+        for (ip, subnet) in &guest.addresses {
+            let rule = format!("ip saddr {subnet} ip daddr {ip} jump {chain}");
+            self.add_to_hook("detours", rule);
+        }
+        let replies = [
+            NO_FIRST_SEGMENT.to_owned(),
+            "ether type arp return".to_owned(),
+            NEIGHBOURS.to_owned(),
+            "ip frag-off & 0x1fff != 0 return".to_owned(),
+            "icmp type { echo-reply, destination-unreachable, time-exceeded } return".to_owned(),
+            format!("ip daddr . udp dport . ip saddr . udp sport @{flows} return"),
+            format!("iifname \"vx-*\" ip saddr {PROXIES} return"),
+        ];
+        let calls = callers.iter().filter_map(|(ports, addresses)| {
+            let (addresses, ports) = (set(addresses)?, matching(*ports));
+            Some(format!("ip saddr {addresses} {ports}return"))
+        });
+        let rules = replies.into_iter().chain(calls);
+        self.add(BRIDGE, &chain, rules.chain(["drop".to_owned()]));
+    }
+
+    fn confine(&mut self, id: &str, guest: &Guest, range: VipRange) {
+        let chain = format!("out_{id}");
+        let by_address = set(guest.addresses.keys()).map(|own| format!("ip saddr {own}"));
+        let by_port = guest.ports.iter().map(|port| {
+            let (bridge, mac) = (port.bridge, &port.mac);
+            format!("meta nfproto ipv6 meta iif {bridge} ether saddr {mac}")
+        });
+        for own in by_address.into_iter().chain(by_port) {
+            self.add_to_hook("outside", format!("{own} jump {chain}"));
+        }
+        let mut rules = vec![
+            "ct state established,related return".to_owned(),
+            NEIGHBOURS.to_owned(),
+            format!("ip daddr {PROXIES} {NO_FIRST_SEGMENT}"),
+        ];
+        for (of, range) in virtual_ranges(range) {
+            // Programs of the host that listen on every address answer at virtual ones too.
+            rules.push(format!("{of} daddr {range} socket wildcard 1 drop"));
+            rules.push(format!("{of} daddr {range} return"));
+        }
+        // With br_netfilter, bridged packets pass here as well.
+        for subnet in guest.addresses.values() {
+            rules.push(format!("ip daddr {subnet} fib daddr type unicast return"));
+        }
+        for (number, list) in guest.guard.egress.iter().enumerate() {
+            let of_list = format!("{chain}_{number}");
+            rules.push(format!("jump {of_list}"));
+            let allowed = Vec::from_iter(list.iter().flat_map(|rule| self.allow(rule)));
+            self.add(INET, &of_list, allowed.into_iter().chain(["drop".into()]));
+        }
+        self.add(INET, &chain, rules);
+    }
+
+    fn allow(&mut self, rule: &EgressRule) -> Vec<String> {
+        let ports = matching(rule.ports);
+        let families = [("ip", "ipv4_addr", false), ("ip6", "ipv6_addr", true)];
+        let rules = families.into_iter().filter_map(|(of, kind, is_ipv6)| {
+            Some(match &rule.to {
+                Destination::Range(range) if range.address().is_ipv6() != is_ipv6 => return None,
+                Destination::Range(range) => format!("{of} daddr {range} {ports}return"),
+                Destination::Public => {
+                    let ranges = Destination::NOT_PUBLIC.iter();
+                    let ranges = set(ranges.filter(|range| range.contains(':') == is_ipv6))?;
+                    format!("{of} daddr != {ranges} fib daddr type unicast {ports}return")
+                }
+                Destination::Name(pattern) => {
+                    let name = set_of_name(pattern, is_ipv6);
+                    let declared = "flags dynamic, timeout; timeout 1h; size 65535;";
+                    (self.sets).insert((INET, name.clone()), format!("type {kind}; {declared}"));
+                    // Some programs ask only once, so each call renews the address.
+                    format!("{of} daddr @{name} {ports}update @{name} {{ {of} daddr }} return")
+                }
+            })
+        });
+        rules.collect()
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.chains.is_empty()
+    }
+
+    pub(super) fn rules(&self) -> usize {
+        self.chains.values().map(|(_, rules)| rules.len()).sum()
+    }
+
+    /// One transaction that turns the present tables into this filter.
+    pub(super) fn script(&self, present: &Present) -> String {
+        let mut script = String::new();
+        let mut line = |text: String| drop(writeln!(script, "{text}"));
+        let is_used = |table| self.chains.keys().any(|(of, _)| *of == table);
+        for table in [BRIDGE, INET] {
+            let verb = if is_used(table) { "flush" } else { "delete" };
+            line(format!("add table {table}\n{verb} table {table}"));
+        }
+        for (table, kind, name) in present.objects.iter().filter(|one| is_used(one.0)) {
+            let key = (*table, name.clone());
+            if !self.chains.contains_key(&key) && !self.sets.contains_key(&key) {
+                line(format!("delete {kind} {table} {name}"));
+            }
+        }
+        for ((table, name), declared) in &self.sets {
+            line(format!("add set {table} {name} {{ {declared} }}"));
+        }
+        for ((table, name), (hook, _)) in &self.chains {
+            line(match hook.is_empty() {
+                true => format!("add chain {table} {name}"),
+                false => format!("add chain {table} {name} {{ type filter hook {hook}; }}"),
+            });
+        }
+        for ((table, name), (_, rules)) in &self.chains {
+            for rule in rules {
+                line(format!("add rule {table} {name} {rule}"));
+            }
+        }
+        script
+    }
+}
+
+/// The addresses of the callers' replicas, by the ports that they may call.
+fn addresses_by_port(
+    callers: &BTreeMap<ServiceKey, Vec<Ports>>,
+    guests: &BTreeMap<String, Guest>,
+    table: &RouteTable,
+) -> BTreeMap<Ports, BTreeSet<Ipv4Addr>> {
+    let mut all = BTreeMap::<Ports, BTreeSet<Ipv4Addr>>::new();
+    for (caller, ports) in callers {
+        let here = guests.values().filter(|guest| guest.service == *caller);
+        let here = here.flat_map(|guest| guest.addresses.keys().copied());
+        let replicas = table.replicas.get(caller).into_iter().flat_map(|r| &r.all);
+        // The address of a lost replica may have gone to another container.
+        let elsewhere = replicas
+            .filter(|replica| !replica.is_local && replica.presence != Presence::Lost)
+            .flat_map(|replica| replica.addresses.iter().map(|own| own.ip))
+            .filter(|ip| {
+                !guests
+                    .values()
+                    .any(|guest| guest.addresses.contains_key(ip))
+            });
+        for address in here.chain(elsewhere) {
+            for ports in ports {
+                all.entry(*ports).or_default().insert(address);
+            }
+        }
+    }
+    all
+}

@@ -1,0 +1,90 @@
+//! Token buckets for the bandwidth of containers.
+//!
+//! Each limited direction of a container has an IFB device with a bucket, and all of the container's ports pass their
+//! packets through it. So its networks share the limit, and proxied, bridged and outside traffic all count.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use dunlin_state::model::rules::Bandwidth;
+
+use super::links::{self, Port};
+use super::{Guest, tools};
+
+const PREFIX: &str = "dlbw";
+
+/// The bucket holds the bytes of 20 ms, and at least a few packets.
+const BURSTS_PER_SECOND: u64 = 50;
+const MIN_BURST: u64 = 8 * 1024;
+
+/// A queue must take the largest segment that a container's kernel sends at once.
+const MIN_QUEUE: u64 = 128 * 1024;
+
+/// The limits that the kernel has; `None` until this daemon has set them.
+#[derive(Default)]
+pub(super) struct Shaped(Option<BTreeMap<String, (Bandwidth, Vec<Port>)>>);
+
+impl Shaped {
+    pub(super) async fn follow(&mut self, guests: &BTreeMap<String, Guest>) -> Result<(), String> {
+        let limited = guests
+            .iter()
+            .filter(|(_, guest)| !guest.guard.bandwidth.is_unlimited());
+        let wanted = BTreeMap::from_iter(
+            limited.map(|(id, guest)| (id.clone(), (guest.guard.bandwidth, guest.ports.clone()))),
+        );
+        if self.0.as_ref() == Some(&wanted) {
+            return Ok(());
+        }
+        let (known, host) = (self.0.take().unwrap_or_default(), links::of_host().await?);
+        let present = BTreeSet::from_iter(host.names().filter(|name| name.starts_with(PREFIX)));
+        let mut unused = present.clone();
+        let (mut devices, mut buckets) = (Vec::new(), Vec::new());
+        for (id, guest) in guests {
+            let is_current = wanted.contains_key(id) && known.get(id) == wanted.get(id);
+            let limits = guest.guard.bandwidth;
+            // What leaves the host's port enters the container.
+            for (hook, rate) in [("egress", limits.inbound), ("ingress", limits.outbound)] {
+                let device = format!("{PREFIX}{hook:.1}{id:.10}");
+                let ports = guest.ports.iter().filter(|port| host.has(port));
+                let exists = present.contains(&*device);
+                if let Some(rate) = rate {
+                    unused.remove(&*device);
+                    if !is_current {
+                        devices.extend((!exists).then(|| format!("link add {device} up type ifb")));
+                        buckets.push(bucket(&device, rate));
+                        buckets.extend(ports.flat_map(|port| redirect(port, hook, &device)));
+                    }
+                } else if exists {
+                    // A redirect to a deleted device would drop every packet.
+                    for Port { name, .. } in ports {
+                        buckets.push(format!("qdisc replace dev {name} clsact"));
+                        buckets.push(format!("filter del dev {name} {hook}"));
+                    }
+                }
+            }
+        }
+        tools::batch("ip", &devices).await?;
+        tools::batch("tc", &buckets).await?;
+        let unused = unused.iter().map(|device| format!("link del {device}"));
+        tools::batch("ip", &Vec::from_iter(unused)).await?;
+        self.0 = Some(wanted);
+        Ok(())
+    }
+}
+
+fn bucket(device: &str, rate: u64) -> String {
+    let burst = (rate / 8 / BURSTS_PER_SECOND).max(MIN_BURST);
+    let queue = (3 * burst).clamp(MIN_QUEUE, u32::MAX.into());
+    format!(
+        "qdisc replace dev {device} root handle 1: tbf rate {rate}bit burst {burst} limit {queue}"
+    )
+}
+
+fn redirect(Port { name, .. }: &Port, hook: &str, device: &str) -> [String; 3] {
+    [
+        format!("qdisc replace dev {name} clsact"),
+        format!("filter del dev {name} {hook}"),
+        format!(
+            "filter add dev {name} {hook} prio 1 protocol all u32 match u32 0 0 action mirred egress redirect dev {device}"
+        ),
+    ]
+}

@@ -1,0 +1,62 @@
+//! Runs `nft`, `tc` and `ip`.
+
+use std::path::PathBuf;
+use std::process::Stdio;
+use std::time::Duration;
+
+use tokio::io::AsyncWriteExt as _;
+use tokio::process::Command;
+
+use crate::docker::start::cut;
+
+const PATIENCE: Duration = Duration::from_secs(20);
+
+fn find(program: &str) -> Result<PathBuf, String> {
+    let folders = std::env::var_os("PATH").unwrap_or_default();
+    let folders = std::env::split_paths(&folders).chain(["/usr/sbin".into(), "/sbin".into()]);
+    let found = folders.map(|dir| dir.join(program)).find(|p| p.is_file());
+    found.ok_or_else(|| format!("it lacks the program {program}; install nftables and iproute2"))
+}
+
+pub(super) fn missing() -> Option<String> {
+    ["nft", "tc", "ip"].iter().find_map(|name| find(name).err())
+}
+
+pub(super) async fn nft(words: &[&str], input: &str) -> Result<String, String> {
+    run("nft", words, input).await
+}
+
+/// Runs lines of `tc` or `ip`, up to the first that fails.
+pub(super) async fn batch(program: &str, lines: &[String]) -> Result<(), String> {
+    if !lines.is_empty() {
+        run(program, &["-batch", "-"], &(lines.join("\n") + "\n")).await?;
+    }
+    Ok(())
+}
+
+async fn run(program: &str, words: &[&str], input: &str) -> Result<String, String> {
+    let mut command = Command::new(find(program)?);
+    command.args(words).kill_on_drop(true).stdin(Stdio::piped());
+    command.stdout(Stdio::piped()).stderr(Stdio::piped());
+    let running = async {
+        let mut child = command.spawn()?;
+        let stdin = child.stdin.take();
+        let writing = async {
+            if let Some(mut stdin) = stdin {
+                // A program that ends early reports why.
+                let _ended = stdin.write_all(input.as_bytes()).await;
+            }
+        };
+        tokio::join!(writing, child.wait_with_output()).1
+    };
+    match tokio::time::timeout(PATIENCE, running).await {
+        Ok(Ok(done)) if done.status.success() => Ok(String::from_utf8_lossy(&done.stdout).into()),
+        Ok(Ok(done)) => {
+            let said = String::from_utf8_lossy(&done.stderr);
+            let said = Vec::from_iter(said.lines().take(2).map(str::trim)).join(": ");
+            Err(format!("{program} failed: {}", cut(&said)))
+        }
+        Ok(Err(error)) => Err(format!("{program} could not be run: {error}")),
+        Err(_late) => Err(format!("{program} did not end in time")),
+    }
+}
