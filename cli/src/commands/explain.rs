@@ -1,5 +1,7 @@
 //! `dunlin explain`
 
+pub(super) mod call;
+
 use clap::Args;
 use dunlin_api::{Exit, Explanation, Level, Verdict};
 
@@ -16,10 +18,16 @@ pub struct ExplainArgs {
     /// Say for each node whether it could run another replica, even if no replica lacks a node
     #[arg(long)]
     pub nodes: bool,
+    /// Say whether the service may make this call, and why not: db:5432, api.example.com:443, 10.0.0.7:53/udp
+    #[arg(long, value_name = "TARGET:PORT", value_parser = call::target, conflicts_with = "nodes")]
+    pub to: Option<call::Target>,
 }
 
 pub async fn run(args: &ExplainArgs, context: &mut Context) -> Result<Exit, Failure> {
     let key = context.service(&args.service).await?;
+    if let Some(target) = &args.to {
+        return call::run(&key, target, context).await;
+    }
     let mut explanation = context.client.explain(&key).await?;
     if context.json {
         context.out.json(&explanation)?;
@@ -78,6 +86,9 @@ fn print(
     }
     let networks: Vec<&str> = explanation.networks.iter().map(String::as_str).collect();
     out.line(format!("networks: {}", networks.join(", ")))?;
+    for line in explanation.rules.iter().flat_map(call::lines) {
+        out.line(line)?;
+    }
     if let Some(placement) = &explanation.placement {
         out.line(format!("placement: {placement}"))?;
     }

@@ -95,9 +95,10 @@ fn print(round: &[StatsRecord], once: bool, context: &mut Context) -> Result<(),
         "LIMIT",
         "PROCS",
         "NET IN/OUT",
+        "NET LIMIT",
     ])
-    .optional(&["LIMIT", "PROCS"]);
-    let mut notes = Vec::new();
+    .optional(&["LIMIT", "PROCS", "NET LIMIT"]);
+    let (mut notes, mut has_net_limits) = (Vec::new(), false);
     for record in round {
         match record {
             StatsRecord::Replica {
@@ -109,9 +110,11 @@ fn print(round: &[StatsRecord], once: bool, context: &mut Context) -> Result<(),
                 processes,
                 received,
                 sent,
+                bandwidth,
                 ..
             } => {
                 let name = context.display(&slot.service);
+                has_net_limits |= bandwidth.is_some();
                 let network = received.zip(*sent);
                 let network = network.map(|(i, o)| format!("{} / {}", size(i), size(o)));
                 table.row([
@@ -122,6 +125,7 @@ fn print(round: &[StatsRecord], once: bool, context: &mut Context) -> Result<(),
                     known(memory_limit.map(size)),
                     known(processes.map(|count| count.to_string())),
                     known(network),
+                    known(bandwidth.map(super::explain::call::limits)),
                 ]);
             }
             StatsRecord::Unknown { slot, reason, .. } => {
@@ -138,6 +142,9 @@ fn print(round: &[StatsRecord], once: bool, context: &mut Context) -> Result<(),
             | StatsRecord::Requests { .. }
             | StatsRecord::End => {}
         }
+    }
+    if !has_net_limits {
+        table = table.without("NET LIMIT");
     }
     if !once && context.out.look().width.is_some() {
         context.out.control(CLEAR)?;

@@ -32,6 +32,10 @@ pub struct Explanation {
     /// How well the service is. Absent for the run of a job, and from earlier releases.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub verdict: Option<ServiceVerdict>,
+    /// The rules for its callers, egress and bandwidth, with those of its namespace. Absent from earlier releases.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<Object>))]
+    pub rules: Option<dunlin_model::rules::ServiceRules>,
 }
 
 /// A slot and the node that holds it.

@@ -47,6 +47,9 @@ pub enum StatsRecord {
         received: Option<u64>,
         /// Bytes sent since it started; containers only.
         sent: Option<u64>,
+        /// The limits of its bandwidth, if it has any.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        bandwidth: Option<dunlin_model::rules::Bandwidth>,
     },
     /// A replica's usage since the requested time.
     Past {

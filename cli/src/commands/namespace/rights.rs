@@ -7,6 +7,7 @@ use std::str::FromStr;
 use clap::Args;
 use dunlin_api::{Exit, NamespaceRights};
 use dunlin_state::model::Cidr;
+use dunlin_state::model::rules::{Bandwidth, CallerRule, EgressRule, NamespaceRules};
 
 use super::{bytes, size};
 use crate::commands::rights::report_change;
@@ -48,6 +49,50 @@ pub struct SetArgs {
     /// The limit for its specifications, secrets and configs, such as 1m
     #[arg(long, value_name = "SIZE", value_parser = bytes)]
     state_size: Option<u64>,
+    /// The callers of services that name none, such as 'monitoring/*:9100'; any or none
+    #[arg(long, value_name = "LIST", value_parser = rules::<CallerRule>)]
+    callers: Option<Rules<CallerRule>>,
+    /// The callers that its services can admit; any or none
+    #[arg(long, value_name = "LIST", value_parser = rules::<CallerRule>)]
+    max_callers: Option<Rules<CallerRule>>,
+    /// The outside destinations of services that name none, such as public:443; any or none
+    #[arg(long, value_name = "LIST", value_parser = rules::<EgressRule>)]
+    egress: Option<Rules<EgressRule>>,
+    /// The outside destinations that its services can call; any or none
+    #[arg(long, value_name = "LIST", value_parser = rules::<EgressRule>)]
+    max_egress: Option<Rules<EgressRule>>,
+    /// The bandwidth of replicas whose service names none, such as 50mbit or in=50mbit,out=20mbit; or any
+    #[arg(long, value_name = "RATE")]
+    bandwidth: Option<Bandwidth>,
+    /// The highest bandwidth of a replica; or any
+    #[arg(long, value_name = "RATE")]
+    max_bandwidth: Option<Bandwidth>,
+}
+
+impl SetArgs {
+    /// The new rules; `None` if they stay.
+    fn rules(&self, old: &NamespaceRules) -> Option<NamespaceRules> {
+        let old_rules = old.clone();
+        let new = NamespaceRules {
+            callers: self.callers.clone().unwrap_or(old_rules.callers),
+            max_callers: self.max_callers.clone().unwrap_or(old_rules.max_callers),
+            egress: self.egress.clone().unwrap_or(old_rules.egress),
+            max_egress: self.max_egress.clone().unwrap_or(old_rules.max_egress),
+            bandwidth: self.bandwidth.unwrap_or(old.bandwidth),
+            max_bandwidth: self.max_bandwidth.unwrap_or(old.max_bandwidth),
+        };
+        (new != *old).then_some(new)
+    }
+}
+
+/// `None` restricts nothing.
+type Rules<T> = Option<Vec<T>>;
+
+fn rules<T: FromStr<Err = String>>(text: &str) -> Result<Rules<T>, String> {
+    let words = text.split(',').filter(|_| text != "none");
+    (text != "any")
+        .then(|| words.map(str::parse).collect())
+        .transpose()
 }
 
 fn list<T: FromStr<Err: Display> + Ord>(text: &str) -> Result<BTreeSet<T>, String> {
@@ -87,6 +132,7 @@ async fn read(name: &str, context: &Context) -> Result<Option<NamespaceRights>, 
 pub(super) async fn set(args: &SetArgs, context: &mut Context) -> Result<Exit, Failure> {
     let old = read(&args.name, context).await?.unwrap_or_default();
     let rights = NamespaceRights {
+        rules: args.rules(old.rules()),
         host_access: args.host_access.unwrap_or(old.host_access),
         pools: args.pools.clone().unwrap_or(old.pools),
         ingress: args.ingress.clone().unwrap_or(old.ingress),
@@ -98,6 +144,16 @@ pub(super) async fn set(args: &SetArgs, context: &mut Context) -> Result<Exit, F
         state_bytes: args.state_size.unwrap_or(old.state_bytes),
     };
     let change = context.client.set_rights(&args.name, &rights).await?;
+    // An earlier release accepts the request, and drops the field.
+    if rights.rules.is_some()
+        && read(&args.name, context)
+            .await?
+            .is_none_or(|now| now.rules.is_none())
+    {
+        return Err(Failure::usage(
+            "this node's release has no rules for calls; upgrade it",
+        ));
+    }
     report_change(context, &format!("rights of {}", args.name), &change).map(|()| Exit::Ok)
 }
 
@@ -126,6 +182,7 @@ pub(super) async fn show(name: &str, context: &mut Context) -> Result<Exit, Fail
             format!("{first}-{last}")
         }
     };
+    let rules = rights.rules().clone();
     for (flag, value) in [
         ("host-access", rights.host_access.to_string()),
         ("pools", shown(Some(rights.pools))),
@@ -139,6 +196,12 @@ pub(super) async fn show(name: &str, context: &mut Context) -> Result<Exit, Fail
         ("domains", shown(rights.domains)),
         ("networks", shown(rights.networks)),
         ("state-size", size(rights.state_bytes)),
+        ("callers", shown(rules.callers)),
+        ("max-callers", shown(rules.max_callers)),
+        ("egress", shown(rules.egress)),
+        ("max-egress", shown(rules.max_egress)),
+        ("bandwidth", rules.bandwidth.to_string()),
+        ("max-bandwidth", rules.max_bandwidth.to_string()),
     ] {
         context.out.line(format!("{flag:<14}{value}"))?;
     }

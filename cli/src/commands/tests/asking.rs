@@ -232,6 +232,7 @@ async fn explain() {
         fix: fix.map(Into::into),
     };
     let explanation = Explanation {
+        rules: None,
         verdict: None,
         service: "web".parse().unwrap(),
         summary: "1 of 2 replicas has no node".into(),

@@ -36,7 +36,9 @@ pub fn explain(engine: &Engine, key: &ServiceKey) -> Option<Explanation> {
     if let Some(conflict) = conflict(engine, key) {
         explanation.summary.push_str(&format!("; {conflict}"));
     }
+    let desired = engine.desired();
     Some(Explanation {
+        rules: (desired.services.get(key)).map(|service| desired.rules_of(key, &service.spec)),
         verdict,
         networks: explanation.networks,
         service: explanation.service,

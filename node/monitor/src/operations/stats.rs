@@ -14,6 +14,7 @@ use dunlin_base::streams::Destination;
 use dunlin_base::{Answer, ByteStream, Call, Caller, Failure};
 use dunlin_core::engine::Engine;
 use dunlin_runtime::{RuntimesHandle, Usage};
+use dunlin_state::model::rules::Bandwidth;
 use dunlin_state::model::{NodeId, Phase, SlotId};
 use futures::future::join_all;
 use futures::{StreamExt as _, stream};
@@ -210,6 +211,7 @@ pub async fn stream(context: &Monitor, call: Call<op::Stats>) -> Answer<ByteStre
 struct Asked {
     slot: SlotId,
     limit: Option<u64>,
+    bandwidth: Option<Bandwidth>,
 }
 
 struct Watch {
@@ -249,9 +251,9 @@ impl Watch {
             match used {
                 Ok(used) => {
                     for (slot, usage) in used {
-                        let limit = asked.iter().find(|a| a.slot == slot).and_then(|a| a.limit);
+                        let asked = asked.iter().find(|a| a.slot == slot);
                         seen.insert((to.node, slot.clone()));
-                        records.push(self.record(&to, slot, limit, usage, at));
+                        records.push(self.record(&to, slot, asked, usage, at));
                     }
                 }
                 Err(reason) => records.push(StatsRecord::Unreachable {
@@ -269,7 +271,7 @@ impl Watch {
         &mut self,
         to: &Destination,
         slot: SlotId,
-        limit: Option<u64>,
+        asked: Option<&Asked>,
         usage: Result<Usage, String>,
         at: Instant,
     ) -> StatsRecord {
@@ -293,7 +295,8 @@ impl Watch {
             cpu_millis: before
                 .and_then(|(then, before)| usage.cpu_millis_since(&before, at - then)),
             memory: usage.memory,
-            memory_limit: limit,
+            memory_limit: asked.and_then(|asked| asked.limit),
+            bandwidth: asked.and_then(|asked| asked.bandwidth),
             processes: usage.processes,
             received: usage.network.map(|(received, _)| received),
             sent: usage.network.map(|(_, sent)| sent),
@@ -327,7 +330,12 @@ fn targets(engine: &Engine, query: &StatsQuery, caller: &Caller) -> Vec<(Destina
             .map(|claim| {
                 let service = engine.desired().services.get(&claim.slot.service);
                 let limit = service.map_or(0, |service| service.spec.limit.memory);
+                let rules =
+                    service.map(|one| engine.desired().rules_of(&claim.slot.service, &one.spec));
                 Asked {
+                    bandwidth: rules
+                        .map(|rules| rules.bandwidth)
+                        .filter(|limits| !limits.is_unlimited()),
                     slot: claim.slot.clone(),
                     limit: (limit > 0 && is_enforced).then_some(limit),
                 }
