@@ -1,6 +1,6 @@
 //! Real-world files.
 
-use super::good;
+use super::{bad, good};
 
 /// Name and text.
 pub(super) const FILES: &[(&str, &str)] = &[

@@ -1,0 +1,266 @@
+"""The scenarios of `scripts/sites` for the rules of calls and the limits of bandwidth."""
+
+import json
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any
+
+from clustered import address, form, replicas
+from internet import OPTIONS, Host, public, require, until
+
+# Answers every query for an address with its argument.
+RESOLVER = """
+import socket, sys
+server = socket.socket(type=socket.SOCK_DGRAM)
+server.bind((sys.argv[1], 53))
+while True:
+    query, client = server.recvfrom(512)
+    end = query.index(0, 12) + 5
+    is_a = query[end - 3] == 1
+    record = bytes([192, 12, 0, 1, 0, 1, 0, 0, 0, 60, 0, 4]) + socket.inet_aton(sys.argv[2])
+    server.sendto(query[:2] + bytes([129, 128, 0, 1, 0, is_a, 0, 0, 0, 0]) + query[12:end] + record * is_a, client)
+"""
+
+ECHO = "for p in 1 2; do socat TCP-LISTEN:$p,fork,reuseaddr PIPE & socat UDP-RECVFROM:$p,fork PIPE & done; wait"
+TCP = "socat -t 5 - TCP:{host}:{port},connect-timeout=3"
+UDP = "socat -t 3 - UDP:{host}:{port},readbytes=3"
+NAMED, LISTED, UNLISTED = "203.0.113.1", "203.0.113.2", "203.0.113.3"
+
+# A caller, the called service, its port, and whether the call passes.
+CALLS = [
+    ("web", "db", "1/tcp", True),
+    ("web", "db", "2/tcp", False),
+    ("web", "db", "1/udp", False),
+    ("web", "db", "2/udp", True),
+    ("near", "db", "1/tcp", False),
+    ("near", "db", "2/tcp", True),
+    ("near", "db", "2/udp", True),
+    ("near", "db", "1/udp", False),
+    ("other", "db", "1/tcp", False),
+    ("other", "db", "2/udp", False),
+    ("db", "web", "1/tcp", True),
+    ("db", "web", "1/udp", True),
+    ("web", "other", "2/tcp", True),
+]
+
+
+def service(host: str, command: str = ECHO, **rules: object) -> dict[str, Any]:
+    return {
+        "image": "local/tools",
+        "command": ["sh", "-c", command.replace("$", "$$")],
+        "stop_grace_period": "0s",
+        "cap_add": ["NET_ADMIN"],
+        "expose": ["1", "2", "1/udp", "2/udp"] if command.endswith(ECHO) else [],
+        "deploy": {"placement": {"constraints": [f"node.hostname=={host}"]}},
+        "x-dunlin": rules,
+    }
+
+
+def deploy(host: Host, project: str, services: dict[str, Any], *flags: str, refusal: str = "") -> None:
+    (file := OPTIONS.work / "rules.yaml").write_text(json.dumps({"services": services}))
+    words = ["deploy", "--project-name", project, "--file", str(file), *flags]
+    if refusal:
+        host.refuses(refusal, *words)
+    else:
+        host.ask(*words)
+
+
+class Lab:
+    """Two hosts with engines, and a server outside the cluster with a resolver."""
+
+    def __init__(self, *programs: str) -> None:
+        self.one, self.two, self.outside = public("one"), public("two"), public("outside")
+        self.hosts = {"one": self.one, "two": self.two}
+        server = self.outside.uplink.address
+        for each in NAMED, LISTED, UNLISTED:
+            self.outside.ip(f"addr add {each}/32 dev lo")
+            OPTIONS.internet.ip(f"route add {each}/32 via {server}")
+        self.outside.spawn("outside", sys.executable, "-c", RESOLVER, server, NAMED)
+        self.flags = ["--upstream-dns", server]
+        form([self.one, self.two], [self.one, self.two], "socat", *programs)
+        for host in self.one, self.two:
+            host.restart(*self.flags)
+        until("both nodes are back", lambda: len(self.one.alive()) == len(self.two.alive()) == 2)
+        for host in self.outside, self.one:
+            host.spawn("outside", "socat", "TCP-LISTEN:7,fork,reuseaddr", "PIPE")
+        self.outside.spawn("outside", "socat", "TCP-LISTEN:8,fork,reuseaddr", "PIPE")
+        self.known: dict[str, Any] = {}
+
+    def deploy(self, project: str, services: dict[str, Any]) -> None:
+        deploy(self.one, project, services)
+        self.known = replicas(self.one)
+
+    def inside(self, name: str, script: str) -> str:
+        replica = self.known[name]
+        return self.hosts[replica["node_name"]].docker("exec", replica["workload"], "sh", "-c", script)
+
+    def passes(self, caller: str, host: str, port: str, options: str = "") -> bool:
+        number, _, protocol = port.partition("/")
+        client = (UDP if protocol == "udp" else TCP).format(host=host, port=number) + options
+        return self.inside(caller, f"echo hi | {client} 2>/dev/null || true") == "hi\n"
+
+    def expect(self, when: str, calls: list[tuple[str, str, str, bool]]) -> None:
+        """A call that should pass may be repeated, as a busy host is slow. One that should not, never passes."""
+
+        def check(call: tuple[str, str, str, bool]) -> None:
+            *which, wanted = call
+            if wanted:
+                until(f"{which} passes {when}", lambda: self.passes(*which), 30)
+            else:
+                require(not self.passes(*which), f"{which} has passed {when}")
+
+        with ThreadPoolExecutor(6) as pool:
+            list(pool.map(check, calls))
+
+    def by_own_address(self) -> list[tuple[str, str, str, bool]]:
+        return [(caller, address(self.known[called]), port, passes) for caller, called, port, passes in CALLS]
+
+    def explains(self, caller: str, target: str) -> bool:
+        return bool(json.loads(self.one.ask("explain", caller, "--to", target, "--json"))["allowed"])
+
+
+def shop() -> dict[str, Any]:
+    return {
+        "db": service("one", callers=["web:1/tcp", "web:2/udp", "near:2", "q/probe:1"], egress=[]),
+        "web": service("two"),
+        "near": service("one"),
+        "other": service("one"),
+    }
+
+
+def callers() -> None:
+    """a table of calls gives the same result by the proxy and by own addresses, also without a daemon"""
+    lab, services = Lab(), shop()
+    lab.deploy("p", services)
+    lab.deploy("q", {"probe": service("two"), "stranger": service("two")})
+    lab.expect("through the proxy", CALLS)
+    lab.expect("by own addresses", lab.by_own_address())
+    foreign = [("probe", "db.p", "1", True), ("probe", "db.p", "2", False), ("stranger", "db.p", "1", False)]
+    lab.expect("from another namespace", [*foreign, ("probe", "web.p", "1", False)])
+    for caller, called, port, passes in CALLS:
+        require(lab.explains(f"p/{caller}", f"{called}:{port}") == passes, f"explain differs on {caller} {port}")
+    said = lab.one.ask("explain", "p/other", "--to", "db:1")
+    require("is dropped: it is not among the callers of p/db: web:1/tcp" in said, said)
+
+    db, near, web = (address(lab.known[name]) for name in ("db", "near", "web"))
+    gateway = lab.inside("other", "ip route show default").split()[2]
+    lab.inside("other", f"ip route add {db} via {gateway}")
+    lab.expect("by way of the gateway", [("other", db, "1/tcp", False), ("other", db, "2/udp", False)])
+    lab.inside("other", f"ip route del {db}")
+    for forged, port in (near, "2"), (web, "1"):
+        lab.inside("other", f"ip addr add {forged}/32 dev eth0")
+        for target in db, "db":
+            require(not lab.passes("other", target, port, f",bind={forged}"), f"{forged} was forged towards {target}")
+        lab.inside("other", f"ip addr del {forged}/32 dev eth0")
+
+    local = [call for call in lab.by_own_address() if call[0] in ("near", "other")]
+    lab.one.daemon.kill()
+    lab.expect("without the daemon", local)
+    lab.one.start(*lab.flags)
+    lab.expect("during its start", local)
+    lab.one.nft("delete table bridge dunlin-rules")
+    until("the table is restored", lambda: "dunlin-rules" in lab.one.sh("nft list tables bridge"))
+    lab.expect("after a flush", local)
+
+    before = lab.known["db"]["workload"]
+    services["db"]["x-dunlin"] = {"callers": ["other"], "egress": []}
+    lab.deploy("p", services)
+    lab.expect("after a change", [("other", db, "1", True), ("other", "db", "1", True)])
+    lab.expect("after a change", [("near", db, "2", False), ("web", db, "1", False), ("web", "db", "1", False)])
+    services["db"]["x-dunlin"] = {}
+    deploy(lab.one, "p", services, refusal="would lose its 'callers' and 'egress'")
+    deploy(lab.one, "p", services, "--accept", "open-route")
+    lab.expect("without rules", [("web", db, "2", True), ("web", "db", "2", True)])
+    require(lab.known["db"]["workload"] == before, "a change of rules has replaced the replica")
+    until("no table is left", lambda: all("dunlin-rules" not in h.sh("nft list tables") for h in lab.hosts.values()))
+
+
+def egress() -> None:
+    """a container calls only listed ranges and names, from its first packet on and within its namespace's ceiling"""
+    lab = Lab()
+    first = " ".join(
+        f"(echo {word} | {TCP.format(host=host, port=7)} >>/first; echo >/{word}) &"
+        for word, host in (("unlisted", UNLISTED), ("listed", LISTED))
+    )
+    rules = [f"{LISTED}:7", "*.example.com:7"]
+    services = {"app": service("one", f"{first} {ECHO}", egress=rules), "free": service("one")}
+    lab.deploy("p", services)
+    until("the first calls have ended", lambda: lab.inside("app", "cat /listed /unlisted"))
+    require(lab.inside("app", "cat /first") == "listed\n", "the rules did not hold at the start")
+
+    own, gateway = lab.one.uplink.address, lab.inside("app", "ip route show default").split()[2]
+    virtual = lab.inside("app", "nslookup -type=a free.p.dunlin.internal").split()[-1]
+    closed = [NAMED, UNLISTED, "api.example.org", own, gateway, virtual]
+    lab.expect("without rules", [("free", host, "7", True) for host in closed[:-1]])
+    lab.expect("unlisted", [("app", host, "7", False) for host in closed] + [("app", LISTED, "8", False)])
+    require(lab.passes("app", "api.example.com", "7"), "the first call to a listed name is dropped")
+    inner = [("app", "free", "1", True), ("app", address(lab.known["free"]), "1", True), ("free", "app", "1", True)]
+    lab.expect("listed", [("app", "api.example.com", "8", False), *inner])
+    require(lab.explains("p/app", f"{LISTED}:7") and not lab.explains("p/app", f"{LISTED}:8"), "explain differs")
+    forged = address(lab.known["free"])
+    lab.inside("app", f"ip addr add {forged}/32 dev eth0")
+    require(not lab.passes("app", UNLISTED, "7", f",bind={forged}"), "a forged address leads outside")
+    lab.inside("app", f"ip addr del {forged}/32 dev eth0")
+
+    kept = [("app", NAMED, "7", True), ("app", LISTED, "7", True), ("app", UNLISTED, "7", False)]
+    lab.one.daemon.kill()
+    lab.expect("without the daemon", kept)
+    lab.one.start(*lab.flags)
+    until("the daemon answers", lab.one.nodes)
+    lab.expect("after its start", kept)
+
+    lab.one.ask("namespace", "set", "p", "--egress", "public:8")
+    until("the default holds", lambda: not lab.passes("free", UNLISTED, "7"))
+    lab.expect("by default", [("free", UNLISTED, "8", True), ("app", UNLISTED, "8", False), *kept])
+    lab.one.ask("namespace", "set", "p", "--egress", "any", "--max-egress", f"{NAMED}:7")
+    until("the ceiling holds", lambda: not lab.passes("app", LISTED, "7"))
+    lab.expect("below the ceiling", [("app", "a.example.com", "7", True), ("free", UNLISTED, "8", False)])
+    deploy(lab.one, "p", {**services, "new": service("one", egress=[UNLISTED])}, refusal="--max-egress")
+    of_host = {**service("one"), "network_mode": "host", "expose": []}
+    deploy(lab.one, "p", {**services, "new": of_host}, refusal="cannot hold in the network of the host")
+
+
+def bandwidth() -> None:
+    """iperf3 stays within a tenth of a replica's limits on each path, and limits change in place"""
+    lab = Lab("iperf3")
+    server = service("one", "iperf3 -s", bandwidth={"in": "40mbit", "out": "10mbit"})
+    services = {"server": {**server, "expose": ["5201"]}, "client": service("two", "sleep 9999")}
+    for each in services.values():
+        each["tmpfs"] = ["/tmp"]
+    lab.deploy("p", services)
+    before = lab.known["server"]["workload"]
+
+    def megabits(host: str, flags: str = "") -> float:
+        done: list[Any] = []
+
+        def measure() -> bool:
+            done.append(json.loads(lab.inside("client", f"iperf3 --json -c {host} -t 3 -O 1 {flags}")))
+            return "error" not in done[-1]
+
+        until("iperf3 has run", measure)
+        return float(done[-1]["end"]["sum_received"]["bits_per_second"] / 1e6)
+
+    def expect(limit: float, path: str, host: str, flags: str = "") -> None:
+        rate = megabits(host, flags)
+        print(f"  {path}: {rate:.1f} of {limit} Mbit/s", flush=True)
+        require(0.9 * limit <= rate <= 1.1 * limit, f"{path}: {rate:.1f} Mbit/s with a limit of {limit}")
+
+    own = address(lab.known["server"])
+    for path, host in ("through the proxy", "server"), ("by its own address", own):
+        expect(40, f"in, {path}", host)
+        expect(10, f"out, {path}", host, "-R")
+    require("40mbit / 10mbit" in lab.one.ask("stats", "--no-stream"), "stats lacks the limits")
+
+    lab.one.restart(*lab.flags)
+    until("the daemon answers", lambda: len(lab.one.alive()) == 2)
+    services["server"]["x-dunlin"] = {"bandwidth": {"in": "20mbit"}}
+    lab.deploy("p", services)
+    until("one bucket is left", lambda: lab.one.sh("tc qdisc").count(" tbf ") == 1)
+    expect(20, "in, after a change", own)
+    require(megabits(own, "-R") > 15, "a removed limit still holds")
+    lab.one.ask("namespace", "set", "p", "--max-bandwidth", "in=8mbit")
+    until("the ceiling is set", lambda: "rate 8Mbit" in lab.one.sh("tc qdisc"))
+    expect(8, "in, below a ceiling", own)
+    require(replicas(lab.one)["server"]["workload"] == before, "a change of limits has replaced the replica")
+    lab.one.ask("down", "--yes", "p")
+    until("no device is left", lambda: all("dlbw" not in host.sh("ip link") for host in lab.hosts.values()))
