@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::fd::AsRawFd as _;
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
@@ -36,6 +36,9 @@ pub const KEEP_ALIVE: Duration = Duration::from_secs(120);
 /// An address that no client has (RFC 5737).
 const TEST_CLIENT: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1));
 
+/// The same for IPv6 (RFC 3849).
+const TEST_CLIENT_V6: IpAddr = IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0xffff, 0xffff, 0, 0, 0, 1));
+
 /// When a replica gets the last packet of the TCP handshake.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Handshake {
@@ -50,6 +53,8 @@ pub enum Handshake {
 pub struct Transparent {
     /// Each replica's subnet, which it answers directly and not through this host.
     replicas: Arc<RwLock<BTreeMap<(Protocol, SocketAddr), Cidr>>>,
+    /// The IPv6 address of each replica that has one, by the address under which the proxy knows the replica.
+    ipv6: Arc<RwLock<BTreeMap<IpAddr, Ipv6Addr>>>,
     /// Whether more replicas of the previous daemon may still be found.
     adopting: Arc<watch::Sender<bool>>,
     sessions: Claims,
@@ -86,18 +91,35 @@ impl Transparent {
         self.adopting.send_modify(|_changed| {});
     }
 
+    /// From now on the proxy calls the replica at this address for IPv6 clients, on the ports that are allowed there.
+    pub fn add_ipv6(&self, replica: IpAddr, address: Ipv6Addr) {
+        let mut all = self.ipv6.write().unwrap_or_else(PoisonError::into_inner);
+        all.insert(replica, address);
+    }
+
     /// Call this when a replica or its return route is gone.
     pub fn forget(&self, replica: IpAddr) {
+        let ipv6 = self
+            .ipv6
+            .write()
+            .unwrap_or_else(PoisonError::into_inner)
+            .remove(&replica)
+            .map(IpAddr::V6);
         let mut replicas = self
             .replicas
             .write()
             .unwrap_or_else(PoisonError::into_inner);
-        replicas.retain(|(_, address), _| address.ip() != replica);
+        replicas.retain(|(_, address), _| address.ip() != replica && Some(address.ip()) != ipv6);
     }
 
     /// Whether the return route works for TCP. Any answer from the replica proves it, even a refusal.
     pub async fn works(replica: SocketAddr) -> bool {
-        let connecting = connect_from(Some(TEST_CLIENT), replica, Handshake::Complete);
+        let client = if replica.is_ipv4() {
+            TEST_CLIENT
+        } else {
+            TEST_CLIENT_V6
+        };
+        let connecting = connect_from(Some(client), replica, Handshake::Complete);
         match timeout(PROOF, connecting).await {
             Ok(Ok(_connected)) => true,
             Ok(Err(error)) => error.kind() == io::ErrorKind::ConnectionRefused,
@@ -148,7 +170,10 @@ impl Transparent {
     ) -> io::Result<TcpStream> {
         let from_client = match self.source(Protocol::Tcp, replica, client, server).await {
             Some(source) => Some(connect_from(Some(source), replica, handshake).await),
-            None => None,
+            None => self
+                .connect_by_ipv6(replica, (client, server), handshake)
+                .await
+                .map(Ok),
         };
         let stream = match from_client {
             // The address may be one that this host cannot send from.
@@ -160,6 +185,30 @@ impl Transparent {
         set_socket_keepalive(&stream, true)?;
         set_tcp_keepidle(&stream, KEEP_ALIVE)?;
         Ok(stream)
+    }
+
+    /// Gives `None` after any failure, since many programs listen on IPv4 alone.
+    async fn connect_by_ipv6(
+        &self,
+        replica: SocketAddr,
+        (client, server): (SocketAddr, SocketAddr),
+        handshake: Handshake,
+    ) -> Option<TcpStream> {
+        // The replica would answer a link-local address on its own link.
+        if !matches!(client.ip().to_canonical(), IpAddr::V6(ip) if !ip.is_unicast_link_local()) {
+            return None;
+        }
+        let address = *self
+            .ipv6
+            .read()
+            .unwrap_or_else(PoisonError::into_inner)
+            .get(&replica.ip())?;
+        let replica = SocketAddr::new(address.into(), replica.port());
+        let source = self.source(Protocol::Tcp, replica, client, server).await?;
+        timeout(PROOF, connect_from(Some(source), replica, handshake))
+            .await
+            .ok()?
+            .ok()
     }
 }
 
@@ -181,9 +230,9 @@ async fn connect_from(
     replica: SocketAddr,
     handshake: Handshake,
 ) -> io::Result<TcpStream> {
-    let socket = match (source, replica) {
-        (None, SocketAddr::V6(_)) => TcpSocket::new_v6()?,
-        _ => TcpSocket::new_v4()?,
+    let socket = match replica {
+        SocketAddr::V6(_) => TcpSocket::new_v6()?,
+        SocketAddr::V4(_) => TcpSocket::new_v4()?,
     };
     if let Some(source) = source {
         allow_foreign(&socket)?;
@@ -196,7 +245,7 @@ async fn connect_from(
 }
 
 /// Lets a socket bind a non-local address, and defers the choice of port until connect, so that one port can serve many
-/// replicas.
+/// replicas. Both options also apply to IPv6 sockets.
 #[allow(unsafe_code)]
 fn allow_foreign(socket: &impl std::os::fd::AsFd) -> io::Result<()> {
     let yes: libc::c_int = 1;

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bollard::models::ContainerInspectResponse;
@@ -17,7 +17,7 @@ use tracing::debug;
 use super::create::port_name;
 use super::{Engine, Inner, marks, rules};
 
-/// Maximum number of rules on one host. Each rule adds a few nanoseconds to every forwarded packet.
+/// Maximum number of rules on one host, for each IP version. Each rule adds a few nanoseconds to every forwarded packet.
 const MAX_RETURNS: usize = 256;
 
 /// Replicas that have their replies routed back to the proxy, by address.
@@ -36,6 +36,8 @@ struct Return {
     ports: Ports,
     /// Whether the replica's UDP replies are marked.
     marked: bool,
+    /// The address from which its TCP replies to IPv6 clients are routed back.
+    ipv6: Option<Ipv6Addr>,
 }
 
 type Ports = BTreeSet<(Protocol, u16)>;
@@ -111,6 +113,7 @@ impl Clients {
             container: container.to_owned(),
             ports: ports.clone(),
             marked: false,
+            ipv6: None,
         };
         returns.insert(address, noted);
         true
@@ -150,15 +153,31 @@ impl Inner {
         if by_udp {
             self.clients.note_marked(address);
         }
-        for (protocol, port) in seen {
+        for &(protocol, port) in &seen {
             let replica = SocketAddr::new(address.into(), port);
             let leads_back = match protocol {
-                Protocol::Tcp => leads_back_tcp(address, port).await,
+                Protocol::Tcp => leads_back_tcp(address.into(), port).await,
                 Protocol::Udp => by_udp,
             };
             if leads_back {
                 transparent.allow(protocol, replica, subnet);
             }
+        }
+        let Some((ipv6, subnet)) = ipv6_place(found) else {
+            return;
+        };
+        if let Some(known) = self.clients.lock().get_mut(&address) {
+            known.ipv6 = Some(ipv6);
+        }
+        transparent.add_ipv6(address.into(), ipv6);
+        for (_, port) in seen
+            .into_iter()
+            .filter(|(protocol, _)| *protocol == Protocol::Tcp)
+        {
+            if !leads_back_ipv6(ipv6, port).await {
+                break;
+            }
+            transparent.allow(Protocol::Tcp, SocketAddr::new(ipv6.into(), port), subnet);
         }
     }
 
@@ -180,7 +199,19 @@ impl Inner {
 /// Keeps only the rules of these replicas, and adds any that are missing. systemd-networkd removes rules that it does
 /// not know whenever it sets up a link.
 async fn restore(returns: &BTreeMap<Ipv4Addr, Return>) -> io::Result<()> {
-    rules::keep_returns(&returns.keys().copied().collect()).await?;
+    let ipv6 = returns
+        .values()
+        .filter_map(|known| known.ipv6)
+        .map(IpAddr::V6);
+    rules::keep_returns(
+        &returns
+            .keys()
+            .copied()
+            .map(IpAddr::V4)
+            .chain(ipv6)
+            .collect(),
+    )
+    .await?;
     for (container, known) in returns {
         for (protocol, port) in &known.ports {
             if *protocol == Protocol::Tcp {
@@ -191,11 +222,29 @@ async fn restore(returns: &BTreeMap<Ipv4Addr, Return>) -> io::Result<()> {
             rules::bring_back_marked(*container).await?;
         }
     }
+    // Last, so that a host that refuses these rules still gets all others.
+    for known in returns.values() {
+        for (protocol, port) in &known.ports {
+            if let (Protocol::Tcp, Some(ipv6)) = (protocol, known.ipv6) {
+                rules::bring_back(ipv6, *port).await?;
+            }
+        }
+    }
     Ok(())
 }
 
-async fn leads_back_tcp(container: Ipv4Addr, port: u16) -> bool {
-    let replica = SocketAddr::new(container.into(), port);
+/// A new bridge finds no IPv6 neighbours until its link-local address has proven unique, which takes up to 2 s.
+async fn leads_back_ipv6(container: Ipv6Addr, port: u16) -> bool {
+    for _ in 0..7 {
+        if leads_back_tcp(container.into(), port).await {
+            return true;
+        }
+    }
+    false
+}
+
+async fn leads_back_tcp(container: IpAddr, port: u16) -> bool {
+    let replica = SocketAddr::new(container, port);
     match rules::bring_back(container, port).await {
         Ok(()) if Transparent::works(replica).await => return true,
         Ok(()) => debug!(%replica, "its answers to clients do not come back to this host"),
@@ -238,6 +287,16 @@ fn place(found: &ContainerInspectResponse) -> Option<(Ipv4Addr, Cidr)> {
     let end = ends.find(|end| end.ip_address.as_deref() == Some(text.as_str()))?;
     let bits = u8::try_from(end.ip_prefix_len?).ok()?;
     Some((address, Cidr::new(address.into(), bits)?))
+}
+
+/// The same for IPv6, in the first of the container's networks that has it.
+fn ipv6_place(found: &ContainerInspectResponse) -> Option<(Ipv6Addr, Cidr)> {
+    let networks = found.network_settings.as_ref()?.networks.as_ref()?;
+    BTreeMap::from_iter(networks).values().find_map(|end| {
+        let address: Ipv6Addr = end.global_ipv6_address.as_ref()?.parse().ok()?;
+        let bits = u8::try_from(end.global_ipv6_prefix_len?).ok()?;
+        Some((address, Cidr::new(address.into(), bits)?))
+    })
 }
 
 #[cfg(test)]
@@ -291,6 +350,7 @@ mod tests {
             container: "a".to_owned(),
             ports: ports.into(),
             marked: true,
+            ipv6: None,
         };
         rules::keep_returns(&BTreeSet::new()).await.unwrap();
         assert_eq!(rules::tests::returns(container).await, 0);

@@ -12,7 +12,7 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use futures::TryStreamExt as _;
 use rtnetlink::packet_route::IpProtocol;
@@ -83,9 +83,8 @@ pub(super) async fn unseal(device: &str) {
 }
 
 /// Routes a container's TCP packets from this port back to the proxy.
-pub(super) async fn bring_back(container: Ipv4Addr, port: u16) -> io::Result<()> {
-    let rules = Rules::open()?;
-    rules.add_table().await?;
+pub(super) async fn bring_back(container: impl Into<IpAddr>, port: u16) -> io::Result<()> {
+    let (container, rules) = (container.into(), Rules::open()?);
     let mut rule = rules.new_rule(RETURNS, RuleAction::ToTable).table_id(TABLE);
     let range = RulePortRange {
         start: port,
@@ -94,7 +93,16 @@ pub(super) async fn bring_back(container: Ipv4Addr, port: u16) -> io::Result<()>
     let attributes = &mut rule.message_mut().attributes;
     attributes.push(RuleAttribute::IpProtocol(IpProtocol::Tcp));
     attributes.push(RuleAttribute::SourcePortRange(range));
-    added(rule.v4().source_prefix(container, 32).execute().await)
+    match container {
+        IpAddr::V4(container) => {
+            rules.add_table().await?;
+            added(rule.v4().source_prefix(container, 32).execute().await)
+        }
+        IpAddr::V6(container) => {
+            rules.add_ipv6_table().await?;
+            added(rule.v6().source_prefix(container, 128).execute().await)
+        }
+    }
 }
 
 /// Routes a container's packets that are marked as UDP replies back to the proxy.
@@ -107,11 +115,11 @@ pub(super) async fn bring_back_marked(container: Ipv4Addr) -> io::Result<()> {
 }
 
 /// Removes the return rules of all other containers.
-pub(super) async fn keep_returns(containers: &BTreeSet<Ipv4Addr>) -> io::Result<()> {
+pub(super) async fn keep_returns(containers: &BTreeSet<IpAddr>) -> io::Result<()> {
     let is_kept = |rule: &RuleMessage| {
         let mut attributes = rule.attributes.iter();
         attributes.any(|attribute| match attribute {
-            RuleAttribute::Source(IpAddr::V4(address)) => containers.contains(address),
+            RuleAttribute::Source(address) => containers.contains(address),
             _ => false,
         })
     };
@@ -189,6 +197,17 @@ impl Rules {
             .table_id(TABLE)
             .protocol(RouteProtocol::Other(PROTOCOL))
             .scope(RouteScope::Host)
+            .kind(RouteType::Local);
+        let added = self.handle.route().add(route.build()).replace();
+        added.execute().await.map_err(to_io)
+    }
+
+    async fn add_ipv6_table(&self) -> io::Result<()> {
+        let route = RouteMessageBuilder::<Ipv6Addr>::new()
+            .destination_prefix(Ipv6Addr::UNSPECIFIED, 0)
+            .output_interface(loopback())
+            .table_id(TABLE)
+            .protocol(RouteProtocol::Other(PROTOCOL))
             .kind(RouteType::Local);
         let added = self.handle.route().add(route.build()).replace();
         added.execute().await.map_err(to_io)
@@ -285,7 +304,7 @@ pub(super) mod tests {
         bring_back(one, 80).await.unwrap();
         bring_back(other, 80).await.unwrap();
         assert_eq!(returns(one).await, 1);
-        keep_returns(&BTreeSet::from([other])).await.unwrap();
+        keep_returns(&BTreeSet::from([other.into()])).await.unwrap();
         assert_eq!(returns(one).await, 0);
         assert_eq!(returns(other).await, 1);
         keep_returns(&BTreeSet::new()).await.unwrap();
