@@ -27,6 +27,9 @@ pub(super) async fn check(address: SocketAddr, service: &str) -> Result<(), Stri
         .map_err(|error| format!("no gRPC answer from {address}: {error}"))?
     {
         true => Ok(()),
+        false if service.is_empty() => {
+            Err("the server is not serving, or has no health service".to_owned())
+        }
         false => Err(format!("gRPC service '{service}' is not serving")),
     }
 }

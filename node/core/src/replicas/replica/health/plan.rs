@@ -201,6 +201,9 @@ impl Pace {
             Test::Open(_) | Test::InTurn(_) => "its TCP port accepts no connection",
             Test::Tcp(_) if self.once => "its TCP port accepts no connection",
             Test::Tcp(_) => "the TCP health check fails",
+            Test::Http(test) if test.scheme == Some(dunlin_state::model::HttpScheme::Grpc) => {
+                "the gRPC health check fails"
+            }
             Test::Http(_) => "the HTTP health check fails",
             Test::Exec(_) | Test::Sidecar(..) => "the health check fails",
         };
