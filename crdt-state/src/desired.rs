@@ -82,7 +82,7 @@ pub use rejection::Rejection;
 pub use remote::{Applied, MAX_BATCH_BYTES, MAX_STEP_BYTES, SyncSession};
 pub use roles::RoleRecord;
 pub use rules::Rules;
-pub use settings::{Setting, Settings};
+pub use settings::{Issuer, Setting, Settings};
 pub use share::{Catalog, Listed, Share, short_hash};
 pub use sharing::SharedData;
 pub use snapshot::{Desired, NodeIntent, Previous, Rollout, Service};

@@ -440,6 +440,7 @@ impl Node {
             writer,
             key_writer,
             measuring,
+            identities: (suffix, asks_identity),
             net,
             routes,
             dns,
@@ -472,11 +473,19 @@ impl Node {
             queues,
             stop_rest.clone(),
         ));
+        let identities = dunlin_ingress::identities::run(
+            dunlin_base::Context::clone(context),
+            suffix,
+            asks_identity,
+        );
+        let identities = stop_rest
+            .clone()
+            .run_until_cancelled_owned(Box::pin(identities));
         let stop = stop_rest.clone();
         tasks.spawn(async move {
             let writers = (writer, key_writer);
             let kept = watch_and_keep((joining, measuring), writers, notifying, ports, stop);
-            tokio::join!(kept, ooms);
+            tokio::join!(kept, ooms, identities);
             Ok("the watcher of members or load, or a manager of certificates, keys or memory")
         });
         let (stop, served) = (stop_api.clone(), Arc::clone(&subjects));

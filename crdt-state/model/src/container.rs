@@ -442,7 +442,7 @@ impl ContainerOptions {
 
     /// Newest generation of container options that this release supports. Generation 3 added support for services with
     /// [many ports](ServiceSpec::has_many_ports). Generation 5 [marks pods](ServiceSpec::has_lost_pod), and nothing else.
-    pub const GENERATION: u32 = 5;
+    pub const GENERATION: u32 = 6;
 
     /// The constraints that keep a service with these options on nodes that support them. There is one per generation,
     /// because an earlier release rejects a specification that lacks the constraint of its own generation.

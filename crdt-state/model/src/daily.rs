@@ -77,6 +77,28 @@ impl ReservationBounds {
     }
 }
 
+/// Bounds within which a node lets a replica's limits follow its use. A resource with a maximum of zero keeps the
+/// limit of the specification.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(default)]
+pub struct LimitBounds {
+    /// The lowest limits.
+    pub min: Resources,
+    /// The highest limits, with which a replica starts.
+    pub max: Resources,
+    /// Milliseconds for which the use must stay low before a limit falls; an hour when absent.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub down_window_ms: Option<u64>,
+}
+
+impl LimitBounds {
+    pub fn apply(self, wanted: Resources, specified: Resources) -> Resources {
+        let Self { min, max, .. } = self;
+        ReservationBounds { min, max }.apply(wanted, specified)
+    }
+}
+
 impl ServiceSpec {
     /// What a replica with this use reserves once it has been measured, if its node has the room.
     pub fn settled_reservation(&self, expected: Option<&DailyUse>) -> Resources {

@@ -18,6 +18,7 @@ mod feature;
 mod floating;
 mod git;
 mod http;
+mod identity;
 mod ids;
 mod image;
 mod item;
@@ -83,7 +84,7 @@ pub use container::{
     BlkioConfig, ContainerOptions, DeviceMapping, DeviceRequest, HealthTimes, LifecycleHook,
     Logging, MountOptions, NetworkMode, PullPolicy, TmpfsVolume, Ulimit, VolumeDriver,
 };
-pub use daily::{DailyUse, Hours, ReservationBounds, advised_reservation};
+pub use daily::{DailyUse, Hours, LimitBounds, ReservationBounds, advised_reservation};
 pub use depend::{Condition, Dependency};
 pub use docker::{Dialect, DockerRecord};
 pub use feature::Feature;
@@ -96,6 +97,7 @@ pub use http::{
     BadHttpRoute, HttpAddress, HttpCertificate, HttpCondition, HttpPatterns, HttpRoute, HttpStep,
     MAX_HTTP_ROUTES, http_regex, http_statuses, is_costly_password, is_host,
 };
+pub use identity::ServiceIdentity;
 pub use ids::{BadName, BadNodeId, NodeId, ServiceKey, Slot, SlotId, check_label};
 pub use image::{
     DEFAULT_REGISTRY, ImagePolicy, ImageRef, RegistryLogin, TagRange, UncheckedTag, pin, registry,

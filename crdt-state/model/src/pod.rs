@@ -221,7 +221,7 @@ impl ServiceSpec {
         })
     }
 
-    fn require(&mut self, constraint: Constraint) {
+    pub fn require(&mut self, constraint: Constraint) {
         if !self.placement.constraints.contains(&constraint) {
             self.placement.constraints.push(constraint);
         }

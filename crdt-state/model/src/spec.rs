@@ -51,6 +51,9 @@ pub struct ServiceSpec {
     pub reservation: Resources,
     /// Resource limits of a replica; zero means unlimited.
     pub limit: Resources,
+    /// Lets the limits of running replicas follow their use. Each maximum is the limit in `limit`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub limit_bounds: Option<Box<super::LimitBounds>>,
     /// Priority and other cluster-level policy. Not part of the revision.
     pub policy: Policy,
     /// Placement constraints and preferences.
@@ -74,6 +77,9 @@ pub struct ServiceSpec {
     pub secrets: Vec<FileMount>,
     /// Configs of the service's namespace that replicas get as files.
     pub configs: Vec<FileMount>,
+    /// Gives replicas a certificate that names the service.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub identity: Option<super::ServiceIdentity>,
     /// Signal that notifies a replica that a secret or config file has changed; none when absent.
     pub secret_signal: Option<String>,
     /// Signal that asks a replica to stop; `SIGTERM` when none is named.
@@ -481,7 +487,7 @@ pub struct HttpTest {
     pub host: Option<String>,
     /// Further headers.
     pub headers: BTreeMap<String, String>,
-    /// Plain HTTP when absent. Only pods may have another.
+    /// Plain HTTP when absent.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub scheme: Option<HttpScheme>,
 }

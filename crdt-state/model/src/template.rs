@@ -35,6 +35,8 @@ impl Task<'_> {
         Some(match name.trim() {
             ".Service.ID" => format!("{}.{}", service.namespace(), service.name()),
             ".Service.Name" => service.name().to_owned(),
+            // Not of Swarm: an instance needs it for the full names of its site's services.
+            ".Service.Namespace" => service.namespace().to_owned(),
             // Go's way to write the braces themselves.
             r#""{{""# => "{{".to_owned(),
             ".Node.ID" => self.node.to_string(),

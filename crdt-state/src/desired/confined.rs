@@ -148,6 +148,9 @@ fn check_one(spec: &ServiceSpec, extent: Extent) -> Result<(), Escape> {
         liveness: _,
         stop_signal: _,
         secret_signal: _,
+        // The signer takes the names from the key of the service.
+        identity: _,
+        limit_bounds: _,
         pod: _,
         secrets,
         configs,

@@ -158,13 +158,15 @@ fn without_allowance(mounts: &Value) -> Value {
 
 /// Whether a replica of `old` needs nothing but other limits and reservations to be one of `new`.
 pub fn is_resize(old: &ServiceSpec, new: &ServiceSpec) -> bool {
-    if old.image != new.image || (old.limit, old.reservation) == (new.limit, new.reservation) {
+    let is_same_size = (old.limit, old.reservation, &old.limit_bounds)
+        == (new.limit, new.reservation, &new.limit_bounds);
+    if old.image != new.image || is_same_size {
         return false;
     }
     let (before, after) = (plain_fields(old), plain_fields(new));
     let stays = |name: &str, was: Option<&Value>| {
         UNHASHED.contains(&name)
-            || matches!(name, "limit" | "reservation")
+            || matches!(name, "limit" | "limit_bounds" | "reservation")
             || is_in_place(
                 name,
                 was.unwrap_or(&Value::Null),

@@ -49,6 +49,16 @@ pub enum Setting {
     Catalogue(String),
     /// A site, and its newest bundle.
     Delivery(String, Box<Delivery>),
+    /// The authority with which an admin's node signs the identities of services.
+    Issuer(NodeId, Option<Issuer>),
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Issuer {
+    /// In PEM.
+    pub certificate: String,
+    /// Milliseconds since the Unix epoch.
+    pub since: u64,
 }
 
 impl Setting {
@@ -67,6 +77,7 @@ impl Setting {
             Self::Role(name, _) => format!("role-{name}"),
             Self::Tight { .. } => "tight".to_owned(),
             Self::Delivery(site, _) => delivery_name(site),
+            Self::Issuer(node, _) => format!("issuer-{node}"),
             Self::Catalogue(_) => "catalogue".to_owned(),
             Self::Backups(..) => "backups".to_owned(),
             Self::RegistryHelper(registry, _) => format!(
@@ -104,6 +115,13 @@ impl Settings {
             Setting::Delivery(_, delivery) => Some(delivery),
             _ => None,
         }
+    }
+
+    pub fn issuers(&self) -> impl Iterator<Item = (NodeId, &Issuer)> {
+        self.all().filter_map(|setting| match setting {
+            Setting::Issuer(node, issuer) => Some((*node, issuer.as_ref()?)),
+            _ => None,
+        })
     }
 
     pub fn catalogue(&self) -> &str {

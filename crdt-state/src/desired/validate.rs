@@ -5,6 +5,7 @@ mod autoscale;
 mod container;
 mod files;
 mod health;
+mod identity;
 mod job;
 mod placement;
 mod plugin;
@@ -168,6 +169,8 @@ pub enum SpecFault {
     BadJob(&'static str),
     #[error("autoscale {0}")]
     BadAutoscale(String),
+    #[error("identity {0}")]
+    BadIdentity(String),
     #[error("{0}")]
     BadPod(String),
     #[error("{0}")]
@@ -218,6 +221,7 @@ pub fn check_spec(spec: &ServiceSpec) -> Result<(), SpecFault> {
     health::check_health(spec)?;
     check_volumes(spec)?;
     files::check_files(spec)?;
+    identity::check_identity(spec)?;
     check_list("networks", spec.networks.len())?;
     check_traffic(&spec.traffic)?;
     job::check_job(spec)?;

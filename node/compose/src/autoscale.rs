@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use dunlin_state::desired::MAX_REPLICAS;
-use dunlin_state::model::{Aim, Autoscale, Metric, ReservationBounds, ServiceSpec};
+use dunlin_state::model::{Aim, Autoscale, LimitBounds, Metric, ReservationBounds, ServiceSpec};
 
 use super::read::View;
 use super::report::Report;
-use super::support::{AUTOSCALE, BOUNDED, BOUNDS, TARGETS};
+use super::support::{AUTOSCALE, BOUNDED, BOUNDED_LIMITS, BOUNDS, TARGETS};
 use crate::units::{bytes, cpu_millis, duration_ms};
 
 /// Upper limit on the target number of connections or requests per replica.
@@ -17,7 +17,10 @@ const MAX_CONNECTIONS: u64 = 1_000_000;
 pub(super) fn autoscale(
     report: &mut Report,
     view: &View<'_>,
-    bounds: &mut Option<ReservationBounds>,
+    (bounds, limit_bounds): (
+        &mut Option<ReservationBounds>,
+        &mut Option<Box<LimitBounds>>,
+    ),
 ) -> Option<Autoscale> {
     let mut autoscale = Autoscale {
         min: 1,
@@ -26,9 +29,10 @@ pub(super) fn autoscale(
     let (mut max, mut targets) = (None, false);
     let mut counts_replicas = false;
     for (key, field) in report.section(view, &AUTOSCALE) {
-        counts_replicas |= key != "reservations";
+        counts_replicas |= !matches!(key, "reservations" | "limits");
         match key {
             "reservations" => *bounds = Some(reservations(report, &field)),
+            "limits" => *limit_bounds = Some(Box::new(limits(report, &field))),
             "min" => {
                 if let Some(min) = report.number(&field, 0, MAX_REPLICAS) {
                     autoscale.min = min;
@@ -46,7 +50,7 @@ pub(super) fn autoscale(
             _ => report.unhandled(&field),
         }
     }
-    if !view.is_map() || (bounds.is_some() && !counts_replicas) {
+    if !view.is_map() || ((bounds.is_some() || limit_bounds.is_some()) && !counts_replicas) {
         return None;
     }
     let Some(max) = max else {
@@ -87,6 +91,29 @@ fn reservations(report: &mut Report, view: &View<'_>) -> ReservationBounds {
     bounds
 }
 
+fn limits(report: &mut Report, view: &View<'_>) -> LimitBounds {
+    let (mut bounds, mut any) = (LimitBounds::default(), false);
+    for (key, field) in report.section(view, &BOUNDED_LIMITS) {
+        any |= key != "down_window";
+        match key {
+            "cpus" => {
+                (bounds.min.cpu_millis, bounds.max.cpu_millis) = range(report, &field, cpu_millis)
+            }
+            "memory" => (bounds.min.memory, bounds.max.memory) = range(report, &field, bytes),
+            "down_window" => bounds.down_window_ms = window(report, &field),
+            _ => report.unhandled(&field),
+        }
+    }
+    if !any {
+        report.fault_hint(
+            view,
+            "it names no resource",
+            "write 'memory: {min: 64m, max: 1g}'",
+        );
+    }
+    bounds
+}
+
 fn range(
     report: &mut Report,
     view: &View<'_>,
@@ -104,7 +131,7 @@ fn range(
         report.fault_hint(
             view,
             "it has no maximum",
-            "write 'max:', the most that a replica may reserve",
+            "write 'max:', the most that a replica may get",
         );
     }
     (min.unwrap_or(0), max.unwrap_or(0))
@@ -187,6 +214,24 @@ pub(super) fn reserve_minimum(spec: &mut ServiceSpec) {
     ] {
         if *reserved == 0 {
             *reserved = min;
+        }
+    }
+}
+
+/// A replica whose limits follow its use starts at the upper bound.
+pub(super) fn limit_to_maximum(spec: &mut ServiceSpec) {
+    let max = spec
+        .limit_bounds
+        .as_deref()
+        .copied()
+        .unwrap_or_default()
+        .max;
+    for (limit, max) in [
+        (&mut spec.limit.cpu_millis, max.cpu_millis),
+        (&mut spec.limit.memory, max.memory),
+    ] {
+        if *limit == 0 {
+            *limit = max;
         }
     }
 }

@@ -115,6 +115,21 @@ fn read(report: &mut Report, view: &View<'_>, section: &Section) -> Option<Read>
     })
 }
 
+/// Keeps a service with a check by gRPC off the releases before pods, which would send a plain HTTP request.
+pub(super) fn require_grpc(spec: &mut dunlin_state::model::ServiceSpec) {
+    let is_grpc = |check: &HealthCheck| match &check.test {
+        HealthTest::Http(test) => test.scheme == Some(HttpScheme::Grpc),
+        _ => false,
+    };
+    let has_grpc = [&spec.health, &spec.readiness, &spec.liveness]
+        .into_iter()
+        .flatten()
+        .any(is_grpc);
+    if has_grpc {
+        spec.require(dunlin_state::model::Pod::constraint());
+    }
+}
+
 fn port(report: &mut Report, view: &View<'_>) -> Option<u16> {
     report.number(view, 1, u16::MAX)
 }

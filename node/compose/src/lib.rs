@@ -29,6 +29,7 @@ mod files;
 mod generic;
 mod health;
 mod http;
+mod identity;
 mod interpolate;
 mod items;
 mod job;

@@ -187,6 +187,8 @@ fn of_whole_replica(
             "job, hooks or pre_start",
             spec.job.is_some() || spec.hooks.is_some() || !written.pre_start.is_empty(),
         ),
+        ("identity", spec.identity.is_some()),
+        ("autoscale", spec.limit_bounds.is_some()),
         ("placement", placement != usual.placement),
         ("rules for traffic", traffic != usual.traffic),
         ("update_config", written.has_update),

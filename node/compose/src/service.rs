@@ -349,6 +349,7 @@ impl<'n> Reader<'n> {
                 }
                 "sidecar_of" => self.written.part = pods::sidecar(report, key, &field),
                 "scratch" => self.scratch = pods::scratch(report, &field),
+                "identity" => self.spec.identity = super::identity::identity(report, &field),
                 "secret_signal" => self.spec.secret_signal = report.parsed(&field, signal),
                 "stop_delay" => self.spec.drain_ms = report.parsed(&field, grace_ms),
                 "readiness" => {
@@ -361,9 +362,12 @@ impl<'n> Reader<'n> {
                     self.job = said;
                 }
                 "autoscale" => {
+                    let bounds = (
+                        &mut self.spec.policy.reservations,
+                        &mut self.spec.limit_bounds,
+                    );
                     self.spec.autoscale =
-                        autoscale::autoscale(report, &field, &mut self.spec.policy.reservations)
-                            .map(Box::new);
+                        autoscale::autoscale(report, &field, bounds).map(Box::new);
                     self.autoscale = Some(field);
                 }
                 "hooks" => self.spec.hooks = Some(Box::new(job::hooks(report, &field))),
@@ -416,6 +420,12 @@ impl<'n> Reader<'n> {
             super::stack::Written::of(view, (&deployment.labels, &self.spec.labels), &ports);
         let replicas = deployment.apply(report, &mut self.spec, &mut self.container);
         autoscale::reserve_minimum(&mut self.spec);
+        autoscale::limit_to_maximum(&mut self.spec);
+        if self.spec.identity.is_some() {
+            self.spec
+                .require(dunlin_state::model::ServiceIdentity::constraint());
+        }
+        super::health::require_grpc(&mut self.spec);
         self.engine(report);
         if let Some(schedule) = self.schedule {
             let job = self.spec.job.get_or_insert_default();

@@ -11,6 +11,7 @@ mod checks;
 mod container;
 mod deploy;
 mod http;
+mod identity;
 mod own;
 mod preferences;
 mod service;
@@ -20,7 +21,7 @@ pub use attached::{
     BIND_DUNLIN, DEPENDS_ON, ENV_FILE, FILE_MOUNT, MOUNT_BIND, MOUNT_VOLUME, PORT, SERVICE_NETWORK,
     VOLUME,
 };
-pub use autoscale::{AUTOSCALE, BOUNDED, BOUNDS, TARGETS};
+pub use autoscale::{AUTOSCALE, BOUNDED, BOUNDED_LIMITS, BOUNDS, TARGETS};
 pub use build::BUILD;
 pub use checks::{HEALTHCHECK, HTTP_CHECK, LIVENESS, READINESS};
 pub use container::{
@@ -31,6 +32,7 @@ pub use deploy::{
     ROLLBACK_CONFIG, UPDATE_CONFIG,
 };
 pub use http::HTTP;
+pub use identity::IDENTITY;
 pub use own::{
     BANDWIDTH, FOLLOW, HOOK, HOOKS, JOB, PLUGIN, SCHEDULE, SERVICE_DUNLIN, SINGLETON, SPLIT,
     UPDATE_GATE,
@@ -176,4 +178,6 @@ pub const SECTIONS: &[Section] = &[
     TARGETS,
     BOUNDED,
     BOUNDS,
+    BOUNDED_LIMITS,
+    IDENTITY,
 ];

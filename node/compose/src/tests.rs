@@ -8,6 +8,7 @@ mod engine;
 mod faults;
 mod hostile;
 mod http;
+mod identity;
 mod items;
 mod job;
 mod meaning;

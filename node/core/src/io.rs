@@ -449,6 +449,8 @@ pub enum ReportPart {
     Waiting(Vec<WaitingHost>),
     Floating(Vec<FloatingReport>),
     Upgrade(Option<UpgradeReport>),
+    /// The certificates of services that this node has or lacks.
+    Identities(crate::secrets::identities::IdentityStates),
     /// What running replicas have used in the last minute.
     Used(Vec<(WorkloadId, Sample)>),
 }

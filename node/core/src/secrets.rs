@@ -23,6 +23,7 @@
 //! This state machine never sees the keys: it only requests that they be opened, sealed and forgotten.
 
 mod entitled;
+pub mod identities;
 mod message;
 #[cfg(test)]
 mod tests;

@@ -53,6 +53,9 @@ pub mod rule {
     pub const UNPROTECTED: &str = "volume-unprotected";
     pub const CERTIFICATE_ENDING: &str = "certificate-ending";
     pub const CERTIFICATE_INVALID: &str = "certificate-invalid";
+    pub const IDENTITY_ENDING: &str = "identity-ending";
+    pub const IDENTITY_EXPIRED: &str = "identity-expired";
+    pub const IDENTITY_MISSING: &str = "identity-missing";
     pub const UNCHECKED: &str = "unchecked";
     pub const ONE_ADMIN: &str = "one-admin";
     pub const NO_BACKUP: &str = "no-backup";

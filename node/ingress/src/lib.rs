@@ -4,6 +4,7 @@ pub mod carriers;
 pub mod floating;
 pub mod handover;
 pub mod http_proxy;
+pub mod identities;
 pub mod vips;
 
 use std::sync::Arc;

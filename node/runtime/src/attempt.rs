@@ -36,8 +36,8 @@ pub(super) enum Order {
     },
     /// Update the attempt's secrets and configs.
     Refresh(Arc<ServiceSpec>),
-    /// Apply the limits of this revision without a restart.
-    Resize(String, Arc<ServiceSpec>),
+    /// Apply the limits of this revision without a restart. The flag says whether the memory limit may fall.
+    Resize(String, Arc<ServiceSpec>, bool),
     /// Delete the attempt's remains.
     Remove,
 }
@@ -217,7 +217,7 @@ impl Attempt {
                         runtime.extend(&id, later).await;
                     }
                     Some(Order::Refresh(spec)) => self.refresh(&spec, &runtime).await,
-                    Some(Order::Resize(revision, spec)) => self.resize(revision, &spec, &runtime).await,
+                    Some(Order::Resize(revision, spec, may_shrink)) => self.resize(revision, &spec, may_shrink, &runtime).await,
                     // Only attempts that have ended are removed.
                     Some(Order::Remove) => {}
                     // The daemon is shutting down. The replica keeps running.
@@ -269,14 +269,21 @@ impl Attempt {
         }
     }
 
-    async fn resize(&self, revision: String, spec: &ServiceSpec, runtime: &Arc<dyn Runtime>) {
+    async fn resize(
+        &self,
+        revision: String,
+        spec: &ServiceSpec,
+        may_shrink: bool,
+        runtime: &Arc<dyn Runtime>,
+    ) {
         let (id, limit) = (self.id.clone(), spec.limit.memory);
         let used = runtime.usage(&id).await.and_then(|used| used.ok()?.memory);
         // The kernel would kill it, without its grace period.
-        let result = match limit > 0 && used.is_some_and(|used| used > limit - limit / 10) {
-            true => Err("it uses nearly all of the new memory limit, or more".to_owned()),
-            false => runtime.resize(&id, &revision, spec).await,
-        };
+        let result =
+            match may_shrink && limit > 0 && used.is_some_and(|used| used > limit - limit / 10) {
+                true => Err("it uses nearly all of the new memory limit, or more".to_owned()),
+                false => runtime.resize(&id, &revision, spec).await,
+            };
 
         self.send(RuntimeEvent::Resized {
             id,

@@ -108,9 +108,12 @@ impl Dispatch {
             RuntimeCommand::Extend { id, lease_ms } => {
                 self.order(id, Order::Extend(Deadline::after(lease_ms)));
             }
-            RuntimeCommand::Resize { id, revision, spec } => {
-                self.order(id, Order::Resize(revision, spec))
-            }
+            RuntimeCommand::Resize {
+                id,
+                revision,
+                spec,
+                may_shrink,
+            } => self.order(id, Order::Resize(revision, spec, may_shrink)),
             RuntimeCommand::Refresh { id, spec } => self.order(id, Order::Refresh(spec)),
             RuntimeCommand::Remove { id } => {
                 self.preparations.cancel(&id);

@@ -132,7 +132,12 @@ impl Files {
         let vault = self.vault.as_ref();
         let vault = vault.ok_or_else(|| "this daemon holds no secrets or configs".to_owned())?;
         let contents = vault.contents(spec, &id.slot.service);
-        contents.map_err(|lacking| lacking.to_string())
+        let mut contents = contents.map_err(|lacking| lacking.to_string())?;
+        if let Some(request) = spec.identity {
+            let files = vault.identity(&id.slot.service, request);
+            contents.extend(files.ok_or("this node has no certificate for its identity")?);
+        }
+        Ok(contents)
     }
 
     fn write(
@@ -182,7 +187,11 @@ impl Files {
             used.then(|| (name.to_owned(), path))
         };
         let spec = &workload.spec;
-        let secrets = variable(!spec.secrets.is_empty(), SECRETS_VARIABLE, Place::Secrets);
+        let secrets = variable(
+            !spec.secrets.is_empty() || spec.identity.is_some(),
+            SECRETS_VARIABLE,
+            Place::Secrets,
+        );
         let configs = variable(!spec.configs.is_empty(), CONFIGS_VARIABLE, Place::Configs);
         secrets.into_iter().chain(configs).collect()
     }
@@ -198,7 +207,11 @@ impl Files {
         let all = spec.secrets.iter().map(|m| (ItemKind::Secret, m));
         let all = all.chain(spec.configs.iter().map(|m| (ItemKind::Config, m)));
         let mut binds = pod::binds(&directory, spec);
-        let mut whole = false;
+        let mut whole = spec.identity.is_some();
+        binds.extend(whole.then(|| Bind {
+            source: directory.join(Place::Secrets.folder()),
+            target: SECRETS_MOUNT.to_owned(),
+        }));
         for (kind, mount) in all {
             let place = place(kind, mount, Choice::Docker);
             let folder = directory.join(place.folder());
@@ -324,7 +337,10 @@ fn place(kind: ItemKind, mount: &FileMount, choice: Choice) -> Place {
 }
 
 fn has_files(spec: &ServiceSpec) -> bool {
-    !spec.secrets.is_empty() || !spec.configs.is_empty() || pod::has_files(spec)
+    !spec.secrets.is_empty()
+        || !spec.configs.is_empty()
+        || spec.identity.is_some()
+        || pod::has_files(spec)
 }
 
 /// Default owner of files that name no owner.

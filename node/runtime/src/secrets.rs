@@ -4,6 +4,7 @@
 //! Keys and values exist in plain text only in this process's memory. On disk the keys are stored in one file, sealed
 //! to this node's own key ([`KeyFile`]), so that a node that boots alone can restart its replicas.
 
+mod identities;
 mod keyfile;
 #[cfg(test)]
 mod tests;
@@ -26,6 +27,7 @@ use thiserror::Error;
 
 use crate::durable::{FileError, io_error};
 
+pub use identities::{IDENTITIES_FOLDER, IdentityFiles};
 pub use keyfile::KeyWriter;
 use keyfile::{Kept, KeyFile};
 
@@ -61,6 +63,7 @@ struct State {
     items: Arc<Items>,
     open: BTreeMap<ItemKey, (ContentId, ContentKey)>,
     kept: tokio::sync::watch::Sender<KeyFile>,
+    identities: BTreeMap<ServiceKey, IdentityFiles>,
 }
 
 impl fmt::Debug for SecretVault {
@@ -91,6 +94,7 @@ impl SecretVault {
         let state = State {
             items: Arc::default(),
             open: BTreeMap::new(),
+            identities: BTreeMap::new(),
             kept,
         };
         let vault = Self {
@@ -100,8 +104,9 @@ impl SecretVault {
         (Arc::new(vault), KeyWriter::new(path, changes))
     }
 
-    /// Deletes the key file. Called when the node has left its cluster.
+    /// Deletes the key file and the identities. Called when the node has left its cluster.
     pub fn forget(dir: &Path) -> Result<(), FileError> {
+        identities::forget(dir)?;
         let path = dir.join(keyfile::NAME);
         match std::fs::remove_file(&path) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
@@ -117,6 +122,7 @@ impl SecretVault {
         let state = State {
             items: Arc::default(),
             open: BTreeMap::new(),
+            identities: BTreeMap::new(),
             kept,
         };
         let state = Mutex::new(state);

@@ -102,6 +102,8 @@ pub(crate) struct Outbox {
     pub(crate) streams: mpsc::Sender<IncomingStream>,
     pub(crate) routes: watch::Sender<Arc<RouteTable>>,
     pub(crate) followed: watch::Sender<Followed>,
+    /// Whether any service asks for an identity.
+    pub(crate) identities: watch::Sender<bool>,
     pub(crate) events: EventLog,
     pub(crate) vault: Arc<SecretVault>,
     pub(crate) authority: Arc<GateAuthority>,

@@ -96,6 +96,8 @@ pub(super) struct BuiltNode {
     pub(super) writer: CertificateWriter,
     pub(super) key_writer: KeyWriter,
     pub(super) measuring: Measuring,
+    /// The DNS suffix, and whether any service asks for an identity.
+    pub(super) identities: (String, watch::Receiver<bool>),
     pub(super) net: NetTasks,
     pub(super) routes: watch::Receiver<Arc<RouteTable>>,
     pub(super) dns: Option<(DnsServer, Suffix)>,
@@ -265,6 +267,13 @@ fn assemble(
     let (place, gate) = ((me.belonging, dir.clone()), net.trust.clone());
     let (trust_manager, belonging) = TrustManager::new(place, gate, ends.0.clone(), barred);
     let (followed, measuring) = Measuring::new(&handle, &runtimes_handle, &traffic.proxies);
+    let (identities, asks_identity) =
+        watch::channel(dunlin_ingress::identities::are_used(engine.desired()));
+    let suffix = config
+        .dns_suffix
+        .as_deref()
+        .and_then(|text| text.parse::<Suffix>().ok())
+        .unwrap_or_default();
     let (peer_requests, questions) = mpsc::channel(peers::QUEUE);
     let (incoming, streams) = mpsc::channel(STREAMS);
     let (handovers, moves) = mpsc::channel(dunlin_data::moves::QUEUE);
@@ -287,6 +296,7 @@ fn assemble(
         streams: incoming.clone(),
         routes: routes_tx,
         followed,
+        identities,
         events: event_log.clone(),
         vault: Arc::clone(&vault),
         data_dir: dir.clone(),
@@ -350,6 +360,7 @@ fn assemble(
         writer: CertificateWriter { belonging, dir },
         key_writer,
         measuring,
+        identities: (suffix.to_string(), asks_identity),
         net: net.tasks,
         routes,
         publisher: listeners.publisher,

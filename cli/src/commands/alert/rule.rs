@@ -33,6 +33,9 @@ const BUILT_IN: [(&str, &str); 25] = [
         "settings or built images cannot be backed up",
     ),
     ("certificate-invalid", "browsers refuse a certificate"),
+    ("identity-missing", "a service gets no certificate"),
+    ("identity-ending", "a service's certificate is not renewed"),
+    ("identity-expired", "a service's certificate has expired"),
     ("job-failed", "a run of a job has failed"),
     (
         "disk-filling",

@@ -8,6 +8,7 @@ const MAX_PERCENT: u32 = 10_000;
 
 pub(super) fn check_autoscale(spec: &ServiceSpec) -> Result<(), SpecFault> {
     check_reservations(spec).map_err(|text| SpecFault::BadAutoscale(text.to_owned()))?;
+    check_limit_bounds(spec).map_err(|text| SpecFault::BadAutoscale(text.to_owned()))?;
     let Some(autoscale) = spec.autoscale.as_deref() else {
         return Ok(());
     };
@@ -117,6 +118,21 @@ fn check_reservations(spec: &ServiceSpec) -> Result<(), &'static str> {
         Err("has bounds that exclude 'deploy.resources.reservations'; widen them, or remove that")
     } else if super::check_limits(bounds.max, spec.limit).is_err() {
         Err("could reserve more than 'deploy.resources.limits'; lower its maximum")
+    } else {
+        Ok(())
+    }
+}
+
+fn check_limit_bounds(spec: &ServiceSpec) -> Result<(), &'static str> {
+    let Some(bounds) = &spec.limit_bounds else {
+        return Ok(());
+    };
+    if !spec.companions().is_empty() {
+        Err("sets no limits of a replica with several containers")
+    } else if !bounds.min.fits_in(bounds.max) {
+        Err("needs a maximum at or above the minimum for each limit")
+    } else if bounds.apply(bounds.max, spec.limit) != spec.limit {
+        Err("has a maximum that differs from 'deploy.resources.limits'; remove that limit")
     } else {
         Ok(())
     }

@@ -73,6 +73,12 @@ pub enum StreamRequest {
         parameters: Parameters,
     },
     Certificate(CertificateRequest),
+    /// Sign a service's certificate for the requesting node.
+    Identity {
+        service: ServiceKey,
+        /// An uncompressed point of P-256.
+        public_key: Vec<u8>,
+    },
     /// The log of the last deploy from git that this node has begun, from an offset on.
     GitLog(dunlin_state::model::ProjectKey, u64),
     /// Call a replica of a plugin; the request follows. Older releases close the stream.
@@ -259,7 +265,7 @@ pub enum CertificateRequest {
 /// What the sender of a request must be allowed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum PeerRight<'a> {
-    /// Any member may ask. Images go only to a node with a replica that uses them, and standby copies come only from
+    /// Any member may ask. Images and identities go only to a node with a replica that uses them, and standby copies come only from
     /// the node with the data: their subjects check that against the cluster's state.
     Member,
     /// Any member may use the repository of a known backup target. Beginning one takes the right to add targets.
@@ -319,6 +325,7 @@ impl StreamRequest {
             | Self::Docker
             | Self::EngineVolumes(_)
             | Self::Plugin { .. }
+            | Self::Identity { .. }
             | Self::Certificate(_) => Member,
         }
     }

@@ -31,6 +31,10 @@ pub const AUTOSCALE: Section = Section {
             "bounds within which [reservations follow the use](../guides/resources.md#let-reservations-follow); needs no other key",
         ),
         yes(
+            "limits",
+            "bounds within which [limits follow the use](../guides/resources.md#let-limits-follow); needs no other key",
+        ),
+        yes(
             "forecast",
             "the period in which the load repeats, such as `1d` or `1w`: replicas are added in advance",
         ),
@@ -62,4 +66,16 @@ pub const BOUNDED: Section = Section {
 pub const BOUNDS: Section = Section {
     path: "services.<name>.x-dunlin.autoscale.reservations.cpus",
     keys: &[yes("min", "default 0"), yes("max", "required")],
+};
+
+pub const BOUNDED_LIMITS: Section = Section {
+    path: "services.<name>.x-dunlin.autoscale.limits",
+    keys: &[
+        yes("cpus", "`min` and `max`, as for reservations"),
+        yes("memory", "the same"),
+        yes(
+            "down_window",
+            "how long the use must stay low before a limit falls; default `1h`",
+        ),
+    ],
 };

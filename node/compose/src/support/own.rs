@@ -14,8 +14,12 @@ pub const SERVICE_DUNLIN: Section = Section {
             "a list of `NAME:/PATH[:ro]`: volumes that the containers of a replica share, and that end with it",
         ),
         yes(
+            "identity",
+            "`true` or a mapping: [a certificate that names the service](../guides/identities.md)",
+        ),
+        yes(
             "secret_signal",
-            "sent to a replica when a secret or config has changed",
+            "sent to a replica when a secret, a config or its certificate has changed",
         ),
         yes(
             "readiness",

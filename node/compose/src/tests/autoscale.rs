@@ -117,3 +117,22 @@ fn only_replicated_services_follow_their_load() {
     let shown = bad(host);
     assert!(shown.contains("no port that the proxies serve"), "{shown}");
 }
+
+#[test]
+fn a_limit_that_follows_the_use_starts_at_its_maximum() {
+    let text = file("{limits: {memory: {min: 64m, max: 1g}}}");
+    let spec = good(&text).services.remove(0).spec;
+    assert_eq!((spec.limit.memory, spec.limit.cpu_millis), (1 << 30, 0));
+    assert!(spec.autoscale.is_none() && spec.limit_bounds.is_some());
+    for (text, expected) in [
+        (text + "    mem_limit: 2g\n", "remove that limit"),
+        (
+            file("{limits: {cpus: {min: 2, max: 1}}}"),
+            "at or above the minimum",
+        ),
+        (file("{limits: {down_window: 5m}}"), "names no resource"),
+    ] {
+        let shown = bad(&text);
+        assert!(shown.contains(expected), "{shown}");
+    }
+}

@@ -361,6 +361,16 @@ impl Engine {
         self.controller.secret_recipients(secret)
     }
 
+    /// The services for which a node may have a certificate, each with its lifetime in milliseconds.
+    pub fn identity_grants(&self, node: NodeId) -> BTreeMap<ServiceKey, u64> {
+        self.controller.identity_grants(node)
+    }
+
+    /// This node's certificates of services that are missing or near their end.
+    pub fn identity_problems(&self) -> Vec<dunlin_state::model::Problem> {
+        self.controller.identity_problems()
+    }
+
     /// Whether this node can open the current version of a secret.
     pub fn opens(&self, secret: &ItemKey) -> bool {
         self.controller.opens(secret)

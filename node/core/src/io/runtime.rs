@@ -120,6 +120,8 @@ pub enum RuntimeCommand {
         id: WorkloadId,
         revision: String,
         spec: Arc<ServiceSpec>,
+        /// Whether the memory limit may be lower than the present one, so that the use must be checked first.
+        may_shrink: bool,
     },
     /// Replace the deadline of a running attempt. The runtime kills it at the deadline, if possible even when the
     /// daemon is dead. Not answered.

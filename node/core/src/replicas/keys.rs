@@ -10,11 +10,13 @@ use dunlin_state::model::{ItemKey, ItemKind, NodeId, RegistryLogin, ServiceKey};
 use super::Reconciler;
 use crate::cluster::ClusterView;
 use crate::io::Outbox;
+use crate::secrets::identities::{IdentityStates, subject};
 use crate::secrets::{Answer, Message, OwnProof, SecretKeys, View};
 
 #[derive(Debug)]
 pub(super) struct Keys {
     pub(super) secrets: SecretKeys,
+    pub(super) identities: IdentityStates,
     /// Whether the inputs that determine the needed keys have changed since the last review.
     pub(super) is_dirty: bool,
 }
@@ -23,6 +25,7 @@ impl Keys {
     pub(super) fn new(me: NodeId) -> Self {
         Self {
             secrets: SecretKeys::new(me),
+            identities: IdentityStates::new(),
             is_dirty: true,
         }
     }
@@ -157,6 +160,32 @@ impl Reconciler {
                 replica.on_files(&mut around);
             }
         }
+    }
+
+    /// Starts the replicas that waited for a certificate, and passes renewed ones to those that run.
+    pub(crate) fn identities_changed(
+        &mut self,
+        states: IdentityStates,
+        view: &ClusterView,
+        now: Now,
+        out: &mut Outbox,
+    ) {
+        let old = std::mem::replace(&mut self.shared.keys.identities, states);
+        let version = |states: &IdentityStates, key: &ServiceKey| {
+            states.get(key).and_then(|state| state.version)
+        };
+        for slot in self.slots_with(|replica| replica.specs().any(|spec| spec.identity.is_some())) {
+            let key = subject(&slot.service, &view.desired);
+            if version(&old, key) != version(&self.shared.keys.identities, key)
+                && let Some((replica, mut around)) = self.find(&slot, view, now, out)
+            {
+                replica.on_files(&mut around);
+            }
+        }
+    }
+
+    pub(crate) fn identities(&self) -> &IdentityStates {
+        &self.shared.keys.identities
     }
 
     /// Retries refused revisions, since a registry that denied an image may serve it with the new login.

@@ -14,7 +14,7 @@
 //! | [`update`], [`trial`], [`surge`] | changing to the next specification, and proving it |
 //! | [`defer`], [`reach`] | holding an update back, and undoing one that cuts the node off |
 //! | [`provisional`] | a slot that was taken in isolation |
-//! | [`resize`], [`usage`] | other limits without a restart, and what it is expected to use |
+//! | [`resize`], [`limits`], [`usage`] | other limits without a restart, and what it is expected to use |
 //! | [`gang`] | starting and ending with the other members of a gang |
 //! | [`adopt`], [`engine`], [`moving`] | adoption after a restart, a missing engine, a move from another node |
 
@@ -27,6 +27,7 @@ mod end;
 mod engine;
 mod gang;
 mod health;
+mod limits;
 mod moving;
 mod pod;
 mod ports;
@@ -132,6 +133,7 @@ pub(crate) struct LocalReplica {
     /// Since when it waits for the other members of its gang.
     gathers_since: Option<u64>,
     resize: Option<resize::Resize>,
+    limits: Option<Box<limits::Follower>>,
     meter: Option<Box<Meter>>,
     deferral: defer::Deferral,
     provisional: provisional::Provisional,
@@ -237,6 +239,7 @@ impl LocalReplica {
             renumberings: 0,
             gathers_since: None,
             resize: None,
+            limits: None,
             meter: None,
             deferral: defer::Deferral::default(),
             provisional: provisional::Provisional::default(),

@@ -111,6 +111,21 @@ impl Surroundings<'_> {
         }
         let keys = &self.shared.keys.secrets;
         keys.lacks(spec, service, &self.view.desired, self.now.mono)
+            .or_else(|| spec.identity.and_then(|_| self.lacks_identity(service)))
+    }
+
+    /// An expired certificate is enough: a site that restarts without its link keeps what works without one.
+    fn lacks_identity(&self, service: &ServiceKey) -> Option<String> {
+        let subject = crate::secrets::identities::subject(service, &self.view.desired);
+        let state = self.shared.keys.identities.get(subject);
+        if state.is_some_and(|state| state.version.is_some()) {
+            return None;
+        }
+        let failure = state.and_then(|state| state.failure.as_deref());
+        let why = failure
+            .map(|failure| format!(": {failure}"))
+            .unwrap_or_default();
+        Some(format!("waits for the certificate of its identity{why}"))
     }
 
     /// Advances the takeover of the slot's lost data with local copies by one step. Returns a description of what it

@@ -186,6 +186,15 @@ fn names(spec: &ServiceSpec, service: &ServiceKey, secret: &ItemKey) -> bool {
 
 /// Whether a node holds a slot of this service with a specification that names the secret.
 fn holds_slot(node: NodeId, key: &ServiceKey, secret: &ItemKey, view: View<'_>) -> bool {
+    holds_slot_with(node, key, |spec| names(spec, key, secret), view)
+}
+
+pub(super) fn holds_slot_with(
+    node: NodeId,
+    key: &ServiceKey,
+    needs: impl Fn(&ServiceSpec) -> bool,
+    view: View<'_>,
+) -> bool {
     let Some(service) = view.desired.services.get(key).filter(|s| s.running) else {
         return false;
     };
@@ -208,7 +217,7 @@ fn holds_slot(node: NodeId, key: &ServiceKey, secret: &ItemKey, view: View<'_>) 
         let mut specs = own.into_iter().chain([&service.spec]);
         claim.slot.service == *key
             && exists
-            && specs.any(|s| names(s, key, secret) && matches_constraints(s, key, &conditions))
+            && specs.any(|s| needs(s) && matches_constraints(s, key, &conditions))
             && !is_beaten(node, claim, view)
     })
 }

@@ -188,6 +188,13 @@ async fn look(
     let mut found = disks.await.unwrap_or_default();
     found.extend(context.engine.ask(unverified).await.unwrap_or_default());
     found.extend(context.engine.ask(forbidden).await.unwrap_or_default());
+    found.extend(
+        context
+            .engine
+            .ask(Engine::identity_problems)
+            .await
+            .unwrap_or_default(),
+    );
     found.extend(unshipped(context, &node));
     found.extend(context.unsaved.borrow().iter().map(|(target, why)| {
         let text = format!("a recovery from {target} would lack settings or built images: {why}");

@@ -189,6 +189,18 @@ impl Inner {
         let container = &previous.container;
         self.stand_in_files(workload, previous).await;
         let default = AttachedBridges::default_bridge();
+        // The container may have ended because its limits had followed a lower use.
+        if workload.spec.limit_bounds.is_some()
+            && let Err(reason) = self
+                .resize(&workload.id, &workload.revision, &workload.spec)
+                .await
+        {
+            tracing::warn!(
+                container,
+                reason,
+                "a container starts with its earlier limits"
+            );
+        }
         let wanted = attached.unwrap_or(&default);
         if !wanted.has_addresses_of(&previous.bridges) {
             self.enter_anew(engine, previous, wanted).await?;

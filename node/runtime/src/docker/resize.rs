@@ -20,7 +20,16 @@ impl Inner {
         let engine = self
             .client()
             .ok_or("the container engine does not answer")?;
-        let (name, wanted) = (self.owner.name(id), limits(spec.limit));
+        let (name, mut wanted) = (self.owner.name(id), limits(spec.limit));
+        if spec.limit_bounds.is_some() && spec.limit.cpu_millis > 0 {
+            // The engine cannot remove a limit, so a maximum above what the host has becomes all of its cores.
+            let cores = std::thread::available_parallelism()
+                .ok()
+                .and_then(|cores| i64::try_from(cores.get()).ok());
+            wanted.nano_cpus = wanted
+                .nano_cpus
+                .or(cores.map(|cores| cores * 1_000_000_000));
+        }
         let swap = spec
             .container
             .as_ref()

@@ -172,6 +172,12 @@ async fn dispatch(subjects: Arc<Subjects>, incoming: IncomingStream, stop: Cance
                 .await;
         }
         StreamRequest::HasImage { image } => image::find(images, stream, &image).await,
+        StreamRequest::Identity {
+            service,
+            public_key,
+        } => {
+            dunlin_ingress::identities::serve(services, (stream, from), service, &public_key).await;
+        }
         StreamRequest::Certificate(asked) => {
             http_proxy::serve(&subjects.certificates, (stream, from), asked).await
         }

@@ -117,6 +117,13 @@ impl Driver {
                         differs
                     });
                 }
+                out.identities.send_if_modified(|used| {
+                    let before = *used;
+                    if changed.desired {
+                        *used = dunlin_ingress::identities::are_used(self.engine.desired());
+                    }
+                    before || *used
+                });
                 self.publish_routes();
             }
             Effect::Notify(message) => enqueue(self.alerts.as_ref(), *message, "alerts"),

@@ -70,6 +70,9 @@ fn fate(setting: &Setting) -> Fate {
         Setting::Pool(_, pool) => Fate::LeftOut(format!(
             "the hosts of the pool '{pool}' are lost; `dunlin pool` lists the present ones"
         )),
+        Setting::Issuer(_, Some(_)) => Fate::LeftOut(
+            "the identities of services get new authorities; give outside programs the new trust bundle".to_owned(),
+        ),
         Setting::Tight { .. } => Fate::LeftOut(
             "the lost cluster was tightened; run `dunlin tighten` before plain nodes join"
                 .to_owned(),
@@ -83,6 +86,7 @@ fn fate(setting: &Setting) -> Fate {
         | Setting::AdmitUntil(_)
         | Setting::Upgrade(_)
         | Setting::Delivery(..)
+        | Setting::Issuer(_, None)
         | Setting::Role(_, None)
         | Setting::Backups(None, _)
         | Setting::Address(_, None) => Fate::Needless,

@@ -329,6 +329,9 @@ impl Controller {
             ReportPart::Waiting(hosts) => host.waiting = hosts,
             ReportPart::Floating(addresses) => host.floating = addresses,
             ReportPart::Upgrade(upgrade) => host.upgrade = upgrade,
+            ReportPart::Identities(states) => self
+                .replicas
+                .identities_changed(states, &self.view, now, &mut out),
             ReportPart::Used(samples) => self.replicas.used(samples, &self.view, now, &mut out),
         }
         self.publish_own(now);

@@ -4,6 +4,7 @@ mod chaos;
 mod containers;
 mod ended;
 mod healing;
+mod identities;
 mod isolation;
 mod moving;
 mod once;

@@ -355,6 +355,15 @@ impl Controller {
         nodes
     }
 
+    pub fn identity_grants(&self, node: NodeId) -> std::collections::BTreeMap<ServiceKey, u64> {
+        crate::secrets::identities::grants(node, &self.view.cluster, &self.view.desired)
+    }
+
+    pub fn identity_problems(&self) -> Vec<dunlin_state::model::Problem> {
+        let states = self.replicas.identities().values();
+        states.filter_map(|state| state.problem.clone()).collect()
+    }
+
     /// Whether this node can open the current version of a secret.
     pub fn opens(&self, secret: &ItemKey) -> bool {
         self.replicas.opens(secret, &self.view)

@@ -168,7 +168,7 @@ impl LocalReplica {
         let Some(spec) = &self.spec else {
             return;
         };
-        let has_files = spec.item_sources().next().is_some();
+        let has_files = spec.item_sources().next().is_some() || spec.identity.is_some();
         let may_run = self.is_up() || matches!(self.stage, Stage::Starting { .. });
         if has_files && may_run {
             out.runtime(RuntimeCommand::Refresh {

@@ -52,6 +52,7 @@ impl LocalReplica {
         }
         let (revision, spec) = service.target(self.claim.slot.slot);
         self.reserve_also(spec);
+        self.limits = None;
         self.resize = Some(Resize {
             attempt: self.attempt,
             revision: revision.to_owned(),
@@ -63,6 +64,7 @@ impl LocalReplica {
             id: self.id(),
             revision: revision.to_owned(),
             spec: Arc::clone(spec),
+            may_shrink: true,
         });
         around.look(&self.claim.slot, now + PATIENCE_MS);
         around.save();
@@ -74,6 +76,10 @@ impl LocalReplica {
         result: Result<(), String>,
         around: &mut Surroundings<'_>,
     ) -> Next {
+        if self.limits.is_some() && revision == self.claim.revision {
+            self.on_limits_set(result, around);
+            return Next::Nothing;
+        }
         let Some(resize) = self
             .resize
             .take_if(|resize| resize.revision == revision)

@@ -38,5 +38,6 @@ impl LocalReplica {
             (self.claim.resources, *free) = (next, most.minus(next));
             around.save();
         }
+        self.follow_limits(sample, most, around);
     }
 }

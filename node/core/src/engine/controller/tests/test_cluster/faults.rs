@@ -61,6 +61,13 @@ impl TestCluster {
         self.perform(id, out);
     }
 
+    pub(crate) fn report_part(&mut self, id: NodeId, part: crate::io::ReportPart) {
+        let now = self.now();
+        let controller = self.nodes.get_mut(&id).and_then(|n| n.controller.as_mut());
+        let out = controller.unwrap().report_part(part, now);
+        self.perform(id, out);
+    }
+
     /// Asks a node to leave; its daemon exits when it holds no more slots.
     pub(crate) fn leave(&mut self, id: NodeId) {
         let now = self.now();

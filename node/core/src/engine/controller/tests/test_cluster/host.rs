@@ -34,6 +34,7 @@ impl TestCluster {
                 id: workload,
                 revision,
                 spec,
+                ..
             } => self.resize(id, workload, revision, spec.limit.memory),
             RuntimeCommand::Prepare(workload) => self.prepare(id, &workload),
             RuntimeCommand::Start(workload) => self.start(id, *workload),
