@@ -1,5 +1,6 @@
 //! The state that every command uses: the client, the namespace and the output.
 
+pub(crate) mod kubernetes;
 pub(crate) mod names;
 
 use std::collections::BTreeSet;

@@ -10,7 +10,6 @@ use super::tunnel::{self, json, request};
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::keyboard::{Keyboard, Raw, SignalKind, signal, terminal_size};
-use crate::words;
 
 /// Arguments of `dunlin attach`.
 #[derive(Debug, Args)]
@@ -25,8 +24,8 @@ pub struct AttachArgs {
 
 /// Ends with the program's exit code, or with 0 if the program runs on.
 pub async fn run(args: &AttachArgs, context: &mut Context) -> Result<Exit, Failure> {
-    let (name, slot) = words::service_and_slot(&args.service);
-    let (key, client) = (context.service(name).await?, &context.client);
+    let (key, slot) = context.replica(&args.service).await?;
+    let (slot, client) = (slot.as_deref(), &context.client);
     let workload = tunnel::replica(client, &key, slot).await?.workload;
     let id = workload
         .filter(|id| id.len() == 12)

@@ -7,6 +7,7 @@ mod files;
 pub(super) mod images;
 mod items;
 mod logins;
+pub(super) mod objects;
 pub(super) mod once;
 
 mod send;
@@ -63,7 +64,7 @@ pub struct ScopeArgs {
     /// Keep the stored values of Secrets in Kubernetes' manifests, for charts that make new passwords each time
     #[arg(long, conflicts_with = "replace_secrets")]
     pub keep_secrets: bool,
-    /// Store changed values of Secrets in Kubernetes' manifests, even if the project has data
+    /// Store changed values of Secrets in Kubernetes' manifests, in place of the stored ones
     #[arg(long)]
     pub replace_secrets: bool,
     /// The pull policy.
@@ -186,8 +187,19 @@ async fn deploy(args: &DeployArgs, context: &mut Context) -> Result<Exit, Failur
         progress::wait(&targets, &args.wait, context),
         items::keep(deployment.files.as_ref(), &client)
     );
-    items::report_kept(kept, context)?;
+    match kept {
+        // Objects that concern no workload yet exist only in the stored files.
+        Err(error) if targets.is_empty() && deployment.project.origin.is_manifests => {
+            return Err(error.into());
+        }
+        kept => items::report_kept(kept, context)?,
+    }
     if targets.is_empty() {
+        if deployment.project.items.is_empty() && !context.json {
+            context
+                .out
+                .line(format!("project {} is up to date", deployment.project.name))?;
+        }
         items::report_stored(&deployment.project.items, context)?;
     }
     let mut removed = Exit::Ok;

@@ -58,15 +58,14 @@ pub struct ExecArgs {
 
 /// Runs a command in a replica and exits with its exit code.
 pub async fn run(args: &ExecArgs, context: &mut Context) -> Result<Exit, Failure> {
-    let (name, slot) = words::service_and_slot(&args.service);
-    let key = context.service(name).await?;
+    let (key, slot) = context.replica(&args.service).await?;
     if args.interactive && args.tty && !stdin().is_terminal() {
         return Err(Failure::Usage {
             message: "standard input is not a terminal".to_owned(),
             hint: Some("leave out -t to pass a pipe or a file on".to_owned()),
         });
     }
-    let start = start(args, slot);
+    let start = start(args, slot.as_deref());
     // Both handlers are installed before the command starts, so that no signal is missed.
     let mut ended = signal(SignalKind::terminate()).map_err(system)?;
     let resized = signal(SignalKind::window_change()).map_err(system)?;

@@ -269,6 +269,7 @@ async fn show_logs(args: &LogsArgs, context: &mut Context) -> Result<Exit, Failu
         since: None,
         grep: None,
         all: false,
+        selector: None,
         previous: false,
         timestamps: args.timestamps,
         services: vec![service.to_string()],

@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use clap::Args;
 use dunlin_api::{Exit, KnownService, SnapshotQuery, TeardownRequest};
 use dunlin_deploy::PROJECT_LABEL;
-use dunlin_state::model::{ItemKind, Mode, NamedEndpoint, ServiceKey};
+use dunlin_kubernetes::Given;
+use dunlin_state::model::{ItemKind, Mode, NamedEndpoint, ProjectFiles, ServiceKey};
 
 use super::deploy::{self, FileArgs, FileOptions};
 use super::docker::{run_as, words};
@@ -32,6 +33,9 @@ pub struct GetArgs {
     /// List all namespaces, as without --namespace
     #[arg(short = 'A', long)]
     pub all_namespaces: bool,
+    /// Only pods or workloads whose pods have these labels, such as app=web
+    #[arg(short = 'l', long, value_name = "LABELS")]
+    pub selector: Option<String>,
     /// The format; `json` is the same as --json
     #[arg(short, long, value_parser = ["wide", "json"])]
     pub output: Option<String>,
@@ -138,6 +142,18 @@ pub async fn get(args: &GetArgs, context: &mut Context) -> Result<Exit, Failure>
     context.json |= args.output.as_deref() == Some("json");
     context.namespace.take_if(|_| args.all_namespaces);
     let (kind, names) = args.objects.read()?;
+    if let Some(selector) = &args.selector {
+        if !names.is_empty() || !matches!(kind, Kind::Pod | Kind::Workload | Kind::Job) {
+            return Err(Failure::usage(
+                "-l selects pods or workloads, and takes no names",
+            ));
+        }
+        return run_as(
+            vec![words(["ps", "--selector", selector.as_str()], &[])],
+            context,
+        )
+        .await;
+    }
     let line = match (kind, names.is_empty()) {
         (Kind::Service, _) => return endpoints(&names, context).await,
         (Kind::Ingress, _) => return ingresses(context).await,
@@ -256,6 +272,7 @@ pub async fn describe(objects: &Objects, context: &mut Context) -> Result<Exit, 
             &GetArgs {
                 objects: objects.clone(),
                 all_namespaces: false,
+                selector: None,
                 output: None,
             },
             context,
@@ -293,6 +310,9 @@ pub async fn delete(args: &DeleteArgs, context: &mut Context) -> Result<Exit, Fa
     context
         .namespace
         .get_or_insert_with(|| ServiceKey::DEFAULT_NAMESPACE.to_owned());
+    if kind == Kind::Pod && !names.is_empty() && are_bare_pods(&names, context).await? {
+        return run_as(vec![words(["rm"], &names)], context).await;
+    }
     if matches!(kind, Kind::Workload | Kind::Job) {
         check_kind(&args.objects, &names, context).await?;
         note_last_members(&names, context).await?;
@@ -303,9 +323,8 @@ pub async fn delete(args: &DeleteArgs, context: &mut Context) -> Result<Exit, Fa
         Kind::Pod => {
             "`dunlin restart SERVICE` replaces its replicas, and `dunlin rm SERVICE` removes them"
         }
-        Kind::Service | Kind::Ingress => {
-            "take it out of the manifests, and deploy them with --remove-orphans"
-        }
+        Kind::Service => return delete_stored("Service", &names, &args.wait, context).await,
+        Kind::Ingress => return delete_stored("Ingress", &names, &args.wait, context).await,
         Kind::Other(_) => "use `dunlin volume rm`, `dunlin down` or `dunlin remove`",
     };
     Err(Failure::Usage {
@@ -314,15 +333,96 @@ pub async fn delete(args: &DeleteArgs, context: &mut Context) -> Result<Exit, Fa
     })
 }
 
+/// Whether each name is that of an object of the kind Pod, which no workload would replace.
+async fn are_bare_pods(names: &[String], context: &Context) -> Result<bool, Failure> {
+    let all = known(context).await?;
+    let is_pod = |known: &KnownService, name: &String| {
+        known.service.name() == name
+            && known.spec.is_of_kubernetes()
+            && known.spec.hostname.as_ref() == Some(name)
+    };
+    Ok(names
+        .iter()
+        .all(|name| all.iter().any(|known| is_pod(known, name))))
+}
+
+/// Deletes objects that exist only among the stored ones of a project.
+async fn delete_stored(
+    kind: &str,
+    names: &[String],
+    wait: &WaitArgs,
+    context: &mut Context,
+) -> Result<Exit, Failure> {
+    let namespace = context.namespace.clone().unwrap_or_default();
+    let secrets = context
+        .client
+        .snapshot(&SnapshotQuery::default())
+        .await?
+        .secrets;
+    let near = secrets
+        .iter()
+        .filter(|secret| secret.name.namespace() == namespace);
+    let projects = Vec::from_iter(near.filter_map(|secret| ProjectFiles::project(&secret.name)));
+    let mut found = Vec::new();
+    for name in names {
+        let before = found.len();
+        for project in &projects {
+            let given = Given::named(project, &namespace, kind, name);
+            let stored = deploy::objects::stored(&given, context).await?;
+            found.extend(
+                stored
+                    .is_some_and(|stored| stored.has(kind, name))
+                    .then_some(given),
+            );
+        }
+        if found.len() == before {
+            return Err(Failure::usage(format!(
+                "the namespace '{namespace}' has no stored {kind} '{name}'; nothing was changed"
+            )));
+        }
+    }
+    if found.is_empty() {
+        return Err(Failure::usage(format!("name the {kind} to delete")));
+    }
+    let mut exit = Exit::Ok;
+    for given in found {
+        let ended = Box::pin(deploy::objects::delete(&given, wait, context)).await?;
+        exit = ended.filter(|ended| *ended != Exit::Ok).unwrap_or(exit);
+        for (kind, name) in given.objects.iter().filter(|_| !context.json) {
+            context.out.line(format!("removed {kind} {name}"))?;
+        }
+    }
+    Ok(exit)
+}
+
 /// Removes only what the files name; `down` would remove their whole project.
 async fn delete_manifests(args: &DeleteArgs, context: &mut Context) -> Result<Exit, Failure> {
-    let project = deploy::look(
-        &FileArgs {
-            options: args.file.clone(),
-            ..FileArgs::default()
-        },
-        context,
-    )?;
+    let file = FileArgs {
+        options: args.file.clone(),
+        ..FileArgs::default()
+    };
+    let (project, given) = deploy::objects::alone(&file, context).await?;
+    let exit = remove(&project, args, context).await?;
+    let rest = match &given {
+        Some(given) => Box::pin(deploy::objects::delete(given, &args.wait, context)).await?,
+        None => None,
+    };
+    if exit.or(rest).is_none() {
+        context.out.note("nothing of these files is deployed")?;
+    }
+    Ok([exit, rest]
+        .into_iter()
+        .flatten()
+        .find(|exit| *exit != Exit::Ok)
+        .unwrap_or(Exit::Ok))
+}
+
+/// Removes the workloads, secrets and configs of a project. `None` if the cluster has none of them.
+async fn remove(
+    project: &dunlin_compose::Project,
+    args: &DeleteArgs,
+    context: &mut Context,
+) -> Result<Option<Exit>, Failure> {
     let snapshot = context.client.snapshot(&SnapshotQuery::default()).await?;
     let known = Vec::from_iter(
         project
@@ -360,8 +460,7 @@ async fn delete_manifests(args: &DeleteArgs, context: &mut Context) -> Result<Ex
         }))
     });
     if services.is_empty() && secrets.is_empty() && configs.is_empty() {
-        context.out.note("nothing of these files is deployed")?;
-        return Ok(Exit::Ok);
+        return Ok(None);
     }
     let request = TeardownRequest {
         secrets,
@@ -379,7 +478,7 @@ async fn delete_manifests(args: &DeleteArgs, context: &mut Context) -> Result<Ex
     if context.json {
         context.out.json(&serde_json::json!({"services": services, "secrets": removed.secrets, "configs": removed.configs}))?;
     }
-    end::report(&left, context)
+    end::report(&left, context).map(Some)
 }
 
 /// Refuses a name that belongs to another kind of workload, or to a project.

@@ -11,6 +11,7 @@ use dunlin_api::{ErrorCode, EventQuery, Exit, LogQuery, LogRecord, ServiceQuery}
 use self::merged::{Merged, Source};
 use super::show;
 use crate::context::Context;
+use crate::context::kubernetes::Selector;
 use crate::failure::Failure;
 use crate::output::timestamp;
 use crate::words::{self, Since};
@@ -34,6 +35,9 @@ pub struct LogsArgs {
     /// All services, or with -n those of a namespace
     #[arg(long, conflicts_with = "services")]
     pub all: bool,
+    /// The services whose replicas have these labels, such as app=web
+    #[arg(short = 'l', long, value_name = "LABELS", conflicts_with_all = ["services", "all"])]
+    pub selector: Option<Selector>,
     /// Include replicas that are gone: replaced by an update, moved to another node, or removed; --grep and --since
     /// include them too
     #[arg(long)]
@@ -61,11 +65,15 @@ pub enum Tail {
 /// missing.
 pub async fn run(args: &LogsArgs, context: &mut Context) -> Result<Exit, Failure> {
     let tail = args.tail(context).await?;
-    let services = match args.services.is_empty() {
-        true if args.all => all(context).await?,
-        true => context.services_here().await?,
-        false => context.with_projects(&args.services, true).await?,
+    let services = match (&args.selector, args.services.is_empty()) {
+        (Some(selector), _) => context.selected(selector).await?,
+        (None, true) if args.all => all(context).await?,
+        (None, true) => context.services_here().await?,
+        (None, false) => context.with_projects(&args.services, true).await?,
     };
+    if args.selector.is_some() && services.is_empty() {
+        return Err(Failure::usage("no service has these labels"));
+    }
     let wants_past = args.previous || args.grep.is_some() || args.since.is_some();
     let gone = match args.all && wants_past && args.services.is_empty() {
         true => gone(&services, context).await?,
@@ -73,9 +81,7 @@ pub async fn run(args: &LogsArgs, context: &mut Context) -> Result<Exit, Failure
     };
     let mut sources = Vec::with_capacity(services.len());
     for text in services.iter().chain(&gone) {
-        let (name, slot) = words::service_and_slot(text);
-        let slot = slot.map(str::to_owned);
-        let key = context.service(name).await?;
+        let (key, slot) = context.replica(text).await?;
         let query = LogQuery {
             container: args.container.clone(),
             slot,

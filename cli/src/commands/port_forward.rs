@@ -11,7 +11,6 @@ use tokio::task::JoinSet;
 use super::tunnel;
 use crate::context::Context;
 use crate::failure::Failure;
-use crate::words;
 
 /// As many as a node takes from one address.
 const MAX_CONNECTIONS: usize = 64;
@@ -39,8 +38,8 @@ fn ports(text: &str) -> Result<(u16, u16), String> {
 }
 
 pub async fn run(args: &PortForwardArgs, context: &mut Context) -> Result<Exit, Failure> {
-    let (name, slot) = words::service_and_slot(&args.service);
-    let key = context.service(name).await?;
+    let (key, slot) = context.replica(&args.service).await?;
+    let slot = slot.as_deref();
     tunnel::replica(&context.client, &key, slot).await?;
     let mut listeners = Vec::new();
     for &(local, port) in &args.ports {

@@ -71,16 +71,42 @@ pub(super) fn key(text: &str, context: &Context) -> Result<ProjectKey, Failure> 
     ProjectKey::new(namespace, name).map_err(Failure::usage)
 }
 
+/// Like [`key`], but a plain name also finds the only project of that name, such as a chart's release in `default`.
+async fn find(text: &str, context: &Context) -> Result<ProjectKey, Failure> {
+    let own = key(text, context)?;
+    if text.contains('/') || context.namespace.is_some() {
+        return Ok(own);
+    }
+    // The command itself reports what keeps the node from answering.
+    let all = context
+        .client
+        .projects()
+        .await
+        .unwrap_or_default()
+        .projects
+        .into_iter();
+    match &Vec::from_iter(
+        all.map(|one| one.project)
+            .filter(|project| project.name == text),
+    )[..]
+    {
+        [only] => Ok(only.clone()),
+        _ => Ok(own),
+    }
+}
+
 pub async fn run(args: ProjectArgs, context: &mut Context) -> Result<Exit, Failure> {
     match args.command {
         ProjectCommand::Ls => list(context).await?,
-        ProjectCommand::History { project } => history(&key(&project, context)?, context).await?,
+        ProjectCommand::History { project } => {
+            history(&find(&project, context).await?, context).await?
+        }
         ProjectCommand::Export {
             project,
             folder,
             at,
         } => {
-            let (project, query) = (key(&project, context)?, VersionQuery { version: at });
+            let (project, query) = (find(&project, context).await?, VersionQuery { version: at });
             let stored = operation::perform(&context.client, async |client| {
                 client.project_files(&project, &query).await
             })
@@ -99,7 +125,7 @@ pub async fn run(args: ProjectArgs, context: &mut Context) -> Result<Exit, Failu
             wait,
             risks,
         } => {
-            let project = key(&project, context)?;
+            let project = find(&project, context).await?;
             let backup = match data {
                 true => agree_on_backup(&project, yes, context).await?,
                 false => None,

@@ -13,6 +13,7 @@ use dunlin_state::model::{RunId, ServiceKey, Slot, SlotId};
 
 use super::{ls, show};
 use crate::context::Context;
+use crate::context::kubernetes::Selector;
 use crate::failure::Failure;
 use crate::output::{Cell, Table, Tone};
 use crate::template::Template;
@@ -28,6 +29,9 @@ pub struct PsArgs {
     /// Only replicas that match this filter: name, status, health, node, service, project, ancestor or id
     #[arg(short, long, value_name = "KEY=VALUE")]
     pub filter: Vec<choose::Filter>,
+    /// Only replicas with these labels, such as app=web
+    #[arg(short = 'l', long, value_name = "LABELS")]
+    pub selector: Option<String>,
     /// Format each replica with this Go template, such as '{{.Names}} {{.Status}}', or as 'json'
     #[arg(long, value_name = "TEMPLATE", conflicts_with = "quiet")]
     pub format: Option<Template>,
@@ -48,6 +52,18 @@ pub async fn run(args: &PsArgs, context: &mut Context) -> Result<Exit, Failure> 
         node: args.node.clone(),
     };
     let mut list = context.client.replicas(&query).await?;
+    if let Some(selector) = &args.selector {
+        let selector: Selector = selector.parse().map_err(Failure::usage)?;
+        let names = context.selected(&selector).await?;
+        let is_selected = |key: &ServiceKey| {
+            let job = dunlin_state::model::RunId::of_service(key).map(|(job, _)| job);
+            names.contains(&job.unwrap_or_else(|| key.template()).to_string())
+        };
+        list.replicas
+            .retain(|replica| is_selected(&replica.service));
+        list.vacant.retain(|slot| is_selected(&slot.service));
+        list.asleep.retain(is_selected);
+    }
     if !args.filter.is_empty() || args.format.is_some() {
         let services = all(&query, context).await?;
         let of = |replica: &Replica| services.iter().find(|s| s.service == replica.service);

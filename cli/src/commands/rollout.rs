@@ -45,6 +45,10 @@ pub enum Step {
         #[command(flatten)]
         risks: AcceptArgs,
     },
+    /// The same as `dunlin restart`
+    Restart(super::restart::RestartArgs),
+    /// The same as `dunlin rollback`
+    Undo(RollbackArgs),
 }
 
 /// The service of a rollout.
@@ -76,6 +80,8 @@ pub struct RollbackArgs {
 pub async fn run(args: &RolloutArgs, context: &mut Context) -> Result<Exit, Failure> {
     let (mut accepted, mut group) = (&AcceptArgs::default(), "");
     let (service, step) = match &args.step {
+        Step::Restart(args) => return super::restart::run(args, context).await,
+        Step::Undo(args) => return back(args, context).await,
         Step::Status(service) => (service, None),
         Step::Pause(service) => (service, Some(RolloutStep::Pause)),
         Step::Resume(service) => (service, Some(RolloutStep::Resume)),

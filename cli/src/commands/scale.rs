@@ -15,7 +15,10 @@ use crate::progress::{self, Target, WaitArgs};
 pub struct ScaleArgs {
     /// The services with their new numbers of replicas
     #[arg(required = true, value_name = "SERVICE=N", value_parser = parse_scale)]
-    pub services: Vec<(String, u32)>,
+    pub services: Vec<(String, Option<u32>)>,
+    /// The number for the services that are named without one, as in `deploy/web --replicas 3`
+    #[arg(long, value_name = "N")]
+    pub replicas: Option<u32>,
     /// Confirmation of shared volumes.
     #[command(flatten)]
     pub share: ShareArgs,
@@ -26,11 +29,18 @@ pub struct ScaleArgs {
 
 /// Scales services and waits until the new replicas are ready and the surplus ones have stopped.
 pub async fn run(args: &ScaleArgs, context: &mut Context) -> Result<Exit, Failure> {
-    let names: Vec<String> = args.services.iter().map(|(name, _)| name.clone()).collect();
+    let counted = args.services.iter().map(|(name, count)| {
+        let count = count
+            .or(args.replicas)
+            .ok_or_else(|| Failure::usage(format!("'{name}' is not SERVICE=N")))?;
+        Ok((name.clone(), count))
+    });
+    let services = counted.collect::<Result<Vec<_>, Failure>>()?;
+    let names: Vec<String> = services.iter().map(|(name, _)| name.clone()).collect();
     let keys = context.services(&names).await?;
     let known = context.client.services(&Default::default()).await?;
     let mut targets = Vec::new();
-    for (key, (_, replicas)) in keys.iter().zip(&args.services) {
+    for (key, (_, replicas)) in keys.iter().zip(&services) {
         let scale = async |client: &Client, sharing::Accepted { share_data, .. }| {
             let replicas = *replicas;
             let request = ScaleRequest {
@@ -53,16 +63,18 @@ pub async fn run(args: &ScaleArgs, context: &mut Context) -> Result<Exit, Failur
         return Ok(exit);
     }
     let mut left = Vec::new();
-    for (key, (_, replicas)) in keys.iter().zip(&args.services) {
+    for (key, (_, replicas)) in keys.iter().zip(&services) {
         left.extend(end::unheard(key, *replicas, &context.client).await?);
     }
     end::report(&left, context)
 }
 
-fn parse_scale(text: &str) -> Result<(String, u32), String> {
+fn parse_scale(text: &str) -> Result<(String, Option<u32>), String> {
     let bad = || format!("'{text}' is not SERVICE=N");
-    let (service, replicas) = text.split_once('=').ok_or_else(bad)?;
-    let replicas = replicas.parse().map_err(|_not_a_number| bad())?;
+    let (service, replicas) = match text.split_once('=') {
+        Some((service, count)) => (service, Some(count.parse().map_err(|_not_a_number| bad())?)),
+        None => (text, None),
+    };
     if service.is_empty() {
         return Err(bad());
     }

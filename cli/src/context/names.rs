@@ -61,7 +61,11 @@ impl Context {
     /// Resolves service names. All are resolved before the command acts on the first.
     pub async fn services(&mut self, texts: &[String]) -> Result<Vec<ServiceKey>, Failure> {
         let written = texts;
-        let texts = &self.spelled_out(&lower(texts)).await?;
+        let mut plain = Vec::with_capacity(texts.len());
+        for text in lower(texts) {
+            plain.push(self.without_kind(&text).await?);
+        }
+        let texts = &self.spelled_out(&plain).await?;
         let exact = texts.iter().map(|text| self.exact(text));
         let mut keys = exact.collect::<Result<Vec<_>, _>>()?;
         let is_clear = texts.iter().all(|text| self.says_where(text));
@@ -266,7 +270,7 @@ impl Context {
             .map_err(|bad: BadVolumeName| Failure::usage(bad.to_string()))
     }
 
-    /// Finds a volume by its name, or else by its name in the Compose file.
+    /// Finds a volume by its name, or else by its name in the Compose file or the manifests.
     pub fn volume_among<'v>(
         &self,
         text: &str,
@@ -276,12 +280,30 @@ impl Context {
         let known =
             known.filter(|known| !self.says_where(text) || known.namespace() == exact.namespace());
         let name = exact.local_name();
-        let same = known.clone().filter(|known| known.local_name() == name);
+        let is_copied = |prepared: &VolumeId| {
+            known.clone().any(|own| {
+                own.namespace() == prepared.namespace()
+                    && own.replica().is_some()
+                    && own.claim_name().as_ref() == Some(&name)
+            })
+        };
+        let same = known
+            .clone()
+            .filter(|known| known.local_name() == name && !is_copied(known));
         if let Some(found) = only("volume", text, same)? {
             return Ok(Some(found.clone()));
         }
-        let of_file = known.filter(|known| is_of_file(known, &name));
-        let of_file: Vec<&VolumeId> = of_file.collect();
+        let of_file = known
+            .filter(|known| is_of_file(known, &name) || known.claim_name().as_ref() == Some(&name));
+        let mut of_file: Vec<&VolumeId> = of_file.collect();
+        // A prepared claim has been copied for its StatefulSet, which uses only the copy.
+        let copied = Vec::from_iter(
+            of_file
+                .iter()
+                .filter(|known| known.replica().is_some() && known.claim_name().is_some())
+                .map(|known| known.namespace()),
+        );
+        of_file.retain(|known| known.replica().is_some() || !copied.contains(&known.namespace()));
         let found = nearest(("volume", text), &of_file, VolumeId::namespace)?;
         Ok(found.cloned())
     }
@@ -301,7 +323,7 @@ impl Context {
         }
     }
 
-    fn says_where(&self, text: &str) -> bool {
+    pub(super) fn says_where(&self, text: &str) -> bool {
         self.namespace.is_some() || text.contains('/')
     }
 

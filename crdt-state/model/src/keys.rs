@@ -88,6 +88,20 @@ impl Keys {
     /// The label of a secret that data may depend on. Its value lists the names of the volumes.
     pub const VOLUMES_LABEL: &str = "io.dunlin.volumes";
 
+    /// The label of an item whose manifest forbids changes.
+    pub const IMMUTABLE_LABEL: &str = "io.dunlin.immutable";
+
+    /// The value of a label that lists names; `*` if they do not fit.
+    pub fn list<'n>(names: impl IntoIterator<Item = &'n str>) -> String {
+        let names = std::collections::BTreeSet::from_iter(names);
+        let text = Vec::from_iter(names.iter().copied()).join(",");
+        if text.len() > 1_000 || names.contains("*") {
+            "*".to_owned()
+        } else {
+            text
+        }
+    }
+
     /// Kubernetes' rule. A key is safe as a file name.
     pub fn is_key(key: &str) -> bool {
         let is_fine = |byte: u8| byte.is_ascii_alphanumeric() || b"-._".contains(&byte);

@@ -19,6 +19,16 @@ impl ProjectFiles {
         ItemKey::new(namespace, &format!("{}{project}", Self::PREFIX)).ok()
     }
 
+    /// The most secrets over which large files are spread.
+    pub const MAX_PARTS: usize = 8;
+
+    /// The secrets for files that do not fit into the secret `files` itself.
+    pub fn parts(files: &ItemKey) -> impl Iterator<Item = ItemKey> {
+        (0..Self::MAX_PARTS).filter_map(move |index| {
+            ItemKey::new(files.namespace(), &format!("{}.part{index}", files.name())).ok()
+        })
+    }
+
     /// The project's name, if the secret holds a project's files.
     pub fn project(secret: &ItemKey) -> Option<&str> {
         secret.name().strip_prefix(Self::PREFIX)

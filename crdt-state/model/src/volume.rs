@@ -88,12 +88,23 @@ impl VolumeMount {
         self.source.starts_with('/')
     }
 
+    /// The volume of another service's replica, if the source names one: `claim.data@db.0`.
+    pub fn borrowed(&self, namespace: &str) -> Option<VolumeId> {
+        let is_named = self.scope == VolumeScope::Node
+            && self.source.starts_with(VolumeId::CLAIM)
+            && self.source.contains('@');
+        is_named.then(|| format!("{namespace}/{}", self.source).parse().ok())?
+    }
+
     /// The volume that this slot gets; `None` for a bind mount or an invalid name.
     pub fn volume(&self, slot: &SlotId) -> Option<VolumeId> {
         if self.is_bind() {
             return None;
         }
         let service = &slot.service;
+        if let Some(volume) = self.borrowed(service.namespace()) {
+            return Some(volume);
+        }
         let own = match (self.scope, slot.slot) {
             (VolumeScope::Replica, Slot::Replica(index)) => {
                 // Every run of a job continues with the data of the previous run.
@@ -141,6 +152,15 @@ pub struct BadVolumeName(pub String);
 impl VolumeId {
     /// Name prefix of the volumes that manifests claim.
     pub const CLAIM: &str = "claim.";
+
+    /// The name that Kubernetes gives to this claim: `data`, or `data-db-0` for that of a StatefulSet's pod.
+    pub fn claim_name(&self) -> Option<String> {
+        let name = self.name.strip_prefix(Self::CLAIM)?;
+        Some(match &self.replica {
+            Some((service, slot)) => format!("{name}-{service}-{slot}"),
+            None => name.to_owned(),
+        })
+    }
 
     /// Whether the value of a [label](super::Keys::VOLUMES_LABEL) names this volume. `*` stands for all claims.
     pub fn is_among(&self, names: &str) -> bool {
@@ -207,6 +227,12 @@ impl VolumeId {
         let owner = self.replica().map(|(owner, _)| owner);
         let mut mounts = mounts.iter();
         let namespace = service.namespace();
+        if mounts
+            .clone()
+            .any(|mount| mount.borrowed(namespace).as_ref() == Some(self))
+        {
+            return true;
+        }
         owner.is_none_or(|owner| owner == service.name())
             && ((self.is_anonymous() && namespace == self.namespace)
                 || mounts.any(|mount| {

@@ -486,7 +486,9 @@ fn check_volumes(spec: &ServiceSpec) -> Result<(), SpecFault> {
         check_text("the source of a volume", &volume.source)?;
         check_text("the target of a volume", &volume.target)?;
         let (_, name) = ServiceKey::place_of(ServiceKey::DEFAULT_NAMESPACE, &volume.source);
-        let named = volume.is_bind() || is_volume_name(name);
+        let named = volume.is_bind()
+            || is_volume_name(name)
+            || volume.borrowed(ServiceKey::DEFAULT_NAMESPACE).is_some();
         let fine = named && volume.target.starts_with('/') && targets.insert(&volume.target);
         if !fine {
             return Err(SpecFault::BadVolume {

@@ -34,6 +34,14 @@ pub struct Origin {
     pub active_profiles: BTreeSet<String>,
     /// Whether the project was read from Kubernetes' manifests.
     pub is_manifests: bool,
+    /// Whether the manifests have a PersistentVolume, which other projects of the namespace may claim.
+    pub has_persistent_volumes: bool,
+    /// The workloads that the project's stored objects describe.
+    pub stored: BTreeSet<ServiceKey>,
+    /// The workloads that only the stored objects describe, and whether the given objects change them.
+    pub carried: BTreeMap<ServiceKey, bool>,
+    /// The stored objects that the given files lack, as `KIND/NAME`.
+    pub staying: Vec<String>,
 }
 
 /// Reads a Compose file, or finds all its faults.

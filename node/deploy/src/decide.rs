@@ -88,6 +88,7 @@ pub fn decide(
     if let Some(choice) = &options.choice {
         choice::choose(&mut project, choice)?;
     }
+    manifests::stored::narrow(&mut project, snapshot, &mut notes);
     let orphans = match &options.kind {
         Kind::Project => orphans::find(&project, snapshot, options.remove_orphans),
         Kind::Once(_) | Kind::Single => Orphans::default(),
@@ -128,7 +129,8 @@ pub fn decide(
     orphans.report(options.remove_orphans, &mut notes);
     label_items(&mut project);
     orphans.mark_successors(&mut project, read, snapshot);
-    let request = request(&project, (options, facts), (&orphans, snapshot), &mut notes);
+    let mut request = request(&project, (options, facts), (&orphans, snapshot), &mut notes);
+    manifests::stored::keep_state(&mut request.services, &project, snapshot)?;
     Contents::after(&project, facts, snapshot).check_stages(&request, snapshot, &mut notes)?;
     let is_project = matches!(options.kind, Kind::Project) && !options.is_look;
     let removes = orphans.services.iter().filter(|_| options.remove_orphans);
@@ -140,7 +142,11 @@ pub fn decide(
         registries,
         outdated: binds::carry::outdated(&project.items, snapshot),
         stops: orphans.with_data(),
-        copies: orphans.copies(snapshot)?,
+        copies: [
+            orphans.copies(snapshot)?,
+            manifests::claims::prepared(&project, snapshot)?,
+        ]
+        .concat(),
         request,
         orphans: orphans.services,
         files: files.flatten(),
@@ -187,6 +193,7 @@ fn request(
     }
     let contents = Contents::after(project, facts, snapshot);
     contents.follow(&mut services, snapshot);
+    manifests::hooks::keep_finished(&mut services, project, snapshot);
     manifests::hooks::schedule(&mut services, project, snapshot, notes);
     let waiting = earlier::recognize(&mut services, &contents, snapshot);
     if !waiting.is_empty() {

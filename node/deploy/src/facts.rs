@@ -1,6 +1,6 @@
 //! Inputs of a deploy that the cluster does not have: the caller's files, and the results of lookups and builds.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use dunlin_api::{ImageContent, ImageQuestion};
@@ -29,6 +29,8 @@ pub struct Facts {
     pub images: Vec<(ImageQuestion, Option<ImageContent>)>,
     /// The content ids of the secrets that this deploy has written. Only a node can compute them, after sealing.
     pub sealed: BTreeMap<ItemKey, ContentId>,
+    /// The secrets that only gain keys ([`without_new_keys`](crate::without_new_keys)).
+    pub extended: BTreeSet<ItemKey>,
 }
 
 /// The kind of object at a path.

@@ -21,7 +21,7 @@ use crate::{Built, Facts, OnDisk, PROJECT_LABEL};
 pub use edit::Editable;
 pub use versions::{Marks, Versions, mark};
 
-/// Limit in bytes for all files, uncompressed. The stored, compressed form has less than a tenth of this.
+/// Limit in bytes for all files, uncompressed.
 const MAX_BYTES: u64 = 4 << 20;
 
 /// The pseudo-file with the environment variables that the project was deployed with. No host has a file of this name.
@@ -89,6 +89,9 @@ impl File {
 }
 
 impl Kept {
+    /// Limit in bytes for the compressed files of all versions.
+    pub const MAX_PACKED: usize = MAX_ITEM_BYTES * ProjectFiles::MAX_PARTS;
+
     /// A project that consists of a single Compose file.
     pub fn of_text(path: &Path, text: &str) -> Self {
         let file = File::new(text.as_bytes().to_vec());
@@ -152,7 +155,7 @@ impl Kept {
         let mut encoder = ZlibEncoder::new(Vec::new(), Compression::best());
         encoder.write_all(&text).ok()?;
         let packed = encoder.finish().ok()?;
-        (text.len() as u64 <= MAX_BYTES && packed.len() <= MAX_ITEM_BYTES).then_some(packed)
+        (text.len() as u64 <= MAX_BYTES && packed.len() <= Self::MAX_PACKED).then_some(packed)
     }
 
     pub fn text(&self, path: &Path) -> Option<&str> {
@@ -266,11 +269,18 @@ pub(crate) fn item<'a>(
         }
         .pack()
     });
+    let mut labels = BTreeMap::from([(PROJECT_LABEL.to_owned(), decided.name.clone())]);
+    if project.origin.has_persistent_volumes {
+        labels.insert(
+            crate::manifests::stored::VOLUMES_LABEL.to_owned(),
+            "true".to_owned(),
+        );
+    }
     Some(ProjectItem {
         kind: ItemKind::Secret,
         key: ProjectFiles::key(&decided.namespace, &decided.name)?,
         value: packed?,
-        labels: BTreeMap::from([(PROJECT_LABEL.to_owned(), decided.name.clone())]),
+        labels,
     })
 }
 
@@ -381,7 +391,7 @@ mod tests {
     #[test]
     fn too_much_is_not_kept() {
         let mut noise = 1u64;
-        let long = (0..MAX_ITEM_BYTES).map(|_| {
+        let long = (0..Kept::MAX_PACKED / 2).map(|_| {
             noise = noise
                 .wrapping_mul(6_364_136_223_846_793_005)
                 .wrapping_add(1);

@@ -43,6 +43,8 @@ pub use decide::{Deployment, Lookup, Undecided, decide, services_of};
 pub use dunlin_state::model::pin;
 pub use facts::{Built, Facts, OnDisk};
 pub use kept::{Editable, Kept, Marks, Versions, mark};
+pub use manifests::secrets::{adds_keys, without_new_keys};
+pub use manifests::stored::Holdings;
 pub use once::Once;
 pub use options::{Kind, Options, Pull};
 pub use orphans::not_replaced;

@@ -1,16 +1,19 @@
 //! The parts of Kubernetes' manifests whose meaning depends on the cluster.
 
+pub(crate) mod claims;
 pub(crate) mod hooks;
+pub(crate) mod secrets;
+pub(crate) mod stored;
 #[cfg(test)]
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dunlin_api::{ChangedSecrets, ItemSummary, Snapshot};
+use dunlin_api::{ItemSummary, Snapshot};
 use dunlin_compose::{Project, ProjectService};
 use dunlin_state::model::{Entry, HttpCertificate, ItemKind, ItemRef, Keys, PodVolume, Protocol};
 
-use crate::{Facts, Options, PROJECT_LABEL, Refusal, Setting};
+use crate::{Facts, Options, PROJECT_LABEL, Refusal};
 
 pub(crate) fn settle(
     project: &mut Project,
@@ -23,9 +26,12 @@ pub(crate) fn settle(
         project
             .services
             .iter()
+            .filter(|service| !project.origin.stored.contains(&service.key))
             .try_for_each(|service| check_whole(service, &project.services, snapshot))?;
     }
-    guard_secrets(project, (options, facts), snapshot, notes)?;
+    secrets::check_immutable(project, (options, facts), snapshot)?;
+    secrets::guard(project, (options, facts), snapshot, notes)?;
+    claims::borrow(project, snapshot, notes);
     find_items(project, snapshot, notes)?;
     publish(project, snapshot, notes);
     note_other_users(project, facts, snapshot, notes);
@@ -153,7 +159,7 @@ fn check_names(project: &Project, snapshot: &Snapshot) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// kubectl leaves a Service alone when only its Deployment is applied. Here it is part of the workload.
+/// A Service is part of its workload, so a deploy would drop one that the project's stored objects lack.
 fn check_whole(
     ProjectService { key, spec, .. }: &ProjectService,
     all: &[ProjectService],
@@ -170,10 +176,15 @@ fn check_whole(
         all.iter()
             .all(|one| !one.spec.traffic.endpoints.contains_key(*name))
     });
-    let has_routes = all.iter().any(|one| !one.spec.traffic.http.is_empty());
+    let routes = || all.iter().flat_map(|one| &one.spec.traffic.http);
+    let closed = known
+        .traffic
+        .http
+        .iter()
+        .find(|old| routes().all(|route| route.host != old.host));
     let what = match lost {
         Some(name) => format!("Service '{name}'"),
-        None if !has_routes && !known.traffic.http.is_empty() => "Ingress".to_owned(),
+        None if closed.is_some() => "Ingress".to_owned(),
         None if spec.autoscale.is_none() && known.autoscale.is_some() => "autoscaler".to_owned(),
         None => return Ok(()),
     };
@@ -184,71 +195,6 @@ fn check_whole(
     .hint(
         "deploy all files of the application together; `--remove-orphans` removes what they lack",
     ))
-}
-
-/// Many charts make new passwords at each rendering, while a database keeps the one that it was created with.
-fn guard_secrets(
-    project: &mut Project,
-    (options, facts): (&Options, &Facts),
-    snapshot: &Snapshot,
-    notes: &mut Vec<String>,
-) -> Result<(), Refusal> {
-    let (mut changed, mut guarded) = (Vec::new(), Vec::new());
-    for item in project
-        .items
-        .iter_mut()
-        .filter(|item| item.kind == ItemKind::Secret && item.labels.contains_key(Keys::LABEL))
-    {
-        let Some(known) = snapshot.secrets.iter().find(|known| known.name == item.key) else {
-            continue;
-        };
-        if let Some(volumes) = known.labels.get(Keys::VOLUMES_LABEL) {
-            item.labels
-                .entry(Keys::VOLUMES_LABEL.to_owned())
-                .or_insert_with(|| volumes.clone());
-        }
-        if facts
-            .content_of(item)
-            .is_none_or(|content| content == known.content)
-        {
-            continue;
-        }
-        let volumes = item
-            .labels
-            .get(Keys::VOLUMES_LABEL)
-            .map_or("", String::as_str);
-        let has_data = snapshot.volumes.iter().any(|one| {
-            one.volume.namespace() == item.key.namespace() && one.volume.is_among(volumes)
-        }) || known
-            .used_by
-            .iter()
-            .filter_map(|user| snapshot.service(user))
-            .any(|user| user.spec.may_migrate_data());
-        changed.push(item.key.name().to_owned());
-        guarded.extend(has_data.then(|| item.key.name().to_owned()));
-    }
-    match options.secrets {
-        None if !guarded.is_empty() => {
-            let text = format!(
-                "the manifests have other values for the secret {}, and the project's data may need the stored ones; nothing was changed",
-                guarded.join(", ")
-            );
-            return Err(Refusal::new(text)
-                .choice(Setting::Secrets("keep".to_owned()), "keeps the stored values, which is right if a chart makes new passwords each time")
-                .choice(Setting::Secrets("replace".to_owned()), "stores the new ones"));
-        }
-        Some(ChangedSecrets::Keep) if !changed.is_empty() => {
-            project.items.retain(|item| {
-                item.kind == ItemKind::Config || !changed.iter().any(|name| name == item.key.name())
-            });
-            notes.push(format!(
-                "the stored values stay in the secret {}",
-                changed.join(", ")
-            ));
-        }
-        _ => {}
-    }
-    Ok(())
 }
 
 /// Drops optional references to items that do not exist, and refuses other references that no replica could start with.

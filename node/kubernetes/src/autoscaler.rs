@@ -12,7 +12,7 @@ pub(crate) fn read(object: &Object<'_>, workloads: &mut [Workload<'_>]) {
         .iter_mut()
         .find(|one| one.service.written.name == name.str())
     else {
-        return name.refuse(
+        return name.lacks(
             format!("the manifests have no workload '{:.64}'", name.str()),
             "deploy all files of the application together",
         );

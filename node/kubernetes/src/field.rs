@@ -10,6 +10,10 @@ use dunlin_compose::yaml::{Documents, Node, Value};
 /// The faults of a project, and the fields that the readers have looked at.
 pub(crate) struct Findings {
     pub(crate) documents: RefCell<Documents>,
+    /// Whether a later deploy may bring the objects that these refer to.
+    pub(crate) is_partial: bool,
+    /// Whether all objects come from earlier deploys, as when one is deleted.
+    pub(crate) is_stored_only: bool,
     read: RefCell<BTreeSet<Position>>,
     warned: RefCell<BTreeSet<String>>,
 }
@@ -18,6 +22,8 @@ impl Findings {
     pub(crate) fn new(documents: Documents) -> Self {
         Self {
             documents: documents.into(),
+            is_partial: false,
+            is_stored_only: false,
             read: RefCell::default(),
             warned: RefCell::default(),
         }
@@ -97,6 +103,18 @@ impl<'a> Field<'a> {
                 ..Field::root(self.findings, node)
             })),
             _ => self.expected("a mapping of keys in YAML"),
+        }
+    }
+
+    pub(crate) fn is_stored_only(&self) -> bool {
+        self.findings.is_stored_only
+    }
+
+    /// Reports a reference to an object that does not exist.
+    pub(crate) fn lacks(&self, message: impl Display, hint: &str) {
+        match self.findings.is_partial {
+            true => self.warn(format!("{message}, so this has no effect yet")),
+            false => self.refuse(message, hint),
         }
     }
 

@@ -300,7 +300,7 @@ fn attach(
         });
     let members = Vec::from_iter(members);
     if members.is_empty() {
-        return backend.refuse(
+        return backend.lacks(
             format!("no pod of these manifests is behind this port of Service '{name:.64}'"),
             "check the name and the port, and deploy all files of the application together",
         );

@@ -1,6 +1,6 @@
 //! Secrets and ConfigMaps. Each becomes one item with keys.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use data_encoding::BASE64;
 use dunlin_compose::ProjectItem;
@@ -13,8 +13,7 @@ use crate::field::Field;
 use crate::objects::{Object, shortened};
 use crate::workload::Workload;
 
-const MAX_NAME: usize = 64;
-const MAX_LABEL: usize = 1_000;
+pub(crate) const MAX_NAME: usize = 64;
 
 pub(crate) fn reference(kind: ItemKind, field: &Field<'_>, key: Option<String>) -> EntryValue {
     let name = shortened(
@@ -70,8 +69,11 @@ pub(crate) fn read_all(
         };
         let mut labels = BTreeMap::from([(
             Keys::LABEL.to_owned(),
-            list(keys.0.keys().cloned().collect()),
+            Keys::list(keys.0.keys().map(String::as_str)),
         )]);
+        if object.root.get("immutable").is_true() {
+            labels.insert(Keys::IMMUTABLE_LABEL.to_owned(), "true".to_owned());
+        }
         match object.root.get("type").str() {
             "kubernetes.io/dockerconfigjson" => {
                 for (registry, login) in logins(object, &keys) {
@@ -106,12 +108,6 @@ pub(crate) fn read_all(
     items
 }
 
-fn list(names: BTreeSet<String>) -> String {
-    Some(Vec::from_iter(names).join(","))
-        .filter(|text| text.len() <= MAX_LABEL)
-        .unwrap_or_else(|| "*".to_owned())
-}
-
 /// The claims of all workloads. Any of them may hold data that only a password of the project opens.
 fn volumes(workloads: &[Workload<'_>]) -> String {
     let names = workloads.iter().flat_map(|workload| {
@@ -124,7 +120,7 @@ fn volumes(workloads: &[Workload<'_>]) -> String {
             VolumeScope::Replica => format!("{}@{}", mount.source, workload.service.key.name()),
         })
     });
-    list(names.collect())
+    Keys::list(Vec::from_iter(names).iter().map(String::as_str))
 }
 
 fn decode(text: &str) -> Option<Vec<u8>> {

@@ -4,10 +4,12 @@
 //! dropped silently. The crate is pure except for the files that it reads through [`Files`].
 
 mod autoscaler;
+mod claims;
 mod container;
 mod field;
 mod ingress;
 mod items;
+mod merge;
 mod objects;
 mod placement;
 mod pod;
@@ -28,6 +30,7 @@ use dunlin_compose::yaml::Documents;
 use dunlin_compose::{Asked, ComposeError, Files, Origin, Project, Sources};
 
 use field::Findings;
+pub use merge::{Given, Stored};
 pub use sources::are_manifests;
 pub use support::documentation;
 
@@ -41,9 +44,30 @@ pub fn load(
     asked: &Asked<'_>,
     skip: &[String],
 ) -> Result<Project, Vec<ComposeError>> {
+    load_with(files, paths, (asked, skip), &[], false)
+}
+
+/// Like [`load`], with the texts of stored objects by the names of their files.
+fn load_with(
+    files: &dyn Files,
+    paths: &[PathBuf],
+    (asked, skip): (&Asked<'_>, &[String]),
+    stored: &[(String, String)],
+    is_partial: bool,
+) -> Result<Project, Vec<ComposeError>> {
     let first = paths.first().map_or(Path::new("."), PathBuf::as_path);
-    let findings = Findings::new(Documents::new(&sources::shown(first)));
-    let texts = sources::read(files, paths, &findings);
+    let mut findings = Findings::new(Documents::new(&sources::shown(first)));
+    (findings.is_partial, findings.is_stored_only) = (is_partial, paths.is_empty());
+    let mut texts = sources::read(files, paths, &findings);
+    let folder = texts
+        .first()
+        .map_or(Path::new("/"), sources::Text::folder)
+        .to_owned();
+    texts.extend(
+        stored
+            .iter()
+            .map(|(name, text)| sources::Text::stored(folder.join(name), text, &findings)),
+    );
     let objects = objects::of(&texts, skip, &findings);
     let namespace = project::namespace(&objects, asked.namespace, &findings);
     let directory = sources::directory(files, first);
@@ -51,7 +75,7 @@ pub fn load(
         project::name(&objects, asked.project, directory.as_deref(), &findings);
     let (services, items) = project::read(&objects, &namespace, &findings);
     // Manifests without a workload are only a part of their project.
-    let kept = if services.is_empty() {
+    let kept = if services.is_empty() && !is_partial {
         Default::default()
     } else {
         sources::kept(&texts, &objects)
@@ -68,6 +92,9 @@ pub fn load(
         is_of_folder,
         has_namespace: true,
         is_manifests: true,
+        has_persistent_volumes: objects::of_kind(&objects, "PersistentVolume")
+            .next()
+            .is_some(),
         ..Origin::default()
     };
     let mut project = findings

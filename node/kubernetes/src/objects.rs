@@ -109,7 +109,8 @@ pub(crate) fn of<'a>(
         );
         root.path = format!("{kind:.64}/{name:.253}");
         let skips = Vec::from_iter(skip.iter().filter(|text| {
-            text.eq_ignore_ascii_case(kind) || text.eq_ignore_ascii_case(&root.path)
+            !texts[file].is_stored
+                && (text.eq_ignore_ascii_case(kind) || text.eq_ignore_ascii_case(&root.path))
         }));
         let mut object = Object {
             kind,

@@ -114,10 +114,11 @@ pub(crate) fn read(
     if !findings.documents.borrow().is_clean() {
         return Default::default();
     }
-    if workloads.is_empty() && of_kind(objects, "Service").next().is_some() {
+    let is_idle = workloads.is_empty() && !findings.is_partial;
+    if is_idle && of_kind(objects, "Service").next().is_some() {
         findings.refuse("these manifests have no workload, and a Service cannot be deployed or deleted alone".to_owned(),
 "deploy all files of the application together; `--remove-orphans` deletes what they lack");
-    } else if workloads.is_empty() && items.is_empty() {
+    } else if is_idle && items.is_empty() {
         findings.refuse(
             "these manifests have nothing to run".to_owned(),
             "deploy all files of the application together: `dunlin deploy -f FOLDER`",

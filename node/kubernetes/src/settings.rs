@@ -80,7 +80,10 @@ fn entries<'a>(objects: &[Object<'a>], part: &str) -> BTreeMap<&'a str, Field<'a
 
 /// A mistyped name would silently leave a claim without its backups.
 fn check_names(entries: &BTreeMap<&str, Field<'_>>, known: &BTreeSet<String>, what: &str) {
-    for (name, field) in entries.iter().filter(|(name, _)| !known.contains(**name)) {
+    for (name, field) in entries
+        .iter()
+        .filter(|(name, field)| !known.contains(**name) && !field.is_stored_only())
+    {
         let hint = match closest(name, known.iter().map(String::as_str)) {
             Some(near) => format!("did you mean '{near}'?"),
             None if known.is_empty() => "remove this entry".to_owned(),

@@ -20,6 +20,29 @@ pub(crate) struct Text {
     path: PathBuf,
     text: String,
     pub(crate) documents: Vec<Rc<Node>>,
+    /// Whether it comes from an earlier deploy.
+    pub(crate) is_stored: bool,
+}
+
+impl Text {
+    pub(crate) fn stored(path: PathBuf, text: &str, findings: &Findings) -> Self {
+        let name = format!(
+            "the stored {}",
+            path.file_name().unwrap_or_default().display()
+        );
+        let documents = findings.documents.borrow_mut().add(&name, text);
+        Self {
+            path,
+            text: text.to_owned(),
+            documents,
+            is_stored: true,
+        }
+    }
+
+    /// The folder in which the cluster keeps this file.
+    pub(crate) fn folder(&self) -> &Path {
+        self.path.parent().unwrap_or(Path::new("/"))
+    }
 }
 
 pub(crate) fn shown(path: &Path) -> String {
@@ -96,6 +119,7 @@ pub(crate) fn read(files: &dyn Files, paths: &[PathBuf], findings: &Findings) ->
                 path,
                 text,
                 documents,
+                is_stored: false,
             });
         }
     }
@@ -155,12 +179,24 @@ fn list(files: &dyn Files, paths: &[PathBuf], findings: &Findings) -> Vec<PathBu
 /// The files without Secrets, whose values the cluster never shows, and without the objects that were left out.
 pub(crate) fn kept(texts: &[Text], objects: &[Object<'_>]) -> BTreeMap<PathBuf, Vec<u8>> {
     let mut kept = BTreeMap::<PathBuf, Vec<u8>>::new();
+    for (object, text) in written(texts, objects) {
+        kept.entry(texts[object.file].path.clone())
+            .or_default()
+            .extend(text.bytes());
+    }
+    kept
+}
+
+/// Each object but the Secrets, as a document of its own.
+pub(crate) fn written<'o, 'a>(
+    texts: &[Text],
+    objects: &'o [Object<'a>],
+) -> Vec<(&'o Object<'a>, String)> {
+    let mut all = Vec::new();
     for (
         file,
         Text {
-            path,
-            text,
-            documents,
+            text, documents, ..
         },
     ) in texts.iter().enumerate()
     {
@@ -187,12 +223,10 @@ pub(crate) fn kept(texts: &[Text], objects: &[Object<'_>]) -> BTreeMap<PathBuf, 
                 false => format!("{:#}", json(node)),
             };
             let end = if written.ends_with('\n') { "" } else { "\n" };
-            kept.entry(path.clone())
-                .or_default()
-                .extend(format!("---\n{written}{end}").bytes());
+            all.push((object, format!("---\n{written}{end}")));
         }
     }
-    kept
+    all
 }
 
 fn json(node: &Node) -> serde_json::Value {

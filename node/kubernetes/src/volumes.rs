@@ -8,7 +8,7 @@ use dunlin_state::model::{
 use crate::field::Field;
 use crate::objects::{Object, of_kind, shortened};
 use crate::workload::Workload;
-use crate::{items, placement, variables};
+use crate::{claims, items, placement, variables};
 
 /// Limit for the files that one volume lists. Every mount has a copy of the list.
 const MAX_FILES: usize = 256;
@@ -53,6 +53,10 @@ pub(crate) fn read<'a>(
             .iter()
             .find(|template| template.at("metadata.name").str() == name.str())
         {
+            if let Some((claim, volume)) = claims::prepared(template, workload, objects) {
+                mount.outside(&volume.spec(), &claim);
+                continue;
+            }
             if let Some(volume) = bound(&template.get("spec"), "", objects) {
                 template.refuse(
                     format!("a claim template cannot use {}", volume.root.path),
@@ -81,7 +85,7 @@ pub(crate) fn relative(path: &Field<'_>) -> String {
 }
 
 /// The PersistentVolume that a claim gets, if the manifests have one for it.
-fn bound<'o, 'a>(
+pub(crate) fn bound<'o, 'a>(
     claim: &Field<'a>,
     name: &str,
     objects: &'o [Object<'a>],
@@ -136,10 +140,10 @@ impl<'a> Mount<'_, 'a> {
             self.read_only |= source.get("readOnly").is_true();
             let name = source.get("claimName").required().str();
             let claim = of_kind(objects, "PersistentVolumeClaim").find(|claim| claim.name == name);
-            if claim.is_none() {
+            if claim.is_none() && !claims::is_of_template(name, objects) {
                 source.warn(format!("the manifests have no claim '{name:.64}'; it starts empty unless an earlier deploy has made it"));
             }
-            return match claim.and_then(|claim| bound(&claim.spec(), name, objects)) {
+            return match claims::volume_of(name, objects) {
                 Some(volume) => self.outside(&volume.spec(), name),
                 None => self.claim(name, VolumeScope::Node),
             };

@@ -9,11 +9,11 @@ use dunlin_api::{
 use dunlin_base::{Answer, Call, Caller, Failure};
 use dunlin_core::engine::Engine;
 use dunlin_state::desired::{Command, Item, NewItem, items_of};
-use dunlin_state::model::{ItemKey, ItemKind, MAX_ITEM_BYTES, ProjectFiles};
+use dunlin_state::model::{ItemKey, ItemKind, Keys, MAX_ITEM_BYTES, ProjectFiles};
 use tokio::time::{Instant, sleep};
 
 use crate::Services;
-use crate::projects::stored;
+use crate::projects::{parts, stored};
 
 /// Defines the HTTP handlers for one kind of item.
 macro_rules! handlers {
@@ -119,9 +119,12 @@ async fn put(
     request: ItemRequest,
 ) -> Answer<ChangeReport> {
     guard_files(kind, &caller, &item)?;
-    let mut value = value_of(kind, &item, &request)?;
+    let value = value_of(kind, &item, &request)?;
     if kind == ItemKind::Secret && ProjectFiles::project(&item).is_some() {
-        value = stored::with_earlier(context, &caller, &item, value, None).await?;
+        let packed = stored::with_earlier(context, &caller, &item, value, None).await?;
+        let commands =
+            parts::write(context, &item, &packed, request.labels, request.existing).await?;
+        return context.change_with_notes(&caller, commands).await;
     }
     let new = match kind {
         ItemKind::Config => NewItem {
@@ -144,6 +147,56 @@ async fn put(
     context.change_with_notes(&caller, vec![command]).await
 }
 
+pub async fn add_keys(context: &Services, call: Call<op::AddSecretKeys>) -> Answer<ChangeReport> {
+    let (item, request) = (call.target, call.body);
+    let value = with_stored_keys(
+        context,
+        &item,
+        &value_of(ItemKind::Secret, &item, &request)?,
+    )
+    .await?;
+    let value = data_encoding::BASE64.encode(&value);
+    put(
+        ItemKind::Secret,
+        context,
+        call.caller,
+        item,
+        ItemRequest { value, ..request },
+    )
+    .await
+}
+
+/// The keys of `value`, and those of the stored secret, which win.
+pub(crate) async fn with_stored_keys(
+    context: &Services,
+    item: &ItemKey,
+    value: &[u8],
+) -> Answer<Vec<u8>> {
+    let refuse =
+        |code, why: &str| Failure::new(code, format!("cannot add keys to secret '{item}': {why}"));
+    let mut keys = Keys::unpack(value).ok_or_else(|| {
+        refuse(
+            ErrorCode::BadRequest,
+            "the value is not a JSON object of keys",
+        )
+    })?;
+    if let Some(Opened { value, .. }) = opened(context, item).await? {
+        let value = value.ok_or_else(|| {
+            refuse(
+                ErrorCode::Refused,
+                "this node cannot decrypt it; ask an admin's node",
+            )
+        })?;
+        keys.0.extend(
+            Keys::unpack(&value)
+                .ok_or_else(|| refuse(ErrorCode::Refused, "it has a single value"))?
+                .0,
+        );
+    }
+    keys.pack()
+        .ok_or_else(|| refuse(ErrorCode::TooLarge, "it would be too large"))
+}
+
 /// Says whether a value differs from the secret's. This confirms a guess, so only those who may write the secret ask.
 #[expect(clippy::unused_async, reason = "the router awaits every operation")]
 pub async fn plan_secret(context: &Services, call: Call<op::PlanSecret>) -> Answer<ChangeResponse> {
@@ -159,9 +212,13 @@ fn value_of(kind: ItemKind, item: &ItemKey, request: &ItemRequest) -> Result<Vec
         // The error does not quote the input, which may be a secret.
         Failure::new(ErrorCode::BadRequest, "the value is not in base 64")
     })?;
-    if value.len() > MAX_ITEM_BYTES {
+    let most = match (kind, ProjectFiles::project(item)) {
+        (ItemKind::Secret, Some(_)) => dunlin_deploy::Kept::MAX_PACKED,
+        _ => MAX_ITEM_BYTES,
+    };
+    if value.len() > most {
         let text = format!(
-            "{kind} '{item}' takes {} bytes, at most {MAX_ITEM_BYTES} are allowed",
+            "{kind} '{item}' takes {} bytes, at most {most} are allowed",
             value.len()
         );
         return Err(Failure::new(ErrorCode::TooLarge, text));

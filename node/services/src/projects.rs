@@ -6,8 +6,10 @@
 
 pub(crate) mod approvals;
 pub(crate) mod checkout;
+pub(crate) mod configs;
 mod decide;
 mod detached;
+pub(crate) mod parts;
 pub mod planner;
 mod process;
 mod sent;

@@ -14,6 +14,7 @@ use dunlin_state::desired::{Aspect, Command, HistoryEntry, RolloutChange, read_s
 use dunlin_state::model::{Claim, Mode, Phase, ServiceKey, ServiceSpec, Slot, Trial};
 
 use crate::Services;
+use crate::projects::configs::Restoration;
 
 pub async fn steer(context: &Services, call: Call<op::Steer>) -> Answer<ChangeReport> {
     let (caller, service, request) = (call.caller, call.target, call.body);
@@ -53,6 +54,12 @@ pub async fn steer(context: &Services, call: Call<op::Steer>) -> Answer<ChangeRe
             });
         }
     }
+    let restoration = match request.step {
+        RolloutStep::Rollback => {
+            Box::pin(Restoration::plan(context, &caller, &service, None)).await?
+        }
+        _ => Restoration::default(),
+    };
     let command = Command::Rollout {
         service,
         revision: None,
@@ -65,7 +72,7 @@ pub async fn steer(context: &Services, call: Call<op::Steer>) -> Answer<ChangeRe
         },
     };
     commands.push(command);
-    context.change_with_notes(&caller, commands).await
+    restoration.write_with(context, &caller, commands).await
 }
 
 pub async fn status(context: &Services, call: Call<op::Rollout>) -> Answer<RolloutStatus> {

@@ -16,6 +16,7 @@ use dunlin_images::operations::look_up_all;
 use dunlin_state::desired::{Command, RolloutChange, Service};
 use dunlin_state::model::{ImageRef, RuntimeKind, ServiceKey, ServiceSpec};
 
+use crate::projects::configs::Restoration;
 use crate::{Services, changes, replace, rollouts};
 
 /// How often the change is derived anew when other deploys come first.
@@ -127,6 +128,22 @@ async fn attempt(
             return Err(Unanswered::Outdated((*key).clone()).into());
         }
     }
+    let mut restorations = Vec::new();
+    for one in deploy
+        .services
+        .iter()
+        .filter(|_| matches!(request.change, ServiceChange::Revision(_)))
+    {
+        restorations.push(
+            Box::pin(Restoration::plan(
+                context,
+                caller,
+                &one.service,
+                Some(&one.spec),
+            ))
+            .await?,
+        );
+    }
     let report = write(
         context,
         caller,
@@ -135,6 +152,14 @@ async fn attempt(
     )
     .await?;
     notes.extend(report.notes);
+    for restoration in restorations {
+        notes.extend(
+            restoration
+                .write_with(context, caller, Vec::new())
+                .await?
+                .notes,
+        );
+    }
     Ok(DeployReport { notes, ..report })
 }
 

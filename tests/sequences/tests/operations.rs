@@ -19,6 +19,10 @@ const EXCUSED: &[(&str, &[Route])] = &[
         routes! { Deploy Availability RemoveSecret RemoveConfig },
     ),
     (
+        "it writes the command of PutSecret, with a value that the stored one completes",
+        routes! { AddSecretKeys },
+    ),
+    (
         "they change nothing in the cluster",
         routes! {
             Plan PlanSecret Images ImageLayers CheckLogin ExportVolume VerifyBackup CheckBackupTarget TestAlert TestLogTarget

@@ -13,7 +13,6 @@ use tokio::time::{MissedTickBehavior, interval, timeout};
 use super::name::{Found, asked, parts};
 use crate::context::Context;
 use crate::failure::Failure;
-use crate::words;
 use dunlin_files::archive::Piece;
 
 /// A script that prints the kind of file at a path.
@@ -36,10 +35,9 @@ impl Replica {
         container: Option<String>,
         context: &mut Context,
     ) -> Result<Self, Failure> {
-        let (name, slot) = words::service_and_slot(text);
-        let service = context.service(name).await?;
+        let (service, slot) = context.replica(text).await?;
         let slot = match slot {
-            Some(slot) => slot.to_owned(),
+            Some(slot) => slot,
             None => only(&service, context).await?,
         };
         Ok(Self {

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 
 use dunlin_api::Snapshot;
 use dunlin_compose::{Project, ProjectItem};
-use dunlin_deploy::{Deployment, Facts, Kind, Options, Undecided, decide};
+use dunlin_deploy::{Deployment, Facts, Kind, Options, Undecided, adds_keys, decide};
 use dunlin_state::model::ContentId;
 
 use super::file::{self, FileArgs};
-use super::{build, files, images, items, logins, snapshot};
+use super::{build, files, images, items, logins, objects, snapshot};
 use crate::context::Context;
 use crate::failure::Failure;
 
@@ -30,7 +30,16 @@ impl Decider {
         context: &mut Context,
     ) -> Result<Self, Failure> {
         let given = context.namespace.clone();
-        let project = file::read(&file, given.as_deref(), context)?;
+        let merged = match options.kind {
+            Kind::Project => {
+                Box::pin(objects::merged(&file, options.remove_orphans, context)).await?
+            }
+            Kind::Once(_) | Kind::Single => None,
+        };
+        let project = match merged {
+            Some(project) => project,
+            None => file::read(&file, given.as_deref(), context)?,
+        };
         let options = Options {
             is_named: file.options.project_name.is_some(),
             choice: file.choice.clone(),
@@ -65,6 +74,8 @@ impl Decider {
             // Whether a secret changes must be known before anything is written.
             self.facts.sealed =
                 items::foresee(&self.project.items, &self.snapshot, &context.client).await?;
+            self.facts.extended =
+                items::extended(&self.project.items, &self.snapshot, &context.client).await;
         } else if self.options.secrets.is_some() {
             return Err(Failure::usage(
                 "--keep-secrets and --replace-secrets are for Kubernetes' manifests",
@@ -131,7 +142,12 @@ impl Decider {
         self.bring_logins(namespace, &deployment.registries, context)
             .await?;
         items::sweep(&deployment.outdated, context).await;
-        let sealed = items::put(&deployment.project.items, context).await?;
+        let sealed = items::put(
+            &deployment.project.items,
+            |item| adds_keys(item, &self.options, &self.snapshot),
+            context,
+        )
+        .await?;
         if sealed.is_empty() {
             return Ok(deployment);
         }

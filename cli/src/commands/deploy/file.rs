@@ -162,7 +162,7 @@ fn env_files(given: &[PathBuf], variables: &BTreeMap<String, String>) -> Vec<Pat
         .collect()
 }
 
-fn refuse(path: &Path, faults: &[ComposeError], context: &mut Context) -> Failure {
+pub(super) fn refuse(path: &Path, faults: &[ComposeError], context: &mut Context) -> Failure {
     let each: Vec<String> = faults.iter().map(ToString::to_string).collect();
     if context.json {
         return Failure::usage(each.join("\n"));

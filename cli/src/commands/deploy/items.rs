@@ -1,6 +1,6 @@
 //! Stores the secrets and configs of a project.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_api::client::{Client, ClientError};
 use dunlin_api::{ErrorCode, ItemQuery, ItemRequest, Snapshot};
@@ -24,10 +24,21 @@ pub(super) fn may_change(item: &ProjectItem, snapshot: &Snapshot) -> bool {
 /// Creates or updates the items. Returns the cluster's content ids of the secrets.
 pub(super) async fn put(
     items: &[ProjectItem],
+    adds_keys: impl Fn(&ProjectItem) -> bool,
     context: &mut Context,
 ) -> Result<BTreeMap<ItemKey, ContentId>, Failure> {
     for item in items {
-        for note in put_one(item, &context.client).await? {
+        let notes = match adds_keys(item) {
+            true => {
+                context
+                    .client
+                    .add_secret_keys(&item.key, &request(item))
+                    .await?
+                    .notes
+            }
+            false => put_one(item, &context.client).await?,
+        };
+        for note in notes {
             context.out.note(note)?;
         }
     }
@@ -69,6 +80,32 @@ pub(super) async fn foresee(
     Ok(contents)
 }
 
+/// The secrets whose stored keys all keep their values, and which gain others.
+pub(super) async fn extended(
+    items: &[ProjectItem],
+    snapshot: &Snapshot,
+    client: &Client,
+) -> BTreeSet<ItemKey> {
+    let mut found = BTreeSet::new();
+    for item in items {
+        if let Some(value) = dunlin_deploy::without_new_keys(item, snapshot)
+            && let Ok(answer) = client
+                .plan_secret(
+                    &item.key,
+                    &request(&ProjectItem {
+                        value,
+                        ..item.clone()
+                    }),
+                )
+                .await
+            && !answer.changed
+        {
+            found.insert(item.key.clone());
+        }
+    }
+    found
+}
+
 fn request(item: &ProjectItem) -> ItemRequest {
     ItemRequest {
         value: data_encoding::BASE64.encode(&item.value),
@@ -96,7 +133,9 @@ pub(super) fn report_kept(
     context: &mut Context,
 ) -> Result<(), Failure> {
     if let Err(error) = kept {
-        let text = format!("the panel cannot show the Compose file as it is now: {error}");
+        let text = format!(
+            "warning: the project's files are not stored, so the panel and rollbacks know only earlier ones: {error}"
+        );
         context.out.note(text)?;
     }
     Ok(())

@@ -23,6 +23,11 @@ macro_rules! data_rows { ($($before:tt)*) => { $crate::operations! { $($before)*
         json(target ItemKey body ItemRequest) -> ChangeResponse,
         by dunlin_services::items::plan_secret, client plan_secret;
 
+    /// Adds the keys that a secret with keys lacks. Its stored keys keep their values.
+    AddSecretKeys: POST "/v1/secrets/{namespace}/{name}/keys" in "secrets" needs WriteIn to Secrets,
+        json(target ItemKey body ItemRequest) -> ChangeReport,
+        by dunlin_services::items::add_keys, client add_secret_keys;
+
     /// Removes a secret that no service uses.
     RemoveSecret: DELETE "/v1/secrets/{namespace}/{name}" in "secrets" needs WriteIn to Secrets,
         json(target ItemKey) -> ChangeResponse,

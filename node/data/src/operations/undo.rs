@@ -83,8 +83,9 @@ fn find(engine: &Engine, request: &UndoRequest) -> Result<Found, Failure> {
             let namespace = removed.service.namespace();
             let project = removed.spec.policy.project.as_ref();
             let files = project.and_then(|project| ProjectFiles::key(namespace, project));
-            files.as_ref() == Some(&item.item)
-                || mounted_items(&removed.spec, namespace, item.kind).any(|key| key == item.item)
+            files.is_some_and(|files| {
+                files == item.item || ProjectFiles::parts(&files).any(|part| part == item.item)
+            }) || mounted_items(&removed.spec, namespace, item.kind).any(|key| key == item.item)
         })
     };
     let mut items = removed.items;

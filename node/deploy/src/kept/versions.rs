@@ -7,12 +7,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_api::{DeployRequest, ProjectVersion, Snapshot};
 use dunlin_state::desired::revision_of;
-use dunlin_state::model::{ImageRef, ProjectKey, ServiceKey, ServiceSpec};
+use dunlin_state::model::{ImageRef, MAX_ITEM_BYTES, ProjectKey, ServiceKey, ServiceSpec};
 use serde::{Deserialize, Serialize};
 
 use super::Kept;
 
 const MAX_VERSIONS: usize = 6;
+
+/// Every node stores the files, so a project that needs several secrets keeps only this many earlier versions.
+const EARLIER_IF_LARGE: usize = 2;
 
 /// The [`mark`] of each service.
 pub type Marks = BTreeMap<ServiceKey, String>;
@@ -84,6 +87,13 @@ impl Version {
     }
 }
 
+impl Kept {
+    /// Whether a service had this [`mark`] with these files.
+    pub fn had(&self, service: &ServiceKey, mark: &String) -> bool {
+        self.version.has((service, mark))
+    }
+}
+
 /// Newest first.
 #[derive(Clone, Default)]
 pub struct Versions(Vec<Kept>);
@@ -112,6 +122,14 @@ impl Versions {
             .iter()
             .filter_map(|mark| self.0.iter().position(|kept| kept.version.has(mark)));
         each.max().unwrap_or(0)
+    }
+
+    /// The newest version with which a service had this specification.
+    pub fn with(&self, service: &ServiceKey, spec: &ServiceSpec) -> Option<&Kept> {
+        let mark = mark(spec);
+        self.0
+            .iter()
+            .find(|kept| kept.version.has((service, &mark)))
     }
 
     /// The services that are not as a version describes them.
@@ -217,6 +235,7 @@ impl Versions {
                 ..newest.clone()
             }
             .pack()
+            .filter(|packed| count <= EARLIER_IF_LARGE || packed.len() <= MAX_ITEM_BYTES)
         })
     }
 }

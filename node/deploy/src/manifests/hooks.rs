@@ -62,6 +62,28 @@ pub(crate) fn schedule(
     order(services, &hooks);
 }
 
+/// New content of a Secret or ConfigMap does not start a Job again, unless the Job has failed. Hooks have their own rule.
+pub(crate) fn keep_finished(
+    services: &mut [DeployService],
+    project: &Project,
+    snapshot: &Snapshot,
+) {
+    let jobs = project.services.iter().filter(|one| {
+        project.origin.is_manifests && one.spec.job.is_some() && one.written.hook.is_none()
+    });
+    for known in jobs
+        .filter_map(|job| snapshot.service(&job.key))
+        .filter(|known| !known.has_failed)
+    {
+        for one in services
+            .iter_mut()
+            .filter(|one| one.service == known.service)
+        {
+            one.spec.edition.clone_from(&known.spec.edition);
+        }
+    }
+}
+
 fn event(project: &Project, snapshot: &Snapshot) -> ChartEvent {
     let keys = project
         .services

@@ -1,5 +1,7 @@
 mod lifecycle;
+mod objects;
 
+use dunlin_api::ChangedSecrets;
 use dunlin_compose::Asked;
 use dunlin_state::model::ContentId;
 
@@ -70,9 +72,9 @@ fn deployed(text: &str) -> Snapshot {
 }
 
 #[test]
-fn new_password_needs_a_choice_once_there_is_data() {
+fn new_password_needs_a_choice() {
     let (mut snapshot, second) = (deployed(SHOP), SHOP.replace("change-me", "other"));
-    settled(&second, None, &snapshot).unwrap();
+    settled(&second, None, &snapshot).unwrap_err();
     // As after `down`.
     snapshot.services.clear();
     snapshot.volumes.push(volume("claim.data@db.0", "n1"));
@@ -100,8 +102,14 @@ fn new_password_needs_a_choice_once_there_is_data() {
         &second.replace("password", "word"),
         Some(ChangedSecrets::Keep),
         &snapshot,
-    );
-    assert!(renamed.unwrap_err().contains("needs the key 'word'"));
+    )
+    .unwrap();
+    let secret = renamed
+        .items
+        .iter()
+        .find(|item| item.kind == ItemKind::Secret)
+        .unwrap();
+    assert_eq!(secret.labels[Keys::LABEL], "password,word");
 }
 
 #[test]

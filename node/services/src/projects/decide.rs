@@ -10,7 +10,7 @@ use dunlin_state::model::{ContentId, ItemKey, ItemKind, ProjectFiles};
 
 use super::planner::{Job, Message, Outcome, broken};
 use super::process::Planner;
-use super::{Settled, Terms, stored};
+use super::{Settled, Terms, parts, stored};
 use crate::{Services, items, snapshot};
 
 /// A decided deploy, with its secrets and configs as they will be stored.
@@ -19,8 +19,8 @@ pub(super) struct Decided {
     pub(super) items: Vec<(ItemKind, ItemKey, NewItem)>,
     /// For each item, whether it is new or gets new content.
     pub(super) is_changed: BTreeMap<(ItemKind, ItemKey), bool>,
-    /// The command that stores the project's files in the cluster.
-    pub(super) files: Option<Command>,
+    /// The commands that store the project's files in the cluster.
+    pub(super) files: Vec<Command>,
     pub(super) is_unattended: bool,
 }
 
@@ -52,8 +52,25 @@ pub(super) async fn decide(
                 let answers = images::look_up_all(&context.images, &namespace, questions).await?;
                 planner.send(&answers).await?;
             }
-            Message::Seal(key, value) => {
+            Message::Stored(project) => {
+                caller.may_write(&project.namespace)?;
+                planner
+                    .send(&stored::texts(context, &project).await?)
+                    .await?;
+            }
+            Message::Compare(key, value) => {
                 caller.may_write(key.namespace())?;
+                planner.send(&context.vault.has_value(&key, &value)).await?;
+            }
+            Message::Seal {
+                key,
+                mut value,
+                adds_keys,
+            } => {
+                caller.may_write(key.namespace())?;
+                if adds_keys {
+                    value = items::with_stored_keys(context, &key, &value).await?;
+                }
                 let new = items::sealed(context, &key, &value).await?;
                 planner.send(&ContentId::of(&new.stored)).await?;
                 sealed.insert(key, new);
@@ -77,7 +94,9 @@ pub(super) async fn decide(
                 })));
             }
             Message::Unbuilt(orders) => return Ok(Settled::Unbuilt(orders)),
-            Message::Shown(..) => return Err(broken("it shows files instead of deciding")),
+            Message::Shown(..) | Message::Items(_) => {
+                return Err(broken("it shows files instead of deciding"));
+            }
             Message::Failed(error) => return Err(Failure(error)),
         }
     }
@@ -115,28 +134,27 @@ async fn check(context: &Services, deployment: &Outcome, terms: &Terms) -> Resul
     }
 }
 
-/// The command that stores the project's files as a secret.
+/// The commands that store the project's files.
 async fn kept(
     context: &Services,
     caller: &Caller,
     deployment: &Outcome,
     terms: &Terms,
-) -> Result<Option<Command>, Failure> {
+) -> Result<Vec<Command>, Failure> {
     let Some(files) = &deployment.files else {
-        return Ok(None);
+        return Ok(Vec::new());
     };
     let restored = terms.restores.as_ref().map(|(version, _)| *version);
     let value =
         stored::with_earlier(context, caller, &files.key, files.value.clone(), restored).await?;
-    let new = NewItem {
-        labels: Some(files.labels.clone()),
-        ..items::sealed(context, &files.key, &value).await?
-    };
-    Ok(Some(Command::PutItem {
-        kind: files.kind,
-        item: files.key.clone(),
-        new,
-    }))
+    parts::write(
+        context,
+        &files.key,
+        &value,
+        Some(files.labels.clone()),
+        None,
+    )
+    .await
 }
 
 fn decided(
@@ -176,7 +194,7 @@ fn decided(
         items,
         is_changed,
         deployment,
-        files: None,
+        files: Vec::new(),
         is_unattended: false,
     }
 }

@@ -13,10 +13,12 @@ use dunlin_api::{
 use dunlin_base::Failure;
 use dunlin_compose::{Project, ProjectItem};
 use dunlin_deploy::{
-    Deployment, Editable, Facts, Kept, Options, Pull, Refusal, Setting, Undecided, decide,
+    Deployment, Editable, Facts, Holdings, Kept, Options, Pull, Refusal, Setting, Undecided,
+    adds_keys, decide, without_new_keys,
 };
+use dunlin_kubernetes::{Given, Stored};
 use dunlin_state::desired::MAX_ITEMS;
-use dunlin_state::model::{ItemKey, ItemKind, ServiceKey};
+use dunlin_state::model::{ItemKey, ItemKind, ProjectKey, ServiceKey};
 use rustix::process::{
     DumpableBehavior, Resource, Rlimit, getrlimit, set_dumpable_behavior, setrlimit,
 };
@@ -58,6 +60,8 @@ pub(crate) enum Files {
     Commit(Box<Checkout>),
     /// Stored files that are only to be shown.
     Shown(Box<Kept>),
+    /// Stored files whose secrets and configs are wanted.
+    Items(Box<Kept>),
 }
 
 /// A question of the planner, or its result.
@@ -66,7 +70,17 @@ pub(super) enum Message {
     Snapshot(String),
     Former(String),
     Images(String, Vec<ImageQuestion>),
-    Seal(ItemKey, Vec<u8>),
+    /// Asks for the texts of a project's stored files.
+    Stored(ProjectKey),
+    /// Asks whether a secret has this value.
+    Compare(ItemKey, Vec<u8>),
+    Seal {
+        key: ItemKey,
+        value: Vec<u8>,
+        /// Whether the stored keys keep their values.
+        adds_keys: bool,
+    },
+    Items(Vec<ProjectItem>),
     Decided(Box<Outcome>),
     Unbuilt(Vec<BuildOrder>),
     /// The files, and the names of the secret variables.
@@ -152,6 +166,12 @@ fn work() -> Result<Message, Failure> {
             checkout.confine(&deployment.request)?;
             deployment
         }
+        Files::Items(kept) => {
+            let sent = Sent::kept(Editable::new(*kept), &query);
+            return Ok(Message::Items(
+                sent.read(sent.asked().namespace.as_deref())?.items,
+            ));
+        }
         Files::Shown(kept) => {
             let mut opened = Editable::open(*kept);
             return Ok(Message::Shown(
@@ -165,7 +185,10 @@ fn work() -> Result<Message, Failure> {
 
 fn plan(sent: &Sent) -> Result<(Deployment, Snapshot), Failure> {
     let mut options = options(sent);
-    let mut project = sent.read(sent.asked().namespace.as_deref())?;
+    let mut project = match sent.merged(stored)? {
+        Some(project) => project,
+        None => sent.read(sent.asked().namespace.as_deref())?,
+    };
     let mut facts = sent.facts(&project);
     let mut mounts = project.services.iter().flat_map(|one| &one.spec.volumes);
     if facts.is_kept && mounts.any(|mount| mount.is_bind() && !mount.read_only) {
@@ -175,7 +198,7 @@ fn plan(sent: &Sent) -> Result<(Deployment, Snapshot), Failure> {
         let snapshot = ask(&Message::Snapshot(project.namespace.clone()))?;
         match decide(&project, &options, &facts, &snapshot) {
             Ok(deployment) => {
-                if !seal(&deployment.project.items, &mut facts)? {
+                if !seal(&deployment.project.items, &options, &snapshot, &mut facts)? {
                     sent.check_paths(&deployment.request, &snapshot)?;
                     return Ok((deployment, snapshot));
                 }
@@ -201,8 +224,38 @@ fn plan(sent: &Sent) -> Result<(Deployment, Snapshot), Failure> {
     Err(Failure::new(ErrorCode::Busy, text))
 }
 
+/// The stored objects of the project; `None` if the node cannot read them.
+fn stored(given: &Given) -> Result<Option<Stored>, Failure> {
+    let snapshot = ask(&Message::Snapshot(given.namespace.clone()))?;
+    let Holdings {
+        own,
+        neighbours,
+        services,
+        configs,
+    } = Holdings::of(&given.project, &given.namespace, &snapshot);
+    let texts = |project| ask::<Option<Vec<(String, String)>>>(&Message::Stored(project));
+    let Some(files) = own.map_or(Ok(Some(Vec::new())), texts)? else {
+        return Ok(None);
+    };
+    let neighbours = neighbours
+        .into_iter()
+        .filter_map(|project| texts(project).transpose())
+        .collect::<Result<_, _>>()?;
+    Ok(Some(Stored {
+        files,
+        neighbours,
+        services,
+        configs,
+    }))
+}
+
 /// Has the daemon seal the secrets that it has not seen yet. Returns whether there were any.
-fn seal(items: &[ProjectItem], facts: &mut Facts) -> Result<bool, Failure> {
+fn seal(
+    items: &[ProjectItem],
+    options: &Options,
+    snapshot: &Snapshot,
+    facts: &mut Facts,
+) -> Result<bool, Failure> {
     let is_new = |item: &&ProjectItem| {
         item.kind == ItemKind::Secret && !facts.sealed.contains_key(&item.key)
     };
@@ -212,7 +265,16 @@ fn seal(items: &[ProjectItem], facts: &mut Facts) -> Result<bool, Failure> {
         return Err(Failure::new(ErrorCode::TooLarge, text));
     }
     for item in &new {
-        let content = ask(&Message::Seal(item.key.clone(), item.value.clone()))?;
+        if let Some(value) = without_new_keys(item, snapshot)
+            && ask(&Message::Compare(item.key.clone(), value))?
+        {
+            facts.extended.insert(item.key.clone());
+        }
+        let content = ask(&Message::Seal {
+            key: item.key.clone(),
+            value: item.value.clone(),
+            adds_keys: adds_keys(item, options, snapshot),
+        })?;
         facts.sealed.insert(item.key.clone(), content);
     }
     Ok(!new.is_empty())

@@ -10,6 +10,7 @@ use dunlin_compose::{
     Asked, Choice, ComposeError, Packed, PackedFiles, Project, RegularFile, Withheld,
 };
 use dunlin_deploy::{Editable, Facts, Kept, OnDisk};
+use dunlin_kubernetes::{Given, Stored};
 use dunlin_runtime::archive::{explain, finish, open};
 use dunlin_state::model::MAX_ITEM_BYTES;
 use tar::{Entry, EntryType};
@@ -140,6 +141,49 @@ impl Sent {
         let project = project.map_err(|faults| refused(&faults))?;
         self.check_name(&project)?;
         Ok(project)
+    }
+
+    /// Reads uploaded manifests together with the stored objects of their project. `None` for other files, which are the
+    /// whole project.
+    pub(super) fn merged(
+        &self,
+        stored: impl FnOnce(&Given) -> Result<Option<Stored>, Failure>,
+    ) -> Result<Option<Project>, Failure> {
+        let paths = match self.compose.is_empty() {
+            true => compose::find_files_in(
+                &self.files,
+                Path::new(""),
+                &self.env_files,
+                &BTreeMap::new(),
+            ),
+            false => self.compose.clone(),
+        };
+        if self.kept.is_some() || !dunlin_kubernetes::are_manifests(&self.files, &paths) {
+            return Ok(None);
+        }
+        let asked = Asked {
+            project: self.asked.project_name.as_deref(),
+            namespace: self.asked.namespace.as_deref(),
+            ..Asked::default()
+        };
+        let skip = Vec::from_iter(split(&self.asked.skip).map(str::to_owned));
+        let Some(given) = Given::read(&self.files, &paths, &asked, &skip) else {
+            return Ok(None);
+        };
+        let Some(stored) = stored(&given)? else {
+            return Ok(None);
+        };
+        let project = given
+            .apply(
+                &self.files,
+                &paths,
+                &skip,
+                &stored,
+                self.asked.remove_orphans,
+            )
+            .map_err(|faults| refused(&faults))?;
+        self.check_name(&project)?;
+        Ok(Some(project))
     }
 
     /// The selected services; `None` for all.

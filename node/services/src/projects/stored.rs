@@ -16,9 +16,9 @@ use dunlin_state::model::{ItemKey, ItemKind, ProjectKey, ServiceKey};
 
 use super::planner::{Files, Job, Message, broken};
 use super::process::Planner;
-use super::{Terms, deploy};
+use super::{Terms, deploy, parts};
 use crate::Services;
-use crate::items::{Opened, opened};
+use crate::items::Opened;
 
 const RESTORED: &str = ", restored by ";
 
@@ -34,7 +34,7 @@ struct Stored {
 impl Stored {
     async fn read(context: &Services, project: &ProjectKey) -> Answer<Self> {
         let secret = match project.files() {
-            Some(key) => opened(context, &key).await?,
+            Some(key) => parts::read(context, &key).await?,
             None => None,
         };
         let asked = project.clone();
@@ -135,7 +135,7 @@ pub(crate) async fn with_earlier(
     packed: Vec<u8>,
     restored: Option<usize>,
 ) -> Answer<Vec<u8>> {
-    let stored = opened(context, key)
+    let stored = parts::read(context, key)
         .await?
         .and_then(|secret| secret.value)
         .unwrap_or_default();
@@ -157,6 +157,21 @@ pub(crate) async fn with_earlier(
             .unwrap_or(packed)
     };
     tokio::task::spawn_blocking(packing).await.map_err(broken)
+}
+
+/// The names and texts of the newest files of a project; `None` if this node cannot read them.
+pub(super) async fn texts(
+    context: &Services,
+    project: &ProjectKey,
+) -> Answer<Option<Vec<(String, String)>>> {
+    let Ok(kept) = Stored::read(context, project).await?.files(0)? else {
+        return Ok(None);
+    };
+    let texts = kept
+        .compose
+        .iter()
+        .filter_map(|path| Some((kept.name_of(path), kept.text(path)?.to_owned())));
+    Ok(Some(texts.collect()))
 }
 
 pub async fn list(context: &Services, call: Call<op::Projects>) -> Answer<ProjectList> {

@@ -74,16 +74,17 @@ pub(super) async fn write(
     let DeployReport {
         changed,
         mut services,
-        notes,
+        mut notes,
     } = written?;
     let running = replace::running(&request);
     services.retain(|one| running.contains(&one.service));
     sweep(context, caller, &deployment.outdated).await;
-    if let Some(files) = decided.files.clone() {
+    if !decided.files.is_empty() {
         // The deploy has succeeded even if its files cannot be stored.
-        let kept = context.engine.propose(caller, vec![files]);
+        let kept = context.engine.propose(caller, decided.files.clone());
         if let Err(error) = kept.await {
             tracing::warn!(%error, "the files of a project are not kept");
+            notes.push(format!("warning: the project's files are not stored, so the next deploy must bring them all: {error}"));
         }
     }
     replace::remove_orphans(context, caller, &request).await?;
