@@ -21,6 +21,7 @@ mod interrupted;
 mod jobs;
 mod joining;
 mod moves;
+mod objects;
 mod people;
 mod placing;
 mod projects;

@@ -126,6 +126,18 @@ impl File {
         }
     }
 
+    /// The application's Service and Ingress, which the file lacks, and the database's claim.
+    pub(crate) fn objects(&self) -> [String; 3] {
+        let backend = json!({"service": {"name": APP, "port": {"number": 80}}});
+        let paths = json!([{"path": "/", "pathType": "Prefix", "backend": backend}]);
+        [
+            ("v1", "Service", APP, json!({"selector": {"app": APP}, "ports": [{"port": 80}]})),
+            ("networking.k8s.io/v1", "Ingress", APP, json!({"rules": [{"host": format!("{}.test", self.project), "http": {"paths": paths}}]})),
+            ("v1", "PersistentVolumeClaim", self.volume, json!({"accessModes": ["ReadWriteOnce"]})),
+        ]
+        .map(|(version, kind, name, spec)| format!("apiVersion: {version}\nkind: {kind}\nmetadata: {{name: {name}, namespace: {}}}\nspec: {spec}\n", self.project))
+    }
+
     fn manifests(&self) -> String {
         let project = &self.project;
         let workload = |name: &str, replicas: u32, mounts: Value, volumes: Value| {
@@ -145,10 +157,7 @@ impl File {
         let mounts = json!([{"name": "data", "mountPath": "/data"}]);
         let volumes =
             json!([{"name": "data", "persistentVolumeClaim": {"claimName": self.volume}}]);
-        let claim = format!(
-            "apiVersion: v1\nkind: PersistentVolumeClaim\nmetadata: {{name: {}, namespace: {project}}}\nspec: {{accessModes: [ReadWriteOnce]}}\n",
-            self.volume
-        );
+        let [.., claim] = self.objects();
         [
             claim,
             workload(self.database, self.writers, mounts, volumes),

@@ -78,6 +78,21 @@ pub(crate) async fn deploy(
     }
 }
 
+/// Returns the notes of all deploys.
+pub(crate) async fn apply_singly(cluster: &impl Cluster, file: &File, first: usize) -> Said {
+    let (mut objects, mut notes) = (file.objects(), String::new());
+    objects.rotate_left(first);
+    for object in objects {
+        notes += &cluster
+            .post_project(
+                typed(json!({"project_name": file.project})),
+                archive(&[("compose.yaml", object)]),
+            )
+            .await?;
+    }
+    Ok(notes)
+}
+
 pub(crate) async fn act(
     cluster: &impl Cluster,
     file: &File,

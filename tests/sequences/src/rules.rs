@@ -193,6 +193,22 @@ impl Outcome<'_> {
                     && after.has_login() == Some(file.has_login);
                 require("the labels take effect", has_all || !file.is_stack(), file)
             }
+            Step::Objects(_) if self.is_whole => {
+                let is_same = |name: &String| before.programs(name) == after.programs(name);
+                require(
+                    "single objects leave the workloads as they are",
+                    before.services.keys().eq(after.services.keys())
+                        && before.services.keys().all(is_same),
+                    before.differences(after),
+                )?;
+                let app = after.services.get(APP);
+                require(
+                    "single objects take effect in any order, or say that they do not",
+                    app.is_none_or(|app| app.spec.traffic.http.len() == 1)
+                        || notes.contains("selects no"),
+                    notes,
+                )
+            }
             Step::Down => require(
                 "down leaves nothing but data",
                 after.services.is_empty() && after.items.is_empty(),

@@ -3,7 +3,7 @@
 use rand::RngExt as _;
 use rand_chacha::ChaCha8Rng;
 
-use crate::file::File;
+use crate::file::{File, Kind};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Front {
@@ -47,6 +47,8 @@ pub(crate) enum Act {
 pub(crate) enum Step {
     Deploy(Edit, Front),
     Service(Act, &'static str),
+    /// Applies the application's Service, its Ingress and the claim one by one, beginning with this one.
+    Objects(usize),
     RollBackProject,
     Down,
     RemoveStack,
@@ -201,6 +203,9 @@ impl Subject {
                 Edit::RenameService,
                 Front::Stack { prune: false },
             ));
+        }
+        if matches!(self, Self::Edits | Self::Running | Self::Rollbacks) && file.kind == Kind::Pod {
+            all.extend([Step::Objects(node); 3]);
         }
         pick(rng, &all)
     }

@@ -291,6 +291,7 @@ impl<C: Cluster> User<'_, C> {
                 Ok(said)
             }
             Step::Service(act, name) => fronts::act(cluster, &self.file, name, act, accept).await,
+            Step::Objects(first) => fronts::apply_singly(cluster, &self.file, first).await,
             Step::RollBackProject => fronts::roll_back_project(cluster, &self.file, accept).await,
             Step::Down => fronts::down(cluster, project).await,
             Step::RemoveStack => stack::remove(cluster, project).await,

@@ -1,0 +1,184 @@
+"""The scenarios of `scripts/sites` in which a project keeps its Kubernetes objects from one deploy to the next."""
+
+import json
+import secrets
+import time
+
+from clustered import form
+from internet import OPTIONS, public, require, until
+from pods import load_postgres, manifest, page, replicas
+
+CHART = """
+apiVersion: v1
+kind: Secret
+metadata: {name: db, labels: {app.kubernetes.io/instance: rows}}
+stringData: {password: PASSWORD, KEYS}
+---
+apiVersion: v1
+kind: ConfigMap
+metadata: {name: db}
+data: {start: START}
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata: {name: NAME}
+spec:
+  serviceName: NAME
+  selector: {matchLabels: {app: NAME}}
+  template:
+    metadata: {labels: {app: NAME}}
+    spec:
+      securityContext: {runAsUser: 999, fsGroup: 999}
+      terminationGracePeriodSeconds: 5
+      volumes: [{name: scripts, configMap: {name: db}}]
+      containers:
+        - name: postgres
+          image: postgres:17
+          command: [sh, /scripts/start]
+          env:
+            - {name: PGDATA, value: /data/pg}
+            - {name: VERSION, value: "RELEASE"}
+            - {name: POSTGRES_PASSWORD, valueFrom: {secretKeyRef: {name: db, key: password}}}
+          readinessProbe: {tcpSocket: {port: 5432}, periodSeconds: 2, timeoutSeconds: 10}
+          volumeMounts: [{name: data, mountPath: /data}, {name: scripts, mountPath: /scripts}]
+  volumeClaimTemplates: [{metadata: {name: data}, spec: {accessModes: [ReadWriteOnce]}}]
+"""
+
+SETTINGS = """
+apiVersion: dunlin/v1
+kind: Settings
+metadata: {name: rows}
+spec: {claims: {data-db: {standby: {copies: 1, every: 5s}}}}
+"""
+
+DUMP = """
+apiVersion: v1
+kind: Pod
+metadata: {name: dump}
+spec:
+  terminationGracePeriodSeconds: 0
+  volumes: [{name: data, persistentVolumeClaim: {claimName: data-db-0, readOnly: true}}]
+  containers: [{name: m, image: busybox, command: [sleep, "9999"], volumeMounts: [{name: data, mountPath: /data}]}]
+"""
+
+WEB = """
+apiVersion: v1
+kind: Pod
+metadata: {name: web, labels: {app: web}}
+spec:
+  terminationGracePeriodSeconds: 0
+  volumes: [{name: pages, configMap: {name: pages, optional: true}}]
+  containers:
+    - name: m
+      image: busybox
+      command: [httpd, -f, -p, "80", -h, /pages]
+      volumeMounts: [{name: pages, mountPath: /pages}]
+"""
+
+INGRESS = """
+apiVersion: networking.k8s.io/v1
+kind: Ingress
+metadata: {name: web}
+spec: {defaultBackend: {service: {name: web, port: {number: 80}}}}
+"""
+
+SERVICE = "{apiVersion: v1, kind: Service, metadata: {name: web}, spec: {selector: {app: web}, ports: [{port: 80}]}}"
+PAGES = "{apiVersion: v1, kind: ConfigMap, metadata: {name: pages}, data: {index.html: TEXT}}"
+
+
+def render(name: str = "db", release: int = 1, start: str = "exec /entry", keys: str = "", password: str = "") -> str:
+    """Like `helm template`, this makes a new password each time."""
+    values = {"PASSWORD,": f"p{password or secrets.token_hex(8)},", "KEYS": keys, "START": start, "NAME": name}
+    text = CHART.replace("RELEASE", str(release))
+    for word, value in values.items():
+        text = text.replace(word, value)
+    return manifest(text)
+
+
+def database_chart() -> None:
+    """a chart of PostgreSQL takes data along, and keeps all rows through renderings, a rollback and a failover"""
+    hosts = {name: public(name) for name in "ab"}
+    form([*hosts.values()], [*hosts.values()])
+    load_postgres([*hosts.values()])
+    asked, rows = hosts["a"], 0
+
+    def sql(query: str, pod: str = "db-0") -> str:
+        script = f'PGPASSWORD=$POSTGRES_PASSWORD psql -h 127.0.0.1 -Atc "{query}"'
+        return asked.ask("exec", pod, "sh", "-c", script).strip()
+
+    def check(when: str) -> None:
+        nonlocal rows
+        found = sql("select count(*) from kept")
+        require(found == str(1000 + rows), f"{found} rows are left {when}")
+        sql("insert into kept values (0)")
+        rows += 1
+        print(f"  all {found} rows are there {when}")
+
+    # The data and the password come from an earlier installation.
+    asked.ask("apply", "-f", render("old", password="first"))
+    sql("create table kept as select generate_series(1, 1000)", "old-0")
+    asked.ask("stop", "sts/old")
+    asked.ask("volume", "export", "data-old-0", "-o", archive := str(OPTIONS.work / "rows.tar"))
+    asked.ask("delete", "statefulset", "old")
+    asked.ask("volume", "import", "data-db-0", "-i", archive)
+
+    asked.refuses("--keep-secrets", "apply", "-f", render())
+    asked.ask("apply", "--keep-secrets", "-f", render())
+    check("after the move")
+    asked.ask("apply", "-p", "rows", "-f", manifest(SETTINGS))
+
+    before = replicas(asked, "db")[0]["workload"]
+    asked.ask("apply", "--keep-secrets", "-f", render())
+    require(replicas(asked, "db")[0]["workload"] == before, "another rendering has restarted the database")
+    asked.ask("apply", "--keep-secrets", "-f", render(release=2, keys="token: new"))
+    require("password,token" in asked.ask("secret", "inspect", "db"), "the Secret lacks its new key")
+    check("after an upgrade")
+
+    asked.refuses("dunlin rollback db", "apply", "--keep-secrets", "-f", render(release=3, start="exit 1"))
+    asked.ask("rollout", "undo", "sts/db")
+    asked.ask("restart", "db")
+    check("after a rollback and a restart")
+
+    asked.ask("apply", "-p", "rows", "-f", manifest(DUMP))
+    require(asked.ask("exec", "pod/dump", "cat", "/data/pg/PG_VERSION").strip(), "the pod has another volume")
+    asked.ask("delete", "pod", "dump")
+
+    lost = hosts.pop(replicas(asked, "db")[0]["node_name"])
+    (asked,) = hosts.values()
+
+    def copied_at() -> int:
+        volume = json.loads(asked.ask("volume", "inspect", "--json", "data-db-0"))
+        return int(volume["protection"]["safe_at"] or 0)
+
+    written = time.time() * 1000
+    until("the standby copy has the last row", lambda: copied_at() > written, 120)
+    lost.power_off()
+    until("the copy takes over", lambda: asked.ask("volume", "promote", "data-db-0") or True, 180)
+    until("the database answers", lambda: sql("select 1"))
+    check("after a failover")
+
+
+def single_objects() -> None:
+    """objects that are applied and deleted one by one take effect, and restart no pod that they do not concern"""
+    form([host := public("a")], [host])
+
+    def run(verb: str, text: str) -> None:
+        host.ask(verb, "-p", "site", "-f", manifest(text))
+
+    def container() -> str:
+        return str(replicas(host, "web")[0]["workload"])
+
+    for text in INGRESS, WEB, PAGES.replace("TEXT", "first"):
+        run("apply", text)
+    before = container()
+    run("apply", SERVICE)
+    until("the page is served", lambda: "first" in page(host))
+    run("apply", PAGES.replace("TEXT", "second"))
+    until("the new page is served", lambda: "second" in page(host))
+    run("delete", INGRESS)
+    until("the route is gone", lambda: "second" not in page(host))
+    require(container() == before, "the pod was replaced")
+    require("web" in host.ask("get", "pods", "-l", "app=web"), "the selector finds no pod")
+    require("web" not in host.ask("get", "pods", "-l", "app=db"), "the selector finds another pod")
+    host.ask("project", "history", "site")
+    host.ask("scale", "deploy/web", "--replicas", "0")
