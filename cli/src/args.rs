@@ -130,6 +130,8 @@ pub enum Command {
     Upgrade(upgrade::UpgradeArgs),
     /// Manage floating addresses, which move to another node when theirs fails
     Address(address::AddressArgs),
+    /// Declare networks between hosts private, where container traffic is faster and not encrypted
+    PrivateNetwork(crate::commands::private_network::PrivateNetworkArgs),
     /// Add, list and remove the people who may use the cluster
     User(user::UserArgs),
     /// Create, list and remove tokens for pipelines and scripts

@@ -55,6 +55,7 @@ pub mod panel;
 pub mod plan;
 pub mod plugin;
 pub mod port_forward;
+pub mod private_network;
 pub mod project;
 pub mod ps;
 pub mod queue;
@@ -132,6 +133,7 @@ async fn carry_out(command: Command, context: &mut Context) -> Result<Exit, Fail
         Command::Admit(args) => admit::run(args, context).await,
         Command::Upgrade(args) => upgrade::run(&args, context).await,
         Command::Address(args) => address::run(args, context).await,
+        Command::PrivateNetwork(args) => private_network::run(args, context).await,
         Command::User(args) => user::run(args, context).await,
         Command::Token(args) => token::run(args, context).await,
         Command::Role(args) => rights::role(args, context).await,

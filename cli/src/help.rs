@@ -56,6 +56,7 @@ const GROUPS: [(&str, &[&str]); 7] = [
             "ticket",
             "upgrade",
             "address",
+            "private-network",
             "user",
             "token",
             "role",

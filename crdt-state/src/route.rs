@@ -19,8 +19,8 @@ pub use self::replicas::{Contact, add_replicas, lacks_replicas, valid_addresses}
 use crate::desired::Desired;
 use crate::model::rules::Guards;
 use crate::model::{
-    Claim, DockerRecord, HttpRoute, Mode, NodeId, NodeRegister, Phase, ServiceKey, ServiceSpec,
-    Slot, TrafficPolicy, Vip, VipRange, networks_of,
+    Claim, DockerRecord, HttpRoute, Mode, NodeId, NodeRegister, Phase, PrivateRoutes, ServiceKey,
+    ServiceSpec, Slot, TrafficPolicy, Vip, VipRange, networks_of,
 };
 use crate::observed::ObservedTable;
 
@@ -74,6 +74,10 @@ pub fn of_services(desired: &Desired, range: VipRange) -> RouteTable {
         lacks_replicas: false,
         endpoints: BTreeMap::new(),
         guards: Guards::default(),
+        private: PrivateRoutes {
+            networks: desired.trust.settings.private_networks().collect(),
+            ..PrivateRoutes::default()
+        },
     };
     endpoints::add_routes(&mut table);
     table.guards = guards::of(desired, &table);

@@ -6,6 +6,7 @@
 
 mod carry;
 mod counters;
+mod direct;
 mod header;
 pub mod node_link;
 mod pool;

@@ -42,6 +42,7 @@ mod policy;
 mod port_problem;
 mod ports;
 mod preferences;
+mod private;
 mod project;
 mod published;
 mod queue;
@@ -130,6 +131,10 @@ pub use policy::{MAX_PREEMPTED, Policy, Preempted};
 pub use port_problem::PortProblem;
 pub use ports::{MAX_PORT_ENTRIES, MAX_PORTS, PortRange};
 pub use preferences::{Preference, Preferred, ScoreWeights, SpreadRule};
+pub use private::{
+    BadPrivateNetwork, DIRECT_PORT, DirectState, MAX_PRIVATE_NETWORKS, PrivateReport,
+    PrivateRoutes, private_network,
+};
 pub use project::{ProjectFiles, ProjectKey};
 pub use published::{
     ClosedPort, FailedStart, MAX_CLOSED_PORTS, MAX_FAILED_STARTS, MAX_FAILURE_BYTES, PortFault,

@@ -96,6 +96,8 @@ pub struct NodeReport {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub floating: Vec<super::FloatingReport>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    pub private: Option<super::PrivateReport>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub upgrade: Option<super::UpgradeReport>,
     /// Whether the daemon is being stopped on purpose. The node takes no replicas until its next start.
     #[serde(skip_serializing_if = "std::ops::Not::not")]

@@ -2,6 +2,7 @@
 
 mod learned;
 mod replicas;
+pub mod segments;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -31,6 +32,7 @@ pub struct RouteTable {
     /// The host names that each site serves by itself. A full node routes none of them, but provides their certificates.
     pub site_hosts: Vec<(ServiceKey, crate::HttpRoute)>,
     pub guards: Guards,
+    pub private: crate::PrivateRoutes,
 }
 
 /// The services that a named endpoint leads to, each with its part in it.

@@ -12,8 +12,8 @@ use std::sync::LazyLock;
 
 use serde::{Deserialize, Serialize};
 
+use crate::model::{Cidr, MAX_PRIVATE_NETWORKS, NamespaceRights, NodeId, private_network};
 use crate::model::{FloatingAddress, ImagePolicy, PluginApproval, Queue, ServiceKey, Upgrade};
-use crate::model::{NamespaceRights, NodeId};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -49,6 +49,8 @@ pub enum Setting {
     Catalogue(String),
     /// A site, and its newest bundle.
     Delivery(String, Box<Delivery>),
+    /// A subnet, and whether packets between its hosts may go unencrypted.
+    PrivateNetwork(Cidr, bool),
     /// The authority with which an admin's node signs the identities of services.
     Issuer(NodeId, Option<Issuer>),
 }
@@ -67,6 +69,9 @@ impl Setting {
             Self::AdmitUntil(_) => "admit".to_owned(),
             Self::Upgrade(_) => "upgrade".to_owned(),
             Self::Address(address, _) => format!("address-{address}"),
+            Self::PrivateNetwork(subnet, _) => {
+                format!("private-{}-{}", subnet.address(), subnet.prefix())
+            }
             Self::Queue(name, _) => format!("queue-{name}"),
             Self::Plugin(name, _) => format!("plugin-{name}"),
             Self::PluginOptions(service, _) => options_name(service),
@@ -151,6 +156,18 @@ impl Settings {
             _ => None,
         });
         all.take(FloatingAddress::MAX)
+    }
+
+    pub fn private_networks(&self) -> impl Iterator<Item = Cidr> {
+        let records = self.0.range("private-".to_owned().."private.".to_owned());
+        let all = records.filter_map(|(_, (_, setting))| match setting {
+            // A later release may declare subnets that this one cannot use.
+            Some(Setting::PrivateNetwork(subnet, true)) => {
+                private_network(&subnet.to_string()).ok()
+            }
+            _ => None,
+        });
+        all.take(MAX_PRIVATE_NETWORKS)
     }
 
     pub fn queue(&self, name: &str) -> Option<&Queue> {

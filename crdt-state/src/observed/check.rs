@@ -8,8 +8,8 @@ use crate::model::{
     Claim, FloatingAddress, Impact, Lineage, MAX_ALERT_NAME, MAX_ALERT_TEXT, MAX_CLOSED_PORTS,
     MAX_FAILED_STARTS, MAX_FAILURE_BYTES, MAX_HISTORY, MAX_KEPT, MAX_LAST_WORDS,
     MAX_LAST_WORDS_BYTES, MAX_NOTICES, MAX_PORT_ENTRIES, MAX_PORTS, MAX_PREEMPTED, MAX_PROBLEMS,
-    MAX_SCALED, MAX_VOLUMES, NodeRegister, NodeReport, OwnAddress, PacketFacts, ScaleDecision,
-    ScaleStamp, Season, UncheckedTag, VolumeId, WaitingHost,
+    MAX_SCALED, MAX_VOLUMES, NodeRegister, NodeReport, OwnAddress, PacketFacts, PrivateReport,
+    ScaleDecision, ScaleStamp, Season, UncheckedTag, VolumeId, WaitingHost,
 };
 
 /// Maximum number of claims in one register: ten times as many as a host can sensibly run.
@@ -176,6 +176,15 @@ fn check_host_tasks(report: &NodeReport) -> Result<(), BadRegister> {
         report.floating.len(),
         FloatingAddress::MAX,
     )?;
+    if let Some(private) = &report.private {
+        list(
+            "the list of direct paths",
+            private.paths.len(),
+            PrivateReport::MAX_PATHS,
+        )?;
+        let obstacle = private.obstacle.as_deref().unwrap_or_default();
+        text("a reason", obstacle, PrivateReport::MAX_OBSTACLE)?;
+    }
     for host in &report.waiting {
         text("the name of a host", &host.name, 63)?;
         text("the key of a ticket", &host.invite, 52)?;
@@ -306,6 +315,7 @@ pub(super) fn host_of(report: &NodeReport) -> NodeReport {
         nominees: report.nominees.clone(),
         waiting: report.waiting.clone(),
         floating: report.floating.clone(),
+        private: report.private.clone(),
         upgrade: report.upgrade.clone(),
         stopping: report.stopping,
         leaves: report.leaves.clone(),
@@ -321,6 +331,12 @@ fn size_of_addresses(report: &NodeReport) -> usize {
     let own = own.map(|address| ADDRESS + address.segment.name.len());
     let facts = report.facts.packets.iter();
     own.chain(facts.map(|facts| MAX_TEXT + SUBNET * (facts.pools.len() + facts.taken.len())))
+        .chain(
+            report
+                .private
+                .iter()
+                .map(|private| ADDRESS * (2 + private.paths.len()) + PrivateReport::MAX_OBSTACLE),
+        )
         .sum()
 }
 

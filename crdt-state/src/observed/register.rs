@@ -425,6 +425,7 @@ fn same_host(a: &NodeReport, b: &NodeReport) -> bool {
         nominees,
         waiting,
         floating,
+        private,
         upgrade,
         stopping,
         started_at,
@@ -448,6 +449,7 @@ fn same_host(a: &NodeReport, b: &NodeReport) -> bool {
         && *nominees == b.nominees
         && *waiting == b.waiting
         && *floating == b.floating
+        && *private == b.private
         && *upgrade == b.upgrade
         && *stopping == b.stopping
         && *leaves == b.leaves

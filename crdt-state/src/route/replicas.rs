@@ -93,6 +93,10 @@ pub fn add_replicas(
     contact: Contact,
 ) {
     let (node, report) = (register.node, &register.report);
+    let has_private = !table.private.networks.is_empty();
+    if let Some(private) = report.private.as_ref().filter(|_| has_private) {
+        table.private.addresses.insert(node, private.address);
+    }
     for claim in &report.claims {
         let key = &claim.slot.service;
         let (Some(replicas), Some(service)) =
@@ -123,6 +127,11 @@ pub fn add_replicas(
             node_name: &report.name,
         };
         let spec = service.spec_of(&claim.revision).unwrap_or(&service.spec);
+        let options = spec.container.as_ref();
+        if has_private && options.is_some_and(|options| options.mac_address.is_some()) {
+            let addresses = claim.addresses.iter().map(|address| (node, address.ip));
+            table.private.other_macs.extend(addresses);
+        }
         let is_id =
             |id: &&String| id.len() == 12 && id.bytes().all(|byte| byte.is_ascii_hexdigit());
         replicas.all.push(ReplicaRoute {

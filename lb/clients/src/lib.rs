@@ -2,9 +2,11 @@
 //! replicas can answer a client's own address, and the proxies connect accordingly ([`Transparent`]).
 
 mod bridges;
+mod direct;
 mod origin;
 mod transparent;
 
 pub use bridges::{Bridges, mac_of};
+pub use direct::{DirectPaths, DirectTargets};
 pub use origin::{Origin, Origins, Peer, origin};
 pub use transparent::{Handshake, KEEP_ALIVE, SessionSocket, Transparent};

@@ -12,7 +12,7 @@ use std::os::fd::AsRawFd as _;
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
-use dunlin_model::{Cidr, Protocol, VipRange};
+use dunlin_model::{Cidr, NodeId, Protocol, VipRange};
 use rustix::net::sockopt::{set_socket_keepalive, set_tcp_keepidle, set_tcp_quickack};
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::sync::watch;
@@ -20,6 +20,7 @@ use tokio::time::timeout;
 
 mod session;
 
+use crate::DirectPaths;
 use session::Claims;
 pub use session::SessionSocket;
 
@@ -59,6 +60,7 @@ pub struct Transparent {
     adopting: Arc<watch::Sender<bool>>,
     sessions: Claims,
     virtual_addresses: VipRange,
+    direct: DirectPaths,
 }
 
 impl Transparent {
@@ -72,6 +74,31 @@ impl Transparent {
 
     pub fn virtual_addresses(&self) -> VipRange {
         self.virtual_addresses
+    }
+
+    pub fn direct(&self) -> &DirectPaths {
+        &self.direct
+    }
+
+    /// The address from which a connection to `server` can reach a replica of another node directly. Clients of
+    /// published ports cannot: only the replica's node can show it their address.
+    pub fn direct_source(
+        &self,
+        node: NodeId,
+        replica: SocketAddr,
+        server: SocketAddr,
+    ) -> Option<IpAddr> {
+        let is_virtual = self.virtual_addresses.contains(server.ip().to_canonical());
+        self.direct.source(node, replica).filter(|_| is_virtual)
+    }
+
+    /// The handshake ends [with the first data](Handshake::WithData).
+    pub async fn connect_directly(
+        &self,
+        source: IpAddr,
+        replica: SocketAddr,
+    ) -> io::Result<TcpStream> {
+        tuned(connect_from(Some(source), replica, Handshake::WithData).await?)
     }
 
     /// While the daemon looks for the containers of its previous run, connections to them wait, because a UDP session
@@ -181,10 +208,7 @@ impl Transparent {
             Some(Ok(stream)) => stream,
             Some(Err(_)) | None => connect_from(None, replica, handshake).await?,
         };
-        stream.set_nodelay(true)?;
-        set_socket_keepalive(&stream, true)?;
-        set_tcp_keepidle(&stream, KEEP_ALIVE)?;
-        Ok(stream)
+        tuned(stream)
     }
 
     /// Gives `None` after any failure, since many programs listen on IPv4 alone.
@@ -210,6 +234,13 @@ impl Transparent {
             .ok()?
             .ok()
     }
+}
+
+fn tuned(stream: TcpStream) -> io::Result<TcpStream> {
+    stream.set_nodelay(true)?;
+    set_socket_keepalive(&stream, true)?;
+    set_tcp_keepidle(&stream, KEEP_ALIVE)?;
+    Ok(stream)
 }
 
 /// Whether an address is this host's, so that a process and not a container listens there.

@@ -17,10 +17,10 @@ use tracing::debug;
 
 use super::counters::{Open, add};
 use super::header::header;
-use super::node_link::{Link, NodeLinkError};
+use super::node_link::{Hold, Link, NodeLinkError};
 use super::pool::{Lease, Pool};
 use super::relay::{Carried, End, Wire, relay};
-use super::{DEFAULT_IDLE, Entrance, Shared};
+use super::{DEFAULT_IDLE, Entrance, Shared, direct};
 use crate::balance::{Target, source_hash};
 
 /// Initial backoff once all replicas have failed; a change of the route table ends it early. It is short compared with
@@ -38,6 +38,8 @@ pub(crate) enum Path {
     Udp(SessionSocket),
     /// On another node. Holds the link to keep it open while the stream is in use.
     NodeLink(Arc<Link>, Wire),
+    /// On another node of a private network.
+    Direct(TcpStream, Arc<Hold>),
 }
 
 /// Too many connections already wait for a replica.
@@ -98,23 +100,30 @@ async fn to_replica(
             return client.reset();
         }
     };
-    let (_link, mut server) = match path {
-        Path::Tcp(stream) => (None, Wire::Tcp(stream)),
-        Path::NodeLink(link, wire) => (Some(link), wire),
+    let (_link, hold, mut server) = match path {
+        Path::Tcp(stream) => (None, None, Wire::Tcp(stream)),
+        Path::NodeLink(link, wire) => (Some(link), None, wire),
+        Path::Direct(stream, hold) => (None, Some(hold), Wire::Tcp(stream)),
         Path::Udp(_) => return client.reset(),
     };
     let idle = pool.policy().idle_timeout_ms;
     let idle = idle.map_or(DEFAULT_IDLE, Duration::from_millis);
     let (carried, counters) = (Carried::default(), &pool.counters);
-    let end = relay(
-        client,
-        &mut server,
-        &carried,
-        counters,
-        idle,
-        &lease.ends.cut,
-    )
-    .await;
+    let lost = async {
+        match hold {
+            Some(_) => Box::pin(direct::lost(shared, lease.target.node)).await,
+            None => std::future::pending().await,
+        }
+    };
+    let end = tokio::select! {
+        biased;
+        end = relay(client, &mut server, &carried, counters, idle, &lease.ends.cut) => end,
+        error = lost => {
+            debug!(%error, "a connection broke");
+            add(&counters.broken, 1);
+            return client.reset();
+        }
+    };
     let answered = carried.down() > 0;
     let asked = carried.up() > 0;
     match end {
@@ -165,7 +174,12 @@ pub(crate) async fn connect(
             continue;
         };
         let begun = Instant::now();
-        match dial(shared, pool, &lease.target, (from, to), Handshake::WithData).await {
+        let direct = direct::dial(shared, pool, &lease.target, (from, to)).await;
+        let dialed = match direct {
+            Some(path) => Ok(path),
+            None => dial(shared, pool, &lease.target, (from, to), Handshake::WithData).await,
+        };
+        match dialed {
             Ok(path) => {
                 lease.connected(begun.elapsed());
                 return Ok((lease, path));

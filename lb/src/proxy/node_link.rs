@@ -10,6 +10,7 @@ mod acceptor;
 mod batches;
 mod dial;
 mod heap;
+mod holds;
 mod link;
 mod packets;
 mod places;
@@ -41,6 +42,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 use self::acceptor::Acceptor;
+pub(crate) use self::holds::Hold;
 pub(crate) use self::link::Inbox;
 pub(crate) use self::link::Link;
 use self::places::Places;
@@ -123,6 +125,7 @@ pub struct NodeLink {
     peers: Mutex<BTreeMap<NodeId, Arc<Peer>>>,
     served: Arc<Counters>,
     used: Arc<Used>,
+    holds: holds::Holds,
     opened: mpsc::Sender<Arc<Link>>,
     /// Nodes that are to be asked to connect to this one.
     unreached: mpsc::Sender<NodeId>,
@@ -205,6 +208,7 @@ impl NodeLink {
             peers: Mutex::default(),
             served: Arc::default(),
             used: Arc::default(),
+            holds: holds::Holds::default(),
             opened,
             unreached,
         });
@@ -365,6 +369,7 @@ impl NodeLinkTask {
         let mut alive = true;
         // These go on while streams drain, so that a restart interrupts packets only for a moment.
         let (ports, mut datagrams) = (packets::Ports::default(), JoinSet::new());
+        datagrams.spawn(Arc::clone(&self.node_link).release_holds());
         if let Some(bridges) = self.bridges.take() {
             datagrams.spawn(packets::carry(
                 Arc::clone(&self.node_link),

@@ -263,7 +263,7 @@ impl Session<'_> {
                     let (sink, inbox, stream) = far(link, send, recv);
                     self.remote(queue, sink, inbox, stream).await
                 }
-                Path::Tcp(_) | Path::NodeLink(_, Wire::Tcp(_)) => Ok(()),
+                Path::Tcp(_) | Path::Direct(..) | Path::NodeLink(_, Wire::Tcp(_)) => Ok(()),
             }
         };
         tokio::select! {

@@ -47,6 +47,7 @@ mod operation;
 mod plan;
 mod plugin;
 mod plugin_call;
+mod private;
 mod project;
 mod rebalance;
 mod rights;
@@ -147,6 +148,7 @@ pub use plugin_call::{
     MonitorBatch, MonitorLine, MonitorLosses, MonitorUsage, PluginStatus, Review, ReviewAnswer,
     ReviewedService, SchedulerAnswer, SchedulerOffer, SchedulerOffers,
 };
+pub use private::{PrivateNetworkRequest, PrivateNetworks, PrivateNode, PrivatePath};
 pub use project::{
     ARCHIVE_TYPE, AnswerChoice, ChangedSecrets, DeployedItem, DeployedProject, FileFault,
     ProjectQuery, PullWhen,

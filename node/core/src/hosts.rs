@@ -1,6 +1,7 @@
 //! Decisions about the hosts themselves, for the daemon: which cluster an empty host joins, whose turn it is to
-//! upgrade, which node holds a floating address, and how a node tests its network.
+//! upgrade, which node holds a floating address, which packets take the direct path, and how a node tests its network.
 
+pub mod direct;
 pub mod floating;
 pub mod lan;
 pub mod probes;

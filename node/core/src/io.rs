@@ -448,6 +448,7 @@ pub enum ReportPart {
     UncheckedTags(Vec<UncheckedTag>),
     Waiting(Vec<WaitingHost>),
     Floating(Vec<FloatingReport>),
+    Private(Option<dunlin_state::model::PrivateReport>),
     Upgrade(Option<UpgradeReport>),
     /// The certificates of services that this node has or lacks.
     Identities(crate::secrets::identities::IdentityStates),

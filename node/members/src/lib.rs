@@ -13,6 +13,7 @@ pub mod node;
 pub mod nodes;
 mod paths;
 pub mod pause;
+pub mod private;
 mod protection;
 pub mod rebalance;
 pub mod redeem;

@@ -49,6 +49,7 @@ mod clients;
 mod connect;
 mod copy;
 mod create;
+mod direct;
 mod exec;
 mod execute;
 mod fence;

@@ -353,6 +353,26 @@ impl RuntimesHandle {
         Some(self.shared.docker.clone()?)
     }
 
+    /// Keeps the direct paths over private networks up to date. They stay in the kernel when this future is dropped.
+    pub async fn carry_directly(
+        &self,
+        routes: tokio::sync::watch::Receiver<Arc<dunlin_state::route::RouteTable>>,
+        report: impl Fn(Option<dunlin_state::model::PrivateReport>),
+    ) {
+        if let Some(docker) = &self.shared.docker {
+            docker
+                .carry_directly(self.shared.config.node, routes, report)
+                .await;
+        }
+    }
+
+    /// Removes the direct paths of a node that has left its cluster.
+    pub async fn end_direct_paths(&self) {
+        if let Some(docker) = &self.shared.docker {
+            docker.end_direct_paths().await;
+        }
+    }
+
     /// Whether an address belongs to a container on this host.
     pub fn has_container(&self, address: IpAddr) -> bool {
         let docker = self.shared.docker.as_ref();

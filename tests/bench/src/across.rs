@@ -12,6 +12,7 @@ use super::{Bench, machine};
 use dunlin_tests::lab::{Lab, LabError, Workloads, eventually};
 
 const IMAGE: &str = "dunlin-bench:latest";
+const LAB_NETWORK: &str = "10.98.0.0/24";
 const PROGRAMS: [&str; 4] = ["busybox", "curl", "redis-server", "redis-benchmark"];
 
 const SERVE: &str = "busybox truncate -s 500M /big; busybox httpd -h /; \
@@ -37,9 +38,23 @@ pub(super) async fn run(bench: &Bench, taken: &mut Comparison) -> Result<(), Lab
     let _swarm = Swarm::form(&lab)?;
     import_image(&lab)?;
     let mut clients = vec![
-        (OWN, start_with_dunlin(&lab, "vip")?),
-        ("dunlin, own addresses", start_with_dunlin(&lab, "dnsrr")?),
+        (OWN, start_with_dunlin(&lab, "vip", "vip")?),
+        (
+            "dunlin, own addresses",
+            start_with_dunlin(&lab, "dnsrr", "dnsrr")?,
+        ),
+    ];
+    // Projects of their own, since containers remember the smaller MTU of the direct path.
+    let mut in_kernel = vec![
         ("swarm overlay", start_on_overlay(&lab)?),
+        (
+            "dunlin direct",
+            start_with_dunlin(&lab, "direct-vip", "vip")?,
+        ),
+        (
+            "dunlin direct, own addresses",
+            start_with_dunlin(&lab, "direct-dnsrr", "dnsrr")?,
+        ),
     ];
     let mut _tunnel = None;
     if let Some(reason) = lacks(&["wireguard-go", "wg"]) {
@@ -54,23 +69,55 @@ pub(super) async fn run(bench: &Bench, taken: &mut Comparison) -> Result<(), Lab
             start_with_docker(&lab, &["--network=host", &server], &["--network=host"])?,
         ));
     }
-    for (_, client) in &clients {
+    for (_, client) in clients.iter().chain(&in_kernel) {
         eventually("Redis answers from the other host", 60, async || {
             Ok(redis(&lab, client, "-c 1 -n 100").is_ok())
         })
         .await?;
     }
     for _ in 0..bench.times(5, 1) {
-        for (load, arguments) in LOADS {
-            for (who, client) in &clients {
-                taken.add("redis", "1/s", who, load, redis(&lab, client, arguments)?);
-            }
-        }
-        for (who, client) in &clients {
-            taken.add("download", "MiB/s", who, "500 MiB", download(&lab, client)?);
-        }
-        clients.reverse();
+        sample(&lab, &mut clients, taken)?;
+        declare_private(&lab, true).await?;
+        sample(&lab, &mut in_kernel, taken)?;
+        declare_private(&lab, false).await?;
     }
+    Ok(())
+}
+
+/// Takes one sample of each load from each client, and reverses their order for the next round.
+fn sample(
+    lab: &Lab,
+    clients: &mut [(&str, String)],
+    taken: &mut Comparison,
+) -> Result<(), LabError> {
+    for (load, arguments) in LOADS {
+        for (who, client) in &*clients {
+            taken.add("redis", "1/s", who, load, redis(lab, client, arguments)?);
+        }
+    }
+    for (who, client) in &*clients {
+        taken.add("download", "MiB/s", who, "500 MiB", download(lab, client)?);
+    }
+    clients.reverse();
+    Ok(())
+}
+
+/// Switches both hosts to the direct path, or back to QUIC.
+async fn declare_private(lab: &Lab, is_private: bool) -> Result<(), LabError> {
+    let ask = |words: &[&str]| stdout(lab.hosts[0].command().arg("private-network").args(words));
+    ask(&[if is_private { "add" } else { "rm" }, LAB_NETWORK])?;
+    eventually("both hosts have changed their path", 60, async || {
+        if is_private {
+            return Ok(ask(&["ls"])?.matches(" direct ").count() == 2);
+        }
+        let has_device = |host: usize| {
+            let links =
+                stdout(Command::new("ip").args(["-n", &lab.network.namespace(host), "link"]))?;
+            Ok::<_, LabError>(links.contains(" vx-"))
+        };
+        Ok(!has_device(0)? && !has_device(1)?)
+    })
+    .await?;
     Ok(())
 }
 
@@ -93,7 +140,7 @@ fn import_image(lab: &Lab) -> Result<(), LabError> {
 }
 
 /// Starts the client on the first host and the server on the second. Returns the client's container.
-fn start_with_dunlin(lab: &Lab, mode: &str) -> Result<String, LabError> {
+fn start_with_dunlin(lab: &Lab, project: &str, mode: &str) -> Result<String, LabError> {
     let on = |host: usize| {
         let name = lab.hosts[host].name();
         format!(
@@ -101,8 +148,8 @@ fn start_with_dunlin(lab: &Lab, mode: &str) -> Result<String, LabError> {
         )
     };
     let text = format!(
-        "name: {mode}\nservices:\n  \
-         client: {{{}, command: [busybox, sleep, '9999'], labels: [{mode}]}}\n  \
+        "name: {project}\nservices:\n  \
+         client: {{{}, command: [busybox, sleep, '9999'], labels: [{project}]}}\n  \
          server: {{{}, command: [busybox, sh, -c, '{SERVE}'], expose: [80, 6379]}}\n",
         on(0),
         on(1)
@@ -110,7 +157,7 @@ fn start_with_dunlin(lab: &Lab, mode: &str) -> Result<String, LabError> {
     let file = lab.folder().join("compose.yaml");
     fs::write(&file, text).map_err(|e| LabError::new("write a Compose file", e))?;
     stdout(lab.hosts[0].command().args(["deploy", "--file"]).arg(file))?;
-    lab.hosts[0].docker(&["ps", "--quiet", "--filter", &format!("label={mode}")])
+    lab.hosts[0].docker(&["ps", "--quiet", "--filter", &format!("label={project}")])
 }
 
 /// Like [`start_with_dunlin`]. The client reaches the server directly, without Swarm's load balancer.

@@ -69,6 +69,7 @@ const EXCUSED: &[(&str, &[Route])] = &[
         "they concern hosts, people or alerts, and no project",
         routes! {
             Admit Join Leave RemoveNode Role Ticket RevokeTicket Redeem Pause Halt AddAddress RemoveAddress
+            AddPrivateNetwork RemovePrivateNetwork
             StartUpgrade CancelUpgrade UploadProgram
             AddUser UpdateUser RemoveUser LogOutUser UserTicket CreateToken RemoveToken SilenceAlert DefineRole RemoveRole CheckProvider
         },

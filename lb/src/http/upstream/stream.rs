@@ -34,7 +34,7 @@ impl TryFrom<Path> for Stream {
             Path::NodeLink(link, Wire::NodeLink(send, recv)) => {
                 Ok(Self::NodeLink(send, recv, link))
             }
-            Path::NodeLink(_, Wire::Tcp(_)) | Path::Udp(_) => {
+            Path::NodeLink(_, Wire::Tcp(_)) | Path::Direct(..) | Path::Udp(_) => {
                 Err(io::ErrorKind::Unsupported.into())
             }
         }

@@ -11,7 +11,6 @@ mod ip;
 mod port;
 mod receive;
 mod send;
-mod table;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -19,6 +18,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use dunlin_clients::Bridges;
+use dunlin_model::route::segments::{Addresses, segments};
 use dunlin_model::{NodeId, Segment};
 use futures::future::BoxFuture;
 use tokio::sync::{mpsc, watch};
@@ -28,7 +28,6 @@ use tracing::warn;
 
 use self::datagram::{Outgoing, SegmentId};
 use self::port::Port;
-use self::table::Addresses;
 use super::NodeLink;
 
 pub(super) use self::datagram::is_packet;
@@ -70,7 +69,7 @@ async fn follow_routes(node_link: Arc<NodeLink>, bridges: Arc<dyn Bridges>, port
     );
     loop {
         let table = routes.borrow_and_update().clone();
-        let wanted = table::segments(&table);
+        let wanted = segments(&table);
         open.retain(|segment, _| wanted.contains_key(segment));
         for (segment, addresses) in wanted {
             match open.get(segment) {

@@ -18,6 +18,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 
+use super::holds::NO_PORT;
 use super::link::Link;
 use super::places::Places;
 use super::session::far;
@@ -113,6 +114,14 @@ impl Server {
             }
             Err(_too_slow) => return,
         };
+        if request.target == NO_PORT {
+            let (service, slot) = (request.service, request.slot);
+            if let Some(_place) = self.places.take(link.node) {
+                let _using = self.used.begin(SlotId { service, slot });
+                let _ended = recv.read_to_end(0).await;
+            }
+            return;
+        }
         let counters = &self.counters;
         add(&counters.connections, 1);
         let _open = Open::count(&counters.active);

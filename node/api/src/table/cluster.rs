@@ -207,6 +207,21 @@ macro_rules! cluster_rows { ($($before:tt)*) => { $crate::operations! { $($befor
         json(target String) -> ChangeResponse,
         by dunlin_members::addresses::remove, client remove_address;
 
+    /// Lists the private networks, and the path that packets take between each pair of their nodes.
+    ListPrivateNetworks: GET "/v1/private-networks" in "nodes" needs Read,
+        json() -> PrivateNetworks,
+        by dunlin_members::private::list, client private_networks;
+
+    /// Declares a subnet private. Container traffic between its hosts is then not encrypted.
+    AddPrivateNetwork: POST "/v1/private-networks" in "nodes" needs Admin,
+        json(body PrivateNetworkRequest) -> ChangeResponse,
+        by dunlin_members::private::add, client add_private_network;
+
+    /// Ends the declaration of a private network.
+    RemovePrivateNetwork: POST "/v1/private-networks/remove" in "nodes" needs Admin,
+        json(body PrivateNetworkRequest) -> ChangeResponse,
+        by dunlin_members::private::remove, client remove_private_network;
+
     /// Returns the node's cluster and the result of its last attempt to join another.
     JoinStatus: GET "/v1/join" in "nodes" needs Admin,
         json() -> JoinStatus,

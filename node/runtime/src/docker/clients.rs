@@ -76,6 +76,10 @@ impl Clients {
         Cidr::new(range.v4()?.into(), VipRange::V4_PREFIX)
     }
 
+    pub(super) fn direct(&self) -> Option<dunlin_clients::DirectPaths> {
+        Some(self.transparent.as_ref()?.direct().clone())
+    }
+
     /// Forgets an ended container, because its address may be reused.
     pub(super) fn forget(&self, container: &str) {
         let Some(transparent) = &self.transparent else {

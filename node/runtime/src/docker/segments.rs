@@ -1,6 +1,6 @@
 //! Bridges that have the same subnet on every host, so that the addresses of their containers are valid everywhere.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 use std::os::fd::OwnedFd;
@@ -18,6 +18,18 @@ use super::{DockerRuntime, Engine, Inner, bridges, tap};
 use crate::StartError;
 
 impl DockerRuntime {
+    /// The device of each segment's bridge; none while the engine does not answer.
+    pub(super) async fn bridge_devices(&self) -> BTreeMap<Segment, String> {
+        let Some(engine) = self.inner.client() else {
+            return BTreeMap::new();
+        };
+        let networks = self.inner.bridges(&engine).await.unwrap_or_default();
+        let devices = networks
+            .iter()
+            .filter_map(|one| Some((segment(one)?, device(one)?)));
+        devices.collect()
+    }
+
     pub(crate) fn packet_facts(&self) -> Option<PacketFacts> {
         let engine = self.inner.client()?;
         let obstacle = if engine.rootless {

@@ -9,6 +9,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use dunlin_clients::{Bridges, mac_of};
+use dunlin_model::route::segments::Addresses;
 use dunlin_model::{NodeId, Segment};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
@@ -17,7 +18,6 @@ use tracing::warn;
 
 use super::datagram::{Outgoing, SegmentId};
 use super::frame::{self, Frame, Mac};
-use super::table::Addresses;
 use super::{Outbox, ip, lock};
 
 /// The bridge is made just before its first container, whose first packet should pass.

@@ -73,6 +73,10 @@ fn fate(setting: &Setting) -> Fate {
         Setting::Issuer(_, Some(_)) => Fate::LeftOut(
             "the identities of services get new authorities; give outside programs the new trust bundle".to_owned(),
         ),
+        // The new hosts may be in a network that has the same subnet and is not private.
+        Setting::PrivateNetwork(subnet, true) => Fate::LeftOut(format!(
+            "{subnet} was a private network; run `dunlin private-network add {subnet}` if it still is one"
+        )),
         Setting::Tight { .. } => Fate::LeftOut(
             "the lost cluster was tightened; run `dunlin tighten` before plain nodes join"
                 .to_owned(),
@@ -88,6 +92,7 @@ fn fate(setting: &Setting) -> Fate {
         | Setting::Delivery(..)
         | Setting::Issuer(_, None)
         | Setting::Role(_, None)
+        | Setting::PrivateNetwork(_, false)
         | Setting::Backups(None, _)
         | Setting::Address(_, None) => Fate::Needless,
     }
@@ -280,6 +285,7 @@ mod tests {
         ];
         let named = [
             json!({"pool": [node, "vans"]}),
+            json!({"private_network": ["10.0.0.0/24", true]}),
             json!({"tight": {"since": 1, "narrowed": 0}}),
             json!({"right": ["shop", "pools", ["vans"]]}),
         ];

@@ -3,32 +3,32 @@
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
-use dunlin_model::route::{Presence, RouteTable};
-use dunlin_model::{NodeId, Segment};
+use super::{Presence, RouteTable};
+use crate::{NodeId, Segment};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct Addresses {
+pub struct Addresses {
     /// With the container that runs there, if any.
-    pub(super) local: BTreeMap<Ipv4Addr, Option<String>>,
-    pub(super) remote: BTreeMap<Ipv4Addr, NodeId>,
+    pub local: BTreeMap<Ipv4Addr, Option<String>>,
+    pub remote: BTreeMap<Ipv4Addr, NodeId>,
 }
 
 impl Addresses {
     /// The node to which a packet of this host goes.
-    pub(super) fn route(&self, source: Ipv4Addr, destination: Ipv4Addr) -> Option<NodeId> {
+    pub fn route(&self, source: Ipv4Addr, destination: Ipv4Addr) -> Option<NodeId> {
         self.remote
             .get(&destination)
             .copied()
             .filter(|_| self.local.contains_key(&source))
     }
 
-    pub(super) fn admits(&self, from: NodeId, source: Ipv4Addr, destination: Ipv4Addr) -> bool {
+    pub fn admits(&self, from: NodeId, source: Ipv4Addr, destination: Ipv4Addr) -> bool {
         self.route(destination, source) == Some(from)
     }
 }
 
 /// The segments that have replicas both here and elsewhere.
-pub(super) fn segments(table: &RouteTable) -> BTreeMap<&Segment, Addresses> {
+pub fn segments(table: &RouteTable) -> BTreeMap<&Segment, Addresses> {
     let replicas = table.replicas.values().flat_map(|service| &service.all);
     let all = replicas.flat_map(|replica| {
         replica
