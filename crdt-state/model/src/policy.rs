@@ -111,6 +111,9 @@ pub struct Policy {
     /// manual, and no service waits for it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub hook: Option<super::ChartEvent>,
+    /// Rules of Kubernetes for its pods.
+    #[serde(skip_serializing_if = "super::PodPolicy::is_unset")]
+    pub pod: super::PodPolicy,
     /// Makes the service a template, of which each site or node runs an instance.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub per: Option<super::Per>,

@@ -54,6 +54,9 @@ pub struct TrafficPolicy {
     /// Names by which services of this namespace reach services elsewhere: `external_links` of a Compose file.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub links: BTreeMap<String, ServiceKey>,
+    /// Names of this namespace that DNS answers with another host name: Kubernetes' `ExternalName`.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub external_names: BTreeMap<String, String>,
     /// Routes by which the cluster's HTTP proxy forwards requests to the service.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub http: Vec<HttpRoute>,

@@ -235,6 +235,8 @@ fn check_policy(policy: &Policy) -> Result<(), Escape> {
         update_when: _,
         sealed: _,
         hook: _,
+        // A node creates a path only for a bind mount, which is checked itself.
+        pod: _,
     } = policy;
     let mut volumes = backups.keys().chain(standby.keys());
     match volumes.find(|volume| volume.contains('/')) {

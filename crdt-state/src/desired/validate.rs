@@ -240,7 +240,14 @@ fn check_traffic(traffic: &TrafficPolicy) -> Result<(), SpecFault> {
     check_list("links", traffic.links.len())?;
     check_routes(&traffic.http)?;
     pod::check_endpoints(traffic)?;
-    let mut names = traffic.names.iter().chain(traffic.links.keys());
+    check_list("external names", traffic.external_names.len())?;
+    let external = traffic.external_names.iter();
+    let external = external.flat_map(|(name, host)| [name, host]);
+    let mut names = traffic
+        .names
+        .iter()
+        .chain(traffic.links.keys())
+        .chain(external);
     if let Some(bad) = names.find(|name| !is_further_name(name)) {
         return Err(SpecFault::BadFurtherName(bad.chars().take(80).collect()));
     }
