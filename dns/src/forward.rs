@@ -24,6 +24,7 @@ use hickory_proto::op::ResponseCode;
 use hickory_proto::rr::DNSClass;
 use tokio::sync::{mpsc, oneshot};
 
+use crate::alias;
 use crate::answer::{Manner, Out};
 use crate::server::Datagrams;
 use crate::wire::{Packet, Query, Transport, flag};
@@ -90,6 +91,8 @@ pub(crate) enum Back {
 pub(crate) struct Waiter {
     /// The whole query.
     packet: Vec<u8>,
+    /// The name that the upstreams are asked for. It differs from that in the packet for an external name.
+    name: Box<[u8]>,
     client: IpAddr,
     back: Back,
     permits: Option<Arc<dyn Permits>>,
@@ -181,6 +184,7 @@ impl Forwarder {
     pub(crate) fn ask(&self, query: &Query<'_>, client: IpAddr, back: Back) -> bool {
         let waiter = Waiter {
             packet: query.packet().to_vec(),
+            name: query.name.as_bytes().into(),
             client,
             back,
             permits: self.permits.clone(),
@@ -219,6 +223,20 @@ pub fn relay(query: &[u8], reply: &[u8], transport: Transport, age: Duration) ->
     Some(answer)
 }
 
+fn write_for_alias(out: &mut Out<'_, '_>, host: &[u8], stored: &stored::Stored) {
+    let (renamed, mut inner) = (alias::renamed(out.query, host), Vec::new());
+    if let Packet::Query(query) = Packet::read(&renamed) {
+        let mut whole = Out {
+            query: &query,
+            limit: usize::from(u16::MAX),
+            manner: out.manner,
+            reply: &mut inner,
+        };
+        stored.write(&mut whole, Duration::ZERO);
+    }
+    alias::write(out, host, &inner);
+}
+
 impl Waiter {
     fn deliver(self, stored: Option<&stored::Stored>, manner: Manner) {
         // The packet was parsed as a query before.
@@ -237,6 +255,9 @@ impl Waiter {
             reply: &mut reply,
         };
         match stored {
+            Some(stored) if *self.name != *query.name.as_bytes() => {
+                write_for_alias(&mut out, &self.name, stored);
+            }
             Some(stored) => stored.write(&mut out, Duration::ZERO),
             None => out.empty(ResponseCode::ServFail, 0),
         }

@@ -25,6 +25,7 @@
 //! - Signatures (DNSSEC) for the cluster's own names, zone transfers and dynamic updates.
 //! - Recursive resolution: other names are forwarded to the host's resolvers.
 
+mod alias;
 mod answer;
 mod forward;
 mod respond;

@@ -79,6 +79,8 @@ pub struct Zone {
     replicas: Arc<ReplicaNames>,
     /// By the name of the endpoint and its namespace, in wire form.
     endpoints: Arc<BTreeMap<Vec<u8>, endpoints::Named>>,
+    /// The host names that external names stand for, keyed like `endpoints`.
+    aliases: Arc<BTreeMap<Vec<u8>, Vec<u8>>>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -115,6 +117,7 @@ impl Zone {
             pointers: Shards::new(),
             replicas: Arc::default(),
             endpoints: Arc::default(),
+            aliases: Arc::default(),
         }
     }
 
@@ -139,6 +142,7 @@ impl Zone {
             }
         }
         zone.range = new.range;
+        zone.aliases = Arc::new(endpoints::aliases(new));
         if old.replicas != new.replicas {
             zone.replicas = Arc::new(ReplicaNames::new(&new.replicas));
         }

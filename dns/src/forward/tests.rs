@@ -102,7 +102,7 @@ fn honest(query: &Message, _tcp: bool) -> Vec<Vec<u8>> {
 
 struct Running {
     address: SocketAddr,
-    _routes: watch::Sender<Arc<RouteTable>>,
+    routes: watch::Sender<Arc<RouteTable>>,
     _stop: tokio_util::sync::DropGuard,
 }
 
@@ -117,7 +117,7 @@ async fn server(upstreams: &[SocketAddr]) -> Running {
     tokio::spawn(server.serve(receiver, Suffix::default(), stop.clone()));
     Running {
         address,
-        _routes: routes,
+        routes,
         _stop: stop.drop_guard(),
     }
 }
@@ -435,4 +435,40 @@ proptest! {
             prop_assert!(stored.keep <= LONGEST);
         }
     }
+}
+
+#[tokio::test]
+async fn external_name_gets_the_addresses_that_an_upstream_has_for_its_host() {
+    let upstream = resolver(honest).await;
+    let server = server(&[upstream.address]).await;
+    let (mut table, mut route) = (
+        RouteTable::default(),
+        dunlin_model::route::ServiceRoute::default(),
+    );
+    route.traffic.external_names = [("mail".to_owned(), "smtp.example.com".to_owned())].into();
+    table.services.insert("shop/web".parse().unwrap(), route);
+    server.routes.send(Arc::new(table)).unwrap();
+    // The first answer comes from the upstream, and the second from the cache.
+    for id in [1, 2] {
+        let asked = query("mail.shop.dunlin.internal.", id);
+        let mut answer = ask(server.address, &asked).await;
+        for _ in 0..500 {
+            if answer.metadata.response_code == ResponseCode::NXDomain {
+                tokio::time::sleep(Duration::from_millis(10)).await;
+                answer = ask(server.address, &asked).await;
+            }
+        }
+        let shown = answer
+            .answers
+            .iter()
+            .map(|one| format!("{} {}", one.name, one.data));
+        assert_eq!(
+            Vec::from_iter(shown),
+            [
+                "mail.shop.dunlin.internal. smtp.example.com.",
+                "smtp.example.com. 192.0.2.80"
+            ]
+        );
+    }
+    assert_eq!(upstream.asked.load(Ordering::Relaxed), 1);
 }

@@ -11,7 +11,8 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::admission::is_of_this_host;
-use crate::answer::Manner;
+use crate::alias;
+use crate::answer::{Manner, Out};
 use crate::forward::{Forwarder, Now};
 use crate::respond::{Outcome, decline, respond, respond_with};
 use crate::tally::{self, Counters};
@@ -23,6 +24,9 @@ use hickory_proto::rr::{DNSClass, RecordType};
 /// Pause after an index update. A deployment changes the table many times a second; the pause coalesces a burst into
 /// one update and delays a change by at most this long.
 const BUILD_PAUSE: Duration = Duration::from_millis(5);
+
+/// The longest chain of external names that is followed.
+const MAX_ALIASES: u8 = 4;
 
 /// Updates the index when the table changes. Keeps the last index if the table's sender is dropped.
 pub(super) async fn keep_current(
@@ -48,7 +52,7 @@ pub(super) async fn keep_current(
 pub(super) enum Answer<'p> {
     Ready,
     None,
-    /// The query must go to an upstream.
+    /// The query must go to an upstream. For an external name, it has the name of the host, and the client's packet.
     Ask(Query<'p>),
 }
 
@@ -95,7 +99,7 @@ impl Current {
         now: Instant,
         reply: &mut Vec<u8>,
     ) -> Answer<'p> {
-        let answer = self.find(packet, (transport, client), now, reply);
+        let answer = self.find(packet, (transport, client), now, reply, MAX_ALIASES);
         let outcome = match answer {
             Answer::Ready => tally::Outcome::Reply(reply),
             Answer::None => tally::Outcome::Silent,
@@ -111,6 +115,7 @@ impl Current {
         (transport, client): (Transport, IpAddr),
         now: Instant,
         reply: &mut Vec<u8>,
+        aliases: u8,
     ) -> Answer<'p> {
         if self.zones.has_changed().unwrap_or(false) {
             self.zone = self.zones.borrow_and_update().clone();
@@ -123,6 +128,24 @@ impl Current {
                 Some(found) => respond_with(&query, &found, transport, manner, reply),
                 None => decline(&query, ResponseCode::NXDomain, manner, reply),
             }
+            return Answer::Ready;
+        }
+        if let Some((mut query, host)) = self.for_alias(packet) {
+            let (renamed, mut inner) = (alias::renamed(&query, &host), Vec::new());
+            let found = aliases
+                .checked_sub(1)
+                .map(|left| self.find(&renamed, (transport, client), now, &mut inner, left));
+            if let Some(Answer::Ask(outside)) = found {
+                query.name = outside.name;
+                return Answer::Ask(query);
+            }
+            let mut out = Out {
+                query: &query,
+                limit: query.limit(transport),
+                manner,
+                reply,
+            };
+            alias::write(&mut out, &host, &inner);
             return Answer::Ready;
         }
         if let Some((query, found)) = self.for_container(packet, client, turn) {
@@ -189,6 +212,13 @@ impl Current {
         let caller = Caller::at(&self.zone, client, turn, || self.guests.as_ref()?(client));
         let found = asked.records(query.record_type, caller.as_ref());
         (found.is_some() || !asked.is_native).then_some((query, found))
+    }
+
+    /// A query for an external name, and the host name that it stands for.
+    fn for_alias<'p>(&self, packet: &'p [u8]) -> Option<(Query<'p>, Vec<u8>)> {
+        let query = self.zone.has_aliases().then(|| usual_query(packet))??;
+        let host = self.zone.alias(&query.name)?.to_vec();
+        Some((query, host))
     }
 
     fn manner(&self) -> Manner {

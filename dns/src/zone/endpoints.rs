@@ -44,6 +44,16 @@ pub(super) fn index(table: &RouteTable) -> BTreeMap<Vec<u8>, Named> {
     all.collect()
 }
 
+pub(super) fn aliases(table: &RouteTable) -> BTreeMap<Vec<u8>, Vec<u8>> {
+    let all = table.services.iter().flat_map(|(key, route)| {
+        route.traffic.external_names.iter().map(|(name, host)| {
+            let labels = Vec::from_iter(host.split('.').map(wire));
+            (path(name, key.namespace()), labels.concat())
+        })
+    });
+    all.collect()
+}
+
 /// A query for a named endpoint, or for a name below one.
 pub(crate) struct Asked<'z, 'n> {
     zone: &'z Zone,
@@ -59,18 +69,31 @@ impl Zone {
         !self.endpoints.is_empty()
     }
 
+    pub(crate) fn has_aliases(&self) -> bool {
+        !self.aliases.is_empty()
+    }
+
+    fn may_follow_endpoint(&self, ending: &[u8]) -> bool {
+        let domain = ending.strip_prefix(SVC);
+        ending == self.suffix_wire()
+            || domain
+                .is_some_and(|domain| [&[], CLUSTER_LOCAL, self.suffix_wire()].contains(&domain))
+    }
+
+    /// The host name that an external name stands for.
+    pub(crate) fn alias(&self, name: &WireName) -> Option<&[u8]> {
+        let ending = name.from_label(2);
+        let host = self.aliases.get(name.as_bytes().strip_suffix(ending)?)?;
+        self.may_follow_endpoint(ending).then_some(host)
+    }
+
     /// `None` for all other names, so that those of a real Kubernetes cluster are still forwarded.
     pub(crate) fn endpoint<'n>(&self, name: &'n WireName) -> Option<Asked<'_, 'n>> {
         // At most a port and a protocol come before the endpoint's name.
         (0..=2).find_map(|first| {
             let (from, ending) = (name.from_label(first), name.from_label(first + 2));
             let is_native = ending == self.suffix_wire();
-            let domain = ending.strip_prefix(SVC);
-            if !is_native
-                && !domain.is_some_and(|domain| {
-                    [&[], CLUSTER_LOCAL, self.suffix_wire()].contains(&domain)
-                })
-            {
+            if !self.may_follow_endpoint(ending) {
                 return None;
             }
             let endpoint = self.endpoints.get(from.strip_suffix(ending)?)?;

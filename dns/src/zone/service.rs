@@ -115,7 +115,7 @@ impl ServiceNames {
         });
         names.links = links.collect();
         names.own = Entry {
-            addresses: names.take_addresses(&service, route, all),
+            addresses: names.take_addresses(&service, of_endpoint(key).as_ref(), route, all),
             srv: srv(&service, &targets, (route, &slots)),
         };
         Some(names)
@@ -125,6 +125,7 @@ impl ServiceNames {
     fn take_addresses(
         &mut self,
         service: &Name,
+        reverse: Option<&Name>,
         route: &ServiceRoute,
         replicas: BTreeSet<IpAddr>,
     ) -> Addresses {
@@ -132,7 +133,9 @@ impl ServiceNames {
         if virtual_ones.is_empty() {
             return Addresses::new(service, TTL, replicas).at_most(MAX_SERVICE_ADDRESSES);
         }
-        let held = virtual_ones.iter().map(|ip| (*ip, service.clone()));
+        let held = virtual_ones
+            .iter()
+            .map(|ip| (*ip, reverse.unwrap_or(service).clone()));
         self.held.extend(held);
         Addresses::new(service, VIP_TTL, virtual_ones)
     }
@@ -203,6 +206,12 @@ impl ServiceNames {
 pub(super) fn pointer(question: &Name, target: &Name) -> Option<RecordSet> {
     let data = RData::PTR(PTR(target.clone()));
     RecordSet::new(question, &[Record::from_rdata(question.clone(), TTL, data)])
+}
+
+/// Kubernetes' name for the route of a named endpoint.
+fn of_endpoint(route: &ServiceKey) -> Option<Name> {
+    let name = route.name().strip_suffix("--svc")?;
+    Name::from_ascii(format!("{name}.{}.svc.cluster.local.", route.namespace())).ok()
 }
 
 pub(super) fn below(parent: &Name, label: &str) -> Option<Name> {

@@ -265,3 +265,36 @@ fn named_endpoints_answer_in_the_forms_of_kubernetes() {
         assert!(ask("db-2.all", RecordType::A).is_empty());
     }
 }
+
+#[test]
+fn external_name_is_answered_with_the_addresses_of_its_host() {
+    let mut cluster = Cluster::default();
+    cluster.add("other/db", 20, &[Presence::Ready], |_| {});
+    cluster.add("p/web", 10, &[Presence::Ready], |spec| {
+        let names = [("db", "db.other.dunlin.internal"), ("loop", "loop.p.svc")];
+        let names = names.map(|(name, host)| (name.to_owned(), host.to_owned()));
+        spec.traffic.external_names = names.into();
+    });
+    let zones = watch::channel(Arc::new(Zone::new(&Suffix::default(), &cluster.0))).1;
+    let mut current = Current::new(zones, None, None, Counters::default());
+    let mut ask = |name: &str| {
+        let mut message = Message::new(3, MessageType::Query, OpCode::Query);
+        message.add_query(Asked::query(Name::from_ascii(name).unwrap(), RecordType::A));
+        let (from, mut reply) = ((Transport::Udp, [127, 0, 0, 1].into()), Vec::new());
+        current.answer(&message.to_vec().unwrap(), from, Instant::now(), &mut reply);
+        let answers = Message::from_vec(&reply).unwrap().answers;
+        let shown = answers
+            .iter()
+            .map(|one| format!("{} {}", one.name, one.data));
+        (reply[3] & 0xf, Vec::from_iter(shown))
+    };
+    for name in ["db.p.svc.cluster.local.", "db.p.dunlin.internal."] {
+        let host = "db.other.dunlin.internal.";
+        let wanted = vec![format!("{name} {host}"), format!("{host} 10.93.0.20")];
+        assert_eq!(ask(name), (0, wanted));
+    }
+    assert_eq!(
+        ask("loop.p.svc."),
+        (ResponseCode::ServFail.low(), Vec::new())
+    );
+}
