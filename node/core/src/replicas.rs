@@ -14,6 +14,7 @@ mod evict;
 mod handovers;
 mod keys;
 mod leftovers;
+mod links;
 mod outputs;
 pub(crate) mod quorum;
 mod refusals;

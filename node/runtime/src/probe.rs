@@ -168,12 +168,15 @@ impl Shared {
     ) -> Result<(), String> {
         let (docker, id) = (
             self.docker.as_ref().ok_or("this node runs no containers")?,
-            replica.of_companion(name),
+            match name {
+                "" => replica.clone(),
+                name => replica.of_companion(name),
+            },
         );
         match probe {
             SidecarProbe::Exec(command) => self.execute(&id, command, limit).await,
             SidecarProbe::Watch => docker.watch_sidecar(&id, limit).await,
-            SidecarProbe::Restart => docker.restart_sidecar(replica, &id).await,
+            SidecarProbe::Restart => docker.restart_container(replica, &id).await,
         }
     }
 

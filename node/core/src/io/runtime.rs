@@ -165,7 +165,7 @@ pub enum Probe {
     },
     /// A command run beside the replica; exit code 0 means success.
     Exec(Vec<String>),
-    /// A question or an order about the sidecar of this name.
+    /// A question or an order about the sidecar of this name. The empty name stands for the main container.
     Sidecar(String, SidecarProbe),
 }
 

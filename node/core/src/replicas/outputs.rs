@@ -17,7 +17,10 @@ pub(super) fn given(
     view: &ClusterView,
 ) -> BTreeMap<String, String> {
     let own = view.desired.services.get(&slot.service);
-    let mut variables = BTreeMap::new();
+    let mut variables = match spec.policy.pod.service_links {
+        true => super::links::variables(slot.service.namespace(), &view.desired),
+        false => BTreeMap::new(),
+    };
     for job in awaited_jobs(spec) {
         let service = view.desired.services.get(&job.service);
         let Some(jobs) = service.map(|service| &service.jobs) else {

@@ -92,6 +92,8 @@ pub(crate) struct LocalReplica {
     round: u32,
     /// Whether it has replaced an earlier revision on this node.
     in_place: bool,
+    /// When its revision was first seen running, and for how many milliseconds it had run by then.
+    first_run: Option<(u64, u64)>,
     /// Since when it has been continuously ready.
     ready_since: Option<u64>,
     /// Why a health check ended the replica.
@@ -217,6 +219,7 @@ impl LocalReplica {
             monitor_ms: 0,
             round: 0,
             in_place: false,
+            first_run: None,
             ready_since: None,
             condemned: None,
             waits_for_files: false,
@@ -381,6 +384,7 @@ impl LocalReplica {
             self.claim.updated_at_restart = Some(self.attempt);
             self.claim.trial = Trial::Pending;
             self.trial_since = None;
+            self.first_run = None;
             self.round = service.rollout.round;
         }
         self.forget_successor();

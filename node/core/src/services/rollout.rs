@@ -6,7 +6,8 @@
 //! continue.
 //!
 //! - A slot may change when fewer than `parallelism` slots are in progress: earlier slots that still have to change,
-//!   and slots at the new revision that are not proven. Slots that do not serve go first, then the lowest.
+//!   and slots at the new revision that are not proven. Slots that do not serve go first, then the lowest, or the
+//!   highest of a StatefulSet.
 //! - A slot changes once its node has prepared the new specification ([`crate::replicas`]). If that fails permanently,
 //!   the replica keeps running and the slot has failed.
 //! - A replica is proven once it has been continuously ready for `monitor`. It has failed if, before that, it exits,
@@ -22,8 +23,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_state::desired::{Desired, RolloutChange, Service};
 use dunlin_state::model::{
-    Availability, Claim, FailureAction, Mode, NodeId, Phase, Phrase, ServiceKey, Slot, Trial,
-    UpdatePolicy,
+    Availability, Claim, FailureAction, Feature, Mode, NodeId, Phase, Phrase, ServiceKey, Slot,
+    Trial, UpdatePolicy,
 };
 
 use crate::cluster::Cluster;
@@ -237,6 +238,15 @@ impl<'a> Rollout<'a> {
         limit.checked_sub(underway).filter(|room| *room > 0)
     }
 
+    /// Earlier releases always begin with the lowest slot, and all holders must agree on the order.
+    fn goes_from_top(&self) -> bool {
+        self.service.spec.policy.pod.from_top
+            && self.cluster.all_claims(self.key).iter().all(|(node, _)| {
+                let register = self.cluster.register(*node);
+                register.is_none_or(|known| known.report.supports(Feature::Objects))
+            })
+    }
+
     pub(crate) fn may_change(&self, slot: Slot, desired: &Desired) -> bool {
         let Some(room) = self.room() else {
             return false;
@@ -267,14 +277,14 @@ impl<'a> Rollout<'a> {
             let any = self.claims(slot).any(|(_, claim)| claim.ready);
             any || self.claims(slot).all(|(_, claim)| claim.leaving)
         };
-        let i_serve = serves(slot);
+        let (i_serve, from_top) = (serves(slot), self.goes_from_top());
         let mut last = None;
         let before = watch
             .slots()
             .map(|(other, _)| other)
             .filter(|other| last.replace(*other) != Some(*other))
             .filter(|other| *other != slot && self.is_wanted(*other))
-            .filter(|other| match (*other < slot, i_serve) {
+            .filter(|other| match ((*other < slot) != from_top, i_serve) {
                 (true, true) => true,
                 (true, false) | (false, true) => !serves(*other),
                 (false, false) => false,

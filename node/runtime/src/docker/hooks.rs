@@ -99,7 +99,7 @@ fn options(hook: &LifecycleHook) -> CreateExecOptions<String> {
     }
 }
 
-async fn run(
+pub(super) async fn run(
     engine: &Engine,
     container: &str,
     hook: &LifecycleHook,

@@ -97,9 +97,15 @@ impl DockerRuntime {
         &self,
         running: &Running,
     ) -> BoxStream<'static, RuntimeEvent> {
+        let mut running = running.clone();
+        running.workload = self
+            .inner
+            .pods
+            .holder(&running.id)
+            .unwrap_or(running.workload);
         let listening = Listening {
             docker: Arc::clone(&self.inner),
-            running: running.clone(),
+            running,
             since: Instant::now(),
             sight: Sight::Unopened,
             process_handle: None,

@@ -4,12 +4,17 @@
 //! container has the attempt's id, and its end is the attempt's end. The others have ids derived from it.
 //!
 //! The first container that keeps running owns the network, so no image is needed to hold it. Init containers before it
-//! take the replica's addresses in turn.
+//! take the replica's addresses in turn. A Kubernetes pod with sidecars gets a [`holder`] for its network instead, and
+//! the attempt of a lasting one outlasts its main container.
 
 mod disk;
+mod holder;
 mod init;
 mod memory;
+mod pause;
 mod plain;
+mod policy;
+mod restart;
 mod variables;
 
 use std::collections::{BTreeMap, HashMap};
@@ -19,11 +24,12 @@ use std::time::{Duration, Instant};
 
 use bollard::models::ContainerSummary;
 use dunlin_core::io::{Running, Workload, WorkloadId};
-use dunlin_state::model::{CompanionRole, Phrase, ServiceKey, ServiceSpec};
+use dunlin_state::model::{CompanionRole, LifecycleHook, Phrase, ServiceKey, ServiceSpec};
 use futures::future::{BoxFuture, join_all};
 use serde::{Deserialize, Serialize};
+use tokio_util::sync::CancellationToken;
 
-use super::start::{cut, message, status};
+use super::start::{cut, status};
 use super::{DockerRuntime, Inner, follow};
 use crate::files::Files;
 use crate::{Ending, Found, Live, LogQuery, StartContext, StartError};
@@ -41,6 +47,9 @@ pub(super) struct Label {
     kubernetes: bool,
     /// Whether it has a network of its own.
     has_network: bool,
+    /// The hooks that follow each start.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    post_start: Vec<LifecycleHook>,
 }
 
 pub(super) fn label(workload: &Workload, labels: &mut HashMap<String, String>) {
@@ -53,6 +62,13 @@ pub(super) fn label(workload: &Workload, labels: &mut HashMap<String, String>) {
             .spec
             .attachments(&workload.id.slot.service)
             .is_empty(),
+        post_start: Vec::from_iter(
+            workload
+                .spec
+                .container
+                .iter()
+                .flat_map(|options| options.post_start.clone()),
+        ),
     });
     labels.extend(
         label.and_then(|label| Some((LABEL.to_owned(), serde_json::to_string(&label).ok()?))),
@@ -85,6 +101,18 @@ struct Members {
     kubernetes: bool,
     /// When the attempt was asked to stop, and its grace period.
     stop: Option<(Instant, Duration)>,
+    stopping: CancellationToken,
+    /// Locked while a container is started again, so that none starts after its pod has been stopped.
+    restarting: Arc<tokio::sync::Mutex<()>>,
+    /// The engine's id of the holder.
+    holder: Option<String>,
+}
+
+impl Members {
+    /// Whether the attempt goes on when its main container ends.
+    fn is_held(&self, id: &WorkloadId) -> bool {
+        self.holder.is_some() && holder::outlasts_main(id)
+    }
 }
 
 impl Pods {
@@ -104,10 +132,14 @@ impl Pods {
     }
 
     pub(super) fn has_companion(&self, is_it: impl Fn(&WorkloadId) -> bool) -> bool {
-        self.attempts()
-            .values()
-            .flat_map(|members| &members.companions)
-            .any(is_it)
+        self.attempts().iter().any(|(id, members)| {
+            members.companions.iter().any(&is_it) || (members.is_held(id) && is_it(id))
+        })
+    }
+
+    /// The engine's id of the container that holds the attempt's network, if there is one.
+    pub(super) fn holder(&self, id: &WorkloadId) -> Option<String> {
+        self.of(id).holder
     }
 
     /// Whether the volumes that the engine has made for the main container end with it.
@@ -120,6 +152,7 @@ impl Pods {
             members
                 .stop
                 .get_or_insert((Instant::now(), Duration::from_millis(grace_ms)));
+            members.stopping.cancel();
         }
     }
 
@@ -195,7 +228,11 @@ impl Inner {
                 .await?;
             Arc::clone(self).start(&plain, context).await
         };
-        let mut owner = None;
+        let holder = self.start_holder(workload, &place, context).await?;
+        let mut owner = holder.as_ref().map(|holder| holder.running.clone());
+        if let Some(members) = self.pods.attempts().get_mut(id) {
+            members.holder = owner.as_ref().map(|holder| holder.workload.clone());
+        }
         for companion in spec.companions() {
             let one = &companion.spec;
             match companion.role {
@@ -205,7 +242,7 @@ impl Inner {
                     let live = start(one, owner.as_ref())
                         .await
                         .map_err(|error| about(one, error))?;
-                    self.initialize(id, one.container_name(), live, &place, context)
+                    self.initialize(workload, one.container_name(), live, &place, context)
                         .await?;
                 }
                 CompanionRole::EarlySidecar => {
@@ -221,12 +258,13 @@ impl Inner {
         let mut main = start(spec, owner.as_ref()).await?;
         let owner = owner.unwrap_or_else(|| main.running.clone());
         take_network(&mut main.running, &owner);
+        let holder = holder.filter(|_| holder::outlasts_main(id));
         for companion in spec.companions() {
             if companion.role == CompanionRole::Sidecar
                 && let Err(error) = start(&companion.spec, Some(&owner)).await
             {
                 // A sidecar cannot join a container that has ended, and that end is what the user must see.
-                if !self.goes_on(&main.running.workload).await {
+                if holder.is_none() && !self.goes_on(&main.running.workload).await {
                     break;
                 }
                 self.halt(id, Duration::from_millis(spec.stop_grace_ms()))
@@ -234,6 +272,9 @@ impl Inner {
                 self.stop_surely(&self.owner.name(id), 0).await;
                 return Err(about(&companion.spec, error));
             }
+        }
+        if let Some(holder) = holder {
+            main.ended = self.held_ending(id, holder.ended);
         }
         Ok(main)
     }
@@ -245,12 +286,14 @@ impl Inner {
             .companions()
             .iter()
             .find(|one| one.role == CompanionRole::EarlySidecar);
+        let holder = holder::is_wanted(spec).then(|| id.of_companion(holder::NAME));
+        let companions = spec.companions().iter().map(|one| of(&one.spec));
         let members = Members {
-            companions: spec.companions().iter().map(|one| of(&one.spec)).collect(),
+            companions: companions.chain(holder).collect(),
             sidecars: spec.sidecars().map(of).collect(),
             owner: early.map(|one| of(&one.spec)),
             kubernetes: spec.is_of_kubernetes(),
-            stop: None,
+            ..Members::default()
         };
         let earlier = Vec::from_iter(
             self.pods
@@ -334,13 +377,18 @@ impl Inner {
     }
 
     async fn end_companions(self: &Arc<Self>, id: &WorkloadId) {
+        let members = self.pods.of(id);
+        let (is_held, holder) = (members.is_held(id), id.of_companion(holder::NAME));
         let Members {
             companions,
             owner,
             stop,
+            restarting,
             ..
-        } = self.pods.of(id);
+        } = members;
         self.pods.note_stop(id, 0);
+        // An engine that hangs must not hold up the report of the end.
+        drop(tokio::time::timeout(4 * LEAST_GRACE, restarting.lock()).await);
         let left = || {
             stop.map_or(LEAST_GRACE, |(at, grace)| {
                 grace
@@ -351,12 +399,16 @@ impl Inner {
         let others = Vec::from_iter(
             companions
                 .iter()
-                .filter(|one| Some(*one) != owner.as_ref())
+                .filter(|one| Some(*one) != owner.as_ref() && **one != holder)
+                .chain(is_held.then_some(id))
                 .map(|one| self.halt(one, left())),
         );
         join_all(others).await;
-        if let Some(owner) = &owner {
-            self.halt(owner, left()).await;
+        for last in owner
+            .iter()
+            .chain(companions.iter().find(|one| **one == holder))
+        {
+            self.halt(last, left()).await;
         }
     }
 
@@ -367,6 +419,7 @@ impl Inner {
     ) -> Vec<Found> {
         let (mut mains, mut owners, mut succeeded) = (Vec::new(), BTreeMap::new(), Vec::new());
         let mut pods: BTreeMap<WorkloadId, Members> = BTreeMap::new();
+        let mut holders = BTreeMap::new();
         for (found, label) in all {
             let id = &found.adopted.running.id;
             if let Some(label) = label {
@@ -381,7 +434,13 @@ impl Inner {
                     members
                         .sidecars
                         .extend(found.ended.is_some().then(|| id.clone()));
-                    if label.has_network && found.ended.is_some() {
+                    if *id == whole.of_companion(holder::NAME) {
+                        if let Some(ended) = found.ended {
+                            members.holder = Some(found.adopted.running.workload.clone());
+                            holders.insert(whole.clone(), ended);
+                            owners.insert(whole, found.adopted.running);
+                        }
+                    } else if label.has_network && found.ended.is_some() {
                         members.owner = Some(id.clone());
                         owners.insert(whole, found.adopted.running);
                     }
@@ -392,10 +451,13 @@ impl Inner {
         }
         let mut ended = Vec::new();
         for (id, members) in pods {
-            let mut main = mains
-                .iter_mut()
-                .map(|found| &mut found.adopted)
-                .find(|main| main.running.id == id);
+            let mut main = mains.iter_mut().find(|main| main.adopted.running.id == id);
+            let holder = holders.remove(&id).filter(|_| members.is_held(&id));
+            if let Some((main, holder)) = main.as_mut().zip(holder) {
+                main.adopted.exited = None;
+                main.ended = Some(self.held_ending(&id, holder));
+            }
+            let mut main = main.map(|found| &mut found.adopted);
             if let Some((main, owner)) = main.as_mut().zip(owners.get(&id)) {
                 take_network(&mut main.running, owner);
             }
@@ -474,35 +536,5 @@ impl DockerRuntime {
             Some(ending) => Err(self.inner.describe(id, ending).await),
             None => Ok(()),
         }
-    }
-
-    pub(crate) async fn restart_sidecar(
-        &self,
-        replica: &WorkloadId,
-        id: &WorkloadId,
-    ) -> Result<(), String> {
-        self.inner.halt(id, 2 * LEAST_GRACE).await;
-        let engine = self
-            .inner
-            .any_engine()
-            .await
-            .ok_or(super::execute::SILENT)?;
-        match self
-            .inner
-            .pods
-            .attempts()
-            .get_mut(replica)
-            .filter(|members| members.stop.is_none())
-        {
-            Some(members) if !members.sidecars.contains(id) => members.sidecars.push(id.clone()),
-            Some(_) => {}
-            // The replica is ending, and reports why.
-            None => return Ok(()),
-        }
-        let started = self
-            .inner
-            .start_surely(&engine, &self.inner.owner.name(id))
-            .await;
-        started.map_err(|error| cut(&message(&error)))
     }
 }

@@ -139,9 +139,7 @@ fn freeze_all(
         touched.push((target.clone(), switch));
         match target {
             Target::Container { engine, name } => {
-                match receive(unanswered.insert(send(engine, name, "pause")?))
-                    .inspect(|_| *unanswered = None)?
-                {
+                match pause(engine, name, until, unanswered)? {
                     Said::Done => {}
                     // A user paused the container, and only that user should unpause it.
                     Said::AsItWas => drop(touched.pop()),
@@ -153,6 +151,28 @@ fn freeze_all(
         }
     }
     Ok(())
+}
+
+/// On a busy host the engine may give up before all processes have frozen. It thaws them, so it can be asked again.
+fn pause(
+    engine: &Path,
+    name: &str,
+    until: Instant,
+    unanswered: &mut Option<UnixStream>,
+) -> io::Result<Said> {
+    let mut retries = 0..4;
+    loop {
+        match receive(unanswered.insert(send(engine, name, "pause")?)) {
+            Err(error)
+                if error.to_string().contains("unable to freeze")
+                    && Instant::now() < until
+                    && retries.next().is_some() =>
+            {
+                *unanswered = None
+            }
+            result => return result.inspect(|_| *unanswered = None),
+        }
+    }
 }
 
 fn answer(answer: &Answer) {
@@ -441,5 +461,30 @@ mod tests {
         );
         let asked = engine.join().unwrap();
         assert_eq!(asked[0], "POST /containers/web/pause HTTP/1.1\r\n");
+    }
+
+    #[test]
+    fn pause_is_repeated_when_the_engine_could_not_freeze_in_time() {
+        let folder = tempfile::tempdir().unwrap();
+        let socket = folder.path().join("engine");
+        let listener = std::os::unix::net::UnixListener::bind(&socket).unwrap();
+        let engine = std::thread::spawn(move || {
+            for answer in [
+                "HTTP/1.1 500 Error\r\n\r\n{\"message\":\"OCI runtime pause failed: unable to freeze\"}",
+                "HTTP/1.1 204 No Content\r\n\r\n",
+            ] {
+                let (stream, _) = listener.accept().unwrap();
+                BufReader::new(&stream)
+                    .read_line(&mut String::new())
+                    .unwrap();
+                (&stream).write_all(answer.as_bytes()).unwrap();
+            }
+        });
+        let until = Instant::now() + ENGINE_LIMIT;
+        assert!(matches!(
+            pause(&socket, "web", until, &mut None),
+            Ok(Said::Done)
+        ));
+        engine.join().unwrap();
     }
 }

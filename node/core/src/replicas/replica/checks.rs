@@ -56,7 +56,7 @@ impl LocalReplica {
         };
         let verdict = health.handle_probed(id.check, id.seq, result, now, random);
         let (state, proves) = (health.health(), health.proves());
-        let is_deaf = health.is_deaf();
+        let (is_deaf, lone_failures) = (health.is_deaf(), health.lone_failures());
         let before = std::mem::replace(&mut self.claim.health, state);
         let changed = before != state;
         match verdict {
@@ -92,6 +92,7 @@ impl LocalReplica {
         if changed {
             around.report();
         }
+        self.note_lone_failures(lone_failures, around);
         if is_deaf {
             // Another node may have to take over.
             around.look(&self.claim.slot, now);
@@ -119,7 +120,7 @@ impl LocalReplica {
     }
 
     /// Stops an unhealthy attempt; the restart policy decides what follows.
-    fn condemn(&mut self, why: String, around: &mut Surroundings<'_>) {
+    pub(super) fn condemn(&mut self, why: String, around: &mut Surroundings<'_>) {
         let slot = &self.claim.slot;
         around.event(slot, true, format!("{slot} is stopped: {why}"));
         self.forgive(around.now.mono);

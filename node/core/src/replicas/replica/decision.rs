@@ -110,7 +110,10 @@ fn decide(
     if let Some(why) = unwanted(claim.slot.slot, service, view.me())
         && !surge::is_needed(held, service, view)
     {
-        return Decision::Stop(why.to_owned());
+        return match held.awaits_higher_slots(service, view) {
+            true => Decision::Keep,
+            false => Decision::Stop(why.to_owned()),
+        };
     }
     if let Some(why) = done(claim.slot.slot, service).filter(|_| held.stage != Stage::Ended) {
         return Decision::Stop(why.to_owned());

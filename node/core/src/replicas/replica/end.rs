@@ -92,8 +92,13 @@ impl LocalReplica {
         self.set_timer(around);
         let slot = &self.claim.slot;
         around.event(slot, true, format!("{slot} did not start: {reason}"));
-        // Keep the previous attempt's leftovers: its log, and its container for the next attempt.
-        around.order(remove(id));
+        // Keep the previous attempt's leftovers: its log, and its container for the next attempt. After an init
+        // container has failed, this attempt's leftovers hold the work of those before it.
+        let unneeded = match of_program {
+            true => self.residue.replace(id),
+            false => Some(id),
+        };
+        unneeded.into_iter().for_each(|id| around.order(remove(id)));
         Next::Nothing
     }
 
@@ -221,7 +226,10 @@ impl LocalReplica {
         };
         self.claim.last_exit = exit;
         self.say(&how);
-        let sequel = sequel(&policy, clean, failures, random);
+        let sequel = match self.has_failed_for_good(now) {
+            true => Sequel::Fail,
+            false => sequel(&policy, clean, failures, random),
+        };
         match sequel {
             Sequel::Restart { delay_ms } => self.wait_for_restart(now.saturating_add(delay_ms)),
             Sequel::Complete => {
@@ -236,7 +244,8 @@ impl LocalReplica {
         self.set_timer(around);
         let slot = self.claim.slot.clone();
         around.event(&slot, !clean, format!("{slot} {how}"));
-        if sequel != Sequel::Complete {
+        let may_recover = matches!(sequel, Sequel::Restart { .. }) && self.may_crash_early();
+        if sequel != Sequel::Complete && !may_recover {
             self.fail_trial("ended", around);
         }
         if let Some(text) = alarm(&slot, failures, ran, &policy, &how) {

@@ -28,7 +28,8 @@
 //!   it. If it never does, it is treated as having no clients and becomes ready anyway.
 //! - A startup check holds the others back until it has passed. It and the checks of Kubernetes' pods begin after their
 //!   start period, and restart an attempt that never passes them.
-//! - A replica is ready only while all its sidecars are ([`sidecar`]).
+//! - A replica is ready only while all its sidecars are ([`sidecar`]). The main container of a Kubernetes pod with
+//!   sidecars is watched and restarted like one of them.
 //! - Probes of replicas that started together are jittered by a tenth of the interval.
 
 mod plan;
@@ -95,6 +96,8 @@ pub(crate) struct Monitor {
     since: u64,
     checks: Vec<Check>,
     sidecars: Vec<Sidecar>,
+    /// The checks with which a main container that restarts alone begins again.
+    afresh: Vec<(Role, Pace)>,
     /// Whether time has passed. A check that begins late has sent no probe by then.
     has_begun: bool,
     /// Whether this attempt is known to have been healthy, although no check has passed yet.
@@ -138,15 +141,18 @@ enum Next {
 
 impl Monitor {
     pub(crate) fn new(plan: Plan, since: u64) -> Self {
+        let afresh = plan.main.as_ref().map(|_| plan.checks.clone());
         let checks = plan.checks.into_iter();
         Self {
             since,
+            afresh: afresh.unwrap_or_default(),
             checks: checks
                 .map(|(role, pace)| Check::new(role, pace, since))
                 .collect(),
             sidecars: (1..)
                 .zip(plan.sidecars)
                 .map(|(number, (name, plan))| Sidecar::new(number, name, plan, since))
+                .chain(plan.main.map(|name| Sidecar::main(name, since)))
                 .collect(),
             has_begun: false,
             was_well: false,
@@ -329,7 +335,12 @@ impl Monitor {
     ) -> Verdict {
         let was_ready = self.is_ready();
         if let Some(sidecar) = self.sidecars.iter_mut().find(|sidecar| sidecar.owns(check)) {
-            return match sidecar.handle_probed(check, seq, result, now, random) {
+            let was_down = sidecar.is_main() && sidecar.is_down();
+            let verdict = sidecar.handle_probed(check, seq, result, now, random);
+            if was_down && !sidecar.is_down() {
+                self.begin_again(now);
+            }
+            return match verdict {
                 Some(verdict) => verdict,
                 None if !was_ready && self.is_ready() => Verdict::Ready,
                 None => Verdict::Same,
@@ -343,7 +354,33 @@ impl Monitor {
                 pace.start_period_ms = pace.start_period_ms.max(now.saturating_sub(self.since));
             }
         }
-        verdict
+        match (self.sidecars.iter_mut().find(|one| one.is_main()), verdict) {
+            (Some(main), _) if main.is_down() => Verdict::Same,
+            (Some(main), Verdict::Dead(why)) => {
+                main.fail(&format!("is restarted: {why}"), now, random)
+            }
+            (_, verdict) => verdict,
+        }
+    }
+
+    /// Resets the checks of a main container that has restarted alone. Their numbers go on, so late answers are ignored.
+    fn begin_again(&mut self, now: u64) {
+        (self.since, self.was_well) = (now, false);
+        for (check, (role, pace)) in self.checks.iter_mut().zip(&self.afresh) {
+            *check = Check {
+                seq: check.seq,
+                ..Check::new(*role, pace.clone(), now)
+            };
+        }
+    }
+
+    /// The most failures in a row of a container that restarts alone.
+    pub(crate) fn lone_failures(&self) -> u32 {
+        self.sidecars
+            .iter()
+            .map(Sidecar::failures)
+            .max()
+            .unwrap_or(0)
     }
 
     fn judge(

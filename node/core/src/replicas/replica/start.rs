@@ -48,6 +48,7 @@ impl LocalReplica {
 
     /// Runs the due actions and sets the next deadline.
     pub(crate) fn run_due(&mut self, around: &mut Surroundings<'_>) {
+        self.mind_deadline(around);
         let now = around.now.mono;
         match self.stage {
             Stage::Waiting { at } if at <= now => self.launch(around),
@@ -297,6 +298,10 @@ impl LocalReplica {
             .chain(self.claim.provisional.then_some(self.provisional.look_at))
             .chain(self.successor.as_ref().and_then(Successor::due))
             .chain(self.move_until)
+            .chain(
+                self.deadline()
+                    .filter(|_| matches!(self.stage, Stage::Running { .. })),
+            )
             .min()
     }
 

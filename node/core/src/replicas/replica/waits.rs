@@ -62,6 +62,7 @@ impl LocalReplica {
             || self.lacks_volumes(around)
             || self.lacks_confirmation(around)
             || self.awaits_turn(around)
+            || self.awaits_earlier_revision(around)
             || self.waits_for_engine(around)
     }
 

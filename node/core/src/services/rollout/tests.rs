@@ -8,6 +8,7 @@ use crate::engine::controller::tests::test_cluster::{
 
 mod absent;
 mod fleet;
+mod order;
 mod unattended;
 
 fn version(number: u32) -> ServiceSpec {

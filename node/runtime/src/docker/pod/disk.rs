@@ -109,7 +109,10 @@ impl Scratch {
         let may_mount = workload.spec.containers().any(memory::is_wanted);
         let memory = memory.or_else(|| may_mount.then(|| self.files.scratch(true).ok())?);
         let (disk, memory) = (self.root.join(&name), memory.map(|root| root.join(&name)));
-        let stamp = format!("{} {}", workload.id.epoch, workload.revision);
+        let mut stamp = format!("{} {}", workload.id.epoch, workload.revision);
+        if workload.spec.policy.pod.fresh_retries && workload.id.attempt > 0 {
+            stamp = format!("{stamp} {}", workload.id.attempt);
+        }
         blocking(move || {
             let is_own = fs::read_to_string(disk.join(STAMP)).is_ok_and(|known| known == stamp)
                 && memory.iter().all(|path| path.exists());
@@ -192,6 +195,25 @@ impl Place {
             .map_err(io::Error::from)
             .and_then(|()| memory::check_seen(&point, socket));
         mounted.map(|()| point).map_err(|error| io::Error::other(format!("the subpath '{subpath}' is in a folder that the pod writes to, and this node cannot secure it ({error}); give that mount a volume of its own")))
+    }
+
+    /// Stores the holder's program, and returns its path.
+    pub(super) async fn keep_program(&self, program: Vec<u8>) -> Result<String, StartError> {
+        let path = self.disk.join(".pause");
+        blocking(move || {
+            let _absent = fs::remove_file(&path);
+            fs::write(&path, program)?;
+            fs::set_permissions(&path, PermissionsExt::from_mode(0o755))?;
+            Ok(path.to_string_lossy().into_owned())
+        })
+        .await
+    }
+
+    /// An empty file that a container of any user can write its last message to.
+    pub(super) fn termination_log(&self, container: &str) -> io::Result<PathBuf> {
+        let path = self.disk.join(format!(".termination-{container}"));
+        File::create(&path)?.set_permissions(PermissionsExt::from_mode(0o666))?;
+        Ok(path)
     }
 
     pub(super) async fn is_done(&self, init: &WorkloadId) -> bool {

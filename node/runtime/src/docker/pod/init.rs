@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use dunlin_core::io::{Running, RuntimeEvent, WorkloadId};
+use dunlin_core::io::{Running, RuntimeEvent, Workload, WorkloadId};
 use dunlin_state::model::{HealthCheck, HealthTest, Phrase, Protocol, ServiceSpec};
 use tokio::time::sleep;
 
@@ -17,7 +17,7 @@ const PROBE_PAUSE: Duration = Duration::from_millis(500);
 impl Inner {
     pub(super) async fn initialize(
         self: &Arc<Self>,
-        id: &WorkloadId,
+        Workload { id, spec, .. }: &Workload,
         name: &str,
         live: Live,
         place: &Place,
@@ -38,6 +38,10 @@ impl Inner {
             )),
             None => StartError::Cancelled,
         };
+        // Kubernetes repeats only the one that has failed.
+        if spec.is_of_kubernetes() {
+            return Err(error);
+        }
         place.start_over().await.and(Err(error))
     }
 

@@ -9,7 +9,7 @@ use dunlin_state::model::{
 };
 
 use super::disk::{self, Place};
-use super::{Inner, memory, variables};
+use super::{Inner, holder, memory, policy, variables};
 use crate::{StartContext, StartError, environment};
 
 impl Inner {
@@ -33,10 +33,11 @@ impl Inner {
             workload.part_of = Some(whole.id.clone());
             workload.reports_outputs = false;
             let holds_ports = owner.is_none()
-                && whole
-                    .spec
-                    .sidecars()
-                    .any(|sidecar| sidecar.container_name() == pod.name);
+                && (pod.name == holder::NAME
+                    || whole
+                        .spec
+                        .sidecars()
+                        .any(|sidecar| sidecar.container_name() == pod.name));
             spec.ports = if holds_ports {
                 whole.spec.ports.clone()
             } else {
@@ -44,6 +45,7 @@ impl Inner {
             };
         }
         connect(&mut spec, &whole.spec, owner);
+        policy::complete(&mut spec, whole);
         variables::resolve(
             &mut spec,
             &pod,
@@ -61,6 +63,10 @@ impl Inner {
             .unwrap_or_default();
         spec.user =
             user(spec.user.take(), &of_image, pod.non_root).map_err(StartError::permanent)?;
+        if !whole.spec.policy.pod.creates.is_empty() && !engine.remote {
+            let (own, whole) = (Arc::clone(&workload.spec), Arc::clone(&whole.spec));
+            disk::blocking(move || policy::create_paths(&own, &whole)).await?;
+        }
         let opened = self.open_volumes(&engine, &workload).await?;
         let (place, whole) = (place.clone(), Arc::clone(&whole.spec));
         let prepared = disk::blocking(move || {
@@ -84,7 +90,11 @@ impl Inner {
             if let Some(folder) = place.memory.as_ref().filter(|_| memory::is_wanted(&spec)) {
                 memory::take_over(&mut spec, folder, &engine.place);
             }
-            mount_scratch(&mut spec, (&pod, &whole), &place, &engine.place).map(|()| spec)
+            mount_scratch(&mut spec, (&pod, &whole), &place, &engine.place)?;
+            if pod.kubernetes && pod.name != holder::NAME {
+                mount_termination_log(&mut spec, &place, &engine.place)?;
+            }
+            Ok(spec)
         });
         workload.spec = Arc::new(prepared.await?);
         Ok(workload)
@@ -116,6 +126,25 @@ fn host_address(advertised: IpAddr) -> IpAddr {
         .then(routed)
         .flatten()
         .unwrap_or(advertised)
+}
+
+/// Programs write to this file before they fail. It is left out where the engine has other files than the daemon.
+fn mount_termination_log(
+    spec: &mut ServiceSpec,
+    place: &Place,
+    socket: &str,
+) -> std::io::Result<()> {
+    const TARGET: &str = "/dev/termination-log";
+    let path = place.termination_log(spec.container_name())?;
+    let is_covered = |mount: &VolumeMount| std::path::Path::new(TARGET).starts_with(&mount.target);
+    if !spec.volumes.iter().any(is_covered) && memory::check_seen(&path, socket).is_ok() {
+        spec.volumes.push(VolumeMount {
+            source: path.to_string_lossy().into_owned(),
+            target: TARGET.to_owned(),
+            ..VolumeMount::default()
+        });
+    }
+    Ok(())
 }
 
 fn mount_scratch(

@@ -217,6 +217,8 @@ impl Pace {
 pub(crate) struct Plan {
     pub(super) checks: Vec<(Role, Pace)>,
     pub(super) sidecars: Vec<(String, Plan)>,
+    /// The name of the main container, if it restarts alone like a sidecar.
+    pub(super) main: Option<String>,
 }
 
 impl Plan {
@@ -278,6 +280,9 @@ impl Plan {
         Self {
             checks,
             sidecars: sidecars.collect(),
+            main: spec
+                .filter(|spec| spec.restarts_alone())
+                .map(|spec| spec.container_name().to_owned()),
         }
     }
 }

@@ -8,6 +8,9 @@ use crate::io::SidecarProbe;
 const NUMBERS: u8 = 8;
 const OWN: u8 = NUMBERS - 1;
 
+/// The number of a main container's watch, beyond those of all sidecars.
+const MAIN: u8 = 30;
+
 /// Milliseconds that a sidecar must run to count as started. One that fails at once never brings traffic.
 const SETTLE_MS: u64 = 500;
 
@@ -52,6 +55,28 @@ impl Sidecar {
         }
     }
 
+    /// Watches and restarts the main container, whose checks are those of the replica.
+    pub(super) fn main(name: String, since: u64) -> Self {
+        let plan = Plan {
+            checks: Vec::new(),
+            sidecars: Vec::new(),
+            main: None,
+        };
+        Self::new(MAIN, name, plan, since)
+    }
+
+    pub(super) fn is_main(&self) -> bool {
+        self.number == MAIN
+    }
+
+    pub(super) fn is_down(&self) -> bool {
+        self.state == State::Down
+    }
+
+    pub(super) fn failures(&self) -> u32 {
+        self.failures
+    }
+
     pub(super) fn owns(&self, check: u8) -> bool {
         check / NUMBERS == self.number
     }
@@ -91,10 +116,11 @@ impl Sidecar {
         if self.next <= now {
             self.seq = self.seq.wrapping_add(1);
             self.next = now.saturating_add(timeout_ms + PATIENCE_MS);
+            let name = if self.is_main() { "" } else { &self.name };
             asks.push(Ask {
                 check: OWN,
                 seq: self.seq,
-                test: Test::Sidecar(self.name.clone(), probe),
+                test: Test::Sidecar(name.to_owned(), probe),
                 timeout_ms,
             });
         }
@@ -152,7 +178,7 @@ impl Sidecar {
         None
     }
 
-    fn fail(&mut self, how: &str, now: u64, random: u64) -> Verdict {
+    pub(super) fn fail(&mut self, how: &str, now: u64, random: u64) -> Verdict {
         self.state = State::Down;
         // The answer to a watch that is under way must not pass for that of the restart.
         self.seq = self.seq.wrapping_add(1);
@@ -200,7 +226,7 @@ mod tests {
 
     #[test]
     fn sidecar_restarts_alone_and_holds_traffic_back() {
-        let mut spec = container("web");
+        let mut spec = ServiceSpec::default();
         spec.absorb(
             "web",
             vec![Companion {
@@ -227,6 +253,44 @@ mod tests {
         assert_eq!(answer(&mut monitor, true).2, Verdict::Ready);
         assert_ne!(answer(&mut monitor, false).2, Verdict::Same);
         assert!(matches!(answer(&mut monitor, false).2, Verdict::Dead(_)));
+    }
+
+    #[test]
+    fn main_container_restarts_alone_and_its_checks_begin_again() {
+        let mut spec = container("web");
+        spec.liveness = check(1, 5_000);
+        let (role, log) = (CompanionRole::Sidecar, container("log"));
+        spec.absorb("web", vec![Companion { role, spec: log }]);
+        let mut monitor = Monitor::new(Plan::of(Some(&spec), None, false), 0);
+        let (mut restarts, mut probed) = (Vec::new(), Vec::new());
+        while restarts.len() < 2 {
+            let now = monitor.poll_timeout().unwrap();
+            assert!(now < 60_000, "the main container is never restarted");
+            for ask in monitor.handle_timeout(now) {
+                let result = match &ask.test {
+                    // Both containers keep running.
+                    Test::Sidecar(_, SidecarProbe::Watch) if ask.timeout_ms == WATCH_MS => continue,
+                    Test::Sidecar(name, probe) => {
+                        restarts
+                            .extend((*probe == SidecarProbe::Restart).then(|| (name.clone(), now)));
+                        Ok(())
+                    }
+                    _ => {
+                        probed.push(now);
+                        Err("refused".to_owned())
+                    }
+                };
+                let verdict = monitor.handle_probed(ask.check, ask.seq, &result, now, 0);
+                assert!(!matches!(verdict, Verdict::Dead(_)), "{verdict:?}");
+            }
+        }
+        assert!(
+            restarts.iter().all(|(name, _)| name.is_empty()),
+            "{restarts:?}"
+        );
+        let delay = restarts[0].1 + 1..restarts[0].1 + 5_000;
+        assert!(!probed.iter().any(|at| delay.contains(at)), "{probed:?}");
+        assert_eq!(monitor.lone_failures(), 2);
     }
 
     #[test]
