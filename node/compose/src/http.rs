@@ -18,6 +18,7 @@ use hickory_proto::rr::Name;
 pub use self::borrowed::{borrow_middlewares, lacks_middlewares, routes_of};
 use self::order::Ranked;
 use self::traefik::Middlewares;
+pub use self::traefik::limits::is_public as is_public_entry_point;
 use super::ProjectService;
 use super::deploy::labels;
 use super::read::View;

@@ -82,7 +82,7 @@ pub use docs::documentation;
 pub use dotenv::{read_variables, write_variables};
 pub use fault::{ComposeError, Position, Warning};
 pub use files::{Files, decoded_variables};
-pub use http::{borrow_middlewares, lacks_middlewares, routes_of};
+pub use http::{borrow_middlewares, is_public_entry_point, lacks_middlewares, routes_of};
 pub use items::is_named_like_secret;
 pub use load::{Asked, find_file, find_files, find_files_in, load, load_from};
 pub use names::label;

@@ -252,7 +252,8 @@ impl Found {
     ) {
         let (name, path) = (service.key.name(), &mount.source);
         let belongs_here = own.iter().any(|own| Path::new(path).starts_with(own));
-        let absent = facts.at(path) == Some(&OnDisk::Missing);
+        let is_created = service.spec.policy.pod.creates.contains_key(path);
+        let absent = facts.at(path) == Some(&OnDisk::Missing) && !is_created;
         let is_needed = is_meant_as_file(path, &mount.target) || must_exist(&service.spec, mount);
         if absent && is_needed && (here || belongs_here) {
             self.missing.push(format!("{path} (of {name})"));

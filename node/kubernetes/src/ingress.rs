@@ -8,6 +8,7 @@ use crate::field::Field;
 use crate::items::certificate_name;
 use crate::objects::{Object, of_kind};
 use crate::support::{self, Treatment};
+use crate::traefik;
 use crate::workload::Workload;
 
 const NGINX: &str = "nginx.ingress.kubernetes.io/";
@@ -57,9 +58,12 @@ pub(crate) fn read_all(objects: &[Object<'_>], workloads: &mut [Workload<'_>]) {
     for object in of_kind(objects, "Ingress") {
         check_annotations(object);
         let (spec, steps) = (object.spec(), steps(object));
-        let of_host = |host: &str| HttpRoute {
-            steps: steps.clone(),
-            ..base(object, host, &certificates)
+        let router = traefik::Router::of(object, objects);
+        let of_host = |host: &str| {
+            router.apply(HttpRoute {
+                steps: steps.clone(),
+                ..base(object, host, &certificates)
+            })
         };
         for rule in spec.get("rules").list() {
             let base = of_host(rule.get("host").str());
@@ -106,10 +110,13 @@ fn check_annotations(object: &Object<'_>) {
         object.skip_hint()
     );
     for (key, value) in object.root.at("metadata.annotations").pairs() {
-        match key
-            .strip_prefix(NGINX)
-            .and_then(|name| support::find("Ingress annotations", name))
-        {
+        let find = |prefix: &str, section| support::find(section, key.strip_prefix(prefix)?);
+        let is_domain = key
+            .strip_prefix(traefik::PREFIX)
+            .is_some_and(|name| name.starts_with("router.tls.domains."));
+        match find(NGINX, "Ingress annotations").or(find(traefik::PREFIX, "Traefik annotations")) {
+            // Each host gets a certificate of its own.
+            None if is_domain => {}
             Some((row, _)) if row.treatment == Treatment::Named => {
                 value.warn(format!("{key} has no effect: {}", row.note))
             }
@@ -311,10 +318,12 @@ fn attach(
             .or(one.annotation("service.alpha.kubernetes.io/app-protocols"))
             .str()
     });
-    let is_secure = serde_json::from_str::<BTreeMap<String, String>>(protocols).is_ok_and(|all| {
-        all.get(&label.unwrap_or_default())
-            .is_some_and(|protocol| protocol != "HTTP")
-    });
+    let scheme = format!("{}service.serversscheme", traefik::PREFIX);
+    let is_secure = service.is_some_and(|one| one.annotation(&scheme).str() == "https")
+        || serde_json::from_str::<BTreeMap<String, String>>(protocols).is_ok_and(|all| {
+            all.get(&label.unwrap_or_default())
+                .is_some_and(|protocol| protocol != "HTTP")
+        });
     for (target, member) in members {
         let known = &mut member.spec.traffic.http;
         let room = (MAX_HTTP_ROUTES + 1).saturating_sub(known.len());

@@ -13,6 +13,7 @@ mod merge;
 mod objects;
 mod placement;
 mod pod;
+mod pod_policy;
 mod project;
 mod service;
 mod settings;
@@ -20,6 +21,7 @@ mod sources;
 mod support;
 #[cfg(test)]
 mod tests;
+mod traefik;
 mod variables;
 mod volumes;
 mod workload;

@@ -13,7 +13,9 @@ use crate::support::{self, Treatment};
 const MAX_OBJECTS: usize = 2_000;
 
 /// The versions whose fields the table describes. Operators have kinds of the same names in other groups.
-const VERSIONS: [&str; 7] = [
+const VERSIONS: [&str; 9] = [
+    "traefik.io/v1alpha1",
+    "traefik.containo.us/v1alpha1",
     "dunlin/v1",
     "v1",
     "apps/v1",

@@ -26,6 +26,9 @@ fn read(
     taken: &mut BTreeSet<(u16, Protocol)>,
 ) {
     let spec = object.spec();
+    if spec.get("type").str() == "ExternalName" {
+        return read_external(object, workloads);
+    }
     let (selector, ports) = (spec.get("selector").labels(), spec.get("ports").list());
     if selector.is_empty() || ports.len() > MAX_PORTS {
         return spec.refuse(
@@ -83,6 +86,34 @@ fn read(
             .traffic
             .endpoints
             .insert(object.name.to_owned(), part);
+    }
+}
+
+/// The Service has no member, so all workloads of its project carry the name.
+fn read_external(object: &Object<'_>, workloads: &mut [Workload<'_>]) {
+    let spec = object.spec();
+    let host = spec
+        .get("externalName")
+        .required()
+        .parsed("a host name", |text| {
+            let host = text.strip_suffix('.').unwrap_or(text).to_ascii_lowercase();
+            host.parse::<std::net::IpAddr>().is_err().then_some(host)
+        });
+    // As in Kubernetes, the ports only inform the reader.
+    for port in spec.get("ports").list() {
+        for key in ["name", "port", "targetPort", "protocol"] {
+            port.get(key);
+        }
+    }
+    if workloads.is_empty() {
+        spec.warn(format!(
+            "{} has no effect until its project has a workload",
+            object.root.path
+        ));
+    }
+    for workload in workloads {
+        let names = &mut workload.service.spec.traffic.external_names;
+        names.extend(host.clone().map(|host| (object.name.to_owned(), host)));
     }
 }
 

@@ -6,6 +6,7 @@ use dunlin_state::model::{
 
 use super::*;
 
+mod meaning;
 mod settings;
 
 const SHOP: &str = include_str!("../../../examples/kubernetes/shop.yaml");

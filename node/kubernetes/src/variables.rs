@@ -224,3 +224,35 @@ pub(crate) fn of_pod(path: &Field<'_>, workload: &Workload<'_>) -> Option<EntryV
     )
     .map(EntryValue::Text)
 }
+
+/// Like [`of_pod`]. A file holds only a text that is the same in all replicas, which the name of a lone Pod is.
+pub(crate) fn in_file(path: &Field<'_>, workload: &Workload<'_>) -> Option<EntryValue> {
+    Some(match of_pod(path, workload)? {
+        EntryValue::Template(text) if !text.contains("{{") => EntryValue::Text(text),
+        value => value,
+    })
+}
+
+/// A mount's `subPath`, or its `subPathExpr` with the container's variables.
+pub(crate) fn subpath(mount: &Field<'_>, container: &Field<'_>) -> String {
+    let field = mount.get("subPathExpr");
+    let Some(mut path) = field.text() else {
+        return crate::volumes::relative(&mount.get("subPath"));
+    };
+    for variable in container.get("env").list().iter().rev() {
+        let (name, value) = (variable.get("name").str(), variable.get("value").str());
+        if !value.is_empty() && !value.contains('$') && path.len().max(value.len()) <= MAX_COPIED {
+            path = path.replace(&format!("$({name})"), value);
+        }
+    }
+    let parts = Vec::from_iter(path.split('/').filter(|part| !matches!(*part, "" | ".")));
+    if path.contains("$(") {
+        field.refuse(
+            "this path may use only variables with a plain value",
+            "for a folder of each pod's own, use an emptyDir or a claim template",
+        );
+    } else if parts.contains(&"..") {
+        field.refuse("this path must not contain '..'", "");
+    }
+    parts.join("/")
+}

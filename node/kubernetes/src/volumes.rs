@@ -39,7 +39,7 @@ pub(crate) fn read<'a>(
         let name = field.get("name").required();
         let (target, subpath) = (
             format!("/{}", relative(&field.get("mountPath").required())),
-            relative(&field.get("subPath")),
+            variables::subpath(&field, container),
         );
         let mount = Mount {
             target,
@@ -252,6 +252,10 @@ impl<'a> Mount<'_, 'a> {
             "HostToContainer" => "rslave",
             _ => "rshared",
         };
+        let path = place.get("path");
+        if path.exists() && !path.str().starts_with('/') {
+            path.refuse("a path of the host must be absolute", "begin it with '/'");
+        }
         let must_exist = !matches!(place.get("type").str(), "" | "DirectoryOrCreate");
         let parts = [relative(&place.get("path").required()), self.subpath];
         let source = format!("/{}", parts.join("/").trim_matches('/'));
@@ -326,7 +330,7 @@ fn folder(volume: &Field<'_>, workload: &Workload<'_>) -> Option<Vec<Entry>> {
                     &source,
                     file.get("key").required().text(),
                 )),
-                None => variables::of_pod(&file.at("fieldRef.fieldPath").required(), workload),
+                None => variables::in_file(&file.at("fieldRef.fieldPath").required(), workload),
             };
             if !matches!(
                 value,

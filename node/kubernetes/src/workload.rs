@@ -124,6 +124,7 @@ fn read<'a>(object: &Object<'a>, objects: &[Object<'a>], namespace: &str) -> Opt
         Some(job) => make_job(&mut workload, object, job),
         None => make_lasting(&mut workload, &spec),
     }
+    crate::pod_policy::read(&mut workload);
     Some(workload)
 }
 
@@ -278,6 +279,16 @@ fn make_lasting(workload: &mut Workload<'_>, fields: &Field<'_>) {
         }
         _ => (UpdateOrder::StopFirst, unavailable.max(1)),
     };
+    if kind == "RollingUpdate" && surge > 0 && spec.update.order == UpdateOrder::StopFirst {
+        let why = match has_claim {
+            true => "two pods would write to its claim at once",
+            false => "a node runs one pod of a DaemonSet",
+        };
+        strategy.warn(format!(
+            "an update of {} stops each old pod before it starts the new one: {why}",
+            workload.root.path
+        ));
+    }
     if kind == "OnDelete" {
         strategy.get("type").warn("OnDelete has no effect: a deploy replaces the replicas one by one, or with `--canary N` only some");
     }

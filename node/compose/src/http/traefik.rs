@@ -5,7 +5,7 @@
 //! and its route is kept. Both cases produce a note.
 
 mod hosts;
-mod limits;
+pub(super) mod limits;
 mod middleware;
 
 use std::collections::{BTreeMap, BTreeSet};

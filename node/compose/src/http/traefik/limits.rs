@@ -86,7 +86,8 @@ pub(super) fn check_ports(router: &Options) -> Result<(), String> {
     Ok(())
 }
 
-fn is_public(entry: &str) -> bool {
+/// Whether an entry point of Traefik is public, judging by its name.
+pub fn is_public(entry: &str) -> bool {
     let name = entry.to_ascii_lowercase();
     let mut numbers = name.split(|letter: char| !letter.is_ascii_digit());
     if !numbers.all(|number| matches!(number, "" | "80" | "443" | "3")) {
