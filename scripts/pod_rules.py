@@ -133,3 +133,30 @@ def pod_fields() -> None:
     until("the job has failed", lambda: "failed" in host.ask("ps", "fatal"))
     require(said("fatal") == ["fatal"], "a fatal exit code was retried")
     require(said("brief") == ["brief-up", "brief-term"], "the pod has outlived its deadline")
+
+
+def pod_policy() -> None:
+    """a NetworkPolicy admits one caller of another namespace, which knows the Service by an external name"""
+    form([host := public("a")], [host])
+    peer = {
+        "namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": "shop"}},
+        "podSelector": {"matchLabels": {"app": "friend"}},
+    }
+    apply(
+        host,
+        "db",
+        pod("db", box("c", f"httpd -h /etc; {STAY}"), box("side", STAY)),
+        pod("near", box("c", STAY)),
+        item("Service", "db", selector={"app": "db"}, ports=[{"port": 5432, "targetPort": 80}]),
+        item("NetworkPolicy", "db", podSelector={"matchLabels": {"app": "db"}}, ingress=[{"from": [peer]}]),
+    )
+    alias = item("Service", "data", type="ExternalName", externalName="db.default.svc.cluster.local")
+    apply(host, "shop", pod("friend", box("c", STAY)), pod("other", box("c", STAY)), alias, namespace="shop")
+
+    def calls(caller: str, name: str) -> bool:
+        script = f"busybox timeout 3 wget -qO- {name}:5432/hostname; true"
+        return host.ask("exec", caller, "sh", "-c", script).strip() == "db"
+
+    until("the admitted pod gets an answer", lambda: calls("shop/friend", "data"))
+    require(not calls("shop/other", "data"), "a pod with other labels gets an answer")
+    require(not calls("default/near", "db"), "a pod of its own namespace gets an answer")

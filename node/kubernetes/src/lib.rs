@@ -14,6 +14,7 @@ mod objects;
 mod placement;
 mod pod;
 mod pod_policy;
+mod policy;
 mod project;
 mod service;
 mod settings;

@@ -106,7 +106,7 @@ pub(crate) fn read(
     ingress::read_all(objects, &mut workloads);
     of_kind(objects, "HorizontalPodAutoscaler")
         .for_each(|object| autoscaler::read(object, &mut workloads));
-    of_kind(objects, "NetworkPolicy").for_each(service::check_policy);
+    crate::policy::read_all(objects, namespace, &mut workloads);
     let items = items::read_all(objects, namespace, &workloads);
     for object in objects {
         support::check_object(&object.root, object.section);

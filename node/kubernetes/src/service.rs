@@ -1,4 +1,4 @@
-//! Services, which become named endpoints of the workloads that they select, and network policies.
+//! Services, which become named endpoints of the workloads that they select.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -220,39 +220,6 @@ fn selects(selector: &BTreeMap<String, String>, workload: &Workload<'_>) -> Opti
         slot = Some(index.parse().ok()?);
     }
     service.spec.job.is_none().then_some(slot)
-}
-
-pub(crate) fn check_policy(object: &Object<'_>) {
-    let spec = object.spec();
-    let types = spec.get("policyTypes").texts();
-    for (key, peers, what) in [
-        ("ingress", "from", "callers"),
-        ("egress", "to", "destinations"),
-    ] {
-        let rules = spec.get(key).list();
-        let applies = if types.is_empty() {
-            key == "ingress" || !rules.is_empty()
-        } else {
-            types.iter().any(|kind| kind.eq_ignore_ascii_case(key))
-        };
-        // Any key but `ports` may be a misspelt restriction.
-        let restricts = |rule: &&Field<'_>| {
-            rule.pairs()
-                .iter()
-                .any(|(key, value)| *key != "ports" && (*key != peers || !value.list().is_empty()))
-        };
-        if !applies
-            || rules
-                .iter()
-                .any(|rule| !restricts(&rule) && rule.get("ports").is_empty())
-        {
-            continue;
-        }
-        match rules.iter().find(restricts).cloned().or((rules.is_empty() || key == "egress").then(|| spec.get(key))) {
-            Some(rule) => rule.refuse(format!("{} limits {what} in '{key}', which Dunlin cannot enforce within a namespace", object.root.path), &object.skip_hint()),
-            None => spec.get(key).warn("a NetworkPolicy that limits ports has no effect: pods of the namespace reach all ports, and those of other namespaces none"),
-        }
-    }
 }
 
 /// Gives a member the ports that it has targets for.

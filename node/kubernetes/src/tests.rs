@@ -7,6 +7,7 @@ use dunlin_state::model::{
 use super::*;
 
 mod meaning;
+mod policies;
 mod settings;
 
 const SHOP: &str = include_str!("../../../examples/kubernetes/shop.yaml");
@@ -167,33 +168,6 @@ fn faults_name_file_line_and_field() {
 
 #[test]
 fn protection_is_kept_or_refused() {
-    let policy = |spec: &str| {
-        format!(
-            "{SHOP}---\n{{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: {{name: n}}, spec: {spec}}}"
-        )
-    };
-    for closed in [
-        "{podSelector: {}}",
-        "{ingress: [{from: [{podSelector: {}}]}]}",
-        "{policyTypes: [Egress]}",
-        "{ingress: [{}], egress: [{ports: [{port: 53}]}]}",
-    ] {
-        assert!(
-            bad(&policy(closed)).contains("--skip NetworkPolicy/n"),
-            "{closed}"
-        );
-        read_files(
-            &[("a.yaml", &policy(closed))],
-            &["networkpolicy/n".to_owned()],
-        )
-        .unwrap();
-    }
-    assert!(
-        good(&policy("{ingress: [{ports: [{port: 80}]}]}"))
-            .warnings
-            .iter()
-            .any(|warning| warning.text.contains("limits ports"))
-    );
     let annotated = |pair: &str| {
         SHOP.replace(
             "{name: shop}",
