@@ -6,9 +6,15 @@ use dunlin_api::{Explanation, Level, NodeVerdict, PortProblem, RefusalReason, Sl
 use dunlin_core::engine::Engine;
 use dunlin_core::placement::{Reason, Verdict as CoreVerdict};
 use dunlin_state::model::ServiceKey;
+use dunlin_state::model::rules::ServiceRules;
 use dunlin_state::windows::in_words;
 
 use super::{autoscale, conflict, is_removed, stuck};
+
+fn rules(engine: &Engine, key: &ServiceKey) -> Option<ServiceRules> {
+    let desired = engine.desired();
+    Some(desired.rules_of(key, &desired.services.get(key)?.spec))
+}
 
 pub fn explain(engine: &Engine, key: &ServiceKey) -> Option<Explanation> {
     let mut explanation = engine.explain(key)?;
@@ -36,9 +42,8 @@ pub fn explain(engine: &Engine, key: &ServiceKey) -> Option<Explanation> {
     if let Some(conflict) = conflict(engine, key) {
         explanation.summary.push_str(&format!("; {conflict}"));
     }
-    let desired = engine.desired();
     Some(Explanation {
-        rules: (desired.services.get(key)).map(|service| desired.rules_of(key, &service.spec)),
+        rules: rules(engine, key),
         verdict,
         networks: explanation.networks,
         service: explanation.service,

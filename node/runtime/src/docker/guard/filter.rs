@@ -6,7 +6,7 @@
 //! outside, which the host routes.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::{Display, Write as _};
+use std::fmt::Display;
 use std::net::Ipv4Addr;
 
 use dunlin_state::model::route::Presence;
@@ -315,7 +315,7 @@ impl Filter {
     /// One transaction that turns the present tables into this filter.
     pub(super) fn script(&self, present: &Present) -> String {
         let mut script = String::new();
-        let mut line = |text: String| drop(writeln!(script, "{text}"));
+        let mut line = |text: String| script.extend([&text, "\n"]);
         let is_used = |table| self.chains.keys().any(|(of, _)| *of == table);
         for table in [BRIDGE, INET] {
             let verb = if is_used(table) { "flush" } else { "delete" };
