@@ -27,6 +27,14 @@ pub(crate) const ABSENT: &[&str] = match cfg!(feature = "daemon") {
     false => &["demo", "dns", "install", "root", "systemd", "up", "whoami"],
 };
 
+/// `dunlin upgrade` and the packaging scripts read the first word, so the commit follows it.
+const VERSION: &str = concat!(
+    env!("CARGO_PKG_VERSION"),
+    " (commit ",
+    env!("DUNLIN_BUILT_FROM"),
+    ")"
+);
+
 const EXIT_CODES: &str = "\
 Exit codes:
   0    it worked
@@ -47,7 +55,7 @@ this folder's project. A node is named by its name, its id, or a unique prefix o
 #[derive(Debug, Parser)]
 #[command(
     name = "dunlin",
-    version,
+    version = VERSION,
     after_help = EXIT_CODES,
     max_term_width = 100,
     disable_help_subcommand = false,
@@ -150,7 +158,7 @@ pub enum Command {
     #[command(hide = true)]
     #[cfg(feature = "daemon")]
     DialStdio,
-    /// List the nodes
+    /// List the nodes; `node update` changes one, and `node rm` removes one
     #[command(visible_alias = "node")]
     Nodes(nodes::NodesArgs),
     /// Create or update the services of a Compose file or of Kubernetes' manifests
@@ -264,7 +272,8 @@ pub enum Command {
     Bundle(bundle::BundleArgs),
     /// Change the labels that the cluster assigns to a node
     Label(label::LabelArgs),
-    /// Remove a node from the cluster permanently: its key is refused from then on
+    /// The same as `node rm`, but refused if a service or project has that name
+    #[command(hide = true)]
     Remove(remove::RemoveArgs),
     /// Show the audit log: each change with its author and signing key
     Audit(audit::AuditArgs),

@@ -191,7 +191,7 @@ async fn carry_out(command: Command, context: &mut Context) -> Result<Exit, Fail
         Command::Cordon(args) => cordon::cordon(&args, context).await,
         Command::Uncordon(args) => cordon::uncordon(&args, context).await,
         Command::Label(args) => label::run(&args, context).await,
-        Command::Remove(args) => remove::run(&args, context).await,
+        Command::Remove(args) => remove::unless_ambiguous(&args, context).await,
         Command::Audit(args) => audit::run(&args, context).await,
         Command::Secret(args) => item::run(ItemKind::Secret, &args, context).await,
         Command::Config(args) => item::run(ItemKind::Config, &args, context).await,

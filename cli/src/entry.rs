@@ -57,6 +57,12 @@ pub fn main() -> ExitCode {
         let _shown = complete::run(&line, &mut Output::of_process());
         return ExitCode::SUCCESS;
     }
+    if let Some(text) = help::topic(&words, Cli::command) {
+        let mut output = Output::of_process();
+        // A closed pipe is no reason to fail.
+        let _shown = output.line(text).and_then(|()| output.flush());
+        return ExitCode::SUCCESS;
+    }
     let words = as_meant(words);
     let cli = match parse(&words) {
         Ok(cli) => cli,
@@ -91,7 +97,7 @@ pub fn main() -> ExitCode {
 }
 
 fn parse(words: &[OsString]) -> Result<Cli, clap::Error> {
-    let matches = help::grouped(Cli::command()).try_get_matches_from(words)?;
+    let matches = help::brief(Cli::command()).try_get_matches_from(words)?;
     Cli::from_arg_matches(&matches)
 }
 

@@ -31,6 +31,7 @@ mod remembering;
 mod standby;
 mod stats;
 mod stored;
+mod surface;
 mod takeover;
 mod traffic;
 mod unchanged;

@@ -325,7 +325,7 @@ pub async fn delete(args: &DeleteArgs, context: &mut Context) -> Result<Exit, Fa
         }
         Kind::Service => return delete_stored("Service", &names, &args.wait, context).await,
         Kind::Ingress => return delete_stored("Ingress", &names, &args.wait, context).await,
-        Kind::Other(_) => "use `dunlin volume rm`, `dunlin down` or `dunlin remove`",
+        Kind::Other(_) => "use `dunlin volume rm`, `dunlin down` or `dunlin node rm`",
     };
     Err(Failure::Usage {
         message: "this kind cannot be deleted by name".to_owned(),

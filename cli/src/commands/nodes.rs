@@ -54,7 +54,7 @@ pub enum NodeCommand {
     Promote(RoleArgs),
     /// Let nodes only run workloads (`dunlin node update NODE --role node`)
     Demote(RoleArgs),
-    /// Remove a node from the cluster permanently (`dunlin remove`)
+    /// Remove a node from the cluster permanently: its key is refused from then on
     Rm(remove::RemoveArgs),
 }
 

@@ -1,12 +1,12 @@
-//! `dunlin remove`
+//! `dunlin node rm`, and its other spelling `dunlin remove`
 
 use clap::Args;
-use dunlin_api::{Exit, RemoveQuery};
+use dunlin_api::{Exit, RemoveQuery, ServiceQuery};
 
 use crate::context::Context;
 use crate::failure::Failure;
 
-/// Arguments of `dunlin remove`.
+/// Arguments of `dunlin node rm`.
 #[derive(Debug, Args)]
 pub struct RemoveArgs {
     /// The node: its name, its id, or a unique prefix of the id
@@ -17,6 +17,30 @@ pub struct RemoveArgs {
     /// The reason, recorded for `dunlin audit`
     #[arg(long, value_name = "TEXT")]
     pub reason: Option<String>,
+}
+
+/// `remove` is easily typed for `rm`, and a removed node cannot return. So a name that `rm` or `down` would accept is
+/// refused, even with `--force`, which users of Docker add by habit.
+pub async fn unless_ambiguous(args: &RemoveArgs, context: &mut Context) -> Result<Exit, Failure> {
+    let name = &args.node;
+    let services = context.client.services(&ServiceQuery::default()).await?;
+    let mut keys = services.iter().map(|known| &known.service);
+    let namespaces = services.iter().map(|known| known.service.namespace());
+    let projects = services.iter().filter_map(|known| known.project.as_deref());
+    let mut projects = projects.chain(namespaces);
+    let (kind, command) = match keys.find(|key| key.name().eq_ignore_ascii_case(name)) {
+        Some(key) => ("service", format!("rm {key}")),
+        None if projects.any(|project| project.eq_ignore_ascii_case(name)) => {
+            ("project", format!("down {name}"))
+        }
+        None => return run(args, context).await,
+    };
+    Err(Failure::Refused {
+        message: format!("`remove` is for nodes, and '{name}' is a {kind}; nothing was removed"),
+        hint: Some(format!(
+            "`dunlin {command}` removes the {kind}; `dunlin node rm {name}` removes a node of that name permanently"
+        )),
+    })
 }
 
 /// Removes a node's key from the cluster permanently.

@@ -12,6 +12,9 @@ const INTRODUCTION: &str = "\
 
 Generated from the definitions of the command line; `UPDATE=1 cargo test -p dunlin --test commands reference` regenerates it.
 `--help` prints the same for one command. See also [exit codes](exit-codes.md).
+
+The manual uses one spelling for each command. The others, listed under \"Also called\", work too. `dunlin remove` is
+another spelling of `dunlin node rm`, and is refused if a service or project has that name.
 ";
 
 fn reference() -> String {

@@ -30,7 +30,7 @@ pub(crate) async fn nodes(exchange: &mut Exchange, method: &str, rest: &[&str]) 
             Ok(empty(200))
         }
         ("DELETE", [name]) => Err(invalid(format!(
-            "`dunlin remove {}` removes the node and revokes its key",
+            "`dunlin node rm {}` removes the node and revokes its key",
             cluster.node(name)?.register.report.name
         ))
         .into()),

@@ -378,7 +378,7 @@ fn gone(node: &Node, frame: &Frame, is_admin: bool) -> Markup {
                     (confirmed("Remove", "remove", &format!("Remove {name} for good? It cannot return, and neither can data or backups that only it has.")))
                 }
             } @else { p.gap { (status(State::Deny, "Only an admin may remove a node.")) } }
-            p.gap { (command(format!("dunlin remove {}", words::shell_word(&node.name)))) }
+            p.gap { (command(format!("dunlin node rm {}", words::shell_word(&node.name)))) }
         }
     }
 }

@@ -200,7 +200,7 @@ impl VolumeError {
                  --force an empty volume is used, and what {name} has stays there unused"
             ),
             Self::UnreachableData(_, name) => &format!(
-                "wait for it; remove it for good with `dunlin remove {name}`; or use --force: \
+                "wait for it; remove it for good with `dunlin node rm {name}`; or use --force: \
                  then an empty volume is used, even when {name} is back"
             ),
             Self::InUse(slot, _) => &format!("stop it first: `dunlin stop {}`", slot.service),

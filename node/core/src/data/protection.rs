@@ -180,7 +180,7 @@ impl Protection {
                 .map_or_else(|| voter.to_string(), |known| known.report.name.clone());
             let fix = match policy.chooses_voters {
                 true => format!(
-                    "if it is gone for good, `dunlin remove {name}` lets a further node take its place"
+                    "if it is gone for good, `dunlin node rm {name}` lets a further node take its place"
                 ),
                 false => "stop the service and name another".to_owned(),
             };

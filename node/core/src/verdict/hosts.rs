@@ -95,7 +95,7 @@ fn of_node(
             );
             fault.finding.reason = fate(view, report);
             Some(fault.after(0).next(format!(
-                "start {name} again; if it is gone for good, `dunlin remove {name}`"
+                "start {name} again; if it is gone for good, `dunlin node rm {name}`"
             )))
         }
         NodeHealth::Alive | NodeHealth::Suspect if !report.disk_ok => {

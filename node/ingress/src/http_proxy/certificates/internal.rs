@@ -107,7 +107,7 @@ impl Certificates {
         if best.is_some_and(|best| !membership.has_lost(&best)) && !silent.is_empty() {
             let names = self.names(&silent);
             let reason = format!(
-                "this node needs the key of the cluster's certificate authority from {names}, which does not answer; if it is gone for good, `dunlin remove` it"
+                "this node needs the key of the cluster's certificate authority from {names}, which does not answer; if it is gone for good, `dunlin node rm` it"
             );
             return Outcome::wait(name, AGAIN, Some(reason));
         }
