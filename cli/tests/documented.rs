@@ -6,11 +6,17 @@
 //! checked against the grammar, as are commands within sentences. A block with neither fails the test. A small wrapper
 //! script around the real program gives each daemon on this machine its own name, address and folder.
 //!
-//! Pages for operators find the nodes `a` and `b` running, with the service `hello`. Guides find the node `a`. A
-//! `yaml` block with services must be a valid Compose file.
+//! A block marked `yaml file NAME` is written to that file, and `diff file NAME` changes it. A `text output` block is
+//! compared with what the block before it printed: see [`Kind`] and [`output`].
+//!
+//! Pages for operators find the nodes `a` and `b` running, with the service `hello`. Guides find the node `a`, and a
+//! guide that shows output has a cluster of its own. A `yaml` block with services must be a valid Compose file.
 
+mod fences;
 mod links;
+mod output;
 mod reference;
+mod spelling;
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -21,6 +27,7 @@ use std::time::{Duration, Instant};
 use clap::CommandFactory as _;
 use dunlin_cli::args::Cli;
 
+use self::fences::{Block, Kind, blocks, patched};
 use crate::daemon::{base, program};
 
 /// Longest wait for something that should take a few seconds.
@@ -52,35 +59,6 @@ fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
 }
 
-/// A fenced block, with the node that it runs on; no node if it is only shown.
-#[derive(Debug, PartialEq, Eq)]
-struct Block {
-    on: Option<String>,
-    text: String,
-}
-
-/// The blocks of a page that are meant for a shell.
-fn blocks(page: &str) -> Vec<Block> {
-    let mut blocks = Vec::new();
-    let mut lines = page.lines();
-    while let Some(line) = lines.next() {
-        let Some(info) = line.strip_prefix("```").filter(|info| !info.is_empty()) else {
-            continue;
-        };
-        let text: Vec<&str> = lines.by_ref().take_while(|line| *line != "```").collect();
-        let words: Vec<&str> = info.split(' ').collect();
-        let on = match words.as_slice() {
-            ["sh", "shown"] => None,
-            ["sh", "on", node] => Some((*node).to_owned()),
-            ["sh", ..] => panic!("a block says neither `shown` nor `on` a node: {text:?}"),
-            _ => continue,
-        };
-        let text = text.join("\n");
-        blocks.push(Block { on, text });
-    }
-    blocks
-}
-
 /// A page without its fenced blocks.
 fn prose(page: &str) -> String {
     page.split("```").step_by(2).collect()
@@ -98,10 +76,12 @@ fn within_sentences(page: &str) -> Vec<String> {
 fn check_words(words: &[&str]) {
     let mut line = vec!["dunlin"];
     line.extend(words.iter().copied().take_while(|word| *word != "--"));
-    // The `help` command needs no `--help` flag.
-    if words.first() != Some(&"help") {
-        line.push("--help");
+    if words.first() == Some(&"help") {
+        // Groups of commands are not part of the grammar, so the program itself is asked.
+        let output = base(words).output().expect("it runs");
+        return assert!(output.status.success(), "{}", said(&output));
     }
+    line.push("--help");
     if let Err(error) = Cli::command().try_get_matches_from(line) {
         assert!(!error.use_stderr(), "dunlin {}: {error}", words.join(" "));
     }
@@ -211,13 +191,30 @@ impl Page {
 
     fn follow(&mut self, page: &str) {
         for block in blocks(page) {
+            for [language, name, text] in &block.files {
+                let path = self.folder.path().join(name);
+                let text = match language.as_str() {
+                    "diff" => patched(&fs::read_to_string(&path).expect("the file"), text),
+                    _ => format!("{text}\n"),
+                };
+                fs::write(path, text).expect("it is written");
+            }
             if let Some(node) = &block.on {
-                self.run(node, &block.text);
+                self.check(node, &block);
             }
         }
     }
 
     fn run(&mut self, node: &str, text: &str) {
+        let block = Block {
+            text: text.to_owned(),
+            ..Block::default()
+        };
+        self.check(node, &block);
+    }
+
+    fn check(&mut self, node: &str, block: &Block) {
+        let text = &block.text;
         if self.nodes.iter().any(|known| known == node) {
             self.wait_until_all_agree(node);
         } else {
@@ -229,15 +226,28 @@ impl Page {
         }
         let socket = self.folder.path().join(node).join("api.sock");
         let text = text.replace("/run/dunlin/api.sock", &socket.display().to_string());
-        let script = format!("set -eu\n{text}");
-        let output = self.command(node, "sh").args(["-c", &script]).output();
-        let output = output.expect("it runs");
-        assert!(
-            output.status.success(),
-            "on {node}:\n{text}\n{}{}",
-            said(&output),
-            self.logs()
-        );
+        let text = text.replace("127.0.0.1", &self.address(node));
+        let script = format!("exec 2>&1\nset -eu\n{text}");
+        let (shown, reads) = (block.output.as_deref(), block.kind == Kind::Reads);
+        let start = Instant::now();
+        loop {
+            let ended = self.command(node, "sh").args(["-c", &script]).output();
+            let ended = ended.expect("it runs");
+            let printed = said(&ended);
+            if ended.status.success() != (block.kind == Kind::Fails)
+                && shown.is_none_or(|shown| output::matches(shown, &printed, reads))
+            {
+                return;
+            }
+            assert!(
+                reads && start.elapsed() < PATIENCE,
+                "on {node}:\n{text}\n--- the page shows\n{}\n--- printed, with {}\n{printed}{}",
+                shown.unwrap_or_default(),
+                ended.status,
+                self.logs()
+            );
+            std::thread::sleep(Duration::from_millis(200));
+        }
     }
 
     /// Waits until a node sees all others and their services, as a user would before continuing.
@@ -266,8 +276,7 @@ impl Page {
             .expect("it runs")
     }
 
-    fn command(&self, node: &str, program: &str) -> Command {
-        let page = self.folder.path();
+    fn address(&self, node: &str) -> String {
         let at = self
             .nodes
             .iter()
@@ -276,12 +285,16 @@ impl Page {
             + 1;
         // The address is unique to this process and page, since test processes run concurrently.
         let process = std::process::id();
-        let address = format!(
+        format!(
             "127.{}.{}.{}",
             192 + (process >> 8) % 8,
             process % 256,
             self.number + at as u8
-        );
+        )
+    }
+
+    fn command(&self, node: &str, program: &str) -> Command {
+        let page = self.folder.path();
         let path = std::env::var("PATH").unwrap_or_default();
         let mut command = self::program(program);
         command
@@ -289,8 +302,9 @@ impl Page {
             .env("PATH", format!("{}:{path}", page.join("bin").display()))
             .env("REAL", env!("CARGO_BIN_EXE_dunlin"))
             .env("PAGE", page)
+            .env("no_proxy", "*")
             .env("NODE", node)
-            .env("ADDRESS", address)
+            .env("ADDRESS", self.address(node))
             .env("DUNLIN_DATA_DIR", page.join(node))
             .env(
                 "DUNLIN_HOST",
@@ -365,7 +379,16 @@ fn files(folder: &str) -> Vec<String> {
 fn pages() -> Vec<String> {
     let mut names = files("docs");
     names.retain(|name| Path::new(name).extension().is_some_and(|end| end == "md"));
-    names.extend(["README.md", "CHANGELOG.md", "examples/README.md"].map(str::to_owned));
+    names.extend(
+        [
+            "README.md",
+            "CHANGELOG.md",
+            "CONTRIBUTING.md",
+            "SECURITY.md",
+            "examples/README.md",
+        ]
+        .map(str::to_owned),
+    );
     names
 }
 
@@ -395,8 +418,36 @@ fn the_guides_work() {
     let mut cluster = Page::open(31);
     cluster.run("a", "dunlin up &");
     for name in files("docs/guides") {
-        cluster.follow(&page(&name));
+        if !shows_output(&name) {
+            cluster.follow(&page(&name));
+        }
     }
+}
+
+fn shows_output(name: &str) -> bool {
+    let blocks = blocks(&page(name));
+    blocks.iter().any(|block| block.output.is_some())
+}
+
+#[test]
+fn guides_show_the_real_output() {
+    let mut names = files("docs/guides");
+    names.retain(|name| shows_output(name));
+    assert!(names.len() > 1, "{names:?}");
+    // The pages mostly wait, so they run side by side.
+    std::thread::scope(|scope| {
+        for (name, number) in names.iter().zip((41..=250).step_by(4)) {
+            let follow = move || {
+                let (page, mut cluster) = (page(name), Page::open(number));
+                if !page.contains("```sh on a\ndunlin up") {
+                    cluster.run("a", "dunlin up &");
+                }
+                cluster.follow(&page);
+            };
+            let thread = std::thread::Builder::new().name(name.clone());
+            thread.spawn_scoped(scope, follow).expect("a thread");
+        }
+    });
 }
 
 #[test]
@@ -455,9 +506,24 @@ fn distinguishes_blocks() {
     let shell = |on: Option<&str>, text: &str| Block {
         on: on.map(str::to_owned),
         text: text.to_owned(),
+        ..Block::default()
     };
     assert_eq!(read, [shell(Some("a"), "dunlin up &"), shell(None, "x\ny")]);
     assert_eq!(within_sentences(text), ["dunlin ls"]);
+}
+
+#[test]
+fn files_and_output_belong_to_their_commands() {
+    let page =
+        "```diff file x\n a\n-b\n+c\n```\n```sh on a reads\ncat x\n```\n```text output\nc\n```\n";
+    let [block] = &blocks(page)[..] else {
+        panic!("one block")
+    };
+    assert_eq!(
+        (block.kind, block.output.as_deref()),
+        (Kind::Reads, Some("c"))
+    );
+    assert_eq!(patched("a\nb\nb\n", &block.files[0][2]), "a\nc\nb\n");
 }
 
 #[test]

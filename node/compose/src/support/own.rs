@@ -222,7 +222,7 @@ pub const SINGLETON: Section = Section {
     path: "services.<name>.x-dunlin.singleton",
     keys: &[yes(
         "voters",
-        "ids of 1, 3, 5 or 7 nodes, as `dunlin nodes --json` shows them; remove the service before naming others",
+        "ids of 1, 3, 5 or 7 nodes, as `dunlin nodes --json` shows them; stop the service before naming others",
     )],
 };
 
