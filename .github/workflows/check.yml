@@ -1,0 +1,20 @@
+# What has to hold before a change lands.
+name: check
+on:
+  pull_request:
+  push:
+    branches: [main]
+permissions:
+  contents: read
+concurrency:
+  group: check-${{ github.ref }}
+  cancel-in-progress: true
+jobs:
+  check:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 180
+    steps:
+      - uses: actions/checkout@v4
+        with: { persist-credentials: false }
+      # The labs need root.
+      - run: sudo env "PATH=$PATH" "HOME=$HOME" .ci/run
