@@ -130,7 +130,11 @@ def pod_fields() -> None:
     require(said("init") == ["init-one", "init-two", "init-two"], f"the init containers ran as {said('init')}")
     _, processors, port = said("env")[0].split("-")
     require(int(processors) > 0 and port == "81", f"the variables are {said('env')}")
-    until("the job has failed", lambda: "failed" in host.ask("ps", "fatal"))
+
+    def jobs() -> list[str]:
+        return host.ask("job", "ls").lower().splitlines()
+
+    until("the job has failed", lambda: any("fatal" in line and "failed" in line for line in jobs()))
     require(said("fatal") == ["fatal"], "a fatal exit code was retried")
     require(said("brief") == ["brief-up", "brief-term"], "the pod has outlived its deadline")
 

@@ -264,10 +264,8 @@ fn make_lasting(workload: &mut Workload<'_>, fields: &Field<'_>) {
     } else {
         count.max(1).saturating_mul(25)
     };
-    let (surge, unavailable) = (
-        amount("maxSurge").unwrap_or(usual).div_ceil(100),
-        amount("maxUnavailable").unwrap_or(usual) / 100,
-    );
+    let surge = amount("maxSurge").unwrap_or(usual).div_ceil(100);
+    let unavailable = amount("maxUnavailable").unwrap_or(usual) / 100;
     let kind = strategy
         .get("type")
         .choice(["RollingUpdate", "Recreate", "OnDelete"]);
@@ -280,14 +278,7 @@ fn make_lasting(workload: &mut Workload<'_>, fields: &Field<'_>) {
         _ => (UpdateOrder::StopFirst, unavailable.max(1)),
     };
     if kind == "RollingUpdate" && surge > 0 && spec.update.order == UpdateOrder::StopFirst {
-        let why = match has_claim {
-            true => "two pods would write to its claim at once",
-            false => "a node runs one pod of a DaemonSet",
-        };
-        strategy.warn(format!(
-            "an update of {} stops each old pod before it starts the new one: {why}",
-            workload.root.path
-        ));
+        warn_of_gap(&strategy, &workload.root.path, has_claim);
     }
     if kind == "OnDelete" {
         strategy.get("type").warn("OnDelete has no effect: a deploy replaces the replicas one by one, or with `--canary N` only some");
@@ -307,6 +298,16 @@ fn make_lasting(workload: &mut Workload<'_>, fields: &Field<'_>) {
         spec.policy.quorum = (count > 1).then(|| key.name().to_owned());
         check_retention(fields);
     }
+}
+
+fn warn_of_gap(strategy: &Field<'_>, workload: &str, has_claim: bool) {
+    let why = match has_claim {
+        true => "two pods would write to its claim at once",
+        false => "a node runs one pod of a DaemonSet",
+    };
+    strategy.warn(format!(
+        "an update of {workload} stops each old pod before it starts the new one: {why}"
+    ));
 }
 
 /// Makes a deploy of single workloads include the hooks that may precede them. The deploy decides which are due.

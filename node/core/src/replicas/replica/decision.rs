@@ -110,10 +110,7 @@ fn decide(
     if let Some(why) = unwanted(claim.slot.slot, service, view.me())
         && !surge::is_needed(held, service, view)
     {
-        return match held.awaits_higher_slots(service, view) {
-            true => Decision::Keep,
-            false => Decision::Stop(why.to_owned()),
-        };
+        return retire(held, service, view, why);
     }
     if let Some(why) = done(claim.slot.slot, service).filter(|_| held.stage != Stage::Ended) {
         return Decision::Stop(why.to_owned());
@@ -166,6 +163,14 @@ fn decide(
         };
     }
     update(held, service, view, now, node)
+}
+
+/// The decision for a slot that is not wanted any more.
+fn retire(held: &LocalReplica, service: &Service, view: &ClusterView, why: &str) -> Decision {
+    match held.awaits_higher_slots(service, view) {
+        true => Decision::Keep,
+        false => Decision::Stop(why.to_owned()),
+    }
 }
 
 fn has_dependents_here(key: &ServiceKey, view: &ClusterView) -> bool {

@@ -8,6 +8,7 @@ use dunlin_state::model::{
     ContainerOptions, EntryValue, NetworkMode, Pod, PodVolume, ServiceSpec, VolumeMount,
 };
 
+use super::super::volumes::Opened;
 use super::disk::{self, Place};
 use super::{Inner, holder, memory, policy, variables};
 use crate::{StartContext, StartError, environment};
@@ -70,22 +71,8 @@ impl Inner {
         let opened = self.open_volumes(&engine, &workload).await?;
         let (place, whole) = (place.clone(), Arc::clone(&whole.spec));
         let prepared = disk::blocking(move || {
-            for (mount, (_, path)) in spec
-                .volumes
-                .iter()
-                .zip(&opened)
-                .filter_map(|(mount, opened)| Some((mount, opened.as_ref()?)))
-                .filter(|_| pod.kubernetes)
-            {
-                let options = spec
-                    .container
-                    .as_ref()
-                    .and_then(|options| options.mounts.get(&mount.target));
-                disk::prepare(
-                    path,
-                    options.map_or("", |options| &options.subpath),
-                    pod.fs_group.filter(|_| !mount.read_only),
-                )?;
+            if pod.kubernetes {
+                prepare_claims(&spec, &opened, pod.fs_group)?;
             }
             if let Some(folder) = place.memory.as_ref().filter(|_| memory::is_wanted(&spec)) {
                 memory::take_over(&mut spec, folder, &engine.place);
@@ -126,6 +113,26 @@ fn host_address(advertised: IpAddr) -> IpAddr {
         .then(routed)
         .flatten()
         .unwrap_or(advertised)
+}
+
+fn prepare_claims(
+    spec: &ServiceSpec,
+    opened: &[Option<Opened>],
+    group: Option<u32>,
+) -> std::io::Result<()> {
+    for (mount, opened) in spec.volumes.iter().zip(opened) {
+        let Some((_, path)) = opened else { continue };
+        let options = spec
+            .container
+            .as_ref()
+            .and_then(|options| options.mounts.get(&mount.target));
+        disk::prepare(
+            path,
+            options.map_or("", |options| &options.subpath),
+            group.filter(|_| !mount.read_only),
+        )?;
+    }
+    Ok(())
 }
 
 /// Programs write to this file before they fail. It is left out where the engine has other files than the daemon.
