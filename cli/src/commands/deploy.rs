@@ -187,20 +187,9 @@ async fn deploy(args: &DeployArgs, context: &mut Context) -> Result<Exit, Failur
         progress::wait(&targets, &args.wait, context),
         items::keep(deployment.files.as_ref(), &client)
     );
-    match kept {
-        // Objects that concern no workload yet exist only in the stored files.
-        Err(error) if targets.is_empty() && deployment.project.origin.is_manifests => {
-            return Err(error.into());
-        }
-        kept => items::report_kept(kept, context)?,
-    }
-    if targets.is_empty() {
-        if deployment.project.items.is_empty() && !context.json {
-            context
-                .out
-                .line(format!("project {} is up to date", deployment.project.name))?;
-        }
-        items::report_stored(&deployment.project.items, context)?;
+    match targets.is_empty() {
+        true => items::report_stored(&deployment.project, kept, context)?,
+        false => items::report_kept(kept, context)?,
     }
     let mut removed = Exit::Ok;
     if args.scope.remove_orphans && !deployment.orphans.is_empty() {

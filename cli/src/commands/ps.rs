@@ -56,7 +56,7 @@ pub async fn run(args: &PsArgs, context: &mut Context) -> Result<Exit, Failure> 
         let selector: Selector = selector.parse().map_err(Failure::usage)?;
         let names = context.selected(&selector).await?;
         let is_selected = |key: &ServiceKey| {
-            let job = dunlin_state::model::RunId::of_service(key).map(|(job, _)| job);
+            let job = RunId::of_service(key).map(|(job, _)| job);
             names.contains(&job.unwrap_or_else(|| key.template()).to_string())
         };
         list.replicas

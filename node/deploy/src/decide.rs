@@ -89,10 +89,7 @@ pub fn decide(
         choice::choose(&mut project, choice)?;
     }
     manifests::stored::narrow(&mut project, snapshot, &mut notes);
-    let orphans = match &options.kind {
-        Kind::Project => orphans::find(&project, snapshot, options.remove_orphans),
-        Kind::Once(_) | Kind::Single => Orphans::default(),
-    };
+    let orphans = orphans_of(&project, options, snapshot);
     if let Kind::Once(once) = &options.kind {
         once::prepare(&mut project, once)?;
     }
@@ -136,22 +133,27 @@ pub fn decide(
     let removes = orphans.services.iter().filter(|_| options.remove_orphans);
     let files =
         is_project.then(|| kept::item(read, &project, facts, (&request, snapshot), removes));
+    let mut copies = orphans.copies(snapshot)?;
+    copies.extend(manifests::claims::prepared(&project, snapshot)?);
     Ok(Deployment {
         notes,
         folders,
         registries,
         outdated: binds::carry::outdated(&project.items, snapshot),
         stops: orphans.with_data(),
-        copies: [
-            orphans.copies(snapshot)?,
-            manifests::claims::prepared(&project, snapshot)?,
-        ]
-        .concat(),
+        copies,
         request,
         orphans: orphans.services,
         files: files.flatten(),
         project,
     })
+}
+
+fn orphans_of(project: &Project, options: &Options, snapshot: &Snapshot) -> Orphans {
+    match &options.kind {
+        Kind::Project => orphans::find(project, snapshot, options.remove_orphans),
+        Kind::Once(_) | Kind::Single => Orphans::default(),
+    }
 }
 
 fn label_items(project: &mut Project) {

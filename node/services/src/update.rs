@@ -128,29 +128,9 @@ async fn attempt(
             return Err(Unanswered::Outdated((*key).clone()).into());
         }
     }
-    let mut restorations = Vec::new();
-    for one in deploy
-        .services
-        .iter()
-        .filter(|_| matches!(request.change, ServiceChange::Revision(_)))
-    {
-        restorations.push(
-            Box::pin(Restoration::plan(
-                context,
-                caller,
-                &one.service,
-                Some(&one.spec),
-            ))
-            .await?,
-        );
-    }
-    let report = write(
-        context,
-        caller,
-        deploy,
-        matches!(request.change, ServiceChange::Revision(_)),
-    )
-    .await?;
+    let is_rollback = matches!(request.change, ServiceChange::Revision(_));
+    let restorations = Box::pin(restorations(context, caller, &deploy, is_rollback)).await?;
+    let report = write(context, caller, deploy, is_rollback).await?;
     notes.extend(report.notes);
     for restoration in restorations {
         notes.extend(
@@ -161,6 +141,19 @@ async fn attempt(
         );
     }
     Ok(DeployReport { notes, ..report })
+}
+
+async fn restorations(
+    context: &Services,
+    caller: &Caller,
+    deploy: &DeployRequest,
+    is_rollback: bool,
+) -> Answer<Vec<Restoration>> {
+    let mut all = Vec::new();
+    for one in deploy.services.iter().filter(|_| is_rollback) {
+        all.push(Restoration::plan(context, caller, &one.service, Some(&one.spec)).await?);
+    }
+    Ok(all)
 }
 
 /// Writes specifications that were derived from the present ones.

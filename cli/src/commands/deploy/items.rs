@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_api::client::{Client, ClientError};
 use dunlin_api::{ErrorCode, ItemQuery, ItemRequest, Snapshot};
-use dunlin_compose::ProjectItem;
+use dunlin_compose::{Project, ProjectItem};
 use dunlin_state::model::{ContentId, ItemKey, ItemKind};
 
 use crate::context::Context;
@@ -150,8 +150,22 @@ pub(super) async fn sweep(configs: &[ItemKey], context: &Context) {
 }
 
 /// The result of a deploy without services.
-pub(super) fn report_stored(items: &[ProjectItem], context: &mut Context) -> Result<(), Failure> {
-    for ProjectItem { kind, key, .. } in items.iter().filter(|_| !context.json) {
+pub(super) fn report_stored(
+    project: &Project,
+    kept: Result<(), ClientError>,
+    context: &mut Context,
+) -> Result<(), Failure> {
+    match project.origin.is_manifests {
+        // Objects that concern no workload yet exist only in the stored files.
+        true => kept?,
+        false => report_kept(kept, context)?,
+    }
+    if project.items.is_empty() && !context.json {
+        context
+            .out
+            .line(format!("project {} is up to date", project.name))?;
+    }
+    for ProjectItem { kind, key, .. } in project.items.iter().filter(|_| !context.json) {
         context.out.line(format!("{kind} {key} is up to date"))?;
     }
     Ok(())
