@@ -35,7 +35,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Programs that pages show, and whose arguments are not checked.
 const OTHER_PROGRAMS: &[&str] = &[
-    "cargo", "cat", "cd", "curl", "docker", "export", "install", "printf", "rm", "tar",
+    "cargo", "cat", "cd", "curl", "docker", "export", "helm", "install", "printf", "rm", "tar",
 ];
 
 /// The wrapper script that pages run as `dunlin`. Daemons write to a log file, because a test waits for every process
