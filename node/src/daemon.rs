@@ -368,6 +368,16 @@ fn notify(
     }
 }
 
+/// Gets and renews the certificates of services until `stop` is cancelled.
+fn keep_identities(
+    context: &dunlin_base::Context,
+    (suffix, used): (String, watch::Receiver<bool>),
+    stop: &CancellationToken,
+) -> impl Future<Output = Option<()>> + use<> {
+    let task = dunlin_ingress::identities::run(context.clone(), suffix, used);
+    stop.clone().run_until_cancelled_owned(Box::pin(task))
+}
+
 /// Runs the node's background tasks until `stop` is cancelled.
 async fn watch_and_keep(
     (joining, measuring): (Joining, Measuring),
@@ -447,6 +457,7 @@ fn run_subjects(
 }
 
 impl Node {
+    #[expect(clippy::too_many_lines, reason = "it names every part once")]
     fn start(parts: BuiltNode, data_dir: &Path) -> Self {
         let BuiltNode {
             subjects,
@@ -461,7 +472,7 @@ impl Node {
             writer,
             key_writer,
             measuring,
-            identities: (suffix, asks_identity),
+            identities,
             net,
             routes,
             dns,
@@ -499,14 +510,7 @@ impl Node {
             queues,
             stop_rest.clone(),
         ));
-        let identities = dunlin_ingress::identities::run(
-            dunlin_base::Context::clone(context),
-            suffix,
-            asks_identity,
-        );
-        let identities = stop_rest
-            .clone()
-            .run_until_cancelled_owned(Box::pin(identities));
+        let identities = keep_identities(context, identities, &stop_rest);
         let stop = stop_rest.clone();
         tasks.spawn(async move {
             let writers = (writer, key_writer);

@@ -54,6 +54,17 @@ impl Driver {
         self.outbox.store.persist(id, writes)
     }
 
+    /// While no service asks for an identity, the task that gets them sleeps.
+    fn wake_identities(&self, has_new_desired: bool) {
+        self.outbox.identities.send_if_modified(|used| {
+            let before = *used;
+            if has_new_desired {
+                *used = dunlin_ingress::identities::are_used(self.engine.desired());
+            }
+            before || *used
+        });
+    }
+
     fn perform_one(&mut self, effect: Effect) -> Result<(), DriverError> {
         let out = &self.outbox;
         match effect {
@@ -117,13 +128,7 @@ impl Driver {
                         differs
                     });
                 }
-                out.identities.send_if_modified(|used| {
-                    let before = *used;
-                    if changed.desired {
-                        *used = dunlin_ingress::identities::are_used(self.engine.desired());
-                    }
-                    before || *used
-                });
+                self.wake_identities(changed.desired);
                 self.publish_routes();
             }
             Effect::Notify(message) => enqueue(self.alerts.as_ref(), *message, "alerts"),
