@@ -23,7 +23,6 @@ use dunlin_runtime::secrets::IdentityFiles;
 use dunlin_state::desired::Desired;
 use dunlin_state::model::{Level, NodeId, Problem, ServiceKey};
 use futures::stream::{FuturesUnordered, StreamExt as _};
-use rcgen::KeyPair;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
@@ -380,7 +379,7 @@ async fn obtain(
 }
 
 async fn ask(context: &Context, to: &Destination, service: &ServiceKey) -> Result<Held, String> {
-    let key = KeyPair::generate().map_err(|error| error.to_string())?;
+    let key = authority::new_key().map_err(|error| error.to_string())?;
     let request = StreamRequest::Identity {
         service: service.clone(),
         public_key: key.public_key_raw().to_vec(),

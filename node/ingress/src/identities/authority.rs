@@ -36,9 +36,14 @@ impl PublicKeyData for Point<'_> {
     }
 }
 
+/// Signers accept this curve only, whatever the library's default is.
+pub(super) fn new_key() -> Result<KeyPair, Error> {
+    KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)
+}
+
 impl Authority {
     pub(super) fn new(cluster: &str, suffix: &str) -> Result<Self, Error> {
-        let key = KeyPair::generate()?;
+        let key = new_key()?;
         Ok(Self {
             certificate: of_authority(&key, cluster, suffix)?
                 .self_signed(&key)?
@@ -146,10 +151,7 @@ mod tests {
     fn a_certificate_has_the_full_names_of_one_service_for_its_lifetime() {
         let [authority, other] =
             [(); 2].map(|()| Authority::new("abc", "dunlin.internal").unwrap());
-        let (service, key) = (
-            ServiceKey::new("shop", "db").unwrap(),
-            KeyPair::generate().unwrap(),
-        );
+        let (service, key) = (ServiceKey::new("shop", "db").unwrap(), new_key().unwrap());
         let signed = authority
             .sign(&service, key.public_key_raw(), NOW..NOW + 60_000)
             .unwrap();
@@ -180,10 +182,7 @@ mod tests {
     fn a_stolen_authority_cannot_forge_a_public_site() {
         let mut authority = Authority::new("abc", "dunlin.internal").unwrap();
         authority.suffix = "example.org".to_owned();
-        let (service, key) = (
-            ServiceKey::new("bank", "www").unwrap(),
-            KeyPair::generate().unwrap(),
-        );
+        let (service, key) = (ServiceKey::new("bank", "www").unwrap(), new_key().unwrap());
         let signed = authority
             .sign(&service, key.public_key_raw(), NOW..NOW + 60_000)
             .unwrap();
