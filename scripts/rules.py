@@ -6,7 +6,8 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 from clustered import address, form, replicas
-from internet import OPTIONS, Host, public, require, until
+from direct import SUBNET, path, plug
+from internet import OPTIONS, Host, Router, public, require, until
 
 # Answers every query for an address with its argument.
 RESOLVER = """
@@ -71,6 +72,9 @@ class Lab:
     def __init__(self, *programs: str) -> None:
         self.one, self.two, self.outside = public("one"), public("two"), public("outside")
         self.hosts = {"one": self.one, "two": self.two}
+        switch = Router("switch", "port-restricted", "10.7.1")
+        plug(switch, self.one, 1)
+        plug(switch, self.two, 2)
         server = self.outside.uplink.address
         for each in NAMED, LISTED, UNLISTED:
             self.outside.ip(f"addr add {each}/32 dev lo")
@@ -112,6 +116,10 @@ class Lab:
         with ThreadPoolExecutor(6) as pool:
             list(pool.map(check, calls))
 
+    def use_direct_path(self) -> None:
+        self.one.ask("private-network", "add", SUBNET)
+        until("the path is direct", lambda: path(self.one, self.two) == path(self.two, self.one) == "direct")
+
     def by_own_address(self) -> list[tuple[str, str, str, bool]]:
         return [(caller, address(self.known[called]), port, passes) for caller, called, port, passes in CALLS]
 
@@ -129,7 +137,7 @@ def shop() -> dict[str, Any]:
 
 
 def callers() -> None:
-    """a table of calls gives the same result by the proxy and by own addresses, also without a daemon"""
+    """a table of calls gives the same result by the proxy, by own addresses and on the direct path"""
     lab, services = Lab(), shop()
     lab.deploy("p", services)
     lab.deploy("q", {"probe": service("two"), "stranger": service("two")})
@@ -142,6 +150,12 @@ def callers() -> None:
     said = lab.one.ask("explain", "p/other", "--to", "db:1")
     require("is dropped: it is not among the callers of p/db: web:1/tcp" in said, said)
 
+    lab.use_direct_path()
+    count = lab.one.count("vlan")
+    lab.expect("through the proxy on the direct path", CALLS + foreign)
+    lab.expect("by own addresses on the direct path", lab.by_own_address())
+    require(count()[0] > 20, "the calls have not used the private network")
+
     db, near, web = (address(lab.known[name]) for name in ("db", "near", "web"))
     gateway = lab.inside("other", "ip route show default").split()[2]
     lab.inside("other", f"ip route add {db} via {gateway}")
@@ -153,14 +167,14 @@ def callers() -> None:
             require(not lab.passes("other", target, port, f",bind={forged}"), f"{forged} was forged towards {target}")
         lab.inside("other", f"ip addr del {forged}/32 dev eth0")
 
-    local = [call for call in lab.by_own_address() if call[0] in ("near", "other")]
+    calls = lab.by_own_address()
     lab.one.daemon.kill()
-    lab.expect("without the daemon", local)
+    lab.expect("without the daemon", calls)
     lab.one.start(*lab.flags)
-    lab.expect("during its start", local)
+    lab.expect("during its start", calls)
     lab.one.nft("delete table bridge dunlin-rules")
     until("the table is restored", lambda: "dunlin-rules" in lab.one.sh("nft list tables bridge"))
-    lab.expect("after a flush", local)
+    lab.expect("after a flush", calls)
 
     before = lab.known["db"]["workload"]
     services["db"]["x-dunlin"] = {"callers": ["other"], "egress": []}
@@ -240,15 +254,22 @@ def bandwidth() -> None:
         until("iperf3 has run", measure)
         return float(done[-1]["end"]["sum_received"]["bits_per_second"] / 1e6)
 
-    def expect(limit: float, path: str, host: str, flags: str = "") -> None:
-        rate = megabits(host, flags)
-        print(f"  {path}: {rate:.1f} of {limit} Mbit/s", flush=True)
-        require(0.9 * limit <= rate <= 1.1 * limit, f"{path}: {rate:.1f} Mbit/s with a limit of {limit}")
+    def expect(limit: float, way: str, host: str, flags: str = "") -> None:
+        """A busy machine may stay below the limit, so it has three tries. None may be above it."""
+        for _ in range(3):
+            rate = megabits(host, flags)
+            print(f"  {way}: {rate:.1f} of {limit} Mbit/s", flush=True)
+            if rate >= 0.9 * limit:
+                break
+        require(0.9 * limit <= rate <= 1.1 * limit, f"{way}: {rate:.1f} Mbit/s with a limit of {limit}")
 
     own = address(lab.known["server"])
-    for path, host in ("through the proxy", "server"), ("by its own address", own):
-        expect(40, f"in, {path}", host)
-        expect(10, f"out, {path}", host, "-R")
+    for way, host in ("through the proxy", "server"), ("by its own address", own):
+        expect(40, f"in, {way}", host)
+        expect(10, f"out, {way}", host, "-R")
+    lab.use_direct_path()
+    expect(40, "in, on the direct path", own)
+    expect(10, "out, on the direct path", own, "-R")
     require("40mbit / 10mbit" in lab.one.ask("stats", "--no-stream"), "stats lacks the limits")
 
     lab.one.restart(*lab.flags)
