@@ -12,7 +12,7 @@ CHART = """
 apiVersion: v1
 kind: Secret
 metadata: {name: db, labels: {app.kubernetes.io/instance: rows}}
-stringData: {password: PASSWORD, KEYS}
+stringData: {password: RANDOM, KEYS}
 ---
 apiVersion: v1
 kind: ConfigMap
@@ -88,7 +88,7 @@ PAGES = "{apiVersion: v1, kind: ConfigMap, metadata: {name: pages}, data: {index
 
 def render(name: str = "db", release: int = 1, start: str = "exec /entry", keys: str = "", password: str = "") -> str:
     """Like `helm template`, this makes a new password each time."""
-    values = {"PASSWORD,": f"p{password or secrets.token_hex(8)},", "KEYS": keys, "START": start, "NAME": name}
+    values = {"RANDOM": f"p{password or secrets.token_hex(8)}", "KEYS": keys, "START": start, "NAME": name}
     text = CHART.replace("RELEASE", str(release))
     for word, value in values.items():
         text = text.replace(word, value)
@@ -170,9 +170,10 @@ def single_objects() -> None:
 
     for text in INGRESS, WEB, PAGES.replace("TEXT", "first"):
         run("apply", text)
-    before = container()
+    # A Service that gives the pod a new port replaces it.
     run("apply", SERVICE)
     until("the page is served", lambda: "first" in page(host))
+    before = container()
     run("apply", PAGES.replace("TEXT", "second"))
     until("the new page is served", lambda: "second" in page(host))
     run("delete", INGRESS)

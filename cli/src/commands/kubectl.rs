@@ -409,6 +409,10 @@ async fn delete_manifests(args: &DeleteArgs, context: &mut Context) -> Result<Ex
     };
     if exit.or(rest).is_none() {
         context.out.note("nothing of these files is deployed")?;
+    } else if exit.is_none() && !context.json {
+        context
+            .out
+            .line(format!("removed from project {}", project.name))?;
     }
     Ok([exit, rest]
         .into_iter()

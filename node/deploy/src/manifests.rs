@@ -31,6 +31,7 @@ pub(crate) fn settle(
     }
     secrets::check_immutable(project, (options, facts), snapshot)?;
     secrets::guard(project, (options, facts), snapshot, notes)?;
+    stored::keep_images(project, snapshot);
     claims::borrow(project, snapshot, notes);
     find_items(project, snapshot, notes)?;
     publish(project, snapshot, notes);

@@ -138,6 +138,25 @@ pub(crate) fn narrow(project: &mut Project, snapshot: &Snapshot, notes: &mut Vec
     }
 }
 
+/// A tag may have a newer image by now, which only a deploy of the workload itself should bring.
+pub(super) fn keep_images(project: &mut Project, snapshot: &Snapshot) {
+    for service in &mut project.services {
+        let pod = service
+            .written
+            .part
+            .as_ref()
+            .map_or(&service.key, |part| &part.of);
+        if project.origin.carried.contains_key(pod)
+            && let Some(known) = snapshot.service(&service.key)
+            && let Some(digest) = ImageRef::new(&known.spec.image).digest
+            && ImageRef::new(&service.spec.image).digest.is_none()
+            && ImageRef::pinned(&service.spec.image, digest) == known.spec.image
+        {
+            crate::pin(&mut service.spec, digest, &[]);
+        }
+    }
+}
+
 /// Keeps the scale and the replicas of stored workloads, and leaves stopped ones stopped.
 pub(crate) fn keep_state(
     services: &mut [DeployService],
