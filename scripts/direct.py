@@ -1,5 +1,6 @@
 """The scenarios of `scripts/sites` in which hosts of a private network use the direct path."""
 
+import functools
 import json
 import select
 import socket
@@ -46,7 +47,7 @@ def path(host: Host, other: Host) -> str:
     """`direct`, the reason against it, or nothing if the pair is not listed."""
     nodes = json.loads(host.ask("private-network", "ls", "--json"))["nodes"]
     paths = [each for node in nodes if node["name"] == host.name for each in node["paths"] if each["to"] == other.name]
-    return "".join("direct" if each["direct"] else each["why"] for each in paths)
+    return "".join("is direct" if each["direct"] else each["why"] for each in paths)
 
 
 class Lab:
@@ -77,7 +78,7 @@ class Lab:
     def declare(self) -> None:
         said = self.a.ask("private-network", "add", SUBNET)
         require("no longer encrypted" in said, f"the command says only: {said}")
-        self.wait_for("direct")
+        self.wait_for("is direct")
 
     def download(self, source: str) -> str:
         """Returns the path that has carried the file."""
@@ -87,7 +88,10 @@ class Lab:
             return [link["stats64"]["rx"]["bytes"] for link in links]
 
         before = received()
-        require(self.inside("client", f"wget -T 20 -qO- http://{source}/big | md5sum") == self.digest, "a bad download")
+        require(
+            self.inside("client", f"busybox timeout 20 wget -qO- http://{source}/big | md5sum") == self.digest,
+            f"a bad download from {source}",
+        )
         vlan, wan = (after - first for first, after in zip(before, received(), strict=True))
         require(min(vlan, wan) < 500_000 and max(vlan, wan) > 3_000_000, f"{vlan} and {wan} bytes have arrived")
         return "direct" if vlan > wan else "quic"
@@ -124,7 +128,10 @@ def tunnelled(vni: int, source: str, destination: str) -> bytes:
 def separation(lab: Lab) -> None:
     stray = f"ip route add {lab.server} dev eth0; ping -c 1 -W 1 {lab.server} || true"
     require(" 0 packets received" in lab.inside("apart", stray), "a packet has left its network")
-    require(not lab.inside("apart", f"wget -T 2 -qO- http://{lab.virtual}/big || true"), "the proxy joins networks")
+    require(
+        not lab.inside("apart", f"busybox timeout 2 wget -qO- http://{lab.virtual}/big || true"),
+        "the proxy joins networks",
+    )
 
     def vni(name: str) -> int:
         bridge = json.loads(lab.b.sh(f"ip -j route get {address(lab.known[name])}"))[0]["dev"]
@@ -190,17 +197,22 @@ def direct() -> None:
     command = ["docker", "--host", a.engine, "exec", lab.known["client"]["workload"], "sh", "-c"]
     script = f"ping -q -i 0.02 {lab.server} & until [ -e /done ]; do sleep 0.1; done; kill -INT $!; wait"
     pings = subprocess.Popen([*command, script], stdout=subprocess.PIPE, text=True)
+
+    def is_down(name: str) -> bool:
+        return bool(outside.nodes()[name]["state"] == "down")
+
     for host in a, b:
         if host is b:
             host.daemon.kill()
         host.stop()
+        until(f"{host.name} is marked down", functools.partial(is_down, host.name))
         # Without its ARP cache, the client also needs an answer that the daemon gave on QUIC.
         lab.inside("client", "ip neigh flush dev eth0")
         require(lab.download(lab.server) == "direct", f"no direct path while {host.name} is down")
         own.check(f"while {host.name} is down")
         host.start()
         until(f"{host.name} is back", lambda: len(a.alive()) == len(b.alive()) == 3)
-        lab.wait_for("direct")
+        lab.wait_for("is direct")
     until("the proxy uses the direct path again", lambda: lab.download(lab.virtual) == "direct")
     lab.inside("client", "touch /done")
     summary = next(line for line in pings.communicate(timeout=30)[0].splitlines() if "transmitted" in line)
@@ -208,12 +220,17 @@ def direct() -> None:
     # The last ping may be under way.
     require(int(summary.split()[0]) - int(summary.split()[3]) <= 1, "packets were lost")
 
-    proxied = Echo(lab, lab.virtual)
+    def is_connected() -> bool:
+        rows = lab.inside("client", "netstat -tn").splitlines()
+        return any(f"{lab.virtual}:7 " in row and "ESTABLISHED" in row for row in rows)
+
+    _proxied = Echo(lab, lab.virtual)
+    require(is_connected(), "the client does not list its connection")
     a.ask("private-network", "rm", SUBNET)
     until("devices and rules are gone", lambda: is_clean(a) and is_clean(b))
     lab.require_path("quic")
     own.check("after the end of the declaration")
-    until("the proxy resets its direct connection", lambda: proxied.process.poll() is not None)
+    until("the proxy resets its direct connection", lambda: not is_connected(), 10)
     a.refuses("not a private network", "private-network", "rm", SUBNET)
 
 
@@ -233,7 +250,7 @@ def direct_faults() -> None:
         lab.require_path("quic")
         own.check("on QUIC")
         place.sh(mend)
-        print(f"  '{words}': QUIC after {away:.1f} s, direct again after {lab.wait_for('direct'):.1f} s")
+        print(f"  '{words}': QUIC after {away:.1f} s, direct again after {lab.wait_for('is direct'):.1f} s")
         lab.require_path("direct")
         own.check("on the direct path again")
 
@@ -244,7 +261,7 @@ def direct_faults() -> None:
 
     b.nft("delete table ip dunlin-direct")
     until("the filter is restored", lambda: b.sh("nft list table ip dunlin-direct"))
-    lab.wait_for("direct")
+    lab.wait_for("is direct")
 
     proxied = Echo(lab, lab.virtual)
     require("240.7.0.1:" in lab.inside("server", "netstat -tn"), "the proxy has not connected directly")
