@@ -26,7 +26,7 @@ x-a: &a {placement: {constraints: [node.hostname==a]}}
 x-b: &b {placement: {constraints: [node.hostname==b]}}
 services:
   client: {<<: *echo, deploy: *a}
-  server: {<<: *echo, deploy: *b, stop_grace_period: 1s}
+  server: {<<: *echo, deploy: {<<: *b, endpoint_mode: vip}, stop_grace_period: 1s}
   odd: {<<: *echo, mac_address: "02:00:00:00:00:07", deploy: *b}
   apart: {<<: *echo, networks: [other], deploy: *a}
   apart2: {<<: *echo, networks: [other], deploy: *b}
@@ -66,6 +66,7 @@ class Lab:
         self.digest = self.inside("server", "md5sum </big")
         until("the server answers", lambda: self.inside("client", f"ping -c 1 -W 1 {self.server}"))
         self.virtual = self.inside("client", "nslookup -type=a server.p.dunlin.internal.").split()[-1]
+        require(self.virtual != self.server, "the name does not lead to a virtual address")
 
     def inside(self, name: str, script: str) -> str:
         replica = self.known[name]
