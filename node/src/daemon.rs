@@ -8,6 +8,7 @@ mod asleep;
 mod call_limiter;
 mod closed;
 mod connections;
+mod direct;
 mod driver;
 mod joining;
 mod measuring;
@@ -410,27 +411,6 @@ async fn serve_cluster(subjects: &Subjects, stop: &CancellationToken) {
     }
 }
 
-/// The direct paths outlast the daemon, unless the node has left its cluster.
-async fn carry_directly(
-    subjects: Arc<Subjects>,
-    routes: watch::Receiver<Arc<RouteTable>>,
-    stop: CancellationToken,
-) -> Part {
-    let members = &subjects.members;
-    let report = |report| {
-        let _stopping = members
-            .engine
-            .report(dunlin_core::io::ReportPart::Private(report));
-    };
-    let carrying = members.runtimes.carry_directly(routes, report);
-    stop.run_until_cancelled(Box::pin(carrying)).await;
-    stop.cancelled().await;
-    if members.left.is_cancelled() {
-        members.runtimes.end_direct_paths().await;
-    }
-    Ok("the keeper of direct paths")
-}
-
 fn run_subjects(
     subjects: Arc<Subjects>,
     queues: setup::Queues,
@@ -498,18 +478,11 @@ impl Node {
             let _inside = context.traffic.node_link.runtime().enter();
             spawn_proxies(&mut tasks, publisher, node_link, routes.clone(), &stop_rest);
         }
-        tasks.spawn(carry_directly(
-            Arc::clone(&subjects),
-            routes.clone(),
-            stop_rest.clone(),
-        ));
+        tasks.spawn(direct::run(&subjects, &routes, &stop_rest));
         let runtimes = async move { runtimes.run(commands, events).await };
         let engine = spawn_engine(driver, first, runtimes, routes, stop_driver.clone());
-        tasks.spawn(run_subjects(
-            Arc::clone(&subjects),
-            queues,
-            stop_rest.clone(),
-        ));
+        let running = run_subjects(Arc::clone(&subjects), queues, stop_rest.clone());
+        tasks.spawn(running);
         let identities = keep_identities(context, identities, &stop_rest);
         let stop = stop_rest.clone();
         tasks.spawn(async move {

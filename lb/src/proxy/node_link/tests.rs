@@ -1,5 +1,6 @@
 //! Two nodes on loopback, each with its own node link.
 
+mod holds;
 mod outsiders;
 
 use std::net::Ipv4Addr;

@@ -54,7 +54,7 @@ impl DockerRuntime {
         let mut left = left.await.unwrap_or_default();
         let is_declared = |table: &Arc<RouteTable>| !table.private.networks.is_empty();
         while left.is_some() || routes.wait_for(is_declared).await.is_ok() {
-            let mut keeper = Keeper {
+            let mut manager = DirectManager {
                 runtime: self,
                 me,
                 paths: &paths,
@@ -70,7 +70,7 @@ impl DockerRuntime {
                 obstacle: None,
                 recheck: Instant::now(),
             };
-            keeper.run(&mut routes, &report).await;
+            manager.run(&mut routes, &report).await;
         }
     }
 
@@ -86,7 +86,7 @@ impl DockerRuntime {
     }
 }
 
-struct Keeper<'a> {
+struct DirectManager<'a> {
     runtime: &'a DockerRuntime,
     me: NodeId,
     paths: &'a DirectPaths,
@@ -106,7 +106,7 @@ struct Keeper<'a> {
     recheck: Instant,
 }
 
-impl Keeper<'_> {
+impl DirectManager<'_> {
     /// Returns when no network is private any more, and the kernel has nothing left.
     async fn run(&mut self, routes: &mut Routes, report: &impl Fn(Option<PrivateReport>)) {
         let (mut reported, mut steered, mut seen) = (None, Vec::new(), std::sync::Weak::new());
