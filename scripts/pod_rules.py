@@ -89,7 +89,8 @@ def pod_order() -> None:
         web = pod("web", box("c", f"say web-up-{version}; trap '{ends}' TERM; sleep 999 & wait"))
         apply(host, "web", many("Deployment", web, replicas=2, strategy={"type": "Recreate"}))
     wanted = [f"web-{word}" for word in ("up-a", "down-a", "up-b") for _ in range(2)]
-    until("the versions have followed each other", lambda: require(said("web") == wanted, str(said())) or True, 10)
+    until("the new version runs", lambda: len(said("web")) == len(wanted))
+    require(said("web") == wanted, f"the versions have run as {said()}")
 
     for version, count in ("a", 3), ("b", 3), ("b", 1):
         ends = f"say db-term-{version}-$HOSTNAME; sleep 1; say db-term-{version}-done; exit"
