@@ -107,9 +107,9 @@ def pod() -> None:
     host.refuses("it has main, early, init, side", "logs", "-c", "other", "pod")
 
     host.refuses("-c side default/pod", "logs", "side")
-    host.refuses("default/pod.0", "exec", "pod-0", "ls")
+    require(host.ask("exec", "pod-0", "cat", "/work/runs").split() == ["pod"], "Kubernetes' name leads elsewhere")
     host.refuses("there is no job 'pod'", "delete", "job", "pod")
-    host.ask("apply", "-f", manifest(POD.split("---")[0].replace("other: x", "other: z")))
+    host.ask("apply", "-f", manifest(POD.split("---")[0].replace("other: x", "other: z")), "--replace-secrets")
     until("a Secret alone changes the folder", lambda: inside("side", "cat /keys/other") == ["z"])
 
     main = container("pod")
@@ -119,12 +119,18 @@ def pod() -> None:
     until("the next daemon restarts the sidecar", lambda: inside("side", "cat /keys/word"))
     require(container("pod") == main, "the main container has restarted with its sidecar")
     inside("main", "echo kept >/fast/file")
+    others = ["inspect", "-f", "{{.State.StartedAt}}", container("pod--c-side"), container("pod--c-early")]
+    started = host.docker(*others)
     host.docker("kill", main)
+    until("the main container has restarted", lambda: container("pod") and replicas(host, "pod")[0]["ready"])
+    require(host.docker(*others) == started, "the sidecars have restarted with the main container")
+    host.docker("kill", container("pod--c-dunlin-pause"))
     until("the pod has restarted", lambda: container("pod") not in ("", main) and replicas(host, "pod")[0]["ready"])
     require(inside("main", "cat /work/runs") == ["pod"], "the init container has run again, or its files are lost")
     require({"kept", "1024"} <= set(inside("main", "cat /fast/file; df -k /fast")), "memory is lost or has no limit")
 
-    host.refuses("exited with code 3: no", "apply", "-f", manifest(POD.replace("wget", "echo no; exit 3 #")))
+    broken = manifest(POD.replace("wget", "echo no; exit 3 #"))
+    host.refuses("exited with code 3: no", "apply", "-f", broken, "--keep-secrets")
     host.ask("delete", "-f", manifest(POD))
     until("nothing is left", lambda: not host.docker("ps", "-aq") and not any(OPTIONS.work.glob("*/scratch/*")))
 
