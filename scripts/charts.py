@@ -120,6 +120,7 @@ def database_chart() -> None:
     asked.ask("stop", "sts/old")
     asked.ask("volume", "export", "data-old-0", "-o", archive := str(OPTIONS.work / "rows.tar"))
     asked.ask("delete", "statefulset", "old")
+    asked.ask("volume", "rm", "--now", "data-old-0")
     asked.ask("volume", "import", "data-db-0", "-i", archive)
 
     asked.refuses("--keep-secrets", "apply", "-f", render())
