@@ -266,10 +266,17 @@ def direct_faults() -> None:
 
     proxied = Echo(lab, lab.virtual)
     require("240.7.0.1:" in lab.inside("server", "netstat -tn"), "the proxy has not connected directly")
+    # The only replica of a service would not wait for its connections.
+    a.ask("scale", "p/server=2")
     a.ask("restart", "--detach", "p/server")
-    until("the replica drains", lambda: not replicas(a)["server"]["ready"])
+
+    def is_draining() -> bool:
+        first = lab.known["server"]["workload"]
+        return not any(each["ready"] and each.get("workload") == first for each in json.loads(a.ask("ps", "--json")))
+
+    until("the replica drains", is_draining)
     # Without the connection, the replica would have ended by now.
-    time.sleep(3)
+    time.sleep(4)
     proxied.check("while its replica drains")
 
     b.ask("leave", "--force")

@@ -437,7 +437,6 @@ fn run_subjects(
 }
 
 impl Node {
-    #[expect(clippy::too_many_lines, reason = "it names every part once")]
     fn start(parts: BuiltNode, data_dir: &Path) -> Self {
         let BuiltNode {
             subjects,
