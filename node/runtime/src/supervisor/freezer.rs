@@ -467,7 +467,7 @@ mod tests {
     fn pause_is_repeated_when_the_engine_could_not_freeze_in_time() {
         let folder = tempfile::tempdir().unwrap();
         let socket = folder.path().join("engine");
-        let listener = std::os::unix::net::UnixListener::bind(&socket).unwrap();
+        let listener = UnixListener::bind(&socket).unwrap();
         let engine = std::thread::spawn(move || {
             for answer in [
                 "HTTP/1.1 500 Error\r\n\r\n{\"message\":\"OCI runtime pause failed: unable to freeze\"}",
