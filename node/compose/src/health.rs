@@ -115,7 +115,8 @@ fn read(report: &mut Report, view: &View<'_>, section: &Section) -> Option<Read>
     })
 }
 
-/// Keeps a service with a check by gRPC off the releases before pods, which would send a plain HTTP request.
+/// Keeps a service with a check by gRPC off earlier releases, some of which would send a plain HTTP request. The
+/// constraint of pods would mark it as a pod that has lost its parts.
 pub(super) fn require_grpc(spec: &mut dunlin_state::model::ServiceSpec) {
     let is_grpc = |check: &HealthCheck| match &check.test {
         HealthTest::Http(test) => test.scheme == Some(HttpScheme::Grpc),
@@ -126,7 +127,7 @@ pub(super) fn require_grpc(spec: &mut dunlin_state::model::ServiceSpec) {
         .flatten()
         .any(is_grpc);
     if has_grpc {
-        spec.require(dunlin_state::model::Pod::constraint());
+        spec.require(dunlin_state::model::ContainerOptions::constraint(6));
     }
 }
 
