@@ -19,8 +19,8 @@ pub use self::replicas::{Contact, add_replicas, lacks_replicas, valid_addresses}
 use crate::desired::Desired;
 use crate::model::rules::Guards;
 use crate::model::{
-    Claim, DockerRecord, HttpRoute, Mode, NodeId, NodeRegister, Phase, PrivateRoutes, ServiceKey,
-    ServiceSpec, Slot, TrafficPolicy, Vip, VipRange, networks_of,
+    Claim, DockerRecord, Feature, HttpRoute, Mode, NodeId, NodeRegister, Phase, PrivateRoutes,
+    ServiceKey, ServiceSpec, Slot, TrafficPolicy, Vip, VipRange, networks_of,
 };
 use crate::observed::ObservedTable;
 
@@ -141,6 +141,9 @@ pub fn add_node(table: &mut RouteTable, register: &NodeRegister, desired: &Desir
         host_ports: host_ports.collect(),
     };
     table.nodes.insert(register.node, route);
+    if !table.guards.services.is_empty() && !report.supports(Feature::Traffic) {
+        table.guards.earlier_nodes.insert(register.node);
+    }
     let claims = report.claims.iter().filter(|_| serving);
     for claim in claims {
         let service = desired.services.get(&claim.slot.service);

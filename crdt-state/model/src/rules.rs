@@ -8,7 +8,7 @@ mod syntax;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::IpAddr;
 
@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::bandwidth::Bandwidth;
 pub use self::syntax::{CallerRule, Destination, EgressRule, Ports, matches_name};
-use crate::{Networks, Protocol, ServiceKey, ServiceSpec, networks_of, share_network};
+use crate::{Networks, NodeId, Protocol, ServiceKey, ServiceSpec, networks_of, share_network};
 
 /// The most rules in one list.
 pub const MAX_RULES: usize = 256;
@@ -140,7 +140,7 @@ impl ServiceRules {
             let rules = list.rules.iter();
             let rules = rules.filter(|rule| rule.selects(self.service.namespace(), caller));
             let common = rules.flat_map(|rule| open.iter().filter_map(|p| p.common(rule.ports)));
-            Vec::from_iter(std::collections::BTreeSet::from_iter(common))
+            Vec::from_iter(BTreeSet::from_iter(common))
         })
     }
 
@@ -205,9 +205,28 @@ pub struct Guards {
     /// Also has runs of jobs, and named endpoints.
     pub services: BTreeMap<ServiceKey, Guard>,
     /// The namespaces whose records restrict every service.
-    pub namespaces: std::collections::BTreeSet<String>,
+    pub namespaces: BTreeSet<String>,
     /// The networks of services that filter their callers, and of those callers. A forged address there could pass a rule.
     pub networks: Networks,
+    /// The nodes of releases without rules, which have joined or gone back since the rules were set.
+    pub earlier_nodes: BTreeSet<NodeId>,
+}
+
+impl Guards {
+    /// Whether a node's proxy can be trusted to have judged the caller of a connection to the service.
+    pub fn trusts(&self, node: NodeId, service: &ServiceKey) -> bool {
+        let guard = self.services.get(service);
+        !self.earlier_nodes.contains(&node) || guard.is_none_or(|guard| guard.callers.is_none())
+    }
+}
+
+impl ServiceSpec {
+    /// Keeps a service with rules off the nodes of earlier releases, which would ignore them.
+    pub fn require_rules(&mut self) {
+        if self.traffic.has_rules() {
+            self.require(crate::ContainerOptions::constraint(6));
+        }
+    }
 }
 
 impl ServiceKey {

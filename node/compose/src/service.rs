@@ -426,6 +426,7 @@ impl<'n> Reader<'n> {
                 .require(dunlin_state::model::ServiceIdentity::constraint());
         }
         super::health::require_grpc(&mut self.spec);
+        self.spec.require_rules();
         self.engine(report);
         if let Some(schedule) = self.schedule {
             let job = self.spec.job.get_or_insert_default();

@@ -63,6 +63,7 @@ pub(crate) fn read_all<'a>(
         admit_callers(&own, workload);
         limit_egress(&own, workload);
         read_bandwidth(workload);
+        workload.service.spec.require_rules();
         note_other_namespaces(workload, namespace);
     }
 }
