@@ -147,6 +147,9 @@ def callers() -> None:
     lab.expect("from another namespace", [*foreign, ("probe", "web.p", "1", False)])
     for caller, called, port, passes in CALLS:
         require(lab.explains(f"p/{caller}", f"{called}:{port}") == passes, f"explain differs on {caller} {port}")
+    for caller, called, port, passes in lab.by_own_address()[:2] + foreign:
+        name = f"{'p' if caller == 'web' else 'q'}/{caller}"
+        require(lab.explains(name, f"{called}:{port}") == passes, f"explain differs on {caller} {called}:{port}")
     said = lab.one.ask("explain", "p/other", "--to", "db:1")
     require("is dropped: it is not among the callers of p/db: web:1/tcp" in said, said)
 

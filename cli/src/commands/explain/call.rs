@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use dunlin_api::Exit;
+use dunlin_api::{Exit, ReplicaQuery};
 use dunlin_state::model::rules::{Bandwidth, CalledPort, Ports, ServiceRules};
 use dunlin_state::model::{Protocol, ServiceKey};
 
@@ -46,6 +46,37 @@ async fn rules_of(key: &ServiceKey, context: &Context) -> Result<ServiceRules, F
     rules.ok_or_else(|| Failure::usage("this node's release has no rules for calls; upgrade it"))
 }
 
+/// The service that a container reaches at a name or an own address; `None` for a place outside the cluster.
+async fn service_at(
+    caller: &ServiceKey,
+    host: &str,
+    context: &mut Context,
+) -> Result<Option<ServiceKey>, Failure> {
+    if let Ok(address) = host.parse::<IpAddr>() {
+        let all = context.client.replicas(&ReplicaQuery::default()).await?;
+        let mut all = all.replicas.into_iter();
+        let found = all.find(|one| one.addresses.values().any(|own| address == *own));
+        return Ok(found.map(|one| one.service));
+    }
+    if !host.contains('.') {
+        return match ServiceKey::new(caller.namespace(), host) {
+            Ok(called) => Ok(Some(called)),
+            Err(_has_namespace) => context.service(host).await.map(Some),
+        };
+    }
+    let suffixes = [".dunlin.internal", ".svc.cluster.local", ".svc"];
+    let inner = suffixes.iter().find_map(|suffix| host.strip_suffix(suffix));
+    let labels = inner.unwrap_or(host).split_once('.');
+    let called = labels.and_then(|(name, namespace)| ServiceKey::new(namespace, name).ok());
+    // `example.com` has the form of a service's name too.
+    Ok(match called {
+        Some(called) if inner.is_some() || context.client.explain(&called).await.is_ok() => {
+            Some(called)
+        }
+        _ => None,
+    })
+}
+
 pub(super) async fn run(
     key: &ServiceKey,
     Target { host, port }: &Target,
@@ -53,24 +84,18 @@ pub(super) async fn run(
 ) -> Result<Exit, Failure> {
     let own = rules_of(key, context).await?;
     let mut note = None;
-    let refusal = if let Ok(address) = host.parse::<IpAddr>() {
-        note =
-            Some("this takes the address for one outside the cluster that no listed name led to");
+    let refusal = if let Some(called) = service_at(key, host, context).await? {
+        rules_of(&called, context).await?.refuses_call(&own, *port)
+    } else if let Ok(address) = host.parse::<IpAddr>() {
+        note = Some("the address is open all the same if a listed name has led to it");
         own.refuses_egress(None, Some(address), *port)
-    } else if host.contains('.') {
+    } else {
         let found = tokio::net::lookup_host((host.as_str(), 0)).await;
         let address = found.ok().and_then(|mut all| Some(all.next()?.ip()));
         note = address
             .is_none()
             .then_some("the name does not resolve here, so only rules with names count");
         own.refuses_egress(Some(host), address, *port)
-    } else {
-        // As in the container, a bare name is one of the caller's namespace.
-        let called = match ServiceKey::new(key.namespace(), host) {
-            Ok(called) => called,
-            Err(_has_namespace) => context.service(host).await?,
-        };
-        rules_of(&called, context).await?.refuses_call(&own, *port)
     };
     let note = note.filter(|_| refusal.is_some());
     if context.json {
