@@ -145,11 +145,15 @@ impl ServiceSpec {
         })
     }
 
-    /// Makes an earlier specification fit to replace the present one. Its project and its named endpoints do not depend
-    /// on a revision, and a hook does not run again.
+    /// Makes an earlier specification fit to replace the present one. Its project, its named endpoints and its rules
+    /// for calls do not depend on a revision, and a hook does not run again.
     pub fn prepare_rollback(&mut self, present: &Self) {
         self.policy.project.clone_from(&present.policy.project);
         self.skip_hook();
+        self.traffic.callers.clone_from(&present.traffic.callers);
+        self.traffic.egress.clone_from(&present.traffic.egress);
+        self.traffic.bandwidth = present.traffic.bandwidth;
+        self.require_rules();
         if self.is_of_kubernetes() && present.is_of_kubernetes() && self.job.is_none() {
             self.take_endpoints(present);
         }

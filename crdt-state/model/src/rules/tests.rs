@@ -130,3 +130,13 @@ fn rates_are_bits_and_stay_below_the_ceiling() {
         "in=50mbit,out=10mbit"
     );
 }
+
+#[test]
+fn a_rollback_keeps_the_present_rules() {
+    let (mut earlier, mut present) = (ServiceSpec::default(), ServiceSpec::default());
+    earlier.traffic.egress = list("public");
+    (present.traffic.callers, present.traffic.egress) = (list("web"), list("10.0.0.1"));
+    present.require_rules();
+    earlier.prepare_rollback(&present);
+    assert_eq!(earlier, present);
+}

@@ -184,7 +184,8 @@ impl Draft {
         let is_rollback = !service.rollout.is_rollback;
         let mut spec = voters::keep(ServiceSpec::clone(&previous.spec), service);
         spec.prepare_rollback(&service.spec);
-        if (&spec.ports, &spec.job) != (&previous.spec.ports, &previous.spec.job) {
+        let old = &previous.spec;
+        if (&spec.ports, &spec.job, &spec.placement) != (&old.ports, &old.job, &old.placement) {
             // Replicas that still have the previous revision must stay.
             spec = crate::desired::in_place::revise(&previous.spec, spec, true);
         }
