@@ -280,16 +280,8 @@ impl Context {
         let known =
             known.filter(|known| !self.says_where(text) || known.namespace() == exact.namespace());
         let name = exact.local_name();
-        let is_copied = |prepared: &VolumeId| {
-            known.clone().any(|own| {
-                own.namespace() == prepared.namespace()
-                    && own.replica().is_some()
-                    && own.claim_name().as_ref() == Some(&name)
-            })
-        };
-        let same = known
-            .clone()
-            .filter(|known| known.local_name() == name && !is_copied(known));
+        // An exact name wins over the name of a claim, or `volume rm` of an import would remove the claim's data.
+        let same = known.clone().filter(|known| known.local_name() == name);
         if let Some(found) = only("volume", text, same)? {
             return Ok(Some(found.clone()));
         }
