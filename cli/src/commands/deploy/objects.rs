@@ -132,6 +132,19 @@ pub(in crate::commands) async fn alone(
     Ok((project, Some(given)))
 }
 
+/// A user who deletes a NetworkPolicy accepts that workloads lose its rules. Routes, whose risks are named by their
+/// hosts, stay guarded.
+fn consent<'a>(given: &Given, workloads: impl Iterator<Item = &'a str>) -> String {
+    let has_policy = given
+        .objects
+        .iter()
+        .any(|(kind, _)| kind == "NetworkPolicy");
+    let risks = workloads
+        .filter(|_| has_policy)
+        .map(|name| format!("open-route:{name}"));
+    Vec::from_iter(risks).join(",")
+}
+
 /// Takes objects out of their project, and updates the workloads that they concerned. `None` if none of them is stored.
 pub(in crate::commands) async fn delete(
     given: &Given,
@@ -147,10 +160,12 @@ pub(in crate::commands) async fn delete(
     let Some(rest) = rest else {
         return Ok(None);
     };
+    let accept = consent(given, rest.services.iter().map(|one| one.key.name()));
     let mut decider = Decider::of(
         rest,
         Options {
             is_named: true,
+            accept,
             ..Options::default()
         },
         context,
@@ -192,5 +207,22 @@ pub(in crate::commands) async fn delete(
         false => crate::progress::wait(&super::targets(deployed), wait, context)
             .await
             .map(Some),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_deleted_policy_is_consent_to_lose_rules() {
+        let of = |kind: &str| {
+            consent(
+                &Given::named("a", "a", kind, "x"),
+                ["web", "db"].into_iter(),
+            )
+        };
+        assert_eq!(of("NetworkPolicy"), "open-route:web,open-route:db");
+        assert_eq!(of("Middleware"), "");
     }
 }
