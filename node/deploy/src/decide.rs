@@ -134,7 +134,7 @@ pub fn decide(
     let files =
         is_project.then(|| kept::item(read, &project, facts, (&request, snapshot), removes));
     let mut copies = orphans.copies(snapshot)?;
-    copies.extend(manifests::claims::prepared(&project, snapshot)?);
+    copies.extend(manifests::claims::prepared(&project, snapshot, &mut notes)?);
     Ok(Deployment {
         notes,
         folders,

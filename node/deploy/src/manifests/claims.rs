@@ -20,6 +20,18 @@ fn of_template(claim: &str, set: &ServiceKey, spec: &ServiceSpec) -> Option<Volu
         .find(|volume| volume.claim_name().as_deref() == Some(claim))
 }
 
+/// The volume of a claim that comes from no template, if this workload mounts it.
+fn of_plain_claim(claim: &str, workload: &ServiceKey, spec: &ServiceSpec) -> Option<VolumeId> {
+    let slot = SlotId {
+        service: workload.clone(),
+        slot: Slot::Replica(0),
+    };
+    let mounts = spec.containers().flat_map(|one| &one.volumes);
+    mounts
+        .filter_map(|mount| mount.pinning(&slot))
+        .find(|volume| volume.replica().is_none() && volume.claim_name().as_deref() == Some(claim))
+}
+
 /// Makes a pod that names the claim of a StatefulSet's pod mount that pod's volume.
 pub(super) fn borrow(project: &mut Project, snapshot: &Snapshot, notes: &mut Vec<String>) {
     let (sets, namespace) = (
@@ -93,10 +105,11 @@ pub(super) fn borrow(project: &mut Project, snapshot: &Snapshot, notes: &mut Vec
     }
 }
 
-/// The volumes that were filled under the name of a claim before its StatefulSet existed. Its pods start with copies.
+/// The volumes that were filled under the name of a claim before a workload mounted it. Its pods start with copies.
 pub(crate) fn prepared(
     project: &Project,
     snapshot: &Snapshot,
+    notes: &mut Vec<String>,
 ) -> Result<Vec<VolumeInheritance>, Refusal> {
     let mut copies = Vec::<VolumeInheritance>::new();
     let near = snapshot.volumes.iter().filter(|one| {
@@ -111,6 +124,14 @@ pub(crate) fn prepared(
             .services
             .iter()
             .find_map(|set| of_template(&claim, &set.key, &set.spec));
+        // A volume that a service uses may be called `data` by chance, and is then no import.
+        let to = to.or_else(|| {
+            let mut workloads = project
+                .services
+                .iter()
+                .filter(|_| source.used_by.is_empty());
+            workloads.find_map(|one| of_plain_claim(&claim, &one.key, &one.spec))
+        });
         let Some(to) = to.filter(|to| snapshot.volumes.iter().all(|known| known.volume != *to))
         else {
             continue;
@@ -148,6 +169,9 @@ pub(crate) fn prepared(
                 format!("restore it, or run `dunlin volume rm {from}` to begin empty"),
             );
         };
+        if from.claim_name().is_none() {
+            notes.push(format!("in `volume` and `backup` commands, '{claim}' means {from} and not its copy {to}, until you run `dunlin volume rm {from}`"));
+        }
         copies.push(VolumeInheritance {
             from: from.clone(),
             to,

@@ -109,6 +109,24 @@ fn stateful_set_starts_with_the_prepared_data_once() {
 }
 
 #[test]
+fn plain_claim_starts_with_the_imported_data_once() {
+    let project = read(&DUMP.replace("data-db-1", "f"));
+    let copies = |volumes| {
+        let snapshot = Snapshot {
+            volumes,
+            ..Snapshot::default()
+        };
+        let copies = decided(&project, &snapshot).unwrap().copies;
+        Vec::from_iter(copies.iter().map(|copy| copy.to.local_name()))
+    };
+    assert_eq!(copies(vec![volume("f", "n1")]), ["claim.f"]);
+    assert!(copies(vec![volume("f", "n1"), volume("claim.f", "n1")]).is_empty());
+    let mut used = volume("f", "n1");
+    used.used_by = vec!["other".parse().unwrap()];
+    assert!(copies(vec![used]).is_empty());
+}
+
+#[test]
 fn new_config_starts_a_job_again_only_if_it_has_failed() {
     let (mut snapshot, changed) = (after(SEED), read(&SEED.replace("info", "debug")));
     let is_same = |snapshot: &Snapshot| {
