@@ -286,6 +286,7 @@ mod tests {
         let named = [
             json!({"pool": [node, "vans"]}),
             json!({"private_network": ["10.0.0.0/24", true]}),
+            json!({"issuer": [node, {"certificate": "", "since": 0}]}),
             json!({"tight": {"since": 1, "narrowed": 0}}),
             json!({"right": ["shop", "pools", ["vans"]]}),
         ];
