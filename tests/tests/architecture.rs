@@ -142,6 +142,8 @@ const CALLERS: &[(&str, &[&str])] = &[
             // Writes a backup to a target of the cluster, and gives the deployer no data.
             "node/data/src/operations/backups/updates.rs",
             "node/docker/src/migration.rs",
+            // Publishes the authority with which an admin's node signs identities, and withdraws those of former admins.
+            "node/ingress/src/identities/signer.rs",
             "node/members/src/rights.rs",
             "node/server/src/local.rs",
             // Adds and removes previews. Their files are deployed with the owner's rights, within one namespace.

@@ -21,6 +21,7 @@ const FOREIGN_WORDS: &[&str] = &[
     "node/runtime/src/docker/previous.rs",
     "node/runtime/src/docker/reach.rs",
     "node/runtime/src/docker/start.rs",
+    "node/runtime/src/supervisor/freezer.rs",
     "node/services/src/git/repository.rs",
     "node/src/daemon/closed.rs",
 ];
