@@ -356,7 +356,7 @@ impl RuntimesHandle {
     /// Keeps the direct paths over private networks up to date. They stay in the kernel when this future is dropped.
     pub async fn carry_directly(
         &self,
-        routes: tokio::sync::watch::Receiver<Arc<dunlin_state::route::RouteTable>>,
+        routes: watch::Receiver<Arc<dunlin_state::route::RouteTable>>,
         report: impl Fn(Option<dunlin_state::model::PrivateReport>),
     ) {
         if let Some(docker) = &self.shared.docker {
