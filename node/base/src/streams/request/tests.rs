@@ -55,6 +55,7 @@ fn requests() -> Vec<(Value, &'static str, &'static str)> {
         (act(json!("adopt")), "operator", "operator"),
         (json!({"copy": {"volume": volume, "act": "prepare"}}), "node", "node"),
         (json!({"certificate": {"challenge": "token"}}), "node", "node"),
+        (json!({"identity": {"service": "shop/web", "public_key": [4]}}), "node", "node"),
     ]
 }
 
