@@ -27,15 +27,22 @@ pub struct ScaleArgs {
     pub wait: WaitArgs,
 }
 
+impl ScaleArgs {
+    /// Each service with its number, which may come from `--replicas`.
+    pub(crate) fn counts(&self) -> Result<Vec<(String, u32)>, Failure> {
+        let counted = self.services.iter().map(|(name, count)| {
+            let count = count
+                .or(self.replicas)
+                .ok_or_else(|| Failure::usage(format!("'{name}' is not SERVICE=N")))?;
+            Ok((name.clone(), count))
+        });
+        counted.collect()
+    }
+}
+
 /// Scales services and waits until the new replicas are ready and the surplus ones have stopped.
 pub async fn run(args: &ScaleArgs, context: &mut Context) -> Result<Exit, Failure> {
-    let counted = args.services.iter().map(|(name, count)| {
-        let count = count
-            .or(args.replicas)
-            .ok_or_else(|| Failure::usage(format!("'{name}' is not SERVICE=N")))?;
-        Ok((name.clone(), count))
-    });
-    let services = counted.collect::<Result<Vec<_>, Failure>>()?;
+    let services = args.counts()?;
     let names: Vec<String> = services.iter().map(|(name, _)| name.clone()).collect();
     let keys = context.services(&names).await?;
     let known = context.client.services(&Default::default()).await?;

@@ -98,7 +98,6 @@ fn lines_that_make_no_sense() {
         "dunlin run --global --replicas 2 nginx",
         "dunlin run --runtime lxc nginx",
         "dunlin scale",
-        "dunlin scale web",
         "dunlin scale web=many",
         "dunlin scale =3",
         "dunlin scale web=-1",
@@ -116,6 +115,18 @@ fn lines_that_make_no_sense() {
             Err(error) => assert!(error.use_stderr(), "{line}"),
         }
     }
+}
+
+#[test]
+fn scale_needs_a_number_for_each_service() {
+    let counts = |line| match parse(line).unwrap().command {
+        Command::Scale(args) => args.counts().ok(),
+        other => panic!("{other:?}"),
+    };
+    assert_eq!(counts("dunlin scale web"), None);
+    assert_eq!(counts("dunlin scale db=1 web"), None);
+    let both = vec![("db".to_owned(), 1), ("web".to_owned(), 3)];
+    assert_eq!(counts("dunlin scale db=1 web --replicas 3"), Some(both));
 }
 
 #[test]
