@@ -118,7 +118,7 @@ class Lab:
 
     def use_direct_path(self) -> None:
         self.one.ask("private-network", "add", SUBNET)
-        until("the path is direct", lambda: path(self.one, self.two) == path(self.two, self.one) == "direct")
+        until("the path is direct", lambda: path(self.one, self.two) == path(self.two, self.one) == "is direct")
 
     def by_own_address(self) -> list[tuple[str, str, str, bool]]:
         return [(caller, address(self.known[called]), port, passes) for caller, called, port, passes in CALLS]
