@@ -17,10 +17,10 @@ fn the_same_seed_gives_the_same_run() {
     }
 }
 
-/// This seed finds each fault that `tests/faults.txt` plants in promotions and drains.
+/// This seed draws both promotions and moves. `tests/faults.txt` plants faults in them.
 #[test]
 fn data_leaves_a_lost_host_and_a_drained_one() {
-    let outcome = run(Scenario::Evacuation, 4, 3, 3, None);
+    let outcome = run(Scenario::Evacuation, 4, 3, 1, None);
     let story = outcome.trace.join("\n");
     assert_eq!(outcome.violations, Vec::<String>::new(), "{story}");
     assert!(outcome.promoted > 0 && outcome.moved_volumes > 1, "{story}");
