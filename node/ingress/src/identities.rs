@@ -258,7 +258,12 @@ impl Entry {
             )),
             impact: None,
         };
-        let next = "let the node reach an admin's node; it then gets a new certificate by itself";
+        let next = match failure.contains(signer::REFUSES) {
+            true => {
+                "mend the reason that the admin's node gives; the node then gets a new certificate by itself"
+            }
+            false => "let the node reach an admin's node; it then gets a new certificate by itself",
+        };
         Some(problem.affecting(vec![service.clone()], level, next))
     }
 }

@@ -128,6 +128,9 @@ pub async fn serve(
     let _gone = timeout(ANSWER, send).await;
 }
 
+/// Tells the refusal of an admin's node from a failure to reach one.
+pub(super) const REFUSES: &str = "does not sign it";
+
 async fn sign(
     context: &Context,
     node: NodeId,
@@ -137,7 +140,7 @@ async fn sign(
     let refuse = |why: &str| {
         Failure::new(
             ErrorCode::Refused,
-            format!("{} does not sign it: {why}", context.name),
+            format!("{} {REFUSES}: {why}", context.name),
         )
     };
     let (me, key) = (context.node, service.clone());
