@@ -101,6 +101,9 @@ def measured() -> None:
 
     until("both limits rise", lambda: limits()[0] > 100 and limits()[1] > 64, 150)
     print(f"  the limits have fallen to (100, 64) and risen to {limits()}")
+    # The shell survives its child, and so does the replica.
+    thinker.docker("exec", worker, "sh", "-c", "head -c 300000000 /dev/zero | tail -c 300000000 >/dev/null; true")
+    until("a killed child raises the limit", lambda: limits()[1] == 512, 20)
     require(replicas(talker)["worker"]["restarts"] == 0, "the replica has restarted")
     thinker.docker("kill", worker)
     until("it starts again at its maximum", lambda: replicas(talker)["worker"]["ready"] and limits()[1] == 512)

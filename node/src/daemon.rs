@@ -471,8 +471,8 @@ impl Node {
         let notifying = notify(context, &mut driver, &stop_rest);
         let (events_shown, stop) = (context.events.clone(), stop_rest.clone());
         let record = move |event| record_event(&events_shown, event);
-        let handle = context.runtimes.clone();
-        let ooms = dunlin_runtime::ooms::watch(data_dir.to_owned(), handle, record, stop);
+        let (handle, told) = (context.runtimes.clone(), events.downgrade());
+        let ooms = dunlin_runtime::ooms::watch(data_dir.to_owned(), handle, record, told, stop);
         {
             let _inside = context.traffic.node_link.runtime().enter();
             spawn_proxies(&mut tasks, publisher, node_link, routes.clone(), &stop_rest);

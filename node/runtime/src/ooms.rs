@@ -10,8 +10,9 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use dunlin_core::io::{Event, WorkloadId};
+use dunlin_core::io::{Event, RuntimeEvent, WorkloadId};
 use dunlin_state::model::SlotId;
+use tokio::sync::mpsc::WeakSender;
 use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 
@@ -51,11 +52,12 @@ impl OomKills {
     }
 }
 
-/// Reports out-of-memory kills until `stop` is cancelled.
+/// Reports out-of-memory kills to users and to the engine until `stop` is cancelled.
 pub async fn watch(
     data_dir: PathBuf,
     runtimes: RuntimesHandle,
     report: impl Fn(Event),
+    engine: WeakSender<RuntimeEvent>,
     stop: CancellationToken,
 ) {
     let root = data_dir.join("workloads");
@@ -82,7 +84,12 @@ pub async fn watch(
         };
         let containers = runtimes.oom_kills().await.into_iter();
         let containers = containers.map(|(slot, count)| killed(&slot, count, None));
-        event.into_iter().chain(containers).for_each(&report);
+        for event in event.into_iter().chain(containers) {
+            if let (Some(engine), Some(slot)) = (engine.upgrade(), event.slot.clone()) {
+                let _full = engine.try_send(RuntimeEvent::OutOfMemory(slot));
+            }
+            report(event);
+        }
     }
 }
 

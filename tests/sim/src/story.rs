@@ -86,6 +86,7 @@ pub(super) fn describe(event: &RuntimeEvent) -> String {
         }
         RuntimeEvent::Resized { id, .. } => format!("resizes {}", id.slot),
         RuntimeEvent::Detached(id) | RuntimeEvent::Lost(id) => format!("{} is lost", id.slot),
+        RuntimeEvent::OutOfMemory(slot) => format!("{slot} loses a process"),
         RuntimeEvent::Listening { id, learned, .. } => {
             format!("{} listens on {} further ports", id.slot, learned.len())
         }

@@ -294,6 +294,7 @@ impl Simulation {
             | RuntimeEvent::StartFailed { .. }
             | RuntimeEvent::Exited { .. }
             | RuntimeEvent::Resized { .. }
+            | RuntimeEvent::OutOfMemory(_)
             | RuntimeEvent::Lost(_) => self.note(what),
         }
     }

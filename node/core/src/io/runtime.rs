@@ -225,6 +225,8 @@ pub enum RuntimeEvent {
     },
     /// The attempt has disappeared, and its exit status is unknown.
     Lost(WorkloadId),
+    /// The kernel has killed a process of the replica for lack of memory, and the rest keeps running.
+    OutOfMemory(SlotId),
     /// The ports that a running replica listens on have changed.
     Listening {
         id: WorkloadId,

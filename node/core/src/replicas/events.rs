@@ -92,6 +92,7 @@ impl Reconciler {
                 result,
             } => self.on_resized(&id, &revision, result, view, now, out),
             RuntimeEvent::Lost(id) => self.on_ended(&id, End::unknown(), view, now, out),
+            RuntimeEvent::OutOfMemory(slot) => self.on_out_of_memory(&slot, view, now, out),
             RuntimeEvent::Listening {
                 id,
                 declared,
@@ -135,6 +136,12 @@ impl Reconciler {
         if let Some((replica, mut around)) = self.current(id, view, now, out) {
             let next = replica.on_resized(revision, result, &mut around);
             self.go_on(&id.slot, next, view, now, out);
+        }
+    }
+
+    fn on_out_of_memory(&mut self, slot: &SlotId, view: &ClusterView, now: Now, out: &mut Outbox) {
+        if let Some((replica, mut around)) = self.find(slot, view, now, out) {
+            replica.on_out_of_memory(&mut around);
         }
     }
 

@@ -26,6 +26,8 @@ struct Track {
     /// The length of the present run of low samples, and the highest of them.
     low_samples: u64,
     low_peak: u64,
+    /// Samples are averages and miss a short burst, so the limit stays above one at which a process was killed.
+    floor: u64,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -40,10 +42,20 @@ struct Range {
 
 impl Track {
     fn at(limit: u64) -> Self {
+        Self::default().with(limit)
+    }
+
+    fn with(self, limit: u64) -> Self {
         Self {
             limit,
+            floor: self.floor,
             ..Self::default()
         }
+    }
+
+    fn after_kill(self, max: u64) -> Self {
+        let floor = self.limit.saturating_mul(2).min(max);
+        Self { floor, ..self }.with(max)
     }
 
     fn next(self, used: u64, range: Range) -> Self {
@@ -54,15 +66,15 @@ impl Track {
             let steps = used.saturating_mul(2).div_ceil(range.step).max(1);
             steps
                 .saturating_mul(range.step)
-                .max(range.min)
+                .max(range.min.max(self.floor))
                 .min(range.max)
         };
         if used > self.limit - self.limit / 4 || self.limit < range.min {
             let highest = range.room.max(range.min).max(self.limit);
-            return Self::at(aim(used).max(self.limit).min(highest));
+            return self.with(aim(used).max(self.limit).min(highest));
         }
         if used >= self.limit / 3 {
-            return Self::at(self.limit);
+            return self.with(self.limit);
         }
         let (low_samples, low_peak) = (self.low_samples + 1, self.low_peak.max(used));
         if low_samples < range.window_samples {
@@ -72,7 +84,7 @@ impl Track {
                 ..self
             };
         }
-        Self::at(aim(low_peak).min(self.limit))
+        self.with(aim(low_peak).min(self.limit))
     }
 }
 
@@ -123,7 +135,7 @@ impl LocalReplica {
         room: Resources,
         around: &mut Surroundings<'_>,
     ) {
-        let (id, attempt) = (self.id(), self.attempt);
+        let attempt = self.attempt;
         let Some((spec, bounds)) = self
             .spec
             .as_deref()
@@ -142,11 +154,30 @@ impl LocalReplica {
             })
         });
         follower.add(sample, bounds, self.claim.resources, room);
+        self.send_limits(around);
+    }
+
+    /// Returns the memory limit to its maximum, as a restart of the whole replica would.
+    pub(crate) fn on_out_of_memory(&mut self, around: &mut Surroundings<'_>) {
+        let attempt = self.attempt;
+        self.limits.take_if(|follower| follower.attempt != attempt);
+        if let (Some(follower), Some(spec)) = (&mut self.limits, &self.spec)
+            && follower.memory.limit < spec.limit.memory
+        {
+            follower.memory = follower.memory.after_kill(spec.limit.memory);
+            self.send_limits(around);
+        }
+    }
+
+    fn send_limits(&self, around: &mut Surroundings<'_>) {
+        let (Some(follower), Some(spec)) = (&self.limits, self.spec.as_deref()) else {
+            return;
+        };
         let limit = follower.limit(spec.limit);
         if follower.applied != Some(limit) {
             let before = follower.applied.unwrap_or(spec.limit);
             around.order(RuntimeCommand::Resize {
-                id,
+                id: self.id(),
                 revision: self.claim.revision.clone(),
                 spec: Arc::new(ServiceSpec {
                     limit,
@@ -235,6 +266,19 @@ mod tests {
             limits(200, RANGE, &[150, 200, 400, 800]),
             [200, 400, 800, 1_000]
         );
+    }
+
+    #[test]
+    fn a_limit_never_returns_to_one_that_has_killed_a_process() {
+        let settle = |track: Track| (0..9).fold(track, |track, _| track.next(0, RANGE));
+        let mut track = settle(Track::at(1_000));
+        for (killed_at, lowest) in [(100, 200), (200, 400), (400, 800), (800, 1_000)] {
+            assert_eq!(track.limit, killed_at);
+            track = track.after_kill(RANGE.max);
+            assert_eq!(track.limit, RANGE.max);
+            track = settle(track);
+            assert_eq!(track.limit, lowest);
+        }
     }
 
     #[test]
