@@ -26,6 +26,7 @@ use dunlin_state::model::{
 use crate::cluster::ClusterView;
 use crate::cluster::liveness::NodeHealth;
 use crate::hashing::{mix, node_hash, text_hash};
+pub use crate::io::alerts::{Alert, Message};
 use crate::io::{Effect, Event, Outbox};
 use crate::verdict;
 use incidents::Incidents;
@@ -59,27 +60,6 @@ const KEEP_MS: u64 = 25 * 3_600_000;
 
 /// Maximum alerts in one message; the rest follow in the next one.
 const MAX_IN_MESSAGE: usize = 50;
-
-/// A message to a receiver, for the shell to deliver.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Message {
-    /// Echoed in the shell's response.
-    pub id: u64,
-    /// The secret that holds the receiver's address.
-    pub receiver: ItemKey,
-    pub alerts: Vec<Alert>,
-}
-
-/// One alert in a message.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Alert {
-    /// The same on every node, and in the message that reports the resolution.
-    pub id: String,
-    /// `RULE/SUBJECT`.
-    pub name: String,
-    pub text: String,
-    pub solved: bool,
-}
 
 impl Alert {
     /// The node that this alert reports as lost.

@@ -16,7 +16,6 @@ mod candidates;
 mod company;
 mod delays;
 mod evenly;
-mod message;
 mod round;
 #[cfg(test)]
 mod tests;
@@ -24,11 +23,10 @@ mod together;
 mod turns;
 mod vacancies;
 
-pub use crate::commitments::RoundId;
+pub use crate::wire::auction::{Message, RoundId};
 pub(crate) use auctioneer::Auctioneer;
 pub(crate) use bidder::Bidder;
 pub(crate) use candidates::ASK_ALL;
-pub use message::Message;
 pub use round::LastRound;
 
 /// Milliseconds that a bidder waits for a revision that a call names and that it has not received yet. A change needs a

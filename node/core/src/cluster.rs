@@ -13,6 +13,7 @@ mod filter;
 mod interest;
 pub(crate) mod isolation;
 pub mod liveness;
+pub(crate) mod majority;
 mod needs;
 pub(crate) mod quorum;
 mod ranks;

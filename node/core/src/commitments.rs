@@ -19,8 +19,8 @@ use crate::cluster::ClusterView;
 use crate::cluster::liveness::NodeHealth;
 use crate::io::WorkloadId;
 use crate::placement::{NodeView, Reason, Shares};
+pub use crate::wire::auction::RoundId;
 pub(crate) use evictions::{Evicted, Evictions, Pending};
-pub use offers::RoundId;
 pub(crate) use offers::{Offer, Offers};
 
 /// `C` is the node's state for a slot that it holds, in addition to the claim.

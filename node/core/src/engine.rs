@@ -6,6 +6,7 @@
 //! and the controller apart. It decides only two things itself: when this process has stalled, and when to forget a
 //! departed node.
 
+mod before;
 mod bundles;
 mod circle;
 pub(crate) mod controller;
@@ -19,6 +20,7 @@ mod routing;
 mod sites;
 #[cfg(test)]
 mod tests;
+pub mod upgrade;
 mod uplink;
 mod views;
 

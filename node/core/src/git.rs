@@ -1,6 +1,5 @@
 //! Decides which node fetches a git repository, and what becomes of its newest commit.
 
-mod majority;
 pub mod previews;
 mod trial;
 
@@ -13,7 +12,8 @@ use dunlin_trust::PublicKey;
 use crate::engine::Engine;
 use crate::images::rendezvous;
 
-pub use majority::Majority;
+pub use crate::cluster::majority::Majority;
+pub use crate::services::git::{source, sources, state};
 pub use trial::{Trial, goes_back, trial};
 
 const MAX_RUNS: usize = 10;
@@ -25,31 +25,6 @@ pub const REMOVED: &str = "the project was removed, and this would bring it back
 
 pub fn author(commit: &GitCommit, source: &GitSource) -> String {
     format!("{AUTHOR}{} for {}", commit.short(), source.owner.name)
-}
-
-pub fn sources(desired: &Desired) -> impl Iterator<Item = GitSource> {
-    let stored = desired
-        .items
-        .configs
-        .iter()
-        .filter(|(key, _)| GitRecord::of(key) == Some(GitRecord::Source));
-    stored.filter_map(|(_, item)| GitSource::read(&item.stored))
-}
-
-pub fn source(desired: &Desired, project: &ProjectKey) -> Option<GitSource> {
-    GitSource::read(
-        &desired
-            .items
-            .configs
-            .get(&GitRecord::Source.key(project))?
-            .stored,
-    )
-}
-
-pub fn state(desired: &Desired, project: &ProjectKey) -> GitState {
-    let item = desired.items.configs.get(&GitRecord::State.key(project));
-    item.and_then(|item| GitState::read(&item.stored))
-        .unwrap_or_default()
 }
 
 /// The first node that is alive, has git and may deploy. Nodes that can build come before the others.

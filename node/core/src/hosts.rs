@@ -5,4 +5,5 @@ pub mod direct;
 pub mod floating;
 pub mod lan;
 pub mod probes;
-pub mod upgrade;
+
+pub use crate::engine::upgrade;

@@ -3,9 +3,10 @@
 pub mod choice;
 pub mod spares;
 pub mod tags;
-pub mod updates;
 
 use dunlin_state::model::NodeId;
+
+pub use crate::services::updates;
 
 /// Rendezvous hashing. Nodes of all releases must choose the same node, so the hashed bytes never change.
 pub(crate) fn rendezvous(key: &str, nodes: impl Iterator<Item = NodeId>) -> Option<NodeId> {

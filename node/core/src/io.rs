@@ -1,6 +1,10 @@
 //! The inputs and effects of a node's engine.
 
+pub(crate) mod alerts;
+pub(crate) mod grants;
 mod runtime;
+pub(crate) mod schedulers;
+pub(crate) mod secrets;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
@@ -20,15 +24,15 @@ use dunlin_state::model::{
 use crate::cluster::contact::Echo;
 use crate::cluster::liveness::NodeHealth;
 use crate::cluster::roster;
-use crate::commitments::lease::Memory;
+use crate::handover;
 use crate::placement::Sample;
-use crate::secrets::{Answer, Order};
-use crate::wire::PeerMessage;
-use crate::{alerts, auction, handover, schedulers};
+use crate::wire::{PeerMessage, auction};
+use grants::Memory;
 pub use runtime::{
     Adopted, Expected, NeededFiles, Obstacle, Probe, ProbeId, ProbeOrder, Running, RuntimeCommand,
     RuntimeEvent, SidecarProbe, Workload, WorkloadId,
 };
+use secrets::{Answer, IdentityStates, Order};
 
 #[derive(Debug, Clone)]
 pub struct NodeConfig {
@@ -451,7 +455,7 @@ pub enum ReportPart {
     Private(Option<dunlin_state::model::PrivateReport>),
     Upgrade(Option<UpgradeReport>),
     /// The certificates of services that this node has or lacks.
-    Identities(crate::secrets::identities::IdentityStates),
+    Identities(IdentityStates),
     /// What running replicas have used in the last minute.
     Used(Vec<(WorkloadId, Sample)>),
 }

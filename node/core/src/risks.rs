@@ -22,7 +22,6 @@ use dunlin_state::desired::{
 use dunlin_state::model::{Consent, HeldVolume, ItemKind, Risk, ServiceKey, ServiceSpec};
 
 pub use self::successors::{co_writers, contemporaries};
-use crate::engine::Engine;
 
 /// Services that were removed within this many milliseconds of each other ran side by side. A project's services are
 /// removed one after the other.
@@ -38,32 +37,6 @@ pub trait Before {
     /// The commands with what the engine adds when it writes them, such as voters.
     fn completed(&self, commands: Vec<Command>) -> Vec<Command> {
         commands
-    }
-}
-
-impl Before for Engine {
-    fn desired(&self) -> &Desired {
-        self.desired()
-    }
-
-    fn data(&self) -> Vec<HeldVolume> {
-        let active = self
-            .volumes()
-            .into_iter()
-            .filter(|copy| copy.counts && copy.held.used);
-        active.map(|copy| copy.held).collect()
-    }
-
-    fn history(&self, service: &ServiceKey) -> Vec<HistoryEntry> {
-        self.history(service)
-    }
-
-    fn removed(&self) -> Vec<RemovedService> {
-        self.removed().services
-    }
-
-    fn completed(&self, commands: Vec<Command>) -> Vec<Command> {
-        self.with_proofs(commands)
     }
 }
 

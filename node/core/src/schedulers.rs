@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use dunlin_state::desired::Desired;
 use dunlin_state::model::{NodeId, PluginApproval, PluginKind, ServiceKey, ServiceSpec};
 
+pub use crate::io::schedulers::{Answer, Offer};
 use crate::io::{Effect, Event, Outbox};
 
 /// Milliseconds until a slot that was declined, or got no answer, is offered again.
@@ -21,46 +22,12 @@ const FORGET_MS: u64 = 60_000;
 /// Most unanswered offers to one scheduler.
 const MAX_OPEN: usize = 16;
 
-/// The nodes that would take the vacant slots of a service.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Offer {
-    pub service: ServiceKey,
-    pub slots: Vec<u32>,
-    /// The score of the first, second, … further replica on each node.
-    pub bids: BTreeMap<NodeId, Vec<i64>>,
-}
-
-/// A scheduler's answer to the offer with this id.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Answer {
-    pub id: u64,
-    pub service: ServiceKey,
-    /// Slots that are left out are declined. `None` if the call has failed.
-    pub accepted: Option<BTreeMap<u32, NodeId>>,
-}
-
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Choice {
     Undecided,
     Declined,
     Node(NodeId),
     AnyNode,
-}
-
-impl Offer {
-    /// Whether the choice has only offered slots, and no more on a node than that has bid for.
-    pub fn allows(&self, accepted: &BTreeMap<u32, NodeId>) -> bool {
-        let mut taken = BTreeMap::<NodeId, usize>::new();
-        accepted.iter().all(|(slot, node)| {
-            let taken = taken.entry(*node).or_default();
-            *taken += 1;
-            self.slots.contains(slot)
-                && self
-                    .bids
-                    .get(node)
-                    .is_some_and(|scores| *taken <= scores.len())
-        })
-    }
 }
 
 /// The enabled scheduler that a specification names.

@@ -24,7 +24,6 @@
 
 mod entitled;
 pub mod identities;
-mod message;
 #[cfg(test)]
 mod tests;
 
@@ -41,11 +40,12 @@ use dunlin_trust::{Power, PublicKey, rights};
 
 use crate::cluster::Cluster;
 use crate::hashing::{mix, node_hash};
+pub use crate::io::secrets::{Answer, Order};
 use crate::io::{Effect, Outbox};
 use crate::wire::PeerMessage;
+pub use crate::wire::secrets::Message;
 pub(crate) use entitled::recipients;
 use entitled::{certificates, is_common, register_key, users};
-pub use message::{Answer, Message, Order};
 
 /// Number of nodes asked at a time. A node that has the key answers within a round trip, and asking all at once would
 /// make each of them seal it.

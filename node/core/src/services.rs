@@ -7,11 +7,13 @@
 pub mod autoscale;
 pub mod backups;
 pub mod depend;
+pub(crate) mod git;
 pub(crate) mod instances;
 pub(crate) mod jobs;
 mod pins;
 pub(crate) mod rollout;
 mod turns;
+pub mod updates;
 mod voters;
 pub mod workflow;
 

@@ -4,6 +4,10 @@
 //! has no other effect. Sizes are checked before decoding, and the decoder does not trust CBOR's length hints when it
 //! allocates memory.
 
+pub(crate) mod auction;
+pub(crate) mod lease;
+pub(crate) mod parts;
+pub(crate) mod secrets;
 pub mod uplink;
 
 use std::io::Read;
@@ -17,8 +21,6 @@ use thiserror::Error;
 
 use crate::cluster::contact::Echo;
 use crate::cluster::roster;
-use crate::commitments::lease;
-use crate::{auction, secrets};
 
 /// The version of this format. Fields can be added within a version; meanings cannot change.
 pub const WIRE_VERSION: u8 = 1;

@@ -29,11 +29,12 @@ use std::collections::BTreeMap;
 use dunlin_state::model::{NodeId, SlotId};
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
-use serde::{Deserialize, Serialize};
 
 use crate::cluster::volumes::KnownData;
 use crate::cluster::voters::VACANT;
-pub use given::{Grant, Memory, Part, Try};
+pub use crate::io::grants::{Grant, Memory};
+pub use crate::wire::lease::Message;
+pub use crate::wire::parts::{Part, Try};
 
 /// Milliseconds for which a vote binds the voter. Long enough for a holder to ask five times, and about the downtime of
 /// a singleton when its host dies.
@@ -69,52 +70,6 @@ const FRESH_MS: u64 = 5_000;
 
 /// Maximum votes that a node has outstanding; each takes a few hundred bytes.
 const MAX_VOTES: usize = 4_096;
-
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Message {
-    /// Holder to voter: requests a vote for the slot.
-    Ask {
-        slot: SlotId,
-        /// The send time by the holder's clock. Echoed in the answer.
-        sent: u64,
-        /// Set if the voter's last vote is still valid: the number of its last [`Message::Forgot`], or 0.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        counts: Option<u64>,
-        /// The stamp of the voters that the holder counts, if they can change while it runs.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        voters: Option<u64>,
-    },
-    /// Voter to holder: this voter has just started. If its last vote is still valid, ask again with this number.
-    Forgot {
-        slot: SlotId,
-        /// Chosen at the voter's start.
-        number: u64,
-    },
-    /// Voter to holder: the vote is granted, and no other node gets it while it is valid.
-    Granted {
-        slot: SlotId,
-        /// Copied from the request.
-        sent: u64,
-        /// The stamp of the holder's data for the slot, as recorded on the voter's disk.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        noted: Option<u64>,
-        /// The stamp of the voters that this voter counts.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        voters: Option<u64>,
-    },
-    /// Voter to holder: the vote is denied.
-    Denied { slot: SlotId },
-    /// Holder to voter: the slot no longer runs on the holder.
-    Release {
-        slot: SlotId,
-        /// The send time by the holder's clock. A vote that the holder has asked for since then stays.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        sent: Option<u64>,
-    },
-    /// A message about a part of a job, which is granted permanently.
-    Part(parts::Message),
-}
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[must_use]

@@ -3,32 +3,10 @@
 use std::collections::BTreeMap;
 
 use dunlin_state::model::{HostPort, NodeId, Resources, ServiceKey, ServiceSpec};
-use serde::{Deserialize, Serialize};
 
 use crate::placement::devices::reserved_gpus;
 use crate::placement::{NodeView, reserves_anything};
-
-/// Identifies a round of one auctioneer. `boot` distinguishes answers to rounds from before a restart.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct RoundId {
-    /// The auctioneer's boot count.
-    pub boot: u64,
-    /// Counts the auctioneer's rounds since that boot.
-    pub seq: u64,
-}
-
-impl RoundId {
-    const FIRST: Self = Self { boot: 0, seq: 0 };
-    const LAST: Self = Self {
-        boot: u64::MAX,
-        seq: u64::MAX,
-    };
-
-    /// All rounds of an auctioneer.
-    pub(crate) fn all_of(auctioneer: NodeId) -> std::ops::RangeInclusive<(NodeId, Self)> {
-        (auctioneer, Self::FIRST)..=(auctioneer, Self::LAST)
-    }
-}
+use crate::wire::auction::RoundId;
 
 /// Capacity for a number of replicas, reserved until they are awarded or the offer expires.
 #[derive(Debug)]

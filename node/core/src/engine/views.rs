@@ -21,6 +21,7 @@ use dunlin_trust::Credential;
 
 use super::{Engine, VolumeCopy};
 use crate::cluster::liveness::NodeHealth;
+use crate::cluster::majority::Majority;
 use crate::cluster::{Cluster, quorum};
 use crate::io::{NodeConfig, WorkloadId};
 use crate::planning::explain::Explanation;
@@ -58,7 +59,7 @@ impl Engine {
         self.controller.knows_cluster(self.now)
     }
 
-    pub fn git_majority(&self) -> crate::git::Majority {
+    pub fn git_majority(&self) -> Majority {
         self.controller.git_majority()
     }
 

@@ -14,6 +14,7 @@ use dunlin_trust::PublicKey;
 
 use super::rendezvous;
 use crate::engine::Engine;
+use crate::services::updates::is_rate_limit;
 
 /// Delay before the first poll of a tag. The deploy has just resolved it and is waiting for its own rollout.
 const FIRST_POLL_MS: u64 = 60_000;
@@ -21,15 +22,6 @@ const FIRST_POLL_MS: u64 = 60_000;
 const RETRY_MS: (u64, u64) = (30_000, 600_000);
 /// Maximum backoff after a registry reports a rate limit.
 const MAX_BACKOFF_MS: u64 = 6 * 3_600_000;
-/// Phrases with which registries report a rate limit.
-const RATE_LIMITS: [&str; 3] = ["toomanyrequests", "too many requests", "rate limit"];
-/// Phrases with which a working registry reports that it lacks an image.
-const MISSING_TAGS: [&str; 4] = [
-    "manifest unknown",
-    "name unknown",
-    "not found",
-    "registry has no",
-];
 
 /// A registry query for the services of one namespace, made with that namespace's credentials.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -118,19 +110,6 @@ pub struct TagError {
     pub reason: String,
     /// Whether the registry denied the access or the image's existence.
     pub is_final: bool,
-}
-
-pub(super) fn is_rate_limit(reason: &str) -> bool {
-    has_any(reason, &RATE_LIMITS)
-}
-
-pub(crate) fn is_missing_tag(reason: &str) -> bool {
-    has_any(reason, &MISSING_TAGS)
-}
-
-fn has_any(reason: &str, phrases: &[&str]) -> bool {
-    let reason = reason.to_ascii_lowercase();
-    phrases.iter().any(|phrase| reason.contains(phrase))
 }
 
 impl TagError {

@@ -3,27 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_state::desired::{Desired, Issuer, Service};
-use dunlin_state::model::{NodeId, Problem, ServiceIdentity, ServiceKey, ServiceSpec};
+use dunlin_state::model::{NodeId, ServiceIdentity, ServiceKey, ServiceSpec};
 use dunlin_trust::{PublicKey, Role};
 
 use super::View;
 use super::entitled::holds_slot_with;
 use crate::cluster::Cluster;
+pub use crate::io::secrets::{IdentityState, IdentityStates};
 
 /// The age at which even a long-lived certificate is renewed, so that most of its time is left when a link fails.
 const LATEST_RENEWAL_MS: u64 = 7 * 86_400_000;
-
-/// What the daemon has for a service.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct IdentityState {
-    /// Changes with the content of the files; `None` without a certificate.
-    pub version: Option<[u8; 32]>,
-    /// Why the last request for a certificate failed.
-    pub failure: Option<String>,
-    pub problem: Option<Problem>,
-}
-
-pub type IdentityStates = BTreeMap<ServiceKey, IdentityState>;
 
 /// The service that a replica's certificate names: the runs of a job share the job's.
 pub fn subject<'a>(key: &'a ServiceKey, desired: &'a Desired) -> &'a ServiceKey {

@@ -5,7 +5,8 @@ use dunlin_state::model::{GitPhase, Level, ProjectKey};
 
 use super::{Fault, rule};
 use crate::cluster::ClusterView;
-use crate::git::{Majority, sources, state};
+use crate::cluster::majority::Majority;
+use crate::services::git::{sources, state};
 
 /// Milliseconds for which a git server may be away without an alert.
 const AWAY_MS: u64 = 300_000;

@@ -9,7 +9,7 @@ use dunlin_state::desired::Desired;
 use dunlin_state::model::{Finding, ImageRef, Phrase};
 
 use super::{Fault, Faults, rule};
-use crate::images::tags::is_missing_tag;
+use crate::services::updates::is_missing_tag;
 
 /// Bytes of a group's name, so that it fits into an alert's name together with a namespace.
 const MAX_NAME: usize = 180;

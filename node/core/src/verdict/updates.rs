@@ -6,7 +6,7 @@ use dunlin_state::model::{ImageRef, Level, Outcome, Phrase, ServiceKey};
 use super::replicas::Replica;
 use super::{Fault, LATER_MS, SOON_MS, rule};
 use crate::cluster::ClusterView;
-use crate::images::updates::{self, UpdateFaultKind};
+use crate::services::updates::{self, UpdateFaultKind};
 
 /// Milliseconds for which a registry may be unreachable without an alert.
 const UNREACHABLE_MS: u64 = 3_600_000;

@@ -3,10 +3,10 @@
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
-use dunlin_state::model::{NodeId, RunId, ServiceKey, SlotId};
-use serde::{Deserialize, Serialize};
+use dunlin_state::model::{NodeId, RunId, ServiceKey};
 
 use super::parts::Message;
+use super::{Grant, Memory, Part, Try};
 
 /// Number of most recent parts that a voter remembers. Each takes about 200 bytes, and all are written together.
 const MAX_PARTS: usize = 512;
@@ -16,44 +16,6 @@ const MAX_FORGOTTEN: usize = 512;
 
 /// Milliseconds before a failed write is retried.
 const WRITE_AGAIN_MS: u64 = 5_000;
-
-/// One slot of one run of a job.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Part {
-    pub slot: SlotId,
-    /// When the run's revision was deployed, in milliseconds since the Unix epoch: a new deploy runs the job again.
-    /// Zero for a scheduled or requested run, which is unique already.
-    pub deployed: u64,
-}
-
-/// One attempt of a node to be granted a part.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct Try {
-    /// Drawn at random when the node claims the slot, so it differs after a restart.
-    pub id: u64,
-    /// How often the node has released its grants and started over.
-    pub round: u32,
-}
-
-/// A part that a voter has granted permanently.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Grant {
-    pub part: Part,
-    pub node: NodeId,
-    /// The attempt that the part was granted to.
-    pub by: Try,
-}
-
-/// A voter's persistent state.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Memory {
-    /// The granted parts, the oldest first.
-    pub given: Vec<Grant>,
-    /// For each job, the latest scheduled instant of which parts were forgotten, in seconds since the Unix epoch. No
-    /// part of that instant or an earlier one is granted.
-    pub forgotten: BTreeMap<ServiceKey, u64>,
-}
 
 /// The parts that this node has granted as a voter.
 #[derive(Debug)]

@@ -14,9 +14,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use dunlin_state::model::{NodeId, SlotId};
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
-use serde::{Deserialize, Serialize};
 
-use super::given::{Ledger, Memory, Part, Try};
+use super::given::Ledger;
+use super::{Memory, Part, Try};
+pub use crate::wire::parts::Message;
 
 /// Milliseconds between a node's requests for a part.
 const ASK_MS: u64 = 500;
@@ -35,28 +36,6 @@ const TAKE_BACK_MS: u64 = 10_000;
 
 /// The most withdrawn attempts that are reported to voters at a time.
 const MAX_TAKEN_BACK: usize = 256;
-
-/// Messages between holders of slots and voters about parts of jobs.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Message {
-    /// Holder to voter: asks to start this part.
-    Ask { part: Part, by: Try },
-    /// Voter to holder: granted permanently, and to no other attempt.
-    Given { part: Part, by: Try },
-    /// Voter to holder: another attempt has it.
-    Taken {
-        part: Part,
-        /// The attempt that asked.
-        by: Try,
-        /// The node of the other attempt; `None` if the voter has forgotten it.
-        node: Option<NodeId>,
-        /// The attempt that has the part.
-        other: Try,
-    },
-    /// Holder to voter: this attempt has not started the part and never will.
-    TakeBack { part: Part, by: Try },
-}
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[must_use]

@@ -15,6 +15,7 @@ use dunlin_state::route::{self, Contact, RouteTable};
 
 use super::Controller;
 use crate::cluster::liveness::NodeHealth;
+use crate::cluster::majority::Majority;
 use crate::cluster::{Cluster, voters};
 use crate::io::NodeConfig;
 use crate::io::WorkloadId;
@@ -45,8 +46,8 @@ impl Controller {
         self.view.is_whole(now)
     }
 
-    pub(crate) fn git_majority(&self) -> crate::git::Majority {
-        crate::git::Majority::of(&self.view)
+    pub(crate) fn git_majority(&self) -> Majority {
+        Majority::of(&self.view)
     }
 
     pub(crate) fn cluster(&self) -> &Cluster {

@@ -12,8 +12,8 @@ use super::{SILENCE_MS, Session};
 use crate::cluster::liveness::NodeHealth;
 use crate::cluster::roster::host_of;
 use crate::engine::Engine;
+use crate::engine::upgrade::turn_of_leaf;
 use crate::hashing::{mix, node_hash, text_hash};
-use crate::hosts::upgrade::turn_of_leaf;
 use crate::io::Effect;
 use crate::wire::PeerMessage;
 use crate::wire::uplink::{

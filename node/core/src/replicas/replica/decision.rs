@@ -1,20 +1,17 @@
 //! Decides the fate of a claim from desired state and from other nodes' claims to the slot.
 
-use std::collections::BTreeSet;
+mod rivals;
+mod wanted;
 
 use dunlin_state::Now;
 use dunlin_state::desired::{NodeIntent, Service};
-use dunlin_state::model::{
-    Availability, Claim, MAX_ACTIVE_RUNS, Mode, NodeId, Phase, RunId, ServiceKey, Slot, SlotId,
-    Trial, prevails,
-};
+use dunlin_state::model::{Availability, Claim, ServiceKey, Slot, SlotId, Trial};
 use dunlin_state::windows::in_words;
 
 use super::defer::Hold;
 use super::waits::Bar;
 use super::{LocalReplica, Stage, surge};
 use crate::cluster::liveness::NodeHealth;
-use crate::cluster::quorum::is_member;
 use crate::cluster::{ClusterView, volumes};
 use crate::commitments::Evicted;
 use crate::placement::{NodeView, Reason, Verdict, judge, matches_constraints};
@@ -23,6 +20,9 @@ use crate::replicas::volumes::writers;
 use crate::replicas::votes::Votes;
 use crate::services::depend::Gate;
 use crate::services::rollout::Rollout;
+use rivals::{beaten_by, runs_elsewhere};
+use wanted::{awaits_record, is_unrecorded};
+pub(crate) use wanted::{done, unwanted};
 
 /// The action to take for a claim.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -397,83 +397,6 @@ pub(crate) fn is_closed(verdict: &Verdict) -> bool {
     matches!(verdict, Verdict::Refused(reasons) if reasons.iter().any(lasts))
 }
 
-/// Why a replica of a run, or of a service that runs once, need not run any more.
-pub(crate) fn done(slot: Slot, service: &Service) -> Option<&'static str> {
-    if service.has_ended(slot) {
-        return Some("it has done its work");
-    }
-    let run = service.jobs.run.as_ref()?;
-    match slot {
-        _ if run.result.is_some() => Some("the run has ended"),
-        Slot::Replica(index) => run
-            .done
-            .contains(&index)
-            .then_some("this part of the run is done"),
-        Slot::Node(_) => None,
-    }
-}
-
-/// Whether a scheduled run has ended here while no node could record it. The other side holds the first runs of such an
-/// absence open, and would have them done again.
-fn awaits_record(held: &LocalReplica, view: &ClusterView) -> bool {
-    let Some((job, RunId::Instant(at))) = RunId::of_service(&held.claim.slot.service) else {
-        return false;
-    };
-    let own = view
-        .cluster
-        .register(view.me())
-        .into_iter()
-        .flat_map(|own| &own.report.claims);
-    let earlier = own
-        .filter_map(|claim| RunId::of_service(&claim.slot.service))
-        .filter(|(of, run)| *of == job && matches!(run, RunId::Instant(other) if *other < at));
-    held.stage == Stage::Ended
-        && view.desired.services.get(&job).is_some_and(|job| {
-            let recorded = job.jobs.until.max(job.jobs.since);
-            job.running
-                && recorded < at.saturating_mul(1_000)
-                && BTreeSet::from_iter(earlier.filter(|(_, run)| !job.jobs.runs.contains_key(run)))
-                    .len()
-                    < MAX_ACTIVE_RUNS
-        })
-}
-
-/// Whether a part of a run, or a program that runs once, has ended here and only this claim shows that. Ends of global
-/// services are never recorded.
-fn is_unrecorded(held: &LocalReplica, view: &ClusterView) -> bool {
-    let SlotId { service, slot } = &held.claim.slot;
-    let known = view.desired.services.get(service).filter(|service| {
-        let is_wanted = || unwanted(*slot, service, view.me()).is_none();
-        let has_completed = held.claim.phase == Phase::Completed;
-        service.jobs.run.is_some() || (has_completed && is_wanted())
-    });
-    held.stage == Stage::Ended
-        && matches!(slot, Slot::Replica(_))
-        && known.is_some_and(|service| done(*slot, service).is_none())
-}
-
-/// Why this slot is not wanted on this node; `None` if it is.
-pub(crate) fn unwanted(slot: Slot, service: &Service, me: NodeId) -> Option<&'static str> {
-    if !service.running {
-        return Some("the service is stopped");
-    }
-    if service.is_template() {
-        return Some("each site has its own instance now");
-    }
-    if service.is_job() {
-        return Some("the service is a job now, and its runs do the work");
-    }
-    match (slot, service.spec.mode) {
-        (Slot::Replica(index), Mode::Replicated) => {
-            (index >= service.wanted_replicas()).then_some("the service was scaled down")
-        }
-        (Slot::Node(node), Mode::Global) => (node != me).then_some("it is another node's slot"),
-        (Slot::Replica(_), Mode::Global) | (Slot::Node(_), Mode::Replicated) => {
-            Some("the service has another mode now")
-        }
-    }
-}
-
 /// Whether a refusal rules out an update in place. Reasons that only bar new replicas do not.
 pub(crate) fn forbids_update(reason: &Reason) -> bool {
     match reason {
@@ -506,102 +429,5 @@ pub(crate) fn forbids_update(reason: &Reason) -> bool {
         | Reason::FailedHere { .. }
         | Reason::Lapsed
         | Reason::HoldsSlot => false,
-    }
-}
-
-/// The node that already runs this strict singleton, which makes waiting for votes pointless.
-fn runs_elsewhere(held: &LocalReplica, view: &ClusterView) -> Option<NodeId> {
-    if held.may_run() {
-        return None;
-    }
-    let me = view.me();
-    let slot = &held.claim.slot;
-    let mut others = view.cluster.claims_of(&slot.service, slot.slot);
-    let runs = others.find(|(node, other)| {
-        *node != me
-            && view.cluster.health(*node) == NodeHealth::Alive
-            && view.cluster.is_trusted(*node)
-            && !other.leaving
-            && other.phase == Phase::Running
-    });
-    runs.map(|(node, _)| node)
-}
-
-/// Another node that holds the slot with a better claim. A replica that may be running yields only when the other is
-/// running and ready, so there is no gap. A claim without a replica yields at once.
-fn beaten_by(held: &LocalReplica, service: &Service, view: &ClusterView) -> Option<NodeId> {
-    let me = view.me();
-    let slot = &held.claim.slot;
-    view.cluster
-        .claims_of(&slot.service, slot.slot)
-        .filter(|(node, _)| *node != me && view.cluster.health(*node) == NodeHealth::Alive)
-        .filter(|(node, _)| view.cluster.is_trusted(*node))
-        .filter(|(node, _)| !service.spec.placement.excludes(*node))
-        .find(|(node, other)| {
-            let better = match elder_stays(service, [other, &held.claim]) {
-                true => (other.started_at, *node) < (held.claim.started_at, me),
-                false => prevails((node, other), (&me, &held.claim)),
-            };
-            // A quorum may refuse the successor a moment after it has opened its port.
-            let is_unproven = is_member(service)
-                && held.claim.leaving
-                && held.serves()
-                && other.trial != Trial::Proven
-                && !view.pausing;
-            if other.leaving {
-                surge::makes_room(&held.claim, other, service) && !is_unproven
-            } else if is_unproven {
-                false
-            } else if is_settled(other) && !is_about_to_change(other, &held.claim, service, view) {
-                better || held.claim.leaving || is_pointless(&held.claim, service)
-            } else {
-                better && !held.may_run() && held.stage != Stage::Ended
-            }
-        })
-        .map(|(node, _)| node)
-}
-
-/// Whether a partition has left two copies of a quorum's member, of which the younger has started empty.
-fn elder_stays(service: &Service, claims: [&Claim; 2]) -> bool {
-    let is_copy = |claim: &&Claim| {
-        claim.ready && claim.moved_from.is_none() && claim.revision == service.revision
-    };
-    is_member(service)
-        && service
-            .spec
-            .volumes
-            .iter()
-            .all(|mount| mount.pinning(&claims[0].slot).is_none())
-        && claims.iter().all(is_copy)
-}
-
-/// Whether the other replica may stop at any moment for an update that this one already has. Yielding to it now could
-/// leave the slot empty. While a rollout is halted, no running replica changes.
-fn is_about_to_change(other: &Claim, mine: &Claim, service: &Service, view: &ClusterView) -> bool {
-    let slot = mine.slot.slot;
-    mine.ready
-        && !service.allows(slot, &other.revision)
-        && service.allows(slot, &mine.revision)
-        && !Rollout::of(&mine.slot.service, service, &view.cluster).is_halted()
-}
-
-/// Whether a replica neither serves nor runs a wanted revision, so that it yields to any serving replica. After a
-/// partition, the better claim may have a specification that never works.
-fn is_pointless(mine: &Claim, service: &Service) -> bool {
-    !mine.ready && !service.allows(mine.slot.slot, &mine.revision)
-}
-
-/// Whether the claim's replica serves or has completed.
-fn is_settled(claim: &Claim) -> bool {
-    match claim.phase {
-        Phase::Running => claim.ready,
-        Phase::Completed => true,
-        Phase::Claimed
-        | Phase::Preparing
-        | Phase::Starting
-        | Phase::BackOff
-        | Phase::CrashLoop
-        | Phase::Failed
-        | Phase::Stopping => false,
     }
 }

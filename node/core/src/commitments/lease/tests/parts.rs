@@ -5,8 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use dunlin_state::model::{RunId, Slot};
 use proptest::prelude::*;
 
-use super::super::given::{Ledger, Memory, Part, Try};
+use super::super::given::Ledger;
 use super::super::parts::{Effect, Fate, Grants, Message, Wanted};
+use super::super::{Memory, Part, Try};
 use super::*;
 
 fn slot_at(seconds: u64) -> SlotId {

@@ -3,8 +3,29 @@
 use dunlin_state::model::{NodeId, ServiceKey, Slot};
 use serde::{Deserialize, Serialize};
 
-use crate::commitments::RoundId;
 use crate::placement::Reason;
+
+/// Identifies a round of one auctioneer. `boot` distinguishes answers to rounds from before a restart.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct RoundId {
+    /// The auctioneer's boot count.
+    pub boot: u64,
+    /// Counts the auctioneer's rounds since that boot.
+    pub seq: u64,
+}
+
+impl RoundId {
+    const FIRST: Self = Self { boot: 0, seq: 0 };
+    const LAST: Self = Self {
+        boot: u64::MAX,
+        seq: u64::MAX,
+    };
+
+    /// All rounds of an auctioneer.
+    pub(crate) fn all_of(auctioneer: NodeId) -> std::ops::RangeInclusive<(NodeId, Self)> {
+        (auctioneer, Self::FIRST)..=(auctioneer, Self::LAST)
+    }
+}
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -26,7 +47,7 @@ pub enum Message {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         moved_from: Option<NodeId>,
     },
-    /// Candidate to auctioneer: its scores. The offer holds for [`super::OFFER_MS`].
+    /// Candidate to auctioneer: its scores. The offer holds for [`crate::auction::OFFER_MS`].
     Bid {
         round: RoundId,
         /// The score of the first, second, … replica; higher is better.

@@ -6,8 +6,8 @@
 
 use dunlin_state::model::{NodeId, NodeReport, UpgradePhase};
 
-use crate::engine::Engine;
-use crate::liveness::NodeHealth;
+use super::Engine;
+use crate::cluster::liveness::NodeHealth;
 
 /// Milliseconds in which an announcement reaches all nodes, and theirs this one.
 pub const ANNOUNCE_MS: u64 = 1_500;

@@ -3,7 +3,15 @@
 use dunlin_state::desired::Service;
 use dunlin_state::model::{ImageRef, NodeReport, Outcome, ServiceKey};
 
-use super::tags::is_rate_limit;
+/// Phrases with which registries report a rate limit.
+const RATE_LIMITS: [&str; 3] = ["toomanyrequests", "too many requests", "rate limit"];
+/// Phrases with which a working registry reports that it lacks an image.
+const MISSING_TAGS: [&str; 4] = [
+    "manifest unknown",
+    "name unknown",
+    "not found",
+    "registry has no",
+];
 
 /// Why a service may lack the newest image of its tag.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -121,4 +129,17 @@ pub(crate) fn unchecked<'a>(
         hint,
         since: Some(tag.since),
     })
+}
+
+pub(crate) fn is_rate_limit(reason: &str) -> bool {
+    has_any(reason, &RATE_LIMITS)
+}
+
+pub(crate) fn is_missing_tag(reason: &str) -> bool {
+    has_any(reason, &MISSING_TAGS)
+}
+
+fn has_any(reason: &str, phrases: &[&str]) -> bool {
+    let reason = reason.to_ascii_lowercase();
+    phrases.iter().any(|phrase| reason.contains(phrase))
 }
