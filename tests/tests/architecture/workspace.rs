@@ -6,7 +6,7 @@ use std::process::Command;
 
 use serde_json::Value;
 
-use super::ALLOWED;
+use super::crates::ALLOWED;
 
 /// Each workspace crate with the names of its dependencies of one kind. Normal dependencies have the kind `None`.
 pub(super) fn manifests(kind: Option<&str>) -> Vec<(String, Vec<String>)> {

@@ -1,0 +1,86 @@
+//! Checks that only the places that authenticate a caller give it rights.
+
+use std::collections::BTreeSet;
+
+use super::workspace::{root, sources};
+use super::{code, of_tests};
+
+/// The only places that may make a caller with rights: each has authenticated it, or acts for a stored trigger.
+const CALLERS: &[(&str, &[&str])] = &[
+    (
+        "Caller::local(",
+        &[
+            // Writes a backup to a target of the cluster, and gives the deployer no data.
+            "node/data/src/operations/backups/updates.rs",
+            "node/docker/src/migration.rs",
+            // Publishes the authority with which an admin's node signs identities, and withdraws those of former admins.
+            "node/ingress/src/identities/signer.rs",
+            "node/members/src/rights.rs",
+            "node/server/src/local.rs",
+            // Adds and removes previews. Their files are deployed with the owner's rights, within one namespace.
+            "node/services/src/git/previews.rs",
+            // Renews a stored registry login.
+            "node/services/src/helpers.rs",
+        ],
+    ),
+    ("Caller::absent(", &["node/base/src/owner.rs"]),
+    (
+        "Caller::git_records(",
+        &["node/services/src/git/records.rs"],
+    ),
+    (
+        "Caller::permitted(",
+        &[
+            "node/base/src/access.rs",
+            "node/members/src/access/roles.rs",
+        ],
+    ),
+    (
+        "Caller::certified(",
+        &["node/base/src/streams/admission.rs"],
+    ),
+    (
+        ".key_holder(",
+        &[
+            "node/base/src/authority.rs",
+            "node/plugins/src/replicas/token.rs",
+        ],
+    ),
+    (
+        "Caller::image_trigger(",
+        &[
+            "node/base/src/streams/admission.rs",
+            "node/services/src/tags.rs",
+        ],
+    ),
+    (
+        "Caller::login(",
+        &[
+            "node/members/src/access/logins.rs",
+            "node/members/src/access/upkeep.rs",
+            "node/members/src/access/users.rs",
+        ],
+    ),
+    (
+        "Caller::viewer(",
+        &[
+            "node/monitor/src/alerts/rules.rs",
+            "node/server/src/scrape.rs",
+        ],
+    ),
+];
+
+#[test]
+fn callers_are_made_only_where_they_are_checked() {
+    let sources = sources("node");
+    for (constructor, places) in CALLERS {
+        let found = sources
+            .iter()
+            .filter(|(path, text)| !of_tests(path) && code(text).contains(constructor));
+        let found: BTreeSet<_> = found.map(|(path, _)| path.clone()).collect();
+        assert_eq!(
+            found,
+            places.iter().map(|place| root().join(place)).collect()
+        );
+    }
+}

@@ -1,0 +1,262 @@
+//! Checks which crates depend on which, and that each heavy library has one owner.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::workspace::{cargo, manifests, root, sources};
+use super::{CRATE_FOLDERS, assert_same, set};
+
+/// Workspace crates that each crate may depend on.
+pub(super) const ALLOWED: &[(&str, &[&str])] = &[
+    ("dunlin-trust", &[]),
+    ("dunlin-model", &[]),
+    ("dunlin-state", &["dunlin-trust", "dunlin-model"]),
+    ("dunlin-gossip", &["dunlin-trust", "dunlin-state"]),
+    (
+        "dunlin-core",
+        &["dunlin-trust", "dunlin-state", "dunlin-gossip"],
+    ),
+    ("dunlin-api", &["dunlin-trust", "dunlin-model"]),
+    ("dunlin-files", &[]),
+    ("dunlin-outbound", &[]),
+    ("dunlin-backup", &["dunlin-outbound"]),
+    ("dunlin-panel", &["dunlin-api", "dunlin-model"]),
+    ("dunlin-dns", &["dunlin-model"]),
+    ("dunlin-clients", &["dunlin-model"]),
+    ("dunlin-lb", &["dunlin-clients", "dunlin-model"]),
+    (
+        "dunlin-runtime",
+        &[
+            "dunlin-trust",
+            "dunlin-state",
+            "dunlin-core",
+            "dunlin-clients",
+            "dunlin-files",
+            "dunlin-outbound",
+        ],
+    ),
+    ("dunlin-compose", &["dunlin-state"]),
+    ("dunlin-kubernetes", &["dunlin-compose", "dunlin-state"]),
+    (
+        "dunlin-deploy",
+        &["dunlin-api", "dunlin-compose", "dunlin-state"],
+    ),
+    (
+        "dunlin-swarm",
+        &["dunlin-api", "dunlin-compose", "dunlin-state"],
+    ),
+    (
+        "dunlin",
+        &[
+            "dunlin-api",
+            "dunlin-compose",
+            "dunlin-deploy",
+            "dunlin-kubernetes",
+            "dunlin-files",
+            "dunlin-node",
+            "dunlin-state",
+            "dunlin-trust",
+        ],
+    ),
+    (
+        "dunlin-sim",
+        &["dunlin-core", "dunlin-gossip", "dunlin-state"],
+    ),
+    (
+        "dunlin-tests",
+        &[
+            "dunlin-compose",
+            "dunlin-core",
+            "dunlin-gossip",
+            "dunlin-state",
+            "dunlin-trust",
+            "dunlin-api",
+            // Their decoders are fed with hostile input.
+            "dunlin-dns",
+            "dunlin-files",
+            "dunlin-kubernetes",
+            "dunlin-lb",
+            "dunlin-swarm",
+        ],
+    ),
+    ("dunlin-bench", &["dunlin-api", "dunlin-tests"]),
+    (
+        "dunlin-sequences",
+        &[
+            "dunlin-api",
+            "dunlin-base",
+            "dunlin-compose",
+            "dunlin-core",
+            "dunlin-data",
+            "dunlin-deploy",
+            "dunlin-docker",
+            "dunlin-gossip",
+            "dunlin-images",
+            "dunlin-ingress",
+            "dunlin-kubernetes",
+            "dunlin-lb",
+            "dunlin-monitor",
+            "dunlin-runtime",
+            "dunlin-services",
+            "dunlin-state",
+            "dunlin-trust",
+        ],
+    ),
+];
+
+/// Additional workspace crates that each crate uses in its tests. A crate with test-only features lists itself.
+const ALLOWED_IN_TESTS: &[(&str, &[&str])] = &[
+    ("dunlin-api", &["dunlin-api"]),
+    ("dunlin", &["dunlin-dns"]),
+    ("dunlin-deploy", &["dunlin-kubernetes"]),
+];
+
+/// The daemon's crates, from the bottom. Each uses only lower layers, so no cycle between subjects can form.
+const LAYERS: &[&[&str]] = &[
+    &["dunlin-base"],
+    &[
+        "dunlin-images",
+        "dunlin-data",
+        "dunlin-ingress",
+        "dunlin-plugins",
+    ],
+    &["dunlin-monitor", "dunlin-services"],
+    &["dunlin-members", "dunlin-docker"],
+    &["dunlin-server"],
+    &["dunlin-node"],
+];
+
+/// For each special-purpose library, the only crates that depend on it and the folders that use it.
+const OWNERS: &[(&str, &str, &[&str])] = &[
+    ("automerge", "dunlin-state", &["crdt-state/src/desired"]),
+    ("foca", "dunlin-gossip", &["gossip/src/membership"]),
+    ("libp2p", "dunlin-gossip", &["gossip/src/net/control"]),
+    ("bollard", "dunlin-runtime", &["node/runtime/src/docker"]),
+    ("redb", "dunlin-node", &["node/src/store"]),
+    (
+        "axum",
+        "dunlin-server",
+        &["node/server/src", "node/runtime/src/docker/execute/tests"],
+    ),
+    (
+        "quinn",
+        "dunlin-gossip dunlin-lb",
+        &["gossip/src/net", "lb/src/proxy", "lb/src/http"],
+    ),
+    ("saphyr-parser", "dunlin-compose", &["node/compose/src"]),
+    ("rustic_core", "dunlin-backup", &["node/backup/src"]),
+    ("reqwest", "dunlin-outbound", &["node/outbound/src"]),
+    ("openidconnect", "dunlin-server", &["node/server/src/panel"]),
+    ("lettre", "dunlin-monitor", &["node/monitor/src/alerts"]),
+    ("maud", "dunlin-panel", &["node/panel/src"]),
+];
+
+#[test]
+fn crates_use_those_that_they_are_said_to_use() {
+    for (kind, listed) in [(None, ALLOWED), (Some("dev"), ALLOWED_IN_TESTS)] {
+        let mut listed = table(listed);
+        for (name, dependencies) in manifests(kind) {
+            if layer(&name).is_some() {
+                continue;
+            }
+            assert!(
+                ALLOWED.iter().any(|(crate_name, _)| *crate_name == name),
+                "{name} is a new crate: give it a place in ALLOWED and in docs/internals/architecture.md"
+            );
+            let ours = |d: &String| d.starts_with("dunlin");
+            let used: BTreeSet<String> = dependencies.into_iter().filter(ours).collect();
+            let said = listed.remove(&name).unwrap_or_default();
+            assert_same(&format!("{name} ({kind:?} dependencies)"), &used, &said);
+        }
+        assert!(listed.is_empty(), "there are no such crates: {listed:?}");
+    }
+}
+
+fn layer(name: &str) -> Option<usize> {
+    LAYERS.iter().position(|layer| layer.contains(&name))
+}
+
+#[test]
+fn subjects_use_only_lower_layers() {
+    let mut seen = 0;
+    for (name, dependencies) in manifests(None) {
+        let Some(own) = layer(&name) else {
+            continue;
+        };
+        seen += 1;
+        for used in dependencies {
+            assert!(
+                layer(&used).is_none_or(|other| other < own),
+                "{name} uses {used}"
+            );
+        }
+    }
+    assert_eq!(seen, LAYERS.concat().len());
+}
+
+#[test]
+fn each_library_with_a_job_has_one_owner() {
+    let manifests = manifests(None);
+    for (library, owner, folders) in OWNERS {
+        let users = manifests
+            .iter()
+            .filter(|(_, used)| used.iter().any(|d| d == library));
+        let users: Vec<&str> = users.map(|(name, _)| name.as_str()).collect();
+        assert_eq!(users.join(" "), *owner, "who depends on {library}");
+        let word = format!("{}::", library.replace('-', "_"));
+        let mut unused: BTreeSet<&str> = folders.iter().copied().collect();
+        for crate_folder in CRATE_FOLDERS {
+            for (path, text) in sources(crate_folder) {
+                if !names(&text, &word) {
+                    continue;
+                }
+                let module = path.with_extension("");
+                let place = folders.iter().find(|f| module.starts_with(root().join(f)));
+                let place = place.unwrap_or_else(|| panic!("{} names {library}", path.display()));
+                unused.remove(place);
+            }
+        }
+        assert!(unused.is_empty(), "{library} is not named in {unused:?}");
+    }
+}
+
+/// One feature that only tests turn on would build its crate again, and every crate that depends on it.
+#[test]
+fn tests_reuse_the_build_of_the_program() {
+    let crates = |selection: &str| -> BTreeSet<String> {
+        let format = "--format={p} {f}";
+        let edges = match selection {
+            "--workspace" => "--edges=normal,build,dev",
+            _ => "--edges=normal,build",
+        };
+        let tree = cargo(&[
+            "tree",
+            selection,
+            edges,
+            format,
+            "--prefix=none",
+            "--offline",
+        ]);
+        let lines = tree.lines().map(|line| line.trim_end_matches(" (*)"));
+        lines.map(str::to_owned).collect()
+    };
+    let (program, tests) = (crates("--package=dunlin"), crates("--workspace"));
+    assert!(program.len() > 100, "{program:?}");
+    let rebuilt: Vec<&String> = program.difference(&tests).collect();
+    assert!(rebuilt.is_empty(), "tests add features to {rebuilt:#?}");
+}
+
+/// Whether a source names a library, and not merely an identifier with the same suffix.
+fn names(text: &str, word: &str) -> bool {
+    let whole = |at: usize| {
+        let before = text[..at].chars().next_back();
+        before.is_none_or(|c| !c.is_alphanumeric() && c != '_')
+    };
+    text.match_indices(word).any(|(at, _)| whole(at))
+}
+
+fn table(listed: &[(&str, &[&str])]) -> BTreeMap<String, BTreeSet<String>> {
+    let lines = listed
+        .iter()
+        .map(|(name, uses)| ((*name).to_owned(), set(uses)));
+    lines.collect()
+}
