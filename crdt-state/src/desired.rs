@@ -12,6 +12,7 @@ mod confined;
 pub mod depend;
 mod document;
 mod draft;
+mod earlier;
 mod ended;
 mod engine;
 mod fleet;

@@ -56,7 +56,8 @@ async fn firewall(client: &Client) -> Result<Option<firewall::Findings>, ClientE
         Host::Unix(_) => {
             let status = client.node().await?;
             let routes = client.routes(&RouteQuery::default()).await?;
-            Ok(firewall::look(&status, &routes))
+            let private = client.private_networks().await.unwrap_or_default();
+            Ok(firewall::look(&status, &routes, &private))
         }
         // The daemon, and so the firewall, is on another host.
         Host::Tcp(_) | Host::Https(_) | Host::Ssh { .. } => Ok(None),

@@ -16,7 +16,10 @@ use serde::{Deserialize, Serialize};
 
 pub use self::bandwidth::Bandwidth;
 pub use self::syntax::{CallerRule, Destination, EgressRule, Ports, matches_name};
-use crate::{Networks, NodeId, Protocol, ServiceKey, ServiceSpec, networks_of, share_network};
+use crate::network::DEFAULT_NETWORK;
+use crate::{
+    NetworkMode, Networks, NodeId, Protocol, ServiceKey, ServiceSpec, networks_of, share_network,
+};
 
 /// The most rules in one list.
 pub const MAX_RULES: usize = 256;
@@ -47,6 +50,15 @@ pub struct NamespaceRules {
 impl NamespaceRules {
     pub fn restricts(&self) -> bool {
         *self != Self::default()
+    }
+
+    /// Whether the ceiling lets a node call a host for the namespace. `host` is the name that led to the address.
+    pub fn lets_call(&self, host: &str, address: IpAddr, port: CalledPort) -> bool {
+        let name = host.trim_end_matches('.').to_ascii_lowercase();
+        let matches = |rule: &EgressRule| {
+            rule.to.covers(Some(&name), Some(address.to_canonical())) && rule.ports.contain(port)
+        };
+        (self.max_egress.as_ref()).is_none_or(|rules| rules.iter().any(matches))
     }
 }
 
@@ -99,6 +111,21 @@ pub struct ServiceRules {
     pub callers: Vec<RuleList<CallerRule>>,
     pub egress: Vec<RuleList<EgressRule>>,
     pub bandwidth: Bandwidth,
+    /// Whether none of its networks leads to the outside.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_internal: bool,
+}
+
+fn is_internal(spec: &ServiceSpec) -> bool {
+    let Some(options) = spec.container.as_deref() else {
+        return false;
+    };
+    let is_closed = |name: &str| (options.network_options.get(name)).is_some_and(|it| it.internal);
+    match &options.network_mode {
+        Some(mode) => *mode == NetworkMode::None,
+        None if spec.networks.is_empty() => is_closed(DEFAULT_NETWORK),
+        None => spec.networks.iter().all(|one| is_closed(&one.to_string())),
+    }
 }
 
 /// The port of a call.
@@ -116,6 +143,7 @@ impl ServiceRules {
             bandwidth: own
                 .bandwidth
                 .within(namespace.bandwidth, namespace.max_bandwidth),
+            is_internal: is_internal(spec),
         }
     }
 
@@ -166,6 +194,12 @@ impl ServiceRules {
         address: Option<IpAddr>,
         port: CalledPort,
     ) -> Option<String> {
+        if self.is_internal {
+            return Some(format!(
+                "no network of {} leads to the outside",
+                self.service
+            ));
+        }
         let matches = |rule: &EgressRule| rule.to.covers(name, address) && rule.ports.contain(port);
         let list = (self.egress.iter()).find(|list| !list.rules.iter().any(matches))?;
         Some(format!(

@@ -53,6 +53,7 @@ pub(super) fn draft(current: &Desired, commands: &[Command]) -> Result<Writes, R
     }
     if !draft.writes.is_empty() {
         draft.number_services();
+        draft.bar_earlier_releases(current);
     }
     Ok(draft.writes)
 }
@@ -553,7 +554,7 @@ pub(super) fn same_but_image(a: &ServiceSpec, b: &ServiceSpec) -> bool {
 }
 
 /// A specification as it is stored.
-fn spec_json(spec: &ServiceSpec) -> serde_json::Value {
+pub(super) fn spec_json(spec: &ServiceSpec) -> serde_json::Value {
     let mut fields = plain_fields(spec);
     if let Some(original) = &spec.original {
         in_place::store(&mut fields, original);

@@ -6,7 +6,7 @@ use dunlin_model::route::{Members, RouteTable};
 use dunlin_model::rules::{Guard, Guards, Ports, ServiceRules};
 
 use crate::desired::Desired;
-use crate::model::{ServiceKey, ServiceSpec};
+use crate::model::{NetworkMode, ServiceKey, ServiceSpec};
 
 type Callers = BTreeMap<ServiceKey, Vec<Ports>>;
 
@@ -18,6 +18,28 @@ impl Desired {
         let job = run.and_then(|_| self.services.get(key));
         let rights = self.trust.settings.rights(key.namespace());
         ServiceRules::of(key, job.map_or(spec, |job| &job.spec), rights.rules())
+    }
+
+    /// The rules of a service's containers. One in the network of another service has that service's rules, and calls
+    /// under its name.
+    pub fn rules_in_force(&self, key: &ServiceKey) -> Option<ServiceRules> {
+        let options = self.services.get(key)?.spec.container.as_deref();
+        let owner = match options.and_then(|options| options.network_mode.as_ref()) {
+            Some(NetworkMode::Service(name)) => ServiceKey::new(key.namespace(), name).ok(),
+            _ => None,
+        };
+        let owner = owner.filter(|owner| self.services.contains_key(owner));
+        let key = owner.as_ref().unwrap_or(key);
+        Some(self.rules_of(key, &self.services.get(key)?.spec))
+    }
+
+    /// Lets nodes compare their views of a service's rules; `None` if it has none.
+    pub fn rules_digest(&self, key: &ServiceKey) -> Option<String> {
+        let rules = self.rules_of(key, &self.services.get(key)?.spec);
+        rules.restricts().then(|| {
+            let text = serde_json::json!([rules.callers, rules.egress, rules.bandwidth]);
+            blake3::hash(text.to_string().as_bytes()).to_hex()[..16].to_owned()
+        })
     }
 }
 

@@ -4,6 +4,10 @@ use std::net::IpAddr;
 use std::pin::Pin;
 
 use hickory_proto::op::Message;
+use hickory_proto::rr::{Name, RData};
+
+/// Names taken from a chain of aliases.
+const MAX_NAMES: usize = 8;
 
 /// Ends when the client may call the addresses.
 pub type Permitting = Pin<Box<dyn Future<Output = ()> + Send>>;
@@ -24,9 +28,27 @@ pub(super) fn for_reply(permits: &dyn Permits, client: IpAddr, reply: &[u8]) -> 
         return None;
     }
     let message = Message::from_vec(reply).ok()?;
-    let name = message.queries.first()?.name().to_ascii().to_lowercase();
-    // An escaped dot is part of a label, and would pass for the border of a domain.
-    let name = name.strip_suffix('.').filter(|name| !name.contains('\\'))?;
-    let addresses = message.answers.iter().filter_map(|one| one.data.ip_addr());
-    permits.permit(client, name, &Vec::from_iter(addresses))
+    let addresses = Vec::from_iter(message.answers.iter().filter_map(|one| one.data.ip_addr()));
+    let target_of = |alias: &&Name| {
+        message.answers.iter().find_map(|one| match &one.data {
+            RData::CNAME(target) if one.name == **alias => Some(&target.0),
+            _ => None,
+        })
+    };
+    // The addresses belong to the name of the query, and to the target of each alias.
+    let names = std::iter::successors(Some(message.queries.first()?.name()), target_of);
+    let waits = Vec::from_iter(names.take(MAX_NAMES).filter_map(|name| {
+        let name = name.to_ascii().to_lowercase();
+        // An escaped dot is part of a label, and would pass for the border of a domain.
+        let name = name.strip_suffix('.').filter(|name| !name.contains('\\'))?;
+        permits.permit(client, name, &addresses)
+    }));
+    if waits.is_empty() {
+        return None;
+    }
+    Some(Box::pin(async move {
+        for wait in waits {
+            wait.await;
+        }
+    }))
 }

@@ -12,6 +12,9 @@ pub struct RightsChange {
     pub changed: bool,
     /// Its consequences.
     pub notes: Vec<String>,
+    /// The nodes that run replicas of the namespace and have not confirmed its rules.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unconfirmed: Vec<String>,
 }
 
 /// The pools of a cluster.

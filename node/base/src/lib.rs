@@ -6,6 +6,7 @@ pub mod authority;
 mod caller;
 pub mod clock;
 pub mod context;
+pub mod enforcement;
 pub mod events;
 mod failure;
 pub mod gate;

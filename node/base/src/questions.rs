@@ -47,6 +47,8 @@ pub enum Question {
     PluginCalls,
     /// The id of the node's record of a repository's deploys.
     RepositoryState,
+    /// Which of these services do not run under these rules there.
+    Rules,
 }
 
 #[derive(Debug, Error)]

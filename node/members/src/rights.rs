@@ -5,12 +5,15 @@ pub mod tighten;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use dunlin_api::{ErrorCode, NamespaceRights, RightsChange, Verb, op};
-use dunlin_base::{Answer, Call, Caller, Failure};
+use dunlin_base::{Answer, Call, Caller, Failure, enforcement};
 use dunlin_core::engine::Engine;
 use dunlin_state::desired::{Desired, Setting, TrustCommand, is_own_namespace};
-use dunlin_state::model::{ANY_POOL, Feature, Network, Policy, check_label};
+use dunlin_state::model::{
+    ANY_POOL, Feature, Network, Policy, ServiceKey, check_label, template_namespace,
+};
 
 use crate::Members;
 use crate::access::roles::holders;
@@ -92,7 +95,26 @@ pub async fn set(context: &Members, call: Call<op::SetRights>) -> Answer<RightsC
         let who = some(gaining.map(|(_, who, _)| who)).unwrap_or_else(|| "nobody".to_owned());
         change.notes.push(format!("roles with the verb host get root on its nodes, and on an admin's node an admin's rights; at present: {who}"));
     }
+    if rights.rules.is_some() {
+        change.unconfirmed = unconfirmed(context, name).await?;
+    }
     Ok(change)
+}
+
+/// Waits until the nodes with replicas of a namespace enforce its rules, and names those that do not.
+async fn unconfirmed(context: &Members, namespace: String) -> Answer<Vec<String>> {
+    const PATIENCE: Duration = Duration::from_secs(10);
+    let began = tokio::time::Instant::now();
+    loop {
+        let name = namespace.clone();
+        let is_meant = move |key: &ServiceKey| template_namespace(key.namespace()) == name;
+        let nodes = (context.engine).ask(move |engine| enforcement::of_members(engine, is_meant));
+        let lacking = context.lacking_rules(nodes.await?).await;
+        if lacking.is_empty() || began.elapsed() > PATIENCE {
+            return Ok(lacking.into_iter().map(|(node, _)| node.name).collect());
+        }
+        tokio::time::sleep(Duration::from_millis(200)).await;
+    }
 }
 
 fn check(name: &str, rights: &NamespaceRights, is_tight: bool) -> Answer<()> {

@@ -52,7 +52,9 @@ impl Undelivered {
                 "{reason}: a namespace's receivers cannot use loopback, link-local addresses, the cluster's hosts or \
                  other namespaces' services; use another address, or have an admin add the receiver without -n"
             )),
-            Error::Timeout | Error::TooLong | Error::Io(_) => Self::transient(reason),
+            Error::AboveCeiling | Error::Timeout | Error::TooLong | Error::Io(_) => {
+                Self::transient(reason)
+            }
         }
     }
 }

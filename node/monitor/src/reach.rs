@@ -1,9 +1,10 @@
 //! Where the receivers of alerts and logs may connect.
 
 use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 
 use dunlin_lb::publish::ListenerView;
-use dunlin_outbound::{AddressFilter, Reach};
+use dunlin_outbound::{AddressFilter, Ceiling, Reach};
 use dunlin_state::model::{ItemKey, NodeId, Protocol};
 use dunlin_state::route::RouteTable;
 
@@ -23,8 +24,13 @@ impl Monitor {
         if namespace == unconfined {
             return Ok(Reach::Anywhere);
         }
-        let members = self.engine.ask(|engine| engine.members()).await;
-        let members = members.map_err(|error| Undelivered::transient(error.to_string()))?;
+        let known = self
+            .engine
+            .ask(|engine| (engine.members(), engine.desired().clone()));
+        let known = known.await;
+        let (members, desired) =
+            known.map_err(|error| Undelivered::transient(error.to_string()))?;
+        let rules = desired.trust.settings.rights(namespace).rules().clone();
         let members = members.iter().map(|member| member.id);
         let members = members.flat_map(|id| [Some(id.address), self.info.sources.of(id.node)]);
         let (table, listeners) = (
@@ -35,7 +41,10 @@ impl Monitor {
             .all
             .iter()
             .filter(|one| one.place.protocol == protocol);
-        let filter = filter(namespace, self.node, &table, members.flatten(), listeners);
+        let mut filter = filter(namespace, self.node, &table, members.flatten(), listeners);
+        filter.ceiling = Some(Ceiling(Arc::new(move |host, to| {
+            rules.lets_call(host, to.ip(), (protocol, to.port()))
+        })));
         Ok(Reach::Filtered(filter))
     }
 }
@@ -67,6 +76,7 @@ fn filter<'a>(
     AddressFilter {
         denied: single.map(|ip| ip..=ip).chain(virtual_ranges).collect(),
         allowed: own.map(|one| one.place.address).collect(),
+        ceiling: None,
     }
 }
 

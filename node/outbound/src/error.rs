@@ -10,6 +10,11 @@ pub enum Error {
     /// The server has no address within the caller's [`Reach`](crate::Reach).
     #[error("its address is not allowed")]
     Forbidden,
+    /// The server is not within the caller's [`Ceiling`](crate::Ceiling).
+    #[error(
+        "the egress ceiling of the namespace does not allow it; an admin lists it in `dunlin namespace set --max-egress`"
+    )]
+    AboveCeiling,
     #[error("it does not answer")]
     Timeout,
     #[error("the answer is too long")]

@@ -8,6 +8,6 @@ mod unverified;
 
 pub use error::Error;
 pub use http::{Client, read};
-pub use reach::{AddressFilter, Reach};
+pub use reach::{AddressFilter, Ceiling, Reach};
 pub use reqwest::Body;
 pub use tls::{Connection, secure, secure_unverified};

@@ -2,6 +2,7 @@ use std::collections::BTreeSet;
 use std::io::ErrorKind::{AddrNotAvailable, NetworkUnreachable};
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::ops::RangeInclusive;
+use std::sync::Arc;
 
 use tokio::net::{TcpStream, lookup_host};
 
@@ -23,6 +24,19 @@ pub struct AddressFilter {
     pub denied: Vec<RangeInclusive<IpAddr>>,
     /// Exceptions from all rules, in canonical form.
     pub allowed: BTreeSet<SocketAddr>,
+    pub ceiling: Option<Ceiling>,
+}
+
+type Judge = dyn Fn(&str, SocketAddr) -> bool + Send + Sync;
+
+/// Says whether a namespace may call a host, by its name and one of its addresses.
+#[derive(Clone)]
+pub struct Ceiling(pub Arc<Judge>);
+
+impl std::fmt::Debug for Ceiling {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Ceiling")
+    }
 }
 
 impl AddressFilter {
@@ -53,8 +67,18 @@ impl Reach {
             Self::Loopback => to.ip().to_canonical().is_loopback(),
             Self::Filtered(filter) => filter.allows(*to, is_own),
         });
-        let found: Vec<_> = found.collect();
-        (!found.is_empty()).then_some(found).ok_or(Error::Forbidden)
+        let mut found: Vec<_> = found.collect();
+        if found.is_empty() {
+            return Err(Error::Forbidden);
+        }
+        if let Self::Filtered(filter) = self
+            && let Some(Ceiling(lets_call)) = &filter.ceiling
+        {
+            found.retain(|to| filter.allowed.contains(to) || lets_call(host, *to));
+        }
+        (!found.is_empty())
+            .then_some(found)
+            .ok_or(Error::AboveCeiling)
     }
 
     pub async fn connect(&self, host: &str, port: u16) -> Result<TcpStream, Error> {

@@ -87,6 +87,7 @@ fn the_filter_classifies_addresses() {
     let filter = AddressFilter {
         denied: vec![[192, 0, 2, 6].into()..=[192, 0, 2, 7].into()],
         allowed: ["127.64.0.9:80".parse().unwrap()].into(),
+        ceiling: None,
     };
     let allows = |ip: IpAddr, port| {
         filter.allows((ip, port).into(), |ip| ip == IpAddr::from([192, 0, 2, 1]))

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dunlin_core::io::Workload;
-use dunlin_state::model::template_namespace;
+use dunlin_state::model::{ServiceKey, template_namespace};
 use dunlin_state::route::RouteTable;
 use futures::future::BoxFuture;
 use tokio::sync::watch;
@@ -62,6 +62,11 @@ impl RuntimesHandle {
         if let Some(docker) = &self.shared.docker {
             docker.follow_rules(routes.clone());
         }
+    }
+
+    /// Whether this node's containers of a service with rules run under the present ones.
+    pub fn enforces(&self, service: &ServiceKey) -> bool {
+        (self.shared.docker.as_ref()).is_none_or(|docker| docker.enforces(service))
     }
 
     /// Whether the egress of the container at this address lists host names.

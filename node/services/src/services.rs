@@ -146,19 +146,33 @@ pub async fn convergence(context: &Services, call: Call<op::Convergence>) -> Ans
     for namespace in query.namespace.as_deref().into_iter().chain(service) {
         caller.may_read(namespace)?;
     }
-    let services = context
+    // A view of the whole cluster would ask every node.
+    let is_scoped = query.namespace.is_some() || query.service.is_some();
+    let (mut services, nodes) = context
         .engine
         .ask(move |engine| {
-            views::progress(engine, |key| {
+            let services = views::progress(engine, |key| {
                 caller.sees(key.namespace())
                     && query
                         .namespace
                         .as_deref()
                         .is_none_or(|n| n == key.namespace())
                     && query.service.as_ref().is_none_or(|s| s == key)
-            })
+            });
+            let settled = services.iter().filter(|one| is_scoped && one.settled);
+            let settled = std::collections::BTreeSet::from_iter(settled.map(|one| &one.service));
+            let nodes = dunlin_base::enforcement::of_reachable(engine, |key| settled.contains(key));
+            (services, nodes)
         })
         .await?;
+    // Rules change in place, so the revisions do not show whether a node has them.
+    for (node, lacking) in context.lacking_rules(nodes).await {
+        let lacks = |service: &ServiceKey| lacking.iter().any(|(key, _)| key == service);
+        for one in services.iter_mut().filter(|one| lacks(&one.service)) {
+            (one.converged, one.settled) = (false, false);
+            one.reason = Some(format!("{} has not confirmed its rules", node.name));
+        }
+    }
     Ok(Convergence { services })
 }
 

@@ -7,8 +7,8 @@ use std::io;
 use std::net::Ipv4Addr;
 use std::process::Command;
 
-use dunlin_api::{Check, CheckStatus, NodeStatus, RouteList};
-use dunlin_state::model::Protocol;
+use dunlin_api::{Check, CheckStatus, NodeStatus, PrivateNetworks, RouteList};
+use dunlin_state::model::{Cidr, DIRECT_PORT, Protocol};
 
 use super::filter::{Filter, Packet};
 use super::managers::{Step, Tools};
@@ -30,6 +30,8 @@ pub(super) enum Need {
     Services(Ipv4Addr, &'static str),
     /// Containers on these devices reach each other and the outside.
     Forward(&'static str),
+    /// The hosts of a private network reach the port of the direct path, at this host's address and device there.
+    Direct(Cidr, Ipv4Addr, String),
     Port {
         protocol: &'static str,
         port: u16,
@@ -54,10 +56,33 @@ pub(super) struct Findings {
 }
 
 /// Checks the rules of this host. `None` if they cannot be read, for example without root.
-pub(super) fn look(status: &NodeStatus, routes: &RouteList) -> Option<Findings> {
+pub(super) fn look(
+    status: &NodeStatus,
+    routes: &RouteList,
+    private: &PrivateNetworks,
+) -> Option<Findings> {
     let (mut rules, tools) = (Rules::read()?, Tools::find());
     tools.device().clone_into(&mut rules.native.way_out);
-    Some(judge(&rules, &tools, needs(status, routes)))
+    let mut needs = needs(status, routes);
+    needs.extend(direct_path(status, private, &tools));
+    Some(judge(&rules, &tools, needs))
+}
+
+fn direct_path(status: &NodeStatus, private: &PrivateNetworks, tools: &Tools) -> Option<Need> {
+    let node = private
+        .nodes
+        .iter()
+        .find(|one| one.name == status.node.name)?;
+    let own: Ipv4Addr = node.address.as_ref()?.parse().ok()?;
+    let mut subnets = private
+        .subnets
+        .iter()
+        .filter_map(|one| one.parse::<Cidr>().ok());
+    let subnet = subnets.find(|subnet| subnet.contains(own.into()))?;
+    let shown =
+        output(&["ip", "-o", "address", "show", "to", &own.to_string()]).unwrap_or_default();
+    let device = shown.split_whitespace().nth(1).unwrap_or(tools.device());
+    Some(Need::Direct(subnet, own, device.to_owned()))
 }
 
 impl Rules {
@@ -69,7 +94,8 @@ impl Rules {
         let native = output(&["nft", "-j", "list", "ruleset"]).ok();
         let native = native.and_then(|text| {
             Ruleset::read(&text, |table| {
-                is_shared && matches!(table, "ip filter" | "ip6 filter")
+                table == "ip dunlin-direct"
+                    || is_shared && matches!(table, "ip filter" | "ip6 filter")
             })
         });
         if iptables.is_none() && native.is_none() {
@@ -194,6 +220,14 @@ impl Need {
                 protocol: "tcp",
                 port: 443,
             },
+            Self::Direct(_, own, device) => Packet {
+                device,
+                // A neighbour in the subnet.
+                from: (own.to_bits() ^ 1).into(),
+                to: *own,
+                protocol: "udp",
+                port: DIRECT_PORT,
+            },
             Self::Port { protocol, port, .. } => Packet {
                 device: outside,
                 from: ANY_CLIENT,
@@ -208,6 +242,9 @@ impl Need {
         match self {
             Self::Forward(device) => {
                 format!("containers (device {device}) from each other and the outside")
+            }
+            Self::Direct(subnet, ..) => {
+                format!("the private network {subnet} from port {DIRECT_PORT}/udp")
             }
             Self::Services(first, device) => format!(
                 "containers (device {device}) from names and services at {}",

@@ -5,6 +5,8 @@ use std::fs::{self, OpenOptions};
 use std::io::{self, Write as _};
 use std::net::Ipv4Addr;
 
+use dunlin_state::model::DIRECT_PORT;
+
 use super::firewall::{Need, output, range};
 
 /// The comment on each added rule, so that users recognise it.
@@ -135,6 +137,16 @@ impl Tools {
                 let text = format!("ufw allow {port}/{protocol} comment {MARK}");
                 Step::new(&text, true)
             }
+            (Need::Direct(subnet, ..), true) => {
+                let what = format!("from {subnet} to any port {DIRECT_PORT} proto udp");
+                Step::new(&format!("ufw allow {what} comment {MARK}"), true)
+            }
+            (Need::Direct(subnet, ..), false) => {
+                let what = format!("-s {subnet} -p udp --dport {DIRECT_PORT}");
+                let text =
+                    format!("iptables -w -I INPUT {what} -m comment --comment {MARK} -j ACCEPT");
+                Step::new(&text, false)
+            }
             (Need::Services(first, device), false) => {
                 let what = format!("-i {device} -d {}", range(*first));
                 let text =
@@ -163,6 +175,7 @@ impl Tools {
                 format!("iifname \"{device}\" ip daddr {to}")
             }
             Need::Port { protocol, port, .. } => format!("{protocol} dport {port}"),
+            Need::Direct(subnet, ..) => format!("ip saddr {subnet} udp dport {DIRECT_PORT}"),
             Need::Forward(device) => {
                 let device = device.replace('+', "*");
                 let ways = [
@@ -191,10 +204,20 @@ impl Tools {
     fn open_firewalld(&self, need: &Need) -> Vec<Step> {
         let what = match need {
             Need::Services(first, _) => allow_to(*first),
+            Need::Direct(subnet, ..) => format!(
+                "--add-rich-rule=rule family=ipv4 source address={subnet} port port={DIRECT_PORT} protocol=udp accept"
+            ),
             Need::Forward(_) => return Vec::new(),
             Need::Port { protocol, port, .. } => format!("--add-port={port}/{protocol}"),
         };
-        let zone = self.zone.as_ref().map(|zone| format!("--zone={zone}"));
+        let of_device = match need {
+            Need::Direct(.., device) => {
+                output(&["firewall-cmd", "--get-zone-of-interface", device]).ok()
+            }
+            _ => None,
+        };
+        let zone = of_device.as_deref().map(str::trim).or(self.zone.as_deref());
+        let zone = zone.map(|zone| format!("--zone={zone}"));
         let step = |permanent: Option<&str>| {
             let words = ["firewall-cmd"].into_iter().chain(permanent);
             let words = words.chain(zone.as_deref()).chain([what.as_str()]);

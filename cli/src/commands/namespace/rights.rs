@@ -70,7 +70,7 @@ pub struct SetArgs {
 }
 
 impl SetArgs {
-    /// The new rules; `None` if they stay.
+    /// The new rules; `None` if they stay. A repeated command sends them, to learn whether all nodes have them now.
     fn rules(&self, old: &NamespaceRules) -> Option<NamespaceRules> {
         let old_rules = old.clone();
         let new = NamespaceRules {
@@ -81,7 +81,14 @@ impl SetArgs {
             bandwidth: self.bandwidth.unwrap_or(old.bandwidth),
             max_bandwidth: self.max_bandwidth.unwrap_or(old.max_bandwidth),
         };
-        (new != *old).then_some(new)
+        let is_given = [&self.callers, &self.max_callers]
+            .iter()
+            .any(|flag| flag.is_some())
+            || [&self.egress, &self.max_egress]
+                .iter()
+                .any(|flag| flag.is_some())
+            || self.bandwidth.or(self.max_bandwidth).is_some();
+        (new != *old || is_given && new.restricts()).then_some(new)
     }
 }
 
@@ -154,7 +161,16 @@ pub(super) async fn set(args: &SetArgs, context: &mut Context) -> Result<Exit, F
             "this node's release has no rules for calls; upgrade it",
         ));
     }
-    report_change(context, &format!("rights of {}", args.name), &change).map(|()| Exit::Ok)
+    report_change(context, &format!("rights of {}", args.name), &change)?;
+    if change.unconfirmed.is_empty() {
+        return Ok(Exit::Ok);
+    }
+    context.out.note(format!(
+        "the rules do not hold yet on {}; its containers keep their old rules until its daemon has the change. \
+         Start or remove that node, and run this command again",
+        change.unconfirmed.join(", ")
+    ))?;
+    Ok(Exit::TimedOut)
 }
 
 fn shown(allowed: Option<impl IntoIterator<Item = impl ToString>>) -> String {

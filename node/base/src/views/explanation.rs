@@ -5,24 +5,10 @@ use std::collections::BTreeSet;
 use dunlin_api::{Explanation, Level, NodeVerdict, PortProblem, RefusalReason, SlotState, Verdict};
 use dunlin_core::engine::Engine;
 use dunlin_core::placement::{Reason, Verdict as CoreVerdict};
-use dunlin_state::model::rules::ServiceRules;
-use dunlin_state::model::{NetworkMode, ServiceKey};
+use dunlin_state::model::ServiceKey;
 use dunlin_state::windows::in_words;
 
 use super::{autoscale, conflict, is_removed, stuck};
-
-/// A container in the network of another service has that service's rules, and calls under its name.
-fn rules(engine: &Engine, key: &ServiceKey) -> Option<ServiceRules> {
-    let desired = engine.desired();
-    let options = desired.services.get(key)?.spec.container.as_deref();
-    let owner = match options.and_then(|options| options.network_mode.as_ref()) {
-        Some(NetworkMode::Service(name)) => ServiceKey::new(key.namespace(), name).ok(),
-        _ => None,
-    };
-    let owner = owner.filter(|owner| desired.services.contains_key(owner));
-    let key = owner.as_ref().unwrap_or(key);
-    Some(desired.rules_of(key, &desired.services.get(key)?.spec))
-}
 
 pub fn explain(engine: &Engine, key: &ServiceKey) -> Option<Explanation> {
     let mut explanation = engine.explain(key)?;
@@ -51,7 +37,7 @@ pub fn explain(engine: &Engine, key: &ServiceKey) -> Option<Explanation> {
         explanation.summary.push_str(&format!("; {conflict}"));
     }
     Some(Explanation {
-        rules: rules(engine, key),
+        rules: engine.desired().rules_in_force(key),
         verdict,
         networks: explanation.networks,
         service: explanation.service,

@@ -71,6 +71,7 @@ pub async fn define(context: &Members, call: Call<op::DefineRole>) -> Answer<Rig
         .changed;
     Ok(RightsChange {
         changed,
+        unconfirmed: Vec::new(),
         notes: Verb::ALL
             .into_iter()
             .filter(|verb| verbs.contains(verb))

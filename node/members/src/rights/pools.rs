@@ -144,6 +144,7 @@ pub(super) async fn apply(
             .await?
             .changed,
         notes,
+        unconfirmed: Vec::new(),
     })
 }
 

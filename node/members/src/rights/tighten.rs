@@ -33,6 +33,7 @@ async fn describe(context: &Members) -> Answer<RightsChange> {
     Ok(RightsChange {
         changed: true,
         notes,
+        unconfirmed: Vec::new(),
     })
 }
 

@@ -330,8 +330,7 @@ fn targets(engine: &Engine, query: &StatsQuery, caller: &Caller) -> Vec<(Destina
             .map(|claim| {
                 let service = engine.desired().services.get(&claim.slot.service);
                 let limit = service.map_or(0, |service| service.spec.limit.memory);
-                let rules =
-                    service.map(|one| engine.desired().rules_of(&claim.slot.service, &one.spec));
+                let rules = engine.desired().rules_in_force(&claim.slot.service);
                 Asked {
                     bandwidth: rules
                         .map(|rules| rules.bandwidth)

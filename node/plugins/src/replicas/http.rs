@@ -28,6 +28,7 @@ impl Target<'_> {
         let client = Client::within(Reach::Filtered(AddressFilter {
             denied: Vec::new(),
             allowed: [*address].into(),
+            ceiling: None,
         }));
         let broken = |error| match error {
             Error::TooLong => format!("its answer is larger than {} KiB", MAX_ANSWER >> 10),

@@ -25,6 +25,7 @@ use tracing::{debug, info, warn};
 use self::devices::{Device, Kernel};
 use self::prober::Prober;
 use super::DockerRuntime;
+use super::flushes::Flushes;
 
 /// Lets a burst of route changes cost one look.
 const PAUSE: Duration = Duration::from_millis(10);
@@ -110,6 +111,7 @@ impl DirectManager<'_> {
     /// Returns when no network is private any more, and the kernel has nothing left.
     async fn run(&mut self, routes: &mut Routes, report: &impl Fn(Option<PrivateReport>)) {
         let (mut reported, mut steered, mut seen) = (None, Vec::new(), std::sync::Weak::new());
+        let mut flushes = Flushes::watch();
         loop {
             let table = routes.borrow_and_update().clone();
             let is_new = !std::mem::replace(&mut seen, Arc::downgrade(&table)).ptr_eq(&seen);
@@ -138,10 +140,18 @@ impl DirectManager<'_> {
                 true => self.recheck.saturating_duration_since(Instant::now()),
                 false => TICK,
             };
-            match timeout(wait, routes.changed()).await {
-                Ok(Err(_closed)) => return std::future::pending().await,
-                Ok(Ok(())) => sleep(PAUSE).await,
-                Err(_elapsed) => {}
+            tokio::select! {
+                changed = timeout(wait, routes.changed()) => match changed {
+                    Ok(Err(_closed)) => return std::future::pending().await,
+                    Ok(Ok(())) => sleep(PAUSE).await,
+                    Err(_elapsed) => {}
+                },
+                () = flushes.next() => {
+                    // A load of this daemon deletes the tables too.
+                    if !self.devices.is_empty() && !filter::is_loaded().await {
+                        self.recheck = Instant::now();
+                    }
+                }
             }
         }
     }
@@ -209,6 +219,7 @@ impl DirectManager<'_> {
             }
             if self.rules.as_ref() != Some(&rules) || (is_due && !filter::is_loaded().await) {
                 filter::load(&rules).await?;
+                filter::forbid_forwarding().await;
             }
             io::Result::Ok(())
         };
@@ -221,10 +232,13 @@ impl DirectManager<'_> {
         kernel.keep_only(&self.plan).await?;
         // While the engine does not answer, its bridges stay as they are.
         let bridges = self.runtime.bridge_devices().await;
-        self.devices.clear();
+        let before = std::mem::take(&mut self.devices);
         for segment in self.plan.keys() {
             let bridge = bridges.get(segment).map(String::as_str);
-            match kernel.attach(segment, own, bridge).await {
+            match kernel
+                .attach(segment, own, bridge, before.get(segment))
+                .await
+            {
                 Ok(Some(device)) => {
                     self.devices.insert(segment.clone(), device);
                 }

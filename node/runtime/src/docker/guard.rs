@@ -4,31 +4,35 @@
 //! starting, and loads it in one transaction if it has changed. A cluster without guards costs no pass.
 
 mod filter;
+mod interlocks;
 mod links;
 mod names;
+mod opened;
 mod shaping;
-mod tools;
+pub(super) mod tools;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 use bollard::models::ContainerInspectResponse;
 use dunlin_state::model::rules::Guard;
 use dunlin_state::model::{Cidr, Networks, ServiceKey};
 use dunlin_state::route::RouteTable;
+use futures::future::OptionFuture;
 use tokio::sync::Notify;
 use tracing::warn;
 
 use self::filter::Filter;
 use self::links::Port;
+use super::flushes::Flushes;
 use super::follow::is_alive;
 use super::{DockerRuntime, Engine, Inner, segments};
 use crate::rules::Routes;
 
-/// Interval at which the filter is restored, since other programs flush all tables when they start.
+/// Interval at which the kernel's state is compared with the filter. The deletion of a table is noticed at once.
 const REVIEW: Duration = Duration::from_secs(5);
 
 /// A burst of changes of the route table costs one pass.
@@ -72,9 +76,10 @@ pub(super) struct Guarding {
     /// Notified when a container has started or ended.
     changed: Notify,
     names: names::Names,
+    /// The last route table whose rules the kernel has got.
+    applied: Mutex<Option<Arc<RouteTable>>>,
 }
 
-#[derive(Default)]
 struct State {
     /// The running containers by id.
     guests: BTreeMap<String, Guest>,
@@ -82,6 +87,8 @@ struct State {
     /// The loaded filter, and the number of its rules in the kernel.
     loaded: Option<(Filter, usize)>,
     shaped: shaping::Shaped,
+    interlocks: interlocks::Interlocks,
+    opened: opened::Opened,
     /// The guard with which each container is known to run.
     enforced: BTreeMap<String, Guard>,
     failing_since: Option<Instant>,
@@ -93,7 +100,17 @@ impl Guarding {
             routes: OnceLock::new(),
             mark: data_dir.join("rules-loaded"),
             starting: Mutex::default(),
-            state: tokio::sync::Mutex::default(),
+            state: tokio::sync::Mutex::new(State {
+                guests: BTreeMap::new(),
+                is_listed: false,
+                loaded: None,
+                shaped: shaping::Shaped::default(),
+                interlocks: interlocks::Interlocks::default(),
+                opened: opened::Opened::new(data_dir.join("rules-names")),
+                enforced: BTreeMap::new(),
+                failing_since: None,
+            }),
+            applied: Mutex::default(),
             changed: Notify::new(),
             names: names::Names::default(),
         }
@@ -105,6 +122,10 @@ impl Guarding {
 
     fn starting(&self) -> MutexGuard<'_, BTreeMap<String, Guest>> {
         self.starting.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn applied(&self) -> MutexGuard<'_, Option<Arc<RouteTable>>> {
+        self.applied.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn has_guards(&self) -> bool {
@@ -143,6 +164,14 @@ impl DockerRuntime {
         self.inner.rules_obstacle(&self.inner.client()?)
     }
 
+    /// Whether the kernel has the rules that the route table gives the service.
+    pub(crate) fn enforces(&self, service: &ServiceKey) -> bool {
+        let guarding = &self.inner.guarding;
+        let guard = |table: &RouteTable| table.guards.services.get(service).cloned();
+        let wanted = (guarding.routes.get()).and_then(|routes| guard(&routes.borrow()));
+        wanted.is_some() && wanted == guarding.applied().as_deref().and_then(guard)
+    }
+
     /// Keeps the kernel's rules current, forever.
     pub(crate) fn guard(&self) -> impl Future<Output = ()> + Send + 'static {
         let inner = self.inner.clone();
@@ -173,8 +202,10 @@ impl Inner {
         let (mut depth, mut is_used) = (Depth::Kernel, guarding.mark.exists());
         let mut review = tokio::time::interval(REVIEW);
         review.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut flushes = None;
         loop {
             if is_used || guarding.has_guards() {
+                flushes.get_or_insert_with(Flushes::watch);
                 let mut state = guarding.state.lock().await;
                 match self.pass(&mut state, depth).await {
                     Ok(()) => state.failing_since = None,
@@ -184,6 +215,9 @@ impl Inner {
                 // Starts and ends go unnoticed from now on.
                 state.is_listed &= is_used;
                 drop(state);
+                if !is_used {
+                    (flushes, *guarding.applied()) = (None, None);
+                }
                 tokio::time::sleep(PAUSE).await;
             }
             depth = tokio::select! {
@@ -192,6 +226,7 @@ impl Inner {
                     Err(_shutdown) => return,
                 },
                 () = guarding.changed.notified() => Depth::Containers,
+                Some(()) = OptionFuture::from(flushes.as_mut().map(Flushes::next)) => Depth::Kernel,
                 _ = review.tick(), if is_used => Depth::Kernel,
             };
         }
@@ -299,20 +334,47 @@ impl Inner {
         let is_needed = !filter.is_empty() || guests.values().any(|g| g.guard != Guard::default());
         let is_marked = guarding.mark.exists();
         if !is_needed && !is_marked {
+            *guarding.applied() = Some(table);
             return Ok(());
         }
         if !is_marked {
             std::fs::write(&guarding.mark, "").map_err(|error| error.to_string())?;
         }
-        self.load(state, filter, depth).await?;
-        guarding.names.follow(guests.values());
-        state.shaped.follow(&guests).await?;
+        self.install(state, filter, (&guests, &table), depth)
+            .await?;
+        *guarding.applied() = Some(table);
         let enforced = guests.into_iter();
         state.enforced = enforced.map(|(id, guest)| (id, guest.guard)).collect();
         if !is_needed {
             let _tried_again = std::fs::remove_file(&guarding.mark);
         }
         Ok(())
+    }
+
+    async fn install(
+        &self,
+        state: &mut State,
+        filter: Filter,
+        (guests, table): (&BTreeMap<String, Guest>, &RouteTable),
+        depth: Depth,
+    ) -> Result<(), String> {
+        let is_same = (state.loaded.as_ref()).is_some_and(|(known, _)| *known == filter);
+        let may_differ = !is_same || depth > Depth::Table || state.failing_since.is_some();
+        if may_differ {
+            state.interlocks.release(guests, table).await?;
+        }
+        self.load(state, filter, depth).await?;
+        self.guarding.names.follow(guests.values());
+        let shaped = state.shaped.follow(guests).await;
+        let all = shaped != Ok(false);
+        // A device may have gone while `tc` ran.
+        if (may_differ || all) && state.interlocks.engage(guests, table, all).await.is_err() {
+            state.interlocks.engage(guests, table, true).await?;
+        }
+        if depth == Depth::Kernel {
+            state.opened.renew().await;
+        }
+        shaped.map(drop)
     }
 
     async fn load(&self, state: &mut State, filter: Filter, depth: Depth) -> Result<(), String> {
@@ -332,6 +394,7 @@ impl Inner {
         }
         tools::nft(&["-f", "-"], &filter.script(&present)).await?;
         self.guarding.names.forget();
+        state.opened.restore(&filter.sets(), &present.sets()).await;
         let rules = filter.rules();
         state.loaded = Some((filter, rules));
         Ok(())

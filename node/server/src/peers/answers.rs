@@ -73,6 +73,10 @@ async fn answer(subjects: &Subjects, from: NodeId, request: &[u8]) -> serde_json
                 .ok()
                 .flatten(),
         ),
+        Question::Rules => {
+            let lacking = monitor.unenforced(from_value(query)?).await;
+            line(&lacking.map_err(|failure| failure.0.message))
+        }
         Question::LastUse => done(own_last_uses(members)),
         Question::ApiAddress => line(
             &people

@@ -15,8 +15,9 @@ use dunlin_base::clock::wall_millis;
 use dunlin_base::{Answer, Caller, Failure, owner};
 use dunlin_core::engine::Engine;
 use dunlin_core::git::{self, Since};
-use dunlin_outbound::{AddressFilter, Reach};
+use dunlin_outbound::{AddressFilter, Ceiling, Reach};
 use dunlin_state::model::RiskKind;
+use dunlin_state::model::rules::NamespaceRules;
 use dunlin_state::model::{
     GitCommit, GitPhase, GitQuestion, GitRecord, GitSource, GitState, ItemKind, ProjectKey,
     alert_text,
@@ -132,8 +133,13 @@ fn reason(error: &ErrorBody) -> String {
     alert_text(&text.replace(char::is_control, " "))
 }
 
-/// Every address but those of the cluster and of this host.
-pub(super) async fn outside(context: &Services) -> Answer<Reach> {
+fn rules_of(context: &Services, project: &dunlin_state::model::ProjectKey) -> NamespaceRules {
+    let trust = context.authority.directory.view().trust;
+    trust.settings.rights(&project.namespace).rules().clone()
+}
+
+/// Every address within the ceiling, but those of the cluster and of this host.
+pub(super) async fn outside(context: &Services, rules: NamespaceRules) -> Answer<Reach> {
     let denied = context
         .engine
         .ask(addresses)
@@ -144,13 +150,24 @@ pub(super) async fn outside(context: &Services) -> Answer<Reach> {
     Ok(Reach::Filtered(AddressFilter {
         denied,
         allowed: Default::default(),
+        ceiling: Some(Ceiling(std::sync::Arc::new(move |host, to| {
+            rules.lets_call(
+                host,
+                to.ip(),
+                (dunlin_state::model::Protocol::Tcp, to.port()),
+            )
+        }))),
     }))
 }
 
 /// Limits a preview to its own namespace, because anyone who can push a branch controls its files.
 fn deployer(context: &Services, source: &GitSource) -> Answer<Caller> {
     let owner = owner_of(context, source)?;
-    match source.preview_of {
+    match &source.preview_of {
+        Some(project) if rules_of(context, project).max_egress.is_some() => Err(refused(format!(
+            "the namespace {} has an egress ceiling, which would not bind a preview in a namespace of its own; turn previews off",
+            project.namespace
+        ))),
         Some(_) => owner.confined_to(&source.project.namespace),
         None => Ok(owner),
     }
@@ -179,7 +196,7 @@ impl<'a> Attempt<'a> {
     ) -> Answer<Self> {
         let caller = owner_of(context, source)?;
         let reach = match caller.confined() {
-            Some(_) => Some(outside(context).await?),
+            Some(_) => Some(outside(context, rules_of(context, &source.project)).await?),
             None => None,
         };
         let folder = poller::folder(context).join(GitRecord::id(&source.project));
@@ -380,9 +397,10 @@ impl<'a> Attempt<'a> {
 
     async fn deploy(&mut self, terms: &Terms, state: &GitState) -> Answer<DeployedProject> {
         let source = self.source;
+        let reach = outside(self.context, rules_of(self.context, &source.project)).await?;
         let (tree, mut unfetched) = self
             .copy
-            .check_out(&self.head, &outside(self.context).await?, self.log)
+            .check_out(&self.head, &reach, self.log)
             .await
             .map_err(refused)?;
         let _overlay =

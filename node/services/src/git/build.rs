@@ -170,7 +170,16 @@ impl Builder<'_> {
                     .map(|millis| format!("--cpu-quota={}", millis.max(10).saturating_mul(100))),
             );
         }
+        if self.has_ceiling() {
+            docker.arg("--network=none");
+        }
         docker
+    }
+
+    /// The packet filter does not know a build's containers, so under an egress ceiling they get no network.
+    fn has_ceiling(&self) -> bool {
+        let rights = self.desired.trust.settings.rights(self.namespace);
+        rights.rules().max_egress.is_some()
     }
 
     /// Checks all that the engine would fetch for a build, before any of it runs.
@@ -270,8 +279,14 @@ impl Builder<'_> {
         .await;
         // Its output may hold passwords, and everybody reads the reason.
         if !ended.is_success {
+            let hint = match self.has_ceiling() {
+                true => {
+                    ". It had no network, because its namespace has an egress ceiling; if it downloads, build the image in a pipeline"
+                }
+                false => "",
+            };
             return Err(refused(format!(
-                "the build of {name} has failed; nothing was changed"
+                "the build of {name} has failed; nothing was changed{hint}"
             )));
         }
         let shown = ask(self.docker().args(["image", "inspect", &order.tag]))

@@ -150,7 +150,7 @@ async fn fetch(context: &Services, url: &str) -> Answer<Catalogue> {
             ..GitSource::default()
         },
         Secrets::default(),
-        attempt::outside(context).await?,
+        attempt::outside(context, Default::default()).await?,
     );
     let fetched = Box::pin(async {
         let copy = LocalCopy::open(

@@ -447,6 +447,9 @@ async fn pin(
         Err(Error::Forbidden) => Err(format!(
             "{WHO} cannot fetch from {host}, which is a node or a local address"
         )),
+        Err(error @ Error::AboveCeiling) => {
+            Err(format!("cannot fetch from {host}:{port}: {error}"))
+        }
         Err(error) => Err(format!("cannot find {host}: {error}")),
     }
 }

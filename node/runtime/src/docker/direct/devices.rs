@@ -18,6 +18,8 @@ use rtnetlink::packet_route::route::{RouteScope, RouteType};
 use rtnetlink::{Handle, LinkBridgePort, LinkUnspec, LinkVxlan, RouteMessageBuilder};
 use tokio_util::task::AbortOnDropHandle;
 
+use super::super::guard::tools;
+use super::super::interlock::{DIRECT_MARK, Interlock};
 use super::super::rules::to_io;
 use super::super::tap;
 
@@ -221,12 +223,14 @@ impl Kernel {
         Ok(())
     }
 
-    /// Ensures that a segment's device is a port of its bridge. Returns `None` while there is no bridge.
+    /// Ensures that a segment's device is a port of its bridge. Returns `None` while there is no bridge. `before`
+    /// is the device that this daemon has last returned.
     pub(super) async fn attach(
         &self,
         segment: &Segment,
         host: Ipv4Addr,
         bridge: Option<&str>,
+        before: Option<&Device>,
     ) -> io::Result<Option<Device>> {
         let (links, name) = (self.handle.link(), name(segment));
         let address = LinkAttribute::Address(mac_of_host(host).to_vec());
@@ -242,6 +246,9 @@ impl Kernel {
             // A device is up only when it is complete.
             let is_up = known.header.flags.contains(LinkFlags::Up);
             if is_port && is_up && known.attributes.contains(&address) {
+                if before.is_none_or(|before| before.index != known.header.index) {
+                    interlock(&name).await?;
+                }
                 return self.receive_answers(&known, host).await.map(Some);
             }
             let deletion = links.del(known.header.index);
@@ -269,6 +276,7 @@ impl Kernel {
         let port = LinkBridgePort::new(link.header.index);
         let port = links.set_port(port.learning(false).hairpin(true).build());
         port.execute().await.map_err(to_io)?;
+        interlock(&name).await?;
         let up = links.set(LinkUnspec::new_with_index(link.header.index).up().build());
         up.execute().await.map_err(to_io)?;
         self.receive_answers(&link, host).await.map(Some)
@@ -321,6 +329,13 @@ impl Kernel {
         }
         outcome.map_err(to_io)
     }
+}
+
+/// Lets the device take only packets that the filter has passed.
+async fn interlock(device: &str) -> io::Result<()> {
+    let (marks, only) = (DIRECT_MARK, None);
+    let lines = Interlock { marks, only }.add(device, "ingress");
+    tools::batch("tc", &lines).await.map_err(io::Error::other)
 }
 
 fn mtu(link: &LinkMessage) -> u32 {

@@ -16,6 +16,8 @@ use tokio::process::Command;
 
 use super::devices::{PREFIX, SOURCE_PORTS, mac_of_host, vni};
 use super::prober::ETHER_TYPE;
+use crate::docker::guard::tools;
+use crate::docker::interlock::DIRECT_MARK;
 
 const PATIENCE: Duration = Duration::from_secs(10);
 
@@ -78,6 +80,10 @@ pub(super) fn rules(own: Ipv4Addr, plan: &Plan) -> String {
     ip daddr {proxy} tcp flags & (syn | ack) == syn drop comment "the proxy's address only takes answers"
     ip daddr {proxy} ip protocol != {{ tcp, icmp }} drop
   }}
+  chain passed {{
+    type filter hook input priority 400
+    udp dport {DIRECT_PORT} meta mark set meta mark | {DIRECT_MARK} comment "the devices drop packets without this mark"
+  }}
   chain forward {{
     type filter hook forward priority -10
     udp dport {DIRECT_PORT} counter drop comment "NAT would give a container's packet the host's address"
@@ -135,4 +141,25 @@ pub(super) async fn is_loaded() -> bool {
 
 pub(super) async fn remove() {
     let _never_loaded = load(REMOVAL).await;
+    let removals = routing_rules().map(|rule| format!("rule del {rule}"));
+    tools::batch_each("ip", &Vec::from_iter(removals.into_iter().rev())).await;
+}
+
+/// Let only the host itself send to the port of the direct path.
+fn routing_rules() -> [String; 3] {
+    let port = format!("ipproto udp dport {DIRECT_PORT}");
+    [
+        "pref 92 protocol 93 nop".to_owned(),
+        format!("pref 90 protocol 93 iif lo {port} goto 92"),
+        format!("pref 91 protocol 93 {port} prohibit"),
+    ]
+}
+
+/// Repeats the chain `forward` in routing rules, which outlast a flush of the tables.
+pub(super) async fn forbid_forwarding() {
+    tools::batch_each(
+        "ip",
+        &routing_rules().map(|rule| format!("rule add {rule}")),
+    )
+    .await;
 }

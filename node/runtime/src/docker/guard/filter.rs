@@ -14,7 +14,9 @@ use dunlin_state::model::rules::{Destination, EgressRule, Ports};
 use dunlin_state::model::{Cidr, ServiceKey, VipRange, share_network};
 use dunlin_state::route::RouteTable;
 
+use super::interlocks::UPLINKS;
 use super::{Guest, tools};
+use crate::docker::interlock::RULES_MARK;
 
 const BRIDGE: &str = "bridge dunlin-rules";
 pub(super) const INET: &str = "inet dunlin-rules";
@@ -39,6 +41,13 @@ pub(super) struct Present {
     /// The table, kind and name of each chain and set.
     objects: Vec<(&'static str, String, String)>,
     pub(super) rules: usize,
+}
+
+impl Present {
+    pub(super) fn sets(&self) -> BTreeSet<&str> {
+        let sets = self.objects.iter().filter(|(_, kind, _)| kind == "set");
+        sets.map(|(_, _, name)| name.as_str()).collect()
+    }
 }
 
 pub(super) async fn present() -> Result<Present, String> {
@@ -138,7 +147,23 @@ impl Filter {
         if let Some(jumps) = set(jumps) {
             filter.add_to_hook("calls", format!("ip daddr vmap {jumps}"));
         }
+        if !filter.is_empty() {
+            filter.mark_passed(guests);
+        }
         filter
+    }
+
+    /// Sets the marks without which the interlocks drop a packet.
+    fn mark_passed(&mut self, guests: &BTreeMap<String, Guest>) {
+        let called = ports(guests.values().filter(|one| one.guard.callers.is_some()));
+        let called = called.map(|ports| format!("meta oif {ports}"));
+        let uplinks = UPLINKS.map(|prefix| format!("oifname \"{prefix}*\""));
+        for port in called.into_iter().chain(uplinks) {
+            let rule = format!("{port} meta mark set meta mark | {RULES_MARK}");
+            self.add_to_hook("to_ports", rule);
+        }
+        self.add_to_hook("to_host", format!("meta mark 0 meta mark set {RULES_MARK}"));
+        self.add_to_hook("at_host", format!("meta mark {RULES_MARK} meta mark set 0"));
     }
 
     fn add(&mut self, table: &'static str, chain: &str, rules: impl IntoIterator<Item = String>) {
@@ -151,6 +176,9 @@ impl Filter {
             "sources" => (BRIDGE, "prerouting priority -250"),
             "calls" => (BRIDGE, "forward priority -250"),
             "detours" => (BRIDGE, "input priority -250"),
+            "to_ports" => (BRIDGE, "postrouting priority 400"),
+            "to_host" => (BRIDGE, "input priority 400"),
+            "at_host" => (INET, "prerouting priority -450"),
             // After connection tracking, and before an engine translates the address.
             _ => (INET, "prerouting priority -140"),
         };
@@ -306,6 +334,10 @@ impl Filter {
 
     pub(super) fn is_empty(&self) -> bool {
         self.chains.is_empty()
+    }
+
+    pub(super) fn sets(&self) -> BTreeSet<&str> {
+        self.sets.keys().map(|(_, name)| name.as_str()).collect()
     }
 
     pub(super) fn rules(&self) -> usize {

@@ -9,7 +9,7 @@ use std::os::fd::AsFd as _;
 use dunlin_state::model::Cidr;
 use futures::TryStreamExt as _;
 use rtnetlink::Handle;
-use rtnetlink::packet_route::link::LinkAttribute;
+use rtnetlink::packet_route::link::{InfoKind, LinkAttribute, LinkInfo};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
 use crate::docker::tap;
@@ -29,6 +29,7 @@ pub(super) struct Port {
 struct Link {
     name: String,
     mac: String,
+    is_bridge: bool,
     bridge: Option<u32>,
     /// The index of a veth's other end, in that end's namespace.
     peer: Option<u32>,
@@ -47,6 +48,9 @@ impl Links {
                 match attribute {
                     LinkAttribute::IfName(name) => link.name = name,
                     LinkAttribute::Controller(index) => link.bridge = Some(index),
+                    LinkAttribute::LinkInfo(all) => {
+                        link.is_bridge = all.contains(&LinkInfo::Kind(InfoKind::Bridge));
+                    }
                     LinkAttribute::Link(index) => link.peer = Some(index),
                     LinkAttribute::Address(bytes) => {
                         let bytes = bytes.iter().map(|byte| format!("{byte:02x}"));
@@ -66,6 +70,29 @@ impl Links {
 
     pub(super) fn has(&self, port: &Port) -> bool {
         self.0.contains_key(&port.index)
+    }
+
+    /// The ports of a bridge whose names begin with one of the prefixes.
+    pub(super) fn ports_of(&self, bridge: u32, prefixes: &[&str]) -> impl Iterator<Item = u32> {
+        let ports = self.0.iter().filter(move |(_, link)| {
+            link.bridge == Some(bridge) && prefixes.iter().any(|one| link.name.starts_with(one))
+        });
+        ports.map(|(index, _)| *index)
+    }
+
+    /// The names of bridges and of their ports, with the hook of `tc` at which packets leave the bridge.
+    pub(super) fn bridged(&self) -> BTreeMap<u32, (&str, &'static str)> {
+        let mut all = BTreeMap::new();
+        for (index, link) in &self.0 {
+            if link.is_bridge {
+                all.insert(*index, (link.name.as_str(), "ingress"));
+            } else if link.bridge.is_some() {
+                all.insert(*index, (link.name.as_str(), "egress"));
+            }
+        }
+        // Other programs choose names too, and these go into lines for `tc`.
+        all.retain(|_, (name, _)| !name.contains(['"', '\'', '#', '\\']));
+        all
     }
 
     pub(super) fn names(&self) -> impl Iterator<Item = &str> {

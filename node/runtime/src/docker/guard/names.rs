@@ -98,7 +98,7 @@ impl DockerRuntime {
         let place = Arc::clone(&names.waiting).try_acquire_owned().ok()?;
         let (inner, name, addresses) = (self.inner.clone(), name.to_owned(), addresses.to_vec());
         let permitting = async move {
-            let (_place, _no_load) = (place, inner.guarding.state.lock().await);
+            let (_place, state) = (place, inner.guarding.state.lock().await);
             let names = &inner.guarding.names;
             let missing = names.missing(client, &name, &addresses);
             let mut script = String::new();
@@ -114,6 +114,7 @@ impl DockerRuntime {
             if let Err(why) = tools::nft(&["-f", "-"], &script).await {
                 return warn!(name, why, "the addresses of a name stay closed");
             }
+            state.opened.add(&missing);
             let mut fresh = lock(&names.fresh);
             if fresh.len() >= MAX_FRESH {
                 fresh.clear();

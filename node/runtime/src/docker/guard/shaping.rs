@@ -24,7 +24,11 @@ const MIN_QUEUE: u64 = 128 * 1024;
 pub(super) struct Shaped(Option<BTreeMap<String, (Bandwidth, Vec<Port>)>>);
 
 impl Shaped {
-    pub(super) async fn follow(&mut self, guests: &BTreeMap<String, Guest>) -> Result<(), String> {
+    /// Returns whether it has replaced the filters of some ports.
+    pub(super) async fn follow(
+        &mut self,
+        guests: &BTreeMap<String, Guest>,
+    ) -> Result<bool, String> {
         let limited = guests
             .iter()
             .filter(|(_, guest)| !guest.guard.bandwidth.is_unlimited());
@@ -32,7 +36,7 @@ impl Shaped {
             limited.map(|(id, guest)| (id.clone(), (guest.guard.bandwidth, guest.ports.clone()))),
         );
         if self.0.as_ref() == Some(&wanted) {
-            return Ok(());
+            return Ok(false);
         }
         let (known, host) = (self.0.take().unwrap_or_default(), links::of_host().await?);
         let present = BTreeSet::from_iter(host.names().filter(|name| name.starts_with(PREFIX)));
@@ -67,7 +71,7 @@ impl Shaped {
         let unused = unused.iter().map(|device| format!("link del {device}"));
         tools::batch("ip", &Vec::from_iter(unused)).await?;
         self.0 = Some(wanted);
-        Ok(())
+        Ok(!buckets.is_empty())
     }
 }
 
@@ -79,12 +83,13 @@ fn bucket(device: &str, rate: u64) -> String {
     )
 }
 
+/// The first priority is the interlock's.
 fn redirect(Port { name, .. }: &Port, hook: &str, device: &str) -> [String; 3] {
     [
         format!("qdisc replace dev {name} clsact"),
         format!("filter del dev {name} {hook}"),
         format!(
-            "filter add dev {name} {hook} prio 1 protocol all u32 match u32 0 0 action mirred egress redirect dev {device}"
+            "filter add dev {name} {hook} prio 2 protocol all u32 match u32 0 0 action mirred egress redirect dev {device}"
         ),
     ]
 }

@@ -27,11 +27,19 @@ pub(super) async fn nft(words: &[&str], input: &str) -> Result<String, String> {
 }
 
 /// Runs lines of `tc` or `ip`, up to the first that fails.
-pub(super) async fn batch(program: &str, lines: &[String]) -> Result<(), String> {
+pub(in crate::docker) async fn batch(program: &str, lines: &[String]) -> Result<(), String> {
     if !lines.is_empty() {
         run(program, &["-batch", "-"], &(lines.join("\n") + "\n")).await?;
     }
     Ok(())
+}
+
+/// Runs all lines, for changes that fail when they are already made.
+pub(in crate::docker) async fn batch_each(program: &str, lines: &[String]) {
+    if !lines.is_empty() {
+        let input = lines.join("\n") + "\n";
+        let _some_were_made = run(program, &["-force", "-batch", "-"], &input).await;
+    }
 }
 
 async fn run(program: &str, words: &[&str], input: &str) -> Result<String, String> {
