@@ -172,13 +172,32 @@ pub(crate) async fn wait(
     if args.detach {
         return detached(targets, context);
     }
+    follow(targets, args.timeout, true, context).await
+}
+
+/// Waits for a step after which the command goes on. With `--json` it prints only a failure, so that there is one result.
+pub(crate) async fn wait_for_step(
+    targets: &[Target],
+    timeout: Duration,
+    context: &mut Context,
+) -> Result<Exit, Failure> {
+    follow(targets, timeout, !context.json, context).await
+}
+
+async fn follow(
+    targets: &[Target],
+    timeout: Duration,
+    reports_success: bool,
+    context: &mut Context,
+) -> Result<Exit, Failure> {
     let mut watch = Watch::new(targets, context);
     let waited = tokio::select! {
-        waited = watch.run(args.timeout, context) => Some(waited?),
+        waited = watch.run(timeout, context) => Some(waited?),
         _ = tokio::signal::ctrl_c() => None,
     };
     watch.display.clear();
     match waited {
+        Some(Exit::Ok) if !reports_success => Ok(Exit::Ok),
         Some(exit) => {
             watch.report_end(exit, context)?;
             Ok(exit)

@@ -406,6 +406,9 @@ async fn serve_cluster(subjects: &Subjects, stop: &CancellationToken) {
             stop.run_until_cancelled(Box::pin(dunlin_docker::migration::run(&subjects.docker))),
             tags::follow(services.clone(), stop.clone()),
             dunlin_services::git::follow(services.clone(), stop.clone()),
+            stop.run_until_cancelled(Box::pin(dunlin_services::projects::automatic::roll_back(
+                services
+            ))),
             stop.run_until_cancelled(Box::pin(dunlin_services::helpers::renew(services))),
         );
     }

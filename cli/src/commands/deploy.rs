@@ -4,6 +4,7 @@ mod build;
 mod decider;
 mod file;
 mod files;
+mod hooks;
 pub(super) mod images;
 mod items;
 mod logins;
@@ -16,6 +17,8 @@ mod takeover;
 #[cfg(test)]
 mod tests;
 mod transfer;
+
+use std::ops::ControlFlow;
 
 use clap::{Args, ValueEnum};
 use dunlin_api::client::{Client, ClientError};
@@ -154,6 +157,10 @@ async fn deploy(args: &DeployArgs, context: &mut Context) -> Result<Exit, Failur
     };
     let mut decider = args.scope.decider(options, context).await?;
     let deployment = decider.decide(context).await?;
+    let deployment = match Box::pin(hooks::run(deployment, &mut decider, args, context)).await? {
+        ControlFlow::Continue(rest) => rest,
+        ControlFlow::Break(exit) => return Ok(exit),
+    };
     let known = (&args.takeover, &decider.snapshot);
     let docker = takeover::offer(&deployment.project, known, context).await?;
     let is_takeover = docker.is_any();
@@ -191,17 +198,9 @@ async fn deploy(args: &DeployArgs, context: &mut Context) -> Result<Exit, Failur
         true => items::report_stored(&deployment.project, kept, context)?,
         false => items::report_kept(kept, context)?,
     }
-    let mut removed = Exit::Ok;
-    if args.scope.remove_orphans && !deployment.orphans.is_empty() {
-        let names: Vec<&str> = deployment.orphans.iter().map(ServiceKey::name).collect();
-        let text = format!(
-            "removed, since the file does not name them: {}",
-            names.join(", ")
-        );
-        context.out.note(text)?;
-        if !args.wait.detach {
-            removed = end::report(&end::listed(&deployment.orphans, &client).await?, context)?;
-        }
+    let removed = report_orphans(&deployment, args, context).await?;
+    if matches!(exit, Ok(Exit::Failed)) {
+        items::report_new_secrets(&deployment.project, &decider, context)?;
     }
     let waited = Some(exit?).filter(|_| !args.wait.detach);
     let exit = status::report(&deployment.request, waited, context).await?;
@@ -212,6 +211,28 @@ async fn deploy(args: &DeployArgs, context: &mut Context) -> Result<Exit, Failur
         Exit::Ok => removed,
         exit => exit,
     })
+}
+
+async fn report_orphans(
+    deployment: &Deployment,
+    args: &DeployArgs,
+    context: &mut Context,
+) -> Result<Exit, Failure> {
+    if !args.scope.remove_orphans || deployment.orphans.is_empty() {
+        return Ok(Exit::Ok);
+    }
+    let names: Vec<&str> = deployment.orphans.iter().map(ServiceKey::name).collect();
+    context.out.note(format!(
+        "removed, since the file does not name them: {}",
+        names.join(", ")
+    ))?;
+    match args.wait.detach {
+        true => Ok(Exit::Ok),
+        false => end::report(
+            &end::listed(&deployment.orphans, &context.client).await?,
+            context,
+        ),
+    }
 }
 
 /// Deploys in place of the services that have left the file and of the project's Docker Compose containers. The daemon

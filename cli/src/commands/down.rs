@@ -65,6 +65,7 @@ pub async fn run(args: &DownArgs, context: &mut Context) -> Result<Exit, Failure
         && parts.configs.is_empty()
         && parts.volumes.is_empty()
     {
+        report_kept(&parts, context)?;
         return nothing(&name, args, context);
     }
     if !args.yes && !parts.volumes.is_empty() {
@@ -94,17 +95,21 @@ pub async fn run(args: &DownArgs, context: &mut Context) -> Result<Exit, Failure
             .out
             .note(format!("`dunlin rollback {name}` brings it back"))?;
     }
-    for volume in parts.kept.iter().filter(|_| args.volumes) {
-        let text = format!(
-            "volume {volume} is kept, since it is not named after the project; `dunlin volume rm {volume}` \
-             deletes it"
-        );
-        context.out.note(text)?;
-    }
+    report_kept(&parts, context)?;
     if context.json {
         context.out.json(&parts)?;
     }
     Ok(exit)
+}
+
+fn report_kept(parts: &ProjectParts, context: &mut Context) -> Result<(), Failure> {
+    for (volume, reason) in &parts.kept {
+        let text = format!(
+            "volume {volume} is kept, since {reason}; `dunlin volume rm {volume}` deletes it"
+        );
+        context.out.note(text)?;
+    }
+    Ok(())
 }
 
 /// The project's name, and the namespaces that may hold parts of it.

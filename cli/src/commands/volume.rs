@@ -155,6 +155,13 @@ async fn list(context: &mut Context) -> Result<Exit, Failure> {
         context.out.json(&volumes)?;
         return Ok(Exit::Ok);
     }
+    let mut services = Vec::new();
+    if volumes.iter().any(|one| one.volume.replica().is_some()) {
+        services = context
+            .client
+            .services(&dunlin_api::ServiceQuery::default())
+            .await?;
+    }
     let mut table = Table::new(["VOLUME", "NODE", "SINCE", "BACKUP", "USED BY", "STATE"])
         .prose(&["STATE"])
         .optional(&["BACKUP"]);
@@ -169,7 +176,10 @@ async fn list(context: &mut Context) -> Result<Exit, Failure> {
                         .map_or_else(String::new, |at| context.out.age(at)),
                 ),
                 Cell::from(users(volume)),
-                state(volume, copy),
+                match is_beyond_scale(volume, &services) && copy.counts && copy.reachable {
+                    true => Cell::toned("kept, its replica is scaled down", Tone::Dim),
+                    false => state(volume, copy),
+                },
             ]);
         }
         for standby in &volume.standbys {
@@ -191,6 +201,22 @@ async fn list(context: &mut Context) -> Result<Exit, Failure> {
 fn users(volume: &Volume) -> String {
     let users: Vec<String> = volume.used_by.iter().map(ToString::to_string).collect();
     users.join(" ")
+}
+
+/// Whether the volume belongs to a replica that its service does not have at present, and no other service uses it.
+fn is_beyond_scale(volume: &Volume, services: &[dunlin_api::ServiceSummary]) -> bool {
+    let (Some((name, slot)), [user]) = (volume.volume.replica(), &volume.used_by[..]) else {
+        return false;
+    };
+    let owner = services
+        .iter()
+        .find(|one| one.service == *user && user.name() == name);
+    owner.is_some_and(|owner| {
+        owner.running
+            && !owner.job
+            && owner.mode == dunlin_state::model::Mode::Replicated
+            && owner.wanted <= slot
+    })
 }
 
 fn state(volume: &Volume, copy: &VolumeCopy) -> Cell {

@@ -91,6 +91,15 @@ impl Keys {
     /// The label of an item whose manifest forbids changes.
     pub const IMMUTABLE_LABEL: &str = "io.dunlin.immutable";
 
+    /// The label of an item that is a hook of a chart. Its value lists the events.
+    pub const HOOK_LABEL: &str = "io.dunlin.hook";
+
+    /// The label of a secret that has only gained keys. Its value is the content id before that.
+    pub const EXTENDS_LABEL: &str = "io.dunlin.extends";
+
+    /// The label that lists the claims which the removal of their project must keep.
+    pub const KEEP_LABEL: &str = "io.dunlin.keep";
+
     /// The value of a label that lists names; `*` if they do not fit.
     pub fn list<'n>(names: impl IntoIterator<Item = &'n str>) -> String {
         let names = std::collections::BTreeSet::from_iter(names);

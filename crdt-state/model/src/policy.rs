@@ -111,6 +111,9 @@ pub struct Policy {
     /// manual, and no service waits for it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub hook: Option<super::ChartEvent>,
+    /// Set for a job that is manual only because it came back after its removal, and must not run a second time.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_restored: bool,
     /// Rules of Kubernetes for its pods.
     #[serde(skip_serializing_if = "super::PodPolicy::is_unset")]
     pub pod: super::PodPolicy,

@@ -235,6 +235,7 @@ fn check_policy(policy: &Policy) -> Result<(), Escape> {
         update_when: _,
         sealed: _,
         hook: _,
+        is_restored: _,
         // A node creates a path only for a bind mount, which is checked itself.
         pod: _,
     } = policy;

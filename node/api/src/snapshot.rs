@@ -63,6 +63,9 @@ pub struct KnownService {
     /// Whether it is a job whose run for this revision has failed. A deploy repeats that run.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_failed: bool,
+    /// Whether it is a job whose run for this revision has not ended yet.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_due: bool,
 }
 
 impl Snapshot {

@@ -36,6 +36,8 @@ pub struct Origin {
     pub is_manifests: bool,
     /// Whether the manifests have a PersistentVolume, which other projects of the namespace may claim.
     pub has_persistent_volumes: bool,
+    /// The volumes of the manifests' claims and claim templates, and whether each must outlive the project.
+    pub claims: BTreeMap<String, bool>,
     /// The workloads that the project's stored objects describe.
     pub stored: BTreeSet<ServiceKey>,
     /// The workloads that only the stored objects describe, and whether the given objects change them.

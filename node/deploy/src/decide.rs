@@ -10,8 +10,8 @@ use dunlin_state::model::{ItemKey, ServiceKey};
 use crate::contents::{Contents, PROJECT_LABEL};
 use crate::orphans::Orphans;
 use crate::{
-    Facts, Kind, Options, Refusal, binds, builds, choice, clustered, earlier, external, images,
-    kept, links, manifests, middlewares, once, orphans, ownership, pods, stack,
+    EarlyHooks, Facts, Kind, Options, Refusal, binds, builds, choice, clustered, earlier, external,
+    images, kept, links, manifests, middlewares, once, orphans, ownership, pods, stack,
 };
 
 /// The plan of a deploy. The fields are in the order in which the caller carries them out.
@@ -19,6 +19,8 @@ use crate::{
 pub struct Deployment {
     /// Notes for the user.
     pub notes: Vec<String>,
+    /// The hooks that must succeed before anything of the following is done.
+    pub hooks: Option<EarlyHooks>,
     /// Folders of bind mounts to create on the caller's machine.
     pub folders: Vec<PathBuf>,
     /// Registries for which nodes need logins.
@@ -118,12 +120,27 @@ pub fn decide(
             project: project.name,
         }));
     }
+    let mut deployment = plan(read, project, (options, facts), (orphans, snapshot), notes)?;
+    (deployment.folders, deployment.registries) = (folders, registries);
+    manifests::early::split(&mut deployment, facts, snapshot)?;
+    Ok(deployment)
+}
+
+/// Works out the changes for a project whose facts are complete. `read` is the project as its files have it.
+fn plan(
+    read: &Project,
+    mut project: Project,
+    (options, facts): (&Options, &Facts),
+    (orphans, snapshot): (Orphans, &Snapshot),
+    mut notes: Vec<String>,
+) -> Result<Deployment, Undecided> {
     project.services = folded(&project.services);
     notes.extend(project.warnings.iter().map(ToString::to_string));
     if !matches!(options.kind, Kind::Once(_)) {
         notes.extend(clustered::notes(&project, snapshot));
     }
     orphans.report(options.remove_orphans, &mut notes);
+    manifests::claims::record(&mut project, snapshot);
     label_items(&mut project);
     orphans.mark_successors(&mut project, read, snapshot);
     let mut request = request(&project, (options, facts), (&orphans, snapshot), &mut notes);
@@ -131,14 +148,22 @@ pub fn decide(
     Contents::after(&project, facts, snapshot).check_stages(&request, snapshot, &mut notes)?;
     let is_project = matches!(options.kind, Kind::Project) && !options.is_look;
     let removes = orphans.services.iter().filter(|_| options.remove_orphans);
-    let files =
-        is_project.then(|| kept::item(read, &project, facts, (&request, snapshot), removes));
+    let files = is_project.then(|| {
+        kept::item(
+            read,
+            &project,
+            (options, facts),
+            (&request, snapshot),
+            removes,
+        )
+    });
     let mut copies = orphans.copies(snapshot)?;
     copies.extend(manifests::claims::prepared(&project, snapshot, &mut notes)?);
     Ok(Deployment {
         notes,
-        folders,
-        registries,
+        hooks: None,
+        folders: Vec::new(),
+        registries: BTreeSet::new(),
         outdated: binds::carry::outdated(&project.items, snapshot),
         stops: orphans.with_data(),
         copies,
@@ -196,6 +221,7 @@ fn request(
     let contents = Contents::after(project, facts, snapshot);
     contents.follow(&mut services, snapshot);
     manifests::hooks::keep_finished(&mut services, project, snapshot);
+    manifests::hooks::keep_restored(&mut services, snapshot);
     manifests::hooks::schedule(&mut services, project, snapshot, notes);
     let waiting = earlier::recognize(&mut services, &contents, snapshot);
     if !waiting.is_empty() {

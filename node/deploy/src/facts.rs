@@ -31,6 +31,8 @@ pub struct Facts {
     pub sealed: BTreeMap<ItemKey, ContentId>,
     /// The secrets that only gain keys ([`without_new_keys`](crate::without_new_keys)).
     pub extended: BTreeSet<ItemKey>,
+    /// The revisions of the [hooks](crate::EarlyHooks) that this deploy has run.
+    pub hooks_run: BTreeMap<ServiceKey, String>,
 }
 
 /// The kind of object at a path.

@@ -2,6 +2,7 @@
 //! again with the same meaning.
 
 mod edit;
+mod secrets;
 mod versions;
 
 use std::collections::BTreeMap;
@@ -16,9 +17,10 @@ use flate2::read::ZlibDecoder;
 use flate2::write::ZlibEncoder;
 use serde::{Deserialize, Serialize};
 
-use crate::{Built, Facts, OnDisk, PROJECT_LABEL};
+use crate::{Built, Facts, OnDisk, Options, PROJECT_LABEL};
 
 pub use edit::Editable;
+pub use secrets::KeptSecret;
 pub use versions::{Marks, Versions, mark};
 
 /// Limit in bytes for all files, uncompressed.
@@ -248,7 +250,7 @@ impl Kept {
 pub(crate) fn item<'a>(
     project: &Project,
     decided: &Project,
-    facts: &Facts,
+    (options, facts): (&Options, &Facts),
     (request, snapshot): (&DeployRequest, &Snapshot),
     removes: impl Iterator<Item = &'a ServiceKey>,
 ) -> Option<ProjectItem> {
@@ -258,17 +260,21 @@ pub(crate) fn item<'a>(
     let key = ProjectKey::new(&decided.namespace, &decided.name).ok()?;
     let mut version = versions::Version::of(&key, request, snapshot);
     version.removes.extend(removes.cloned());
-    let kept = Kept {
+    let mut kept = Kept {
         version: version.clone(),
         ..Kept::of(project, decided, facts)
     };
-    let packed = kept.pack().or_else(|| {
-        Kept {
-            version,
-            ..Kept::default()
-        }
+    kept.version.secrets = secrets::of(decided, (options, facts), snapshot);
+    let packed = kept
         .pack()
-    });
+        .or_else(|| kept.without_values().pack())
+        .or_else(|| {
+            Kept {
+                version,
+                ..Kept::default()
+            }
+            .pack()
+        });
     let mut labels = BTreeMap::from([(PROJECT_LABEL.to_owned(), decided.name.clone())]);
     if project.origin.has_persistent_volumes {
         labels.insert(

@@ -1,6 +1,7 @@
 //! The parts of Kubernetes' manifests whose meaning depends on the cluster.
 
 pub(crate) mod claims;
+pub(crate) mod early;
 pub(crate) mod hooks;
 pub(crate) mod secrets;
 pub(crate) mod stored;

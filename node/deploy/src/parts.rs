@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use dunlin_api::{ItemSummary, ServiceSummary, Volume};
 use dunlin_state::model::DockerRecord;
-use dunlin_state::model::{ItemKey, ServiceKey, VolumeId, template_namespace};
+use dunlin_state::model::{ItemKey, Keys, ServiceKey, VolumeId, template_namespace};
 use serde::Serialize;
 
 use crate::PROJECT_LABEL;
@@ -15,9 +15,9 @@ pub struct ProjectParts {
     pub secrets: Vec<ItemKey>,
     pub configs: Vec<ItemKey>,
     pub volumes: Vec<VolumeId>,
-    /// Volumes that the project's services use but that have their own name; other services may need them.
+    /// Volumes of the project that stay, each with the reason.
     #[serde(skip)]
-    pub kept: Vec<VolumeId>,
+    pub kept: Vec<(VolumeId, &'static str)>,
 }
 
 impl ProjectParts {
@@ -69,20 +69,61 @@ impl ProjectParts {
             ..Self::default()
         };
         for volume in volumes.iter().filter(|v| is_here(v.volume.namespace())) {
-            sort(name, &own, volume, &mut parts);
+            sort(
+                name,
+                &own,
+                (volume, Listed::of(&volume.volume, name, items)),
+                &mut parts,
+            );
         }
         parts
     }
 }
 
-/// Adds the volume to `volumes`, or to `kept` if other services need it.
-fn sort(name: &str, own: &str, volume: &Volume, parts: &mut ProjectParts) {
+/// What the labels of secrets and configs say about a claim.
+#[derive(Clone, Copy, Default)]
+struct Listed {
+    as_own: bool,
+    by_another: bool,
+    to_keep: bool,
+}
+
+impl Listed {
+    fn of(volume: &VolumeId, project: &str, items: [&[ItemSummary]; 2]) -> Self {
+        let Some(claim) = volume.claim_name() else {
+            return Self::default();
+        };
+        // The claim of a StatefulSet's pod may be an object of its own.
+        let claim = format!("{}{claim}", VolumeId::CLAIM);
+        let mut listed = Self::default();
+        for item in items
+            .into_iter()
+            .flatten()
+            .filter(|item| item.name.namespace() == template_namespace(volume.namespace()))
+        {
+            let names = |label: &str| item.labels.get(label).map_or("", String::as_str);
+            let has = |label: &str| {
+                volume.is_among(names(label)) || names(label).split(',').any(|name| name == claim)
+            };
+            let is_own = names(PROJECT_LABEL) == project;
+            let is_listed = has(Keys::VOLUMES_LABEL);
+            // `*` stands for a list that is too long, and says nothing about a single claim.
+            listed.as_own |= is_listed && is_own && names(Keys::VOLUMES_LABEL) != "*";
+            listed.by_another |= is_listed && !is_own;
+            listed.to_keep |= has(Keys::KEEP_LABEL);
+        }
+        listed
+    }
+}
+
+/// Adds the volume to `volumes`, or to `kept` if it has to stay.
+fn sort(name: &str, own: &str, (volume, listed): (&Volume, Listed), parts: &mut ProjectParts) {
     let services: BTreeSet<&ServiceKey> = parts.services.iter().collect();
     let id = &volume.volume;
-    let of_project = id
+    let rest = id
         .name()
         .strip_prefix(name)
-        .is_some_and(|rest| rest.starts_with('_'));
+        .and_then(|rest| rest.strip_prefix('_'));
     let is_used = volume
         .used_by
         .iter()
@@ -95,11 +136,26 @@ fn sort(name: &str, own: &str, volume: &Volume, parts: &mut ProjectParts) {
         .used_by
         .iter()
         .all(|key| services.contains(&key.template()));
+    let is_unused = volume.used_by.is_empty();
     // In a namespace with several projects, `shop_x_data` may belong to the project `shop_x`.
-    let is_certain = is_used || template_namespace(id.namespace()) == own;
-    if is_free && (of_service || (of_project && is_certain)) {
-        parts.volumes.push(id.clone());
+    let is_certain = is_used
+        || template_namespace(id.namespace()) == own
+        || rest.is_some_and(|rest| !rest.contains('_'));
+    let is_own = of_service
+        || (rest.is_some() && is_certain)
+        || (is_unused && listed.as_own && !listed.by_another);
+    let reason = if listed.to_keep && (is_used || listed.as_own) {
+        "its claim has the annotation `helm.sh/resource-policy: keep`"
+    } else if is_free && is_own {
+        return parts.volumes.push(id.clone());
+    } else if !is_free && (is_used || listed.as_own) {
+        "services of another project use it"
     } else if is_used {
-        parts.kept.push(id.clone());
-    }
+        "it is not named after the project"
+    } else if is_unused && (listed.as_own || rest.is_some()) {
+        "it may belong to another project"
+    } else {
+        return;
+    };
+    parts.kept.push((id.clone(), reason));
 }

@@ -39,6 +39,7 @@ pub(crate) fn known_service(name: &str, spec: ServiceSpec) -> KnownService {
         local_on: Vec::new(),
         has_succeeded: false,
         has_failed: false,
+        is_due: false,
     }
 }
 

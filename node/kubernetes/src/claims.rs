@@ -1,8 +1,12 @@
 //! The claims of a StatefulSet's pods, which Kubernetes calls `TEMPLATE-SET-N`.
 
+use std::collections::BTreeMap;
+
+use dunlin_compose::ProjectService;
+
 use crate::field::Field;
 use crate::objects::{Object, of_kind};
-use crate::volumes::bound;
+use crate::volumes::{bound, claim_name};
 use crate::workload::Workload;
 
 /// The claim names that an object mounts. A name that ends with `-` lacks the number of a pod.
@@ -83,4 +87,31 @@ pub(crate) fn prepared<'o, 'a>(
         );
     }
     Some((claim.to_owned(), volume))
+}
+
+/// The volume of each claim and claim template, and whether Helm would keep it when the release is removed.
+pub(crate) fn declared(
+    objects: &[Object<'_>],
+    services: &[ProjectService],
+) -> BTreeMap<String, bool> {
+    let entry = |claim: &Field<'_>, suffix: &str| {
+        let policy = claim
+            .at("metadata.annotations")
+            .get("helm.sh/resource-policy");
+        (
+            claim_name(claim.at("metadata.name").str()) + suffix,
+            policy.str() == "keep",
+        )
+    };
+    let claims = of_kind(objects, "PersistentVolumeClaim").map(|claim| entry(&claim.root, ""));
+    let mut all = BTreeMap::from_iter(claims);
+    for set in of_kind(objects, "StatefulSet") {
+        let own = services
+            .iter()
+            .find(|one| one.written.part.is_none() && one.written.name == set.name);
+        let suffix = format!("@{}", own.map_or(set.name, |one| one.key.name()));
+        let templates = set.spec().get("volumeClaimTemplates").list();
+        all.extend(templates.iter().map(|template| entry(template, &suffix)));
+    }
+    all
 }

@@ -67,13 +67,7 @@ pub(crate) fn read_all(
                 "split it, or put its files into an image",
             ),
         };
-        let mut labels = BTreeMap::from([(
-            Keys::LABEL.to_owned(),
-            Keys::list(keys.0.keys().map(String::as_str)),
-        )]);
-        if object.root.get("immutable").is_true() {
-            labels.insert(Keys::IMMUTABLE_LABEL.to_owned(), "true".to_owned());
-        }
+        let mut labels = labels_of(object, &keys);
         match object.root.get("type").str() {
             "kubernetes.io/dockerconfigjson" => {
                 for (registry, login) in logins(object, &keys) {
@@ -106,6 +100,20 @@ pub(crate) fn read_all(
         }
     }
     items
+}
+
+fn labels_of(object: &Object<'_>, keys: &Keys) -> BTreeMap<String, String> {
+    let mut labels = BTreeMap::from([(
+        Keys::LABEL.to_owned(),
+        Keys::list(keys.0.keys().map(String::as_str)),
+    )]);
+    if object.root.get("immutable").is_true() {
+        labels.insert(Keys::IMMUTABLE_LABEL.to_owned(), "true".to_owned());
+    }
+    if !object.hooks().is_empty() {
+        labels.insert(Keys::HOOK_LABEL.to_owned(), Keys::list(object.hooks()));
+    }
+    labels
 }
 
 /// The claims of all workloads. Any of them may hold data that only a password of the project opens.

@@ -95,6 +95,7 @@ fn load_with(
         is_of_folder,
         has_namespace: true,
         is_manifests: true,
+        claims: claims::declared(&objects, &services),
         has_persistent_volumes: objects::of_kind(&objects, "PersistentVolume")
             .next()
             .is_some(),

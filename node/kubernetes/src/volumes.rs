@@ -276,7 +276,7 @@ impl<'a> Mount<'_, 'a> {
     }
 }
 
-fn claim_name(name: &str) -> String {
+pub(crate) fn claim_name(name: &str) -> String {
     format!("{}{}", VolumeId::CLAIM, shortened(name, 100))
 }
 

@@ -36,6 +36,7 @@ macro_rules! handlers {
             pub async fn remove(context: &Services, call: Call<$remove>) -> Answer<ChangeResponse> {
                 let (kind, item) = ($kind, call.target);
                 super::guard_files(kind, &call.caller, &item)?;
+                super::guard_passwords(kind, context, &item).await?;
                 let command = Command::RemoveItem { kind, item };
                 context.change(&call.caller, command).await
             }
@@ -54,6 +55,26 @@ fn guard_files(kind: ItemKind, caller: &Caller, item: &ItemKey) -> Answer<()> {
             .may_write(item.namespace())?;
     }
     Ok(())
+}
+
+/// Refuses to remove a Secret of manifests while a claim waits for its workload to return.
+async fn guard_passwords(kind: ItemKind, context: &Services, item: &ItemKey) -> Answer<()> {
+    let listed = crate::teardown::listed_by(context, kind, item).await?;
+    let Some(kept) = listed
+        .iter()
+        .find(|one| kind == ItemKind::Secret && one.used_by.is_empty())
+    else {
+        return Ok(());
+    };
+    let volume = &kept.volume;
+    let text = format!(
+        "the kept volume {volume} may need the passwords of secret {item}; nothing was changed"
+    );
+    let hint =
+        format!("`dunlin volume rm {volume}` deletes the data first; or deploy its workload again");
+    Err(Failure(
+        Failure::new(ErrorCode::Refused, text).0.with_hint(hint),
+    ))
 }
 
 async fn list(

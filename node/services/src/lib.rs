@@ -35,6 +35,8 @@ pub struct Services {
     pub data: Arc<Data>,
     pub images: Images,
     deploys: Arc<Turns>,
+    /// A permit for each deploy that waits for its hooks.
+    hook_waits: Arc<tokio::sync::Semaphore>,
     /// Held during a rollback with data, so that a repeated command waits for the first one.
     rolling_back: Arc<tokio::sync::Mutex<()>>,
     git: Arc<git::Shared>,
@@ -62,6 +64,7 @@ impl Services {
             run_numbers: Arc::default(),
             git: Arc::default(),
             rolling_back: Arc::default(),
+            hook_waits: Arc::new(tokio::sync::Semaphore::new(projects::hooks::AT_ONCE)),
             deploys: Arc::new(Turns::new(projects::AT_ONCE)),
             pending: pending::Pending::new(
                 &context.info.data_dir,

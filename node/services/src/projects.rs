@@ -5,10 +5,12 @@
 //! are written only if that snapshot is still current ([`write`]).
 
 pub(crate) mod approvals;
+pub mod automatic;
 pub(crate) mod checkout;
 pub(crate) mod configs;
 mod decide;
 mod detached;
+pub(crate) mod hooks;
 pub(crate) mod parts;
 pub mod planner;
 mod process;
@@ -29,6 +31,7 @@ use dunlin_base::turns::Turn;
 use dunlin_base::{Answer, ByteStream, Caller, Failure, Upload};
 use dunlin_state::model::{ContentId, ItemKey, ItemKind, ServiceKey};
 use futures::StreamExt as _;
+use futures::future::BoxFuture;
 use tokio::time::timeout;
 
 use self::checkout::BuildOrder;
@@ -66,6 +69,7 @@ pub async fn take(context: &Services, call: Upload<op::DeployProject>) -> Answer
         (&Job { files, query }, &archive),
         &Terms::default(),
         turn,
+        Box::pin(std::future::pending()),
     )
     .await?
     .deployed()
@@ -105,8 +109,34 @@ pub(crate) async fn deploy(
     job: &Job,
     terms: &Terms,
 ) -> Answer<Settled<DeployedProject>> {
+    deploy_unless(
+        context,
+        caller,
+        job,
+        terms,
+        Box::pin(std::future::pending()),
+    )
+    .await
+}
+
+/// Like [`deploy`], but gives up if `interruption` ends while hooks run.
+pub(crate) async fn deploy_unless(
+    context: &Services,
+    caller: &Caller,
+    job: &Job,
+    terms: &Terms,
+    interruption: BoxFuture<'_, Failure>,
+) -> Answer<Settled<DeployedProject>> {
     let turn = context.deploys.take(caller).await;
-    Box::pin(settle(context, caller, (job, &[]), terms, turn)).await
+    Box::pin(settle(
+        context,
+        caller,
+        (job, &[]),
+        terms,
+        turn,
+        interruption,
+    ))
+    .await
 }
 
 /// Deploys a project on behalf of a caller and returns the result.
@@ -116,15 +146,40 @@ async fn settle(
     (job, archive): (&Job, &[u8]),
     terms: &Terms,
     turn: Turn,
+    mut interruption: BoxFuture<'_, Failure>,
 ) -> Answer<Settled<DeployedProject>> {
     let caller = &caller.accepting(&job.query.accept, job.query.yes);
-    let turn = Arc::new(turn);
-    let mut attempts = 1;
+    let mut turn = Arc::new(turn);
+    let (mut attempts, mut hooks_run) = (1, hooks::Revisions::new());
     loop {
-        let decided = match decide::decide(context, caller, (job, archive), terms).await? {
-            Settled::Done(decided) => *decided,
-            Settled::Unbuilt(orders) => return Ok(Settled::Unbuilt(orders)),
-        };
+        let mut decided =
+            match decide::decide(context, caller, (job, archive), terms, &hooks_run).await? {
+                Settled::Done(decided) => *decided,
+                Settled::Unbuilt(orders) => return Ok(Settled::Unbuilt(orders)),
+            };
+        if let Some(early) = decided
+            .deployment
+            .hooks
+            .take()
+            .filter(|_| !job.query.dry_run)
+        {
+            if !hooks_run.is_empty() {
+                return Err(Failure(early.overtaken().body()));
+            }
+            let running = Box::pin(hooks::run(
+                context,
+                caller,
+                (decided, early),
+                job.query.remove_orphans,
+                turn,
+            ));
+            hooks_run = tokio::select! {
+                run = running => run?,
+                failure = &mut interruption => return Err(failure),
+            };
+            turn = Arc::new(context.deploys.take(caller).await);
+            continue;
+        }
         let written = match job.query.dry_run {
             true => write::plan(context, caller, decided, job.query.remove_orphans).await,
             false => {

@@ -95,6 +95,7 @@ fn known(
         local_on: Vec::new(),
         has_succeeded: service.is_job() && service.jobs.last_outputs.is_some(),
         has_failed: service.has_failed(),
+        is_due: service.own_run().is_some(),
     }
 }
 
@@ -131,6 +132,7 @@ pub(crate) fn former(engine: &Engine, namespace: &str) -> Vec<KnownService> {
                     local_on: Vec::new(),
                     has_succeeded: false,
                     has_failed: false,
+                    is_due: false,
                 }),
         );
     }

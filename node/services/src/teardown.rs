@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use dunlin_api::{
-    Empty, ErrorBody, ErrorCode, NodeState, TeardownReport, TeardownRequest, VolumeTarget, op,
+    Empty, ErrorBody, ErrorCode, NodeState, TeardownReport, TeardownRequest, Volume, VolumeTarget,
+    op,
 };
 use dunlin_base::handle::Assumed;
 use dunlin_base::{Answer, Call, Caller, Context, Failure, views};
@@ -277,12 +278,17 @@ impl Teardown {
             (ItemKind::Config, &self.request.configs, &mut report.configs),
         ] {
             for key in items {
-                if kind == ItemKind::Secret
-                    && let Some(volume) = self.opened_by(context, key).await?
+                let listed = listed_by(context, kind, key).await?;
+                if let Some(Volume { volume, .. }) = listed
+                    .iter()
+                    .find(|one| !self.request.volumes.contains(&one.volume))
                 {
-                    report.notes.push(format!(
-                        "secret {key} is kept, since volume {volume} may need its passwords"
-                    ));
+                    // Such a config is the list of the project's claims.
+                    report.notes.extend((kind == ItemKind::Secret).then(|| {
+                        format!(
+                            "secret {key} is kept, since volume {volume} may need its passwords"
+                        )
+                    }));
                     continue;
                 }
                 let item = key.clone();
@@ -300,32 +306,6 @@ impl Teardown {
             }
         }
         Ok(())
-    }
-
-    /// A volume that stays, and whose data a secret of manifests may open. The next rendering may have other passwords.
-    async fn opened_by(&self, context: &Services, secret: &ItemKey) -> Answer<Option<VolumeId>> {
-        let (secret, removed) = (secret.clone(), self.request.volumes.clone());
-        let found = context.engine.ask(move |engine| {
-            let names = engine
-                .desired()
-                .items
-                .secrets
-                .get(&secret)?
-                .labels
-                .get(Keys::VOLUMES_LABEL)?;
-            let mut volumes = engine
-                .observed()
-                .flat_map(|register| &register.report.volumes)
-                .map(|held| &held.volume);
-            volumes
-                .find(|volume| {
-                    volume.namespace() == secret.namespace()
-                        && volume.is_among(names)
-                        && !removed.contains(volume)
-                })
-                .cloned()
-        });
-        Ok(found.await?)
     }
 
     async fn remove_volumes(
@@ -358,6 +338,29 @@ impl Teardown {
         }
         Ok(())
     }
+}
+
+/// The volumes that an item of manifests has to outlast. A secret may have their passwords, and the next rendering of
+/// its chart may have others.
+pub(crate) async fn listed_by(
+    context: &Services,
+    kind: ItemKind,
+    item: &ItemKey,
+) -> Answer<Vec<Volume>> {
+    let item = item.clone();
+    let found = context.engine.ask(move |engine| {
+        let names = engine
+            .desired()
+            .items
+            .of(kind)
+            .get(&item)?
+            .labels
+            .get(Keys::VOLUMES_LABEL)?;
+        let mut all = volumes::all(engine);
+        all.retain(|one| one.volume.namespace() == item.namespace() && one.volume.is_among(names));
+        Some(all)
+    });
+    Ok(found.await?.unwrap_or_default())
 }
 
 /// Not a conflict: a client that tried again would undo the later command.

@@ -129,31 +129,9 @@ async fn attempt(
         }
     }
     let is_rollback = matches!(request.change, ServiceChange::Revision(_));
-    let restorations = Box::pin(restorations(context, caller, &deploy, is_rollback)).await?;
     let report = write(context, caller, deploy, is_rollback).await?;
     notes.extend(report.notes);
-    for restoration in restorations {
-        notes.extend(
-            restoration
-                .write_with(context, caller, Vec::new())
-                .await?
-                .notes,
-        );
-    }
     Ok(DeployReport { notes, ..report })
-}
-
-async fn restorations(
-    context: &Services,
-    caller: &Caller,
-    deploy: &DeployRequest,
-    is_rollback: bool,
-) -> Answer<Vec<Restoration>> {
-    let mut all = Vec::new();
-    for one in deploy.services.iter().filter(|_| is_rollback) {
-        all.push(Restoration::plan(context, caller, &one.service, Some(&one.spec)).await?);
-    }
-    Ok(all)
 }
 
 /// Writes specifications that were derived from the present ones.
@@ -164,12 +142,22 @@ pub async fn write(
     is_rollback: bool,
 ) -> Answer<DeployReport> {
     let mut units = changes::units(&deploy, caller)?;
+    let mut restoration = Restoration::default();
     // Otherwise a followed tag or a restart would bring the image back.
     for (unit, one) in units
         .iter_mut()
         .zip(&deploy.services)
         .filter(|_| is_rollback)
     {
+        restoration.extend(
+            Box::pin(Restoration::plan(
+                context,
+                caller,
+                &one.service,
+                Some(&one.spec),
+            ))
+            .await?,
+        );
         let undone = present(context, &one.service).await?.spec;
         unit.extend(
             ImageRef::new(&undone.image)
@@ -181,11 +169,21 @@ pub async fn write(
                 }),
         );
     }
-    let request = ReplaceRequest {
+    let request = &ReplaceRequest {
         deploy,
         ..ReplaceRequest::default()
     };
-    replace::write(context, caller, &request, &units).await
+    let write = |puts: Vec<Command>| {
+        let all = Vec::from_iter(
+            puts.into_iter()
+                .map(|put| vec![put])
+                .chain(units.iter().cloned()),
+        );
+        Box::pin(async move { replace::write(context, caller, request, &all).await })
+    };
+    let (mut report, notes) = restoration.write_by(write).await?;
+    report.notes.extend(notes);
+    Ok(report)
 }
 
 async fn present(context: &Services, key: &ServiceKey) -> Answer<Service> {

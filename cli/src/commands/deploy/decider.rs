@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use dunlin_api::Snapshot;
+use dunlin_api::{DeployedService, Snapshot};
 use dunlin_compose::{Project, ProjectItem};
-use dunlin_deploy::{Deployment, Facts, Kind, Options, Undecided, adds_keys, decide};
+use dunlin_deploy::{Deployment, EarlyHooks, Facts, Kind, Options, Undecided, adds_keys, decide};
 use dunlin_state::model::ContentId;
 
 use super::file::{self, FileArgs};
@@ -71,11 +71,7 @@ impl Decider {
         context: &mut Context,
     ) -> Result<Deployment, Failure> {
         if self.project.origin.is_manifests {
-            // Whether a secret changes must be known before anything is written.
-            self.facts.sealed =
-                items::foresee(&self.project.items, &self.snapshot, &context.client).await?;
-            self.facts.extended =
-                items::extended(&self.project.items, &self.snapshot, &context.client).await;
+            self.compare_secrets(context).await?;
         } else if self.options.secrets.is_some() {
             return Err(Failure::usage(
                 "--keep-secrets and --replace-secrets are for Kubernetes' manifests",
@@ -87,6 +83,61 @@ impl Decider {
         }
         context.plain.insert(deployment.project.namespace.clone());
         Ok(deployment)
+    }
+
+    /// Whether a secret of manifests changes must be known before anything is written.
+    async fn compare_secrets(&mut self, context: &Context) -> Result<(), Failure> {
+        self.facts.sealed =
+            items::foresee(&self.project.items, &self.snapshot, &context.client).await?;
+        self.facts.extended =
+            items::extended(&self.project.items, &self.snapshot, &context.client).await;
+        Ok(())
+    }
+
+    /// Creates what the first hooks need, unless the whole deploy would be refused. Returns those hooks.
+    pub(super) async fn prepare_hooks(
+        &mut self,
+        deployment: &Deployment,
+        context: &mut Context,
+    ) -> Result<Option<EarlyHooks>, Failure> {
+        let Some(hooks) = &deployment.hooks else {
+            return Ok(None);
+        };
+        let accepted = super::check(&deployment.request, context).await?;
+        (self.options.share_data, self.options.accept) = (accepted.share_data, accepted.risks);
+        self.bring_logins(
+            &deployment.project.namespace,
+            &deployment.registries,
+            context,
+        )
+        .await?;
+        let sealed = items::put(
+            &hooks.items,
+            |item| adds_keys(item, &self.options, &self.snapshot),
+            context,
+        )
+        .await?;
+        self.facts.sealed.extend(sealed);
+        Ok(self.settle(context).await?.hooks)
+    }
+
+    /// Decides the rest of the deploy, once these hooks have succeeded.
+    pub(super) async fn after_hooks(
+        &mut self,
+        run: Vec<DeployedService>,
+        context: &mut Context,
+    ) -> Result<Deployment, Failure> {
+        self.facts.hooks_run = run
+            .into_iter()
+            .map(|one| (one.service, one.revision))
+            .collect();
+        self.snapshot = snapshot::take(&self.project.namespace, context).await?;
+        self.compare_secrets(context).await?;
+        let deployment = self.settle(context).await?;
+        match &deployment.hooks {
+            Some(hooks) => Err(hooks.overtaken().into()),
+            None => Ok(deployment),
+        }
     }
 
     async fn settle(&mut self, context: &mut Context) -> Result<Deployment, Failure> {

@@ -67,7 +67,8 @@ pub(super) async fn foresee(
         let mut content = ContentId::of(&[]);
         if let Some(known) = snapshot.secrets.iter().find(|known| known.name == item.key) {
             match client.plan_secret(&item.key, &request(item)).await {
-                Ok(answer) if answer.changed => {}
+                // Each change has another placeholder, so that a hook gets a new revision each time.
+                Ok(answer) if answer.changed => content = ContentId::of(&known.content.0),
                 Ok(_) => content = known.content,
                 Err(ClientError::Answered(body)) if body.code == ErrorCode::NoSuchRoute => {
                     return Ok(BTreeMap::new());
@@ -167,6 +168,33 @@ pub(super) fn report_stored(
     }
     for ProjectItem { kind, key, .. } in project.items.iter().filter(|_| !context.json) {
         context.out.line(format!("{kind} {key} is up to date"))?;
+    }
+    Ok(())
+}
+
+/// Names the secrets that a failed deploy has changed, since the rollback of a service leaves them as they are.
+pub(super) fn report_new_secrets(
+    project: &Project,
+    decider: &super::Decider,
+    context: &mut Context,
+) -> Result<(), Failure> {
+    for item in project
+        .items
+        .iter()
+        .filter(|item| item.kind == ItemKind::Secret)
+    {
+        let known = decider
+            .snapshot
+            .secrets
+            .iter()
+            .find(|known| known.name == item.key);
+        if known
+            .zip(decider.content_of(item))
+            .is_some_and(|(known, content)| known.content != content)
+        {
+            let (secret, name) = (&item.key, &project.name);
+            context.out.note(format!("warning: secret {secret} has its new value, also for replicas that are rolled back; see `dunlin project rollback {name}`"))?;
+        }
     }
     Ok(())
 }

@@ -58,6 +58,7 @@ async fn known(
         local_on: Vec::new(),
         has_succeeded: false,
         has_failed: false,
+        is_due: false,
         service: detail.service,
         revision: detail.revision,
         running: detail.running,

@@ -36,6 +36,7 @@ fn known((name, spec, on): &(&str, ServiceSpec, &str)) -> KnownService {
         local_on: Vec::new(),
         has_succeeded: false,
         has_failed: false,
+        is_due: false,
         service: format!("p/{name}").parse().unwrap(),
         spec: spec.clone(),
         revision: "r".to_owned(),

@@ -135,6 +135,11 @@ impl Engine {
         found
     }
 
+    /// The automatic rollbacks that the daemon should write now, together with the earlier content of their configs.
+    pub fn due_rollbacks(&self) -> Vec<dunlin_state::desired::Command> {
+        self.controller.due_rollbacks()
+    }
+
     /// The other members of a service's quorum that wait to follow its update.
     pub fn waiting_members(&self, key: &ServiceKey) -> Vec<ServiceKey> {
         let is_updated =

@@ -289,6 +289,7 @@ fn passwords<'a>(change: &'a Change<'a>, old: &'a ServiceSpec) -> impl Iterator<
                 .zip(after.items.secrets.get(secret));
             both.is_some_and(|(old, new)| {
                 old.content != new.content
+                    && new.labels.get(Keys::EXTENDS_LABEL) != Some(&old.content.to_string())
                     && (is_password(secret.name())
                         || old
                             .labels

@@ -35,6 +35,11 @@ pub async fn undo(context: &Data, call: Call<op::Undo>) -> Answer<Undone> {
         undone.items.push(format!("{kind} {item}"));
         commands.push(Command::PutItem { kind, item, new });
     }
+    let awaited = found
+        .services
+        .iter()
+        .flat_map(|removed| &removed.spec.depends_on);
+    let awaited = BTreeSet::from_iter(awaited.map(|needed| needed.service.clone()));
     for mut removed in found.services {
         if Arc::make_mut(&mut removed.spec).skip_hook() {
             undone.notes.push(format!(
@@ -42,6 +47,8 @@ pub async fn undo(context: &Data, call: Call<op::Undo>) -> Answer<Undone> {
                 removed.service
             ));
         }
+        let is_awaited = awaited.contains(&removed.service);
+        undone.notes.extend(hold_job(&mut removed, is_awaited));
         undone.services.push(removed.service.clone());
         commands.extend(again(removed));
     }
@@ -50,6 +57,28 @@ pub async fn undo(context: &Data, call: Call<op::Undo>) -> Answer<Undone> {
         .notes
         .extend(context.change_with_notes(&caller, commands).await?.notes);
     Ok(undone)
+}
+
+/// Keeps a job that runs once from running again on the kept data: the record of its run has gone with it. Returns a
+/// note for the user.
+fn hold_job(
+    RemovedService { service, spec, .. }: &mut RemovedService,
+    is_awaited: bool,
+) -> Option<String> {
+    let spec = Arc::make_mut(spec);
+    let job = spec
+        .job
+        .as_mut()
+        .filter(|job| job.schedule.is_none() && !job.manual)?;
+    if is_awaited {
+        return Some(format!(
+            "the job {service} runs again, since other services wait for it"
+        ));
+    }
+    (job.manual, spec.policy.is_restored) = (true, true);
+    Some(format!(
+        "the job {service} does not run again; `dunlin job run {service}` runs it"
+    ))
 }
 
 /// The removed services or volume that a name refers to.

@@ -7,10 +7,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_api::{DeployRequest, ProjectVersion, Snapshot};
 use dunlin_state::desired::revision_of;
-use dunlin_state::model::{ImageRef, MAX_ITEM_BYTES, ProjectKey, ServiceKey, ServiceSpec};
+use dunlin_state::model::{
+    ContentId, ImageRef, ItemKey, MAX_ITEM_BYTES, ProjectKey, ServiceKey, ServiceSpec,
+};
 use serde::{Deserialize, Serialize};
 
-use super::Kept;
+use super::{Kept, KeptSecret};
 
 const MAX_VERSIONS: usize = 6;
 
@@ -31,6 +33,9 @@ pub fn mark(spec: &ServiceSpec) -> String {
     };
     // The files do not say whether a hook is due.
     spec.skip_hook();
+    if let Some(job) = spec.job.as_mut().filter(|_| spec.policy.is_restored) {
+        job.manual = false;
+    }
     let mut mark = revision_of(&spec);
     mark.truncate(10);
     mark
@@ -50,6 +55,8 @@ pub(super) struct Version {
     /// The services among `marks` that the deploy removes a little later.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub(super) removes: BTreeSet<ServiceKey>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) secrets: BTreeMap<ItemKey, KeptSecret>,
     at: u64,
     author: String,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -130,6 +137,15 @@ impl Versions {
         self.0
             .iter()
             .find(|kept| kept.version.has((service, &mark)))
+    }
+
+    /// Whether a deploy has given a Secret this content.
+    pub fn had_secret(&self, key: &ItemKey, content: ContentId) -> bool {
+        self.0.iter().any(|kept| {
+            kept.secrets()
+                .get(key)
+                .is_some_and(|secret| secret.content == content)
+        })
     }
 
     /// The services that are not as a version describes them.
@@ -226,6 +242,8 @@ impl Versions {
             }
             (new.version.at, new.version.author) = (at, author);
             self.0.insert(0, new);
+        } else if let Some(newest) = self.0.first_mut() {
+            newest.version.secrets = new.version.secrets;
         }
         self.0.truncate(MAX_VERSIONS);
         let (newest, earlier) = self.0.split_first()?;

@@ -1,9 +1,13 @@
 //! Gives the claim of a StatefulSet's pod one meaning under both of its names: Kubernetes calls it `data-db-0`, and its
 //! volume is `claim.data@db.0`.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use dunlin_api::{Snapshot, VolumeInheritance};
-use dunlin_compose::Project;
-use dunlin_state::model::{ServiceKey, ServiceSpec, Slot, SlotId, VolumeId, VolumeScope};
+use dunlin_compose::{Project, ProjectItem};
+use dunlin_state::model::{
+    ItemKey, ItemKind, Keys, ServiceKey, ServiceSpec, Slot, SlotId, VolumeId, VolumeScope,
+};
 
 use crate::Refusal;
 
@@ -179,4 +183,53 @@ pub(crate) fn prepared(
         });
     }
     Ok(copies)
+}
+
+/// Lists the project's claims in a config, which stays as long as they do. Their names do not say whose they are, and
+/// `down --volumes` must find them after their workloads are gone.
+pub(crate) fn record(project: &mut Project, snapshot: &Snapshot) {
+    let declared = &project.origin.claims;
+    let key = ItemKey::new(&project.namespace, &format!("claims.{}", project.name)).ok();
+    let Some(key) =
+        key.filter(|key| !declared.is_empty() && project.items.iter().all(|item| item.key != *key))
+    else {
+        return;
+    };
+    let known = snapshot.configs.iter().find(|known| known.name == key);
+    // A user's own config may have that name.
+    if known.is_some_and(|known| !known.labels.contains_key(Keys::KEEP_LABEL)) {
+        return;
+    }
+    let listed = |label: &str| {
+        let names = known.and_then(|known| known.labels.get(label));
+        BTreeSet::from_iter(
+            names
+                .into_iter()
+                .flat_map(|names| names.split_terminator(',')),
+        )
+    };
+    let (mut all, mut kept) = (listed(Keys::VOLUMES_LABEL), listed(Keys::KEEP_LABEL));
+    all.extend(declared.keys().map(String::as_str));
+    kept.retain(|name| !declared.contains_key(*name));
+    kept.extend(
+        declared
+            .iter()
+            .filter(|(_, keep)| **keep)
+            .map(|(name, _)| name.as_str()),
+    );
+    let labels = [(Keys::VOLUMES_LABEL, all), (Keys::KEEP_LABEL, kept)];
+    let labels = BTreeMap::from(labels.map(|(label, names)| (label.to_owned(), Keys::list(names))));
+    if known.is_none_or(|known| {
+        labels
+            .iter()
+            .any(|(label, names)| known.labels.get(label) != Some(names))
+    }) {
+        let value = labels[Keys::VOLUMES_LABEL].clone().into_bytes();
+        project.items.push(ProjectItem {
+            kind: ItemKind::Config,
+            key,
+            value,
+            labels,
+        });
+    }
 }

@@ -26,6 +26,10 @@ pub(crate) fn schedule(
         return;
     }
     let event = event(project, snapshot);
+    // The backup must come before the first hook.
+    let backs_up = services
+        .iter()
+        .any(|one| one.spec.policy.backup_before_update);
     let others = services
         .iter()
         .filter(|one| !hooks.contains_key(&one.service))
@@ -43,6 +47,7 @@ pub(crate) fn schedule(
             continue;
         };
         spec.policy.hook = Some(event);
+        spec.policy.backup_before_update |= backs_up;
         if hook.upgrade.is_some() {
             spec.follow(&release);
         }
@@ -84,6 +89,32 @@ pub(crate) fn keep_finished(
     }
 }
 
+/// A job that came back after its removal runs only when its specification changes.
+pub(crate) fn keep_restored(services: &mut [DeployService], snapshot: &Snapshot) {
+    for DeployService { service, spec, .. } in services {
+        if let Some(known) = snapshot.service(service).map(|known| &known.spec)
+            && known.policy.is_restored
+            && known.image == spec.image
+            && mark(known) == mark(spec)
+        {
+            spec.policy.is_restored = true;
+            spec.job.clone_from(&known.job);
+        }
+    }
+}
+
+/// Keeps a deploy from starting hooks, as a rollback must.
+pub fn skip_hooks(services: &mut [DeployService], snapshot: &Snapshot) {
+    for DeployService { service, spec, .. } in services {
+        if !snapshot
+            .service(service)
+            .is_some_and(|known| is_settled(known, spec) && !known.is_due)
+        {
+            spec.skip_hook();
+        }
+    }
+}
+
 fn event(project: &Project, snapshot: &Snapshot) -> ChartEvent {
     let keys = project
         .services
@@ -96,21 +127,32 @@ fn event(project: &Project, snapshot: &Snapshot) -> ChartEvent {
             && !one.spec.is_skipped_hook()
             && !one.has_succeeded
     };
-    match known.is_empty() || known.iter().any(is_owed) {
+    // So far, only the first hooks of an install have run.
+    let has_begun = project
+        .services
+        .iter()
+        .any(|one| snapshot.service(&one.key).is_none())
+        && known.iter().all(|one| one.spec.policy.hook.is_some())
+        && snapshot.services.iter().all(|one| {
+            one.service.namespace() != project.namespace
+                || one.project() != Some(&project.name)
+                || one.spec.policy.hook == Some(ChartEvent::Install)
+        });
+    match known.is_empty() || has_begun || known.iter().any(is_owed) {
         true => ChartEvent::Install,
         false => ChartEvent::Upgrade,
     }
 }
 
 /// Whether an earlier deploy has decided about the same hook, so that a repeated deploy changes nothing.
-fn is_settled(known: &KnownService, spec: &ServiceSpec) -> bool {
+pub(super) fn is_settled(known: &KnownService, spec: &ServiceSpec) -> bool {
     known.spec.policy.hook.is_some()
         && !known.has_failed
         && known.spec.image == spec.image
         && mark(&known.spec) == mark(spec)
 }
 
-fn stage(hook: &ChartHook, event: ChartEvent) -> Option<HookStage> {
+pub(super) fn stage(hook: &ChartHook, event: ChartEvent) -> Option<HookStage> {
     match event {
         ChartEvent::Install => hook.install,
         ChartEvent::Upgrade => hook.upgrade,

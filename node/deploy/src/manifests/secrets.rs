@@ -84,6 +84,21 @@ fn has_data(item: &ProjectItem, known: &ItemSummary, snapshot: &Snapshot) -> boo
         || users.any(|user| user.spec.may_migrate_data())
 }
 
+/// Keeps the labels that manifests do not give, and records if the secret only gains keys: no password changes then.
+fn relabel(item: &mut ProjectItem, known: &ItemSummary, only_gains: bool) {
+    if only_gains {
+        item.labels
+            .insert(Keys::EXTENDS_LABEL.to_owned(), known.content.to_string());
+    }
+    for label in [Keys::VOLUMES_LABEL, Keys::EXTENDS_LABEL] {
+        if let Some(value) = known.labels.get(label) {
+            item.labels
+                .entry(label.to_owned())
+                .or_insert_with(|| value.clone());
+        }
+    }
+}
+
 pub(super) fn guard(
     project: &mut Project,
     (options, facts): (&Options, &Facts),
@@ -100,12 +115,8 @@ pub(super) fn guard(
         let Some(known) = known(item, snapshot) else {
             continue;
         };
-        if let Some(volumes) = known.labels.get(Keys::VOLUMES_LABEL) {
-            item.labels
-                .entry(Keys::VOLUMES_LABEL.to_owned())
-                .or_insert_with(|| volumes.clone());
-        }
         let is_merged = adds_keys(item, options, snapshot);
+        relabel(item, known, is_merged || facts.extended.contains(&item.key));
         if is_merged {
             let all = [&known.labels, &item.labels].map(|labels| names(labels.get(Keys::LABEL)));
             let all = Keys::list(all.into_iter().flatten().flatten());

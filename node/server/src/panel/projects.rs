@@ -325,7 +325,7 @@ async fn remove(
     let mut notes = api.submit::<op::Teardown>(&(), &request).await?.notes;
     notes.extend(
         kept.iter()
-            .map(|volume| format!("{volume} is kept, since it is not named after the project")),
+            .map(|(volume, reason)| format!("{volume} is kept, since {reason}")),
     );
     Ok(notes)
 }

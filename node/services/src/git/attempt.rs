@@ -484,19 +484,24 @@ impl<'a> Attempt<'a> {
             files: Files::Commit(Box::new(checkout.clone())),
             query,
         };
+        let interruption = Box::pin(async { Failure::from(self.interruption().await) });
         if checkout.host_access {
-            return projects::deploy(self.context, &caller, &job, terms).await;
+            return projects::deploy_unless(self.context, &caller, &job, terms, interruption).await;
         }
-        projects::deploy(self.context, &caller.without_hosts(), &job, terms)
-            .await
-            .map_err(|Failure(error)| {
-                match error.code == ErrorCode::Forbidden
-                    && error.message.ends_with("--host-access`")
-                {
-                    true => ask_for_hosts(&error.message),
-                    false => Failure(error),
-                }
-            })
+        projects::deploy_unless(
+            self.context,
+            &caller.without_hosts(),
+            &job,
+            terms,
+            interruption,
+        )
+        .await
+        .map_err(|Failure(error)| {
+            match error.code == ErrorCode::Forbidden && error.message.ends_with("--host-access`") {
+                true => ask_for_hosts(&error.message),
+                false => Failure(error),
+            }
+        })
     }
 }
 

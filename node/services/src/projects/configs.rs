@@ -1,24 +1,28 @@
-//! Restores the configs of a service that is rolled back.
+//! Restores the configs of a service or a project that is rolled back, and the Secrets of a project of manifests.
 //!
 //! A config has one content for all revisions. The earlier content is in the version of the project's files with which
 //! the service had the earlier revision.
 
+mod secrets;
+
 use dunlin_api::{ChangeReport, ErrorCode, ProjectQuery};
 use dunlin_base::{Answer, Caller, Failure};
 use dunlin_compose::ProjectItem;
-use dunlin_deploy::{Versions, mark};
-use dunlin_state::desired::Command;
-use dunlin_state::model::{ContentId, ItemKey, ItemKind, ProjectKey, ServiceKey, ServiceSpec};
+use dunlin_deploy::{Kept, Versions, mark};
+use dunlin_state::desired::{Command, Desired, Item, NewItem};
+use dunlin_state::model::{
+    ContentId, DockerRecord, ItemKey, ItemKind, Keys, ProjectKey, ServiceKey, ServiceSpec,
+};
 
 use super::parts;
 use super::planner::{Files, Job, Message};
 use super::process::Planner;
-use crate::{Services, items};
+use crate::Services;
 
 /// What a rollback does about configs and secrets.
 #[derive(Default)]
 pub(crate) struct Restoration {
-    configs: Vec<(ItemKey, Vec<u8>)>,
+    items: Vec<(ItemKind, ItemKey, NewItem)>,
     notes: Vec<String>,
 }
 
@@ -32,7 +36,7 @@ fn uses(service: &ServiceKey, spec: &ServiceSpec, item: &ProjectItem) -> bool {
 async fn stored_items(
     context: &Services,
     caller: &Caller,
-    kept: &dunlin_deploy::Kept,
+    kept: &Kept,
 ) -> Option<Vec<ProjectItem>> {
     let _turn = context.deploys.take(caller).await;
     let job = Job {
@@ -68,7 +72,10 @@ impl Restoration {
             .map(|previous| &*previous.spec));
         // The edition follows the content of all secrets and configs that a deploy gives to the service.
         let earlier = earlier.filter(|earlier| {
-            earlier.edition != service.spec.edition && earlier.item_sources().next().is_some()
+            let edition = service.spec.edition.as_ref();
+            edition.is_some_and(|edition| !edition.starts_with(DockerRecord::FORCED))
+                && earlier.edition.as_ref() != edition
+                && earlier.item_sources().next().is_some()
         });
         let Some((earlier, project)) =
             earlier.zip(ProjectKey::of(key, service.spec.policy.project.as_deref()))
@@ -82,86 +89,187 @@ impl Restoration {
             None => None,
         };
         let versions = Versions::unpack(&stored.unwrap_or_default());
-        let items = match versions.with(key, earlier) {
+        let version = versions.with(key, earlier);
+        let items = match version {
             Some(kept) => stored_items(context, caller, kept).await,
             None => None,
         };
-        let Some(items) = items else {
+        let Some((items, version)) = items.zip(version) else {
             plan.notes.push(format!("warning: the configs and secrets of {key} keep their present content, since the cluster lacks the files of that revision"));
             return Ok(plan);
         };
-        let version = versions.with(key, earlier);
         let whole = format!("`dunlin project rollback {project}` restores it");
         for item in items.into_iter().filter(|item| uses(key, earlier, item)) {
-            let (kind, name) = (item.kind, &item.key);
-            let Some(present) = desired.items.of(kind).get(name) else {
-                continue;
-            };
-            if kind == ItemKind::Secret {
-                // The earlier password may have been revoked.
-                if !context.vault.has_value(name, &item.value) {
-                    plan.notes.push(format!(
-                        "warning: secret {name} keeps its present value; {whole}"
-                    ));
-                }
-                continue;
-            }
-            if present.content == ContentId::of(&item.value) {
-                continue;
-            }
-            let newer = desired.services.iter().find(|(other, service)| {
-                *other != key
-                    && service.spec.job.is_none()
-                    && service.jobs.run.is_none()
-                    && !other.is_instance()
-                    && uses(other, &service.spec, &item)
-                    && !version.is_some_and(|version| version.had(other, &mark(&service.spec)))
-            });
-            match newer {
-                Some((other, _)) => plan.notes.push(format!("warning: config {name} keeps its present content, since {other} uses it too; {whole}")),
-                None => plan.configs.push((item.key, item.value)),
+            plan.add_unless_shared(context, &desired, (key, version), item, &whole);
+        }
+        let used = |name: &ItemKey| {
+            earlier
+                .item_sources()
+                .any(|source| source == (ItemKind::Secret, name.name()))
+        };
+        for (name, outcome) in secrets::changed(context, &versions, version).await? {
+            if used(&name) {
+                plan.keep_secret(
+                    &name,
+                    &outcome.err().unwrap_or_else(|| format!("; {whole}")),
+                );
             }
         }
         Ok(plan)
     }
 
-    /// Writes the commands of the rollback, and the configs in the same change.
+    fn add_unless_shared(
+        &mut self,
+        context: &Services,
+        desired: &Desired,
+        (key, version): (&ServiceKey, &Kept),
+        item: ProjectItem,
+        whole: &str,
+    ) {
+        let name = &item.key;
+        let Some(present) = desired.items.of(item.kind).get(name) else {
+            return;
+        };
+        if item.kind == ItemKind::Secret {
+            // The earlier password may have been revoked.
+            if !context.vault.has_value(name, &item.value) {
+                self.keep_secret(name, &format!("; {whole}"));
+            }
+            return;
+        }
+        let newer = desired.services.iter().find(|(other, service)| {
+            *other != key
+                && service.spec.job.is_none()
+                && service.jobs.run.is_none()
+                && !other.is_instance()
+                && uses(other, &service.spec, &item)
+                && !version.had(other, &mark(&service.spec))
+        });
+        match newer.filter(|_| present.content != ContentId::of(&item.value)) {
+            Some((other, _)) => self.notes.push(format!("warning: config {name} keeps its present content, since {other} uses it too; {whole}")),
+            None => self.add_config(item, present),
+        }
+    }
+
+    fn keep_secret(&mut self, name: &ItemKey, rest: &str) {
+        self.notes.push(format!(
+            "warning: secret {name} keeps its present value{rest}"
+        ));
+    }
+
+    fn add_config(
+        &mut self,
+        ProjectItem {
+            key, value, labels, ..
+        }: ProjectItem,
+        present: &Item,
+    ) {
+        if present.content == ContentId::of(&value) {
+            return;
+        }
+        let mut all = present.labels.clone();
+        all.extend(labels.into_iter().filter(|(label, _)| label == Keys::LABEL));
+        let new = NewItem {
+            stored: value.into(),
+            boxes: Default::default(),
+            labels: Some(all),
+            existing: None,
+        };
+        self.items.push((ItemKind::Config, key, new));
+    }
+
+    /// Plans the return of a whole project to a version. The secrets of a Compose file come with the deploy of its files.
+    pub(super) async fn of_project(
+        context: &Services,
+        caller: &Caller,
+        versions: &Versions,
+        version: &Kept,
+    ) -> Answer<Self> {
+        let mut plan = Self::default();
+        let items = stored_items(context, caller, version)
+            .await
+            .unwrap_or_default();
+        let present = context
+            .engine
+            .ask(|engine| engine.desired().items.clone())
+            .await?;
+        for item in items
+            .into_iter()
+            .filter(|item| item.kind == ItemKind::Config)
+        {
+            if let Some(present) = present.configs.get(&item.key) {
+                plan.add_config(item, present);
+            }
+        }
+        for (name, outcome) in secrets::changed(context, versions, version).await? {
+            match outcome {
+                Ok(new) => plan.items.push((ItemKind::Secret, name, new)),
+                Err(why) => plan.keep_secret(&name, &why),
+            }
+        }
+        Ok(plan)
+    }
+
+    /// Has `write` make one change of the rollback and the commands that restore the items. Adds notes to its result.
+    pub(crate) async fn write_by<T, F: Future<Output = Answer<T>>>(
+        self,
+        write: impl Fn(Vec<Command>) -> F,
+    ) -> Answer<(T, Vec<String>)> {
+        let mut notes = self.notes;
+        let names = Vec::from_iter(
+            self.items
+                .iter()
+                .map(|(kind, name, _)| format!("{kind} {name}")),
+        );
+        let puts = Vec::from_iter(
+            self.items
+                .into_iter()
+                .map(|(kind, item, new)| Command::PutItem { kind, item, new }),
+        );
+        match write(puts).await {
+            Ok(written) => {
+                notes.extend(
+                    names
+                        .iter()
+                        .map(|name| format!("{name} has its earlier content again")),
+                );
+                return Ok((written, notes));
+            }
+            Err(Failure(body)) if body.code == ErrorCode::Forbidden && !names.is_empty() => {}
+            Err(failure) => return Err(failure),
+        }
+        notes.extend(names.iter().map(|name| {
+            format!("warning: {name} keeps its present content, since you may not change it")
+        }));
+        Ok((write(Vec::new()).await?, notes))
+    }
+
+    /// Writes the commands of the rollback, and the items in the same change.
     pub(crate) async fn write_with(
         self,
         context: &Services,
         caller: &Caller,
         commands: Vec<Command>,
     ) -> Answer<ChangeReport> {
-        let (mut notes, names) = (
-            self.notes,
-            Vec::from_iter(self.configs.iter().map(|(name, _)| name.clone())),
-        );
-        let puts = self
-            .configs
-            .into_iter()
-            .map(|(name, value)| items::config(name, value));
-        let all = Vec::from_iter(puts.chain(commands.iter().cloned()));
-        if all.is_empty() {
-            return Ok(ChangeReport {
-                changed: false,
-                notes,
-            });
-        }
-        let mut report = match context.change_with_notes(caller, all).await {
-            Err(Failure(body)) if body.code == ErrorCode::Forbidden && !names.is_empty() => {
-                notes.extend(names.iter().map(|name| format!("warning: config {name} keeps its present content, since you may not change it")));
-                context.change_with_notes(caller, commands).await?
-            }
-            written => {
-                notes.extend(
-                    names
-                        .iter()
-                        .map(|name| format!("config {name} has its earlier content again")),
-                );
-                written?
+        let write = |puts: Vec<Command>| {
+            let all = [puts, commands.clone()].concat();
+            async move {
+                match all.is_empty() {
+                    true => Ok(ChangeReport {
+                        changed: false,
+                        notes: Vec::new(),
+                    }),
+                    false => context.change_with_notes(caller, all).await,
+                }
             }
         };
+        let (mut report, notes) = self.write_by(write).await?;
         report.notes.extend(notes);
         Ok(report)
+    }
+
+    pub(crate) fn extend(&mut self, other: Self) {
+        self.items.extend(other.items);
+        self.notes.extend(other.notes);
     }
 }

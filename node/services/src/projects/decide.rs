@@ -1,13 +1,14 @@
 //! Gathers the information that a deploy needs until it can be decided.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_api::{ErrorCode, Snapshot};
 use dunlin_base::{Caller, Failure};
 use dunlin_images::operations as images;
 use dunlin_state::desired::{Command, NewItem};
-use dunlin_state::model::{ContentId, ItemKey, ItemKind, ProjectFiles};
+use dunlin_state::model::{ContentId, ItemKey, ItemKind, ProjectFiles, ServiceKey};
 
+use super::hooks::Revisions;
 use super::planner::{Job, Message, Outcome, broken};
 use super::process::Planner;
 use super::{Settled, Terms, parts, stored};
@@ -29,6 +30,7 @@ pub(super) async fn decide(
     caller: &Caller,
     (job, archive): (&Job, &[u8]),
     terms: &Terms,
+    hooks_run: &Revisions,
 ) -> Result<Settled<Decided>, Failure> {
     let mut planner = Planner::start(job, archive).await?;
     let (mut snapshot, mut sealed) = (Snapshot::default(), BTreeMap::new());
@@ -58,6 +60,7 @@ pub(super) async fn decide(
                     .send(&stored::texts(context, &project).await?)
                     .await?;
             }
+            Message::HooksRun => planner.send(hooks_run).await?,
             Message::Compare(key, value) => {
                 caller.may_write(key.namespace())?;
                 planner.send(&context.vault.has_value(&key, &value)).await?;
@@ -78,12 +81,7 @@ pub(super) async fn decide(
             Message::Decided(mut deployment) => {
                 caller.may_write(&deployment.namespace)?;
                 if let Some((_, services)) = &terms.restores {
-                    deployment
-                        .orphans
-                        .retain(|orphan| !services.contains(orphan));
-                    // The first deploy of these files has shown their notes.
-                    deployment.notes.clear();
-                    keep_stopped(&mut deployment, &snapshot);
+                    as_rollback(&mut deployment, services, &snapshot);
                 }
                 let files = kept(context, caller, &deployment, terms).await?;
                 check(context, &deployment, terms).await?;
@@ -197,6 +195,18 @@ fn decided(
         files: Vec::new(),
         is_unattended: false,
     }
+}
+
+/// `services` are those of the version to which the project returns.
+fn as_rollback(deployment: &mut Outcome, services: &BTreeSet<ServiceKey>, snapshot: &Snapshot) {
+    deployment
+        .orphans
+        .retain(|orphan| !services.contains(orphan));
+    // The first deploy of these files has shown their notes.
+    deployment.notes.clear();
+    deployment.hooks = None;
+    dunlin_deploy::skip_hooks(&mut deployment.request.services, snapshot);
+    keep_stopped(deployment, snapshot);
 }
 
 /// A rollback starts no service that a user has stopped, only one whose successor it stops.

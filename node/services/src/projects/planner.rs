@@ -13,8 +13,8 @@ use dunlin_api::{
 use dunlin_base::Failure;
 use dunlin_compose::{Project, ProjectItem};
 use dunlin_deploy::{
-    Deployment, Editable, Facts, Holdings, Kept, Options, Pull, Refusal, Setting, Undecided,
-    adds_keys, decide, without_new_keys,
+    Deployment, EarlyHooks, Editable, Facts, Holdings, Kept, Options, Pull, Refusal, Setting,
+    Undecided, adds_keys, decide, without_new_keys,
 };
 use dunlin_kubernetes::{Given, Stored};
 use dunlin_state::desired::MAX_ITEMS;
@@ -72,6 +72,8 @@ pub(super) enum Message {
     Images(String, Vec<ImageQuestion>),
     /// Asks for the texts of a project's stored files.
     Stored(ProjectKey),
+    /// Asks for the hooks that the deploy has run.
+    HooksRun,
     /// Asks whether a secret has this value.
     Compare(ItemKey, Vec<u8>),
     Seal {
@@ -93,6 +95,7 @@ pub(super) enum Message {
 pub(super) struct Outcome {
     pub(super) project: String,
     pub(super) namespace: String,
+    pub(super) hooks: Option<EarlyHooks>,
     pub(super) items: Vec<ProjectItem>,
     pub(super) files: Option<ProjectItem>,
     pub(super) request: DeployRequest,
@@ -108,6 +111,7 @@ impl From<Deployment> for Outcome {
         Self {
             project: deployment.project.name,
             namespace: deployment.project.namespace,
+            hooks: deployment.hooks,
             items: deployment.project.items,
             files: deployment.files,
             request: deployment.request,
@@ -193,6 +197,9 @@ fn plan(sent: &Sent) -> Result<(Deployment, Snapshot), Failure> {
     let mut mounts = project.services.iter().flat_map(|one| &one.spec.volumes);
     if facts.is_kept && mounts.any(|mount| mount.is_bind() && !mount.read_only) {
         facts.former = ask(&Message::Former(project.namespace.clone()))?;
+    }
+    if project.origin.is_manifests {
+        facts.hooks_run = ask(&Message::HooksRun)?;
     }
     for _ in 0..MAX_ROUNDS {
         let snapshot = ask(&Message::Snapshot(project.namespace.clone()))?;

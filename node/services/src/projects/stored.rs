@@ -12,8 +12,9 @@ use dunlin_base::{Answer, Call, Caller, Failure};
 use dunlin_core::engine::Engine;
 use dunlin_deploy::{Kept, Marks, Versions, mark};
 use dunlin_state::desired::{Command, RolloutChange, Service};
-use dunlin_state::model::{ItemKey, ItemKind, ProjectKey, ServiceKey};
+use dunlin_state::model::{ItemKey, ItemKind, Keys, ProjectKey, ServiceKey};
 
+use super::configs::Restoration;
 use super::planner::{Files, Job, Message, broken};
 use super::process::Planner;
 use super::{Terms, deploy, parts};
@@ -70,6 +71,20 @@ impl Stored {
         })
     }
 
+    /// The version to which a rollback returns. A deploy that has ended at its hooks has stored none, so the rollback of
+    /// that deploy returns to the version that still runs.
+    fn previous(&self) -> Option<usize> {
+        let is_unfinished = self.services.iter().any(|(key, service)| {
+            service.spec.policy.hook.is_some()
+                && !service.spec.is_skipped_hook()
+                && self.versions.with(key, &service.spec).is_none()
+        });
+        match is_unfinished && self.versions.get(0).is_some() {
+            true => Some(self.versions.current(&self.marks)),
+            false => self.versions.previous(&self.marks),
+        }
+    }
+
     fn history(&self) -> ProjectHistory {
         let current = self.versions.current(&self.marks);
         let mut versions = self.versions.listed(current);
@@ -84,7 +99,7 @@ impl Stored {
             versions,
             current,
             differing: self.versions.differing(current, &self.marks),
-            can_roll_back: self.versions.previous(&self.marks).is_some(),
+            can_roll_back: self.previous().is_some(),
             basis: self.secret.as_ref().map_or_else(String::new, |secret| {
                 format!("{}.{current}", secret.item.content)
             }),
@@ -140,7 +155,21 @@ pub(crate) async fn with_earlier(
         .and_then(|secret| secret.value)
         .unwrap_or_default();
     let mut author = caller.author();
+    let items = context
+        .engine
+        .ask(|engine| engine.desired().items.clone())
+        .await?;
+    let (vault, namespace) = (context.vault.clone(), key.namespace().to_owned());
     let packing = move || {
+        // A client has packed the files, and may name any secret in them.
+        let packed = Kept::with_values(packed, |name, content| {
+            let known = items
+                .secrets
+                .get(name)
+                .filter(|_| name.namespace() == namespace)?;
+            (known.content == content && known.labels.contains_key(Keys::LABEL))
+                .then(|| vault.value(name))?
+        });
         let versions = Versions::unpack(&stored);
         // The version keeps the name of its commit.
         if let Some(old) = restored
@@ -338,10 +367,7 @@ pub(super) async fn undone(
     project: &ProjectKey,
 ) -> Answer<([Vec<String>; 2], String)> {
     let stored = Stored::read(context, project).await?;
-    let previous = stored
-        .versions
-        .previous(&stored.marks)
-        .ok_or_else(|| nothing(project))?;
+    let previous = stored.previous().ok_or_else(|| nothing(project))?;
     let (version, commands) = rollbacks(&stored, previous, caller);
     // The newest backup is then from before an earlier deploy, whose services would stay.
     if commands.is_empty()
@@ -416,10 +442,7 @@ pub(crate) async fn go_back(
         return Err(outdated());
     }
     let nothing = || nothing(&project);
-    let previous = stored
-        .versions
-        .previous(&stored.marks)
-        .ok_or_else(nothing)?;
+    let previous = stored.previous().ok_or_else(nothing)?;
     let (version, commands) = rollbacks(&stored, previous, &caller);
     let terms = Terms {
         restores: Some((version, stored.versions.services(version))),
@@ -445,16 +468,14 @@ pub(crate) async fn go_back(
     {
         return Err(Failure(question));
     }
-    let mut notes = context.engine.warnings(&caller, commands.clone()).await?;
-    let desired = context
-        .engine
-        .ask(|engine| engine.desired().clone())
-        .await?;
-    caller
-        .check_bounds(&desired, &commands)
-        .map_err(dunlin_base::handle::Unanswered::from)?;
-    prepare.await?;
-    let changed = !commands.is_empty() && context.engine.propose(&caller, commands).await?;
+    let (changed, mut notes) = Box::pin(revert(
+        context,
+        &caller,
+        (&stored, version),
+        commands,
+        prepare,
+    ))
+    .await?;
     let kept = match stored.files(version)? {
         Ok(kept) => kept,
         Err(_) if !changed => return Err(nothing()),
@@ -477,6 +498,37 @@ pub(crate) async fn go_back(
         services: deployed.services,
         notes,
     })
+}
+
+/// Writes the rollbacks of services, and in the same change the content that their replicas start with. Returns whether
+/// anything has changed, and notes.
+async fn revert(
+    context: &Services,
+    caller: &Caller,
+    (stored, version): (&Stored, usize),
+    commands: Vec<Command>,
+    prepare: futures::future::BoxFuture<'_, Answer<()>>,
+) -> Answer<(bool, Vec<String>)> {
+    let mut notes = context.engine.warnings(caller, commands.clone()).await?;
+    let desired = context
+        .engine
+        .ask(|engine| engine.desired().clone())
+        .await?;
+    caller
+        .check_bounds(&desired, &commands)
+        .map_err(dunlin_base::handle::Unanswered::from)?;
+    prepare.await?;
+    let restoration = match stored.files(version)? {
+        Ok(kept) => Restoration::of_project(context, caller, &stored.versions, &kept).await?,
+        Err(_) => Restoration::default(),
+    };
+    let write = |puts: Vec<Command>| {
+        let all = [puts, commands.clone()].concat();
+        async move { Ok(!all.is_empty() && context.engine.propose(caller, all).await?) }
+    };
+    let (changed, more) = restoration.write_by(write).await?;
+    notes.extend(more);
+    Ok((changed, notes))
 }
 
 async fn revisions(context: &Services, project: &ProjectKey) -> Answer<Vec<DeployedService>> {

@@ -4,11 +4,13 @@ use dunlin_api::{
     DeployReport, DeployedItem, DeployedProject, DeployedService, PlannedChange, ReplaceRequest,
 };
 use dunlin_base::{Caller, Failure};
+use dunlin_deploy::EarlyHooks;
 use dunlin_state::desired::RolloutChange;
 use dunlin_state::desired::{Command, NewItem};
 use dunlin_state::model::{ItemKey, ItemKind, ServiceKey};
 
 use super::decide::Decided;
+use super::hooks::Revisions;
 use crate::{Services, changes, plan, replace};
 
 /// Returns the deploy's plan without writing anything.
@@ -93,6 +95,49 @@ pub(super) async fn write(
     answer.notes.extend(notes);
     answer.removes_orphans = !request.orphans.is_empty();
     Ok(answer)
+}
+
+/// Writes only the hooks that come first, or nothing if the whole deploy would be refused. Returns their revisions.
+pub(super) async fn hooks(
+    context: &Services,
+    caller: &Caller,
+    mut decided: Decided,
+    hooks: EarlyHooks,
+    removes: bool,
+) -> Result<Revisions, Failure> {
+    let orphans = Vec::from_iter(
+        decided
+            .deployment
+            .orphans
+            .iter()
+            .filter(|_| removes)
+            .cloned(),
+    );
+    let plan = plan::ask(context, caller, units(&decided, caller)?.concat(), &orphans).await?;
+    if let Some(question) = plan
+        .question
+        .filter(|question| !question.is_accepted(&caller.consent))
+    {
+        return Err(Failure(question));
+    }
+    decided.items.retain(|(kind, key, _)| {
+        hooks
+            .items
+            .iter()
+            .any(|item| item.kind == *kind && item.key == *key)
+    });
+    decided.deployment.request = hooks.request.clone();
+    let request = ReplaceRequest {
+        deploy: hooks.request,
+        copies: hooks.copies,
+        ..ReplaceRequest::default()
+    };
+    let report = replace::write(context, caller, &request, &units(&decided, caller)?).await?;
+    Ok(report
+        .services
+        .into_iter()
+        .map(|one| (one.service, one.revision))
+        .collect())
 }
 
 fn answer(decided: Decided, services: Vec<DeployedService>) -> DeployedProject {

@@ -6,8 +6,8 @@ use crate::data::is_per_node;
 use crate::data::node_name;
 use crate::services::backups::needed_volumes;
 use dunlin_gossip::membership::Distance;
-use dunlin_state::desired::{Command, Desired, revision_of};
-use dunlin_state::model::{Feature, ProjectKey};
+use dunlin_state::desired::{Command, Desired, Service, revision_of};
+use dunlin_state::model::{Feature, ProjectKey, ServiceSpec};
 use std::collections::BTreeSet;
 
 use dunlin_state::model::{BackupPolicy, HeldVolume, NodeId, VolumeId};
@@ -144,13 +144,35 @@ pub fn updated_projects(desired: &Desired, commands: &[Command]) -> BTreeSet<Pro
                 && desired
                     .services
                     .get(service)
-                    .is_none_or(|known| known.revision != revision_of(spec)) =>
+                    .is_none_or(|known| is_updated(known, spec)) =>
         {
             ProjectKey::of(service, spec.policy.project.as_deref())
         }
         _ => None,
     });
-    asking.collect()
+    // The hooks of a chart run first. A second backup would have what they have migrated.
+    let has_begun = commands.iter().filter_map(|command| match command {
+        Command::RunsOn { service } => {
+            let policy = &desired.services.get(service)?.spec.policy;
+            ProjectKey::of(service, policy.project.as_deref())
+                .filter(|_| policy.hook.is_some() && policy.backup_before_update)
+        }
+        _ => None,
+    });
+    let has_begun = BTreeSet::from_iter(has_begun);
+    asking
+        .filter(|project| !has_begun.contains(project))
+        .collect()
+}
+
+fn is_updated(known: &Service, spec: &ServiceSpec) -> bool {
+    let revision = revision_of(spec);
+    // The stored revision does not cover what has changed in place.
+    let whole = ServiceSpec {
+        original: None,
+        ..ServiceSpec::clone(&known.spec)
+    };
+    known.revision != revision && revision_of(&whole) != revision
 }
 
 /// The named volumes with data without which a project's services do not start.

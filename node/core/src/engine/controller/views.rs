@@ -76,6 +76,15 @@ impl Controller {
         report
     }
 
+    pub fn due_rollbacks(&self) -> Vec<Command> {
+        self.services
+            .steering
+            .with_configs
+            .values()
+            .cloned()
+            .collect()
+    }
+
     pub fn claim_count(&self) -> usize {
         self.replicas.commitments.claims.len()
     }

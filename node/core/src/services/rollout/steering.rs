@@ -1,5 +1,7 @@
 //! Writes the outcome of a rollout to desired state.
 
+use std::collections::BTreeMap;
+
 use dunlin_state::Now;
 use dunlin_state::desired::Service;
 use dunlin_state::desired::{Command, RolloutChange};
@@ -18,9 +20,14 @@ const FINISH_AFTER_MS: u64 = 5_000;
 /// Milliseconds until the completion is proposed again. No running replica waits for it.
 const FINISH_AGAIN_MS: u64 = 60_000;
 
+/// Milliseconds that the daemon has to write a rollback with its configs. After that, only the service goes back.
+const RESTORE_WITHIN_MS: u64 = 15_000;
+
 #[derive(Debug, Default)]
 pub(crate) struct Steering {
     turns: Turns,
+    /// The rollbacks that are left to the daemon, since only it can read the earlier content of configs.
+    pub(crate) with_configs: BTreeMap<ServiceKey, Command>,
     pub(crate) pace: Pace,
 }
 
@@ -60,18 +67,34 @@ impl Steering {
             .outcome(),
         };
         let Some((service, change)) = service.and_then(|s| Some((s, outcome(s)?))) else {
+            self.with_configs.remove(key);
             return self.turns.end(key);
         };
-        let (rest, again) = match change == RolloutChange::Finish {
-            true => (FINISH_AFTER_MS, FINISH_AGAIN_MS),
-            false => (0, PROPOSE_AGAIN_MS),
+        let restores = matches!(change, RolloutChange::Rollback { .. }) && had_other_items(service);
+        let (rest, again) = match change {
+            RolloutChange::Finish => (FINISH_AFTER_MS, FINISH_AGAIN_MS),
+            _ if restores => (0, RESTORE_WITHIN_MS),
+            _ => (0, PROPOSE_AGAIN_MS),
         };
         if self.turns.has_come(key, rest, again, &view.cluster, now) {
-            out.push(Request::Propose(Command::Rollout {
+            let command = Command::Rollout {
                 service: key.clone(),
                 revision: Some(service.revision.clone()),
                 change,
-            }));
+            };
+            if restores && !self.with_configs.contains_key(key) {
+                self.with_configs.insert(key.clone(), command);
+            } else {
+                out.push(Request::Propose(command));
+            }
         }
     }
+}
+
+/// Whether the previous revision may have had other content in its secrets and configs. The edition follows that content.
+fn had_other_items(service: &Service) -> bool {
+    service.rollout.previous.as_ref().is_some_and(|previous| {
+        previous.spec.edition != service.spec.edition
+            && previous.spec.item_sources().next().is_some()
+    })
 }

@@ -1,0 +1,89 @@
+//! Runs the hooks of a chart that must succeed before a deploy changes the rest of the project.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use dunlin_api::{ErrorBody, ErrorCode};
+use dunlin_base::turns::Turn;
+use dunlin_base::{Answer, Caller, Failure, views};
+use dunlin_core::engine::Engine;
+use dunlin_deploy::EarlyHooks;
+use dunlin_state::model::ServiceKey;
+use tokio::time::{Instant, sleep};
+
+use super::decide::Decided;
+use super::write;
+use crate::Services;
+
+/// Maximum deploys that wait for their hooks. Each holds an archive in memory.
+pub(crate) const AT_ONCE: usize = 16;
+
+/// A hook may be a long migration.
+const PATIENCE: Duration = Duration::from_secs(24 * 3_600);
+const LOOK: Duration = Duration::from_millis(250);
+
+pub(super) type Revisions = BTreeMap<ServiceKey, String>;
+
+/// Writes the hooks, and waits until they have succeeded. Other deploys get the `turn` meanwhile.
+pub(super) async fn run(
+    context: &Services,
+    caller: &Caller,
+    (decided, hooks): (Decided, EarlyHooks),
+    removes: bool,
+    turn: std::sync::Arc<Turn>,
+) -> Answer<Revisions> {
+    let _place = context.hook_waits.try_acquire().map_err(|_full| {
+        let text =
+            format!("{AT_ONCE} deploys wait for their hooks on this node; nothing was changed");
+        Failure::new(ErrorCode::Busy, text)
+    })?;
+    let (shared, caller) = (context.clone(), caller.clone());
+    let writing = Box::pin(async move {
+        let _turn = turn;
+        write::hooks(&shared, &caller, decided, hooks, removes).await
+    });
+    let (written, until) = (
+        context.tasks.finish(writing).await?,
+        Instant::now() + PATIENCE,
+    );
+    loop {
+        let asked = written.clone();
+        match context
+            .engine
+            .ask(move |engine| awaited(engine, &asked))
+            .await??
+        {
+            None => return Ok(written),
+            Some(hook) if Instant::now() > until => {
+                return Err(failed(&hook, "it has not ended within a day"));
+            }
+            Some(_) => sleep(LOOK).await,
+        }
+    }
+}
+
+/// A hook that has not ended yet.
+fn awaited(engine: &Engine, hooks: &Revisions) -> Answer<Option<ServiceKey>> {
+    for (key, revision) in hooks {
+        let now = engine.desired().services.get(key);
+        if now.is_none_or(|now| now.revision != *revision || !now.running) {
+            return Err(failed(key, "another command has stopped or changed it"));
+        }
+    }
+    let mut open = None;
+    for one in views::progress(engine, |key| hooks.contains_key(key)) {
+        if let Some(why) = &one.halted {
+            return Err(failed(&one.service, why));
+        }
+        open = open.or((!one.converged).then_some(one.service));
+    }
+    Ok(open)
+}
+
+fn failed(hook: &ServiceKey, why: &str) -> Failure {
+    let text = format!("the deploy ends at the hook {hook}: {why}; nothing else was changed");
+    Failure(
+        ErrorBody::new(ErrorCode::Refused, text)
+            .with_hint(format!("see `dunlin logs {hook}`, and deploy again")),
+    )
+}
