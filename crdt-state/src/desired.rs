@@ -8,6 +8,7 @@ mod asks;
 mod audit;
 mod change;
 mod command;
+mod concurrent;
 mod confined;
 pub mod depend;
 mod document;

@@ -163,24 +163,9 @@ async fn deploy(args: &DeployArgs, context: &mut Context) -> Result<Exit, Failur
     };
     let known = (&args.takeover, &decider.snapshot);
     let docker = takeover::offer(&deployment.project, known, context).await?;
-    let is_takeover = docker.is_any();
-    let mut deployment = decider.prepare(deployment, context).await?;
-    let deployed = match replace(&deployment, docker, args, context).await {
-        Err(Failure::Client(ClientError::Answered(body)))
-            if body.code == ErrorCode::Conflict && !is_takeover =>
-        {
-            // Another deploy has changed the cluster in the meantime.
-            let renames = !deployment.stops.is_empty();
-            deployment = decider.renew(context).await?;
-            // If that was not the same rename, the user must see what would be stopped now.
-            if renames && !deployment.stops.is_empty() {
-                return Err(ClientError::Answered(body).into());
-            }
-            let nothing = takeover::Takeover::default();
-            replace(&deployment, nothing, args, context).await?
-        }
-        deployed => deployed?,
-    };
+    let deployment = decider.prepare(deployment, context).await?;
+    let (deployment, deployed) =
+        Box::pin(write(&mut decider, deployment, docker, args, context)).await?;
     let is_wanted = |deployed: &DeployedService| {
         let mut services = deployment.request.services.iter();
         services.any(|one| !one.stopped && one.service == deployed.service)
@@ -190,9 +175,13 @@ async fn deploy(args: &DeployArgs, context: &mut Context) -> Result<Exit, Failur
         .map(|one| one.new_unless_in(&decider.snapshot))
         .collect();
     let client = context.client.clone();
+    let unstored = deployment
+        .files
+        .as_ref()
+        .filter(|_| deployment.project.origin.basis.is_none());
     let (exit, kept) = tokio::join!(
         progress::wait(&targets, &args.wait, context),
-        items::keep(deployment.files.as_ref(), &client)
+        items::keep(unstored, &client)
     );
     match targets.is_empty() {
         true => items::report_stored(&deployment.project, kept, context)?,
@@ -235,6 +224,39 @@ async fn report_orphans(
     }
 }
 
+/// Writes the deploy, and decides it again if another one has changed the cluster in the meantime.
+async fn write(
+    decider: &mut Decider,
+    mut deployment: Deployment,
+    mut docker: takeover::Takeover,
+    args: &DeployArgs,
+    context: &mut Context,
+) -> Result<(Deployment, Vec<DeployedService>), Failure> {
+    let attempts = match deployment.project.origin.basis {
+        _ if docker.is_any() => 1,
+        Some(_) => objects::ATTEMPTS,
+        None => 2,
+    };
+    let mut attempt = 1;
+    loop {
+        match replace(&deployment, std::mem::take(&mut docker), args, context).await {
+            Err(Failure::Client(ClientError::Answered(body)))
+                if body.code == ErrorCode::Conflict && attempt < attempts =>
+            {
+                objects::give_way(attempt - 1).await;
+                attempt += 1;
+                let renames = !deployment.stops.is_empty();
+                deployment = decider.renew(context).await?;
+                // If that was not the same rename, the user must see what would be stopped now.
+                if renames && !deployment.stops.is_empty() {
+                    return Err(ClientError::Answered(body).into());
+                }
+            }
+            deployed => return Ok((deployment, deployed?)),
+        }
+    }
+}
+
 /// Deploys in place of the services that have left the file and of the project's Docker Compose containers. The daemon
 /// handles the former; the containers are on this machine. Both are started again if the deploy fails.
 async fn replace(
@@ -249,6 +271,7 @@ async fn replace(
         .filter(|_| args.scope.remove_orphans);
     let mut request = ReplaceRequest {
         fresh: args.takeover.fresh,
+        files: objects::files_of(deployment),
         deploy: deployment.request.clone(),
         stops: deployment.stops.clone(),
         copies: deployment.copies.clone(),
@@ -363,6 +386,7 @@ async fn submit(
     let count = request.deploy.services.len();
     let is_one_step = (1..=MAX_PART).contains(&count)
         && !request.fresh
+        && request.files.is_none()
         && request.stops.is_empty()
         && request.copies.is_empty()
         && request.orphans.is_empty();

@@ -346,6 +346,9 @@ fn export(
             left_out.join(", ")
         ))?;
     }
+    if stored.objects.is_concurrent {
+        context.out.note("warning: objects were applied on several nodes at the same time; where the files have one twice, remove the wrong one")?;
+    }
     for service in stored
         .history
         .differing

@@ -14,6 +14,11 @@ pub struct ProjectFiles;
 impl ProjectFiles {
     const PREFIX: &str = "compose.";
 
+    /// The label of the secrets that hold objects of manifests. Its value is [`Self::FIRST_PART`], or in further parts
+    /// the content id of their first.
+    pub const OBJECTS_LABEL: &str = "io.dunlin.objects";
+    pub const FIRST_PART: &str = "true";
+
     /// `None` if the project's name is too long for a secret's name.
     pub fn key(namespace: &str, project: &str) -> Option<ItemKey> {
         ItemKey::new(namespace, &format!("{}{project}", Self::PREFIX)).ok()

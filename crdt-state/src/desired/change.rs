@@ -109,10 +109,13 @@ impl DesiredChange {
 
     /// Compares all items; used when the whole document was replaced.
     pub(super) fn of_items(old: &Items, new: &Items, changes: &mut Vec<Self>) {
+        let is_new = |key: &ItemKey| old.concurrent.get(key) != new.concurrent.get(key);
         for kind in ItemKind::ALL {
             let (old, new) = (old.of(kind), new.of(kind));
             let keys: BTreeSet<&ItemKey> = old.keys().chain(new.keys()).collect();
-            let differ = keys.into_iter().filter(|key| old.get(key) != new.get(key));
+            let differ = keys.into_iter().filter(|key| {
+                old.get(key) != new.get(key) || kind == ItemKind::Secret && is_new(key)
+            });
             changes.extend(differ.map(|key| Self::ItemChanged(kind, key.clone())));
         }
     }

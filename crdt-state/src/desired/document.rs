@@ -346,6 +346,7 @@ impl Document {
                 author: author.to_owned(),
                 time,
                 base,
+                seen: None,
                 value,
                 past: serde_json::Value::Null,
             };
@@ -356,6 +357,7 @@ impl Document {
                 }
             }
             let mut register = register(self.base(&key), value);
+            register.seen = self.table.seen(&self.engine, &key);
             if matches!(key, Key::Ask(..)) && PastRun::is_stored_in(&register.value) {
                 register.past = register.value.take();
             }
@@ -374,8 +376,16 @@ impl Document {
             Some(rules) => rules.seal(&registers, self.table.voids())?,
             None => registers.iter().map(|(_, r)| r.encode()).collect(),
         };
+        let keys = registers.into_iter().map(|(key, _)| key);
+        Self::with_revisions(keys.zip(sealed), stamp)
+    }
+
+    fn with_revisions(
+        registers: impl Iterator<Item = (Key, Bytes)>,
+        stamp: Stamp,
+    ) -> Result<BTreeMap<String, Bytes>, Rejection> {
         let mut bytes = BTreeMap::new();
-        for ((key, _), encoded) in registers.into_iter().zip(sealed) {
+        for (key, encoded) in registers {
             if encoded.len() > MAX_REGISTER_BYTES {
                 return Err(Rejection::ValueTooLarge {
                     what: key.to_string(),

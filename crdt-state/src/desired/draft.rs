@@ -238,7 +238,7 @@ impl Draft {
             return self.create(key, spec, replicas.unwrap_or(1));
         };
         voters::check(key, service, spec)?;
-        if !same_but_image(&service.spec, spec) {
+        if !same_but_image(&service.spec, spec) || service.rollout.has_concurrent_rules {
             let value = spec_json(spec);
             self.writes
                 .insert(Key::Service(key.clone(), Aspect::Spec), value);

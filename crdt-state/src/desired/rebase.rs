@@ -10,6 +10,7 @@ use bytes::Bytes;
 
 use super::access::Grants;
 use super::change::DesiredChange;
+use super::concurrent;
 use super::document::{Document, DocumentId, MAX_CHANGE_BYTES, MAX_REVISIONS};
 use super::engine::{Engine, Limits, Registers};
 use super::keys::{Aspect, FORMAT_KEY, Key, TrustKey};
@@ -294,7 +295,8 @@ fn without_surplus(
             None => drop(visible.insert(key)),
         }
     }
-    for key in &parsed {
+    let concurrent = concurrent_revisions(&registers, &versions);
+    for key in parsed.iter().filter(|key| !concurrent.contains(key)) {
         let is_among = |newest: usize| {
             let versions = versions.get(&key.current()).into_iter().flatten();
             versions.filter(|other| Some(**other) > key.stamp()).count() < newest
@@ -325,6 +327,28 @@ fn without_surplus(
         }
     }
     registers
+}
+
+/// The revisions that their keys' current registers have not seen.
+fn concurrent_revisions(
+    registers: &BTreeMap<String, Chosen>,
+    versions: &BTreeMap<Key, Vec<Stamp>>,
+) -> BTreeSet<Key> {
+    let register = |key: &Key| registers.get(&key.to_string())?.register.as_ref();
+    let mut found = BTreeSet::new();
+    for (key, stamps) in versions
+        .iter()
+        .filter(|(key, _)| concurrent::is_tracked(key))
+    {
+        let read = |stamp| {
+            let revision = key.revision(stamp)?;
+            register(&revision).cloned().map(|other| (revision, other))
+        };
+        let stamps = BTreeSet::from_iter(stamps.iter().copied());
+        let others = register(key).map(|current| concurrent::versions(key, current, &stamps, read));
+        found.extend(others.into_iter().flatten().map(|(revision, _)| revision));
+    }
+    found
 }
 
 /// Whether it is the key of a ticket, or of the record of its use.

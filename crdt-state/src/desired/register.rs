@@ -89,6 +89,9 @@ pub(super) struct Register {
     /// replaced knowingly from one that lost against a concurrent write.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) base: Option<Stamp>,
+    /// The newest version of each writer that this one knew, for [some keys](super::concurrent).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) seen: Option<Vec<Stamp>>,
     /// The value; absent in a tombstone.
     #[serde(default, skip_serializing_if = "serde_json::Value::is_null")]
     pub(super) value: serde_json::Value,

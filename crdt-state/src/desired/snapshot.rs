@@ -59,6 +59,8 @@ pub struct Rollout {
     pub reached: BTreeSet<Slot>,
     /// Slots that this node holds at the previous revision because the update has cut it off. Not written either.
     pub reverted: BTreeSet<Slot>,
+    /// Whether the specification allowed calls that a concurrent one drops. Not written either.
+    pub has_concurrent_rules: bool,
     pub is_rollback: bool,
     /// Whether the rollout is complete: every slot has proven the new specification. Later failures cause no rollback.
     pub done: bool,

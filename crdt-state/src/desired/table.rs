@@ -5,6 +5,7 @@
 
 mod asks;
 mod cells;
+mod concurrent;
 mod derive;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -223,7 +224,7 @@ impl Table {
             self.derive_node(node, &mut changes);
         }
         for (kind, item) in items {
-            self.derive_item(kind, item, &mut changes);
+            self.derive_item(all, kind, item, &mut changes);
         }
         if quotas {
             self.derive_quotas(&mut changes);
@@ -333,7 +334,10 @@ impl Table {
     ) {
         let mut cells = self.services.remove(&service).unwrap_or_default();
         match aspect {
-            Aspect::Spec => cells.spec = self.cell(all, text, &service, aspect, values),
+            Aspect::Spec => {
+                cells.spec = self.cell(all, text, &service, aspect, values);
+                cells.concurrent = self.concurrent_specs(all, &service);
+            }
             Aspect::Image => cells.image = self.cell(all, text, &service, aspect, values),
             Aspect::Scale => cells.scale = self.cell(all, text, &service, aspect, values),
             Aspect::Run => {

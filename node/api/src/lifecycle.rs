@@ -25,6 +25,9 @@ pub struct ReplaceRequest {
     /// Whether new volumes begin empty, even if Swarm has left volumes of their names.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub fresh: bool,
+    /// The packed files of the deploy's project, to store together with its services. An empty value removes them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub files: Option<crate::ItemRequest>,
 }
 
 /// A volume to copy into a new one on the same node, once its replica has stopped.

@@ -66,6 +66,9 @@ pub struct KnownProject {
     pub namespace: String,
     /// The services of its file, and its orphans.
     pub services: BTreeSet<ServiceKey>,
+    /// The `basis` of the stored objects into which the deploy was merged; empty if there were none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub basis: Option<String>,
 }
 
 impl KnownProject {

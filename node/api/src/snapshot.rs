@@ -31,6 +31,9 @@ pub struct Snapshot {
     pub secrets: Vec<ItemSummary>,
     /// All configs, without their values.
     pub configs: Vec<ItemSummary>,
+    /// Whether the answering node takes a project's `files` together with its services.
+    #[serde(default)]
+    pub takes_files: bool,
 }
 
 /// A service of a [`Snapshot`].

@@ -92,6 +92,21 @@ pub struct StoredFiles {
     pub secret_variables: Vec<String>,
     /// Why there are no files.
     pub lack: Option<String>,
+    /// What a deploy of further objects must know.
+    pub objects: StoredObjects,
+}
+
+/// The state of the objects that a project of manifests has stored.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(default)]
+pub struct StoredObjects {
+    /// Changes with every write of the files.
+    pub basis: String,
+    /// Whether several nodes have written them at the same time, and no deploy has merged them yet.
+    pub is_concurrent: bool,
+    /// The services that may not match the merged objects yet, and whether their own objects differed.
+    pub unmerged: BTreeMap<String, bool>,
 }
 
 /// A file of a project.

@@ -19,7 +19,7 @@ use dunlin_core::schedulers;
 use dunlin_runtime::MemberAddresses;
 use dunlin_state::desired::Signed;
 use dunlin_state::desired::{Command, Desired, Rejection};
-use dunlin_state::model::ItemKey;
+use dunlin_state::model::{ItemKey, ProjectFiles};
 use dunlin_state::model::{Load, Problem, ServiceKey, StandbyCopy, UncheckedTag};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
@@ -111,7 +111,23 @@ impl Assumed {
             let mut known = known.iter().filter(|(_, known)| known.jobs.run.is_none());
             known.find_map(|(key, service)| project.lacks(key, &service.spec).then_some(key))
         };
-        changed.or_else(new).cloned()
+        changed
+            .or_else(new)
+            .cloned()
+            .or_else(|| self.changed_objects(desired))
+    }
+
+    /// The project's name, if its stored objects are not as assumed.
+    fn changed_objects(&self, desired: &Desired) -> Option<ServiceKey> {
+        let project = self.project.as_ref()?;
+        let files = ProjectFiles::key(&project.namespace, &project.name)?;
+        if desired.items.basis(&files) == *project.basis.as_ref()? {
+            return None;
+        }
+        // The key only names the conflict, and not every name of a project is that of a service.
+        [&project.name, "project"]
+            .into_iter()
+            .find_map(|name| ServiceKey::new(&project.namespace, name).ok())
     }
 }
 

@@ -44,6 +44,10 @@ pub struct Origin {
     pub carried: BTreeMap<ServiceKey, bool>,
     /// The stored objects that the given files lack, as `KIND/NAME`.
     pub staying: Vec<String>,
+    /// The carried workloads whose own objects were applied concurrently, so that their services may have other programs.
+    pub reapplied: BTreeSet<ServiceKey>,
+    /// The state of the stored objects that were merged into the project. The deploy is refused if it has changed.
+    pub basis: Option<String>,
 }
 
 /// Reads a Compose file, or finds all its faults.

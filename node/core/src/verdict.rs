@@ -5,6 +5,7 @@
 //! as problems in their registers.
 
 mod causes;
+mod concurrent;
 mod git;
 mod groups;
 mod hosts;
@@ -63,6 +64,7 @@ pub mod rule {
     pub const SPLIT_DATA: &str = "split-data";
     pub const RECOVERY: &str = "recovery-unfinished";
     pub const ROLLBACK: &str = "rollback-unfinished";
+    pub const CONCURRENT: &str = "concurrent-change";
 
     /// A service has at most one finding of these rules, and passes from one to another within one incident.
     pub const OUTAGES: [&str; 3] = [UNREADY, CRASH_LOOP, REQUESTS];
@@ -206,7 +208,9 @@ pub(crate) fn faults(view: &ClusterView, scope: Scope<'_>, now: Now) -> Faults {
     causes::link(view, &replicas, &outages, &mut faults);
     groups::gather(&view.desired, &mut faults);
     sites::gather_instances(&mut faults);
-    risks::faults(view).for_each(|risk| add(&mut faults, risk));
+    risks::faults(view)
+        .chain(concurrent::faults(&view.desired))
+        .for_each(|risk| add(&mut faults, risk));
     faults
 }
 
@@ -221,10 +225,12 @@ pub(crate) fn status(view: &ClusterView, scope: Scope<'_>, now: Now) -> ClusterS
             .map(|(_, fault)| fault.finding),
     );
     // Services that a recovery or rollback has left stopped look as if a person had stopped them.
-    let best = if risks
-        .iter()
-        .any(|risk| matches!(risk.rule(), rule::RECOVERY | rule::ROLLBACK))
-    {
+    let best = if risks.iter().any(|risk| {
+        matches!(
+            risk.rule(),
+            rule::RECOVERY | rule::ROLLBACK | rule::CONCURRENT
+        )
+    }) {
         Level::Warning
     } else {
         Level::Ok

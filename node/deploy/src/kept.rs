@@ -2,6 +2,7 @@
 //! again with the same meaning.
 
 mod edit;
+mod objects;
 mod secrets;
 mod versions;
 
@@ -57,6 +58,8 @@ pub struct Kept {
     #[serde(skip_serializing_if = "crate::Adaptation::is_empty")]
     pub adaptation: crate::Adaptation,
     version: versions::Version,
+    #[serde(skip_serializing_if = "objects::Additions::is_empty")]
+    additions: objects::Additions,
     /// Newest first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     earlier: Vec<Kept>,
@@ -276,6 +279,12 @@ pub(crate) fn item<'a>(
             .pack()
         });
     let mut labels = BTreeMap::from([(PROJECT_LABEL.to_owned(), decided.name.clone())]);
+    if project.origin.is_manifests {
+        labels.insert(
+            ProjectFiles::OBJECTS_LABEL.to_owned(),
+            ProjectFiles::FIRST_PART.to_owned(),
+        );
+    }
     if project.origin.has_persistent_volumes {
         labels.insert(
             crate::manifests::stored::VOLUMES_LABEL.to_owned(),

@@ -224,6 +224,7 @@ impl Orphans {
             name: project.name.clone(),
             namespace: project.namespace.clone(),
             services: services.cloned().collect(),
+            basis: project.origin.basis.clone(),
         }
     }
 

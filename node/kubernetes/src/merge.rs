@@ -1,5 +1,6 @@
 //! Merges manifests, by kind and name, into the objects that earlier deploys of their project have stored.
 
+mod history;
 #[cfg(test)]
 mod tests;
 
@@ -13,6 +14,8 @@ use crate::field::Findings;
 use crate::objects::{self, shortened};
 use crate::sources::{self, Text};
 use crate::{claims, items, load_with, project};
+
+pub use history::History;
 
 const WORKLOADS: [&str; 6] = [
     "Deployment",
@@ -38,6 +41,10 @@ pub struct Stored {
     pub services: BTreeSet<String>,
     /// The names of the namespace's configs.
     pub configs: BTreeSet<String>,
+    /// See [`Origin::basis`](dunlin_compose::Origin::basis).
+    pub basis: Option<String>,
+    /// See [`History::present`].
+    pub unmerged: BTreeMap<String, bool>,
 }
 
 /// The objects that a user names, and their project.
@@ -69,6 +76,10 @@ impl Entry {
             *name == self.name
                 && (*kind == self.kind || (is_workload(kind) && is_workload(&self.kind)))
         })
+    }
+
+    fn is_same(&self, other: &Self) -> bool {
+        self.is_among(&[(other.kind.clone(), other.name.clone())])
     }
 
     fn is_storage(&self) -> bool {
@@ -124,7 +135,24 @@ fn texts(entries: &[Entry]) -> Vec<(String, String)> {
     files.into_iter().collect()
 }
 
+/// The first of each kind and name.
+fn distinct(entries: &[Entry]) -> Vec<Entry> {
+    let mut seen = BTreeSet::new();
+    let first = entries
+        .iter()
+        .filter(|entry| seen.insert((&entry.kind, &entry.name)));
+    first.cloned().collect()
+}
+
 impl Stored {
+    /// The names of the objects of a kind, each with its text.
+    pub fn of_kind(&self, kind: &str) -> Vec<(String, String)> {
+        let all = distinct(&entries(&self.files)).into_iter();
+        all.filter(|entry| entry.kind == kind)
+            .map(|entry| (entry.name, entry.text))
+            .collect()
+    }
+
     pub fn has(&self, kind: &str, name: &str) -> bool {
         entries(&self.files)
             .iter()
@@ -172,6 +200,26 @@ impl Given {
         }
     }
 
+    /// No object: a deploy of it only brings the services into line with the stored ones.
+    pub fn nothing(project: &str, namespace: &str) -> Self {
+        Self {
+            project: project.to_owned(),
+            namespace: namespace.to_owned(),
+            ..Self::default()
+        }
+    }
+
+    fn read_stored(&self, files: &dyn Files, entries: &[Entry]) -> Option<Project> {
+        load_with(
+            files,
+            &[],
+            (&self.asked(), &[]),
+            &texts(&distinct(entries)),
+            true,
+        )
+        .ok()
+    }
+
     fn asked(&self) -> Asked<'_> {
         Asked {
             project: Some(&self.project),
@@ -182,9 +230,7 @@ impl Given {
 
     /// The stored objects that still exist, and the project that they describe, if it can be read.
     fn present(&self, files: &dyn Files, stored: &Stored) -> (Vec<Entry>, Option<Project>) {
-        let read = |entries: &[Entry]| {
-            load_with(files, &[], (&self.asked(), &[]), &texts(entries), true).ok()
-        };
+        let read = |entries: &[Entry]| self.read_stored(files, entries);
         let mut entries = entries(&stored.files);
         let (all, count) = (read(&entries), entries.len());
         let workloads = all
@@ -255,7 +301,7 @@ impl Given {
             &texts(&staying),
             !whole,
         )?;
-        mark(&mut project, before.as_ref(), &staying);
+        mark(&mut project, before.as_ref(), &staying, stored);
         project.origin.is_of_folder = self.is_of_folder;
         let named = staying.iter().filter(|entry| !entry.is_storage());
         project.origin.staying = named
@@ -282,13 +328,14 @@ impl Given {
         let (mut staying, before) = self.present(files, stored);
         staying.retain(|entry| !entry.is_among(&self.objects));
         let mut project = load_with(files, &[], (&self.asked(), &[]), &texts(&staying), true)?;
-        mark(&mut project, before.as_ref(), &staying);
+        mark(&mut project, before.as_ref(), &staying, stored);
         Ok(Some(project))
     }
 }
 
 /// Records which workloads come from the stored objects alone, and leaves out the ConfigMaps that do.
-fn mark(project: &mut Project, before: Option<&Project>, staying: &[Entry]) {
+fn mark(project: &mut Project, before: Option<&Project>, staying: &[Entry], stored: &Stored) {
+    project.origin.basis.clone_from(&stored.basis);
     let before = before
         .map(|before| folded(&before.services))
         .unwrap_or_default();
@@ -300,7 +347,14 @@ fn mark(project: &mut Project, before: Option<&Project>, staying: &[Entry]) {
             let is_same = before
                 .iter()
                 .any(|old| old.key == service.key && old.spec == service.spec);
-            project.origin.carried.insert(service.key, !is_same);
+            let unmerged = stored.unmerged.get(service.key.name());
+            if unmerged == Some(&true) {
+                project.origin.reapplied.insert(service.key.clone());
+            }
+            project
+                .origin
+                .carried
+                .insert(service.key, !is_same || unmerged.is_some());
         }
     }
     project.origin.stored = before.into_iter().map(|old| old.key).collect();

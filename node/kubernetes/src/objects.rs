@@ -131,6 +131,17 @@ pub(crate) fn of<'a>(
             object.section = section;
             match names.insert((kind, name)) {
                 true => objects.push(object),
+                // The merge needs to see both.
+                false if texts[file].is_stored => {
+                    object.root.refuse(
+                        format!(
+                            "{} was applied differently on several nodes at the same time",
+                            object.root.path
+                        ),
+                        "apply the right one, or delete it; `dunlin project export` shows all",
+                    );
+                    objects.push(object);
+                }
                 false => object.root.refuse(
                     format!("{} is given twice", object.root.path),
                     "remove one; a folder is read with its subfolders",

@@ -269,6 +269,13 @@ impl SecretVault {
         read(&self.state(), ItemKind::Secret, secret)
     }
 
+    /// The value of any version of a secret whose key is sealed to this node.
+    pub fn value_of(&self, secret: &ItemKey, item: &Item) -> Option<Vec<u8>> {
+        let (name, sealed) = (secret.to_string(), item.boxes.get(&self.me())?);
+        let key = SealedKey::open(&self.own, &name, &item.stored, sealed).ok()?;
+        key.open(&name, &item.stored).ok()
+    }
+
     pub fn config(&self, config: &ItemKey) -> Option<Vec<u8>> {
         read(&self.state(), ItemKind::Config, config)
     }

@@ -24,10 +24,16 @@ pub(crate) async fn write(
     let mut left: Vec<&[Vec<Command>]> = units.chunks(MAX_PART).rev().collect();
     let (mut changed, mut done) = (false, 0);
     while let Some(part) = left.pop() {
-        // Only the first part is conditional. Once it is written, the rest must follow.
+        // Once the first part is written, the rest must follow, unless that would overwrite another deploy's objects.
         let basis = match done {
             0 => assumed.clone(),
-            _ => Assumed::default(),
+            _ => Assumed {
+                project: assumed
+                    .project
+                    .clone()
+                    .filter(|project| project.basis.is_some()),
+                ..Assumed::default()
+            },
         };
         let proposed = context.engine.propose_on(caller, part.concat(), basis);
         match proposed.await.map_err(Failure::from) {

@@ -9,11 +9,11 @@ use dunlin_api::{
 use dunlin_base::{Answer, Call, Caller, Failure};
 use dunlin_core::engine::Engine;
 use dunlin_state::desired::{Command, Item, NewItem, items_of};
-use dunlin_state::model::{ItemKey, ItemKind, Keys, MAX_ITEM_BYTES, ProjectFiles};
+use dunlin_state::model::{ItemKey, ItemKind, Keys, MAX_ITEM_BYTES, NodeId, ProjectFiles};
 use tokio::time::{Instant, sleep};
 
 use crate::Services;
-use crate::projects::{parts, stored};
+use crate::projects::objects;
 
 /// Defines the HTTP handlers for one kind of item.
 macro_rules! handlers {
@@ -48,7 +48,7 @@ handlers! { secrets, ItemKind::Secret, op::Secrets, op::Secret, op::PutSecret, o
 handlers! { configs, ItemKind::Config, op::Configs, op::Config, op::PutConfig, op::RemoveConfig }
 
 /// The stored files of a project are what its next edit or rollback deploys.
-fn guard_files(kind: ItemKind, caller: &Caller, item: &ItemKey) -> Answer<()> {
+pub(crate) fn guard_files(kind: ItemKind, caller: &Caller, item: &ItemKey) -> Answer<()> {
     if kind == ItemKind::Secret && ProjectFiles::project(item).is_some() {
         caller
             .to(dunlin_api::Verb::Deploy)
@@ -142,9 +142,8 @@ async fn put(
     guard_files(kind, &caller, &item)?;
     let value = value_of(kind, &item, &request)?;
     if kind == ItemKind::Secret && ProjectFiles::project(&item).is_some() {
-        let packed = stored::with_earlier(context, &caller, &item, value, None).await?;
-        let commands =
-            parts::write(context, &item, &packed, request.labels, request.existing).await?;
+        let terms = (request.labels, request.existing);
+        let commands = objects::store(context, &caller, (&item, value), terms, None).await?;
         return context.change_with_notes(&caller, commands).await;
     }
     let new = match kind {
@@ -227,7 +226,11 @@ pub async fn plan_secret(context: &Services, call: Call<op::PlanSecret>) -> Answ
     Ok(ChangeResponse { changed })
 }
 
-fn value_of(kind: ItemKind, item: &ItemKey, request: &ItemRequest) -> Result<Vec<u8>, Failure> {
+pub(crate) fn value_of(
+    kind: ItemKind,
+    item: &ItemKey,
+    request: &ItemRequest,
+) -> Result<Vec<u8>, Failure> {
     let value = data_encoding::BASE64.decode(request.value.as_bytes());
     let value = value.map_err(|_malformed| {
         // The error does not quote the input, which may be a secret.
@@ -275,6 +278,21 @@ pub(crate) struct Opened {
     pub(crate) value: Option<Vec<u8>>,
 }
 
+/// Some nodes that may change a namespace, whether they are reachable or not. The files of its projects are sealed to
+/// them, because nodes pass on only the key of a secret's newest version, and a merge needs the concurrent ones too.
+pub(crate) fn file_writers<'a>(
+    engine: &'a Engine,
+    namespace: &'a str,
+) -> impl Iterator<Item = NodeId> {
+    const MOST: usize = 16;
+    let trust = &engine.desired().trust;
+    let roles = trust.roles.iter();
+    let writers = roles.filter(move |(key, record)| {
+        record.role.may_write_in(namespace) && !trust.revoked.contains_key(*key)
+    });
+    writers.map(|(key, _)| NodeId::from_bytes(key.0)).take(MOST)
+}
+
 /// Seals the value. If it is unchanged, returns the stored ciphertext instead.
 pub(crate) async fn sealed(
     context: &Services,
@@ -286,7 +304,11 @@ pub(crate) async fn sealed(
         .engine
         .ask(move |engine| {
             let known = engine.desired().items.secrets.get(&asked).cloned();
-            (known, engine.secret_recipients(&asked))
+            let mut recipients = engine.secret_recipients(&asked);
+            if ProjectFiles::project(&asked).is_some() {
+                recipients.extend(file_writers(engine, asked.namespace()));
+            }
+            (known, recipients)
         })
         .await?;
     if let Some(known) = known

@@ -11,6 +11,8 @@ pub(crate) mod configs;
 mod decide;
 mod detached;
 pub(crate) mod hooks;
+pub mod merger;
+pub(crate) mod objects;
 pub(crate) mod parts;
 pub mod planner;
 mod process;
@@ -47,8 +49,9 @@ const TRANSFER: Duration = Duration::from_secs(60);
 /// Maximum concurrent deploys. Each holds an archive in memory, and a [`planner`].
 pub(crate) const AT_ONCE: usize = 3;
 
-/// Maximum attempts to decide a deploy while the cluster's state keeps changing.
-const ATTEMPTS: usize = 3;
+/// Maximum attempts to decide a deploy while the cluster's state keeps changing. Of the deploys of one project that
+/// run at the same time, one succeeds in each round.
+const ATTEMPTS: usize = 20;
 
 pub async fn take(context: &Services, call: Upload<op::DeployProject>) -> Answer<DeployedProject> {
     let (caller, query, request) = (call.caller, call.query, call.body);
@@ -80,6 +83,10 @@ pub async fn take(context: &Services, call: Upload<op::DeployProject>) -> Answer
 pub(crate) struct Terms {
     /// An item that must still have this content.
     pub(crate) unchanged: Option<(ItemKind, ItemKey, ContentId)>,
+    /// The state that the stored objects must still have, if the files replace them as a whole.
+    pub(crate) basis: Option<String>,
+    /// Whether the deploy only merges stored objects. If none of them is left, it removes the files.
+    pub(crate) is_merge: bool,
     /// Whether the project must not have stored files yet.
     pub(crate) is_new: bool,
     /// The repository for which this node must have a majority.

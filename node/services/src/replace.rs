@@ -19,6 +19,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
 use crate::pending::{Entry, POLL, QUEUE_TIME};
+use crate::projects::objects;
 use crate::teardown::{Stage, Teardown, set_running, stages, still_runs};
 use crate::{Services, changes, plan, snapshot};
 
@@ -39,7 +40,11 @@ pub(crate) struct Pause {
 }
 
 pub async fn replace(context: &Services, call: Call<op::Replace>) -> Answer<DeployReport> {
-    let units = changes::units(&call.body.deploy, &call.caller)?;
+    let mut units = changes::units(&call.body.deploy, &call.caller)?;
+    if let Some(files) = &call.body.files {
+        let project = call.body.deploy.project.as_ref();
+        units.push(objects::sent(context, &call.caller, project, files).await?);
+    }
     let report = write(context, &call.caller, &call.body, &units).await?;
     remove_orphans(context, &call.caller, &call.body).await?;
     Ok(report)
@@ -62,7 +67,12 @@ pub(crate) async fn write(
         .iter()
         .flat_map(|copy| [&copy.from, &copy.to])
         .map(VolumeId::namespace);
-    for namespace in replaced.chain(copied) {
+    let own = request
+        .deploy
+        .project
+        .iter()
+        .map(|project| &*project.namespace);
+    for namespace in replaced.chain(copied).chain(own) {
         caller.may_write(namespace)?;
     }
     let all = request

@@ -56,6 +56,7 @@ fn gather(engine: &Engine, caller: &Caller, past_of: Option<&str>) -> Snapshot {
     let mut volumes = volumes::all(engine);
     volumes.retain(|volume| caller.sees(volume.volume.namespace()));
     Snapshot {
+        takes_files: true,
         at: wall_millis(),
         nodes: views::nodes(engine),
         services: services.collect(),

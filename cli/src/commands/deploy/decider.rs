@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use dunlin_api::{DeployedService, Snapshot};
+use dunlin_api::{DeployedService, ItemSummary, Snapshot};
 use dunlin_compose::{Project, ProjectItem};
 use dunlin_deploy::{Deployment, EarlyHooks, Facts, Kind, Options, Undecided, adds_keys, decide};
-use dunlin_state::model::ContentId;
+use dunlin_state::model::{ContentId, ItemKind};
 
 use super::file::{self, FileArgs};
 use super::{build, files, images, items, logins, objects, snapshot};
@@ -36,16 +36,22 @@ impl Decider {
             }
             Kind::Once(_) | Kind::Single => None,
         };
-        let project = match merged {
-            Some(project) => project,
-            None => file::read(&file, given.as_deref(), context)?,
-        };
         let options = Options {
             is_named: file.options.project_name.is_some(),
             choice: file.choice.clone(),
             ..options
         };
-        let decider = Self::of(project, options, context).await?;
+        let decider = match merged {
+            Some((project, snapshot)) => Self::on(project, options, snapshot, context),
+            None => {
+                Self::of(
+                    file::read(&file, given.as_deref(), context)?,
+                    options,
+                    context,
+                )
+                .await?
+            }
+        };
         let file = Some(file);
         Ok(Self { file, ..decider })
     }
@@ -55,14 +61,24 @@ impl Decider {
         options: Options,
         context: &Context,
     ) -> Result<Self, Failure> {
-        Ok(Self {
+        let snapshot = snapshot::take(&project.namespace, context).await?;
+        Ok(Self::on(project, options, snapshot, context))
+    }
+
+    pub(super) fn on(
+        project: Project,
+        options: Options,
+        snapshot: Snapshot,
+        context: &Context,
+    ) -> Self {
+        Self {
             facts: files::facts(&project, context),
-            snapshot: snapshot::take(&project.namespace, context).await?,
+            snapshot,
             project,
             file: None,
             options,
             has_logins: false,
-        })
+        }
     }
 
     /// Decides the deploy and prints its notes.
@@ -227,13 +243,44 @@ impl Decider {
         self.facts.content_of(item)
     }
 
+    /// Merges the files into the stored objects as they are now. `None` if they are the whole project.
+    async fn merge_again(&mut self, context: &mut Context) -> Result<Option<Snapshot>, Failure> {
+        let Some(file) = self
+            .file
+            .as_ref()
+            .filter(|_| self.project.origin.basis.is_some())
+        else {
+            return Ok(None);
+        };
+        let merged = Box::pin(objects::merged(file, self.options.remove_orphans, context)).await?;
+        Ok(merged.map(|(project, snapshot)| {
+            self.facts.paths = files::facts(&project, context).paths;
+            self.project = project;
+            snapshot
+        }))
+    }
+
     /// Decides again on a fresh snapshot of the cluster.
     pub(super) async fn renew(&mut self, context: &mut Context) -> Result<Deployment, Failure> {
-        let now = snapshot::take(&self.project.namespace, context).await?;
+        let merged = self.merge_again(context).await?;
+        let is_merged = merged.is_some();
+        let now = match merged {
+            Some(snapshot) => snapshot,
+            None => snapshot::take(&self.project.namespace, context).await?,
+        };
         let before = std::mem::replace(&mut self.snapshot, now);
-        // This deploy has already changed the secrets and configs, but the decision depends on their earlier content.
-        self.snapshot.secrets = before.secrets;
-        self.snapshot.configs = before.configs;
+        // This deploy has already changed its secrets and configs, but the decision depends on their earlier content.
+        for (kind, now, before) in [
+            (ItemKind::Secret, &mut self.snapshot.secrets, before.secrets),
+            (ItemKind::Config, &mut self.snapshot.configs, before.configs),
+        ] {
+            let is_own = |known: &ItemSummary| {
+                let mut items = self.project.items.iter();
+                !is_merged || items.any(|item| item.kind == kind && item.key == known.name)
+            };
+            now.retain(|known| !is_own(known));
+            now.extend(before.into_iter().filter(is_own));
+        }
         let deployment = self.settle(context).await?;
         self.prepare(deployment, context).await
     }

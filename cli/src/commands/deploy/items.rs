@@ -107,7 +107,7 @@ pub(super) async fn extended(
     found
 }
 
-fn request(item: &ProjectItem) -> ItemRequest {
+pub(super) fn request(item: &ProjectItem) -> ItemRequest {
     ItemRequest {
         value: data_encoding::BASE64.encode(&item.value),
         labels: Some(item.labels.clone()),

@@ -1,13 +1,17 @@
 //! Merges manifests into the objects that their project has stored, and deletes objects from those.
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use dunlin_api::client::ClientError;
-use dunlin_api::{ErrorCode, Exit, FileKind, ProjectKey, VersionQuery};
+use dunlin_api::{
+    ErrorCode, Exit, FileKind, ItemRequest, ProjectKey, ReplaceRequest, Snapshot, StoredObjects,
+    VersionQuery,
+};
 use dunlin_compose::{Asked, Disk, Project};
-use dunlin_deploy::{Holdings, Options};
+use dunlin_deploy::{Deployment, Holdings, Options};
 use dunlin_kubernetes::{Given, Stored, are_manifests};
-use dunlin_state::model::{ItemKind, ProjectFiles};
+use dunlin_state::model::ProjectFiles;
 
 use super::file::{self, FileArgs};
 use super::{Decider, items, operation, snapshot};
@@ -34,12 +38,25 @@ fn given(args: &FileArgs, context: &Context) -> Option<Given> {
     are_manifests(&Disk, &paths).then(|| Given::read(&Disk, &paths, &asked, &options.skip))?
 }
 
-/// The newest files of a project; `None` if the user or the node cannot read them.
+/// How often a deploy tries to be the next that changes the stored objects. In each round one deploy succeeds.
+pub(super) const ATTEMPTS: u32 = 64;
+
+/// Waits a little, and differently in each process, so that deploys of one project take turns.
+pub(super) async fn give_way(attempt: u32) {
+    let spread = 50 * attempt.min(20);
+    let scattered = std::process::id()
+        .wrapping_add(attempt)
+        .wrapping_mul(2_654_435_761)
+        >> 8;
+    tokio::time::sleep(Duration::from_millis(u64::from(scattered % spread.max(1)))).await;
+}
+
+/// The present objects of a project; `None` if the user or the node cannot read them.
 async fn texts(
     project: &ProjectKey,
     context: &Context,
-) -> Result<Option<Vec<(String, String)>>, Failure> {
-    let query = VersionQuery { version: Some(0) };
+) -> Result<Option<(Vec<(String, String)>, StoredObjects)>, Failure> {
+    let query = VersionQuery::default();
     let stored = match operation::perform(&context.client, async |client| {
         client.project_files(project, &query).await
     })
@@ -56,58 +73,99 @@ async fn texts(
         .files
         .into_iter()
         .filter(|file| file.kind == FileKind::Compose);
-    Ok(stored
-        .lack
-        .is_none()
-        .then(|| manifests.map(|file| (file.name, file.text)).collect()))
+    let texts = manifests.map(|file| (file.name, file.text)).collect();
+    Ok(stored.lack.is_none().then_some((texts, stored.objects)))
+}
+
+/// The stored objects of the project, and a snapshot of the same moment.
+async fn read(given: &Given, context: &Context) -> Result<Option<(Stored, Snapshot)>, Failure> {
+    let holdings = |snapshot: &Snapshot| Holdings::of(&given.project, &given.namespace, snapshot);
+    let key = ProjectFiles::key(&given.namespace, &given.project);
+    let content = |snapshot: &Snapshot| {
+        let mut secrets = snapshot.secrets.iter();
+        secrets
+            .find(|secret| Some(&secret.name) == key.as_ref())
+            .map(|secret| secret.content)
+    };
+    let mut snapshot = snapshot::take(&given.namespace, context).await?;
+    let (mut files, mut state) = (Vec::new(), StoredObjects::default());
+    for _ in 0..ATTEMPTS {
+        let Some(project) = holdings(&snapshot).own else {
+            (files, state) = Default::default();
+            break;
+        };
+        let Some(read) = texts(&project, context).await? else {
+            return Ok(None);
+        };
+        (files, state) = read;
+        // An earlier snapshot could lack a workload of these files, which would then count as removed.
+        let before = std::mem::replace(
+            &mut snapshot,
+            snapshot::take(&given.namespace, context).await?,
+        );
+        if content(&before) == content(&snapshot) {
+            break;
+        }
+    }
+    let (
+        holdings,
+        StoredObjects {
+            basis, unmerged, ..
+        },
+    ) = (holdings(&snapshot), state);
+    let mut stored = Stored {
+        files,
+        neighbours: Vec::new(),
+        services: holdings.services,
+        configs: holdings.configs,
+        basis: snapshot.takes_files.then_some(basis),
+        unmerged,
+    };
+    for project in holdings.neighbours {
+        stored
+            .neighbours
+            .extend(texts(&project, context).await?.map(|(files, _)| files));
+    }
+    Ok(Some((stored, snapshot)))
 }
 
 pub(in crate::commands) async fn stored(
     given: &Given,
     context: &Context,
 ) -> Result<Option<Stored>, Failure> {
-    let snapshot = snapshot::take(&given.namespace, context).await?;
-    let Holdings {
-        own,
-        neighbours,
-        services,
-        configs,
-    } = Holdings::of(&given.project, &given.namespace, &snapshot);
-    let mut stored = Stored {
-        services,
-        configs,
-        ..Stored::default()
-    };
-    if let Some(project) = own {
-        let Some(files) = texts(&project, context).await? else {
-            return Ok(None);
-        };
-        stored.files = files;
-    }
-    for project in neighbours {
-        stored.neighbours.extend(texts(&project, context).await?);
-    }
-    Ok(Some(stored))
+    Ok(read(given, context).await?.map(|(stored, _)| stored))
 }
 
-/// The project with the files merged into its stored objects. `None` if the files must stand for the whole project.
+/// The project with the files merged into its stored objects, and the snapshot that belongs to those. `None` if the
+/// files must stand for the whole project.
 pub(super) async fn merged(
     args: &FileArgs,
     whole: bool,
     context: &mut Context,
-) -> Result<Option<Project>, Failure> {
+) -> Result<Option<(Project, Snapshot)>, Failure> {
     let Some(given) = given(args, context) else {
         return Ok(None);
     };
-    let Some(stored) = stored(&given, context).await? else {
+    let Some((stored, snapshot)) = read(&given, context).await? else {
         context.out.note("warning: the project's stored objects cannot be read here, so the deploy sees only these files")?;
         return Ok(None);
     };
     let paths = paths(args);
     let project = given.apply(&Disk, &paths, &args.options.skip, &stored, whole);
     project
-        .map(Some)
+        .map(|project| Some((project, snapshot)))
         .map_err(|faults| file::refuse(&paths[0], &faults, context))
+}
+
+/// The files that the daemon stores together with the services, if it can.
+pub(super) fn files_of(deployment: &Deployment) -> Option<ItemRequest> {
+    let files = deployment
+        .project
+        .origin
+        .basis
+        .as_ref()
+        .and(deployment.files.as_ref());
+    files.map(items::request)
 }
 
 /// The workloads, secrets and configs of the files themselves, which may refer to stored objects.
@@ -151,7 +209,26 @@ pub(in crate::commands) async fn delete(
     wait: &WaitArgs,
     context: &mut Context,
 ) -> Result<Option<Exit>, Failure> {
-    let Some(stored) = stored(given, context).await? else {
+    let mut attempt = 1;
+    loop {
+        match Box::pin(delete_once(given, wait, context)).await {
+            Err(Failure::Client(ClientError::Answered(body)))
+                if body.code == ErrorCode::Conflict && attempt < ATTEMPTS =>
+            {
+                give_way(attempt).await;
+                attempt += 1;
+            }
+            ended => return ended,
+        }
+    }
+}
+
+async fn delete_once(
+    given: &Given,
+    wait: &WaitArgs,
+    context: &mut Context,
+) -> Result<Option<Exit>, Failure> {
+    let Some((stored, snapshot)) = read(given, context).await? else {
         return Ok(None);
     };
     let rest = given
@@ -161,40 +238,33 @@ pub(in crate::commands) async fn delete(
         return Ok(None);
     };
     let accept = consent(given, rest.services.iter().map(|one| one.key.name()));
-    let mut decider = Decider::of(
-        rest,
-        Options {
-            is_named: true,
-            accept,
-            ..Options::default()
-        },
-        context,
-    )
-    .await?;
-    let deployment = decider.decide(context).await?;
-    let mut deployed = Vec::new();
-    if !deployment.request.services.is_empty() {
-        deployed = super::send_all(&deployment.request, context).await?;
-    }
-    match (
-        &deployment.files,
-        ProjectFiles::key(&given.namespace, &given.project),
-    ) {
-        (None, Some(files)) => {
-            let present = decider
-                .snapshot
-                .secrets
-                .iter()
-                .map(|secret| &secret.name)
-                .filter(|name| {
-                    **name == files || ProjectFiles::parts(&files).any(|part| part == **name)
-                });
-            for secret in present {
-                context.client.remove_item(ItemKind::Secret, secret).await?;
-            }
+    let options = Options {
+        is_named: true,
+        accept,
+        ..Options::default()
+    };
+    let deployment = Decider::on(rest, options, snapshot, context)
+        .decide(context)
+        .await?;
+    let nothing = ItemRequest {
+        value: String::new(),
+        labels: None,
+        existing: None,
+    };
+    let request = ReplaceRequest {
+        deploy: deployment.request.clone(),
+        files: Some(deployment.files.as_ref().map_or(nothing, items::request)),
+        ..ReplaceRequest::default()
+    };
+    let mut deployed = match stored.basis {
+        Some(_) => super::submit(&request, context).await?,
+        None => {
+            return Err(Failure::Refused {
+                message: "this node runs an earlier release, which cannot delete single objects; nothing was changed".to_owned(),
+                hint: Some("upgrade it, or ask an upgraded node".to_owned()),
+            });
         }
-        (files, _) => items::keep(files.as_ref(), &context.client).await?,
-    }
+    };
     deployed.retain(|one| {
         deployment
             .request

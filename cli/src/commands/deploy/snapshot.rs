@@ -33,6 +33,7 @@ async fn gather(namespace: &str, context: &Context) -> Result<Snapshot, ClientEr
     }
     let items = ItemQuery::default();
     Ok(Snapshot {
+        takes_files: false,
         at: context.out.now(),
         nodes: client.nodes().await?,
         services,

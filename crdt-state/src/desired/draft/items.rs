@@ -59,8 +59,12 @@ impl Draft {
         let known = old.as_ref().map(|old| old.labels.clone());
         let labels = new.labels.clone().or(known).unwrap_or_default();
         let content = ContentId::of(&new.stored);
+        // Only a write records that its author has seen the concurrent versions.
+        let is_alone = kind == ItemKind::Config || !self.desired.items.concurrent.contains_key(key);
         let version = match &old {
-            Some(old) if old.content == content && old.labels == labels => return Ok(()),
+            Some(old) if is_alone && old.content == content && old.labels == labels => {
+                return Ok(());
+            }
             Some(old) if old.content == content => old.version,
             Some(old) => old.version.saturating_add(1),
             None => 1,

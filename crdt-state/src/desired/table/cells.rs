@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use super::asks::AskCells;
 use crate::desired::InstanceState;
+use crate::desired::concurrent::keep_rules;
 use crate::desired::confined::check_confined;
 use crate::desired::ended::Ended;
 
@@ -13,7 +14,7 @@ use crate::desired::keys::Aspect;
 use crate::desired::register::Stamp;
 use crate::desired::snapshot::Service;
 use crate::desired::value::{Cell, DoneValue, ImageValue, RolloutValue, ScaleValue, SpecValue};
-use crate::model::{Availability, Window};
+use crate::model::{Availability, ServiceSpec, Window};
 
 #[derive(Debug, Clone, Default)]
 pub(in crate::desired) struct ServiceCells {
@@ -27,6 +28,8 @@ pub(in crate::desired) struct ServiceCells {
     pub(super) ended: Option<Cell<Ended>>,
     pub(super) restarts: Option<Cell<u32>>,
     pub(super) asks: AskCells,
+    /// The specifications that have lost against a concurrent write.
+    pub(super) concurrent: Vec<Arc<ServiceSpec>>,
 }
 
 impl ServiceCells {
@@ -85,6 +88,7 @@ impl ServiceCells {
                 Arc::make_mut(&mut service.rollout).done = true;
             }
         }
+        keep_rules(&mut service, &self.concurrent);
         if service.has_runs() || service.is_template() {
             service.jobs = Arc::new(self.jobs());
         }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use super::Table;
 use super::cells::ServiceCells;
 use crate::desired::change::DesiredChange;
+use crate::desired::engine::Registers;
 use crate::desired::instances::instances_in;
 use crate::desired::snapshot::{Desired, NodeIntent};
 use crate::desired::vips::{Assigned, Numbers, settle};
@@ -86,17 +87,29 @@ impl Table {
 
     pub(super) fn derive_item(
         &mut self,
+        all: &impl Registers,
         kind: ItemKind,
         key: ItemKey,
         changes: &mut Vec<DesiredChange>,
     ) {
         let cell = self.items.get(&(kind, key.clone()));
         let new = cell.and_then(|cell| Some(cell.value.clone()?.at(cell.time)));
-        if self.desired.items.of(kind).get(&key) == new.as_ref() {
+        let others = Some(self.concurrent_items(all, kind, &key)).filter(|all| !all.is_empty());
+        // A removal does not take objects that its writer has not seen.
+        let new = new.or_else(|| others.as_ref()?.first().cloned());
+        let known = &self.desired.items;
+        let is_same = kind == ItemKind::Config || known.concurrent.get(&key) == others.as_ref();
+        if is_same && known.of(kind).get(&key) == new.as_ref() {
             return;
         }
-        let desired = Arc::make_mut(&mut self.desired);
-        let items = Arc::make_mut(&mut desired.items).of_mut(kind);
+        let items = Arc::make_mut(&mut Arc::make_mut(&mut self.desired).items);
+        if !is_same {
+            items.concurrent.remove(&key);
+            items
+                .concurrent
+                .extend(others.map(|others| (key.clone(), others)));
+        }
+        let items = items.of_mut(kind);
         match new {
             Some(item) => items.insert(key.clone(), item),
             None => items.remove(&key),

@@ -85,6 +85,7 @@ fn nodes_write_little_and_only_under_keys_that_are_understood() {
     let node = with_role(5, "node");
     let register = |bytes: usize| Register {
         past: serde_json::Value::Null,
+        seen: None,
         stamp: Stamp {
             counter: 1,
             actor: actor(7),
@@ -207,6 +208,7 @@ fn what_a_removed_operator_signs_under_an_old_number_counts_for_nothing() {
     for (n, name, counter) in [(7, "db", 2), (8, "web", last)] {
         let backdated = Register {
             past: serde_json::Value::Null,
+            seen: None,
             stamp: Stamp {
                 counter,
                 actor: actor(255),

@@ -180,6 +180,7 @@ fn forged_changes_are_refused_whole() {
 fn register(document: &Document, value: serde_json::Value) -> Vec<u8> {
     let register = Register {
         past: serde_json::Value::Null,
+        seen: None,
         stamp: Stamp {
             counter: document.table.next_counter(),
             actor: actor(7),

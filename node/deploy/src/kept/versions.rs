@@ -148,6 +148,19 @@ impl Versions {
         })
     }
 
+    /// For each service, the newest version with which it had its mark, if there is one.
+    pub fn of_each<'a>(
+        &'a self,
+        marks: &'a Marks,
+    ) -> impl Iterator<Item = (&'a ServiceKey, Option<usize>)> {
+        marks.iter().map(|mark| {
+            (
+                mark.0,
+                self.0.iter().position(|kept| kept.version.has(mark)),
+            )
+        })
+    }
+
     /// The services that are not as a version describes them.
     pub fn differing(&self, index: usize, marks: &Marks) -> Vec<ServiceKey> {
         let version = self

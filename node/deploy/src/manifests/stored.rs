@@ -179,9 +179,11 @@ pub(crate) fn keep_state(
         let Some(known) = snapshot.service(&one.service) else {
             continue;
         };
-        if programs(&known.spec) != programs(&one.spec) {
+        if programs(&known.spec) != programs(&one.spec)
+            && !project.origin.reapplied.contains(&one.service)
+        {
             let text = format!(
-                "this changes '{}', which was rolled back or updated since its manifest was stored; nothing was changed",
+                "this changes '{}', which was rolled back or updated to a state that no stored manifest describes; nothing was changed",
                 one.service.name()
             );
             return Err(Refusal::new(text).hint("apply the manifest that it should have too"));

@@ -11,7 +11,7 @@ use dunlin_state::model::{ContentId, ItemKey, ItemKind, ProjectFiles, ServiceKey
 use super::hooks::Revisions;
 use super::planner::{Job, Message, Outcome, broken};
 use super::process::Planner;
-use super::{Settled, Terms, parts, stored};
+use super::{Settled, Terms, objects, stored};
 use crate::{Services, items, snapshot};
 
 /// A decided deploy, with its secrets and configs as they will be stored.
@@ -25,12 +25,34 @@ pub(super) struct Decided {
     pub(super) is_unattended: bool,
 }
 
+/// Decides again if the deploy is refused while another one changes the stored objects that it has read.
 pub(super) async fn decide(
+    context: &Services,
+    caller: &Caller,
+    job: (&Job, &[u8]),
+    terms: &Terms,
+    hooks_run: &Revisions,
+) -> Result<Settled<Decided>, Failure> {
+    for _ in 0..super::ATTEMPTS {
+        let mut read = Vec::new();
+        let decided = Box::pin(attempt(context, caller, job, terms, (hooks_run, &mut read))).await;
+        let mut is_outdated = false;
+        for (files, basis) in read.iter().filter(|_| decided.is_err()) {
+            is_outdated |= objects::basis(context, files).await? != *basis;
+        }
+        if !is_outdated {
+            return decided;
+        }
+    }
+    Err(stored::outdated())
+}
+
+async fn attempt(
     context: &Services,
     caller: &Caller,
     (job, archive): (&Job, &[u8]),
     terms: &Terms,
-    hooks_run: &Revisions,
+    (hooks_run, read): (&Revisions, &mut Vec<(ItemKey, String)>),
 ) -> Result<Settled<Decided>, Failure> {
     let mut planner = Planner::start(job, archive).await?;
     let (mut snapshot, mut sealed) = (Snapshot::default(), BTreeMap::new());
@@ -56,9 +78,13 @@ pub(super) async fn decide(
             }
             Message::Stored(project) => {
                 caller.may_write(&project.namespace)?;
-                planner
-                    .send(&stored::texts(context, &project).await?)
-                    .await?;
+                let texts = objects::texts(context, &project).await?;
+                read.extend(
+                    project
+                        .files()
+                        .zip(texts.as_ref().map(|(_, state)| state.basis.clone())),
+                );
+                planner.send(&texts).await?;
             }
             Message::HooksRun => planner.send(hooks_run).await?,
             Message::Compare(key, value) => {
@@ -83,7 +109,7 @@ pub(super) async fn decide(
                 if let Some((_, services)) = &terms.restores {
                     as_rollback(&mut deployment, services, &snapshot);
                 }
-                let files = kept(context, caller, &deployment, terms).await?;
+                let files = kept(context, caller, &mut deployment, terms).await?;
                 check(context, &deployment, terms).await?;
                 return Ok(Settled::Done(Box::new(Decided {
                     files,
@@ -92,10 +118,8 @@ pub(super) async fn decide(
                 })));
             }
             Message::Unbuilt(orders) => return Ok(Settled::Unbuilt(orders)),
-            Message::Shown(..) | Message::Items(_) => {
-                return Err(broken("it shows files instead of deciding"));
-            }
             Message::Failed(error) => return Err(Failure(error)),
+            _ => return Err(broken("it shows files instead of deciding")),
         }
     }
 }
@@ -132,25 +156,35 @@ async fn check(context: &Services, deployment: &Outcome, terms: &Terms) -> Resul
     }
 }
 
-/// The commands that store the project's files.
+/// The commands that store the project's files. For manifests it makes the deploy depend on the files that they replace.
 async fn kept(
     context: &Services,
     caller: &Caller,
-    deployment: &Outcome,
+    deployment: &mut Outcome,
     terms: &Terms,
 ) -> Result<Vec<Command>, Failure> {
     let Some(files) = &deployment.files else {
-        return Ok(Vec::new());
+        return match ProjectFiles::key(&deployment.namespace, &deployment.project) {
+            Some(key) if terms.is_merge => objects::remove(context, &key).await,
+            _ => Ok(Vec::new()),
+        };
     };
+    if files.labels.contains_key(ProjectFiles::OBJECTS_LABEL)
+        && let Some(project) = &mut deployment.request.project
+    {
+        let now = objects::basis(context, &files.key).await?;
+        project
+            .basis
+            .get_or_insert(terms.basis.clone().unwrap_or(now));
+    }
     let restored = terms.restores.as_ref().map(|(version, _)| *version);
-    let value =
-        stored::with_earlier(context, caller, &files.key, files.value.clone(), restored).await?;
-    parts::write(
+    let (packed, labels) = (files.value.clone(), Some(files.labels.clone()));
+    objects::store(
         context,
-        &files.key,
-        &value,
-        Some(files.labels.clone()),
-        None,
+        caller,
+        (&files.key, packed),
+        (labels, None),
+        restored,
     )
     .await
 }

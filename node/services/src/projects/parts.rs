@@ -3,10 +3,11 @@
 //! The first secret then holds only the length and the hash of the whole. All parts are written in one change.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use dunlin_api::ErrorCode;
 use dunlin_base::{Answer, Failure};
-use dunlin_state::desired::{Command, NewItem};
+use dunlin_state::desired::{Command, Item, Items, NewItem};
 use dunlin_state::model::{ContentId, ItemKey, ItemKind, MAX_ITEM_BYTES, ProjectFiles};
 
 use crate::Services;
@@ -34,24 +35,81 @@ fn count(index: &[u8]) -> Option<usize> {
         .ok()
 }
 
-/// The secret with the packed files as its value. It has no value if a part is missing or is from another deploy.
-pub(super) async fn read(context: &Services, key: &ItemKey) -> Answer<Option<Opened>> {
-    let mut first = items::opened(context, key).await?;
-    if let Some(Opened { value, .. }) = &mut first
-        && let Some(count) = value.as_deref().and_then(count)
-    {
-        let mut packed = Vec::new();
-        for part in ProjectFiles::parts(key).take(count) {
-            packed.extend(
-                items::opened(context, &part)
-                    .await?
-                    .and_then(|part| part.value)
-                    .unwrap_or_default(),
-            );
-        }
-        *value = (*value == Some(index(&packed))).then_some(packed);
+/// All versions of a project's packed files at one moment.
+#[derive(Default)]
+pub(super) struct Read {
+    /// The secret with the packed files as its value. It has no value if a part is missing or is from another deploy.
+    pub(super) first: Option<Opened>,
+    /// The files of concurrent deploys; `None` if this node cannot decrypt them.
+    pub(super) others: Vec<Option<Vec<u8>>>,
+    pub(super) basis: String,
+    pub(super) is_concurrent: bool,
+}
+
+async fn value(context: &Services, key: &ItemKey, item: &Item) -> Answer<Option<Vec<u8>>> {
+    if let Some(value) = context.vault.value_of(key, item) {
+        return Ok(Some(value));
     }
-    Ok(first)
+    let current = items::opened(context, key).await?;
+    Ok(current
+        .filter(|current| current.item.content == item.content)
+        .and_then(|current| current.value))
+}
+
+async fn packed(
+    context: &Services,
+    all: &Items,
+    key: &ItemKey,
+    first: &Item,
+) -> Answer<Option<Vec<u8>>> {
+    let head = value(context, key, first).await?;
+    let Some(count) = head.as_deref().and_then(count) else {
+        return Ok(head);
+    };
+    let (mut packed, label) = (Vec::new(), first.content.to_string());
+    for part in ProjectFiles::parts(key).take(count) {
+        let versions = all.versions(&part);
+        let own = versions
+            .iter()
+            .find(|item| item.labels.get(ProjectFiles::OBJECTS_LABEL) == Some(&label));
+        if let Some(item) = own.or(versions.first()) {
+            packed.extend(value(context, &part, item).await?.unwrap_or_default());
+        }
+    }
+    Ok((head == Some(index(&packed))).then_some(packed))
+}
+
+pub(super) async fn read_all(context: &Services, key: &ItemKey) -> Answer<Read> {
+    let now = async || {
+        context
+            .engine
+            .ask(|engine| Arc::clone(&engine.desired().items))
+            .await
+    };
+    for _ in 0..super::ATTEMPTS {
+        let all = now().await?;
+        let mut values = Vec::new();
+        for item in all.versions(key) {
+            values.push(packed(context, &all, key, item).await?);
+        }
+        let basis = all.basis(key);
+        // A node that fetches the keys of secrets has only those of their newest versions.
+        if values.iter().all(Option::is_some) || now().await?.basis(key) == basis {
+            let mut values = values.into_iter();
+            let first = all.secrets.get(key).cloned().zip(values.next());
+            return Ok(Read {
+                first: first.map(|(item, value)| Opened { item, value }),
+                others: values.collect(),
+                is_concurrent: all.concurrent.contains_key(key),
+                basis,
+            });
+        }
+    }
+    Err(super::stored::outdated())
+}
+
+pub(super) async fn read(context: &Services, key: &ItemKey) -> Answer<Option<Opened>> {
+    Ok(read_all(context, key).await?.first)
 }
 
 /// The commands that store packed files, and remove the parts that they no longer need.
@@ -59,7 +117,7 @@ pub(crate) async fn write(
     context: &Services,
     key: &ItemKey,
     packed: &[u8],
-    labels: Option<BTreeMap<String, String>>,
+    mut labels: Option<BTreeMap<String, String>>,
     existing: Option<bool>,
 ) -> Answer<Vec<Command>> {
     let (mut names, mut values) = (
@@ -86,6 +144,14 @@ pub(crate) async fn write(
             existing,
             ..items::sealed(context, &item, &value).await?
         };
+        // The label ties the other parts to this version, and has all of them written with it.
+        if item == *key
+            && let Some(label) = labels
+                .as_mut()
+                .and_then(|labels| labels.get_mut(ProjectFiles::OBJECTS_LABEL))
+        {
+            *label = ContentId::of(&new.stored).to_string();
+        }
         commands.push(Command::PutItem { kind, item, new });
     }
     let mut surplus = Vec::from_iter(names);

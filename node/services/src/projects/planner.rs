@@ -3,12 +3,13 @@
 //! A Compose file has many ways to multiply itself. The parser refuses the known ones with a position; the kernel's
 //! limits on this process stop all others. The planner asks the daemon for what it needs, in lines of JSON.
 
+use std::collections::BTreeMap;
 use std::io::{self, Read as _, Write as _};
 use std::process::ExitCode;
 
 use dunlin_api::{
     AnswerChoice, DeployRequest, ErrorBody, ErrorCode, ImageContent, ImageQuestion, ProjectEdit,
-    ProjectQuery, PullWhen, Snapshot, StoredFile, VolumeInheritance,
+    ProjectQuery, PullWhen, Snapshot, StoredFile, StoredObjects, VolumeInheritance,
 };
 use dunlin_base::Failure;
 use dunlin_compose::{Project, ProjectItem};
@@ -16,7 +17,7 @@ use dunlin_deploy::{
     Deployment, EarlyHooks, Editable, Facts, Holdings, Kept, Options, Pull, Refusal, Setting,
     Undecided, adds_keys, decide, without_new_keys,
 };
-use dunlin_kubernetes::{Given, Stored};
+use dunlin_kubernetes::{Given, History, Stored};
 use dunlin_state::desired::MAX_ITEMS;
 use dunlin_state::model::{ItemKey, ItemKind, ProjectKey, ServiceKey};
 use rustix::process::{
@@ -26,6 +27,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::checkout::{BuildOrder, Checkout};
+use super::objects::{Past, Texts};
 use super::sent::Sent;
 use super::{approvals, detached};
 
@@ -62,6 +64,10 @@ pub(crate) enum Files {
     Shown(Box<Kept>),
     /// Stored files whose secrets and configs are wanted.
     Items(Box<Kept>),
+    /// Stored versions of manifests, from which the present objects are wanted.
+    Objects(Box<Past>),
+    /// The stored objects of a project, without further ones.
+    Merged(ProjectKey),
 }
 
 /// A question of the planner, or its result.
@@ -83,6 +89,8 @@ pub(super) enum Message {
         adds_keys: bool,
     },
     Items(Vec<ProjectItem>),
+    /// The result of [`History::present`].
+    Objects(Texts, BTreeMap<String, bool>),
     Decided(Box<Outcome>),
     Unbuilt(Vec<BuildOrder>),
     /// The files, and the names of the secret variables.
@@ -176,6 +184,8 @@ fn work() -> Result<Message, Failure> {
                 sent.read(sent.asked().namespace.as_deref())?.items,
             ));
         }
+        Files::Objects(past) => return Ok(present(*past)),
+        Files::Merged(project) => merge(&project, &query)?,
         Files::Shown(kept) => {
             let mut opened = Editable::open(*kept);
             return Ok(Message::Shown(
@@ -187,12 +197,41 @@ fn work() -> Result<Message, Failure> {
     Ok(Message::Decided(Box::new(deployment.into())))
 }
 
+fn present(past: Past) -> Message {
+    let history = History {
+        newest: past.newest,
+        sides: past.sides,
+        undone: past.undone,
+        configs: past.configs,
+    };
+    let (texts, unmerged) =
+        history.present(&Given::nothing(&past.project.name, &past.project.namespace));
+    Message::Objects(texts, unmerged)
+}
+
+fn merge(project: &ProjectKey, query: &ProjectQuery) -> Result<Deployment, Failure> {
+    let given = Given::nothing(&project.name, &project.namespace);
+    let stored = stored(&given)?.ok_or_else(|| {
+        Failure::new(
+            ErrorCode::Refused,
+            "this node cannot read the stored objects",
+        )
+    })?;
+    let read = given.apply(&Kept::default().files(), &[], &[], &stored, false);
+    let read = read.map_err(|faults| super::sent::refused(&faults))?;
+    Ok(plan_project(&Sent::kept(Editable::new(Kept::default()), query), read)?.0)
+}
+
 fn plan(sent: &Sent) -> Result<(Deployment, Snapshot), Failure> {
-    let mut options = options(sent);
-    let mut project = match sent.merged(stored)? {
+    let project = match sent.merged(stored)? {
         Some(project) => project,
         None => sent.read(sent.asked().namespace.as_deref())?,
     };
+    plan_project(sent, project)
+}
+
+fn plan_project(sent: &Sent, mut project: Project) -> Result<(Deployment, Snapshot), Failure> {
+    let mut options = options(sent);
     let mut facts = sent.facts(&project);
     let mut mounts = project.services.iter().flat_map(|one| &one.spec.volumes);
     if facts.is_kept && mounts.any(|mount| mount.is_bind() && !mount.read_only) {
@@ -233,26 +272,30 @@ fn plan(sent: &Sent) -> Result<(Deployment, Snapshot), Failure> {
 
 /// The stored objects of the project; `None` if the node cannot read them.
 fn stored(given: &Given) -> Result<Option<Stored>, Failure> {
-    let snapshot = ask(&Message::Snapshot(given.namespace.clone()))?;
-    let Holdings {
-        own,
-        neighbours,
-        services,
-        configs,
-    } = Holdings::of(&given.project, &given.namespace, &snapshot);
-    let texts = |project| ask::<Option<Vec<(String, String)>>>(&Message::Stored(project));
-    let Some(files) = own.map_or(Ok(Some(Vec::new())), texts)? else {
+    let holdings = || {
+        let snapshot = ask(&Message::Snapshot(given.namespace.clone()))?;
+        Ok::<_, Failure>(Holdings::of(&given.project, &given.namespace, &snapshot))
+    };
+    let texts = |project| ask::<Option<(Texts, StoredObjects)>>(&Message::Stored(project));
+    let Some((files, state)) = holdings()?
+        .own
+        .map_or(Ok(Some(Default::default())), texts)?
+    else {
         return Ok(None);
     };
-    let neighbours = neighbours
-        .into_iter()
-        .filter_map(|project| texts(project).transpose())
-        .collect::<Result<_, _>>()?;
+    // An earlier snapshot could lack a workload of these files, which would then count as removed.
+    let holdings = holdings()?;
+    let mut neighbours = Vec::new();
+    for project in holdings.neighbours {
+        neighbours.extend(texts(project)?.map(|(files, _)| files));
+    }
     Ok(Some(Stored {
         files,
         neighbours,
-        services,
-        configs,
+        services: holdings.services,
+        configs: holdings.configs,
+        basis: Some(state.basis),
+        unmerged: state.unmerged,
     }))
 }
 

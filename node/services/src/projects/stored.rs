@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use dunlin_api::{
     DeployReport, DeployedProject, DeployedService, ErrorCode, ProjectEdit, ProjectHistory,
-    ProjectList, ProjectQuery, ProjectSummary, StoredFiles, op,
+    ProjectList, ProjectQuery, ProjectSummary, StoredFiles, StoredObjects, op,
 };
 use dunlin_base::clock::wall_millis;
 use dunlin_base::views::rollouts::BY;
@@ -12,32 +12,37 @@ use dunlin_base::{Answer, Call, Caller, Failure};
 use dunlin_core::engine::Engine;
 use dunlin_deploy::{Kept, Marks, Versions, mark};
 use dunlin_state::desired::{Command, RolloutChange, Service};
-use dunlin_state::model::{ItemKey, ItemKind, Keys, ProjectKey, ServiceKey};
+use dunlin_state::model::{ItemKey, ItemKind, Keys, ProjectFiles, ProjectKey, ServiceKey};
 
 use super::configs::Restoration;
 use super::planner::{Files, Job, Message, broken};
 use super::process::Planner;
-use super::{Terms, deploy, parts};
+use super::{Terms, deploy, objects, parts};
 use crate::Services;
 use crate::items::Opened;
 
 const RESTORED: &str = ", restored by ";
 
 /// A project at one moment.
-struct Stored {
-    project: ProjectKey,
-    services: BTreeMap<ServiceKey, Service>,
-    marks: Marks,
+pub(super) struct Stored {
+    pub(super) project: ProjectKey,
+    pub(super) services: BTreeMap<ServiceKey, Service>,
+    pub(super) marks: Marks,
     secret: Option<Opened>,
-    versions: Versions,
+    pub(super) versions: Versions,
+    /// Those of concurrent deploys; `None` if this node cannot decrypt them.
+    pub(super) others: Vec<Option<Versions>>,
+    pub(super) basis: String,
+    pub(super) is_concurrent: bool,
 }
 
 impl Stored {
-    async fn read(context: &Services, project: &ProjectKey) -> Answer<Self> {
-        let secret = match project.files() {
-            Some(key) => parts::read(context, &key).await?,
-            None => None,
+    pub(super) async fn read(context: &Services, project: &ProjectKey) -> Answer<Self> {
+        let read = match project.files() {
+            Some(key) => parts::read_all(context, &key).await?,
+            None => parts::Read::default(),
         };
+        let secret = read.first;
         let asked = project.clone();
         let own = move |engine: &Engine| {
             let own = engine.desired().services.iter().filter(|(key, service)| {
@@ -68,6 +73,13 @@ impl Stored {
             marks,
             secret,
             versions,
+            others: Vec::from_iter(
+                read.others
+                    .iter()
+                    .map(|other| other.as_deref().map(Versions::unpack)),
+            ),
+            basis: read.basis,
+            is_concurrent: read.is_concurrent,
         })
     }
 
@@ -85,6 +97,43 @@ impl Stored {
         }
     }
 
+    /// Whether its files are manifests. Those of an earlier release lack the label.
+    pub(super) fn has_objects(&self) -> bool {
+        let mut secret = self.secret.iter();
+        secret.any(|secret| secret.item.labels.contains_key(ProjectFiles::OBJECTS_LABEL))
+            || !self.services.is_empty()
+                && self
+                    .services
+                    .values()
+                    .all(|service| service.spec.is_of_kubernetes())
+    }
+
+    /// The files of a version as a user sees and edits them. Each workload of manifests is rolled back alone, so
+    /// their current version is made of several.
+    async fn shown(
+        &self,
+        context: &Services,
+        version: usize,
+    ) -> Answer<Result<(Box<Kept>, StoredObjects), &'static str>> {
+        if self.has_objects() && version == self.versions.current(&self.marks) {
+            return objects::present(context, self).await;
+        }
+        let state = StoredObjects {
+            basis: self.basis.clone(),
+            ..StoredObjects::default()
+        };
+        Ok(self.files(version)?.map(|kept| (kept, state)))
+    }
+
+    fn differing(&self, current: usize) -> Vec<ServiceKey> {
+        let mut differing = self.versions.differing(current, &self.marks);
+        if self.has_objects() {
+            let known = BTreeMap::from_iter(self.versions.of_each(&self.marks));
+            differing.retain(|key| !self.is_concurrent && known.get(key) == Some(&None));
+        }
+        differing
+    }
+
     fn history(&self) -> ProjectHistory {
         let current = self.versions.current(&self.marks);
         let mut versions = self.versions.listed(current);
@@ -98,16 +147,17 @@ impl Stored {
         ProjectHistory {
             versions,
             current,
-            differing: self.versions.differing(current, &self.marks),
+            differing: self.differing(current),
             can_roll_back: self.previous().is_some(),
-            basis: self.secret.as_ref().map_or_else(String::new, |secret| {
-                format!("{}.{current}", secret.item.content)
-            }),
+            basis: self
+                .secret
+                .as_ref()
+                .map_or_else(String::new, |_| format!("{}.{current}", self.basis)),
         }
     }
 
     /// A version's files, or why there are none.
-    fn files(&self, version: usize) -> Answer<Result<Box<Kept>, &'static str>> {
+    pub(super) fn files(&self, version: usize) -> Answer<Result<Box<Kept>, &'static str>> {
         Ok(match (self.versions.get(version), &self.secret) {
             (None, _) if version > 0 => {
                 return Err(Failure::new(
@@ -130,6 +180,7 @@ impl Stored {
         let stored = self.project.files().zip(self.secret.as_ref());
         Terms {
             unchanged: stored.map(|(key, secret)| (ItemKind::Secret, key, secret.item.content)),
+            basis: Some(self.basis.clone()),
             ..Terms::default()
         }
     }
@@ -188,21 +239,6 @@ pub(crate) async fn with_earlier(
     tokio::task::spawn_blocking(packing).await.map_err(broken)
 }
 
-/// The names and texts of the newest files of a project; `None` if this node cannot read them.
-pub(super) async fn texts(
-    context: &Services,
-    project: &ProjectKey,
-) -> Answer<Option<Vec<(String, String)>>> {
-    let Ok(kept) = Stored::read(context, project).await?.files(0)? else {
-        return Ok(None);
-    };
-    let texts = kept
-        .compose
-        .iter()
-        .filter_map(|path| Some((kept.name_of(path), kept.text(path)?.to_owned())));
-    Ok(Some(texts.collect()))
-}
-
 pub async fn list(context: &Services, call: Call<op::Projects>) -> Answer<ProjectList> {
     let mut projects = context.engine.ask(all).await?;
     projects.retain(|one| call.caller.sees(&one.project.namespace));
@@ -256,8 +292,9 @@ pub async fn files(context: &Services, call: Call<op::ProjectSource>) -> Answer<
         version,
         ..StoredFiles::default()
     };
-    let files = match stored.files(version)? {
-        Ok(kept) => Files::Shown(kept),
+    let _turn = context.deploys.take(&call.caller).await;
+    let (files, objects) = match stored.shown(context, version).await? {
+        Ok((kept, objects)) => (Files::Shown(kept), objects),
         Err(lack) => {
             return Ok(StoredFiles {
                 lack: Some(lack.to_owned()),
@@ -265,7 +302,6 @@ pub async fn files(context: &Services, call: Call<op::ProjectSource>) -> Answer<
             });
         }
     };
-    let _turn = context.deploys.take(&call.caller).await;
     let job = Job {
         files,
         query: ProjectQuery::default(),
@@ -274,6 +310,7 @@ pub async fn files(context: &Services, call: Call<op::ProjectSource>) -> Answer<
         Message::Shown(files, secret_variables) => Ok(StoredFiles {
             files,
             secret_variables,
+            objects,
             ..answer
         }),
         Message::Failed(error) => Err(Failure(error)),
@@ -319,10 +356,11 @@ pub async fn edit(context: &Services, call: Call<op::EditProject>) -> Answer<Dep
         if history.basis != edit.basis {
             return Err(outdated());
         }
-        (kept, terms) = (
-            stored.files(edit.version.unwrap_or(history.current))?.ok(),
-            stored.terms(),
-        );
+        let _turn = context.deploys.take(&caller).await;
+        let shown = stored
+            .shown(context, edit.version.unwrap_or(history.current))
+            .await?;
+        (kept, terms) = (shown.ok().map(|(kept, _)| kept), stored.terms());
     }
     deploy(context, &caller, &job(kept, edit), &terms)
         .await?

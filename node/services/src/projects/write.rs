@@ -54,8 +54,12 @@ pub(super) async fn write(
     decided: Decided,
     removes: bool,
 ) -> Result<DeployedProject, Failure> {
-    let units = units(&decided, caller)?;
+    let mut units = units(&decided, caller)?;
     let deployment = &decided.deployment;
+    // Objects that are in force but not stored would be undone by the next deploy.
+    let mut project = deployment.request.project.iter();
+    let has_objects = project.any(|project| project.basis.is_some());
+    units.extend(has_objects.then(|| decided.files.clone()));
     let request = ReplaceRequest {
         deploy: deployment.request.clone(),
         stops: deployment.stops.clone(),
@@ -81,7 +85,7 @@ pub(super) async fn write(
     let running = replace::running(&request);
     services.retain(|one| running.contains(&one.service));
     sweep(context, caller, &deployment.outdated).await;
-    if !decided.files.is_empty() {
+    if !has_objects && !decided.files.is_empty() {
         // The deploy has succeeded even if its files cannot be stored.
         let kept = context.engine.propose(caller, decided.files.clone());
         if let Err(error) = kept.await {

@@ -1,0 +1,135 @@
+//! Versions that have lost against a concurrent write, for the two kinds of register whose loss could open a door.
+//!
+//! A specification, and each secret with a project's files, lists the versions that its writer had seen. A stored
+//! version that no such list covers is concurrent. Compaction keeps it until a later write has seen it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use super::items::{Item, Items};
+use super::keys::{Aspect, Key};
+use super::register::{Actor, Register, Stamp};
+use super::snapshot::Service;
+use crate::model::{ContentId, ItemKey, ItemKind, ProjectFiles, RuntimeKind, ServiceSpec};
+
+/// The most writers that a register of this key lists, and the most concurrent versions that it keeps. `None` if it
+/// lists none.
+fn most_writers(key: &Key) -> Option<usize> {
+    match key {
+        Key::Service(_, Aspect::Spec) => Some(8),
+        Key::Item(ItemKind::Secret, item) if ProjectFiles::project(item).is_some() => Some(64),
+        _ => None,
+    }
+}
+
+pub(super) fn is_tracked(key: &Key) -> bool {
+    most_writers(key).is_some()
+}
+
+/// The list for a new register: the newest stamp of each writer.
+pub(super) fn seen(key: &Key, known: impl Iterator<Item = Stamp>) -> Option<Vec<Stamp>> {
+    let mut newest = BTreeMap::<Actor, Stamp>::new();
+    for stamp in known {
+        let entry = newest.entry(stamp.actor).or_insert(stamp);
+        *entry = stamp.max(*entry);
+    }
+    let ordered = BTreeSet::from_iter(newest.into_values());
+    Some(ordered.into_iter().rev().take(most_writers(key)?).collect())
+}
+
+/// A full list stands for all older writers too.
+fn has_seen(register: &Register, stamp: Stamp, most: usize) -> bool {
+    let seen = register.seen.as_deref().unwrap_or_default();
+    let covers = |own: &Stamp| own.actor == stamp.actor && own.counter >= stamp.counter;
+    seen.iter().chain([&register.stamp]).any(covers)
+        || seen.len() >= most && seen.iter().all(|own| *own > stamp)
+}
+
+/// The versions that are concurrent with `current` and with each other, newest first. An earlier release writes no
+/// list, so its register replaces all others.
+pub(super) fn versions<T>(
+    key: &Key,
+    current: &Register,
+    stamps: &BTreeSet<Stamp>,
+    read: impl Fn(Stamp) -> Option<(T, Register)>,
+) -> Vec<(T, Register)> {
+    let mut found: Vec<(T, Register)> = Vec::new();
+    let Some(most) = most_writers(key).filter(|_| current.seen.is_some()) else {
+        return found;
+    };
+    for stamp in stamps.range(..current.stamp).rev() {
+        let mut later = found.iter().map(|(_, register)| register).chain([current]);
+        if found.len() < most && !later.any(|later| has_seen(later, *stamp, most)) {
+            found.extend(read(*stamp));
+        }
+    }
+    found
+}
+
+/// Whether `one` allows a call that `other` drops. An absent list allows all calls.
+fn allows_more<T: PartialEq>(one: Option<&Vec<T>>, other: Option<&Vec<T>>) -> bool {
+    other.is_some_and(|other| one.is_none_or(|one| one.iter().any(|rule| !other.contains(rule))))
+}
+
+/// Takes the other list if it is a part of this one. Returns whether this one allowed more.
+fn narrow<T: PartialEq + Clone>(own: &mut Option<Vec<T>>, other: Option<&Vec<T>>) -> bool {
+    let is_wider = allows_more(own.as_ref(), other);
+    if is_wider && !allows_more(other, own.as_ref()) {
+        *own = other.cloned();
+    }
+    is_wider
+}
+
+/// Gives the service the tighter `callers` and `egress` of concurrent specifications. They are not part of its revision.
+pub(super) fn keep_rules(service: &mut Service, others: &[Arc<ServiceSpec>]) {
+    if others.is_empty() {
+        return;
+    }
+    let (mut spec, mut is_wider) = (ServiceSpec::clone(&service.spec), false);
+    for other in others {
+        is_wider |= narrow(&mut spec.traffic.callers, other.traffic.callers.as_ref());
+        is_wider |= narrow(&mut spec.traffic.egress, other.traffic.egress.as_ref());
+    }
+    if !is_wider {
+        return;
+    }
+    Arc::make_mut(&mut service.rollout).has_concurrent_rules = true;
+    // Rules hold only in a container's own network.
+    let mode = spec
+        .container
+        .as_ref()
+        .and_then(|options| options.network_mode.as_ref());
+    if mode.is_none() && spec.runtime != RuntimeKind::Process && !spec.image.is_empty() {
+        service.spec = Arc::new(spec);
+    }
+}
+
+impl Items {
+    /// The version of a secret that is in force, and then the concurrent ones.
+    pub fn versions(&self, secret: &ItemKey) -> Vec<&Arc<Item>> {
+        let current = self.secrets.get(secret);
+        let others = self.concurrent.get(secret).into_iter().flatten();
+        let others = others.filter(|other| Some(*other) != current);
+        current.into_iter().chain(others).collect()
+    }
+
+    /// Changes with every write of a project's files, and when a concurrent write arrives. Empty if none are stored.
+    pub fn basis(&self, files: &ItemKey) -> String {
+        let versions = self.versions(files).into_iter();
+        match &Vec::from_iter(versions.map(|item| item.content.to_string()))[..] {
+            [] => String::new(),
+            [only] => only.clone(),
+            all => ContentId::of(all.concat().as_bytes()).to_string(),
+        }
+    }
+
+    /// The secrets with the objects of projects that several nodes have written at the same time.
+    pub fn unmerged(&self) -> impl Iterator<Item = &ItemKey> {
+        let is_first = |item: &Arc<Item>| {
+            let label = item.labels.get(ProjectFiles::OBJECTS_LABEL);
+            label.is_some_and(|label| label == ProjectFiles::FIRST_PART)
+        };
+        let all = self.concurrent.iter();
+        all.filter_map(move |(key, others)| others.iter().any(is_first).then_some(key))
+    }
+}
