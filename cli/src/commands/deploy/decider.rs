@@ -147,7 +147,10 @@ impl Decider {
             .into_iter()
             .map(|one| (one.service, one.revision))
             .collect();
-        self.snapshot = snapshot::take(&self.project.namespace, context).await?;
+        self.snapshot = match self.merge_again(context).await? {
+            Some(snapshot) => snapshot,
+            None => snapshot::take(&self.project.namespace, context).await?,
+        };
         self.compare_secrets(context).await?;
         let deployment = self.settle(context).await?;
         match &deployment.hooks {

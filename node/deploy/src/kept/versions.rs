@@ -257,6 +257,7 @@ impl Versions {
             self.0.insert(0, new);
         } else if let Some(newest) = self.0.first_mut() {
             newest.version.secrets = new.version.secrets;
+            newest.additions = new.additions;
         }
         self.0.truncate(MAX_VERSIONS);
         let (newest, earlier) = self.0.split_first()?;
