@@ -1,5 +1,6 @@
 """The scenarios of `scripts/sites` for the rules of calls and the limits of bandwidth."""
 
+import functools
 import json
 import sys
 from concurrent.futures import ThreadPoolExecutor
@@ -73,8 +74,9 @@ class Lab:
         self.one, self.two, self.outside = public("one"), public("two"), public("outside")
         self.hosts = {"one": self.one, "two": self.two}
         switch = Router("switch", "port-restricted", "10.7.1")
-        plug(switch, self.one, 1)
-        plug(switch, self.two, 2)
+        self.plug = functools.partial(plug, switch)
+        self.plug(self.one, 1)
+        self.plug(self.two, 2)
         server = self.outside.uplink.address
         for each in NAMED, LISTED, UNLISTED:
             self.outside.ip(f"addr add {each}/32 dev lo")

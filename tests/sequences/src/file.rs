@@ -32,13 +32,16 @@ pub(crate) struct File {
     pub(crate) backs_up_updates: bool,
     pub(crate) has_login: bool,
     pub(crate) has_secret: bool,
+    /// How strict the database's rules for calls are, from 0 for none to 2. Absent if the sequence never has any.
+    pub(crate) rules: Option<usize>,
     /// The value of the label `dunlin.accept`.
     pub(crate) accept: String,
 }
 
 impl File {
     pub(crate) fn is_stack(&self) -> bool {
-        matches!(self.kind, Kind::Replicated | Kind::Spread | Kind::Global)
+        // A stack cannot have rules.
+        self.rules.is_none() && matches!(self.kind, Kind::Replicated | Kind::Spread | Kind::Global)
     }
 
     pub(crate) fn key(&self, service: &str) -> String {
@@ -83,6 +86,11 @@ impl File {
         database["deploy"]["replicas"] = json!(self.writers);
         if self.has_backup {
             database["deploy"]["labels"]["dunlin.backup.schedule"] = json!("0 3 1 1 *");
+        }
+        match self.rules {
+            Some(1) => database["x-dunlin"] = json!({"callers": [APP], "egress": ["public"]}),
+            Some(2) => database["x-dunlin"] = json!({"callers": [], "egress": []}),
+            _ => {}
         }
         if self.backs_up_updates {
             file["x-dunlin"] = json!({"backup_before_update": true});

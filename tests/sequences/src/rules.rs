@@ -137,6 +137,7 @@ impl Outcome<'_> {
             !is_opened || self.accepted.contains(&"open-route"),
             APP,
         )?;
+        self.check_rules_for_calls()?;
         let networks = BTreeSet::from_iter(
             after
                 .services
@@ -157,6 +158,36 @@ impl Outcome<'_> {
             Ok(notes) => self.check_success(notes),
             Err(error) => self.check_refusal(error),
         }
+    }
+
+    /// Only a file may widen a list, and only the user's consent removes one.
+    fn check_rules_for_calls(&self) -> Verdict {
+        let is_of_file = matches!(self.step, Step::Deploy(..) | Step::RollBackProject);
+        let lengths = |known: &KnownService| {
+            let traffic = &known.spec.traffic;
+            let callers = traffic.callers.as_ref().map(Vec::len);
+            [callers, traffic.egress.as_ref().map(Vec::len)]
+        };
+        for (name, known) in &self.before.services {
+            let now = self.after.services.get(name).map(lengths);
+            for (before, after) in lengths(known).into_iter().zip(now.into_iter().flatten()) {
+                let holds = match (before, after) {
+                    (None, _) => true,
+                    (Some(_), None) => self.accepted.contains(&"open-route"),
+                    (Some(before), Some(after)) => after <= before || is_of_file,
+                };
+                require("rules do not widen unasked", holds, (name, before, after))?;
+            }
+        }
+        let database = self.after.services.get(self.file.database);
+        let wanted = self
+            .file
+            .rules
+            .map(|level| [[None, Some(1), Some(0)][level]; 2]);
+        let is_deployed = matches!(self.step, Step::Deploy(..)) && self.said.is_ok();
+        let found = database.map(lengths);
+        let is_right = !is_deployed || wanted.is_none() || found == wanted;
+        require("a deploy sets the rules of its file", is_right, found)
     }
 
     fn check_success(&self, notes: &str) -> Verdict {

@@ -24,6 +24,8 @@ pub(crate) enum Edit {
     SecondWriter,
     Backup,
     Login,
+    /// Tightens the rules for calls, or removes the tightest.
+    Rules,
 }
 
 /// A command about one service.
@@ -105,6 +107,7 @@ impl Edit {
                 return Self::RenameVolume.applied(&Self::RenameService.applied(&file));
             }
             Self::SecondWriter => file.writers = 2,
+            Self::Rules => file.rules = file.rules.map(|level| (level + 1) % 3),
             Self::Backup => file.has_backup = !file.has_backup,
             Self::Login => file.has_login = !file.has_login,
         }
@@ -198,6 +201,9 @@ impl Subject {
             ],
             Self::Nodes => vec![Step::Drain(node), Step::Lose(node.max(1)), Step::Return],
         };
+        if matches!(self, Self::Edits | Self::Rollbacks | Self::Images) && file.rules.is_some() {
+            all.extend([edit(Edit::Rules); 2]);
+        }
         if self == Self::Edits && file.is_stack() {
             all.push(Step::Deploy(
                 Edit::RenameService,

@@ -55,7 +55,7 @@ pub(crate) async fn run(
     } else {
         Kind::Replicated
     };
-    let file = File {
+    let mut file = File {
         project: format!("p{seed}"),
         image: cluster.image().to_owned(),
         kind: pick(
@@ -81,8 +81,12 @@ pub(crate) async fn run(
         has_login: rng.random(),
         backs_up_updates: false,
         has_secret: rng.random_bool(0.3),
+        rules: None,
         accept: String::new(),
     };
+    if seed.is_multiple_of(5) && !matches!(file.kind, Kind::Pod | Kind::Process) {
+        file.rules = Some(rng.random_range(0..3));
+    }
     story.push(format!("{file:?}"));
     let mut user = User {
         cluster,
@@ -380,14 +384,12 @@ impl<C: Cluster> User<'_, C> {
         } else {
             WITHOUT_A_NODE
         } {
-            let progress = fronts::call::<op::Convergence>(
-                cluster,
-                services::convergence,
-                "",
-                json!({"namespace": project}),
-            )
-            .await;
-            let progress = progress.expect("the first node answers").services;
+            // For one namespace, the node would ask the others about their packet filters, which only daemons have.
+            let progress =
+                fronts::call::<op::Convergence>(cluster, services::convergence, "", json!({}))
+                    .await;
+            let mut progress = progress.expect("the first node answers").services;
+            progress.retain(|one| one.service.namespace() == project);
             seen.replicas.clear();
             for node in (0..NODES.len()).filter(|node| Some(*node) != self.lost) {
                 seen.replicas.extend(cluster.replicas(project, node).await);

@@ -9,6 +9,8 @@ mod links;
 mod names;
 mod opened;
 mod shaping;
+#[cfg(test)]
+mod tests;
 pub(super) mod tools;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -66,7 +66,12 @@ impl Names {
     }
 
     /// The sets and addresses that an answer adds.
-    fn missing(&self, client: IpAddr, name: &str, addresses: &[IpAddr]) -> Vec<(String, IpAddr)> {
+    pub(super) fn missing(
+        &self,
+        client: IpAddr,
+        name: &str,
+        addresses: &[IpAddr],
+    ) -> Vec<(String, IpAddr)> {
         let (patterns, fresh) = (lock(&self.patterns), lock(&self.fresh));
         let patterns = patterns.get(&client).into_iter().flatten();
         patterns

@@ -1,0 +1,173 @@
+"""The scenarios of `scripts/sites` in which rules must hold although a host's filter or daemon fails."""
+
+import contextlib
+import json
+import socket
+import subprocess
+import threading
+import time
+from collections.abc import Iterator
+
+from clustered import address, form, replicas
+from direct import PORT, tunnelled
+from internet import OPTIONS, Host, Namespace, enter, public, report, require, run, until
+from mixed import former_program
+from rules import LISTED, NAMED, UNLISTED, Lab, deploy, service
+
+
+def reload_firewall(host: Host) -> None:
+    """Does what nftables.service does, and gives the engine its rules back, so that NAT works."""
+    host.sh('saved=$(iptables-save); nft flush ruleset; echo "$saved" | iptables-restore')
+
+
+def at_closed_ports(snmp: str) -> int:
+    rows = [line.split() for line in snmp.splitlines() if line.startswith("Udp:")]
+    return int(dict(zip(*rows, strict=True))["NoPorts"])
+
+
+@contextlib.contextmanager
+def flood(streams: list[tuple[str, tuple[str, int], bytes]]) -> Iterator[None]:
+    """Sends each datagram from its namespace to its target, every millisecond."""
+    sockets, done = [], threading.Event()
+    for number, (sender, _, _) in enumerate(streams):
+        enter(sender)
+        sockets.append(udp := socket.socket(type=socket.SOCK_DGRAM))
+        enter("internet")
+        udp.bind(("", 600 + number))
+        udp.setblocking(False)
+
+    def send() -> None:
+        while not done.wait(0.001):
+            for udp, (_, target, data) in zip(sockets, streams, strict=True):
+                with contextlib.suppress(OSError):
+                    udp.sendto(data, target)
+
+    (thread := threading.Thread(target=send)).start()
+    try:
+        yield
+    finally:
+        done.set()
+        thread.join()
+        for udp in sockets:
+            udp.close()
+
+
+def flush() -> None:
+    """no forbidden packet passes after `nft flush ruleset`, with or without the daemon, and allowed calls return"""
+    lab = Lab()
+    one, two = lab.one, lab.two
+    services = {
+        "db": service("one", callers=["web:1", "web:9"]),
+        "web": service("two"),
+        "other": service("one"),
+        "app": service("one", egress=[f"{LISTED}:7", "api.example.com:7"], bandwidth="50mbit"),
+    }
+    lab.deploy("p", services)
+    lab.deploy("q", {"free": service("one")})
+    lab.use_direct_path()
+    db, web, other = (address(lab.known[name]) for name in ("db", "web", "other"))
+    require(lab.passes("app", "api.example.com", "7"), "a listed name is closed")
+    allowed = [("web", db, "1", True), ("web", "db", "1", True), ("app", LISTED, "7", True), ("app", NAMED, "7", True)]
+    denied = [("other", db, "1", False), ("web", db, "2", False), ("app", UNLISTED, "7", False)]
+    denied += [("app", one.uplink.address, "7", False)]
+
+    for name in "other", "app", "free":
+        pid = one.docker("inspect", "--format", "{{.State.Pid}}", lab.known[name]["workload"]).strip()
+        run("ip", "netns", "attach", name, pid)
+    lab.plug(Namespace("stranger"), 9)
+    links = json.loads(one.sh("ip -j -d link show type vxlan"))
+    vni = next(filter(None, links))["linkinfo"]["info_data"]["id"]
+    streams = [
+        ("other", (db, 9), b"x"),
+        ("app", (UNLISTED, 9), b"x"),
+        ("stranger", ("10.7.0.1", PORT), tunnelled(vni, web, db)),
+        ("stranger", ("10.7.0.1", PORT), tunnelled(vni, web, other)),
+        # NAT would make this one a packet of the host.
+        ("free", ("10.7.0.2", PORT), tunnelled(vni, other, web)),
+    ]
+
+    def arrived() -> dict[str, int]:
+        texts = {name: lab.inside(name, "cat /proc/net/snmp") for name in ("db", "other", "web")}
+        texts["outside"] = lab.outside.sh("cat /proc/net/snmp")
+        return {name: at_closed_ports(text) for name, text in texts.items()}
+
+    def is_restored() -> bool:
+        return one.sh("nft list tables").count(" dunlin-") == 4
+
+    before, waits = arrived(), []
+    with flood(streams):
+        for _ in range(5):
+            reload_firewall(one)
+            waits.append(until("the tables are restored", is_restored))
+    report("the tables are back after", ", ".join(f"{wait:.2f} s" for wait in waits))
+    require(arrived() == before, f"forbidden packets have arrived: {before}, then {arrived()}")
+    require(sorted(waits)[2] < 2, "the daemon has not noticed the flushes")
+    lab.expect("after a flush", allowed + denied)
+
+    one.daemon.kill()
+    with flood(streams):
+        reload_firewall(one)
+        lab.expect("without daemon and tables", [*denied, ("free", UNLISTED, "7", True)])
+    require(arrived() == before, f"forbidden packets have arrived without the daemon: {before}, then {arrived()}")
+    one.start(*lab.flags)
+    lab.expect("after the daemon's start", allowed + denied)
+
+    for each in services.values():
+        each["x-dunlin"] = {}
+    deploy(one, "p", services, "--accept", "open-route")
+    one.ask("private-network", "rm", "10.7.0.0/24")
+    until("no table is left", lambda: all("dunlin-" not in host.sh("nft list tables") for host in (one, two)))
+    until("no routing rule is left", lambda: str(PORT) not in one.sh("ip rule"))
+    lab.expect("without rules", [(*call[:3], True) for call in denied])
+    with flood(streams[:2]):
+        until("the same packets arrive now", lambda: all(arrived()[name] > before[name] for name in ("db", "outside")))
+
+
+def unconfirmed() -> None:
+    """a command that tightens rules succeeds only when all nodes with replicas enforce them"""
+    lab = Lab()
+    one, two = lab.one, lab.two
+    services = {"app": service("two", egress=[LISTED, UNLISTED])}
+    lab.deploy("p", services)
+    lab.expect("at first", [("app", UNLISTED, "7", True)])
+    services["app"]["x-dunlin"] = {"egress": [LISTED]}
+    deploy(one, "p", services)
+    require(UNLISTED not in two.sh("nft list ruleset"), "the deploy has ended before the node had its rules")
+
+    two.daemon.kill()
+    tighten = ["namespace", "set", "p", "--max-egress", "none"]
+    for _ in "changed", "unchanged":
+        done = subprocess.run([OPTIONS.binary, "--host", one.api, *tighten], capture_output=True, text=True)
+        require(done.returncode == 4 and "do not hold yet on two" in done.stderr, f"it says {done}")
+    two.start(*lab.flags)
+    until("the node is back", lambda: len(one.alive()) == 2)
+    one.ask(*tighten)
+    require(LISTED not in two.sh("nft list ruleset"), "the command has ended before the node had its rules")
+
+
+def former_rules() -> None:
+    """a node of the former release that joins later runs no replica of a namespace with rules"""
+    one, two = public("one"), public("two")
+    form([one], [one, two])
+    everywhere = {**service("", "sleep 9999"), "deploy": {"mode": "global"}}
+    spread = {**everywhere, "deploy": {"replicas": 2}}
+    services = {"before": everywhere, "spread": spread}
+    deploy(one, "p", services)
+    workload = replicas(one)["before"]["workload"]
+    one.ask("namespace", "set", "p", "--egress", "none")
+    deploy(one, "p", services | {"after": everywhere})
+    deploy(one, "q", {"free": everywhere})
+
+    run("cp", former_program(), former := str(OPTIONS.work / "former"))
+    two.binary = former
+    two.start("--join", one.ask("ticket").split()[-1])
+
+    def on_two() -> set[str]:
+        return {each["service"] for each in json.loads(one.ask("ps", "--json")) if each["node_name"] == "two"}
+
+    until("the node runs the service without rules", lambda: "q/free" in on_two() and two.docker("ps", "-q"))
+    one.ask("scale", "p/spread=4")
+    # The node would have started the global services together.
+    time.sleep(2)
+    require(on_two() == {"q/free"} and len(two.docker("ps", "-aq").split()) == 1, f"it runs {on_two()}")
+    require(workload[:12] in one.docker("ps", "-q"), "the namespace's rules have replaced a replica")
