@@ -53,7 +53,8 @@ def service(host: str, command: str = ECHO, **rules: object) -> dict[str, Any]:
         "stop_grace_period": "0s",
         "cap_add": ["NET_ADMIN"],
         "expose": ["1", "2", "1/udp", "2/udp"] if command.endswith(ECHO) else [],
-        "deploy": {"placement": {"constraints": [f"node.hostname=={host}"]}},
+        # Services with one image and command would be peers, whose names lead to own addresses.
+        "deploy": {"endpoint_mode": "vip", "placement": {"constraints": [f"node.hostname=={host}"]}},
         "x-dunlin": rules,
     }
 

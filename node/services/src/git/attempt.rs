@@ -133,7 +133,7 @@ fn reason(error: &ErrorBody) -> String {
     alert_text(&text.replace(char::is_control, " "))
 }
 
-fn rules_of(context: &Services, project: &dunlin_state::model::ProjectKey) -> NamespaceRules {
+fn rules_of(context: &Services, project: &ProjectKey) -> NamespaceRules {
     let trust = context.authority.directory.view().trust;
     trust.settings.rights(&project.namespace).rules().clone()
 }
