@@ -14,7 +14,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use serde::Serialize;
 
-pub use human::{age, cores, duration, size, timestamp, to_the_second};
+pub use human::{age, cores, counted, duration, size, timestamp, to_the_second};
 use safe::safe;
 pub use table::{Cell, Table, Tone};
 

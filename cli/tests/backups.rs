@@ -235,7 +235,7 @@ fn recovered(one: &Daemon, address: &str, phrase: &str) {
     fs::write(&secret, phrase).expect("it is written");
     let with_phrase = ["--passphrase-file", &secret];
     one.ask(&[&["state", "export", &sealed], &with_phrase[..]].concat())
-        .expect(0, &["1 services"]);
+        .expect(0, &["1 service and"]);
 
     let new = Daemon::start("n9", &[]);
     let add = ["backup", "target", "add", "offsite", address];

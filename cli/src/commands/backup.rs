@@ -21,7 +21,7 @@ use serde::de::DeserializeOwned;
 
 use crate::context::{Context, names};
 use crate::failure::Failure;
-use crate::output::{Cell, Table, size, timestamp};
+use crate::output::{Cell, Table, counted, size, timestamp};
 use crate::prompt::confirm;
 use crate::words::{self, Since};
 
@@ -348,6 +348,7 @@ fn describe_saved(saved: &Backup) -> String {
         files,
         ..
     } = saved;
+    let files = counted(*files, "file");
     let (bytes, added) = (size(saved.bytes), size(saved.added));
     let whose = saved
         .node
@@ -355,7 +356,7 @@ fn describe_saved(saved: &Backup) -> String {
         .map(|node| format!(" of {node}"))
         .unwrap_or_default();
     format!(
-        "{volume}{whose} is in {target} as {id}: {files} files, {bytes}, of which {added} are new there"
+        "{volume}{whose} is in {target} as {id}: {files}, {bytes}, of which {added} are new there"
     )
 }
 

@@ -10,7 +10,7 @@ use super::deploy::{Decider, ScopeArgs};
 use super::{diff, show};
 use crate::context::Context;
 use crate::failure::Failure;
-use crate::output::{Cell, Table, Tone};
+use crate::output::{Cell, Table, Tone, counted};
 
 /// Arguments of `dunlin plan`.
 #[derive(Debug, Args)]
@@ -240,9 +240,9 @@ fn summary(plan: &DeployPlan) -> String {
     let slots = plan.services.iter().flat_map(|s| &s.slots);
     let steps = |step| slots.clone().filter(|s| s.step == step).count();
     let mut text = format!(
-        "{} services to create, {} to change, {} unchanged; replicas: {} to start, {} to update, {} to \
+        "{} to create, {} to change, {} unchanged; replicas: {} to start, {} to update, {} to \
          move, {} to stop",
-        services(PlannedChange::Create),
+        counted(services(PlannedChange::Create), "service"),
         services(PlannedChange::Update),
         services(PlannedChange::Unchanged),
         steps(PlannedStep::Start),

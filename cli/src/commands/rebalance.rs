@@ -116,10 +116,12 @@ fn summary(plan: &RebalancePlan) -> String {
         let most = plan.nodes.iter().map(full).max().unwrap_or(0);
         percent(most - plan.nodes.iter().map(full).min().unwrap_or(0))
     };
-    let more = if plan.more { " or more" } else { "" };
+    let replicas = match plan.more {
+        true => format!("{} or more replicas", plan.moves.len()),
+        false => show::replicas(plan.moves.len()),
+    };
     let mut text = format!(
-        "{}{more} replicas would move; the fullest and the emptiest node differ by {}, then by {}",
-        plan.moves.len(),
+        "{replicas} would move; the fullest and the emptiest node differ by {}, then by {}",
         spread(|node| node.full_before_ppm),
         spread(|node| node.full_after_ppm),
     );

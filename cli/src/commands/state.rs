@@ -7,6 +7,7 @@ use dunlin_api::{Exit, SavedState, StateImported};
 
 use crate::context::Context;
 use crate::failure::Failure;
+use crate::output::counted;
 use crate::sealed;
 
 /// The approximate size in bytes of the services and items in one request.
@@ -53,9 +54,12 @@ pub async fn run(args: &StateArgs, context: &mut Context) -> Result<Exit, Failur
                 return Ok(Exit::Ok);
             }
             let text = format!(
-                "{} services, {} secrets and configs are in {}",
-                state.services.len(),
-                state.items.len(),
+                "{} and {} are in {}",
+                counted(state.services.len(), "service"),
+                match state.items.len() {
+                    1 => "1 secret or config".to_owned(),
+                    count => format!("{count} secrets and configs"),
+                },
                 file.display()
             );
             context.out.note(text)?;
@@ -80,7 +84,10 @@ pub async fn run(args: &StateArgs, context: &mut Context) -> Result<Exit, Failur
                 let service = context.display(service);
                 context.out.line(format!("service {service} is deployed"))?;
             }
-            let text = format!("{} secrets, configs and quotas are new", imported.items);
+            let text = match imported.items {
+                1 => "1 secret, config or quota is new".to_owned(),
+                count => format!("{count} secrets, configs and quotas are new"),
+            };
             context.out.note(text)?;
         }
     }

@@ -42,6 +42,14 @@ pub fn size(bytes: u64) -> String {
     }
 }
 
+/// A number with its noun, whose plural ends in `s`: `1 file`, `2 files`.
+pub fn counted(count: impl TryInto<u64>, noun: &str) -> String {
+    match count.try_into().unwrap_or(u64::MAX) {
+        1 => format!("1 {noun}"),
+        count => format!("{count} {noun}s"),
+    }
+}
+
 /// Thousandths of a core as cores: `0.5`, `2`.
 pub fn cores(millis: u64) -> String {
     let text = format!("{}.{:03}", millis / 1000, millis % 1000);

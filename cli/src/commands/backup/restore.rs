@@ -8,7 +8,7 @@ use dunlin_state::model::{Phase, VolumeId};
 use super::{moment, saved, set, show_set};
 use crate::context::Context;
 use crate::failure::Failure;
-use crate::output::{size, timestamp};
+use crate::output::{counted, size, timestamp};
 
 /// Arguments of `dunlin backup restore`.
 #[derive(Debug, Args)]
@@ -179,9 +179,9 @@ fn report(restored: &RestoredVolume, context: &mut Context) -> Result<(), Failur
         ..
     } = restored;
     let (time, bytes) = (timestamp(backup.at), size(*bytes));
-    let text = format!(
-        "{volume} on {node_name} is restored to its state at {time}: {files} files, {bytes}"
-    );
+    let files = counted(*files, "file");
+    let text =
+        format!("{volume} on {node_name} is restored to its state at {time}: {files}, {bytes}");
     context.out.line(text)?;
     if let Some(before) = before {
         let text = format!(

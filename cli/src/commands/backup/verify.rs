@@ -6,7 +6,7 @@ use dunlin_api::{BackupVerified, Exit, VerifyOrder};
 use super::{answer, moment, saved};
 use crate::context::Context;
 use crate::failure::Failure;
-use crate::output::{size, timestamp};
+use crate::output::{counted, size, timestamp};
 
 /// Arguments of `dunlin backup verify`.
 #[derive(Debug, Args)]
@@ -78,7 +78,11 @@ fn report(done: &BackupVerified, context: &mut Context) -> Result<(), Failure> {
     for backup in &done.backups {
         let result = match done.fault {
             Some(_) => "has failed its verification".to_owned(),
-            None => format!("restores: {} files, {}", backup.files, size(backup.bytes)),
+            None => format!(
+                "restores: {}, {}",
+                counted(backup.files, "file"),
+                size(backup.bytes)
+            ),
         };
         context.out.line(format!(
             "backup {} of {} at {} {result}",

@@ -149,7 +149,7 @@ n2    0         1     0%    12%
 
 SERVICE  STAYS BECAUSE
 db       it says 'rebalance: false'
-1 replicas would move; the fullest and the emptiest node differ by 50%, then by 25%; they move automatically and slowly, where the gain is large
+1 replica would move; the fullest and the emptiest node differ by 50%, then by 25%; they move automatically and slowly, where the gain is large
 "
     );
 }
