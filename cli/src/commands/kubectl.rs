@@ -1,12 +1,14 @@
 //! `dunlin get`, `describe` and `delete`: kubectl's words for Dunlin's commands.
 
+mod pods;
+mod stored;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use clap::Args;
 use dunlin_api::{Exit, KnownService, SnapshotQuery, TeardownRequest};
 use dunlin_deploy::PROJECT_LABEL;
-use dunlin_kubernetes::Given;
-use dunlin_state::model::{ItemKind, Mode, NamedEndpoint, ProjectFiles, ServiceKey};
+use dunlin_state::model::{ItemKind, Mode, NamedEndpoint, ServiceKey};
 
 use super::deploy::{self, FileArgs, FileOptions};
 use super::docker::{run_as, words};
@@ -63,6 +65,8 @@ enum Kind {
     Service,
     Ingress,
     Item(&'static str),
+    /// A kind that only the stored objects of projects show.
+    Stored(&'static str),
     /// The command that lists them.
     Other([&'static str; 2]),
 }
@@ -90,13 +94,20 @@ impl Objects {
             "no" | "node" => Kind::Other(["nodes", ""]),
             "ns" | "namespace" => Kind::Other(["namespace", "ls"]),
             "ing" | "ingres" | "ingresse" => Kind::Ingress,
+            "netpol" | "networkpolicy" | "networkpolicie" => Kind::Stored("NetworkPolicy"),
+            "hpa" | "horizontalpodautoscaler" => Kind::Stored("HorizontalPodAutoscaler"),
+            "middleware" => Kind::Stored("Middleware"),
+            "setting" => Kind::Stored("Settings"),
+            "pv" | "persistentvolume" if own.is_some() || self.words.len() > 1 => {
+                Kind::Stored("PersistentVolume")
+            }
             "pv" | "pvc" | "persistentvolume" | "persistentvolumeclaim" => {
                 Kind::Other(["volume", "ls"])
             }
             "ev" | "event" => Kind::Other(["events", ""]),
             _ => {
                 return Err(Failure::usage(
-                    "name one kind: pods, deployments, statefulsets, daemonsets, jobs, cronjobs, services, ingresses, secrets, configmaps, pvc, nodes, namespaces or events",
+                    "name one kind: pods, deployments, statefulsets, daemonsets, jobs, cronjobs, services, ingresses, networkpolicies, middlewares, hpa, settings, secrets, configmaps, pv, pvc, nodes, namespaces or events",
                 ));
             }
         };
@@ -157,6 +168,7 @@ pub async fn get(args: &GetArgs, context: &mut Context) -> Result<Exit, Failure>
     let line = match (kind, names.is_empty()) {
         (Kind::Service, _) => return endpoints(&names, context).await,
         (Kind::Ingress, _) => return ingresses(context).await,
+        (Kind::Stored(kind), _) => return stored::get(kind, &names, context).await,
         (Kind::Pod, _) => words(["ps"], &owners(names, context).await?),
         (Kind::Workload, true) => words(["ls"], &[]),
         (Kind::Job, true) => words(["job", "ls"], &[]),
@@ -182,6 +194,14 @@ async fn endpoints(names: &[String], context: &mut Context) -> Result<Exit, Fail
                     .or_default()
                     .insert(service.name().to_owned(), part);
             }
+        }
+    }
+    // An ExternalName, and a Service that waits for its workload, have no members.
+    for object in stored::find("Service", context).await?.0 {
+        if let Ok(key) = ServiceKey::new(&object.namespace, &object.name)
+            && (names.is_empty() || names.contains(&object.name))
+        {
+            all.entry(key).or_default();
         }
     }
     if let Some(name) = names
@@ -267,6 +287,9 @@ async fn ingresses(context: &mut Context) -> Result<Exit, Failure> {
 
 pub async fn describe(objects: &Objects, context: &mut Context) -> Result<Exit, Failure> {
     let (kind, names) = objects.read()?;
+    if let (Kind::Stored(kind), false) = (kind, context.json) {
+        return stored::describe(kind, &names, context).await;
+    }
     if names.is_empty() || !matches!(kind, Kind::Pod | Kind::Workload | Kind::Job) {
         return get(
             &GetArgs {
@@ -313,18 +336,16 @@ pub async fn delete(args: &DeleteArgs, context: &mut Context) -> Result<Exit, Fa
     if kind == Kind::Pod && !names.is_empty() && are_bare_pods(&names, context).await? {
         return run_as(vec![words(["rm"], &names)], context).await;
     }
-    if matches!(kind, Kind::Workload | Kind::Job) {
-        check_kind(&args.objects, &names, context).await?;
-        note_last_members(&names, context).await?;
-    }
     let instead = match kind {
-        Kind::Workload | Kind::Job => return run_as(vec![words(["rm"], &names)], context).await,
-        Kind::Item(noun) => return run_as(vec![words([noun, "rm"], &names)], context).await,
-        Kind::Pod => {
-            "`dunlin restart SERVICE` replaces its replicas, and `dunlin rm SERVICE` removes them"
+        Kind::Workload | Kind::Job => {
+            return delete_workloads(&args.objects, &names, context).await;
         }
-        Kind::Service => return delete_stored("Service", &names, &args.wait, context).await,
-        Kind::Ingress => return delete_stored("Ingress", &names, &args.wait, context).await,
+        Kind::Item(noun) => return run_as(vec![words([noun, "rm"], &names)], context).await,
+        Kind::Pod if names.is_empty() => return Err(Failure::usage("name the pod to delete")),
+        Kind::Pod => return pods::restart(&names, &args.wait, context).await,
+        Kind::Service => return stored::delete("Service", &names, &args.wait, context).await,
+        Kind::Ingress => return stored::delete("Ingress", &names, &args.wait, context).await,
+        Kind::Stored(kind) => return stored::delete(kind, &names, &args.wait, context).await,
         Kind::Other(_) => "use `dunlin volume rm`, `dunlin down` or `dunlin node rm`",
     };
     Err(Failure::Usage {
@@ -344,55 +365,6 @@ async fn are_bare_pods(names: &[String], context: &Context) -> Result<bool, Fail
     Ok(names
         .iter()
         .all(|name| all.iter().any(|known| is_pod(known, name))))
-}
-
-/// Deletes objects that exist only among the stored ones of a project.
-async fn delete_stored(
-    kind: &str,
-    names: &[String],
-    wait: &WaitArgs,
-    context: &mut Context,
-) -> Result<Exit, Failure> {
-    let namespace = context.namespace.clone().unwrap_or_default();
-    let secrets = context
-        .client
-        .snapshot(&SnapshotQuery::default())
-        .await?
-        .secrets;
-    let near = secrets
-        .iter()
-        .filter(|secret| secret.name.namespace() == namespace);
-    let projects = Vec::from_iter(near.filter_map(|secret| ProjectFiles::project(&secret.name)));
-    let mut found = Vec::new();
-    for name in names {
-        let before = found.len();
-        for project in &projects {
-            let given = Given::named(project, &namespace, kind, name);
-            let stored = deploy::objects::stored(&given, context).await?;
-            found.extend(
-                stored
-                    .is_some_and(|stored| stored.has(kind, name))
-                    .then_some(given),
-            );
-        }
-        if found.len() == before {
-            return Err(Failure::usage(format!(
-                "the namespace '{namespace}' has no stored {kind} '{name}'; nothing was changed"
-            )));
-        }
-    }
-    if found.is_empty() {
-        return Err(Failure::usage(format!("name the {kind} to delete")));
-    }
-    let mut exit = Exit::Ok;
-    for given in found {
-        let ended = Box::pin(deploy::objects::delete(&given, wait, context)).await?;
-        exit = ended.filter(|ended| *ended != Exit::Ok).unwrap_or(exit);
-        for (kind, name) in given.objects.iter().filter(|_| !context.json) {
-            context.out.line(format!("removed {kind} {name}"))?;
-        }
-    }
-    Ok(exit)
 }
 
 /// Removes only what the files name; `down` would remove their whole project.
@@ -522,18 +494,24 @@ async fn check_kind(objects: &Objects, names: &[String], context: &Context) -> R
     Ok(())
 }
 
-/// Kubernetes would keep a Service without pods.
-async fn note_last_members(names: &[String], context: &mut Context) -> Result<(), Failure> {
+async fn delete_workloads(
+    objects: &Objects,
+    names: &[String],
+    context: &mut Context,
+) -> Result<Exit, Failure> {
+    check_kind(objects, names, context).await?;
     let (mut lost, mut kept) = (BTreeSet::new(), BTreeSet::new());
     for KnownService { service, spec, .. } in known(context).await? {
         let leaves = names.iter().any(|name| name == service.name());
         let list = if leaves { &mut lost } else { &mut kept };
         list.extend(spec.traffic.endpoints.into_keys());
     }
+    let exit = run_as(vec![words(["rm"], names)], context).await?;
+    // Kubernetes would keep a Service without pods.
     for name in lost.difference(&kept) {
         context.out.note(format!(
             "Service '{name}' and its routes go with their last workload"
         ))?;
     }
-    Ok(())
+    Ok(exit)
 }

@@ -51,7 +51,7 @@ pub async fn run(args: &LsArgs, context: &mut Context) -> Result<Exit, Failure> 
         };
         table.row([
             Cell::from(service.service.name()),
-            Cell::from(project(service)),
+            Cell::from(shown_project(service)),
             Cell::from(show::mode(service.mode, service.job)),
             replicas,
             Cell::from(show::workload(&service.image, &service.command)),
@@ -82,6 +82,16 @@ fn own_project(service: &ServiceSummary) -> Option<&str> {
     let project = service.project.as_deref()?;
     let is_own = ServiceKey::namespace_of(project) == service.service.namespace();
     (is_own && !project.is_empty()).then_some(project)
+}
+
+/// The releases of charts share the default namespace, whose name says nothing about them.
+pub(crate) fn shown_project(service: &ServiceSummary) -> &str {
+    let is_default = service.service.namespace() == ServiceKey::DEFAULT_NAMESPACE;
+    let own = service
+        .project
+        .as_deref()
+        .filter(|own| is_default && !own.is_empty());
+    own.unwrap_or_else(|| project(service))
 }
 
 /// The part before the slash in a service's full name: its project, or a namespace shared by several projects.

@@ -142,7 +142,7 @@ async fn projects(query: &ReplicaQuery, context: &Context) -> Result<Projects, F
     let services = all(query, context).await?;
     let projects = services
         .iter()
-        .map(|s| (s.service.clone(), ls::project(s).to_owned()));
+        .map(|s| (s.service.clone(), ls::shown_project(s).to_owned()));
     Ok(projects.collect())
 }
 

@@ -32,49 +32,64 @@ fn after_kind(text: &str) -> Option<&str> {
     (is_kind(word) || word.strip_suffix('s').is_some_and(is_kind)).then_some(name)
 }
 
-/// Conditions on labels, such as `app=web,tier!=cache,canary`.
+/// Conditions on labels, such as `app=web,tier!=cache,canary,zone in (a,b)`.
 #[derive(Debug, Clone)]
 pub struct Selector(Vec<Condition>);
 
 #[derive(Debug, Clone)]
 struct Condition {
     key: String,
-    /// Any value when absent.
-    value: Option<String>,
+    /// Any value when empty.
+    values: Vec<String>,
     is_wanted: bool,
+}
+
+impl Condition {
+    fn read(text: &str) -> Option<Self> {
+        let (key, values, is_wanted) = if let Some((start, rest)) = text.split_once('(') {
+            let (key, operator) = start.trim().split_once(' ')?;
+            let is_wanted = ["notin", "in"]
+                .iter()
+                .position(|word| *word == operator.trim())?
+                == 1;
+            (key, rest.strip_suffix(')')?.split(',').collect(), is_wanted)
+        } else if let Some((key, value)) = text.split_once("!=") {
+            (key, vec![value], false)
+        } else if let Some((key, value)) = text.split_once('=') {
+            (key, vec![value.strip_prefix('=').unwrap_or(value)], true)
+        } else {
+            (
+                text.strip_prefix('!').unwrap_or(text),
+                Vec::new(),
+                !text.starts_with('!'),
+            )
+        };
+        let key = key.trim();
+        let is_key = !key.is_empty()
+            && key
+                .chars()
+                .all(|c| c.is_ascii_alphanumeric() || "-_./".contains(c));
+        is_key.then(|| Self {
+            key: key.to_owned(),
+            values: values.iter().map(|value| value.trim().to_owned()).collect(),
+            is_wanted,
+        })
+    }
 }
 
 impl FromStr for Selector {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let conditions = text.split(',').map(str::trim).map(|part| {
-            let (key, value, is_wanted) = match (part.split_once("!="), part.split_once('=')) {
-                (Some((key, value)), _) => (key, Some(value), false),
-                (None, Some((key, value))) => {
-                    (key, Some(value.strip_prefix('=').unwrap_or(value)), true)
-                }
-                (None, None) => (
-                    part.strip_prefix('!').unwrap_or(part),
-                    None,
-                    !part.starts_with('!'),
-                ),
-            };
-            let (key, value) = (
-                key.trim().to_owned(),
-                value.map(|value| value.trim().to_owned()),
-            );
-            let is_key = !key.is_empty()
-                && key
-                    .chars()
-                    .all(|c| c.is_ascii_alphanumeric() || "-_./".contains(c));
-            is_key
-                .then_some(Condition {
-                    key,
-                    value,
-                    is_wanted,
-                })
-                .ok_or_else(|| format!("'{part}' is not KEY=VALUE, KEY!=VALUE, KEY or !KEY"))
+        let mut is_in_list = false;
+        let parts = text.split(move |c| {
+            is_in_list = c == '(' || is_in_list && c != ')';
+            c == ',' && !is_in_list
+        });
+        let conditions = parts.map(str::trim).map(|part| {
+            Condition::read(part).ok_or_else(|| {
+                format!("'{part}' is not KEY=VALUE, KEY!=VALUE, KEY, !KEY, KEY in (A,B) or KEY notin (A,B)")
+            })
         });
         conditions.collect::<Result<_, _>>().map(Self)
     }
@@ -82,18 +97,10 @@ impl FromStr for Selector {
 
 impl Selector {
     fn selects(&self, labels: &BTreeMap<String, String>) -> bool {
-        self.0.iter().all(
-            |Condition {
-                 key,
-                 value,
-                 is_wanted,
-             }| {
-                labels
-                    .get(key)
-                    .is_some_and(|own| value.as_ref().is_none_or(|value| value == own))
-                    == *is_wanted
-            },
-        )
+        self.0.iter().all(|condition| {
+            let is_listed = |own| condition.values.is_empty() || condition.values.contains(own);
+            labels.get(&condition.key).is_some_and(is_listed) == condition.is_wanted
+        })
     }
 }
 
@@ -174,13 +181,30 @@ mod tests {
             "!tier",
             "tier!=db",
             "app = web, app!=db",
+            "app in (db, web),!tier",
+            "app notin (db,api), tier notin (web)",
         ] {
             assert_eq!(selects(text), Ok(true), "{text}");
         }
-        for text in ["app=db", "!app", "tier", "app!=web", "app=web,tier=db"] {
+        for text in [
+            "app=db",
+            "!app",
+            "tier",
+            "app!=web",
+            "app=web,tier=db",
+            "app in (db,api)",
+            "app notin (db,web)",
+        ] {
             assert_eq!(selects(text), Ok(false), "{text}");
         }
-        for text in ["", "=web", "app in (web)", "app,"] {
+        for text in [
+            "",
+            "=web",
+            "app in (web",
+            "app of (web)",
+            "in (web)",
+            "app,",
+        ] {
             assert!(selects(text).is_err(), "{text}");
         }
     }

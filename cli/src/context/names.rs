@@ -195,7 +195,8 @@ impl Context {
                 service.service.name() == text || is_swarms_name(text, service)
             };
             let is_part = |service: &&ServiceSummary| {
-                (at_site.is_some() || ls::project(service) == text) && (with_jobs || !service.job)
+                let names = [ls::project(service), ls::shown_project(service)];
+                (at_site.is_some() || names.contains(&text.as_str())) && (with_jobs || !service.job)
             };
             let before = names.len();
             if !known.iter().any(is_it) {

@@ -3,6 +3,7 @@
 mod access;
 mod asks;
 mod commands;
+mod concurrent;
 mod confined;
 mod converge;
 mod disk;

@@ -17,8 +17,10 @@ use crate::{claims, items, load_with, project};
 
 pub use history::History;
 
-const WORKLOADS: [&str; 6] = [
+const WORKLOADS: [&str; 8] = [
     "Deployment",
+    "ReplicaSet",
+    "ReplicationController",
     "StatefulSet",
     "DaemonSet",
     "Job",
@@ -151,12 +153,6 @@ impl Stored {
         all.filter(|entry| entry.kind == kind)
             .map(|entry| (entry.name, entry.text))
             .collect()
-    }
-
-    pub fn has(&self, kind: &str, name: &str) -> bool {
-        entries(&self.files)
-            .iter()
-            .any(|entry| entry.kind == kind && entry.name == name)
     }
 }
 

@@ -112,7 +112,14 @@ fn check_field(key: &str, field: &Field<'_>, section: &'static str, must_be_read
     match row.treatment {
         Treatment::Honoured => {
             if must_be_read && !field.was_read() && !field.is_empty() {
-                field.warn(format!("{key} has no effect here"));
+                let when = match (section, key) {
+                    ("Middleware", _) => "until an Ingress uses this Middleware",
+                    ("PersistentVolume", "hostPath" | "local" | "nfs") => {
+                        "until a pod mounts a claim of this volume"
+                    }
+                    _ => "here",
+                };
+                field.warn(format!("{key} has no effect {when}"));
             }
             if !inner.is_empty() {
                 check(field, inner, must_be_read && field.was_read());

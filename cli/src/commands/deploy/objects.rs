@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use dunlin_api::client::ClientError;
 use dunlin_api::{
-    ErrorCode, Exit, FileKind, ItemRequest, ProjectKey, ReplaceRequest, Snapshot, StoredObjects,
-    VersionQuery,
+    ErrorCode, Exit, FileKind, ItemRequest, ItemSummary, ProjectKey, ReplaceRequest, Snapshot,
+    StoredObjects, VersionQuery,
 };
 use dunlin_compose::{Asked, Disk, Project};
 use dunlin_deploy::{Deployment, Holdings, Options};
@@ -49,6 +49,13 @@ pub(super) async fn give_way(attempt: u32) {
         .wrapping_mul(2_654_435_761)
         >> 8;
     tokio::time::sleep(Duration::from_millis(u64::from(scattered % spread.max(1)))).await;
+}
+
+/// The project whose objects a secret holds.
+pub(in crate::commands) fn project_of(secret: &ItemSummary) -> Option<ProjectKey> {
+    let label = secret.labels.get(ProjectFiles::OBJECTS_LABEL)?;
+    let name = ProjectFiles::project(&secret.name).filter(|_| label == ProjectFiles::FIRST_PART)?;
+    ProjectKey::new(secret.name.namespace(), name).ok()
 }
 
 /// The present objects of a project; `None` if the user or the node cannot read them.

@@ -4,7 +4,10 @@
 //! added each document, and which writes it knows. So the daemon merges without parsing; two documents of one object both
 //! stay, and the reader of manifests chooses.
 
-use std::collections::BTreeMap;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use dunlin_state::model::ContentId;
@@ -59,9 +62,9 @@ fn surviving(versions: &[&Kept]) -> Vec<(String, String, Vec<Write>)> {
     let texts = Vec::from_iter(versions.iter().map(|version| version.texts()));
     let hashes = Vec::from_iter(texts.iter().map(|texts| {
         let all = texts.iter().flat_map(|(_, text)| documents(text));
-        std::collections::BTreeSet::from_iter(all.map(hash))
+        BTreeSet::from_iter(all.map(hash))
     }));
-    let (mut found, mut seen) = (Vec::new(), std::collections::BTreeSet::new());
+    let (mut found, mut seen) = (Vec::new(), BTreeSet::new());
     for (file, text) in texts.iter().flatten() {
         for document in documents(text).filter(|document| seen.insert(hash(document))) {
             let hash = hash(document);

@@ -1,3 +1,5 @@
+mod history;
+
 use dunlin_compose::{Packed, PackedFiles, RegularFile};
 use dunlin_state::model::{ServiceSpec, VolumeScope};
 
