@@ -3,6 +3,7 @@
 import json
 import secrets
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 from clustered import form
 from internet import OPTIONS, public, require, until
@@ -82,6 +83,25 @@ metadata: {name: web}
 spec: {defaultBackend: {service: {name: web, port: {number: 80}}}}
 """
 
+CALLERS = """
+apiVersion: apps/v1
+kind: StatefulSet
+metadata: {name: cli}
+spec:
+  replicas: 2
+  podManagementPolicy: Parallel
+  template:
+    metadata: {labels: {app: cli}}
+    spec: {terminationGracePeriodSeconds: 0, containers: [{name: m, image: busybox, command: [sleep, "9999"]}]}
+"""
+
+POLICY = """
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata: {name: closed}
+spec: {podSelector: {matchLabels: {app: web}}, policyTypes: [Ingress]}
+"""
+
 SERVICE = "{apiVersion: v1, kind: Service, metadata: {name: web}, spec: {selector: {app: web}, ports: [{port: 80}]}}"
 PAGES = "{apiVersion: v1, kind: ConfigMap, metadata: {name: pages}, data: {index.html: TEXT}}"
 
@@ -125,7 +145,8 @@ def database_chart() -> None:
 
     asked.refuses("--keep-secrets", "apply", "-f", render())
     asked.ask("apply", "--keep-secrets", "-f", render())
-    check("after the move")
+    asked.ask("volume", "rm", "--now", "data-db-0")
+    check("after the move, and the removal of the import")
     asked.ask("apply", "-p", "rows", "-f", manifest(SETTINGS))
 
     before = replicas(asked, "db")[0]["workload"]
@@ -184,3 +205,40 @@ def single_objects() -> None:
     require("web" not in host.ask("get", "pods", "-l", "app=db"), "the selector finds another pod")
     host.ask("project", "history", "site")
     host.ask("scale", "deploy/web", "--replicas", "0")
+
+
+def parallel_applies() -> None:
+    """objects that are applied at the same time on two hosts are all in force, and `delete pod` restarts one pod"""
+    hosts = [public(name) for name in "ab"]
+    form(hosts, hosts)
+    first, names = hosts[0], [f"web{number}" for number in range(7)]
+    application = "\n---\n".join([WEB, SERVICE, CALLERS, PAGES.replace("TEXT", "served")])
+    first.ask("apply", "-p", "site", "-f", manifest(application))
+
+    def apply(number: int, text: str) -> None:
+        (path := OPTIONS.work / f"object{number}.yaml").write_text(text)
+        hosts[number % 2].ask("apply", "-p", "site", "-f", str(path))
+
+    def call(name: str) -> str:
+        return first.ask("exec", "cli-0", "sh", "-c", f"busybox timeout 2 busybox wget -qO- {name} || true")
+
+    until("the page is served", lambda: "served" in call("web"))
+    texts = [POLICY, *(SERVICE.replace("name: web", f"name: {name}") for name in names)]
+    with ThreadPoolExecutor(len(texts)) as pool:
+        list(pool.map(apply, range(len(texts)), texts))
+    ended = time.time()
+    until("the objects are merged", lambda: all("concurrent" not in host.ask("status", "--json") for host in hosts))
+    print(f"  the objects are merged {time.time() - ended:.1f} s after the last apply")
+    until("the policy is in force", lambda: "served" not in call("web"))
+    hosts[1].ask("delete", "networkpolicy", "closed")
+    until("every Service answers", lambda: all("served" in call(name) for name in names))
+
+    def starts() -> list[int]:
+        return [one["started_at"] for one in sorted(replicas(first, "cli"), key=lambda one: str(one["slot"]))]
+
+    before = starts()
+    first.ask("delete", "pod", "cli-1")
+    after = starts()
+    require(after[0] == before[0] and after[1] > before[1], f"the pods began at {before}, and then at {after}")
+    require("web" in first.ask("get", "pods", "-l", "app in (web,db)"), "the selector finds no pod")
+    require("site " in first.ask("ps", "site"), "`ps` does not show the project")

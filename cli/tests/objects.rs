@@ -6,7 +6,7 @@ use dunlin_api::ItemRequest;
 use dunlin_api::client::Client;
 use dunlin_state::model::{ContentId, ItemKind};
 
-use crate::daemon::{Daemon, Said};
+use crate::daemon::{Daemon, Said, until};
 
 fn run(node: &Daemon, words: &[&str], text: &str) -> Said {
     let folder = tempfile::tempdir().expect("a directory");
@@ -144,4 +144,29 @@ fn objects_wait_for_their_workload_and_can_be_deleted() {
         .expect(2, &["no stored Service"]);
     run(&node, &["delete"], &service("two")).expect(0, &[]);
     run(&node, &["delete"], &service("two")).expect(0, &["nothing of these files"]);
+}
+
+#[test]
+fn exact_name_of_a_volume_wins_over_that_of_a_claim() {
+    let node = Daemon::start("n1", &[]);
+    let folder = tempfile::tempdir().expect("a directory");
+    let archive = folder.path().join("rows.tar").display().to_string();
+    fs::write(folder.path().join("rows"), "1").expect("a file");
+    let mut tar = std::process::Command::new("tar");
+    let packed = tar
+        .current_dir(&folder)
+        .args(["cf", &archive, "rows"])
+        .status();
+    assert!(packed.expect("tar runs").success());
+    let listed = |name: &str| node.ask(&["volume", "ls"]).text.contains(name);
+    for name in ["data-db-0", "claim.data@db.0"] {
+        node.ask(&["volume", "import", name, "-i", &archive])
+            .expect(0, &[]);
+        until("the volume is listed", || listed(name));
+    }
+    node.ask(&["volume", "rm", "--now", "data-db-0"])
+        .expect(0, &[]);
+    until("the import is gone", || !listed("data-db-0"));
+    node.ask(&["volume", "inspect", "data-db-0"])
+        .expect(0, &["claim.data@db.0"]);
 }

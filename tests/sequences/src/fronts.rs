@@ -82,13 +82,17 @@ pub(crate) async fn deploy(
 pub(crate) async fn apply_singly(cluster: &impl Cluster, file: &File, first: usize) -> Said {
     let (mut objects, mut notes) = (file.objects(), String::new());
     objects.rotate_left(first);
-    for object in objects {
-        notes += &cluster
-            .post_project(
+    // The first rotation applies them all at the same time.
+    for together in objects.chunks(if first == 0 { objects.len() } else { 1 }) {
+        let applies = together.iter().map(|object| {
+            cluster.post_project(
                 typed(json!({"project_name": file.project})),
-                archive(&[("compose.yaml", object)]),
+                archive(&[("compose.yaml", object.clone())]),
             )
-            .await?;
+        });
+        for said in futures::future::join_all(applies).await {
+            notes += &said?;
+        }
     }
     Ok(notes)
 }

@@ -49,7 +49,7 @@ pub(crate) enum Act {
 pub(crate) enum Step {
     Deploy(Edit, Front),
     Service(Act, &'static str),
-    /// Applies the application's Service, its Ingress and the claim one by one, beginning with this one.
+    /// Applies the application's Service, its Ingress and the claim as single objects, beginning with this one.
     Objects(usize),
     RollBackProject,
     Down,
