@@ -13,6 +13,7 @@ NOT_TESTS = {
     "bench-fleet bench-proxy coverage rebuild-times soak",
     "needs Compose projects from elsewhere": "apps",
     "builds and starts a program that the list runs itself": "faults fuzz torture",
+    "is run by scripts/packaging/test-release": "publish release",
     "is a tool": "advisories guests install manual package test",
 }
 COMMANDS = "\n".join(f"{part.command} " for part in parse(LIST.read_text()))
