@@ -260,6 +260,14 @@ def direct_faults() -> None:
         host.ip("link set dev vlan mtu 1420")
     lab.require_path("direct")
 
+    b.nft(block)
+    doctor = f"{b.binary} --host {b.api} doctor"
+    said = b.sh(f"{doctor} --json || true")
+    require(f"keeps the private network {SUBNET} from port {PORT}/udp" in said, f"doctor says {said}")
+    b.sh(f"{doctor} --fix || true")
+    require(f"ip saddr {SUBNET} udp dport {PORT} accept" in b.sh("nft list table ip wall"), "the port stays closed")
+    b.nft("delete table ip wall")
+
     b.nft("delete table ip dunlin-direct")
     until("the filter is restored", lambda: b.sh("nft list table ip dunlin-direct"))
     lab.wait_for("is direct")

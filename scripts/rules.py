@@ -245,6 +245,8 @@ def bandwidth() -> None:
     lab = Lab("iperf3")
     server = service("one", "iperf3 -s", bandwidth={"in": "40mbit", "out": "10mbit"})
     services = {"server": {**server, "expose": ["5201"]}, "client": service("two", "sleep 9999")}
+    services["joined"] = {**service("one", "sleep 9999"), "network_mode": "service:server"}
+    del services["joined"]["deploy"]
     for each in services.values():
         each["tmpfs"] = ["/tmp"]
     lab.deploy("p", services)
@@ -276,7 +278,7 @@ def bandwidth() -> None:
     lab.use_direct_path()
     expect(40, "in, on the direct path", own)
     expect(10, "out, on the direct path", own, "-R")
-    require("40mbit / 10mbit" in lab.one.ask("stats", "--no-stream"), "stats lacks the limits")
+    require(lab.one.ask("stats", "--no-stream").count("40mbit / 10mbit") == 2, "stats lacks the limits")
 
     lab.one.restart(*lab.flags)
     until("the daemon answers", lambda: len(lab.one.alive()) == 2)

@@ -1,4 +1,4 @@
-"""The scenarios of `scripts/sites` in which rules must hold although a host's filter or daemon fails."""
+"""The scenarios of `scripts/sites` in which rules must hold where a packet filter is absent or behind."""
 
 import contextlib
 import json
@@ -10,9 +10,12 @@ from collections.abc import Iterator
 
 from clustered import address, form, replicas
 from direct import PORT, tunnelled
+from forge import ADDRESS, Forge
 from internet import OPTIONS, Host, Namespace, enter, public, report, require, run, until
 from mixed import former_program
+from rights import Token, expect, repository
 from rules import LISTED, NAMED, UNLISTED, Lab, deploy, service
+from updates_registry import Registry
 
 
 def reload_firewall(host: Host) -> None:
@@ -171,3 +174,39 @@ def former_rules() -> None:
     time.sleep(2)
     require(on_two() == {"q/free"} and len(two.docker("ps", "-aq").split()) == 1, f"it runs {on_two()}")
     require(workload[:12] in one.docker("ps", "-q"), "the namespace's rules have replaced a replica")
+
+
+def ceiling() -> None:
+    """a namespace's egress ceiling binds the fetches, builds and alerts that a node performs for it"""
+    forge, host = Forge(), public("a")
+    form([host], [host])
+    host.restart("--api-listen", f"{host.uplink.address}:7443")
+    until("the daemon answers", host.alive)
+    enter(host.name)
+    base = Registry(port=5000).push("base:1", "1")
+    enter("internet")
+    blog = Token(host, "blog", "operator:blog")
+    forge.gate.set()
+
+    def commit(step: str) -> None:
+        web = {"build": {"dockerfile_inline": f"FROM {base}\n{step}", "network": "default"}}
+        forge.push("next", compose=json.dumps({"services": {"web": web}}))
+
+    host.ask("namespace", "set", "blog", "--max-egress", "none")
+    commit("COPY www /www")
+    repository(blog)
+    expect(blog.tries(f"-n blog alert add ops http://{ADDRESS}/alerts"))
+    sync, alert = "-n blog git sync blog", "-n blog alert test ops"
+    for words in sync, alert:
+        expect(blog.tries(words), "egress ceiling", words)
+    require(forge.messages == 0, "an alert has passed the ceiling")
+
+    host.ask("namespace", "set", "blog", "--max-egress", f"{ADDRESS}:443,{ADDRESS}:80")
+    for words in sync, alert:
+        expect(blog.tries(words), "", words)
+    commit(f'RUN ["/busybox", "wget", "-O", "/got", "http://{ADDRESS}/gate"]')
+    expect(blog.tries(sync), "It had no network")
+    require(not forge.at_gate.is_set(), "a build has called out")
+    host.ask("namespace", "set", "blog", "--max-egress", "any")
+    expect(blog.tries(sync))
+    require(forge.at_gate.is_set(), "the build has not run")

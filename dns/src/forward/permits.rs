@@ -52,3 +52,44 @@ pub(super) fn for_reply(permits: &dyn Permits, client: IpAddr, reply: &[u8]) -> 
         }
     }))
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Mutex;
+
+    use hickory_proto::op::Query;
+    use hickory_proto::rr::rdata::{A, CNAME};
+    use hickory_proto::rr::{Record, RecordType};
+
+    use super::*;
+
+    #[derive(Default)]
+    struct Asked(Mutex<Vec<String>>);
+
+    impl Permits for Asked {
+        fn watches(&self, _client: IpAddr) -> bool {
+            true
+        }
+
+        fn permit(&self, _client: IpAddr, name: &str, addresses: &[IpAddr]) -> Option<Permitting> {
+            self.0.lock().unwrap().push(format!("{name} {addresses:?}"));
+            None
+        }
+    }
+
+    #[test]
+    fn the_addresses_belong_to_each_name_of_the_chain_of_aliases() {
+        let name = |text: &str| Name::from_ascii(text).unwrap();
+        let alias = |from, to| Record::from_rdata(name(from), 5, RData::CNAME(CNAME(name(to))));
+        let mut reply = Message::query();
+        reply.add_query(Query::query(name("Alias.test."), RecordType::A));
+        reply.add_answer(alias("alias.test.", "target.test."));
+        reply.add_answer(alias("unrelated.test.", "listed.test."));
+        let address = RData::A(A::new(192, 0, 2, 7));
+        reply.add_answer(Record::from_rdata(name("target.test."), 5, address));
+        let asked = Asked::default();
+        for_reply(&asked, [172, 26, 0, 20].into(), &reply.to_vec().unwrap());
+        let expected = ["alias.test [192.0.2.7]", "target.test [192.0.2.7]"];
+        assert_eq!(*asked.0.lock().unwrap(), expected);
+    }
+}

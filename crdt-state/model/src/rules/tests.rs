@@ -16,6 +16,25 @@ fn service(key: &str, callers: &str, egress: &str, namespace: &NamespaceRules) -
 }
 
 #[test]
+fn a_service_on_internal_networks_calls_nothing_outside() {
+    for (networks, passes) in [
+        (&["back"][..], false),
+        (&["back", "front"], true),
+        (&[], true),
+    ] {
+        let options = serde_json::json!({"network_options": {"back": {"internal": true}}});
+        let spec = serde_json::json!({"networks": networks, "container": options});
+        let (key, spec) = (
+            "p/app".parse().unwrap(),
+            serde_json::from_value(spec).unwrap(),
+        );
+        let rules = ServiceRules::of(&key, &spec, &NamespaceRules::default());
+        let refusal = rules.refuses_egress(None, Some([192, 0, 2, 7].into()), (Protocol::Tcp, 80));
+        assert_eq!(refusal.is_none(), passes, "{networks:?}");
+    }
+}
+
+#[test]
 fn rules_are_stored_as_they_are_written() {
     for text in "web * web:80 shop/api:53/udp */* shop/*:8000-8099/tcp */a.b/c=d+e=f:1".split(' ') {
         assert_eq!(text.parse::<CallerRule>().unwrap().to_string(), text);
