@@ -30,6 +30,7 @@ services:
   odd: {<<: *echo, mac_address: "02:00:00:00:00:07", deploy: *b}
   apart: {<<: *echo, networks: [other], deploy: *a}
   apart2: {<<: *echo, networks: [other], deploy: *b}
+  both: {<<: *echo, networks: [default, other], deploy: *b}
   far: {<<: *echo, deploy: {placement: {constraints: [node.hostname==%s]}}}
 networks: {other: }
 """
@@ -193,6 +194,12 @@ def direct() -> None:
     for name in "far", "odd":
         lab.inside("client", f"ping -c 1 -W 5 -s 4000 {address(lab.known[name])}")
         lab.inside(name, f"ping -c 1 -W 5 -s 4000 {address(lab.known['client'])}")
+    count = b.count("vlan")
+    ends = lab.known["both"]["addresses"]
+    for caller, network in ("client", "default"), ("apart", "other"):
+        target = next(ip for name, ip in ends.items() if name.endswith(network))
+        lab.inside(caller, f"ping -c 1 -W 5 -s 30000 {target}")
+    require(count()[1] > 60_000, "a container with two networks is not reached directly")
     separation(lab)
 
     command = ["docker", "--host", a.engine, "exec", lab.known["client"]["workload"], "sh", "-c"]

@@ -132,7 +132,8 @@ class Lab:
 
 def shop() -> dict[str, Any]:
     return {
-        "db": service("one", callers=["web:1/tcp", "web:2/udp", "near:2", "q/probe:1"], egress=[]),
+        "db": service("one", callers=["web:1/tcp", "web:2/udp", "near:2", "q/probe:1"], egress=[])
+        | {"networks": {"default": {"aliases": ["store"]}}},
         "web": service("two"),
         "near": service("one"),
         "other": service("one"),
@@ -153,6 +154,12 @@ def callers() -> None:
     for caller, called, port, passes in lab.by_own_address()[:2] + foreign:
         name = f"{'p' if caller == 'web' else 'q'}/{caller}"
         require(lab.explains(name, f"{called}:{port}") == passes, f"explain differs on {caller} {called}:{port}")
+    require(not lab.explains("q/probe", f"{address(lab.known['db'])}:1"), "an own address needs a shared network")
+    require(lab.explains("p/web", "store:1") and not lab.explains("p/other", "store:1"), "explain misses an alias")
+    said = lab.one.ask("explain", "p/web", "--to", "db.nowhere:1")
+    require("no service" in said, said)
+    large = "head -c 4000 /dev/zero | socat -t 3 - UDP:db:2,readbytes=4000 | wc -c"
+    until("an answer above the MTU passes the proxy", lambda: lab.inside("web", large).strip() == "4000", 20)
     said = lab.one.ask("explain", "p/other", "--to", "db:1")
     require("is dropped: it is not among the callers of p/db: web:1/tcp" in said, said)
 
@@ -178,6 +185,12 @@ def callers() -> None:
     lab.expect("without the daemon", calls)
     lab.one.start(*lab.flags)
     lab.expect("during its start", calls)
+    until("the daemon is back", lambda: len(lab.one.alive()) == 2 and path(lab.two, lab.one) == "is direct")
+    lab.two.daemon.kill()
+    until("the caller's node is marked down", lambda: lab.one.nodes()["two"]["state"] == "down")
+    lab.expect("without the caller's daemon", calls[:4])
+    lab.two.start(*lab.flags)
+    until("the caller's node is back", lambda: len(lab.one.alive()) == 2)
     lab.one.nft("delete table bridge dunlin-rules")
     until("the table is restored", lambda: "dunlin-rules" in lab.one.sh("nft list tables bridge"))
     lab.expect("after a flush", calls)

@@ -145,7 +145,7 @@ def unconfirmed() -> None:
     two.start(*lab.flags)
     until("the node is back", lambda: len(one.alive()) == 2)
     one.ask(*tighten)
-    require(LISTED not in two.sh("nft list ruleset"), "the command has ended before the node had its rules")
+    require(not lab.passes("app", LISTED, "7"), "the command has ended before the node had its rules")
 
 
 def former_rules() -> None:

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::io::{self, IoSliceMut};
 use std::net::{IpAddr, SocketAddr};
-use std::os::fd::{AsFd, BorrowedFd};
+use std::os::fd::{AsFd, AsRawFd as _, BorrowedFd};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -16,6 +16,7 @@ use bytes::Bytes;
 use dunlin_clients::{Peer, SessionSocket};
 use dunlin_model::Protocol;
 use quinn::udp::{RecvMeta, Transmit, UdpSockRef, UdpSocketState};
+use rustix::net::sockopt;
 use tokio::io::Interest;
 use tokio::net::UdpSocket;
 use tokio::sync::mpsc::{self, error::TrySendError};
@@ -76,10 +77,28 @@ impl AsFd for Listener {
     }
 }
 
+/// quinn forbids fragments, as QUIC needs. A service may answer with more than fits into a packet.
+#[allow(unsafe_code)]
+fn allow_fragments(socket: &UdpSocket, is_ipv6: bool) -> io::Result<()> {
+    sockopt::set_ip_mtu_discover(socket, sockopt::Ipv4PathMtuDiscovery::WANT)?;
+    if is_ipv6 {
+        sockopt::set_ipv6_mtu_discover(socket, sockopt::Ipv6PathMtuDiscovery::WANT)?;
+        let no: libc::c_int = 0;
+        let size = libc::socklen_t::try_from(size_of_val(&no)).unwrap_or_default();
+        let (fd, value) = (socket.as_raw_fd(), std::ptr::from_ref(&no).cast());
+        // SAFETY: the kernel only reads the integer, and `size` is its size.
+        if unsafe { libc::setsockopt(fd, libc::SOL_IPV6, libc::IPV6_DONTFRAG, value, size) } != 0 {
+            return Err(io::Error::last_os_error());
+        }
+    }
+    Ok(())
+}
+
 impl Listener {
     pub(crate) fn new(socket: UdpSocket) -> io::Result<Self> {
         let state = UdpSocketState::new(UdpSockRef::from(&socket))?;
         let local = socket.local_addr()?;
+        allow_fragments(&socket, local.is_ipv6())?;
         Ok(Self {
             socket,
             state,

@@ -1,4 +1,4 @@
-//! The `bpf(2)` calls that [`steering`](super::steering) needs, and the only `unsafe` of this crate.
+//! The `bpf(2)` calls that [`steering`](super::steering) needs.
 #![allow(unsafe_code)]
 
 use std::ffi::CStr;

@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use dunlin_api::{Exit, ReplicaQuery};
+use dunlin_api::{Exit, KnownService, ReplicaQuery, SnapshotQuery};
 use dunlin_state::model::rules::{Bandwidth, CalledPort, Ports, ServiceRules};
 use dunlin_state::model::{Protocol, ServiceKey};
 
@@ -46,35 +46,113 @@ async fn rules_of(key: &ServiceKey, context: &Context) -> Result<ServiceRules, F
     rules.ok_or_else(|| Failure::usage("this node's release has no rules for calls; upgrade it"))
 }
 
-/// The service that a container reaches at a name or an own address; `None` for a place outside the cluster.
-async fn service_at(
-    caller: &ServiceKey,
-    host: &str,
-    context: &mut Context,
-) -> Result<Option<ServiceKey>, Failure> {
-    if let Ok(address) = host.parse::<IpAddr>() {
-        let all = context.client.replicas(&ReplicaQuery::default()).await?;
-        let mut all = all.replicas.into_iter();
-        let found = all.find(|one| one.addresses.values().any(|own| address == *own));
-        return Ok(found.map(|one| one.service));
-    }
-    if !host.contains('.') {
-        return match ServiceKey::new(caller.namespace(), host) {
-            Ok(called) => Ok(Some(called)),
-            Err(_has_namespace) => context.service(host).await.map(Some),
-        };
+/// The namespace and the name that a host name would have in the cluster, and whether it can mean nothing else.
+fn inner_name<'a>(own: &'a str, host: &'a str) -> (&'a str, &'a str, bool) {
+    if let Some((namespace, name)) = host.split_once('/') {
+        return (namespace, name, true);
     }
     let suffixes = [".dunlin.internal", ".svc.cluster.local", ".svc"];
     let inner = suffixes.iter().find_map(|suffix| host.strip_suffix(suffix));
-    let labels = inner.unwrap_or(host).split_once('.');
-    let called = labels.and_then(|(name, namespace)| ServiceKey::new(namespace, name).ok());
-    // `example.com` has the form of a service's name too.
-    Ok(match called {
-        Some(called) if inner.is_some() || context.client.explain(&called).await.is_ok() => {
-            Some(called)
+    match inner.unwrap_or(host).split_once('.') {
+        // `example.com` has the form of a service's name too.
+        Some((name, namespace)) => (namespace, name, inner.is_some()),
+        None => (own, inner.unwrap_or(host), true),
+    }
+}
+
+/// The services that a name leads to, each with its own port for the call.
+fn services_named(
+    all: &[KnownService],
+    (namespace, name): (&str, &str),
+    (protocol, port): CalledPort,
+) -> Vec<(ServiceKey, CalledPort)> {
+    let near = || {
+        all.iter()
+            .filter(|one| one.service.namespace() == namespace)
+    };
+    let members = Vec::from_iter(near().filter_map(|one| {
+        let mut ports = one.spec.traffic.endpoints.get(name)?.ports.iter();
+        let mapped = ports.find(|one| (one.protocol, one.port) == (protocol, port));
+        Some((
+            one.service.clone(),
+            (protocol, mapped.map_or(port, |one| one.target)),
+        ))
+    }));
+    if !members.is_empty() {
+        return members;
+    }
+    let named = near().find(|one| one.service.name() == name);
+    let has_alias = |one: &&KnownService| {
+        let mut aliases = one.spec.traffic.names.iter();
+        aliases.any(|alias| alias.eq_ignore_ascii_case(name))
+    };
+    let found = named.or_else(|| near().find(has_alias));
+    Vec::from_iter(found.map(|one| (one.service.clone(), (protocol, port))))
+}
+
+/// Why a call is dropped, if it is, and a note.
+type Verdict = (Option<String>, Option<&'static str>);
+
+async fn by_address(
+    own: &ServiceRules,
+    address: IpAddr,
+    port: CalledPort,
+    context: &Context,
+) -> Result<Verdict, Failure> {
+    let all = context.client.replicas(&ReplicaQuery::default()).await?;
+    let found = all.replicas.iter().find_map(|one| {
+        let (network, _) = one.addresses.iter().find(|(_, own)| address == **own)?;
+        Some((&one.service, network))
+    });
+    let Some((called, network)) = found else {
+        let refusal = own.refuses_egress(None, Some(address), port);
+        let note = "the address is open all the same if a listed name has led to it";
+        let note = (refusal.is_some() && !own.is_internal).then_some(note);
+        return Ok((refusal, note));
+    };
+    let apart = (!own.networks.contains(network)).then(|| {
+        format!("own addresses are reached only within their network, {network}; call {called} by its name")
+    });
+    let refusal = rules_of(called, context).await?.refuses_call(own, port);
+    Ok((refusal.or(apart), None))
+}
+
+async fn by_name(
+    own: &ServiceRules,
+    host: &str,
+    port: CalledPort,
+    context: &Context,
+) -> Result<Verdict, Failure> {
+    let all = context
+        .client
+        .snapshot(&SnapshotQuery::default())
+        .await?
+        .services;
+    let (namespace, name, is_inner) = inner_name(own.service.namespace(), host);
+    let mut called = services_named(&all, (own.service.namespace(), host), port);
+    if called.is_empty() {
+        called = services_named(&all, (namespace, name), port);
+    }
+    if called.is_empty() && is_inner {
+        // The daemon's answer says that there is no such service, or that the user may not read it.
+        let key =
+            ServiceKey::new(namespace, name).map_err(|bad| Failure::usage(bad.to_string()))?;
+        called.push((key, port));
+    }
+    if called.is_empty() {
+        let found = tokio::net::lookup_host((host, 0)).await;
+        let address = found.ok().and_then(|mut all| Some(all.next()?.ip()));
+        let note = "you see no service of that name, so it counts as an outside name. It does not resolve here, so only rules with names count";
+        let refusal = own.refuses_egress(Some(host), address, port);
+        return Ok((refusal, address.is_none().then_some(note)));
+    }
+    // The proxy may choose any member of a named endpoint.
+    for (service, port) in called {
+        if let Some(why) = rules_of(&service, context).await?.refuses_call(own, port) {
+            return Ok((Some(why), None));
         }
-        _ => None,
-    })
+    }
+    Ok((None, None))
 }
 
 pub(super) async fn run(
@@ -83,21 +161,10 @@ pub(super) async fn run(
     context: &mut Context,
 ) -> Result<Exit, Failure> {
     let own = rules_of(key, context).await?;
-    let mut note = None;
-    let refusal = if let Some(called) = service_at(key, host, context).await? {
-        rules_of(&called, context).await?.refuses_call(&own, *port)
-    } else if let Ok(address) = host.parse::<IpAddr>() {
-        note = Some("the address is open all the same if a listed name has led to it");
-        own.refuses_egress(None, Some(address), *port)
-    } else {
-        let found = tokio::net::lookup_host((host.as_str(), 0)).await;
-        let address = found.ok().and_then(|mut all| Some(all.next()?.ip()));
-        note = address
-            .is_none()
-            .then_some("the name does not resolve here, so only rules with names count");
-        own.refuses_egress(Some(host), address, *port)
+    let (refusal, note) = match host.parse() {
+        Ok(address) => by_address(&own, address, *port, context).await?,
+        Err(_is_name) => by_name(&own, host, *port, context).await?,
     };
-    let note = note.filter(|_| refusal.is_some());
     if context.json {
         let allowed = refusal.is_none();
         let verdict = serde_json::json!({"allowed": allowed, "reason": refusal, "note": note});
@@ -113,4 +180,33 @@ pub(super) async fn run(
         context.out.line(format!("note: {note}"))?;
     }
     Ok(Exit::Ok)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_leads_to_the_members_of_its_endpoint_at_their_ports() {
+        let traffic =
+            serde_json::json!({"endpoints": {"front": {"ports": [{"port": 80, "target": 8080}]}}});
+        let spec = serde_json::json!({"traffic": traffic});
+        let known = serde_json::json!([{"service": "k/srv", "spec": spec, "revision": "", "running": true}]);
+        let all: Vec<KnownService> = serde_json::from_value(known).unwrap();
+        for (host, target) in [
+            ("front", 8080),
+            ("front.k.svc.cluster.local", 8080),
+            ("srv.k", 80),
+            ("k/srv", 80),
+        ] {
+            let (namespace, name, _) = inner_name("k", host);
+            let found = services_named(&all, (namespace, name), (Protocol::Tcp, 80));
+            assert_eq!(
+                found,
+                [(all[0].service.clone(), (Protocol::Tcp, target))],
+                "{host}"
+            );
+        }
+        assert_eq!(inner_name("k", "example.com"), ("com", "example", false));
+    }
 }

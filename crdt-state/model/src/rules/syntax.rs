@@ -180,6 +180,11 @@ impl FromStr for CallerRule {
                 }
                 rule.labels.insert(key.to_owned(), value.to_owned());
             }
+        } else if pick.contains('_') {
+            return Err(format!(
+                "'{pick:.80}' is not a name in the cluster; write '{:.80}', as `dunlin ls` shows it",
+                pick.replace('_', "-")
+            ));
         } else if pick != "*" {
             rule.name = Some(pick.to_owned());
         }

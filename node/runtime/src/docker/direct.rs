@@ -66,6 +66,7 @@ impl DockerRuntime {
                 own: None,
                 plan: Plan::new(),
                 rules: None,
+                macs: BTreeMap::new(),
                 devices: BTreeMap::new(),
                 prober: None,
                 obstacle: None,
@@ -101,6 +102,8 @@ struct DirectManager<'a> {
     plan: Plan,
     /// The filter as it was last loaded; empty if it was removed.
     rules: Option<String>,
+    /// The unusual hardware addresses of this host's containers, as the engine last listed them.
+    macs: BTreeMap<Ipv4Addr, String>,
     devices: BTreeMap<Segment, Device>,
     prober: Option<Prober>,
     obstacle: Option<String>,
@@ -212,7 +215,10 @@ impl DirectManager<'_> {
             self.withdraw().await;
             return Ok(());
         };
-        let rules = filter::rules(own, &self.plan);
+        if let Some(macs) = self.runtime.odd_macs().await {
+            self.macs = macs;
+        }
+        let rules = filter::rules(own, &self.plan, &self.macs);
         let guarded = async {
             if self.prober.is_none() {
                 self.prober = Some(Prober::open()?);

@@ -30,6 +30,31 @@ impl DockerRuntime {
         devices.collect()
     }
 
+    /// The hardware addresses of running containers that are not made of their IPv4 addresses. Docker 28 draws one for
+    /// each network that a container joins after its creation.
+    pub(super) async fn odd_macs(&self) -> Option<BTreeMap<Ipv4Addr, String>> {
+        let containers = self
+            .inner
+            .client()?
+            .list(&self.inner.owner.filter())
+            .await
+            .ok()?;
+        let ends = containers
+            .into_iter()
+            .filter_map(|one| one.network_settings?.networks);
+        let macs = ends.flat_map(|all| all.into_values()).filter_map(|end| {
+            let (ip, mac) = (
+                end.ip_address?.parse().ok()?,
+                end.mac_address?.to_ascii_lowercase(),
+            );
+            let is_valid =
+                mac.len() == 17 && mac.chars().all(|c| c == ':' || c.is_ascii_hexdigit());
+            let usual = dunlin_state::model::hardware_address(dunlin_clients::mac_of(ip));
+            (is_valid && mac != usual).then_some((ip, mac))
+        });
+        Some(macs.collect())
+    }
+
     pub(crate) fn packet_facts(&self) -> Option<PacketFacts> {
         let engine = self.inner.client()?;
         let obstacle = if engine.rootless {

@@ -39,8 +39,17 @@ fn list<T: ToString>(items: impl Iterator<Item = T>) -> String {
     format!("{{ {} }}", items.join(", "))
 }
 
-/// The rules for a plan that is not empty.
-pub(super) fn rules(own: Ipv4Addr, plan: &Plan) -> String {
+fn readdressing(macs: &BTreeMap<Ipv4Addr, String>) -> String {
+    let map = list(macs.iter().map(|(ip, mac)| format!("{ip} : {mac}")));
+    match macs.is_empty() {
+        true => String::new(),
+        false => format!("iifname \"{PREFIX}*\" ether daddr set ip daddr map {map}"),
+    }
+}
+
+/// The rules for a plan that is not empty. Other hosts derive hardware addresses from IPv4 addresses, and `macs` has
+/// the true ones of the containers for which that is wrong.
+pub(super) fn rules(own: Ipv4Addr, plan: &Plan, macs: &BTreeMap<Ipv4Addr, String>) -> String {
     let proxy = proxy_address(own);
     let (mut chains, mut of_peers) = (String::new(), BTreeMap::<Ipv4Addr, String>::new());
     for (number, (segment, shared)) in plan.iter().enumerate() {
@@ -66,7 +75,7 @@ pub(super) fn rules(own: Ipv4Addr, plan: &Plan) -> String {
         let mac = hardware_address(mac_of_host(host));
         format!("{} : {mac}", proxy_address(host))
     }));
-    let (first, last) = SOURCE_PORTS;
+    let ((first, last), readdressing) = (SOURCE_PORTS, readdressing(macs));
     format!(
         r#"{REMOVAL}table ip dunlin-direct {{
 {chains}  chain tunnel {{
@@ -97,6 +106,7 @@ table bridge dunlin-direct {{
   chain prerouting {{
     type filter hook prerouting priority -300
     iifname "{PREFIX}*" ether type {ETHER_TYPE} ether saddr != {RETURNED} ether daddr set ether saddr ether saddr set {RETURNED}
+    {readdressing}
     iifname "{PREFIX}*" accept
     ether type {ETHER_TYPE} drop
     ip saddr 240.0.0.0/8 ip saddr {all_proxies} counter drop comment "only proxies have these addresses"

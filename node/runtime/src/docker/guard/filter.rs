@@ -384,14 +384,26 @@ fn addresses_by_port(
     table: &RouteTable,
 ) -> BTreeMap<Ports, BTreeSet<Ipv4Addr>> {
     let mut all = BTreeMap::<Ports, BTreeSet<Ipv4Addr>>::new();
+    // A lost node's containers may still run, but their addresses may also have gone to those of another service.
+    let is_disputed = |caller: &ServiceKey, ip: Ipv4Addr| {
+        let others = table.replicas.iter().filter(|(key, _)| *key != caller);
+        let mut addresses = others.flat_map(|(_, r)| &r.all).flat_map(|r| &r.addresses);
+        addresses.any(|other| other.ip == ip)
+    };
     for (caller, ports) in callers {
         let here = guests.values().filter(|guest| guest.service == *caller);
         let here = here.flat_map(|guest| guest.addresses.keys().copied());
         let replicas = table.replicas.get(caller).into_iter().flat_map(|r| &r.all);
-        // The address of a lost replica may have gone to another container.
         let elsewhere = replicas
-            .filter(|replica| !replica.is_local && replica.presence != Presence::Lost)
-            .flat_map(|replica| replica.addresses.iter().map(|own| own.ip))
+            .filter(|replica| !replica.is_local)
+            .flat_map(|replica| {
+                replica
+                    .addresses
+                    .iter()
+                    .map(|own| (replica.presence, own.ip))
+            })
+            .filter(|(presence, ip)| *presence != Presence::Lost || !is_disputed(caller, *ip))
+            .map(|(_, ip)| ip)
             .filter(|ip| {
                 !guests
                     .values()

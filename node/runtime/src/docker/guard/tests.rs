@@ -415,3 +415,30 @@ fn all_deciders_agree_with_the_oracle_on_calls_to_the_outside() {
     }
     assert!(counts.iter().all(|count| *count > 5_000), "{counts:?}");
 }
+
+#[test]
+fn a_lost_caller_is_admitted_until_another_service_has_its_address() {
+    let [db, web, other] = ["db", "web", "other"].map(|name| Drawn {
+        key: ServiceKey::new("a", name).unwrap(),
+        is_front: false,
+        networks: [0].into(),
+        is_local: name == "db",
+        callers: [(name == "db").then(|| vec![("web", "")]), None, None],
+        egress: [None, None, None],
+    });
+    let all = [db, web, other];
+    let (mut table, guests) = host(&all, &desired(&all));
+    let packet = Packet {
+        from: address(0, 1),
+        to: address(0, 0),
+        port: PORTS[0],
+        out_by: 0,
+        sets: Vec::new(),
+    };
+    let passes =
+        |table: &RouteTable| Chains::of(&Filter::of(&guests, table)).passes("calls", &packet);
+    table.replicas.get_mut(&all[1].key).unwrap().all[0].presence = Presence::Lost;
+    assert!(passes(&table));
+    table.replicas.get_mut(&all[2].key).unwrap().all[0].addresses[0].ip = packet.from;
+    assert!(!passes(&table));
+}
