@@ -1,11 +1,13 @@
 """The scenarios of `scripts/sites` in which pods start, restart and end by the rules of Kubernetes."""
 
 import json
+import os
+import time
 from pathlib import Path
 from typing import Any
 
 from clustered import IMAGE, form
-from internet import OPTIONS, Host, public, require, until
+from internet import OPTIONS, Host, public, require, run, until
 from pods import replicas
 
 STAY = "trap exit TERM; sleep 999 & wait"
@@ -102,7 +104,7 @@ def pod_order() -> None:
 
 
 def pod_fields() -> None:
-    """deadlines, indexes, retries and variables of pods mean what they mean on Kubernetes"""
+    """the fields of pods, Jobs, Services and Ingresses mean what they mean on Kubernetes"""
     form([host := public("a")], [host])
     never = {"restartPolicy": "Never"}
     fatal = {"rules": [{"action": "FailJob", "onExitCodes": {"operator": "In", "values": [42]}}]}
@@ -138,6 +140,117 @@ def pod_fields() -> None:
     until("the job has failed", lambda: any("fatal" in line and "failed" in line for line in jobs()))
     require(said("fatal") == ["fatal"], "a fatal exit code was retried")
     require(said("brief") == ["brief-up", "brief-term"], "the pod has outlived its deadline")
+    container_fields(host)
+    lifecycle_fields(host)
+    traffic_fields(host)
+
+
+def container_fields(host: Host) -> None:
+    """Each field must show inside the container. The pod `plain` has none of them."""
+    security = {"capabilities": {"drop": ["ALL"], "add": ["CHOWN"]}, "seccompProfile": {"type": "Unconfined"}}
+    tuned = box("c", STAY, workingDir="/work", tty=True, stdin=True, securityContext=security)
+    tuned["command"], tuned["args"] = tuned["command"][:2], [f"echo args >/work/args; {STAY}"]
+    dns = {"searches": ["lab.test"], "options": [{"name": "ndots", "value": "7"}]}
+    groups = {"supplementalGroups": [77]}
+    shared = pod("shared", box("c", STAY), box("side", f": marker; {STAY}"), shareProcessNamespace=True)
+    shared["spec"]["volumes"][1]["emptyDir"] = {"medium": "Memory"}
+    small = pod("small", box("c", STAY), hostNetwork=True, hostIPC=True)
+    small["spec"]["volumes"][1]["emptyDir"] = {"medium": "Memory", "sizeLimit": "1Mi"}
+    plain = pod("plain", box("c", STAY, resources={"limits": {"memory": "32Mi"}}))
+    plain["spec"]["volumes"][1]["ephemeral"] = {"volumeClaimTemplate": {"spec": {}}}
+    apply(host, "fields", pod("tuned", tuned, dnsConfig=dns, securityContext=groups), shared, small, plain)
+    limit = "cat /sys/fs/cgroup/memory.max /sys/fs/cgroup/memory/memory.limit_in_bytes"
+    for field, name, script, wanted in [
+        ("args", "tuned", "cat /work/args", "args"),
+        ("workingDir", "tuned", "busybox readlink /proc/1/cwd", "/work"),
+        ("tty", "tuned", "busybox readlink /proc/1/fd/0", "/dev/pts/"),
+        ("capabilities", "tuned", "cat /proc/1/status", "CapBnd:\t0000000000000001"),
+        ("supplementalGroups", "tuned", "busybox grep Groups /proc/1/status", "77"),
+        ("dnsConfig.searches", "tuned", "cat /etc/resolv.conf", "lab.test"),
+        ("dnsConfig.options", "tuned", "cat /etc/resolv.conf", "ndots:7"),
+        ("shareProcessNamespace", "shared", "busybox ps -o args | busybox grep -o 'mark[e]r'", "marker"),
+        ("hostNetwork", "small", "ip addr", str(host.uplink.address)),
+        ("hostIPC", "small", "busybox readlink /proc/self/ns/ipc", os.readlink("/proc/self/ns/ipc")),
+        ("sizeLimit", "small", "head -c 2000000 /dev/zero >/work/f || echo full", "full"),
+        ("limits.memory", "plain", limit, str(32 << 20)),
+        ("ephemeral", "plain", "cat /proc/mounts", " /work "),
+    ]:
+        found, other = (
+            host.ask("exec", "-c", "c", one, "sh", "-c", f"{script}; true")
+            for one in (name, "tuned" if name == "plain" else "plain")
+        )
+        require(wanted in found, f"{field} has no effect: {found}")
+        require(field == "ephemeral" or wanted not in other, f"a pod without {field} shows it too: {other}")
+    host.ask("down", "fields", "--detach")
+
+
+def lifecycle_fields(host: Host) -> None:
+    stops = "trap 'say stop-$(busybox date +%s); exit' USR1; sleep 999 & wait"
+    lifecycle = {"stopSignal": "SIGUSR1", "preStop": {"sleep": {"seconds": 3}}}
+    once = pod("once", box("c", "say ttl; echo finished"), restartPolicy="Never")
+    apply(
+        host,
+        "life",
+        pod("polite", box("c", stops, lifecycle=lifecycle), nodeSelector={"kubernetes.io/hostname": "a"}),
+        pod("absent", box("c", f"say absent; {STAY}"), nodeSelector={"disk": "ssd"}),
+        pod("root", box("c", f"say root; {STAY}"), securityContext={"runAsNonRoot": True}),
+        many("Job", once, ttlSecondsAfterFinished=5),
+        many("Job", pod("held", box("c", "say held"), restartPolicy="Never"), suspend=True),
+        wait=False,
+    )
+    until("the Job has logged", lambda: "finished" in host.ask("logs", "once"))
+    until(
+        "the finished Job's pod is removed",
+        lambda: not replicas(host, "once") and "once" not in host.docker("ps", "-a"),
+    )
+    until("the pod runs", lambda: any(one["ready"] for one in replicas(host, "polite")))
+    began = int(time.time())
+    host.ask("rm", "polite")
+    until("the pod has got its own signal", lambda: said("stop"))
+    require(int(said("stop")[0].split("-")[1]) >= began + 3, "the signal came before the end of preStop's sleep")
+    require(not said("absent") + said("root") + said("held"), f"a pod that must not start has run: {said()}")
+    host.ask("label", "a", "disk=ssd")
+    until("the pod runs on the node with its label", lambda: said("absent"))
+    host.ask("down", "life", "--detach")
+
+
+def traffic_fields(host: Host) -> None:
+    def ingress(name: str, path: str = "/", **annotations: str) -> dict[str, Any]:
+        backend = {"service": {"name": "site", "port": {"number": 80}}}
+        paths = [{"path": path, "pathType": "ImplementationSpecific", "backend": backend}]
+        one = item("Ingress", name, rules=[{"host": f"{name}.test", "http": {"paths": paths}}])
+        prefix = "nginx.ingress.kubernetes.io/"
+        one["metadata"]["annotations"] = {prefix + key.replace("_", "-"): value for key, value in annotations.items()}
+        return {**one, "apiVersion": "networking.k8s.io/v1"}
+
+    def get(name: str, path: str = "/hostname", *flags: str, port: int = 80) -> str:
+        url = f"http://{host.uplink.address}:{port}{path}"
+        return run("curl", "-sim5", "--noproxy", "*", "-H", f"Host: {name}.test", *flags, url)
+
+    serves = f"httpd -h /etc; {STAY}"
+    unready = box("c", serves, readinessProbe={"tcpSocket": {"port": 81}})
+    apply(
+        host,
+        "traffic",
+        pod("site", box("c", serves, ports=[{"containerPort": 80, "hostPort": 8088}])),
+        item("Service", "site", selector={"app": "site"}, ports=[{"port": 80}]),
+        pod("unready", unready),
+        item("Service", "early", selector={"app": "unready"}, ports=[{"port": 80}], publishNotReadyAddresses=True),
+        ingress("rewrite", "/app(/|$)(.*)", use_regex="true", rewrite_target="/$2"),
+        ingress("small", proxy_body_size="1k"),
+        ingress("closed", allowlist_source_range="192.0.2.0/24"),
+        ingress("sticky", affinity="cookie", session_cookie_name="route"),
+        ingress("slow", limit_rpm="1"),
+        wait=False,
+    )
+    until("the path is rewritten", lambda: get("rewrite", "/app/hostname").strip().endswith("site"))
+    until("the host port answers", lambda: get("any", port=8088).strip().endswith("site"))
+    require(" 413 " in get("small", "/", "-d", "x" * 2000), "proxy-body-size lets a larger body pass")
+    require(" 403 " in get("closed"), "allowlist-source-range admits another client")
+    require("set-cookie: route=" in get("sticky").lower(), "affinity sets no cookie")
+    require(any(" 200 " not in get("slow") for _ in range(20)), "limit-rpm refuses no request")
+    script = "busybox timeout 3 wget -qO- early/hostname; true"
+    until("a pod that is not ready answers", lambda: "unready" in host.ask("exec", "site", "sh", "-c", script))
 
 
 def pod_policy() -> None:

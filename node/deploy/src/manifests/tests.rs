@@ -1,5 +1,6 @@
 mod lifecycle;
 mod objects;
+mod releases;
 
 use dunlin_api::ChangedSecrets;
 use dunlin_compose::Asked;
