@@ -82,7 +82,7 @@ impl FromStr for Selector {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let mut is_in_list = false;
-        let parts = text.split(move |c| {
+        let parts = text.split(move |c: char| {
             is_in_list = c == '(' || is_in_list && c != ')';
             c == ',' && !is_in_list
         });

@@ -58,8 +58,9 @@ pub(super) fn versions<T>(
         return found;
     };
     for stamp in stamps.range(..current.stamp).rev() {
-        let mut later = found.iter().map(|(_, register)| register).chain([current]);
-        if found.len() < most && !later.any(|later| has_seen(later, *stamp, most)) {
+        let is_seen = has_seen(current, *stamp, most)
+            || found.iter().any(|(_, later)| has_seen(later, *stamp, most));
+        if found.len() < most && !is_seen {
             found.extend(read(*stamp));
         }
     }

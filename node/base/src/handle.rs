@@ -125,7 +125,7 @@ impl Assumed {
             return None;
         }
         // The key only names the conflict, and not every name of a project is that of a service.
-        [&project.name, "project"]
+        [project.name.as_str(), "project"]
             .into_iter()
             .find_map(|name| ServiceKey::new(&project.namespace, name).ok())
     }

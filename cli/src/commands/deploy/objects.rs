@@ -38,6 +38,9 @@ fn given(args: &FileArgs, context: &Context) -> Option<Given> {
     are_manifests(&Disk, &paths).then(|| Given::read(&Disk, &paths, &asked, &options.skip))?
 }
 
+/// The names and texts of files.
+type Texts = Vec<(String, String)>;
+
 /// How often a deploy tries to be the next that changes the stored objects. In each round one deploy succeeds.
 pub(super) const ATTEMPTS: u32 = 64;
 
@@ -62,7 +65,7 @@ pub(in crate::commands) fn project_of(secret: &ItemSummary) -> Option<ProjectKey
 async fn texts(
     project: &ProjectKey,
     context: &Context,
-) -> Result<Option<(Vec<(String, String)>, StoredObjects)>, Failure> {
+) -> Result<Option<(Texts, StoredObjects)>, Failure> {
     let query = VersionQuery::default();
     let stored = match operation::perform(&context.client, async |client| {
         client.project_files(project, &query).await

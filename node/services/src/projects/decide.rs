@@ -36,8 +36,11 @@ pub(super) async fn decide(
     for _ in 0..super::ATTEMPTS {
         let mut read = Vec::new();
         let decided = Box::pin(attempt(context, caller, job, terms, (hooks_run, &mut read))).await;
+        if decided.is_ok() {
+            return decided;
+        }
         let mut is_outdated = false;
-        for (files, basis) in read.iter().filter(|_| decided.is_err()) {
+        for (files, basis) in &read {
             is_outdated |= objects::basis(context, files).await? != *basis;
         }
         if !is_outdated {

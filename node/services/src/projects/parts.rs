@@ -79,22 +79,23 @@ async fn packed(
     Ok((head == Some(index(&packed))).then_some(packed))
 }
 
+async fn all_items(context: &Services) -> Answer<Arc<Items>> {
+    Ok(context
+        .engine
+        .ask(|engine| Arc::clone(&engine.desired().items))
+        .await?)
+}
+
 pub(super) async fn read_all(context: &Services, key: &ItemKey) -> Answer<Read> {
-    let now = async || {
-        context
-            .engine
-            .ask(|engine| Arc::clone(&engine.desired().items))
-            .await
-    };
     for _ in 0..super::ATTEMPTS {
-        let all = now().await?;
+        let all = all_items(context).await?;
         let mut values = Vec::new();
         for item in all.versions(key) {
             values.push(packed(context, &all, key, item).await?);
         }
         let basis = all.basis(key);
         // A node that fetches the keys of secrets has only those of their newest versions.
-        if values.iter().all(Option::is_some) || now().await?.basis(key) == basis {
+        if values.iter().all(Option::is_some) || all_items(context).await?.basis(key) == basis {
             let mut values = values.into_iter();
             let first = all.secrets.get(key).cloned().zip(values.next());
             return Ok(Read {
