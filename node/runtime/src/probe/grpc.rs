@@ -56,10 +56,47 @@ async fn ask(
     .concat();
     body.send_data(frame.into(), true)?;
     let (mut body, mut frame) = (answer.await?.into_body(), Vec::new());
-    while frame.len() < SERVING.len()
+    while frame.len() <= SERVING.len()
         && let Some(piece) = body.data().await
     {
         frame.extend(piece?);
     }
-    Ok(frame == SERVING)
+    if frame != SERVING {
+        return Ok(false);
+    }
+    // As for any gRPC client, the trailers decide whether the call has succeeded.
+    let trailers = body.trailers().await?.unwrap_or_default();
+    Ok(trailers.get("grpc-status").is_some_and(|code| code == "0"))
+}
+
+#[cfg(test)]
+mod tests {
+    use hyper::{HeaderMap, Response};
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    async fn passes(frame: &'static [u8], status: &'static str) -> bool {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let server = async {
+            let (stream, _) = listener.accept().await.unwrap();
+            let mut connection = h2::server::handshake(stream).await.unwrap();
+            let (_request, mut answer) = connection.accept().await.unwrap().unwrap();
+            let mut body = answer.send_response(Response::new(()), false).unwrap();
+            body.send_data(frame.into(), false).unwrap();
+            let mut trailers = HeaderMap::new();
+            trailers.insert("grpc-status", status.parse().unwrap());
+            body.send_trailers(trailers).unwrap();
+            let _closed = connection.accept().await;
+        };
+        tokio::join!(check(address, ""), server).0.is_ok()
+    }
+
+    #[tokio::test]
+    async fn a_check_needs_the_answer_serving_and_a_successful_call() {
+        assert!(passes(&SERVING, "0").await);
+        assert!(!passes(&SERVING, "13").await);
+        assert!(!passes(&[0, 0, 0, 0, 2, 0x08, 2], "0").await);
+    }
 }
