@@ -8,6 +8,7 @@ from clustered import IMAGE, form, replicas
 from hosts import output
 from internet import OPTIONS, Host, found, public, require, run, until
 from shops import join
+from swarm import docker
 
 NGINX = """
 daemon off; pid /tmp/pid; error_log stderr; events {}
@@ -63,6 +64,7 @@ def identity() -> None:
         "other": container("plain", client, True, hostname="web", networks={"default": names}),
     }
     first.compose(json.dumps({"services": services, "configs": {"nginx": {"content": NGINX}}}))
+    docker(first, "service update --detach --label-add tried=yes p_other")
     known = replicas(first)
 
     def inside(name: str, *words: str) -> str:
@@ -100,6 +102,13 @@ def identity() -> None:
         return inside(name, "cat", "/run/secrets/identity-ca.crt").count("BEGIN")
 
     require(authorities("other") == 2, "the bundle lacks an admin's authority")
+    bundle = inside("other", "cat", "/run/secrets/identity-ca.crt")
+    second.ask("node", "update", "first", "--role", "node")
+    until("the lowered admin's authority is gone", lambda: authorities("other") == 1)
+    second.ask("node", "update", "first", "--role", "admin")
+    until("the raised admin has an authority", lambda: authorities("other") == 2)
+    renewed = inside("other", "cat", "/run/secrets/identity-ca.crt")
+    require(set(renewed.split("-----")) != set(bundle.split("-----")), "a withdrawn authority has returned")
     first.power_off()
     second.ask("remove", "first")
     until("the removed admin's authority is gone", lambda: all(authorities(name) == 1 for name in services))

@@ -56,24 +56,27 @@ impl Signer {
     }
 
     async fn try_publish(&mut self, context: &Context, desired: &Desired) -> Result<(), String> {
-        let certificate = match self.own.take() {
-            Some(known) => known,
-            None => self.authority(context).await?.certificate,
-        };
-        self.own = Some(certificate.clone());
         let issuers = || desired.trust.settings.issuers();
         let former = issuers().filter(|(node, _)| !is_admin(desired, *node));
         let mut settings = Vec::from_iter(former.map(|(node, _)| Setting::Issuer(node, None)));
-        if !issuers()
-            .any(|(node, issuer)| node == context.node && issuer.certificate == certificate)
-        {
-            settings.push(Setting::Issuer(
-                context.node,
-                Some(Issuer {
-                    certificate,
-                    since: wall_millis(),
-                }),
-            ));
+        let store = Store::of(context);
+        if self.own.is_none() {
+            let known = store.authority().await?;
+            let known = known.filter(|known| known.suffix == self.suffix);
+            self.own = known.map(|known| known.certificate);
+        }
+        let own = self.own.as_ref();
+        // A withdrawn authority must not return, since all that it has signed would count again.
+        if !issuers().any(|(node, one)| node == context.node && Some(&one.certificate) == own) {
+            let made = Authority::new(&context.info.cluster.to_string(), &self.suffix)
+                .map_err(|error| error.to_string())?;
+            store.save_authority(&made).await?;
+            self.own = Some(made.certificate.clone());
+            let issuer = Issuer {
+                certificate: made.certificate,
+                since: wall_millis(),
+            };
+            settings.push(Setting::Issuer(context.node, Some(issuer)));
         }
         if settings.is_empty() {
             return Ok(());
@@ -87,21 +90,6 @@ impl Signer {
         proposed
             .map(drop)
             .map_err(|error| Failure::from(error).0.message)
-    }
-
-    async fn authority(&self, context: &Context) -> Result<Authority, String> {
-        let store = Store::of(context);
-        if let Some(known) = store
-            .authority()
-            .await?
-            .filter(|known| known.suffix == self.suffix)
-        {
-            return Ok(known);
-        }
-        let made = Authority::new(&context.info.cluster.to_string(), &self.suffix)
-            .map_err(|error| error.to_string())?;
-        store.save_authority(&made).await?;
-        Ok(made)
     }
 }
 
