@@ -153,7 +153,7 @@ impl ServiceSpec {
         self.traffic.callers.clone_from(&present.traffic.callers);
         self.traffic.egress.clone_from(&present.traffic.egress);
         self.traffic.bandwidth = present.traffic.bandwidth;
-        self.require_rules();
+        self.require_features();
         if self.is_of_kubernetes() && present.is_of_kubernetes() && self.job.is_none() {
             self.take_endpoints(present);
         }

@@ -255,9 +255,9 @@ impl Guards {
 }
 
 impl ServiceSpec {
-    /// Keeps a service with rules off the nodes of earlier releases, which would ignore them.
-    pub fn require_rules(&mut self) {
-        if self.traffic.has_rules() {
+    /// Keeps a service with rules or an identity off the nodes of earlier releases, which would ignore both.
+    pub fn require_features(&mut self) {
+        if self.traffic.has_rules() || self.identity.is_some() {
             self.require(crate::ContainerOptions::constraint(6));
         }
     }

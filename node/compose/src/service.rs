@@ -421,12 +421,8 @@ impl<'n> Reader<'n> {
         let replicas = deployment.apply(report, &mut self.spec, &mut self.container);
         autoscale::reserve_minimum(&mut self.spec);
         autoscale::limit_to_maximum(&mut self.spec);
-        if self.spec.identity.is_some() {
-            self.spec
-                .require(dunlin_state::model::ServiceIdentity::constraint());
-        }
         super::health::require_grpc(&mut self.spec);
-        self.spec.require_rules();
+        self.spec.require_features();
         self.engine(report);
         if let Some(schedule) = self.schedule {
             let job = self.spec.job.get_or_insert_default();

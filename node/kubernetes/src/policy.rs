@@ -63,7 +63,7 @@ pub(crate) fn read_all<'a>(
         admit_callers(&own, workload);
         limit_egress(&own, workload);
         read_bandwidth(workload);
-        workload.service.spec.require_rules();
+        workload.service.spec.require_features();
         note_other_namespaces(workload, namespace);
     }
 }

@@ -435,6 +435,7 @@ fn finish(
         .retain(|one| !derive::is_internal(one) || (is_pod && *one != ImageRef::travels()));
     options.put_into(spec);
     spec.place_many_ports();
+    spec.require_features();
     if spec
         .containers()
         .any(|one| ImageRef::new(&one.image).local_id().is_some())

@@ -155,7 +155,7 @@ fn a_rollback_keeps_the_present_rules() {
     let (mut earlier, mut present) = (ServiceSpec::default(), ServiceSpec::default());
     earlier.traffic.egress = list("public");
     (present.traffic.callers, present.traffic.egress) = (list("web"), list("10.0.0.1"));
-    present.require_rules();
+    present.require_features();
     earlier.prepare_rollback(&present);
     assert_eq!(earlier, present);
 }

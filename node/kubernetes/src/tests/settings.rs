@@ -84,3 +84,10 @@ fn no_setting_is_dropped_silently() {
         assert!(shown.contains(wanted), "{shown}");
     }
 }
+
+#[test]
+fn a_plain_workload_gets_an_identity() {
+    let db = spec(&database("x-dunlin: 'identity: true'", ""), "db");
+    assert!(db.identity.is_some());
+    assert_eq!(dunlin_state::desired::check_spec(&db), Ok(()));
+}

@@ -147,7 +147,7 @@ fn desired(all: &[Drawn]) -> Desired {
             "traffic": {"callers": texts(&one.callers[0]), "egress": texts(&one.egress[0])},
         });
         let mut spec: Box<ServiceSpec> = serde_json::from_value(spec).unwrap();
-        spec.require_rules();
+        spec.require_features();
         let rights = json!({"rules": {
             "callers": texts(&one.callers[1]), "max_callers": texts(&one.callers[2]),
             "egress": texts(&one.egress[1]), "max_egress": texts(&one.egress[2]),
