@@ -129,24 +129,12 @@ pub(crate) fn of<'a>(
             && let Some(section) = section(&object)
         {
             object.section = section;
-            match names.insert((kind, name)) {
-                true => objects.push(object),
-                // The merge needs to see both.
-                false if texts[file].is_stored => {
-                    object.root.refuse(
-                        format!(
-                            "{} was applied differently on several nodes at the same time",
-                            object.root.path
-                        ),
-                        "apply the right one, or delete it; `dunlin project export` shows all",
-                    );
-                    objects.push(object);
-                }
-                false => object.root.refuse(
-                    format!("{} is given twice", object.root.path),
-                    "remove one; a folder is read with its subfolders",
-                ),
+            let (is_new, is_stored) = (names.insert((kind, name)), texts[file].is_stored);
+            if !is_new {
+                refuse_second(&object.root, is_stored);
             }
+            // The merge needs to see all stored versions of an object.
+            objects.extend((is_new || is_stored).then_some(object));
         }
         skipped.extend(skips);
     }
@@ -157,6 +145,20 @@ pub(crate) fn of<'a>(
         );
     }
     objects
+}
+
+fn refuse_second(root: &Field<'_>, is_stored: bool) {
+    let (what, hint) = match is_stored {
+        true => (
+            "was applied differently on several nodes at the same time",
+            "apply the right one, or delete it; `dunlin project export` shows all",
+        ),
+        false => (
+            "is given twice",
+            "remove one; a folder is read with its subfolders",
+        ),
+    };
+    root.refuse(format!("{} {what}", root.path), hint);
 }
 
 /// `None` for a kind that is not deployed.
