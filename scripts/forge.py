@@ -36,7 +36,7 @@ BUILT = MOUNTED.replace(f"image: {IMAGE}", "build: .").replace("volumes: ['./www
 class Forge:
     """Serves one repository with `git http-backend`, and receives alerts. Daemons that start later trust it."""
 
-    def __init__(self) -> None:
+    def __init__(self, name: str = f"IP:{ADDRESS}") -> None:
         OPTIONS.internet.ip(f"addr add {ADDRESS}/32 dev lo")
         self.folder: Path = OPTIONS.work / "forge/site"
         run("git", "init", "-q", "-b", "main", str(self.folder))
@@ -62,7 +62,7 @@ class Forge:
                     Handler(tunnel, self.client_address, self.server)
 
         tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-        tls.load_cert_chain(certificate(f"IP:{ADDRESS}"))
+        tls.load_cert_chain(certificate(name))
         os.environ |= {"SSL_CERT_FILE": str(OPTIONS.work / "ca.pem"), "no_proxy": "*", "NO_PROXY": "*"}
         secure, plain = (ThreadingHTTPServer((ADDRESS, port), Handler) for port in (443, 80))
         secure.socket = tls.wrap_socket(secure.socket, server_side=True, do_handshake_on_connect=False)

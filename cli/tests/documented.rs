@@ -3,14 +3,15 @@
 //!
 //! The words after `sh` in a fenced block say how it is treated. `sh on a` is run on the node `a`, which the page
 //! itself starts with `dunlin up`. `sh shown` needs something that tests lack (root, Docker, systemd), so it is only
-//! checked against the grammar, as are commands within sentences. A block with neither fails the test. A small wrapper
+//! checked against the grammar, as are commands within sentences. `sh lab a` is checked in the same way, and
+//! `scripts/guides.py` runs it. Any other block fails the test. A small wrapper
 //! script around the real program gives each daemon on this machine its own name, address and folder.
 //!
 //! A block marked `yaml file NAME` is written to that file, and `diff file NAME` changes it. A `text output` block is
 //! compared with what the block before it printed: see [`Kind`] and [`output`].
 //!
-//! Pages for operators find the nodes `a` and `b` running, with the service `hello`. Guides find the node `a`, and a
-//! guide that shows output has a cluster of its own. A `yaml` block with services must be a valid Compose file.
+//! Pages for operators find the nodes `a` and `b` running, with the service `hello`. Guides find the node `a`. A
+//! page that shows output has a cluster of its own. A `yaml` block with services must be a valid Compose file.
 
 mod fences;
 mod links;
@@ -19,6 +20,7 @@ mod reference;
 mod spelling;
 
 use std::fs;
+use std::ops::Range;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
@@ -190,7 +192,7 @@ impl Page {
     }
 
     fn follow(&mut self, page: &str) {
-        for block in blocks(page) {
+        for block in blocks(page).into_iter().filter(|block| !block.in_lab) {
             for [language, name, text] in &block.files {
                 let path = self.folder.path().join(name);
                 let text = match language.as_str() {
@@ -402,14 +404,22 @@ fn the_quickstart_works() {
     Page::open(11).follow(&page("docs/start/quickstart.md"));
 }
 
-#[test]
-fn operations_work() {
-    let mut cluster = Page::open(21);
+/// The cluster that a page for operators finds.
+fn two_hosts(number: u8) -> Page {
+    let mut cluster = Page::open(number);
     cluster.run("a", "dunlin up &\ndunlin ticket > ticket");
     cluster.run("b", "dunlin up --join ticket &");
     cluster.run("a", "dunlin deploy examples/hello/compose.yaml");
+    cluster
+}
+
+#[test]
+fn operations_work() {
+    let mut cluster = two_hosts(21);
     for name in files("docs/operate") {
-        cluster.follow(&page(&name));
+        if !shows_output(&name) {
+            cluster.follow(&page(&name));
+        }
     }
 }
 
@@ -424,30 +434,45 @@ fn the_guides_work() {
     }
 }
 
+/// Whether a page shows output that this test compares.
 fn shows_output(name: &str) -> bool {
-    let blocks = blocks(&page(name));
-    blocks.iter().any(|block| block.output.is_some())
+    let mut blocks = blocks(&page(name)).into_iter();
+    blocks.any(|block| block.output.is_some() && !block.in_lab)
 }
 
-#[test]
-fn guides_show_the_real_output() {
-    let mut names = files("docs/guides");
+/// Follows each page of a folder that shows output, in a cluster of its own. `numbers` keeps their addresses apart.
+fn follow_each(folder: &str, numbers: Range<u8>, open: fn(u8, &str) -> Page) {
+    let mut names = files(folder);
     names.retain(|name| shows_output(name));
-    assert!(names.len() > 1, "{names:?}");
+    let numbers = numbers.step_by(4);
+    assert!((2..=numbers.len()).contains(&names.len()), "{names:?}");
     // The pages mostly wait, so they run side by side.
     std::thread::scope(|scope| {
-        for (name, number) in names.iter().zip((41..=250).step_by(4)) {
+        for (name, number) in names.iter().zip(numbers) {
             let follow = move || {
-                let (page, mut cluster) = (page(name), Page::open(number));
-                if !page.contains("```sh on a\ndunlin up") {
-                    cluster.run("a", "dunlin up &");
-                }
-                cluster.follow(&page);
+                let page = page(name);
+                open(number, &page).follow(&page);
             };
             let thread = std::thread::Builder::new().name(name.clone());
             thread.spawn_scoped(scope, follow).expect("a thread");
         }
     });
+}
+
+#[test]
+fn guides_show_the_real_output() {
+    follow_each("docs/guides", 41..181, |number, page| {
+        let mut cluster = Page::open(number);
+        if !page.contains("```sh on a\ndunlin up") {
+            cluster.run("a", "dunlin up &");
+        }
+        cluster
+    });
+}
+
+#[test]
+fn pages_for_operators_show_the_real_output() {
+    follow_each("docs/operate", 181..249, |number, _| two_hosts(number));
 }
 
 #[test]
@@ -457,8 +482,10 @@ fn commands_of_all_pages_are_understood() {
     let is_written = |name: &String| !name.contains("benchmarks") && !name.contains("/commands.");
     for name in pages().into_iter().filter(is_written) {
         let page = page(&name);
-        for block in blocks(&page).iter().filter(|block| block.on.is_none()) {
-            lines.extend(block.text.lines().map(str::to_owned));
+        for block in blocks(&page) {
+            let is_checked =
+                |line: &&str| block.on.is_none() || (block.in_lab && line.starts_with("dunlin "));
+            lines.extend(block.text.lines().filter(is_checked).map(str::to_owned));
         }
         let mut commands = within_sentences(&page);
         // Text with an ellipsis is a pattern, not a command.

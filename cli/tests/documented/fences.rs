@@ -16,6 +16,8 @@ pub(super) enum Kind {
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Block {
     pub(super) on: Option<String>,
+    /// A lab of `scripts/guides.py` runs it, on hosts that this test does not have.
+    pub(super) in_lab: bool,
     pub(super) text: String,
     pub(super) kind: Kind,
     /// The files that the page writes or changes before this block: their language, name and text.
@@ -37,10 +39,10 @@ pub(super) fn blocks(page: &str) -> Vec<Block> {
         let words: Vec<&str> = info.split(' ').collect();
         let (on, kind) = match words[..] {
             ["sh", "shown"] => (None, Kind::Changes),
-            ["sh", "on", node] => (Some(node), Kind::Changes),
-            ["sh", "on", node, "fails"] => (Some(node), Kind::Fails),
-            ["sh", "on", node, "reads"] => (Some(node), Kind::Reads),
-            ["sh", ..] => panic!("a block says neither `shown` nor `on` a node: {text}"),
+            ["sh", "on" | "lab", node] => (Some(node), Kind::Changes),
+            ["sh", "on" | "lab", node, "fails"] => (Some(node), Kind::Fails),
+            ["sh", "on" | "lab", node, "reads"] => (Some(node), Kind::Reads),
+            ["sh", ..] => panic!("a block says none of `shown`, `on` and `lab`: {text}"),
             [language, "file", name] => {
                 files.push([language.to_owned(), name.to_owned(), text]);
                 continue;
@@ -55,6 +57,7 @@ pub(super) fn blocks(page: &str) -> Vec<Block> {
         };
         blocks.push(Block {
             on: on.map(str::to_owned),
+            in_lab: words[1] == "lab",
             text,
             kind,
             files: std::mem::take(&mut files),

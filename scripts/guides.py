@@ -1,0 +1,245 @@
+"""The scenarios of `scripts/sites` that follow a page of the manual. Each prepares what its page takes for granted."""
+
+import os
+import re
+import shutil
+import tarfile
+from collections.abc import Iterable
+from pathlib import Path
+
+from batch import add, installed_files
+from forge import ADDRESS, Forge
+from guides_runner import TOP, Guide
+from internet import OPTIONS, Host, beside, cluster, home, public, require, run, until
+from outages_lab import certificate
+from upgrades import install
+
+# The bcrypt hash of "token-of-the-registry".
+REGISTRY_LOGIN = "ann:$2b$04$8.SzstKEnIeGhqGSGVuSKePCMBH31kblKVafEPLHvaW9Gg4dpRll.\n"
+
+
+def with_libraries(*programs: str) -> set[Path]:
+    paths = [shutil.which(name) or name for name in programs]
+    libraries = [word for path in paths for word in run("ldd", path).split() if word.startswith("/")]
+    return {Path(path) for path in paths + libraries}
+
+
+def engines(*hosts: Host, image: str = "busybox", files: Iterable[Path] = ()) -> None:
+    """Starts engines that have an image of this name. It stands in for the public one, with this machine's programs."""
+    with tarfile.open(file := OPTIONS.work / "image.tar", "w", dereference=True) as archive:
+        archive.add(shutil.which("busybox") or "busybox", "bin/busybox")
+        for name in set(run("busybox", "--list").split()) - {"busybox"}:
+            link = tarfile.TarInfo(f"bin/{name}")
+            link.type, link.linkname = tarfile.SYMTYPE, "busybox"
+            archive.addfile(link)
+        add(archive, "etc/passwd", b"root:*:0:0::/root:/bin/sh\n")
+        for path in sorted({Path("/tmp"), *files}):
+            archive.add(path, recursive=False)
+    for host in hosts:
+        host.start_engine()
+    hosts[0].docker("import", str(file), image)
+    hosts[0].docker("save", "--output", str(file), image)
+    for host in hosts[1:]:
+        host.docker("load", "--input", str(file))
+
+
+def resolve(name: str, address: str) -> None:
+    """Adds a name to the /etc/hosts of the lab's own mount namespace."""
+    (file := OPTIONS.work / f"hosts-{name}").write_text(f"{Path('/etc/hosts').read_text()}\n{address} {name}\n")
+    run("mount", "--bind", str(file), "/etc/hosts")
+
+
+def hello(host: Host) -> None:
+    host.ask("deploy", "--file", str(TOP / "examples/hello/compose.yaml"))
+
+
+def with_client(page: str, node: Host, name: str) -> Guide:
+    """A node with a published panel, and a computer without a daemon that trusts the panel's certificate."""
+    guide = Guide(page, node, public(name))
+    resolve("panel.example.org", node.uplink.address)
+    cluster(node)
+    node.ask("panel", "publish", "panel.example.org")
+    until("the cluster has an authority", lambda: "CERTIFICATE" in node.ask("routes", "--authority"))
+    (authority := OPTIONS.work / "authority.pem").write_text(node.ask("routes", "--authority"))
+    guide.variables[name] = {"DUNLIN_HOST": "", "SSL_CERT_FILE": str(authority), "CURL_CA_BUNDLE": str(authority)}
+    until("the panel answers", lambda: guide.run(name, "curl -s https://panel.example.org") == 0)
+    return guide
+
+
+def give_token(guide: Guide, name: str) -> None:
+    """Stores the token that the page has just created, as a user does in the settings of a pipeline."""
+    tokens = re.findall(r"dunlin_\S+", guide.printed)
+    require(tokens, f"no token in: {guide.printed}")
+    guide.variables[name] |= {"DUNLIN_HOST": "https://panel.example.org", "DUNLIN_TOKEN": tokens[0]}
+
+
+def guide_git() -> None:
+    """follows the page 'Deploy from git'"""
+    forge = Forge("DNS:git.example.org")
+    forge.is_public = True
+    resolve("git.example.org", ADDRESS)
+    engines(a := public("a"))
+    cluster(a)
+    guide = Guide("guides/git.md", a)
+    run("git", "init", "-q", "--bare", "-b", "main", origin := str(forge.folder.with_name("shop.git")))
+    settings = ["user.name=Ann", "user.email=ann@example.org", "push.default=current"]
+    run("git", "clone", "-q", *(f"--config={each}" for each in settings), origin, str(guide.folder))
+    guide.follow()
+
+
+def guide_images() -> None:
+    """follows the page 'Images and registries'"""
+    OPTIONS.internet.ip(f"addr add {ADDRESS}/32 dev lo")
+    resolve("registry.example.org", ADDRESS)
+    key = certificate("DNS:registry.example.org")
+    os.environ |= {"SSL_CERT_FILE": str(OPTIONS.work / "ca.pem"), "no_proxy": "*", "NO_PROXY": "*"}
+    (logins := OPTIONS.work / "logins").write_text(REGISTRY_LOGIN)
+    (settings := OPTIONS.work / "registry.yaml").write_text(f"""version: 0.1
+storage: {{filesystem: {{rootdirectory: {OPTIONS.work}/registry}}}}
+http: {{addr: "{ADDRESS}:443", tls: {{certificate: {key}, key: {key}}}}}
+auth: {{htpasswd: {{realm: lab, path: {logins}}}}}
+""")
+    OPTIONS.internet.spawn("registry", "docker-registry", "serve", str(settings))
+    engines(laptop := public("laptop"))
+    (a := public("a")).start_engine()
+    cluster(a)
+    guide = Guide("guides/images.md", a, laptop)
+    (guide.folder / "token").write_text("token-of-the-registry\n")
+    login = "docker login registry.example.org -u ann --password-stdin <token"
+    until("the registry takes the login", lambda: guide.run("laptop", login) == 0)
+    guide.variables["laptop"]["DUNLIN_HOST"] = a.api
+    guide.follow()
+
+
+def guide_pipelines() -> None:
+    """follows the page 'Deploy from a pipeline'"""
+    engines(a := public("a"))
+    guide = with_client("guides/pipelines.md", a, "ci")
+    guide.follow("## Deploy\n")
+    give_token(guide, "ci")
+    guide.follow()
+
+
+def guide_clustered() -> None:
+    """follows the page 'Clustered software'"""
+    hosts = [public(name) for name in "abc"]
+    engines(*hosts, image="quay.io/coreos/etcd:v3.5.21", files=with_libraries("etcd", "etcdctl"))
+    cluster(*hosts)
+    Guide("guides/clustered.md", *hosts).follow()
+
+
+def guide_fleet() -> None:
+    """follows the page 'A fleet'"""
+    hub, berlin, paris = public("hub"), home("berlin1", "port-restricted"), home("paris1", "port-restricted")
+    engines(hub, berlin, paris)
+    cluster(hub)
+    guide = Guide("guides/fleet.md", hub, berlin, paris)
+    guide.follow("## While a site is offline")
+    paris.uplink.cut()
+    guide.follow("When the link is back")
+    paris.uplink.cut(False)
+    guide.follow()
+
+
+def guide_devices() -> None:
+    """follows the page 'Devices that come and go'"""
+    hub, van1, van2 = public("hub"), home("van1", "port-restricted"), home("van2", "port-restricted")
+    engines(hub, van1, van2)
+    cluster(hub)
+    guide = Guide("guides/devices.md", hub, van1, van2)
+    guide.follow("## While a device is away")
+    van2.uplink.cut()
+    guide.follow("When the van has a link again")
+    van2.uplink.cut(False)
+    guide.follow()
+
+
+def guide_plugins() -> None:
+    """follows the page 'Plugins'"""
+    files = {path for path in installed_files("python3") if not str(path).startswith("/usr/share/")}
+    engines(a := public("a"), image="python:3-slim", files=files | with_libraries("/usr/bin/python3"))
+    a.docker("tag", "python:3-slim", "python:latest")
+    cluster(a)
+    Guide("guides/plugins.md", a).follow()
+
+
+def guide_pods() -> None:
+    """follows the page 'Sidecars and init containers'"""
+    engines(a := public("a"))
+    cluster(a)
+    Guide("guides/pods.md", a).follow()
+
+
+def guide_joining() -> None:
+    """follows the page 'Joining'"""
+    a = home("a", "port-restricted")
+    guide = Guide("operate/joining.md", a, beside(a, "b"), beside(a, "kiosk"))
+    # `Host.start` would turn mDNS off. The service makes this a cluster in use, which joins no other.
+    require(guide.run("a", "dunlin up &\ndunlin run --name web -- dunlin whoami") == 0, guide.printed)
+    guide.follow()
+
+
+def guide_addresses() -> None:
+    """follows the page 'Floating addresses'"""
+    a = home("a", "port-restricted")
+    hosts = [a, beside(a, "b"), beside(a, "c")]
+    cluster(*hosts)
+    hello(a)
+    guide = Guide("operate/addresses.md", *hosts, beside(a, "laptop"))
+    guide.follow("## When the holder fails")
+    [holder] = [host for host in hosts if "192.168.1.50/" in host.sh("ip address")]
+    holder.power_off()
+    guide.follow()
+
+
+def guide_sites() -> None:
+    """follows the page 'Several sites'"""
+    Guide("operate/sites.md", public("server"), home("home", "port-restricted"), home("van", "symmetric")).follow()
+
+
+def guide_users() -> None:
+    """follows the page 'Users and roles'"""
+    guide = with_client("operate/users.md", a := public("a"), "laptop")
+    hello(a)
+    guide.follow()
+
+
+def guide_rights() -> None:
+    """follows the page 'Namespaces and pools'"""
+    engines(a := public("a"))
+    guide = with_client("operate/rights.md", a, "ci")
+    (van := public("van7")).start("--join", a.ask("ticket", "--uses", "1").split()[-1])
+    until("the van has joined", lambda: van.name in a.alive())
+    guide.follow("The blog's pipeline")
+    give_token(guide, "ci")
+    guide.follow()
+
+
+def guide_panel() -> None:
+    """follows the page 'Panel'"""
+    cluster(a := public("a"))
+    Guide("operate/panel.md", a).follow()
+
+
+def guide_upgrade() -> None:
+    """follows the page 'Upgrade'"""
+    hosts = public("a"), public("b")
+    new = install(*hosts)
+    cluster(*hosts)
+    guide = Guide("operate/upgrade.md", *hosts)
+    shutil.move(new, guide.folder / "dunlin-new")
+    guide.follow()
+
+
+def guide_recovery() -> None:
+    """follows the page 'Disaster recovery'"""
+    cluster(a := public("a"))
+    guide = Guide("operate/recovery.md", a, public("new"))
+    guide.follow("## All hosts are gone")
+    a.power_off()
+    guide.follow()
+
+
+GUIDES = [guide_git, guide_images, guide_pipelines, guide_clustered, guide_fleet, guide_devices, guide_plugins]
+GUIDES += [guide_pods, guide_joining, guide_addresses, guide_sites, guide_users, guide_rights, guide_panel]
+GUIDES += [guide_upgrade, guide_recovery]
