@@ -23,7 +23,7 @@ pub const DEPLOY: Section = Section {
         ),
         yes(
             "endpoint_mode",
-            "`dnsrr`: all containers get [own addresses](../guides/clustered.md#peers) for its name; `vip`: none does",
+            "`dnsrr`: all containers get [own addresses](clustered.md#peers) for its name; `vip`: none does",
         ),
         yes("rollback_config", "default: as `update_config`"),
     ],

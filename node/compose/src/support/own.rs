@@ -67,7 +67,7 @@ pub const SERVICE_DUNLIN: Section = Section {
         ),
         yes(
             "scheduler",
-            "the [plugin](../guides/plugins.md#schedulers) that chooses its nodes",
+            "the [plugin](plugins.md#schedulers) that chooses its nodes",
         ),
         yes(
             "plugin",
@@ -83,15 +83,15 @@ pub const SERVICE_DUNLIN: Section = Section {
         ),
         yes(
             "peers",
-            "a name, or `false`: services with the same name get [each other's own addresses](../guides/clustered.md#peers)",
+            "a name, or `false`: services with the same name get [each other's own addresses](clustered.md#peers)",
         ),
         yes(
             "quorum",
-            "a name, or `false`: services with the same name are [spread, and stopped one at a time](../guides/clustered.md#quorums)",
+            "a name, or `false`: services with the same name are [spread, and stopped one at a time](clustered.md#quorums)",
         ),
         yes(
             "rebalance",
-            "whether running replicas [may be moved](../operate/rebalancing.md#which-moves) to even out nodes",
+            "whether running replicas [may be moved](rebalancing.md#which-moves) to even out nodes",
         ),
         yes(
             "together",
@@ -173,7 +173,7 @@ pub const FOLLOW: Section = Section {
         yes("every", "interval between checks of the registry"),
         yes(
             "tag",
-            "a range of versions such as `~1.4`, of which the service gets [the newest](../guides/images.md#newest-version)",
+            "a range of versions such as `~1.4`, of which the service gets [the newest](images.md#newest-version)",
         ),
     ],
 };
@@ -202,7 +202,7 @@ pub const PLUGIN: Section = Section {
             "options",
             "names with their defaults, for `dunlin plugin set`",
         ),
-        yes("rights", "a list of [rights](../guides/plugins.md#rights)"),
+        yes("rights", "a list of [rights](plugins.md#rights)"),
         yes(
             "timeout",
             "the time limit of a call: 100ms to 10s, default 2s",
