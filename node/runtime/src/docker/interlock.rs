@@ -16,12 +16,15 @@ const FILTER: &str = "pref 1 handle 0xd093 protocol all bpf";
 
 // Classic BPF: operations, and the offsets of a packet's fields.
 const LOAD: u16 = 0x20;
+const LOAD_HALF: u16 = 0x28;
 const AND: u16 = 0x54;
 const IF_EQUAL: u16 = 0x15;
 const IF_ANY_BIT: u16 = 0x45;
 const RETURN: u16 = 0x06;
 const PROTOCOL: u32 = 0xffff_f000;
+const PACKET_TYPE: u32 = 0xffff_f004;
 const MARK: u32 = 0xffff_f014;
+const DESTINATION_MAC: u32 = 0xffe0_0000;
 const IPV4_DESTINATION: u32 = 0xfff0_0010;
 
 /// Goes on to the next filter, which may limit the bandwidth.
@@ -37,6 +40,11 @@ pub(super) struct Interlock {
 }
 
 impl Interlock {
+    pub(super) const OF_TUNNEL: Self = Self {
+        marks: DIRECT_MARK,
+        only: None,
+    };
+
     /// The lines for `tc`. `hook` is `ingress` or `egress`.
     pub(super) fn add(self, device: &str, hook: &str) -> [String; 2] {
         let mut program = Vec::new();
@@ -50,6 +58,16 @@ impl Interlock {
                 (LOAD, 0, 0, IPV4_DESTINATION),
                 (AND, 0, 0, mask),
                 (IF_EQUAL, 0, 2, first.to_bits() & mask),
+            ]);
+        }
+        if self == Self::OF_TUNNEL {
+            // A VXLAN device itself answers ARP, and packets that are too large. It types those frames as for the host.
+            // A frame from the wire has that type only with the device's own address, which begins with fe:ff.
+            program.extend([
+                (LOAD, 0, 0, PACKET_TYPE),
+                (IF_EQUAL, 0, 2, libc::PACKET_HOST.into()),
+                (LOAD_HALF, 0, 0, DESTINATION_MAC),
+                (IF_EQUAL, 0, 2, 0xfeff),
             ]);
         }
         program.extend([

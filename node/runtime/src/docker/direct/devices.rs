@@ -19,7 +19,7 @@ use rtnetlink::{Handle, LinkBridgePort, LinkUnspec, LinkVxlan, RouteMessageBuild
 use tokio_util::task::AbortOnDropHandle;
 
 use super::super::guard::tools;
-use super::super::interlock::{DIRECT_MARK, Interlock};
+use super::super::interlock::Interlock;
 use super::super::rules::to_io;
 use super::super::tap;
 
@@ -333,8 +333,7 @@ impl Kernel {
 
 /// Lets the device take only packets that the filter has passed.
 async fn interlock(device: &str) -> io::Result<()> {
-    let (marks, only) = (DIRECT_MARK, None);
-    let lines = Interlock { marks, only }.add(device, "ingress");
+    let lines = Interlock::OF_TUNNEL.add(device, "ingress");
     tools::batch("tc", &lines).await.map_err(io::Error::other)
 }
 
