@@ -136,7 +136,7 @@ impl Engine {
     }
 
     /// The automatic rollbacks that the daemon should write now, together with the earlier content of their configs.
-    pub fn due_rollbacks(&self) -> Vec<dunlin_state::desired::Command> {
+    pub fn due_rollbacks(&self) -> Vec<Command> {
         self.controller.due_rollbacks()
     }
 
