@@ -205,7 +205,7 @@ def lifecycle_fields(host: Host) -> None:
     )
     until("the pod runs", lambda: any(one["ready"] for one in replicas(host, "polite")))
     began = int(time.time())
-    host.ask("rm", "polite")
+    host.ask("restart", "polite")
     until("the pod has got its own signal", lambda: said("stop"))
     require(int(said("stop")[0].split("-")[1]) >= began + 3, "the signal came before the end of preStop's sleep")
     require(not said("absent") + said("root") + said("held"), f"a pod that must not start has run: {said()}")

@@ -142,6 +142,7 @@ def chart_hooks() -> None:
     host.ask("-n", "default", "git", "add", "site", URL, "--path", "k8s", "--every", "1s", "--host-access")
     for number, end in (8, "badly"), (9, "well"):
         commit(number)
+        until("the new Secret is approved", lambda: host.ask("git", "approve", "--detach", "default/site") or True)
         until("the commit's hook runs", started(number))
         runs(host, 7)
         say(f"end-{number}-{end}")
