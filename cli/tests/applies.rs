@@ -65,7 +65,7 @@ fn pair() -> [Daemon; 2] {
     });
     apply(&first, &workload("web", "one")).expect(0, &[]);
     until("both have the project", || {
-        second.ask(&["inspect", "web"]).code == 0
+        second.ask(&["inspect", "web"]).code == Some(0)
     });
     [first, second]
 }
