@@ -195,10 +195,20 @@ fn undo_keeps_the_other_objects_and_allows_more() {
     ] {
         apply(&node, &text).expect(0, &[]);
     }
+    // More than the versions that a project keeps.
+    let later = Vec::from_iter((0..7).map(|number| service(&format!("later{number}"), "none")));
+    for text in &later {
+        apply(&node, text).expect(0, &[]);
+    }
     node.ask(&["rollout", "undo", "-d", "deploy/web"])
         .expect(0, &[]);
     let (stored, said) = exported(&node);
-    assert_eq!(stored, workload("web", "one") + &workload("api", "one"));
+    for object in later
+        .iter()
+        .chain(&[workload("web", "one"), workload("api", "one")])
+    {
+        assert!(stored.contains(object), "{stored}");
+    }
     assert!(!said.text.contains("has changed"), "{}", said.text);
     apply(&node, &(policy("") + &service("shop", "web"))).expect(0, &[]);
     let web = spec(&node, "web");

@@ -16,6 +16,9 @@ use super::{Kept, KeptSecret};
 
 const MAX_VERSIONS: usize = 6;
 
+/// So many of the newest versions have no gap, so that a rollback of the project undoes one deploy.
+const ALWAYS_KEPT: usize = 3;
+
 /// Every node stores the files, so a project that needs several secrets keeps only this many earlier versions.
 const EARLIER_IF_LARGE: usize = 2;
 
@@ -208,6 +211,30 @@ impl Versions {
         listed.collect()
     }
 
+    /// Applies of single objects would soon push out the version to which a workload can be rolled back. So manifests
+    /// first lose an old version whose specifications newer ones have too.
+    fn make_room(&mut self) {
+        let has_objects = self
+            .0
+            .first()
+            .is_some_and(|newest| !newest.additions.is_empty());
+        let is_repeated = |index: &usize| {
+            let mut marks = self.0[*index]
+                .version
+                .marks
+                .iter()
+                .chain(&self.0[*index].version.last);
+            marks.all(|mark| self.0[..*index].iter().any(|newer| newer.version.has(mark)))
+        };
+        if has_objects
+            && self.0.len() > MAX_VERSIONS
+            && let Some(index) = (ALWAYS_KEPT..self.0.len()).rev().find(is_repeated)
+        {
+            self.0.remove(index);
+        }
+        self.0.truncate(MAX_VERSIONS);
+    }
+
     /// Adds the packed files of a deploy, and packs as many versions as fit. `restored` is the version that a rollback
     /// has deployed again. `None` if the files have to be stored by themselves.
     pub fn add(
@@ -259,7 +286,7 @@ impl Versions {
             newest.version.secrets = new.version.secrets;
             newest.additions = new.additions;
         }
-        self.0.truncate(MAX_VERSIONS);
+        self.make_room();
         let (newest, earlier) = self.0.split_first()?;
         (0..=earlier.len()).rev().find_map(|count| {
             Kept {
