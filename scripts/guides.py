@@ -32,7 +32,8 @@ def engines(*hosts: Host, image: str = "busybox", files: Iterable[Path] = ()) ->
             link = tarfile.TarInfo(f"bin/{name}")
             link.type, link.linkname = tarfile.SYMTYPE, "busybox"
             archive.addfile(link)
-        add(archive, "etc/passwd", b"root:*:0:0::/root:/bin/sh\n")
+        add(archive, "etc/passwd", b"root:*:0:0::/root:/bin/sh\nnobody:*:65534:65534::/:/bin/false\n")
+        add(archive, "etc/group", b"root:*:0:\nnogroup:*:65534:\n")
         for path in sorted({Path("/tmp"), *files}):
             archive.add(path, recursive=False)
     for host in hosts:

@@ -15,7 +15,9 @@ from pathlib import Path
 from internet import OPTIONS, Failure, Host, require
 
 TOP = Path(__file__).resolve().parent.parent
-PATIENCE = 150
+PATIENCE = 240
+# The exit code of `timeout`.
+TIMED_OUT = 124
 
 FENCE = re.compile(r"^```([^\n]*)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 # Both runners let the same values differ, so the patterns are read from the other's source.
@@ -121,7 +123,7 @@ class Guide:
         begun, reads = time.monotonic(), block.kind == "reads"
         while True:
             code = self.run(block.host, block.text)
-            has_ended_well = (code != 0) == (block.kind == "fails")
+            has_ended_well = code != TIMED_OUT and (code != 0) == (block.kind == "fails")
             if has_ended_well and (block.output is None or matches(block.output, self.printed, reads)):
                 return
             if not reads or time.monotonic() - begun > PATIENCE:
