@@ -163,7 +163,6 @@ async fn deploy(args: &DeployArgs, context: &mut Context) -> Result<Exit, Failur
     };
     let known = (&args.takeover, &decider.snapshot);
     let docker = takeover::offer(&deployment.project, known, context).await?;
-    let deployment = decider.prepare(deployment, context).await?;
     let (deployment, deployed) =
         Box::pin(write(&mut decider, deployment, docker, args, context)).await?;
     let is_wanted = |deployed: &DeployedService| {
@@ -224,7 +223,7 @@ async fn report_orphans(
     }
 }
 
-/// Writes the deploy, and decides it again if another one has changed the cluster in the meantime.
+/// Prepares and writes the deploy, and decides it again if another one has changed the cluster in the meantime.
 async fn write(
     decider: &mut Decider,
     mut deployment: Deployment,
@@ -239,7 +238,12 @@ async fn write(
     };
     let mut attempt = 1;
     loop {
-        match replace(&deployment, std::mem::take(&mut docker), args, context).await {
+        let written = async {
+            deployment = decider.prepare(deployment.clone(), context).await?;
+            replace(&deployment, std::mem::take(&mut docker), args, context).await
+        };
+        let written = written.await;
+        match written {
             Err(Failure::Client(ClientError::Answered(body)))
                 if body.code == ErrorCode::Conflict && attempt < attempts =>
             {

@@ -118,7 +118,7 @@ impl Assumed {
     }
 
     /// The project's name, if its stored objects are not as assumed.
-    fn changed_objects(&self, desired: &Desired) -> Option<ServiceKey> {
+    pub fn changed_objects(&self, desired: &Desired) -> Option<ServiceKey> {
         let project = self.project.as_ref()?;
         let files = ProjectFiles::key(&project.namespace, &project.name)?;
         if desired.items.basis(&files) == *project.basis.as_ref()? {

@@ -14,13 +14,22 @@ use dunlin_state::desired::Command;
 use dunlin_state::model::NodeId;
 use dunlin_state::model::ServiceKey;
 
+use crate::projects::objects;
 use crate::{Services, changes};
 
 /// Answers like a deploy, but changes nothing.
 pub async fn plan(context: &Services, call: Call<op::Plan>) -> Answer<DeployPlan> {
     let (caller, request) = (call.caller, call.body);
     let commands = changes::commands(&request, &caller)?;
-    ask(context, &caller, commands, &[]).await
+    let plan = ask(context, &caller, commands, &[]).await;
+    let is_own = request
+        .project
+        .iter()
+        .any(|project| caller.sees(&project.namespace));
+    if is_own && !matches!(&plan, Ok(plan) if plan.question.is_none()) {
+        objects::check_basis(context, &request).await?;
+    }
+    plan
 }
 
 /// The plan with all questions and warnings, whatever the caller has accepted.

@@ -57,6 +57,20 @@ pub(crate) async fn write(
     request: &ReplaceRequest,
     units: &[Vec<Command>],
 ) -> Answer<DeployReport> {
+    let written = Box::pin(attempt(context, caller, request, units)).await;
+    if matches!(&written, Err(Failure(body)) if !matches!(body.code, ErrorCode::Forbidden | ErrorCode::Conflict))
+    {
+        objects::check_basis(context, &request.deploy).await?;
+    }
+    written
+}
+
+async fn attempt(
+    context: &Services,
+    caller: &Caller,
+    request: &ReplaceRequest,
+    units: &[Vec<Command>],
+) -> Answer<DeployReport> {
     let replaced = request
         .stops
         .iter()

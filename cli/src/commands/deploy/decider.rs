@@ -284,8 +284,7 @@ impl Decider {
             now.retain(|known| !is_own(known));
             now.extend(before.into_iter().filter(is_own));
         }
-        let deployment = self.settle(context).await?;
-        self.prepare(deployment, context).await
+        self.settle(context).await
     }
 
     async fn bring_logins(

@@ -2,8 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use dunlin_api::{ErrorBody, ErrorCode, ItemRequest, KnownProject, ProjectQuery, StoredObjects};
+use dunlin_api::{
+    DeployRequest, ErrorBody, ErrorCode, ItemRequest, KnownProject, ProjectQuery, StoredObjects,
+};
 use dunlin_base::clock::wall_millis;
+use dunlin_base::handle::{Assumed, Unanswered};
 use dunlin_base::{Answer, Caller, Failure};
 use dunlin_core::engine::Engine;
 use dunlin_deploy::{Kept, Marks, Versions};
@@ -140,6 +143,16 @@ pub(super) async fn basis(context: &Services, files: &ItemKey) -> Answer<String>
     let files = files.clone();
     let basis = move |engine: &Engine| engine.desired().items.basis(&files);
     Ok(context.engine.ask(basis).await?)
+}
+
+/// Fails if the objects into which a deploy was merged have changed. Its other faults and risks may come from that alone.
+pub(crate) async fn check_basis(context: &Services, request: &DeployRequest) -> Answer<()> {
+    let assumed = Assumed::by(request);
+    let changed = move |engine: &Engine| assumed.changed_objects(engine.desired());
+    match context.engine.ask(changed).await? {
+        Some(project) => Err(Unanswered::Outdated(project).into()),
+        None => Ok(()),
+    }
 }
 
 /// The commands that store the packed files of a deploy, together with the earlier versions.
