@@ -64,7 +64,6 @@ def identity() -> None:
         "other": container("plain", client, True, hostname="web", networks={"default": names}),
     }
     first.compose(json.dumps({"services": services, "configs": {"nginx": {"content": NGINX}}}))
-    docker(first, "service update --detach --label-add tried=yes p_other")
     known = replicas(first)
 
     def inside(name: str, *words: str) -> str:
@@ -103,9 +102,9 @@ def identity() -> None:
 
     require(authorities("other") == 2, "the bundle lacks an admin's authority")
     bundle = inside("other", "cat", "/run/secrets/identity-ca.crt")
-    second.ask("node", "update", "first", "--role", "node")
+    first.ask("node", "update", "second", "--role", "node")
     until("the lowered admin's authority is gone", lambda: authorities("other") == 1)
-    second.ask("node", "update", "first", "--role", "admin")
+    first.ask("node", "update", "second", "--role", "admin")
     until("the raised admin has an authority", lambda: authorities("other") == 2)
     renewed = inside("other", "cat", "/run/secrets/identity-ca.crt")
     require(set(renewed.split("-----")) != set(bundle.split("-----")), "a withdrawn authority has returned")
@@ -116,6 +115,10 @@ def identity() -> None:
     after = replicas(second)
     require(all(after[name]["workload"] == known[name]["workload"] for name in services), "a container was replaced")
     require(not any(each["restarts"] for each in after.values()), "a replica has restarted")
+
+    docker(second, "service update --detach --env-add TRIED=yes p_other")
+    script = "test $TRIED && cat /run/secrets/identity.crt"
+    until("Docker's client keeps the identity", lambda: second.ask("exec", "p/other", "--", "sh", "-c", script))
 
 
 def offline_identity() -> None:
