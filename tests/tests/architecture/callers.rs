@@ -21,6 +21,8 @@ const CALLERS: &[(&str, &[&str])] = &[
             "node/services/src/git/previews.rs",
             // Renews a stored registry login.
             "node/services/src/helpers.rs",
+            // Writes a rollback that the engine has decided, with configs that the service's own project has made.
+            "node/services/src/projects/automatic.rs",
         ],
     ),
     ("Caller::absent(", &["node/base/src/owner.rs"]),

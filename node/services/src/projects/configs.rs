@@ -8,7 +8,7 @@ mod secrets;
 use dunlin_api::{ChangeReport, ErrorCode, ProjectQuery};
 use dunlin_base::{Answer, Caller, Failure};
 use dunlin_compose::ProjectItem;
-use dunlin_deploy::{Kept, Versions, mark};
+use dunlin_deploy::{Kept, PROJECT_LABEL, Versions, mark};
 use dunlin_state::desired::{Command, Desired, Item, NewItem};
 use dunlin_state::model::{
     ContentId, DockerRecord, ItemKey, ItemKind, Keys, ProjectKey, ServiceKey, ServiceSpec,
@@ -99,7 +99,21 @@ impl Restoration {
             return Ok(plan);
         };
         let whole = format!("`dunlin project rollback {project}` restores it");
-        for item in items.into_iter().filter(|item| uses(key, earlier, item)) {
+        // A client has written the files, so they must not reach a config that no deploy of the project has made.
+        let is_own = |item: &ProjectItem| {
+            let present = desired.items.of(item.kind).get(&item.key);
+            let owner = present.and_then(|present| {
+                present
+                    .labels
+                    .get(PROJECT_LABEL)
+                    .or(present.labels.get(DockerRecord::STACK))
+            });
+            item.kind == ItemKind::Secret || owner == Some(&project.name)
+        };
+        for item in items
+            .into_iter()
+            .filter(|item| uses(key, earlier, item) && is_own(item))
+        {
             plan.add_unless_shared(context, &desired, (key, version), item, &whole);
         }
         let used = |name: &ItemKey| {
