@@ -23,6 +23,8 @@ const CALLERS: &[(&str, &[&str])] = &[
             "node/services/src/helpers.rs",
             // Writes a rollback that the engine has decided, with configs that the service's own project has made.
             "node/services/src/projects/automatic.rs",
+            // Deploys objects that were applied at the same time, as an operator of their namespace.
+            "node/services/src/projects/merger.rs",
         ],
     ),
     ("Caller::absent(", &["node/base/src/owner.rs"]),
