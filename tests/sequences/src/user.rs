@@ -420,11 +420,15 @@ impl<C: Cluster> User<'_, C> {
         seen.services = own
             .map(|one| (one.service.name().to_owned(), one))
             .collect();
-        let items = known
-            .secrets
+        // The list of a project's claims belongs to their data, and must go with the last of them.
+        let mut volumes = known.volumes.iter().map(|one| &one.volume);
+        let has_claims =
+            volumes.any(|volume| volume.namespace() == project && volume.claim_name().is_some());
+        let configs = known
+            .configs
             .iter()
-            .chain(&known.configs)
-            .map(|item| &item.name);
+            .filter(|item| !(has_claims && item.name.name() == format!("claims.{project}")));
+        let items = known.secrets.iter().chain(configs).map(|item| &item.name);
         seen.items = items
             .filter(|key| key.namespace() == project && !key.name().starts_with("image."))
             .map(ToString::to_string)

@@ -33,6 +33,21 @@ fn uses(service: &ServiceKey, spec: &ServiceSpec, item: &ProjectItem) -> bool {
             .any(|source| source == (item.kind, item.key.name()))
 }
 
+/// A client has written the stored files, so they must not reach a config that no deploy of the project has made.
+fn is_own(item: &ProjectItem, project: &ProjectKey, desired: &Desired) -> bool {
+    let labels = desired
+        .items
+        .of(item.kind)
+        .get(&item.key)
+        .map(|present| &present.labels);
+    let owner = labels.and_then(|labels| {
+        labels
+            .get(PROJECT_LABEL)
+            .or(labels.get(DockerRecord::STACK))
+    });
+    item.kind == ItemKind::Secret || owner == Some(&project.name)
+}
+
 async fn stored_items(
     context: &Services,
     caller: &Caller,
@@ -99,20 +114,9 @@ impl Restoration {
             return Ok(plan);
         };
         let whole = format!("`dunlin project rollback {project}` restores it");
-        // A client has written the files, so they must not reach a config that no deploy of the project has made.
-        let is_own = |item: &ProjectItem| {
-            let present = desired.items.of(item.kind).get(&item.key);
-            let owner = present.and_then(|present| {
-                present
-                    .labels
-                    .get(PROJECT_LABEL)
-                    .or(present.labels.get(DockerRecord::STACK))
-            });
-            item.kind == ItemKind::Secret || owner == Some(&project.name)
-        };
         for item in items
             .into_iter()
-            .filter(|item| uses(key, earlier, item) && is_own(item))
+            .filter(|item| uses(key, earlier, item) && is_own(item, &project, &desired))
         {
             plan.add_unless_shared(context, &desired, (key, version), item, &whole);
         }
