@@ -45,6 +45,16 @@ fn read(file: &File) -> Said<Project> {
 async fn put(cluster: &Memory, secret: &ProjectItem) -> Said {
     let request =
         json!({"value": data_encoding::BASE64.encode(&secret.value), "labels": secret.labels});
+    if secret.kind == dunlin_state::model::ItemKind::Config {
+        let put = call::<op::PutConfig>(
+            cluster,
+            items::configs::put,
+            &secret.key.to_string(),
+            request,
+        )
+        .await;
+        return put.map(notes);
+    }
     call::<op::PutSecret>(
         cluster,
         items::secrets::put,
@@ -62,12 +72,14 @@ pub(super) async fn deploy(cluster: &Memory, file: &File, accept: &[&str]) -> Sa
         remove_orphans: true,
         ..Options::default()
     };
+    let mut has_items = false;
     let deployment = loop {
         match decide(&project, &options, &facts, &snapshot) {
-            Ok(deployment) if deployment.project.items.is_empty() || !facts.sealed.is_empty() => {
+            Ok(deployment) if deployment.project.items.is_empty() || has_items => {
                 break deployment;
             }
             Ok(deployment) => {
+                has_items = true;
                 for secret in &deployment.project.items {
                     put(cluster, secret).await?;
                 }
