@@ -16,9 +16,9 @@ use serde::{Deserialize, Serialize};
 
 pub use self::bandwidth::Bandwidth;
 pub use self::syntax::{CallerRule, Destination, EgressRule, Ports, matches_name};
-use crate::network::DEFAULT_NETWORK;
 use crate::{
-    NetworkMode, Networks, NodeId, Protocol, ServiceKey, ServiceSpec, networks_of, share_network,
+    DEFAULT_NETWORK, NetworkMode, Networks, NodeId, Protocol, ServiceKey, ServiceSpec, networks_of,
+    share_network,
 };
 
 /// The most rules in one list.

@@ -23,6 +23,9 @@ const OF_ENGINES: [&str; 3] = ["docker0", "br-+", "dl+"];
 /// The comment of the daemon's rule where the kernel cannot distinguish services from other programs.
 const WIDE: &str = "dunlin: to all programs of this host";
 
+/// The daemon's own table, which lets only members reach the port of the direct path.
+const OF_DIRECT_PATH: &str = "ip dunlin-direct";
+
 /// Incoming traffic that the firewall must allow.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Need {
@@ -94,8 +97,7 @@ impl Rules {
         let native = output(&["nft", "-j", "list", "ruleset"]).ok();
         let native = native.and_then(|text| {
             Ruleset::read(&text, |table| {
-                table == "ip dunlin-direct"
-                    || is_shared && matches!(table, "ip filter" | "ip6 filter")
+                table == OF_DIRECT_PATH || is_shared && matches!(table, "ip filter" | "ip6 filter")
             })
         });
         if iptables.is_none() && native.is_none() {
