@@ -268,17 +268,19 @@ pub(crate) fn item<'a>(
         ..Kept::of(project, decided, facts)
     };
     kept.version.secrets = secrets::of(decided, (options, facts), snapshot);
+    let mut labels = BTreeMap::from([(PROJECT_LABEL.to_owned(), decided.name.clone())]);
     let packed = kept
         .pack()
         .or_else(|| kept.without_values().pack())
         .or_else(|| {
+            let omitted = crate::manifests::stored::OMITTED_LABEL;
+            labels.insert(omitted.to_owned(), "true".to_owned());
             Kept {
                 version,
                 ..Kept::default()
             }
             .pack()
         });
-    let mut labels = BTreeMap::from([(PROJECT_LABEL.to_owned(), decided.name.clone())]);
     if project.origin.is_manifests {
         labels.insert(
             ProjectFiles::OBJECTS_LABEL.to_owned(),

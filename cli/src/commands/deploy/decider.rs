@@ -31,9 +31,7 @@ impl Decider {
     ) -> Result<Self, Failure> {
         let given = context.namespace.clone();
         let merged = match options.kind {
-            Kind::Project => {
-                Box::pin(objects::merged(&file, options.remove_orphans, context)).await?
-            }
+            Kind::Project => Box::pin(objects::merged(&file, &options, context)).await?,
             Kind::Once(_) | Kind::Single => None,
         };
         let options = Options {
@@ -255,7 +253,7 @@ impl Decider {
         else {
             return Ok(None);
         };
-        let merged = Box::pin(objects::merged(file, self.options.remove_orphans, context)).await?;
+        let merged = Box::pin(objects::merged(file, &self.options, context)).await?;
         Ok(merged.map(|(project, snapshot)| {
             self.facts.paths = files::facts(&project, context).paths;
             self.project = project;

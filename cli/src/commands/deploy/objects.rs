@@ -150,17 +150,19 @@ pub(in crate::commands) async fn stored(
 /// files must stand for the whole project.
 pub(super) async fn merged(
     args: &FileArgs,
-    whole: bool,
+    options: &Options,
     context: &mut Context,
 ) -> Result<Option<(Project, Snapshot)>, Failure> {
     let Some(given) = given(args, context) else {
         return Ok(None);
     };
     let Some((stored, snapshot)) = read(&given, context).await? else {
+        let snapshot = snapshot::take(&given.namespace, context).await?;
+        Holdings::check_unread((&given.project, &given.namespace), options, &snapshot)?;
         context.out.note("warning: the project's stored objects cannot be read here, so the deploy sees only these files")?;
         return Ok(None);
     };
-    let paths = paths(args);
+    let (paths, whole) = (paths(args), options.remove_orphans);
     let project = given.apply(&Disk, &paths, &args.options.skip, &stored, whole);
     project
         .map(|project| Some((project, snapshot)))

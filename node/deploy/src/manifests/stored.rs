@@ -9,10 +9,13 @@ use dunlin_state::model::{
     HttpCertificate, ImageRef, ItemKind, ProjectFiles, ProjectKey, ServiceSpec,
 };
 
-use crate::{PROJECT_LABEL, Refusal};
+use crate::{Options, PROJECT_LABEL, Refusal};
 
 /// The label of stored files that have a PersistentVolume.
 pub(crate) const VOLUMES_LABEL: &str = "io.dunlin.persistent-volumes";
+
+/// The label of stored files that were too large to keep.
+pub(crate) const OMITTED_LABEL: &str = "io.dunlin.files-omitted";
 
 /// The most stored objects that a note names.
 const MAX_NAMED: usize = 8;
@@ -28,6 +31,30 @@ pub struct Holdings {
 }
 
 impl Holdings {
+    /// For a caller that cannot read the stored objects: its files would replace them unnoticed.
+    ///
+    /// # Errors
+    /// If the project has stored objects, and the files are not meant to be the whole project.
+    pub fn check_unread(
+        (project, namespace): (&str, &str),
+        options: &Options,
+        snapshot: &Snapshot,
+    ) -> Result<(), Refusal> {
+        let key = ProjectFiles::key(namespace, project);
+        let has_objects = snapshot.secrets.iter().any(|secret| {
+            Some(&secret.name) == key.as_ref()
+                && secret.labels.contains_key(ProjectFiles::OBJECTS_LABEL)
+                && !secret.labels.contains_key(OMITTED_LABEL)
+        });
+        if !has_objects || options.remove_orphans || options.is_look {
+            return Ok(());
+        }
+        Err(Refusal::new(format!(
+            "this role or this node cannot read the stored objects of {namespace}/{project}, so the deploy would lose them; nothing was changed"
+        ))
+        .hint("use a role with the verbs deploy and variables on an admin's node, or give all files with `--remove-orphans`"))
+    }
+
     pub fn of(project: &str, namespace: &str, snapshot: &Snapshot) -> Self {
         let secrets = snapshot
             .secrets

@@ -223,7 +223,17 @@ fn merge(project: &ProjectKey, query: &ProjectQuery) -> Result<Deployment, Failu
 }
 
 fn plan(sent: &Sent) -> Result<(Deployment, Snapshot), Failure> {
-    let project = match sent.merged(stored)? {
+    let readable = |given: &Given| {
+        let found = stored(given)?;
+        if found.is_none() {
+            let snapshot = ask(&Message::Snapshot(given.namespace.clone()))?;
+            let project = (given.project.as_str(), given.namespace.as_str());
+            Holdings::check_unread(project, &options(sent), &snapshot)
+                .map_err(|refusal| refused(&refusal))?;
+        }
+        Ok(found)
+    };
+    let project = match sent.merged(readable)? {
         Some(project) => project,
         None => sent.read(sent.asked().namespace.as_deref())?,
     };
