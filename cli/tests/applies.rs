@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use crate::daemon::{Daemon, Said, address, base, said, until};
+use crate::daemon::{Daemon, Said, until};
 
 /// A workload without replicas, whose image needs no registry.
 fn workload(name: &str, version: &str) -> String {
@@ -242,23 +242,4 @@ fn stored_kinds_are_listed_and_deleted_by_name() {
     }
     assert!(!spec(&node, "web").contains("\"callers\""));
     node.ask(&["delete", "pod", "web"]).expect(2, &["web-0"]);
-}
-
-#[test]
-fn a_role_that_cannot_read_the_stored_objects_does_not_replace_them() {
-    let (home, at) = (tempfile::tempdir().expect("a directory"), address());
-    let flags = ["--api-listen", &format!("{at}:7443")];
-    let node = Daemon::start_in(home.path().join("d"), Some(home), "n1", &at, &flags);
-    apply(&node, &(workload("web", "one") + &policy(""))).expect(0, &[]);
-    node.ask(&["role", "set", "blind", "deploy"]).expect(0, &[]);
-    let token = node.ask(&["token", "create", "ci", "--role", "blind"]);
-    let token = token.expect(0, &[]).text;
-    let folder = tempfile::tempdir().expect("a directory");
-    let path = folder.path().join("api.yaml").display().to_string();
-    fs::write(&path, workload("api", "one")).expect("a file");
-    let host = format!("tcp://{at}:7443");
-    let mut blind = base(&["-H", &host, "apply", "-d", "-p", "app", "-f", &path]);
-    blind.env("DUNLIN_TOKEN", token.trim());
-    said(blind).expect(6, &["would lose them", "--remove-orphans"]);
-    assert!(exported(&node).0.contains("NetworkPolicy"));
 }

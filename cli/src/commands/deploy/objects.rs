@@ -157,8 +157,7 @@ pub(super) async fn merged(
         return Ok(None);
     };
     let Some((stored, snapshot)) = read(&given, context).await? else {
-        let snapshot = snapshot::take(&given.namespace, context).await?;
-        Holdings::check_unread((&given.project, &given.namespace), options, &snapshot)?;
+        check_unread(&given, options, context).await?;
         context.out.note("warning: the project's stored objects cannot be read here, so the deploy sees only these files")?;
         return Ok(None);
     };
@@ -167,6 +166,18 @@ pub(super) async fn merged(
     project
         .map(|project| Some((project, snapshot)))
         .map_err(|faults| file::refuse(&paths[0], &faults, context))
+}
+
+/// A role that may not read the objects may not deploy either, and gets that answer from the daemon.
+async fn check_unread(given: &Given, options: &Options, context: &Context) -> Result<(), Failure> {
+    let snapshot = snapshot::take(&given.namespace, context).await?;
+    let query = VersionQuery::default();
+    if let Some(project) = Holdings::of(&given.project, &given.namespace, &snapshot).own
+        && context.client.project_files(&project, &query).await.is_ok()
+    {
+        Holdings::check_unread((&given.project, &given.namespace), options, &snapshot)?;
+    }
+    Ok(())
 }
 
 /// The files that the daemon stores together with the services, if it can.

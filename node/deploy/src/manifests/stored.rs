@@ -31,7 +31,7 @@ pub struct Holdings {
 }
 
 impl Holdings {
-    /// For a caller that cannot read the stored objects: its files would replace them unnoticed.
+    /// For a node that cannot decrypt the stored objects: the given files would replace them unnoticed.
     ///
     /// # Errors
     /// If the project has stored objects, and the files are not meant to be the whole project.
@@ -50,9 +50,9 @@ impl Holdings {
             return Ok(());
         }
         Err(Refusal::new(format!(
-            "this role or this node cannot read the stored objects of {namespace}/{project}, so the deploy would lose them; nothing was changed"
+            "this node cannot decrypt the stored objects of {namespace}/{project}, so the deploy would lose them; nothing was changed"
         ))
-        .hint("use a role with the verbs deploy and variables on an admin's node, or give all files with `--remove-orphans`"))
+        .hint("try again in a moment, ask another admin's node, or give all files with `--remove-orphans`"))
     }
 
     pub fn of(project: &str, namespace: &str, snapshot: &Snapshot) -> Self {

@@ -167,3 +167,29 @@ fn stored_workload_keeps_what_commands_have_made_of_it() {
             .contains("rolled back or updated")
     );
 }
+
+#[test]
+fn objects_that_a_node_cannot_decrypt_are_replaced_only_on_request() {
+    let deployment = decided(&read(SHOP), &Snapshot::default()).unwrap();
+    let (files, project) = (deployment.files.unwrap(), deployment.project);
+    let snapshot = Snapshot {
+        secrets: vec![ItemSummary {
+            name: files.key,
+            version: 1,
+            content: ContentId::of(&files.value),
+            updated: 0,
+            labels: files.labels,
+            used_by: Vec::new(),
+        }],
+        ..Snapshot::default()
+    };
+    let passes = |name: &str, remove_orphans| {
+        let options = crate::Options {
+            remove_orphans,
+            ..crate::Options::default()
+        };
+        crate::Holdings::check_unread((name, &project.namespace), &options, &snapshot).is_ok()
+    };
+    assert!(!passes(&project.name, false));
+    assert!(passes(&project.name, true) && passes("other", false));
+}
