@@ -31,6 +31,7 @@ CHECKS = {
     "net": NET,
     "docker": NET | ENGINE,
     "browser": {"command -v chromium": "needs chromium"},
+    "conda": {"command -v micromamba": "needs micromamba, to install programs of conda-forge"},
     "debian": {"grep -x ID=debian /etc/os-release": "needs Debian"},
     "former": {"scripts/former --commit": "needs the former release's commit; run `git fetch --unshallow`"},
     **{

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 LIST = Path("tests/list.txt")
-NEEDS = {"net", "docker", "browser", "debian", "former", "arm", "armhf", "cpu", "alone"}
+NEEDS = {"net", "docker", "browser", "debian", "conda", "former", "arm", "armhf", "cpu", "alone"}
 
 
 class Problem(Exception):
