@@ -171,6 +171,43 @@ def guide_pods() -> None:
     Guide("guides/pods.md", a).follow()
 
 
+def guide_networks() -> None:
+    """follows the page 'Networks'"""
+    engines(a := public("a"))
+    cluster(a)
+    Guide("guides/networks.md", a).follow()
+
+
+def guide_rules() -> None:
+    """follows the page 'Rules for calls, and bandwidth'"""
+    engines(a := public("a"))
+    cluster(a)
+    Guide("guides/rules.md", a).follow()
+
+
+def guide_private() -> None:
+    """follows the page 'Private networks'"""
+    a = home("a", "port-restricted")
+    engines(a, b := beside(a, "b"))
+    cluster(a, b)
+    Guide("guides/private-networks.md", a, b).follow()
+
+
+def guide_resources() -> None:
+    """follows the page 'CPU and memory'"""
+    engines(a := public("a"))
+    cluster(a)
+    Guide("guides/resources.md", a).follow()
+
+
+def guide_identities() -> None:
+    """follows the page 'Identities of services'"""
+    folders = map(Path, ("/var/log/nginx", "/var/lib/nginx", "/run"))
+    engines(a := public("a"), image="nginx", files={*with_libraries("nginx", "curl"), *folders})
+    cluster(a)
+    Guide("guides/identities.md", a).follow()
+
+
 def guide_joining() -> None:
     """follows the page 'Joining'"""
     a = home("a", "port-restricted")
@@ -244,3 +281,4 @@ def guide_recovery() -> None:
 GUIDES = [guide_git, guide_images, guide_pipelines, guide_clustered, guide_fleet, guide_devices, guide_plugins]
 GUIDES += [guide_pods, guide_joining, guide_addresses, guide_sites, guide_users, guide_rights, guide_panel]
 GUIDES += [guide_upgrade, guide_recovery]
+GUIDES += [guide_networks, guide_rules, guide_private, guide_resources, guide_identities]
