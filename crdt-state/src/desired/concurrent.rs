@@ -10,6 +10,7 @@ use super::items::{Item, Items};
 use super::keys::{Aspect, Key};
 use super::register::{Actor, Register, Stamp};
 use super::snapshot::Service;
+use crate::model::rules::{CallerRule, Ports};
 use crate::model::{ContentId, ItemKey, ItemKind, ProjectFiles, RuntimeKind, ServiceSpec};
 
 /// The most writers that a register of this key lists, and the most concurrent versions that it keeps. `None` if it
@@ -81,14 +82,37 @@ fn narrow<T: PartialEq + Clone>(own: &mut Option<Vec<T>>, other: Option<&Vec<T>>
     is_wider
 }
 
+/// The callers that a list and a service without a list both admit. Such a service is closed to other namespaces.
+fn within(namespace: &str, callers: &[CallerRule]) -> Option<Vec<CallerRule>> {
+    let own = callers
+        .iter()
+        .filter(|rule| rule.reaches_into(namespace, namespace));
+    let own = Vec::from_iter(own.map(|rule| CallerRule {
+        namespace: rule.namespace.clone().filter(|name| name != "*"),
+        ..rule.clone()
+    }));
+    let admits_all = |rule: &CallerRule| {
+        rule.name.is_none() && rule.labels.is_empty() && rule.ports == Ports::ALL
+    };
+    (own == callers || !own.iter().any(admits_all)).then_some(own)
+}
+
 /// Gives the service the tighter `callers` and `egress` of concurrent specifications. They are not part of its revision.
-pub(super) fn keep_rules(service: &mut Service, others: &[Arc<ServiceSpec>]) {
+pub(super) fn keep_rules(service: &mut Service, namespace: &str, others: &[Arc<ServiceSpec>]) {
     if others.is_empty() {
         return;
     }
-    let (mut spec, mut is_wider) = (ServiceSpec::clone(&service.spec), false);
+    let mut all = others.iter().chain([&service.spec]);
+    let has_no_list = all.any(|one| one.traffic.callers.is_none());
+    let callers = |one: &ServiceSpec| match &one.traffic.callers {
+        Some(list) if has_no_list => within(namespace, list),
+        list => list.clone(),
+    };
+    let mut spec = ServiceSpec::clone(&service.spec);
+    spec.traffic.callers = callers(&service.spec);
+    let mut is_wider = spec.traffic.callers != service.spec.traffic.callers;
     for other in others {
-        is_wider |= narrow(&mut spec.traffic.callers, other.traffic.callers.as_ref());
+        is_wider |= narrow(&mut spec.traffic.callers, callers(other).as_ref());
         is_wider |= narrow(&mut spec.traffic.egress, other.traffic.egress.as_ref());
     }
     if !is_wider {

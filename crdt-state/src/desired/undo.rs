@@ -66,7 +66,7 @@ impl Document {
             self.last(&aspect(Aspect::Scale)),
             self.last(&aspect(Aspect::Run)),
         );
-        let before = before.service()?;
+        let before = before.service(key.namespace())?;
         Some(RemovedService {
             service: key.clone(),
             at: now.time,

@@ -70,7 +70,7 @@ impl ServiceCells {
 
     /// The service that these registers describe, if it exists. Missing aspects default to one replica, running, and
     /// the specification's own image.
-    pub(in crate::desired) fn service(&self) -> Option<Service> {
+    pub(in crate::desired) fn service(&self, namespace: &str) -> Option<Service> {
         let spec = self.spec.as_ref()?.value.as_ref()?;
         let image = self.image.as_ref().and_then(|c| c.value.as_ref());
         // A confined operator who may not deploy this specification may not set its image either.
@@ -88,7 +88,7 @@ impl ServiceCells {
                 Arc::make_mut(&mut service.rollout).done = true;
             }
         }
-        keep_rules(&mut service, &self.concurrent);
+        keep_rules(&mut service, namespace, &self.concurrent);
         if service.has_runs() || service.is_template() {
             service.jobs = Arc::new(self.jobs());
         }

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::Table;
-use super::cells::ServiceCells;
 use crate::desired::change::DesiredChange;
 use crate::desired::engine::Registers;
 use crate::desired::instances::instances_in;
@@ -22,7 +21,10 @@ impl Table {
         {
             self.derive_instance(instance, changes);
         }
-        let new = self.services.get(&key).and_then(ServiceCells::service);
+        let new = self
+            .services
+            .get(&key)
+            .and_then(|cells| cells.service(key.namespace()));
         let old = self.desired.services.get(&key);
         let before = changes.len();
         DesiredChange::of_service(&key, old, new.as_ref(), changes);

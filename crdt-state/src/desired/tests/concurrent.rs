@@ -61,6 +61,27 @@ fn edit_on_the_other_side_drops_no_callers() {
 }
 
 #[test]
+fn another_namespace_stays_out_if_one_side_has_no_callers() {
+    for (listed, in_force) in [
+        (&["*", "other/*"][..], None),
+        (&["*/*"], None),
+        (&["web", "other/web"], Some("web")),
+        (&["*/web"], Some("web")),
+        (&["other/web"], Some("")),
+    ] {
+        for sides in [[Some(listed), None], [None, Some(listed)]] {
+            let (mut a, mut b) = pair(Some(listed));
+            write(&mut a, guarded(sides[0], "a"), 2);
+            write(&mut b, guarded(sides[1], "b"), 2);
+            sync(&mut a, &mut b);
+            assert_same(&a, &b);
+            let found = rules(&a).0.map(|all| all.join(" "));
+            assert_eq!(found.as_deref(), in_force, "{sides:?}");
+        }
+    }
+}
+
+#[test]
 fn tighter_list_wins_and_different_lists_are_reported() {
     for (loser, winner, in_force, is_reported) in [
         (&["web"][..], &["web", "api"][..], &["web"][..], true),

@@ -34,7 +34,7 @@ pub(super) fn faults(desired: &Desired) -> impl Iterator<Item = Fault> {
     projects.chain(services.map(|(key, _)| {
         let title = format!("{key} got different callers or egress on several nodes at the same time");
         let next = format!(
-            "`dunlin inspect {key}` shows the rules in force; put the right ones into its file, and run `dunlin deploy`"
+            "`dunlin explain {key}` shows the rules in force; put the right ones into its file, and run `dunlin deploy`"
         );
         risk(&key.to_string(), key.namespace(), title, next)
     }))
