@@ -254,10 +254,14 @@ pub(super) async fn until_up(
         let is_over = !wait.timeout.is_zero() && began.elapsed() > wait.timeout;
         for verdict in open.iter().filter(|_| is_over || began.elapsed() > QUIET) {
             if shown.insert(verdict.service.clone()) || is_over {
-                context.out.note(format!(
-                    "{} is not up yet: {}",
-                    verdict.service, verdict.summary
-                ))?;
+                // The summary may name a lesser matter, such as a missing standby copy.
+                let why = match verdict.findings.iter().any(|finding| is_outage(&finding)) {
+                    true => verdict.summary.as_str(),
+                    false => "its only ready replicas are on a node that it has left",
+                };
+                context
+                    .out
+                    .note(format!("{} is not up yet: {why}", verdict.service))?;
             }
         }
         if is_over {
