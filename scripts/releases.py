@@ -117,6 +117,8 @@ def chart_hooks() -> None:
     run(*command(1))
     upgrade(command(2, "--detach"), 2, 1, "well")
     upgrade(command(3), 3, 2, "badly")
+    for words in ["stop", "web"], ["start", "web"], ["restart", "web"]:
+        host.ask(*words)
     host.ask("project", "rollback", "default/site")
     runs(host, 2)
     upgrade(command(4), 4, 2, "interrupted")

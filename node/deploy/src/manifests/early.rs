@@ -82,7 +82,10 @@ pub(crate) fn split(
         if !is_early(one, project) {
             continue;
         }
-        let runs_on = match snapshot.service(&one.service).filter(|known| !known.is_due) {
+        // A hook that somebody has stopped before its end is still owed.
+        let has_ended =
+            |known: &&KnownService| !known.is_due && (known.running || known.has_succeeded);
+        let runs_on = match snapshot.service(&one.service).filter(has_ended) {
             Some(known) if has_run(known, &one.spec, facts) => true,
             // If the rest changes now, an interrupted deploy has run it.
             Some(known) if is_settled(known, &one.spec) => {

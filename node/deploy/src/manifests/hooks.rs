@@ -160,6 +160,9 @@ pub(super) fn stage(hook: &ChartHook, event: ChartEvent) -> Option<HookStage> {
 }
 
 /// As in Helm without `--wait`, the later hooks do not wait for pods, which may need them in order to start.
+///
+/// Workloads are written [after the early hooks](super::early) and do not depend on them: the failed hook of a later
+/// release would keep them from starting.
 fn order(services: &mut [DeployService], hooks: &Hooks<'_>) {
     let place = |one: &DeployService| {
         let hook = hooks
@@ -174,10 +177,7 @@ fn order(services: &mut [DeployService], hooks: &Hooks<'_>) {
     let due = BTreeSet::from_iter(services.iter().filter_map(place));
     for one in services {
         let own = place(one);
-        let earlier = due.iter().filter(|other| match &own {
-            Some(own) => *other < own,
-            None => other.0 == HookStage::Pre && !hooks.contains_key(&one.service),
-        });
+        let earlier = due.iter().filter(|other| Some(*other) < own.as_ref());
         one.spec.depends_on = Vec::from_iter(earlier.map(|(.., key)| Dependency {
             service: key.clone(),
             condition: Condition::ServiceCompletedSuccessfully,

@@ -174,7 +174,7 @@ fn hooks_run_at_their_events_only() {
         cluster.deploy(&chart(1, 80)).unwrap(),
         ["create", "migrate"]
     );
-    assert_eq!(awaited(&cluster, "web"), "create");
+    assert_eq!(awaited(&cluster, "web"), "");
     assert_eq!(awaited(&cluster, "migrate"), "create");
     cluster.succeeded.insert("create".to_owned());
     // The install goes on until its last hook has succeeded.
@@ -185,7 +185,8 @@ fn hooks_run_at_their_events_only() {
     assert_eq!(cluster.desired, before);
     for upgrade in [chart(3, 80), chart(3, 81)] {
         assert_eq!(cluster.deploy(&upgrade).unwrap(), ["check", "migrate"]);
-        assert_eq!(awaited(&cluster, "web"), "migrate");
+        assert_eq!(awaited(&cluster, "check"), "migrate");
+        assert_eq!(awaited(&cluster, "web"), "");
     }
     // As in the rollback of a project.
     cluster.roll_back("check");
