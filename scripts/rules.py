@@ -208,6 +208,16 @@ def callers() -> None:
     until("no table is left", lambda: all("dunlin-rules" not in h.sh("nft list tables") for h in lab.hosts.values()))
 
 
+def derived_jobs(lab: Lab) -> None:
+    """A step and a command reach the database as their service does, and the outside no more than it."""
+    to_db, outside = (TCP.format(host=host, port=port) for host, port in (("db", 1), (UNLISTED, 7)))
+    calls = ["sh", "-c", f"echo inside | {to_db} | grep inside && ! echo outside | {outside} | grep outside"]
+    app = {**service("one", "sleep 999", egress=[]), "depends_on": ["db"], "pre_start": [{"command": calls}]}
+    deploy(lab.one, "steps", {"db": service("one", callers=["app:1"]), "app": app})
+    lab.one.ask("run", "--project-name", "steps", "--file", str(OPTIONS.work / "rules.yaml"), "app", *calls)
+    lab.one.ask("down", "steps")
+
+
 def egress() -> None:
     """a container calls only listed ranges and names, from its first packet on and within its namespace's ceiling"""
     lab = Lab()
@@ -242,6 +252,7 @@ def egress() -> None:
     until("the daemon answers", lab.one.nodes)
     lab.expect("after its start", kept)
 
+    derived_jobs(lab)
     lab.one.ask("namespace", "set", "p", "--egress", "public:8")
     until("the default holds", lambda: not lab.passes("free", UNLISTED, "7"))
     lab.expect("by default", [("free", UNLISTED, "8", True), ("app", UNLISTED, "8", False), *kept])

@@ -264,6 +264,19 @@ impl ServiceSpec {
 }
 
 impl ServiceKey {
+    /// The service for which a job of this name works, as a step of `pre_start` or a command of `dunlin run`.
+    pub fn served_by_job(&self) -> Option<Self> {
+        let (rest, number) = self.name().rsplit_once('-')?;
+        let of_step = rest.strip_suffix("-pre-start");
+        let of_command = rest.strip_suffix("-run").filter(|_| number.len() == 6);
+        let is_number = number.bytes().all(|byte| byte.is_ascii_hexdigit());
+        Self::new(
+            self.namespace(),
+            of_step.or(of_command).filter(|_| is_number)?,
+        )
+        .ok()
+    }
+
     /// A network that only this service is in. The proxy treats a port with rules as a member of its callers' networks.
     pub fn own_network(&self) -> String {
         format!("@{}.{}", self.name(), self.namespace())
@@ -277,6 +290,16 @@ impl ServiceKey {
 }
 
 impl crate::TrafficPolicy {
+    /// For a job that runs the image of this service, and must not escape its rules.
+    pub fn only_rules(&self) -> Self {
+        Self {
+            callers: self.callers.clone(),
+            egress: self.egress.clone(),
+            bandwidth: self.bandwidth,
+            ..Self::default()
+        }
+    }
+
     pub fn has_rules(&self) -> bool {
         self.callers.is_some() || self.egress.is_some() || !self.bandwidth.is_unlimited()
     }

@@ -17,7 +17,16 @@ impl Desired {
         let key = run.map_or(key, |run| &run.job);
         let job = run.and_then(|_| self.services.get(key));
         let rights = self.trust.settings.rights(key.namespace());
-        ServiceRules::of(key, job.map_or(spec, |job| &job.spec), rights.rules())
+        let spec = job.map_or(spec, |job| &job.spec);
+        let mut rules = ServiceRules::of(key, spec, rights.rules());
+        // A step or a command of a service, such as its migration, calls under the service's name.
+        if let Some(served) = spec.job.as_ref().and_then(|_| key.served_by_job()) {
+            if let Some(service) = self.services.get(&served) {
+                rules.labels.clone_from(&service.spec.labels);
+            }
+            rules.service = served;
+        }
+        rules
     }
 
     /// The rules of a service's containers. One in the network of another service has that service's rules, and calls

@@ -109,6 +109,7 @@ pub(super) fn with_steps(
             .constraints
             .retain(|constraint| *constraint != Pod::constraint());
         spec.depends_on = waits_for;
+        spec.traffic = service.spec.traffic.only_rules();
         spec.follow(&edition);
         if let Err(fault) = check_spec(&spec) {
             report.error(read.at, &path, fault.to_string());

@@ -6,7 +6,6 @@
 use dunlin_compose::{Project, ProjectService};
 use dunlin_state::model::{
     ContainerOptions, Job, Mode, Policy, RestartCondition, RestartPolicy, ServiceKey, ServiceSpec,
-    TrafficPolicy,
 };
 
 use crate::Refusal;
@@ -82,7 +81,7 @@ fn alter(service: &mut ProjectService, once: &Once) -> Result<(), Refusal> {
             condition: RestartCondition::Never,
             ..RestartPolicy::default()
         },
-        traffic: TrafficPolicy::default(),
+        traffic: spec.traffic.only_rules(),
         policy: Policy {
             peers: spec.policy.peers.clone(),
             ..Policy::default()
@@ -126,6 +125,7 @@ services:
     ports: ['80:80']
     volumes: ['/srv/x:/x']
     tty: true
+    x-dunlin: {egress: [], callers: [db]}
     healthcheck: {test: 'true'}
     depends_on: [db]
   db: {image: b}
@@ -149,5 +149,7 @@ services:
         assert!(spec.health.is_none() && spec.depends_on.is_empty());
         assert!(!spec.container.as_ref().unwrap().tty);
         assert_eq!(spec.job.as_ref().unwrap().retries, 0);
+        assert!(spec.traffic.callers.is_some() && spec.traffic.egress == Some(Vec::new()));
+        assert_eq!(web.key.served_by_job().unwrap().name(), "web");
     }
 }
