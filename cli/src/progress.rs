@@ -8,7 +8,7 @@ mod display;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use clap::Args;
@@ -232,6 +232,8 @@ struct Watch<'t> {
     query: ConvergenceQuery,
     started: Instant,
     newest: BTreeMap<ServiceKey, ServiceProgress>,
+    /// The targets whose revision the cluster has had.
+    seen: BTreeSet<ServiceKey>,
     display: Display,
     away_since: Option<Instant>,
     /// Since when all targets have been up to date, if they are.
@@ -249,6 +251,7 @@ impl<'t> Watch<'t> {
             query: query(targets),
             started: Instant::now(),
             newest: BTreeMap::new(),
+            seen: BTreeSet::new(),
             display: Display::new(names.collect(), context.out.look().live && !context.json),
             away_since: None,
             reached: None,
@@ -279,6 +282,7 @@ impl<'t> Watch<'t> {
                     return Ok(Exit::Failed);
                 }
                 self.check_missing(context)?;
+                self.check_overtaken(context)?;
                 if late {
                     return Ok(Exit::TimedOut);
                 }
@@ -399,6 +403,26 @@ impl<'t> Watch<'t> {
             context.out.note(crash.next.hint(&name))?;
         }
         Ok(!crashes.is_empty())
+    }
+
+    /// Fails once another command has replaced an awaited revision, since that wait could only time out.
+    fn check_overtaken(&mut self, context: &Context) -> Result<(), Failure> {
+        for target in self.targets {
+            let now = self.newest.get(&target.service);
+            let Some((own, now)) = target.revision.as_ref().zip(now) else {
+                continue;
+            };
+            if *own == now.revision {
+                self.seen.insert(target.service.clone());
+            } else if self.seen.contains(&target.service) {
+                let name = context.display(&target.service);
+                return Err(Failure::Refused {
+                    message: format!("another change of {name} has replaced this one"),
+                    hint: Some("`dunlin history` shows who made it".to_owned()),
+                });
+            }
+        }
+        Ok(())
     }
 
     fn check_missing(&self, context: &Context) -> Result<(), Failure> {
