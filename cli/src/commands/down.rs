@@ -91,9 +91,17 @@ pub async fn run(args: &DownArgs, context: &mut Context) -> Result<Exit, Failure
         exit = Exit::Unreachable;
     }
     if !args.now {
+        // The bare name would mean another project's service.
+        let is_taken = |other: &ServiceKey| other.name() == name && !parts.services.contains(other);
+        let place = match parts.services.first() {
+            Some(own) if listed.iter().any(|one| is_taken(&one.service)) => {
+                format!("-n {} ", own.namespace())
+            }
+            _ => String::new(),
+        };
         context
             .out
-            .note(format!("`dunlin rollback {name}` brings it back"))?;
+            .note(format!("`dunlin {place}rollback {name}` brings it back"))?;
     }
     report_kept(&parts, context)?;
     if context.json {

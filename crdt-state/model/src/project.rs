@@ -24,6 +24,11 @@ impl ProjectFiles {
         ItemKey::new(namespace, &format!("{}{project}", Self::PREFIX)).ok()
     }
 
+    /// The config that lists the claims which a project's manifests declare.
+    pub fn claims(namespace: &str, project: &str) -> Option<ItemKey> {
+        ItemKey::new(namespace, &format!("claims.{project}")).ok()
+    }
+
     /// The most secrets over which large files are spread.
     pub const MAX_PARTS: usize = 8;
 

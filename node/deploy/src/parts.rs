@@ -85,6 +85,8 @@ impl ProjectParts {
 struct Listed {
     as_own: bool,
     by_another: bool,
+    /// Whether the manifests of this project, and those of another, declare the claim.
+    is_declared: (bool, bool),
     to_keep: bool,
 }
 
@@ -110,6 +112,10 @@ impl Listed {
             // `*` stands for a list that is too long, and says nothing about a single claim.
             listed.as_own |= is_listed && is_own && names(Keys::VOLUMES_LABEL) != "*";
             listed.by_another |= is_listed && !is_own;
+            // A Secret also lists the claims that its project only mounts.
+            let declares = is_listed && item.labels.contains_key(Keys::KEEP_LABEL);
+            listed.is_declared.0 |= declares && is_own;
+            listed.is_declared.1 |= declares && !is_own;
             listed.to_keep |= has(Keys::KEEP_LABEL);
         }
         listed
@@ -146,6 +152,8 @@ fn sort(name: &str, own: &str, (volume, listed): (&Volume, Listed), parts: &mut 
         || (is_unused && listed.as_own && !listed.by_another);
     let reason = if listed.to_keep && (is_used || listed.as_own) {
         "its claim has the annotation `helm.sh/resource-policy: keep`"
+    } else if is_used && listed.is_declared == (false, true) {
+        "another project declares its claim"
     } else if is_free && is_own {
         return parts.volumes.push(id.clone());
     } else if !is_free && (is_used || listed.as_own) {

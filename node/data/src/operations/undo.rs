@@ -112,9 +112,12 @@ fn find(engine: &Engine, request: &UndoRequest) -> Result<Found, Failure> {
             let namespace = removed.service.namespace();
             let project = removed.spec.policy.project.as_ref();
             let files = project.and_then(|project| ProjectFiles::key(namespace, project));
-            files.is_some_and(|files| {
-                files == item.item || ProjectFiles::parts(&files).any(|part| part == item.item)
-            }) || mounted_items(&removed.spec, namespace, item.kind).any(|key| key == item.item)
+            let claims = project.and_then(|project| ProjectFiles::claims(namespace, project));
+            claims.as_ref() == Some(&item.item)
+                || files.is_some_and(|files| {
+                    files == item.item || ProjectFiles::parts(&files).any(|part| part == item.item)
+                })
+                || mounted_items(&removed.spec, namespace, item.kind).any(|key| key == item.item)
         })
     };
     let mut items = removed.items;
@@ -169,11 +172,29 @@ fn choose(
         return Err(Failure(body.with_hint("write the name in full")));
     }
     // A project is often named after its main service.
-    if named
+    if let Some(other) = named
         .iter()
-        .any(|one| one.spec.policy.project.as_ref() != Some(name))
+        .find(|one| one.spec.policy.project.as_ref() != Some(name))
     {
-        return Ok(named);
+        let is_part = |one: &&RemovedService| {
+            one.spec.policy.project.as_ref() == Some(name)
+                && one.service.namespace() != other.service.namespace()
+        };
+        let Some(part) = removed.iter().find(is_part).filter(|_| namespace.is_none()) else {
+            return Ok(named);
+        };
+        let text = format!(
+            "both the project '{name}' and the service {} were removed",
+            other.service
+        );
+        let hint = format!(
+            "`dunlin -n {} rollback {name}` brings back the project, and `dunlin rollback {}` the service",
+            part.service.namespace(),
+            other.service
+        );
+        return Err(Failure(
+            ErrorBody::new(ErrorCode::Ambiguous, text).with_hint(hint),
+        ));
     }
     let own = ServiceKey::namespace_of(name);
     let mut parts = removed;

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use dunlin_api::{Snapshot, VolumeInheritance};
 use dunlin_compose::{Project, ProjectItem};
 use dunlin_state::model::{
-    ItemKey, ItemKind, Keys, ServiceKey, ServiceSpec, Slot, SlotId, VolumeId, VolumeScope,
+    ItemKind, Keys, ProjectFiles, ServiceKey, ServiceSpec, Slot, SlotId, VolumeId, VolumeScope,
 };
 
 use crate::Refusal;
@@ -189,7 +189,7 @@ pub(crate) fn prepared(
 /// `down --volumes` must find them after their workloads are gone.
 pub(crate) fn record(project: &mut Project, snapshot: &Snapshot) {
     let declared = &project.origin.claims;
-    let key = ItemKey::new(&project.namespace, &format!("claims.{}", project.name)).ok();
+    let key = ProjectFiles::claims(&project.namespace, &project.name);
     let Some(key) =
         key.filter(|key| !declared.is_empty() && project.items.iter().all(|item| item.key != *key))
     else {
