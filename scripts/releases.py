@@ -239,6 +239,20 @@ def kept_claims() -> None:
     chart(password="third")
     require(said("seed") == ["seed"], f"the Job ran as {said('seed')}")
 
+    host.ask("delete", "job", "seed")
+    require("seed does not run again" in told(host, "project", "rollback", "default/shop"), "the Job is not named")
+    require(said("seed") == ["seed"], f"the Job ran as {said('seed')}")
+
+    guest = pod("guest", box("c", STAY))
+    guest["spec"]["volumes"][1]["persistentVolumeClaim"] = {"claimName": "files"}
+    host.ask("delete", "job", "seed")
+    host.ask("apply", "-p", "guest", "-f", write(guest))
+    require("another project declares" in told(host, "down", "guest", "-v", "-y"), "a mounted claim is not kept")
+    host.ask("down", "shop", "-v", "-y")
+    host.ask("rollback", "shop")
+    require("claims.shop" in host.ask("config", "ls"), "the list of claims is not back")
+    chart(password="third")
+
     host.ask("scale", "sts/db", "--replicas", "1")
     lines = [line for line in host.ask("volume", "ls").splitlines() if "@db" in line]
     require(["in use" in line for line in lines] == [True, False], f"the claims are listed as {lines}")

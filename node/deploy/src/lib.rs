@@ -44,7 +44,7 @@ pub use dunlin_state::model::pin;
 pub use facts::{Built, Facts, OnDisk};
 pub use kept::{Editable, Kept, KeptSecret, Marks, Versions, mark};
 pub use manifests::early::EarlyHooks;
-pub use manifests::hooks::skip_hooks;
+pub use manifests::hooks::{hold_jobs, skip_hooks};
 pub use manifests::secrets::{adds_keys, without_new_keys};
 pub use manifests::stored::Holdings;
 pub use once::Once;

@@ -115,6 +115,28 @@ pub fn skip_hooks(services: &mut [DeployService], snapshot: &Snapshot) {
     }
 }
 
+/// Keeps a rollback from running an earlier Job on the newer data. Returns notes for the user.
+pub fn hold_jobs(services: &mut [DeployService], snapshot: &Snapshot) -> Vec<String> {
+    let mut notes = Vec::new();
+    for DeployService { service, spec, .. } in services {
+        let is_same = snapshot
+            .service(service)
+            .is_some_and(|known| known.spec.image == spec.image && mark(&known.spec) == mark(spec));
+        if !is_same
+            && spec.is_of_kubernetes()
+            && let Some(job) = &mut spec.job
+            && job.schedule.is_none()
+            && !job.manual
+        {
+            (job.manual, spec.policy.is_restored) = (true, true);
+            notes.push(format!(
+                "the job {service} does not run again; `dunlin job run {service}` runs it"
+            ));
+        }
+    }
+    notes
+}
+
 fn event(project: &Project, snapshot: &Snapshot) -> ChartEvent {
     let keys = project
         .services

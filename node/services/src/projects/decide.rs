@@ -242,7 +242,11 @@ fn as_rollback(deployment: &mut Outcome, services: &BTreeSet<ServiceKey>, snapsh
     // The first deploy of these files has shown their notes.
     deployment.notes.clear();
     deployment.hooks = None;
-    dunlin_deploy::skip_hooks(&mut deployment.request.services, snapshot);
+    let services = &mut deployment.request.services;
+    dunlin_deploy::skip_hooks(services, snapshot);
+    deployment
+        .notes
+        .extend(dunlin_deploy::hold_jobs(services, snapshot));
     keep_stopped(deployment, snapshot);
 }
 
