@@ -13,9 +13,11 @@ class Guides(unittest.TestCase):
     def test_each_page_with_blocks_for_a_lab_has_one(self) -> None:
         pages = [page for page in (TOP / "docs").rglob("*.md") if blocks(page.read_text())]
         self.assertGreater(len(pages), 10)
-        labs = (TOP / "scripts/guides.py").read_text()
+        labs = "".join((TOP / "scripts" / name).read_text() for name in ("guides.py", "recipes.py"))
         for page in pages:
-            self.assertTrue(f'"{page.relative_to(TOP / "docs")}"' in labs, f"no lab follows {page}")
+            path = str(page.relative_to(TOP / "docs"))
+            names = path, path.removeprefix("guides/")
+            self.assertTrue(any(f'"{name}"' in labs for name in names), f"no lab follows {page}")
 
     def test_files_and_output_belong_to_their_commands(self) -> None:
         page = "```diff file x\n a\n-b\n+c\n```\n```sh lab a reads\ncat x\n```\n```text output\nc\n```\n"
