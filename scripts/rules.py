@@ -214,7 +214,7 @@ def derived_jobs(lab: Lab) -> None:
     calls = ["sh", "-c", f"echo inside | {to_db} | grep inside && ! echo outside | {outside} | grep outside"]
     app = {**service("one", "sleep 999", egress=[]), "depends_on": ["db"], "pre_start": [{"command": calls}]}
     deploy(lab.one, "steps", {"db": service("one", callers=["app:1"]), "app": app})
-    lab.one.ask("run", "--project-name", "steps", "--file", str(OPTIONS.work / "rules.yaml"), "app", *calls)
+    lab.one.ask("compose", "-p", "steps", "-f", str(OPTIONS.work / "rules.yaml"), "run", "app", *calls)
     lab.one.ask("down", "steps")
 
 

@@ -264,7 +264,7 @@ impl ServiceSpec {
 }
 
 impl ServiceKey {
-    /// The service for which a job of this name works, as a step of `pre_start` or a command of `dunlin run`.
+    /// The service for which a job of this name works, as a step of `pre_start` or a command of `dunlin compose run`.
     pub fn served_by_job(&self) -> Option<Self> {
         let (rest, number) = self.name().rsplit_once('-')?;
         let of_step = rest.strip_suffix("-pre-start");

@@ -184,9 +184,9 @@ fn objects_that_a_node_cannot_decrypt_are_replaced_only_on_request() {
         ..Snapshot::default()
     };
     let passes = |name: &str, remove_orphans| {
-        let options = crate::Options {
+        let options = Options {
             remove_orphans,
-            ..crate::Options::default()
+            ..Options::default()
         };
         crate::Holdings::check_unread((name, &project.namespace), &options, &snapshot).is_ok()
     };
