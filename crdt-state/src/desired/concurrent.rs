@@ -102,8 +102,8 @@ pub(super) fn keep_rules(service: &mut Service, namespace: &str, others: &[Arc<S
     if others.is_empty() {
         return;
     }
-    let mut all = others.iter().chain([&service.spec]);
-    let has_no_list = all.any(|one| one.traffic.callers.is_none());
+    let lacks_list = |one: &Arc<ServiceSpec>| one.traffic.callers.is_none();
+    let has_no_list = lacks_list(&service.spec) || others.iter().any(lacks_list);
     let callers = |one: &ServiceSpec| match &one.traffic.callers {
         Some(list) if has_no_list => within(namespace, list),
         list => list.clone(),
