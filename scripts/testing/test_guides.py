@@ -13,7 +13,7 @@ class Guides(unittest.TestCase):
     def test_each_page_with_blocks_for_a_lab_has_one(self) -> None:
         pages = [page for page in (TOP / "docs").rglob("*.md") if blocks(page.read_text())]
         self.assertGreater(len(pages), 10)
-        labs = "".join((TOP / "scripts" / name).read_text() for name in ("guides.py", "recipes.py"))
+        labs = "".join(file.read_text() for file in (TOP / "scripts").glob("*.py"))
         for page in pages:
             path = str(page.relative_to(TOP / "docs"))
             names = path, path.removeprefix("guides/")

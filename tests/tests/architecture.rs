@@ -66,7 +66,8 @@ fn a_deploy_passes_the_functions_that_are_named() {
     let (_, steps) = section.expect("the section");
     let (steps, _) = steps.split_once("\n## ").expect("a section after it");
     let mut seen = 0;
-    for row in steps.lines().filter(|line| line.contains(".rs`")) {
+    let rows = steps.lines().filter(|line| line.starts_with('|'));
+    for row in rows.filter(|row| row.contains(".rs`")) {
         let mut names = row.split('`').skip(1).step_by(2);
         let file = names.next().expect("a file");
         let code = fs::read_to_string(root().join(file)).unwrap_or_else(|e| panic!("{file}: {e}"));
