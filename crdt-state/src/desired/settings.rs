@@ -93,6 +93,21 @@ impl Setting {
     }
 }
 
+const RULES: &str = "rules";
+const RULE: &str = "rules_";
+
+/// The values of the [`Setting::Right`] records. Each default and ceiling for traffic is a field of its own.
+pub(super) fn fields_of(rights: &NamespaceRights) -> BTreeMap<String, serde_json::Value> {
+    let entries = |value: Option<serde_json::Value>| match value {
+        Some(serde_json::Value::Object(fields)) => BTreeMap::from_iter(fields),
+        _ => BTreeMap::new(),
+    };
+    let mut fields = entries(serde_json::to_value(rights).ok());
+    let rules = entries(fields.remove(RULES)).into_iter();
+    fields.extend(rules.map(|(rule, value)| (format!("{RULE}{rule}"), value)));
+    fields
+}
+
 /// The newest version of each setting; `None` for one that this release cannot read.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Settings(BTreeMap<String, (u64, Option<Setting>)>);
@@ -302,11 +317,21 @@ impl Settings {
         let records = self
             .0
             .range(format!("right-{namespace}.")..format!("right-{namespace}/"));
-        let fields = records.filter_map(|(_, (_, setting))| match setting {
-            Some(Setting::Right(_, field, value)) => Some((field.clone(), value.clone())),
-            _ => None,
-        });
-        let rights = serde_json::from_value(fields.collect()).unwrap_or_default();
+        let mut fields = serde_json::Map::new();
+        for (_, (_, setting)) in records {
+            let Some(Setting::Right(_, field, value)) = setting else {
+                continue;
+            };
+            let Some(rule) = field.strip_prefix(RULE) else {
+                fields.insert(field.clone(), value.clone());
+                continue;
+            };
+            let rules = fields.entry(RULES).or_insert_with(|| serde_json::json!({}));
+            if let Some(rules) = rules.as_object_mut() {
+                rules.insert(rule.to_owned(), value.clone());
+            }
+        }
+        let rights = serde_json::from_value(fields.into()).unwrap_or_default();
         let whole = Setting::Namespace(namespace, rights);
         self.0.insert(whole.name(), (u64::MAX, Some(whole)));
     }

@@ -141,15 +141,12 @@ impl Draft {
             self.check_queue(name, queue.as_ref())?;
         }
         if let Setting::Namespace(name, rights) = setting {
-            let (old, new) = (
-                super::json(self.desired.trust.settings.rights(name)),
-                super::json(rights),
-            );
+            let mut old = self.desired.trust.settings.rights(name).clone();
+            old.rules.get_or_insert_default();
+            let [old, new] = [&old, &**rights].map(crate::desired::settings::fields_of);
             let mut changed = new
-                .as_object()
-                .into_iter()
-                .flatten()
-                .filter(|(field, value)| old[field] != **value);
+                .iter()
+                .filter(|(field, value)| old.get(*field) != Some(*value));
             return changed.try_for_each(|(field, value)| {
                 self.set(&Setting::Right(name.clone(), field.clone(), value.clone()))
             });

@@ -182,3 +182,28 @@ fn concurrent_changes_of_different_rights_both_hold() {
     let rights = a.snapshot().trust.settings.rights("blog").clone();
     assert_eq!((rights.host_access, rights.max_priority), (false, 2));
 }
+
+#[test]
+fn concurrent_ceilings_for_traffic_both_hold() {
+    let change = |document: &mut Document, rules: &str| {
+        let rights = serde_json::from_str(&format!(r#"{{"rules": {rules}}}"#)).unwrap();
+        set(document, Setting::Namespace("blog".to_owned(), rights));
+    };
+    let (mut a, mut b) = (Document::new(actor(1)), Document::new(actor(2)));
+    change(&mut a, r#"{"max_callers": []}"#);
+    change(&mut b, r#"{"max_egress": []}"#);
+    sync(&mut a, &mut b);
+    assert_same(&a, &b);
+    let rules = |document: &Document| {
+        document
+            .snapshot()
+            .trust
+            .settings
+            .rights("blog")
+            .rules()
+            .clone()
+    };
+    assert!(rules(&a).max_callers.is_some() && rules(&a).max_egress.is_some());
+    change(&mut a, "{}");
+    assert!(!rules(&a).restricts());
+}
