@@ -1,9 +1,10 @@
 //! Refuses rules for calls and bandwidth that could not hold, and asks before a service loses its rules.
 
 use dunlin_state::desired::{Command, Desired, Rejection, Setting, TrustCommand};
-use dunlin_state::model::rules::{Bandwidth, MAX_RULES, NamespaceRules};
+use dunlin_state::model::rules::{Bandwidth, Destination, MAX_RULES, NamespaceRules};
 use dunlin_state::model::{
-    NetworkMode, Risk, RiskKind, RuntimeKind, ServiceKey, ServiceSpec, template_namespace,
+    GitSource, NetworkMode, Risk, RiskKind, RuntimeKind, ServiceKey, ServiceSpec,
+    template_namespace,
 };
 
 /// The namespace whose rules a command changes, with its new rules if they restrict anything.
@@ -88,6 +89,20 @@ fn check_namespace(now: &Desired, name: &str, rules: &NamespaceRules) -> Result<
     let egress = [&rules.egress, &rules.max_egress].map(|list| list.as_ref().map(Vec::len));
     let limits = [rules.bandwidth, rules.max_bandwidth];
     check_size(&[callers, egress].concat(), &limits)?;
+    let is_preview = |source: &GitSource| {
+        source
+            .preview_of
+            .as_ref()
+            .is_some_and(|of| of.namespace == name)
+    };
+    if rules.max_egress.is_some()
+        && let Some(preview) = crate::services::git::sources(now).find(is_preview)
+    {
+        return Err(format!(
+            "its preview {} runs in a namespace of its own, which the ceiling would not bind; turn previews off first",
+            preview.project
+        ));
+    }
     match of_namespace(now, name).find(|(_, spec)| uses_host_network(spec)) {
         Some((key, _)) => Err(format!(
             "{key} uses the network of its host, where no rule can hold; move it to another namespace first"
@@ -130,6 +145,11 @@ fn check_service(now: &Desired, key: &ServiceKey, spec: &ServiceSpec) -> Result<
             "it shares the network of '{other}', whose rules apply to both; move its callers, egress and bandwidth there"
         ));
     }
+    if let Some(name) = unresolved(spec) {
+        return Err(format!(
+            "'{name}' is in its extra_hosts, so no DNS answer would open it; list the address in its egress instead"
+        ));
+    }
     // The ceiling binds in any case, so a file that was deployed before it still deploys.
     let known = now.services.get(key);
     if known.is_some_and(|known| has_same_rules(&known.spec, spec)) {
@@ -141,6 +161,18 @@ fn check_service(now: &Desired, key: &ServiceKey, spec: &ServiceSpec) -> Result<
         )),
         None => Ok(()),
     }
+}
+
+/// A name in the egress that the container finds in its own `/etc/hosts`.
+fn unresolved(spec: &ServiceSpec) -> Option<&str> {
+    let hosts = spec.container.as_ref()?.extra_hosts.iter();
+    let mut names = hosts.filter_map(|entry| Some(entry.split_once('=')?.0));
+    let rules = spec.traffic.egress.as_ref()?;
+    names.find(|name| {
+        rules
+            .iter()
+            .any(|rule| matches!(&rule.to, Destination::Name(own) if own == name))
+    })
 }
 
 /// A rule that the ceiling leaves nothing of, or a higher limit, with the flag that raises the ceiling.

@@ -398,3 +398,18 @@ fn rules_that_could_not_hold_are_refused() {
         );
     }
 }
+
+#[test]
+fn egress_to_a_name_of_extra_hosts_is_refused() {
+    let cluster = Cluster::with(database(""));
+    let refusal = |traffic| {
+        let spec = ServiceSpec {
+            container: serde_json::from_str(r#"{"extra_hosts": ["api.test=192.0.2.1"]}"#).unwrap(),
+            ..with_rules(traffic)
+        };
+        let assessed = assess(&cluster, &[deploy("new", spec)], &Consent::default());
+        assessed.is_err_and(|why| why.to_string().contains("list the address"))
+    };
+    assert!(refusal(r#"{"egress": ["api.test:80"]}"#));
+    assert!(!refusal(r#"{"egress": ["192.0.2.1:80"]}"#));
+}
