@@ -248,6 +248,33 @@ fn as_rollback(deployment: &mut Outcome, services: &BTreeSet<ServiceKey>, snapsh
         .notes
         .extend(dunlin_deploy::hold_jobs(services, snapshot));
     keep_stopped(deployment, snapshot);
+    keep_rules(deployment, snapshot);
+}
+
+/// As in the rollback of one service, rules stay. Those of manifests are objects, and return with the others.
+fn keep_rules(deployment: &mut Outcome, snapshot: &Snapshot) {
+    for one in &mut deployment.request.services {
+        let (key, spec) = (&one.service, &mut one.spec);
+        let known = snapshot
+            .service(key)
+            .map(|known| known.spec.traffic.only_rules());
+        let Some(now) = known.filter(|now| *now != spec.traffic.only_rules()) else {
+            continue;
+        };
+        if spec.is_of_kubernetes() {
+            let note = format!(
+                "{key} gets the rules of the earlier policies; `dunlin explain {key}` lists them"
+            );
+            deployment.notes.push(note);
+            continue;
+        }
+        let own = &mut spec.traffic;
+        (own.callers, own.egress, own.bandwidth) = (now.callers, now.egress, now.bandwidth);
+        spec.require_features();
+        deployment.notes.push(format!(
+            "{key} keeps its present callers, egress and bandwidth; a deploy changes them"
+        ));
+    }
 }
 
 /// A rollback starts no service that a user has stopped, only one whose successor it stops.
