@@ -243,3 +243,80 @@ fn stored_kinds_are_listed_and_deleted_by_name() {
     assert!(!spec(&node, "web").contains("\"callers\""));
     node.ask(&["delete", "pod", "web"]).expect(2, &["web-0"]);
 }
+
+fn ingress(annotations: &str) -> String {
+    format!(
+        "---\n{{apiVersion: networking.k8s.io/v1, kind: Ingress, metadata: {{name: web, annotations: {{{annotations}}}}}, spec: {{rules: [{{host: web.test, \
+         http: {{paths: [{{path: /, pathType: Prefix, backend: {{service: {{name: web, port: {{number: 80}}}}}}}}]}}}}]}}}}\n"
+    )
+}
+
+#[test]
+fn an_undo_on_the_other_side_opens_no_route() {
+    let [mut first, mut second] = pair();
+    let open = workload("web", "two") + &service("web", "web") + &ingress("");
+    apply(&first, &open).expect(0, &[]);
+    until("both have the route", || {
+        spec(&second, "web").contains("web.test")
+    });
+    let closed = ingress("nginx.ingress.kubernetes.io/whitelist-source-range: 192.0.2.0/24");
+    second.stop();
+    apply(&first, &closed).expect(0, &[]);
+    first.restart(
+        |_| {
+            second.restart(|_| {}, &[]);
+            // Many writes, so that this side wins.
+            for number in 0..20 {
+                second
+                    .ask(&["label", "n2", &format!("round={number}")])
+                    .expect(0, &[]);
+            }
+            second
+                .ask(&["rollout", "undo", "-d", "deploy/web"])
+                .expect(0, &[]);
+        },
+        &[],
+    );
+    until("the status shows the conflict", || is_concurrent(&second));
+    assert!(!spec(&second, "web").contains("web.test"));
+    until("an apply settles it", || {
+        apply(&second, &closed).code == Some(0) && !is_concurrent(&second)
+    });
+    assert!(spec(&second, "web").contains("192.0.2.0/24"));
+}
+
+#[test]
+fn a_deleted_workload_does_not_come_back_past_a_newer_policy() {
+    let node = Daemon::start("n1", &[]);
+    apply(&node, &(workload("web", "one") + &workload("api", "one"))).expect(0, &[]);
+    let folder = tempfile::tempdir().expect("a directory");
+    let path = folder.path().join("web.yaml").display().to_string();
+    fs::write(&path, workload("web", "one")).expect("a file");
+    node.ask(&["delete", "-p", "app", "-f", &path])
+        .expect(0, &[]);
+    node.ask(&["rollback", "-d", "web"]).expect(0, &[]);
+    node.ask(&["delete", "deploy", "api"]).expect(0, &[]);
+    apply(&node, &policy("")).expect(0, &[]);
+    node.ask(&["rollback", "-d", "api"])
+        .expect(6, &["have changed since"]);
+}
+
+#[test]
+fn the_rollback_of_a_compose_project_keeps_its_rules() {
+    let node = Daemon::start("n1", &[]);
+    let image = format!("example.invalid/m@sha256:{}", "0".repeat(64));
+    for (version, egress) in [("one", "192.0.2.0/24"), ("two", "192.0.2.7")] {
+        let web = format!(
+            "image: '{image}', scale: 0, environment: [V={version}], x-dunlin: {{egress: [{egress}]}}"
+        );
+        node.deploy(&format!("services: {{web: {{{web}}}}}"), &["-d"])
+            .expect(0, &[]);
+    }
+    node.ask(&["project", "rollback", "-d", "default/p"])
+        .expect(0, &["keeps its present callers"]);
+    let web = spec(&node, "web");
+    assert!(
+        web.contains("192.0.2.7") && web.contains("\"one\""),
+        "{web}"
+    );
+}

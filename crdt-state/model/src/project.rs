@@ -24,6 +24,9 @@ impl ProjectFiles {
         ItemKey::new(namespace, &format!("{}{project}", Self::PREFIX)).ok()
     }
 
+    /// The label that lists the objects which the newest write has deleted.
+    pub const DELETED_LABEL: &str = "io.dunlin.deleted";
+
     /// The config that lists the claims which a project's manifests declare.
     pub fn claims(namespace: &str, project: &str) -> Option<ItemKey> {
         ItemKey::new(namespace, &format!("claims.{project}")).ok()

@@ -11,7 +11,9 @@ use super::keys::{Aspect, Key};
 use super::register::{Actor, Register, Stamp};
 use super::snapshot::Service;
 use crate::model::rules::{CallerRule, Ports};
-use crate::model::{ContentId, ItemKey, ItemKind, ProjectFiles, RuntimeKind, ServiceSpec};
+use crate::model::{
+    ContentId, HttpRoute, ItemKey, ItemKind, ProjectFiles, RuntimeKind, ServiceSpec,
+};
 
 /// The most writers that a register of this key lists, and the most concurrent versions that it keeps. `None` if it
 /// lists none.
@@ -97,6 +99,37 @@ fn within(namespace: &str, callers: &[CallerRule]) -> Option<Vec<CallerRule>> {
     (own == callers || !own.iter().any(admits_all)).then_some(own)
 }
 
+/// A rollback writes the routes that its own side knows, and no merge of objects follows it. So a route of manifests
+/// serves only if all versions agree on it. Returns whether their routes or Services differ.
+fn keep_common_routes(spec: &mut ServiceSpec, others: &[Arc<ServiceSpec>]) -> bool {
+    if !spec.is_of_kubernetes() {
+        return false;
+    }
+    // Another revision may listen on another port.
+    let plain = |route: &HttpRoute| HttpRoute {
+        port: None,
+        ..route.clone()
+    };
+    let mut differ = false;
+    for other in others {
+        let (theirs, before) = (
+            Vec::from_iter(other.traffic.http.iter().map(plain)),
+            spec.traffic.http.len(),
+        );
+        differ |= spec.disputed_endpoint(other).is_some()
+            || !spec
+                .traffic
+                .endpoints
+                .keys()
+                .eq(other.traffic.endpoints.keys());
+        spec.traffic
+            .http
+            .retain(|route| theirs.contains(&plain(route)));
+        differ |= before != theirs.len() || before != spec.traffic.http.len();
+    }
+    differ
+}
+
 /// Gives the service the tighter `callers` and `egress` of concurrent specifications. They are not part of its revision.
 pub(super) fn keep_rules(service: &mut Service, namespace: &str, others: &[Arc<ServiceSpec>]) {
     if others.is_empty() {
@@ -115,6 +148,7 @@ pub(super) fn keep_rules(service: &mut Service, namespace: &str, others: &[Arc<S
         is_wider |= narrow(&mut spec.traffic.callers, callers(other).as_ref());
         is_wider |= narrow(&mut spec.traffic.egress, other.traffic.egress.as_ref());
     }
+    is_wider |= keep_common_routes(&mut spec, others);
     if !is_wider {
         return;
     }

@@ -33,7 +33,7 @@ use dunlin_compose::yaml::Documents;
 use dunlin_compose::{Asked, ComposeError, Files, Origin, Project, Sources};
 
 use field::Findings;
-pub use merge::{Given, History, Stored};
+pub use merge::{Given, History, Stored, is_workload};
 pub use sources::are_manifests;
 pub use support::documentation;
 

@@ -89,7 +89,7 @@ impl Entry {
     }
 }
 
-fn is_workload(kind: &str) -> bool {
+pub fn is_workload(kind: &str) -> bool {
     WORKLOADS.contains(&kind)
 }
 

@@ -11,7 +11,7 @@ use dunlin_api::{
 use dunlin_compose::{Asked, Disk, Project};
 use dunlin_deploy::{Deployment, Holdings, Options};
 use dunlin_kubernetes::{Given, Stored, are_manifests};
-use dunlin_state::model::ProjectFiles;
+use dunlin_state::model::{Keys, ProjectFiles};
 
 use super::file::{self, FileArgs};
 use super::{Decider, items, operation, snapshot};
@@ -274,9 +274,18 @@ async fn delete_once(
         labels: None,
         existing: None,
     };
+    let mut files = deployment.files.as_ref().map_or(nothing, items::request);
+    if let Some(labels) = &mut files.labels {
+        let objects = given
+            .objects
+            .iter()
+            .filter(|(kind, _)| dunlin_kubernetes::is_workload(kind));
+        let names = Keys::list(objects.map(|(_, name)| name.as_str()));
+        labels.insert(ProjectFiles::DELETED_LABEL.to_owned(), names);
+    }
     let request = ReplaceRequest {
         deploy: deployment.request.clone(),
-        files: Some(deployment.files.as_ref().map_or(nothing, items::request)),
+        files: Some(files),
         ..ReplaceRequest::default()
     };
     let mut deployed = match stored.basis {

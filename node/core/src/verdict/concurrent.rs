@@ -32,7 +32,7 @@ pub(super) fn faults(desired: &Desired) -> impl Iterator<Item = Fault> {
         service.rollout.has_concurrent_rules && service.jobs.run.is_none() && !key.is_instance()
     });
     projects.chain(services.map(|(key, _)| {
-        let title = format!("{key} got different callers or egress on several nodes at the same time");
+        let title = format!("{key} got different rules or routes on several nodes at the same time");
         let next = format!(
             "`dunlin explain {key}` shows the rules in force; put the right ones into its file, and run `dunlin deploy`"
         );

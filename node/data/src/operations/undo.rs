@@ -104,9 +104,9 @@ fn find(engine: &Engine, request: &UndoRequest) -> Result<Found, Failure> {
             .collect(),
     };
     let desired = engine.desired();
-    services
-        .iter()
-        .try_for_each(|removed| check_endpoints(engine, removed))?;
+    services.iter().try_for_each(|removed| {
+        check_endpoints(engine, removed).and(check_objects(engine, removed))
+    })?;
     let is_needed = |item: &RemovedItem| {
         services.iter().any(|removed| {
             let namespace = removed.service.namespace();
@@ -231,6 +231,40 @@ fn check_endpoints(
     Err(Failure(
         ErrorBody::new(ErrorCode::Refused, text)
             .with_hint("deploy the manifests with this workload"),
+    ))
+}
+
+/// A workload would come back with the policies and Ingresses that its project had then.
+fn check_objects(
+    engine: &Engine,
+    RemovedService {
+        service, spec, at, ..
+    }: &RemovedService,
+) -> Answer<()> {
+    let project = spec
+        .policy
+        .project
+        .as_ref()
+        .filter(|_| spec.is_of_kubernetes());
+    let key = project.and_then(|project| ProjectFiles::key(service.namespace(), project));
+    let Some(files) = key.and_then(|key| engine.desired().items.secrets.get(&key)) else {
+        return Ok(());
+    };
+    let deleted = files.labels.get(ProjectFiles::DELETED_LABEL);
+    let is_own_delete =
+        deleted.is_some_and(|names| names.split(',').any(|name| name == service.name()));
+    if files.updated <= *at
+        || is_own_delete
+        || !files.labels.contains_key(ProjectFiles::OBJECTS_LABEL)
+    {
+        return Ok(());
+    }
+    let text = format!(
+        "the objects of its project have changed since {service} was removed; nothing was changed"
+    );
+    let hint = "apply the workload's manifest, so that it gets the present policies and Ingresses";
+    Err(Failure(
+        ErrorBody::new(ErrorCode::Refused, text).with_hint(hint),
     ))
 }
 

@@ -85,6 +85,11 @@ pub(super) async fn present(
     let mut state = StoredObjects {
         basis: stored.basis.clone(),
         is_concurrent: stored.is_concurrent,
+        // The next deploy writes them anew from the objects.
+        unmerged: (stored.services.iter())
+            .filter(|(_, service)| service.rollout.has_concurrent_rules)
+            .map(|(key, _)| (key.name().to_owned(), false))
+            .collect(),
         ..StoredObjects::default()
     };
     let others = stored.others.iter().map(Option::as_ref);
@@ -121,7 +126,7 @@ pub(super) async fn present(
     };
     match Planner::start(&job, &[]).await?.receive().await? {
         Message::Objects(texts, unmerged) => {
-            state.unmerged = unmerged;
+            state.unmerged.extend(unmerged);
             Ok(Ok((Box::new(newest.with_texts(texts)), state)))
         }
         Message::Failed(error) => Err(Failure(error)),
