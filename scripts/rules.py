@@ -183,6 +183,13 @@ def callers() -> None:
     calls = lab.by_own_address()
     lab.one.daemon.kill()
     lab.expect("without the daemon", calls)
+    # The filter beside the database still admits the address of web, so only the calling host can stop it.
+    until("the database's node is marked down", lambda: lab.two.nodes()["one"]["state"] == "down")
+    lab.expect("after its node is marked down", calls)
+    narrowed = {**services, "db": service("one", callers=["near:2"], egress=[])}
+    deploy(lab.two, "p", narrowed, "--detach")
+    until("the calling host drops a former caller", lambda: not lab.passes("web", db, "1"))
+    deploy(lab.two, "p", services, "--detach")
     lab.one.start(*lab.flags)
     lab.expect("during its start", calls)
     until("the daemon is back", lambda: len(lab.one.alive()) == 2 and path(lab.two, lab.one) == "is direct")

@@ -90,7 +90,6 @@ pub(super) async fn present(
             .filter(|(_, service)| service.rollout.has_concurrent_rules)
             .map(|(key, _)| (key.name().to_owned(), false))
             .collect(),
-        ..StoredObjects::default()
     };
     let others = stored.others.iter().map(Option::as_ref);
     let sides: Option<Vec<&Versions>> =

@@ -10,8 +10,8 @@ use std::fmt::Display;
 use std::net::Ipv4Addr;
 
 use dunlin_state::model::route::Presence;
-use dunlin_state::model::rules::{Destination, EgressRule, Ports};
-use dunlin_state::model::{Cidr, ServiceKey, VipRange, share_network};
+use dunlin_state::model::rules::{Destination, EgressRule, Guard, Ports};
+use dunlin_state::model::{Cidr, Networks, ServiceKey, VipRange, share_network};
 use dunlin_state::route::RouteTable;
 
 use super::interlocks::UPLINKS;
@@ -131,8 +131,8 @@ impl Filter {
         let watched = Vec::from_iter(guests.values().filter(is_watched));
         filter.tie_addresses(&watched);
         filter.hold_new_ports(guests, &watched);
-        let mut called = BTreeMap::new();
-        for (id, guest) in guests {
+        let (mut called, unattended) = (BTreeMap::new(), unattended(guests, table));
+        for (id, guest) in guests.iter().chain(&unattended) {
             let id = format!("{id:.12}");
             if let Some(callers) = &guest.guard.callers {
                 filter.admit(&id, guest, &addresses_by_port(callers, guests, table));
@@ -377,6 +377,53 @@ impl Filter {
     }
 }
 
+/// Stand-ins for the replicas with callers whose daemon does not answer. The direct path still reaches them, and their
+/// own filter no longer learns who has a caller's address. So the calling host judges too.
+fn unattended(guests: &BTreeMap<String, Guest>, table: &RouteTable) -> BTreeMap<String, Guest> {
+    let mut found = BTreeMap::new();
+    if table.private.networks.is_empty() {
+        return found;
+    }
+    let here = || guests.values().flat_map(|guest| &guest.addresses);
+    for (service, guard) in &table.guards.services {
+        let replicas = table.replicas.get(service).into_iter().flat_map(|r| &r.all);
+        let away = replicas.filter(|one| {
+            guard.callers.is_some()
+                && !one.is_local
+                && matches!(one.presence, Presence::Doubtful | Presence::Lost)
+        });
+        for ip in away.flat_map(|one| &one.addresses).map(|own| own.ip) {
+            let subnet = here()
+                .map(|(_, subnet)| *subnet)
+                .find(|subnet| subnet.contains(ip.into()));
+            let is_taken = || is_disputed(table, service, ip) || here().any(|(own, _)| *own == ip);
+            let Some(subnet) = subnet.filter(|_| !is_taken()) else {
+                continue;
+            };
+            let stand_in = Guest {
+                service: service.clone(),
+                networks: Networks::new(),
+                addresses: BTreeMap::from([(ip, subnet)]),
+                ports: Vec::new(),
+                starts_above: None,
+                guard: Guard {
+                    callers: guard.callers.clone(),
+                    ..Guard::default()
+                },
+            };
+            found.insert(format!("away{:08x}", u32::from(ip)), stand_in);
+        }
+    }
+    found
+}
+
+/// A lost node's containers may still run, but their addresses may also have gone to those of another service.
+fn is_disputed(table: &RouteTable, service: &ServiceKey, ip: Ipv4Addr) -> bool {
+    let others = table.replicas.iter().filter(|(key, _)| *key != service);
+    let mut addresses = others.flat_map(|(_, r)| &r.all).flat_map(|r| &r.addresses);
+    addresses.any(|other| other.ip == ip)
+}
+
 /// The addresses of the callers' replicas, by the ports that they may call.
 fn addresses_by_port(
     callers: &BTreeMap<ServiceKey, Vec<Ports>>,
@@ -384,12 +431,6 @@ fn addresses_by_port(
     table: &RouteTable,
 ) -> BTreeMap<Ports, BTreeSet<Ipv4Addr>> {
     let mut all = BTreeMap::<Ports, BTreeSet<Ipv4Addr>>::new();
-    // A lost node's containers may still run, but their addresses may also have gone to those of another service.
-    let is_disputed = |caller: &ServiceKey, ip: Ipv4Addr| {
-        let others = table.replicas.iter().filter(|(key, _)| *key != caller);
-        let mut addresses = others.flat_map(|(_, r)| &r.all).flat_map(|r| &r.addresses);
-        addresses.any(|other| other.ip == ip)
-    };
     for (caller, ports) in callers {
         let here = guests.values().filter(|guest| guest.service == *caller);
         let here = here.flat_map(|guest| guest.addresses.keys().copied());
@@ -402,7 +443,9 @@ fn addresses_by_port(
                     .iter()
                     .map(|own| (replica.presence, own.ip))
             })
-            .filter(|(presence, ip)| *presence != Presence::Lost || !is_disputed(caller, *ip))
+            .filter(|(presence, ip)| {
+                *presence != Presence::Lost || !is_disputed(table, caller, *ip)
+            })
             .map(|(_, ip)| ip)
             .filter(|ip| {
                 !guests
