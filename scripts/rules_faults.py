@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from clustered import address, form, replicas
 from direct import PORT, tunnelled
 from forge import ADDRESS, Forge
+from hosts import output
 from internet import OPTIONS, Host, Namespace, enter, public, report, require, run, until
 from mixed import former_program
 from rights import Token, expect, repository
@@ -65,6 +66,8 @@ def flush() -> None:
         "other": service("one"),
         "app": service("one", egress=[f"{LISTED}:7", "api.example.com:7"], bandwidth="50mbit"),
     }
+    mirror = service("one", "socat TCP-LISTEN:3,fork,reuseaddr SYSTEM:'echo $SOCAT_PEERADDR'", callers=[])
+    services["mirror"] = {**mirror, "ports": ["9003:3"]}
     lab.deploy("p", services)
     lab.deploy("q", {"free": service("one")})
     lab.use_direct_path()
@@ -114,6 +117,8 @@ def flush() -> None:
     require(arrived() == before, f"forbidden packets have arrived without the daemon: {before}, then {arrived()}")
     one.start(*lab.flags)
     lab.expect("after the daemon's start", allowed + denied)
+    call = f"socat -u TCP:{one.uplink.address}:9003 -"
+    until("a replica sees its client again", lambda: lab.outside.sh(call).strip() == lab.outside.uplink.address, 20)
 
     for each in services.values():
         each["x-dunlin"] = {}
@@ -124,6 +129,20 @@ def flush() -> None:
     lab.expect("without rules", [(*call[:3], True) for call in denied])
     with flood(streams[:2]):
         until("the same packets arrive now", lambda: all(arrived()[name] > before[name] for name in ("db", "outside")))
+
+
+def quiet_rules() -> None:
+    """rules that work fail no check of `doctor`"""
+    lab = Lab()
+    services = {"db": service("one", callers=[], bandwidth="8mbit"), "web": service("two")}
+    for each in services.values():
+        # A container that may change its network sends no test packets.
+        del each["cap_add"]
+    lab.deploy("p", services)
+    lab.expect("at first", [("web", address(lab.known["db"]), "1", False)])
+    for host in lab.hosts.values():
+        checks = {each["name"]: each for each in json.loads(output(host, "doctor", "--json"))}
+        require(checks["test packets"]["status"] == "ok", str(checks["test packets"]))
 
 
 def unconfirmed() -> None:

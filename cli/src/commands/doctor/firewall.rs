@@ -200,8 +200,11 @@ fn exists(device: &str) -> bool {
     let all = fs::read_dir("/proc/sys/net/ipv4/conf")
         .into_iter()
         .flatten();
-    all.flatten()
-        .any(|entry| entry.file_name().to_string_lossy().starts_with(start))
+    let mut names = all
+        .flatten()
+        .map(|entry| entry.file_name().to_string_lossy().into_owned());
+    // The devices that limit bandwidth are no bridges.
+    names.any(|name| name.starts_with(start) && !name.starts_with("dlbw"))
 }
 
 impl Need {

@@ -56,7 +56,7 @@ pub fn choose(engine: &Engine) -> Probes {
             .report
             .claims
             .iter()
-            .filter(|claim| is_witness(engine, claim));
+            .filter(|claim| is_witness(engine, claim) && admits_all(engine, claim));
         claims.flat_map(|claim| &claim.addresses).find_map(|far| {
             let caller = own.iter().find(|claim| {
                 claim
@@ -93,6 +93,12 @@ pub fn choose(engine: &Engine) -> Probes {
         neighbours: neighbours.take(WITNESSES).collect(),
         services,
     }
+}
+
+/// A service with `callers` drops test packets, as it should.
+fn admits_all(engine: &Engine, claim: &Claim) -> bool {
+    let rules = engine.desired().rules_in_force(&claim.slot.service);
+    rules.is_none_or(|rules| rules.callers.is_empty())
 }
 
 /// A container with further privileges may have a firewall of its own, as VPN clients do.

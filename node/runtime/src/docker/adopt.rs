@@ -29,6 +29,7 @@ impl Inner {
         if let Some((engine, list)) = list {
             let there = list.iter().filter_map(|container| container.id.clone());
             self.restarted.keep(&there.collect()).await;
+            self.guarding.restored().await;
             let mut labelled = Vec::new();
             for container in list {
                 let label = super::pod::label_of(&container);

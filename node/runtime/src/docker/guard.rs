@@ -122,6 +122,14 @@ impl Guarding {
         self.changed.notify_one();
     }
 
+    /// Waits a moment for the rules of an earlier daemon. After a flush, their interlocks drop even test packets.
+    pub(super) async fn restored(&self) {
+        let until = Instant::now() + Duration::from_secs(3);
+        while self.mark.exists() && self.applied().is_none() && Instant::now() < until {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    }
+
     fn starting(&self) -> MutexGuard<'_, BTreeMap<String, Guest>> {
         self.starting.lock().unwrap_or_else(PoisonError::into_inner)
     }
