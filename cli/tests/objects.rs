@@ -164,6 +164,14 @@ fn exact_name_of_a_volume_wins_over_that_of_a_claim() {
             .expect(0, &[]);
         until("the volume is listed", || listed(name));
     }
+    node.ask(&[
+        "volume",
+        "export",
+        "data-db-0",
+        "-o",
+        &format!("{archive}.out"),
+    ])
+    .expect(0, &["the data of the pods is in default/claim.data@db.0"]);
     node.ask(&["volume", "rm", "--now", "data-db-0"])
         .expect(0, &[]);
     until("the import is gone", || !listed("data-db-0"));

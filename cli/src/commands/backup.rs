@@ -231,6 +231,7 @@ async fn save(args: &RunArgs, context: &mut Context) -> Result<Exit, Failure> {
     let own = own_copies(&known, context).await?;
     let mut is_partial = super::volume::left_out::report(&args.volume, context).await?;
     let (volumes, away) = to_save(&args.volume, known, context).await?;
+    context.warn_of_copies(&volumes).await?;
     for volume in away {
         context
             .out

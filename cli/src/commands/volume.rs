@@ -335,6 +335,7 @@ async fn remove(args: &RmArgs, context: &mut Context) -> Result<Exit, Failure> {
 
 async fn export(args: &ExportArgs, context: &mut Context) -> Result<Exit, Failure> {
     let id = context.volume(&args.name.volume).await?;
+    context.warn_of_copies(std::slice::from_ref(&id)).await?;
     if args.output.is_none() && stdout().is_terminal() {
         return Err(Failure::Usage {
             message: "cannot write an archive to a terminal".to_owned(),

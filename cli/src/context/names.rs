@@ -264,6 +264,26 @@ impl Context {
         Ok(self.volume_among(text, known)?.unwrap_or(exact))
     }
 
+    /// Warns if these are imported volumes that pods have taken a copy of: saving them would miss the newer data.
+    pub async fn warn_of_copies(&mut self, volumes: &[VolumeId]) -> Result<(), Failure> {
+        for known in self.client.volumes(&VolumeQuery::default()).await? {
+            let (claim, name) = (&known.volume, known.volume.claim_name());
+            let is_source = |one: &&VolumeId| {
+                one.namespace() == claim.namespace() && Some(one.local_name()) == name
+            };
+            if let Some(source) = volumes
+                .iter()
+                .find(is_source)
+                .filter(|_| !volumes.contains(claim))
+            {
+                self.out.note(format!(
+                    "warning: {source} is the imported volume; the data of the pods is in {claim}"
+                ))?;
+            }
+        }
+        Ok(())
+    }
+
     /// Parses a volume name without a lookup.
     pub fn exact_volume(&self, text: &str) -> Result<VolumeId, Failure> {
         let full = self.full(text);
