@@ -82,7 +82,7 @@ pub(crate) fn split(
         if !is_early(one, project) {
             continue;
         }
-        // A hook that somebody has stopped before its end is still owed.
+        // If a user has stopped a hook before it succeeded, the deploy runs it again.
         let has_ended =
             |known: &&KnownService| !known.is_due && (known.running || known.has_succeeded);
         let runs_on = match snapshot.service(&one.service).filter(has_ended) {

@@ -81,7 +81,7 @@ impl Cluster {
         }
     }
 
-    /// Writes the next step of a deploy, and returns the names of what it has written.
+    /// Applies one step of a deploy to this cluster, and returns the names of the written objects.
     fn step(&mut self, text: &str) -> String {
         let deployment = self.decide(text).unwrap();
         let (items, request) = match deployment.hooks {
