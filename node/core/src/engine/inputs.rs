@@ -335,7 +335,8 @@ impl Engine {
     /// Precedes each deploy with a record that the replaced revision has proven itself, if it has. Only claims show
     /// that.
     pub(crate) fn with_proofs(&self, commands: Vec<Command>) -> Vec<Command> {
-        let mut all = Vec::with_capacity(commands.len());
+        let ends = commands.iter().filter_map(|one| self.finish_before(one));
+        let mut all = Vec::from_iter(ends.take(MAX_COMMANDS.saturating_sub(commands.len())));
         for mut command in commands {
             voters::fill(&mut command, self.cluster(), self.desired());
             if let Command::Deploy {
@@ -379,6 +380,34 @@ impl Engine {
             all.push(command);
         }
         all
+    }
+
+    /// A complete rollout is recorded a few seconds late, and a stop in that time removes the claims that prove it. A
+    /// later rollback would then skip a revision that has worked.
+    fn finish_before(&self, command: &Command) -> Option<Command> {
+        let (Command::SetRunning {
+            service,
+            running: false,
+        }
+        | Command::Scale {
+            service,
+            replicas: 0,
+        }) = command
+        else {
+            return None;
+        };
+        let known = self
+            .desired()
+            .services
+            .get(service)
+            .filter(|_| !service.is_instance())?;
+        let outcome =
+            crate::services::rollout::Rollout::of(service, known, self.cluster()).outcome();
+        matches!(outcome, Some(RolloutChange::Finish)).then(|| Command::Rollout {
+            service: service.clone(),
+            revision: Some(known.revision.clone()),
+            change: RolloutChange::Finish,
+        })
     }
 
     fn on_scheduled(&mut self, answer: &schedulers::Answer, out: &mut Vec<Effect>) {

@@ -4,6 +4,7 @@ mod holders;
 mod moved;
 mod net;
 mod ports;
+mod proofs;
 mod recall;
 mod restarts;
 

@@ -398,12 +398,13 @@ fn rollbacks(stored: &Stored, mut version: usize, caller: &Caller) -> (usize, Ve
     (version, commands)
 }
 
-/// The revisions to which a rollback would return services, all present ones, and the basis for [`go_back`].
+/// The revisions to which a rollback would return services, those of them that belong to the version that it restores,
+/// all present ones, and the basis for [`go_back`].
 pub(super) async fn undone(
     context: &Services,
     caller: &Caller,
     project: &ProjectKey,
-) -> Answer<([Vec<String>; 2], String)> {
+) -> Answer<([Vec<String>; 3], String)> {
     let stored = Stored::read(context, project).await?;
     let previous = stored.previous().ok_or_else(|| nothing(project))?;
     let (version, commands) = rollbacks(&stored, previous, caller);
@@ -421,23 +422,25 @@ pub(super) async fn undone(
             ),
         ));
     }
-    let earlier = commands.into_iter().filter_map(|command| match command {
-        Command::Rollout { service, .. } => Some(
-            stored.services[&service]
-                .rollout
-                .previous
-                .as_ref()?
-                .revision
-                .clone(),
-        ),
-        _ => None,
-    });
+    let (mut earlier, mut of_version) = (Vec::new(), Vec::new());
+    for command in commands {
+        if let Command::Rollout { service, .. } = command
+            && let Some(previous) = &stored.services[&service].rollout.previous
+        {
+            earlier.push(previous.revision.clone());
+            // If another service has to go further back, this revision is only a step on the way.
+            let marks = Marks::from([(service, mark(&previous.spec))]);
+            if stored.versions.current(&marks) >= version {
+                of_version.push(previous.revision.clone());
+            }
+        }
+    }
     let present = stored
         .services
         .values()
         .map(|service| service.revision.clone());
     Ok((
-        [earlier.collect(), present.collect()],
+        [earlier, of_version, present.collect()],
         stored.history().basis,
     ))
 }

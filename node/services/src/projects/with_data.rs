@@ -92,8 +92,9 @@ async fn perform(context: &Services, call: Call<op::RollBackData>) -> Answer<Dat
     let (caller, project) = (call.caller.accepting(&call.body.accept, false), call.target);
     caller.require(Verb::Data)?;
     let mut stopped = left_stopped(context, &project).await?;
-    let ([earlier, present], basis) = stored::undone(context, &caller, &project).await?;
-    let backups = before_update(&context.data, &project, [&earlier, &present]).await?;
+    let ([earlier, of_version, present], basis) =
+        stored::undone(context, &caller, &project).await?;
+    let backups = before_update(&context.data, &project, [&of_version, &present]).await?;
     match call.body.backup {
         None => {
             return Ok(DataRollback {

@@ -127,8 +127,9 @@ pub async fn before_update(
     });
     found.reverse();
     let Some(revisions) = found.first().map(|newest| newest.before_update.clone()) else {
-        let text =
-            format!("{project} has no backup from before its last update; nothing was changed");
+        let text = format!(
+            "{project} has no backup from before its last update that fits the version to which it would return; nothing was changed"
+        );
         return Err(Failure(ErrorBody::new(ErrorCode::NoSuchItem, text).with_hint("'x-dunlin: {backup_before_update: true}' in its file makes such backups, and 'keep' removes them; `dunlin backup ls` lists the others")));
     };
     found.retain(|backup| backup.before_update == revisions && volumes.remove(&backup.volume));

@@ -1,0 +1,31 @@
+"""The scenario of `scripts/sites` in which a rollback with data passes over a version that has failed."""
+
+import json
+
+from internet import OPTIONS, found, public, require, until
+
+
+def project(version: int, *, fails: bool = False) -> str:
+    own = {"x-dunlin": {"runtime": "process"}, "environment": {"VERSION": str(version)}}
+    script = f'echo {version} >>"$$DUNLIN_VOLUME_DATA/rows"; ' + ("exit 1" if fails else "exec sleep 1000")
+    db = {"command": ["sh", "-c", script], "volumes": ["data:/data"], **own}
+    services = {"app": {"command": ["sleep", "1000"], **own}, "db": db}
+    keys = {"backup_before_update": True}
+    return json.dumps({"name": "p", "x-dunlin": keys, "services": services, "volumes": {"data": {}}})
+
+
+def skipped_version() -> None:
+    """a rollback with data finds its backup if only some services of the version before have worked"""
+    found(host := public("a"))
+    host.ask("backup", "target", "add", "store", str(OPTIONS.work / "store"))
+    host.compose(project(1))
+    (file := OPTIONS.work / "bad.json").write_text(project(2, fails=True))
+    host.refuses("", "deploy", "--file", str(file))
+    until("app has worked", lambda: "complete" in host.ask("rollout", "status", "p/app"))
+    host.compose(project(3))
+    rows = OPTIONS.work / "a/volumes/p/p_data/rows"
+    require(set(rows.read_text().split()) == {"1", "2", "3"}, "not every version has written")
+
+    host.ask("project", "rollback", "p", "--data", "--yes")
+    until("the first version runs on its own data", lambda: rows.read_text().split() == ["1", "1"])
+    require('"VERSION": "1"' in host.ask("inspect", "p/app", "--json"), "app has another version than db")
