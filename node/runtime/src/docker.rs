@@ -50,6 +50,7 @@ mod connect;
 mod copy;
 mod create;
 mod direct;
+mod drivers;
 mod exec;
 mod execute;
 mod fence;

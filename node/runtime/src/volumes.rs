@@ -72,6 +72,12 @@ impl VolumeRoot {
         if mount.is_bind() {
             return Ok(None);
         }
+        if workload.spec.driver_of(mount).is_some() {
+            return Err(StartError::permanent(format!(
+                "only a container can mount {}, which is the volume of a driver",
+                mount.source
+            )));
+        }
         let Some(volume) = mount.volume(&workload.replica().slot) else {
             return Err(StartError::permanent(format!(
                 "'{}' cannot be the name of a volume: use up to 128 letters, digits, '_', '-' and \

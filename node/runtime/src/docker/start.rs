@@ -53,6 +53,7 @@ impl Inner {
                 .await
                 .map_err(StartError::transient)?;
         }
+        Box::pin(self.check_drivers(&engine, workload)).await?;
         let _starting = self.waiters.starting(&self.owner.name(&workload.id));
         let surroundings = self.surroundings(&engine, workload).await?;
         let (attached, setting) = (surroundings.attached.as_ref(), &surroundings.setting);
