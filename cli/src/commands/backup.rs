@@ -172,7 +172,19 @@ pub(super) async fn named(
             )));
         }
     }
-    let found = context.volume_among(text, known.iter())?;
+    if let Some(found) = context.volume_among(text, known.iter())? {
+        return Ok(vec![found]);
+    }
+    // The daemon says why it refuses the volume of a driver.
+    let list = context.client.volume_list(&VolumeQuery::default()).await?;
+    let mut driven = list.driven.iter().map(|one| &one.volume);
+    let found = context.volume_among(text, driven.clone())?;
+    let project = names::namespace(text);
+    let found = found.or_else(|| {
+        driven
+            .find(|one| !says_more && one.namespace() == project)
+            .cloned()
+    });
     Ok(vec![found.unwrap_or(exact)])
 }
 

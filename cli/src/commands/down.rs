@@ -55,11 +55,12 @@ pub async fn run(args: &DownArgs, context: &mut Context) -> Result<Exit, Failure
     let all = ItemQuery::default();
     let secrets = context.client.items(ItemKind::Secret, &all).await?;
     let configs = context.client.items(ItemKind::Config, &all).await?;
-    let volumes = match args.volumes {
-        true => context.client.volumes(&VolumeQuery::default()).await?,
-        false => Vec::new(),
+    let data = match args.volumes {
+        true => context.client.volume_list(&VolumeQuery::default()).await?,
+        false => dunlin_api::VolumeList::default(),
     };
-    let parts = ProjectParts::find(&name, &namespaces, &listed, [&secrets, &configs], &volumes);
+    let items = [&secrets[..], &configs];
+    let parts = ProjectParts::find(&name, &namespaces, &listed, items, &data.volumes);
     if parts.services.is_empty()
         && parts.secrets.is_empty()
         && parts.configs.is_empty()
@@ -83,7 +84,7 @@ pub async fn run(args: &DownArgs, context: &mut Context) -> Result<Exit, Failure
     report_removed("secret", &removed.secrets, context)?;
     report_removed("config", &removed.configs, context)?;
     report_removed("volume", &removed.volumes, context)?;
-    for note in removed.notes {
+    for note in [removed.notes, data.left_to_drivers(&parts.services)].concat() {
         context.out.note(note)?;
     }
     let mut exit = end::report(&left, context)?;

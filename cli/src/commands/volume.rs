@@ -150,7 +150,7 @@ pub async fn run(args: &VolumeArgs, context: &mut Context) -> Result<Exit, Failu
 async fn list(context: &mut Context) -> Result<Exit, Failure> {
     let namespace = context.namespace.clone();
     let query = VolumeQuery { namespace };
-    let volumes = context.client.volumes(&query).await?;
+    let dunlin_api::VolumeList { volumes, driven } = context.client.volume_list(&query).await?;
     if context.json {
         context.out.json(&volumes)?;
         return Ok(Exit::Ok);
@@ -193,6 +193,17 @@ async fn list(context: &mut Context) -> Result<Exit, Failure> {
                 Cell::toned(format!("standby copy, {age} old"), Tone::Dim),
             ]);
         }
+    }
+    for one in &driven {
+        let users = Vec::from_iter(one.used_by.iter().map(ToString::to_string));
+        table.row([
+            Cell::from(one.volume.to_string()),
+            Cell::from("-"),
+            Cell::from("-"),
+            Cell::from(""),
+            Cell::from(users.join(" ")),
+            Cell::from(format!("a driver ({}) has the data", one.driver)),
+        ]);
     }
     context.out.table(&table)?;
     Ok(Exit::Ok)

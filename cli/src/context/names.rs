@@ -259,9 +259,13 @@ impl Context {
     /// Resolves a volume's name; fails if several volumes match.
     pub async fn volume(&self, text: &str) -> Result<VolumeId, Failure> {
         let exact = self.exact_volume(text)?;
-        let known = self.client.volumes(&VolumeQuery::default()).await?;
-        let known = known.iter().map(|known| &known.volume);
-        Ok(self.volume_among(text, known)?.unwrap_or(exact))
+        let list = self.client.volume_list(&VolumeQuery::default()).await?;
+        let known = list.volumes.iter().map(|known| &known.volume);
+        let driven = list.driven.iter().map(|known| &known.volume);
+        let known = std::collections::BTreeSet::from_iter(known.chain(driven));
+        Ok(self
+            .volume_among(text, known.iter().copied())?
+            .unwrap_or(exact))
     }
 
     /// Warns if these are imported volumes that pods have taken a copy of: saving them would miss the newer data.

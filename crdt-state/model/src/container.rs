@@ -287,6 +287,17 @@ pub struct VolumeDriver {
     pub options: BTreeMap<String, String>,
 }
 
+impl VolumeDriver {
+    /// The name that users know it by: the driver's own, or for `local` the type of file system, such as `nfs`.
+    pub fn shown(&self) -> &str {
+        match (self.driver.as_str(), self.options.get("type")) {
+            ("" | "local", Some(kind)) if kind != "none" => kind,
+            ("" | super::DockerRecord::ENGINE_VOLUME, _) => "local",
+            (name, _) => name,
+        }
+    }
+}
+
 /// Options of a mount.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]

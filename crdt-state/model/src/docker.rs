@@ -106,6 +106,20 @@ impl ServiceSpec {
         self.container.as_ref()?.volume_drivers.get(&mount.source)
     }
 
+    /// Whether a driver has the data of this mount, so that no node records it. A volume that an engine had before the
+    /// service keeps its record, which protects it from a prune.
+    pub fn is_left_to_driver(&self, mount: &super::VolumeMount) -> bool {
+        let driver = self.driver_of(mount);
+        mount.allow_empty && driver.is_some_and(|one| one.driver != DockerRecord::ENGINE_VOLUME)
+    }
+
+    /// The volumes of a slot that its node records.
+    pub fn recorded_volumes(&self, slot: &super::SlotId) -> impl Iterator<Item = super::VolumeId> {
+        let mounts = self.volumes.iter();
+        let own = mounts.filter(|mount| !self.is_left_to_driver(mount));
+        own.filter_map(move |mount| mount.volume(slot))
+    }
+
     /// Whether the service was created through Docker's API, so that Swarm's defaults apply.
     pub fn is_of_swarm(&self) -> bool {
         self.policy

@@ -179,7 +179,7 @@ pub use traffic::{
 };
 pub use url::{BadUrl, Url};
 pub use volume::{
-    HistoryCopy, Volume, VolumeCopy, VolumeCreated, VolumeHistory, VolumeList, VolumeMove,
-    VolumeMoved, VolumePromoted, VolumeProtection, VolumeQuery, VolumeRemoval, VolumeStandby,
-    VolumeTarget,
+    DrivenVolume, HistoryCopy, Volume, VolumeCopy, VolumeCreated, VolumeHistory, VolumeList,
+    VolumeMove, VolumeMoved, VolumePromoted, VolumeProtection, VolumeQuery, VolumeRemoval,
+    VolumeStandby, VolumeTarget,
 };

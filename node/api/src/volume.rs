@@ -14,11 +14,43 @@ pub struct VolumeQuery {
 }
 
 /// Every volume that has data on some node.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct VolumeList {
     /// Ordered by name.
     pub volumes: Vec<Volume>,
+    /// The volumes that services mount through a driver, ordered by name.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub driven: Vec<DrivenVolume>,
+}
+
+impl VolumeList {
+    /// Notes on the volumes of drivers that a removal of these services with their data leaves alone.
+    pub fn left_to_drivers(&self, removed: &[ServiceKey]) -> Vec<String> {
+        let is_removed = |user: &ServiceKey| removed.contains(&user.template());
+        let left = self
+            .driven
+            .iter()
+            .filter(|one| one.used_by.iter().any(is_removed));
+        left.map(|DrivenVolume { volume, driver, .. }| {
+            format!("the data of volume {volume} is kept, since a driver ({driver}) has it; delete it in its storage")
+        })
+        .collect()
+    }
+}
+
+/// A volume whose data a driver of the container engine keeps. Dunlin neither copies nor deletes it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct DrivenVolume {
+    /// `namespace/name`.
+    #[cfg_attr(feature = "openapi", schema(value_type = String))]
+    pub volume: VolumeId,
+    /// The name of the driver, or for `local` the type of file system.
+    pub driver: String,
+    /// The services that mount the volume.
+    #[cfg_attr(feature = "openapi", schema(value_type = Vec<String>))]
+    pub used_by: Vec<ServiceKey>,
 }
 
 /// A volume.

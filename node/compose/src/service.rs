@@ -134,6 +134,8 @@ struct Reader<'n> {
     spec: ServiceSpec,
     container: ContainerOptions,
     scratch: Vec<PodMount>,
+    /// The key `volumes`, if it names the volume of a driver.
+    driven: Option<View<'n>>,
     /// The keys that were read as container options.
     options: Vec<(&'static str, View<'n>)>,
     written: Written,
@@ -197,6 +199,7 @@ impl<'n> Reader<'n> {
                 spec.volumes = mounts(report, scope, field);
                 spec.policy.backups = backups(scope, &spec.volumes);
                 self.container.volume_drivers = drivers(scope, &spec.volumes);
+                self.driven = (!self.container.volume_drivers.is_empty()).then(|| field.clone());
                 spec.policy.standby = standbys(scope, &spec.volumes);
                 let is_auto = spec
                     .policy
@@ -518,6 +521,12 @@ impl<'n> Reader<'n> {
         if self.spec.runtime != RuntimeKind::Process {
             options.put_into(&mut self.spec);
             return;
+        }
+        if let Some(field) = &self.driven {
+            let text = "a process of the host cannot use the volume of a driver, and would write to its node's disk";
+            let hint =
+                "mount the share on the hosts and use its path, or run the service in a container";
+            report.fault_hint(field, text, hint);
         }
         for (name, field) in self.options.iter().filter(|(_, field)| !field.is_empty()) {
             if PROTECTION.contains(name) {

@@ -153,6 +153,11 @@ fn describe(
             options: driver.options,
         });
     } else if !external && driver != VolumeDriver::default() {
+        if volume.backup.is_some() || volume.standby.is_some() {
+            let text = "a driver keeps this volume's data, so Dunlin can make no backup or standby copy of it";
+            let hint = "remove 'backup' and 'standby', and protect the data in its storage";
+            report.fault_hint(view, text, hint);
+        }
         // Any node can create the volume, and its data is stored elsewhere.
         volume.allow_empty = true;
         volume.driver = Some(driver);

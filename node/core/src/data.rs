@@ -6,6 +6,7 @@ pub mod adoption;
 pub mod backups;
 pub mod create;
 pub mod drain;
+pub mod drivers;
 mod error;
 pub mod history;
 pub mod leftovers;

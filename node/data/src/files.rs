@@ -100,7 +100,9 @@ fn within(
     place: impl Fn(&VolumeId) -> Option<PathBuf>,
 ) -> Option<(VolumeId, PathBuf)> {
     let mounts = spec.volumes.iter().map(|mount| {
-        let volume = mount.volume(&id.slot);
+        let volume = mount
+            .volume(&id.slot)
+            .filter(|_| spec.driver_of(mount).is_none());
         let own = volume.as_ref().and_then(&place);
         (own.unwrap_or_else(|| PathBuf::from(&mount.target)), volume)
     });
@@ -130,7 +132,8 @@ mod tests {
             {"source": "data", "target": "/data"},
             {"source": "logs", "target": "/data/logs"},
             {"source": "/srv/files", "target": "/files"},
-        ]}))
+            {"source": "nas", "target": "/nas"},
+        ], "container": {"volume_drivers": {"nas": {"driver": "rclone"}}}}))
         .unwrap();
         let id = WorkloadId {
             slot: SlotId {
@@ -148,6 +151,7 @@ mod tests {
         assert_eq!(find("/data/logs/").as_deref(), Some("shop/logs "));
         assert_eq!(find("/data"), None, "it is in two volumes");
         assert_eq!(find("/files/a"), None, "a folder of the host");
+        assert_eq!(find("/nas/a"), None, "a driver has the files");
         assert_eq!(find("/etc"), None);
         let own = |volume: &VolumeId| Some(Path::new("/d").join(volume.name()));
         assert_eq!(within(&spec, &id, Path::new("/data/x"), own), None);

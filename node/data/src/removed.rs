@@ -1,5 +1,6 @@
 //! Keeps removed and replaced data for a day, so that a rollback can bring it back, and deletes leftovers.
 
+use std::io::ErrorKind;
 use std::time::Duration;
 
 use dunlin_api::{ErrorBody, ErrorCode};
@@ -128,6 +129,19 @@ async fn clear(server: &Data) -> Result<(), ErrorBody> {
     }
     for volume in &found.moved {
         volume::remove(server, volume).await?;
+    }
+    for volume in found.driven {
+        // An exchange of folders leaves the place empty for a moment.
+        let _turn = server.switching.lock().await;
+        let place = server.volumes.place(&volume);
+        let look = move || {
+            Ok(place
+                .symlink_metadata()
+                .is_err_and(|error| error.kind() == ErrorKind::NotFound))
+        };
+        if blocking("its folder cannot be looked up", look).await? {
+            switch::tell(server, VolumeEvent::Dropped(volume)).await?;
+        }
     }
     Ok(())
 }

@@ -135,9 +135,17 @@ fn read_claims<'a>(
                 let keys = with_keys(&field, |documents, keys| {
                     documents.volume_keys(keys, &field.path)
                 });
-                (field, keys, false)
+                (field.clone(), keys, false)
             });
             if let Some(keys) = keys {
+                if (keys.backup.is_some() || keys.standby.is_some())
+                    && is_on_nfs(&mount.target, &mount.container, workload)
+                {
+                    field.refuse(
+                        "this claim is on NFS, so Dunlin can make no backup or standby copy of it",
+                        "remove 'backup' and 'standby', and protect the data on its server",
+                    );
+                }
                 *has_writer |= apply(keys, &mount.container, &mount.target, workload);
             }
         }
@@ -202,6 +210,20 @@ fn claim_mounts<'a>(workload: &Workload<'a>) -> Vec<ClaimMount<'a>> {
         }
     }
     mounts
+}
+
+fn is_on_nfs(
+    target: &str,
+    container: &str,
+    Workload { service, parts, .. }: &Workload<'_>,
+) -> bool {
+    let specs = parts.iter().chain([service]).map(|one| &one.spec);
+    specs
+        .filter(|spec| spec.container_name() == container)
+        .any(|spec| {
+            let mut mounts = spec.volumes.iter();
+            mounts.any(|mount| mount.target == target && spec.driver_of(mount).is_some())
+        })
 }
 
 /// Returns whether this workload writes to the claim and runs the commands of its backups.

@@ -2,7 +2,7 @@
 
 use dunlin_api::{Check, CheckStatus};
 use dunlin_base::clock::wall_millis;
-use dunlin_core::data::{protection, remove};
+use dunlin_core::data::{drivers, protection, remove};
 use dunlin_core::engine::Engine;
 
 /// More rows would hide the other checks.
@@ -48,5 +48,22 @@ pub(crate) fn checks(engine: &Engine) -> Vec<Check> {
             Some("`dunlin volume inspect VOLUME` shows each".to_owned()),
         )
     });
-    rows.chain(more).collect()
+    rows.chain(more).chain(of_drivers(engine)).collect()
+}
+
+fn of_drivers(engine: &Engine) -> impl Iterator<Item = Check> {
+    let mut all = Vec::from_iter(drivers::all(engine.desired()));
+    all.sort_by_key(|(_, found)| !found.asks_for_copies);
+    all.into_iter().take(MAX_ROWS).map(|(volume, found)| {
+        let (status, fix) = match found.asks_for_copies {
+            true => (CheckStatus::Warn, "its 'backup' and 'standby' keys have no effect: remove them, and back it up in its storage"),
+            false => (CheckStatus::Ok, "if that matters, back it up in its storage"),
+        };
+        Check {
+            name: "data".to_owned(),
+            status,
+            detail: format!("a driver ({}) keeps {volume}, and Dunlin has no copy of it", found.driver),
+            fix: Some(fix.to_owned()),
+        }
+    })
 }

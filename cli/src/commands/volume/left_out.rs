@@ -31,6 +31,13 @@ pub(in crate::commands) async fn report(
                 known.service
             ))?;
         }
+        let mounts = known.spec.volumes.iter();
+        for mount in mounts.filter(|mount| known.spec.is_left_to_driver(mount)) {
+            context.out.note(format!(
+                "warning: {} mounts {} through a driver, so it is not saved; back it up in its storage",
+                known.service, mount.source
+            ))?;
+        }
     }
     let volumes = snapshot.volumes.iter().map(|known| &known.volume);
     anonymous(volumes, &namespace, "saved", context)?;

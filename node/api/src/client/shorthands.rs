@@ -197,8 +197,12 @@ impl Client {
     }
 
     pub async fn volumes(&self, query: &VolumeQuery) -> Result<Vec<Volume>, ClientError> {
-        let list = self.json::<op::Volumes>(&(), query, NONE).await?;
-        Ok(list.volumes)
+        Ok(self.volume_list(query).await?.volumes)
+    }
+
+    /// Like [`Self::volumes`], but with the volumes of drivers.
+    pub async fn volume_list(&self, query: &VolumeQuery) -> Result<crate::VolumeList, ClientError> {
+        self.json::<op::Volumes>(&(), query, NONE).await
     }
 
     pub async fn backup_targets(&self) -> Result<Vec<BackupTarget>, ClientError> {

@@ -255,3 +255,22 @@ fn standby_copies_have_a_rate_limit() {
     assert!(!stored.contains("limit"), "{stored}");
     assert!(bad(&file("limit: 0")).contains("too little"));
 }
+
+#[test]
+fn the_volume_of_a_driver_has_no_copies_and_no_process() {
+    let file = |keys: &str, runs: &str| {
+        format!(
+            "volumes: {{nas: {{driver: rclone, x-dunlin: {{{keys}}}}}}}\nservices: {{a: {{{runs}, volumes: ['nas:/a']}}}}"
+        )
+    };
+    assert_eq!(good(&file("scope: node", "image: a")).warnings, []);
+    for keys in ["backup: {schedule: '0 3 * * *'}", "standby: {copies: 1}"] {
+        let said = bad(&file(keys, "image: a"));
+        assert!(said.contains("no backup or standby copy"), "{said}");
+    }
+    let said = bad(&file(
+        "scope: node",
+        "command: [a], x-dunlin: {runtime: process}",
+    ));
+    assert!(said.contains("would write to its node's disk"), "{said}");
+}

@@ -26,6 +26,7 @@ pub fn plan(
     node: Option<NodeId>,
     force: bool,
 ) -> Result<Creation, VolumeError> {
+    super::drivers::check(engine.desired(), volume)?;
     let mut copies = engine.volumes();
     copies.retain(|copy| copy.held.volume == *volume);
     if let Some(home) = copies.iter().find(|copy| copy.counts)

@@ -39,6 +39,10 @@ pub enum VolumeError {
     #[error("{0} cannot run on {1}: {2}")]
     Placement(ServiceKey, NodeName, Box<Reason>),
 
+    #[error(
+        "the container engine mounts volume {0} through a driver ({1}), so Dunlin cannot read, replace or delete its data"
+    )]
+    OfDriver(VolumeId, String),
     #[error("no node has data of a volume '{0}'")]
     NoData(VolumeId),
     #[error("the data of volume {0} is on {1}, which answers")]
@@ -145,6 +149,9 @@ impl VolumeError {
         let hint: &str = match self {
             Self::SameNode(..) | Self::LiveCompanion(..) => return None,
             Self::NoData(_) => "`dunlin volume ls` lists the volumes of all namespaces",
+            Self::OfDriver(..) => {
+                "use the tools of its storage, or `dunlin cp` with a replica that mounts it"
+            }
             Self::NotLocal(_) => "try again",
             Self::AllowsEmpty(..) => {
                 "`dunlin drain`, or constraints, bring them elsewhere without it"

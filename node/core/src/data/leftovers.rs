@@ -2,7 +2,7 @@
 
 use dunlin_state::model::{CopyKind, KeptData, VolumeId};
 
-use super::history;
+use super::{drivers, history, remove};
 use crate::cluster::liveness::NodeHealth;
 use crate::cluster::volumes::copies;
 use crate::engine::Engine;
@@ -19,6 +19,9 @@ pub struct Leftovers {
     pub standbys: Vec<VolumeId>,
     /// What moves have left of volumes that were removed since. It is removed as well.
     pub moved: Vec<VolumeId>,
+    /// Records of volumes that services mount through a driver. Earlier releases wrote them although the node stores
+    /// nothing. A record stays if it has a folder.
+    pub driven: Vec<VolumeId>,
 }
 
 /// `wall` is the time in milliseconds since the Unix epoch.
@@ -56,7 +59,21 @@ pub fn find(engine: &Engine, wall: u64) -> Leftovers {
             && !held.volume.is_files()
             && atlas.has_ended(&held.volume, &held.lineage_on(me))
     });
+    let named = drivers::all(engine.desired());
+    let driven = own
+        .report
+        .volumes
+        .iter()
+        .map(|held| &held.volume)
+        .filter(|volume| {
+            let mut names = named.keys();
+            names.any(|one| (one.namespace(), one.name()) == (volume.namespace(), volume.name()))
+                && drivers::check(engine.desired(), volume).is_err()
+                && remove::users(engine, volume).is_empty()
+                && engine.volume_users(volume).is_empty()
+        });
     Leftovers {
+        driven: driven.cloned().collect(),
         standbys: standbys.map(|copy| copy.volume.clone()).collect(),
         moved: moved.map(|held| held.volume.clone()).collect(),
     }

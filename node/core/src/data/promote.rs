@@ -28,6 +28,7 @@ pub fn lost_primary(
     volume: &VolumeId,
     force: bool,
 ) -> Result<VolumeCopy, VolumeError> {
+    super::drivers::check(engine.desired(), volume)?;
     let mut copies = engine.volumes().into_iter();
     let primary = copies.find(|copy| copy.held.volume == *volume && copy.counts);
     let primary = primary.ok_or_else(|| VolumeError::NoData(volume.clone()))?;

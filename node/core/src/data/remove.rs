@@ -2,7 +2,7 @@
 
 use dunlin_state::model::{NodeId, ServiceKey, VolumeId};
 
-use super::{VolumeError, history, node_name};
+use super::{VolumeError, drivers, history, node_name};
 use crate::cluster::liveness::NodeHealth;
 use crate::cluster::volumes::copies;
 use crate::engine::Engine;
@@ -18,7 +18,9 @@ pub struct Removal {
 pub fn users(engine: &Engine, volume: &VolumeId) -> Vec<ServiceKey> {
     let services = engine.desired().services.iter();
     let users = services.filter(|(key, service)| {
-        service.jobs.run.is_none() && volume.is_used_by(key, &service.spec.volumes)
+        service.jobs.run.is_none()
+            && volume.is_used_by(key, &service.spec.volumes)
+            && !drivers::is_replaced(volume, key, &service.spec)
     });
     users.map(|(key, _)| key.clone()).collect()
 }
@@ -62,6 +64,9 @@ pub fn plan(
         .collect();
     let may_be_last =
         !for_good && home.is_none_or(|home| cluster.health(home) != NodeHealth::Alive);
+    if holders.is_empty() && standbys.is_empty() {
+        drivers::check(engine.desired(), volume)?;
+    }
     match (holders.first(), standbys.first(), only) {
         (None, None, None) => return Err(VolumeError::NoData(volume.clone())),
         (None, None, Some(node)) => {

@@ -305,10 +305,10 @@ impl LocalReplica {
         items.any(|named| named == *key)
     }
 
-    /// The volumes that its specification names, and those that its image declares.
+    /// The volumes that its specification names, and those that its image declares, except those of drivers.
     pub(super) fn volumes(&self) -> impl Iterator<Item = VolumeId> + '_ {
-        let mounts = self.spec.iter().flat_map(|spec| &spec.volumes);
-        let named = mounts.filter_map(|mount| mount.volume(&self.claim.slot));
+        let specs = self.spec.iter();
+        let named = specs.flat_map(|spec| spec.recorded_volumes(&self.claim.slot));
         named.chain(self.own_volumes.iter().cloned())
     }
 

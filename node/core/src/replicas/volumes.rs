@@ -165,7 +165,10 @@ impl Volumes {
         now: Now,
     ) {
         for mount in &spec.volumes {
-            let Some(volume) = mount.volume(slot) else {
+            let Some(volume) = mount
+                .volume(slot)
+                .filter(|_| !spec.is_left_to_driver(mount))
+            else {
                 continue;
             };
             let pinned = mount.pinning(slot).is_some();
@@ -277,7 +280,7 @@ impl Volumes {
         if let Some(why) = obstacle.or_else(|| self.goes_away(slot, spec, handovers, view)) {
             return wait(why, None);
         }
-        for volume in spec.volumes.iter().filter_map(|mount| mount.volume(slot)) {
+        for volume in spec.recorded_volumes(slot) {
             let Some(own) = self.own.get(&volume) else {
                 return wait(too_many(), None);
             };
@@ -301,8 +304,7 @@ impl Volumes {
         handovers: &Handovers,
         view: &ClusterView,
     ) -> Option<String> {
-        let named = spec.volumes.iter().filter_map(|mount| mount.volume(slot));
-        let named: BTreeSet<VolumeId> = named.collect();
+        let named: BTreeSet<VolumeId> = spec.recorded_volumes(slot).collect();
         let mut own = self.held().filter(|held| {
             // Once another node has taken files, `lacks` decides whether the old ones may be used.
             let home = || {
@@ -414,7 +416,7 @@ impl Volumes {
         let slot = &replica.claim.slot;
         let used = self.own.values().filter(|own| own.held.used);
         let used = used.map(|own| &own.held.volume);
-        let named = spec.volumes.iter().filter_map(|mount| mount.volume(slot));
+        let named = spec.recorded_volumes(slot);
         let named: BTreeSet<VolumeId> = named.chain(replica.of_image().iter().cloned()).collect();
         // Anonymous volumes belong to the slot, whether the specification or the image declares them.
         used.filter(|volume| named.contains(volume) || volumes::is_unnamed_of(volume, slot))

@@ -97,6 +97,8 @@ impl<'a> Mounted<'a> {
         !mount.read_only
             && match mount.is_bind() {
                 true => !mount.is_of_every_host(),
+                // No node knows whether a driver has data.
+                false if self.spec.is_left_to_driver(mount) => true,
                 false => self.in_engine().is_some() || (!is_cache && self.held().is_some()),
             }
     }

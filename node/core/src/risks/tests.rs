@@ -413,3 +413,22 @@ fn egress_to_a_name_of_extra_hosts_is_refused() {
     assert!(refusal(r#"{"egress": ["api.test:80"]}"#));
     assert!(!refusal(r#"{"egress": ["192.0.2.1:80"]}"#));
 }
+
+#[test]
+fn a_service_keeps_the_data_of_a_driver_although_no_node_reports_it() {
+    let mut driven = database("nas:/db:cache");
+    let options = serde_json::json!({"volume_drivers": {"nas": {"driver": "rclone"}}});
+    driven.container = serde_json::from_value(options).unwrap();
+    driven.placement.constraints.extend(
+        driven
+            .container
+            .iter()
+            .flat_map(|options| options.constraints()),
+    );
+    let cluster = Cluster::with(driven.clone());
+    assert_eq!(cluster.risks(&[deploy("db", driven)]), "");
+    assert_eq!(
+        cluster.risks(&[deploy("db", database("nas:/db"))]),
+        "other-data:nas!"
+    );
+}

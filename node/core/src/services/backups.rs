@@ -91,10 +91,13 @@ pub fn declared<'a>(
     volume: &VolumeId,
 ) -> Option<&'a BackupPolicy> {
     let mut policies = spec.policy.backups.iter();
-    let (_, policy) = policies.find(|(source, _)| {
+    let (source, policy) = policies.find(|(source, _)| {
         ServiceKey::place_of(service.namespace(), source) == (volume.namespace(), volume.name())
     })?;
-    volume.is_used_by(service, &spec.volumes).then_some(policy)
+    // A node may have a folder of that name from the time before the driver.
+    let mut mounts = spec.volumes.iter();
+    let is_driven = mounts.any(|mount| mount.source == *source && spec.driver_of(mount).is_some());
+    (!is_driven && volume.is_used_by(service, &spec.volumes)).then_some(policy)
 }
 
 /// A replica may have more rights than the author of its service's backup commands.

@@ -187,6 +187,7 @@ async fn save_state(context: &Data, target: &str) -> Option<String> {
 pub async fn save(context: &Data, call: Upload<op::BackUpVolume>) -> Answer<ByteStream> {
     let (volume, asked, node) = (call.target.clone(), call.target, call.query.node);
     let found = context.engine.ask(move |engine| {
+        dunlin_core::data::drivers::check(engine.desired(), &asked)?;
         let to = source(
             engine,
             &asked,
@@ -366,6 +367,7 @@ fn destination(
     volume: &VolumeId,
     order: &RestoreOrder,
 ) -> Result<Destination, Failure> {
+    dunlin_core::data::drivers::check(engine.desired(), volume)?;
     let copies = engine
         .volumes()
         .into_iter()

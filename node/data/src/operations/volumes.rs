@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use dunlin_api::{
-    ErrorBody, ErrorCode, ExecFrame, SILENCE, Volume, VolumeCopy, VolumeCreated, VolumeList,
-    VolumePromoted, VolumeProtection, VolumeRemoval, VolumeTarget, op,
+    DrivenVolume, ErrorBody, ErrorCode, ExecFrame, SILENCE, Volume, VolumeCopy, VolumeCreated,
+    VolumeList, VolumePromoted, VolumeProtection, VolumeRemoval, VolumeTarget, op,
 };
 use dunlin_base::clock::wall_millis;
 use dunlin_base::nodes::{self, place};
@@ -17,7 +17,7 @@ use dunlin_base::views::standbys;
 use dunlin_base::{Answer, ByteStream, Call, Caller, Failure, Upload};
 use dunlin_core::data::create::{self, Creation};
 use dunlin_core::data::promote::{self, Pick};
-use dunlin_core::data::{VolumeError, history, protection, remove};
+use dunlin_core::data::{VolumeError, drivers, history, protection, remove};
 use dunlin_core::engine::Engine;
 use dunlin_core::liveness::NodeHealth;
 use dunlin_state::model::{NodeId, VolumeId};
@@ -37,7 +37,7 @@ pub async fn list(context: &Data, call: Call<op::Volumes>) -> Answer<VolumeList>
     if let Some(namespace) = &query.namespace {
         caller.may_read(namespace)?;
     }
-    let mut volumes = context
+    let (mut volumes, driven) = context
         .engine
         .ask(|engine| {
             let mut volumes: Vec<_> = all(engine)
@@ -46,17 +46,24 @@ pub async fn list(context: &Data, call: Call<op::Volumes>) -> Answer<VolumeList>
                 .collect();
             volumes.extend(only_copied(engine, &volumes));
             volumes.sort_by(|a, b| a.volume.cmp(&b.volume));
-            volumes
+            (volumes, drivers::all(engine.desired()))
         })
         .await?;
-    volumes.retain(|v| {
-        let namespace = v.volume.namespace();
+    let is_shown = |volume: &VolumeId| {
+        let namespace = volume.namespace();
         caller.sees(namespace)
             && query.namespace.as_ref().is_none_or(|n| {
                 n == namespace || n == dunlin_state::model::template_namespace(namespace)
             })
-    });
-    Ok(VolumeList { volumes })
+    };
+    volumes.retain(|one| is_shown(&one.volume));
+    let driven = driven.into_iter().filter(|(volume, _)| is_shown(volume));
+    let driven = Vec::from_iter(driven.map(|(volume, found)| DrivenVolume {
+        volume,
+        driver: found.driver,
+        used_by: found.users,
+    }));
+    Ok(VolumeList { volumes, driven })
 }
 
 pub async fn inspect(context: &Data, call: Call<op::Volume>) -> Answer<Volume> {
@@ -367,6 +374,9 @@ pub fn all(engine: &Engine) -> Vec<Volume> {
 
 fn find(engine: &Engine, volume: &VolumeId) -> Result<Volume, Failure> {
     let found = all(engine).into_iter().find(|v| v.volume == *volume);
+    if found.is_none() {
+        drivers::check(engine.desired(), volume)?;
+    }
     found.ok_or_else(|| {
         let text = format!("no node has data of a volume '{volume}'");
         let hint = "`dunlin volume ls` lists the volumes of all namespaces";
@@ -382,6 +392,14 @@ pub(crate) fn source(
 ) -> Result<Destination, Failure> {
     let found = find(engine, volume)?;
     let node = named_node(engine, target)?;
+    // The node's folder is from the time before the driver, and must not pass for the present data.
+    if let (None, Err(driven)) = (node, drivers::check(engine.desired(), volume)) {
+        let hint = "`dunlin volume export --node NODE` saves what a node had before the driver";
+        return Err(match remove::users(engine, volume).is_empty() {
+            true => Failure(Failure::from(driven).0.with_hint(hint)),
+            false => driven.into(),
+        });
+    }
     if node.is_none() && found.copies.iter().any(|copy| copy.own) {
         let text =
             format!("a global service uses volume {volume}, so each node has data of its own");
@@ -428,6 +446,7 @@ fn destination(
     volume: &VolumeId,
     target: &VolumeTarget,
 ) -> Result<Destination, Failure> {
+    drivers::check(engine.desired(), volume)?;
     let known = find(engine, volume).ok();
     let home = known.as_ref().and_then(|known| known.copies.first());
     if let Some(copy) = home.filter(|_| !target.force) {

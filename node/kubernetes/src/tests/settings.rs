@@ -91,3 +91,27 @@ fn a_plain_workload_gets_an_identity() {
     assert!(db.identity.is_some());
     assert_eq!(dunlin_state::desired::check_spec(&db), Ok(()));
 }
+
+#[test]
+fn a_claim_on_nfs_gets_no_backup() {
+    let text = "
+apiVersion: v1
+kind: PersistentVolume
+metadata: {name: nas}
+spec: {nfs: {server: nas.example.org, path: /media}}
+---
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata: {name: media, annotations: {x-dunlin: 'standby: {copies: 1}'}}
+spec: {volumeName: nas}
+---
+apiVersion: v1
+kind: Pod
+metadata: {name: web}
+spec:
+  containers: [{name: web, image: web, volumeMounts: [{name: media, mountPath: /media}]}]
+  volumes: [{name: media, persistentVolumeClaim: {claimName: media}}]
+";
+    let shown = bad(text);
+    assert!(shown.contains("this claim is on NFS"), "{shown}");
+}

@@ -296,8 +296,9 @@ async fn remove(
         api.ask::<op::Configs>(&()),
         api.ask::<op::Volumes>(&())
     )?;
+    let list = volumes;
     let volumes = if with_data {
-        volumes.volumes
+        list.volumes.clone()
     } else {
         Vec::new()
     };
@@ -323,6 +324,9 @@ async fn remove(
         ..TeardownRequest::default()
     };
     let mut notes = api.submit::<op::Teardown>(&(), &request).await?.notes;
+    if with_data {
+        notes.extend(list.left_to_drivers(&request.services));
+    }
     notes.extend(
         kept.iter()
             .map(|(volume, reason)| format!("{volume} is kept, since {reason}")),

@@ -259,7 +259,12 @@ pub(super) fn moves(
             .iter()
             .filter(|c| c.service == service.key.name());
         let own: Vec<&Container> = own.collect();
-        let named = service.spec.volumes.iter();
+        // The driver shows the same data to the replicas, which would never see a copy.
+        let named = service
+            .spec
+            .volumes
+            .iter()
+            .filter(|mount| !service.spec.is_left_to_driver(mount));
         for mount in named.filter(|mount| !mount.is_bind() && !mount.is_anonymous()) {
             let prefix = format!("{}_", project.name);
             let theirs = mount.source.strip_prefix(&prefix);
