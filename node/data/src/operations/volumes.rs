@@ -95,7 +95,11 @@ pub async fn remove(context: &Data, call: Call<op::RemoveVolume>) -> Answer<Volu
     let (only, plan) = planned.await??;
     let (holders, standbys) = match plan.clone() {
         // The volume may have been removed earlier, with its data still kept for an undo.
-        Err(VolumeError::NoData(_) | VolumeError::NoDataOn(..)) if now => Default::default(),
+        Err(VolumeError::NoData(_) | VolumeError::NoDataOn(..) | VolumeError::OfDriver(..))
+            if now =>
+        {
+            Default::default()
+        }
         plan => plan?,
     };
     let mut removal = VolumeRemoval::default();
