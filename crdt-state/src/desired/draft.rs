@@ -351,7 +351,9 @@ impl Draft {
     }
 
     fn remove(&mut self, key: &ServiceKey) -> Result<(), Rejection> {
-        self.existing(key)?;
+        let old = self.existing(key)?;
+        let is_unfinished =
+            old.is_job() && !old.is_template() && !old.jobs.has_succeeded(&old.revision);
         self.drop_asks(key);
         self.desired.services.remove(key);
         for aspect in Aspect::ALL
@@ -360,6 +362,11 @@ impl Draft {
         {
             let key = Key::Service(key.clone(), aspect);
             self.writes.insert(key, serde_json::Value::Null);
+        }
+        if is_unfinished {
+            let record = serde_json::json!({ "unfinished": true });
+            self.writes
+                .insert(Key::Service(key.clone(), Aspect::Jobs), record);
         }
         Ok(())
     }

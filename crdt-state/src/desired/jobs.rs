@@ -221,6 +221,9 @@ pub(super) struct JobsValue {
     hidden: BTreeMap<RunId, RunState>,
     #[serde(rename = "told", skip_serializing_if = "Option::is_none")]
     pub(super) last_outputs: Option<JobOutputs>,
+    /// Written with the removal of a job whose run has not succeeded. Earlier releases read an empty record.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(super) unfinished: bool,
 }
 
 impl Value for JobsValue {
@@ -250,6 +253,13 @@ impl Jobs {
 
     pub fn result(&self, run: &RunId) -> Option<&RunResult> {
         self.state(run)?.result.as_ref()
+    }
+
+    /// Whether this revision has had a successful run, of its own or on request.
+    pub(super) fn has_succeeded(&self, revision: &str) -> bool {
+        let own = self.result(&RunId::Revision(revision.to_owned()));
+        own.is_some_and(|result| result.outcome == Outcome::Succeeded)
+            || (self.last_outputs.as_ref()).is_some_and(|last| last.at >= self.deployed)
     }
 
     /// Merges a node's record. Completed slots stay completed, and the first recorded result is final.
@@ -352,6 +362,7 @@ impl Jobs {
             runs,
             hidden,
             last_outputs: self.last_outputs.clone(),
+            unfinished: false,
         }
     }
 }

@@ -30,6 +30,8 @@ pub struct RemovedService {
     pub spec: Arc<ServiceSpec>,
     pub replicas: u32,
     pub running: bool,
+    /// It is a job that had not succeeded.
+    pub is_unfinished: bool,
 }
 
 #[derive(Debug, Clone, PartialEq)]
@@ -55,7 +57,8 @@ impl Document {
     }
 
     fn removed_service(&self, key: &ServiceKey) -> Option<RemovedService> {
-        let now = self.table.service(key)?.spec.as_ref()?;
+        let cells = self.table.service(key)?;
+        let now = cells.spec.as_ref()?;
         if now.value.is_some() {
             return None;
         }
@@ -73,6 +76,7 @@ impl Document {
             spec: before.spec,
             replicas: before.replicas,
             running: before.running,
+            is_unfinished: cells.was_unfinished(),
         })
     }
 

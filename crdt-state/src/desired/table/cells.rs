@@ -156,6 +156,12 @@ impl ServiceCells {
         ended?.value.as_ref()
     }
 
+    /// Whether these are the registers of a job that was removed before it had succeeded.
+    pub(in crate::desired) fn was_unfinished(&self) -> bool {
+        let record = self.jobs.as_ref().and_then(|cell| cell.value.as_ref());
+        record.is_some_and(|record| record.unfinished)
+    }
+
     fn jobs(&self) -> Jobs {
         let stored = self.jobs.as_ref().and_then(|c| c.value.clone());
         let stored = stored.unwrap_or_default();

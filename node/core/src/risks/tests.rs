@@ -141,6 +141,7 @@ fn neither_a_new_name_nor_a_removal_hides_a_risk() {
         spec: Arc::new(same.clone()),
         replicas: 1,
         running: true,
+        is_unfinished: false,
     };
     let removed = Cluster {
         removed: vec![gone],
@@ -300,6 +301,7 @@ fn a_successor_without_a_file_names_the_writers_that_its_node_knows() {
         spec: Arc::new(spec.clone()),
         replicas: 1,
         running: true,
+        is_unfinished: false,
     });
     assert_eq!(
         co_writers(&cluster, &key("pg"), &spec).unwrap(),

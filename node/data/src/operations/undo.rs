@@ -59,13 +59,13 @@ pub async fn undo(context: &Data, call: Call<op::Undo>) -> Answer<Undone> {
     Ok(undone)
 }
 
-/// Keeps a job that runs once from running again on the kept data: the record of its run has gone with it. Returns a
+/// Keeps a job that has succeeded from running again on the kept data: the record of its run has gone with it. Returns a
 /// note for the user.
-fn hold_job(
-    RemovedService { service, spec, .. }: &mut RemovedService,
-    is_awaited: bool,
-) -> Option<String> {
-    let spec = Arc::make_mut(spec);
+fn hold_job(removed: &mut RemovedService, is_awaited: bool) -> Option<String> {
+    if removed.is_unfinished {
+        return None;
+    }
+    let (service, spec) = (&removed.service, Arc::make_mut(&mut removed.spec));
     let job = spec
         .job
         .as_mut()
@@ -456,6 +456,7 @@ mod tests {
             spec: Arc::new(spec),
             replicas: 1,
             running: true,
+            is_unfinished: false,
         }
     }
 
