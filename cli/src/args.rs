@@ -191,7 +191,7 @@ pub enum Command {
     Rm(rm::RmArgs),
     /// Manage secrets: encrypted for the nodes that need them, and mounted there from memory
     #[command(visible_alias = "secrets")]
-    Secret(item::ItemArgs),
+    Secret(item::SecretArgs),
     /// Manage configs: files that every member may read
     #[command(visible_alias = "configs")]
     Config(item::ItemArgs),

@@ -320,3 +320,71 @@ fn the_rollback_of_a_compose_project_keeps_its_rules() {
         "{web}"
     );
 }
+
+/// A database as a chart renders it, with a new password each time.
+fn chart(password: &str) -> String {
+    let image = format!("example.invalid/m@sha256:{}", "0".repeat(64));
+    format!(
+        "---\n{{apiVersion: v1, kind: Secret, metadata: {{name: keys}}, stringData: {{password: {password}}}}}\n\
+         ---\n{{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {{name: rows}}, spec: {{}}}}\n\
+         ---\n{{apiVersion: apps/v1, kind: Deployment, metadata: {{name: db}}, spec: {{replicas: 0, template: {{metadata: {{labels: {{app: db}}}}, \
+         spec: {{volumes: [{{name: rows, persistentVolumeClaim: {{claimName: rows}}}}], containers: [{{name: m, image: '{image}', \
+         envFrom: [{{secretRef: {{name: keys}}}}], volumeMounts: [{{name: rows, mountPath: /rows}}]}}]}}}}}}}}\n"
+    )
+}
+
+/// A plan with another password than the stored one is refused.
+fn has_password(node: &Daemon, password: &str) -> bool {
+    let folder = tempfile::tempdir().expect("a directory");
+    let path = folder.path().join("app.yaml").display().to_string();
+    fs::write(&path, chart(password)).expect("a file");
+    node.ask(&["apply", "--dry-run", "-p", "app", "-f", &path])
+        .code
+        == Some(0)
+}
+
+fn asks_for_a_choice(node: &Daemon) -> bool {
+    let status = node.ask(&["status", "--json"]);
+    status.text.contains("secret choose default/keys")
+}
+
+#[test]
+fn a_user_chooses_between_the_passwords_of_both_sides_of_a_partition() {
+    for side in ["current", "other"] {
+        let mut nodes = pair();
+        apart(&mut nodes, [&chart("first"), &chart("second")]);
+        for node in &nodes {
+            until("the status shows it", || asks_for_a_choice(node));
+        }
+        let in_force = |node: &Daemon| ["first", "second"].map(|one| has_password(node, one));
+        until("both have the winner's key", || {
+            in_force(&nodes[0]) == in_force(&nodes[1]) && in_force(&nodes[0]).contains(&true)
+        });
+        let wanted = in_force(&nodes[0]).map(|has| has == (side == "current"));
+        let choose = ["secret", "choose", "keys", side];
+        nodes[0].ask(&choose).expect(0, &[]);
+        for node in &nodes {
+            until("the chosen value is in force", || {
+                in_force(node) == wanted && !asks_for_a_choice(node)
+            });
+        }
+        let again = nodes[1].ask(&choose);
+        assert!(again.code != Some(0) && again.text.contains("nothing to choose"));
+    }
+}
+
+#[test]
+fn the_same_password_on_both_sides_of_a_partition_needs_no_choice() {
+    let mut nodes = pair();
+    let sides = [("one", "web"), ("two", "api")];
+    let sides =
+        sides.map(|(name, app)| chart("same") + &service(name, app) + &workload(app, "one"));
+    apart(&mut nodes, [&sides[0], &sides[1]]);
+    for node in &nodes {
+        until("the sides are merged", || {
+            let stored = exported(node).0;
+            stored.contains("name: one") && stored.contains("name: two") && !is_concurrent(node)
+        });
+        until("it has the key", || has_password(node, "same"));
+    }
+}

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
-use clap::{Args, Subcommand};
-use dunlin_api::{Exit, ItemQuery, ItemRequest};
+use clap::{Args, Subcommand, ValueEnum};
+use dunlin_api::{Exit, ItemQuery, ItemRequest, SecretChoice};
 use dunlin_deploy::PROJECT_LABEL;
 use dunlin_state::model::{
     GitRecord, ItemKey, ItemKind, Keys, MAX_ITEM_BYTES, ProjectFiles, Receiver, RegistryLogin,
@@ -15,7 +15,39 @@ use crate::context::Context;
 use crate::failure::Failure;
 use crate::output::{Cell, Table, Tone};
 
-/// Arguments of `dunlin secret` and `dunlin config`.
+/// Arguments of `dunlin secret`.
+#[derive(Debug, Args)]
+pub struct SecretArgs {
+    /// The subcommand
+    #[command(subcommand)]
+    pub command: SecretCommand,
+}
+
+/// Subcommands for secrets.
+#[derive(Debug, Subcommand)]
+pub enum SecretCommand {
+    /// Those that configs have too
+    #[command(flatten)]
+    Item(ItemCommand),
+    /// Choose between values that were written at the same time; the rest are deleted
+    Choose {
+        /// The name, or NAMESPACE/NAME
+        name: String,
+        /// The value that stays
+        value: Side,
+    },
+}
+
+/// One of the values that several nodes have written to a secret.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum Side {
+    /// The value in force
+    Current,
+    /// The value that has lost
+    Other,
+}
+
+/// Arguments of `dunlin config`.
 #[derive(Debug, Args)]
 pub struct ItemArgs {
     /// The subcommand
@@ -73,8 +105,30 @@ pub struct WriteArgs {
     pub labels: Vec<String>,
 }
 
-pub async fn run(kind: ItemKind, args: &ItemArgs, context: &mut Context) -> Result<Exit, Failure> {
-    match &args.command {
+pub async fn run_secret(args: &SecretArgs, context: &mut Context) -> Result<Exit, Failure> {
+    let (name, other) = match &args.command {
+        SecretCommand::Item(command) => return run(ItemKind::Secret, command, context).await,
+        SecretCommand::Choose { name, value } => (name, *value == Side::Other),
+    };
+    let key = context.item(ItemKind::Secret, name).await?;
+    let choice = SecretChoice { other };
+    let answer = context.client.choose_secret(&key, &choice).await?;
+    for note in &answer.notes {
+        context.out.note(note)?;
+    }
+    match context.json {
+        true => context.out.json(&answer)?,
+        false => context.out.line(name)?,
+    }
+    Ok(Exit::Ok)
+}
+
+pub async fn run(
+    kind: ItemKind,
+    command: &ItemCommand,
+    context: &mut Context,
+) -> Result<Exit, Failure> {
+    match command {
         ItemCommand::Create(args) => write(kind, args, false, context).await?,
         ItemCommand::Update(args) => write(kind, args, true, context).await?,
         ItemCommand::Ls { quiet } => list(kind, *quiet, context).await?,

@@ -1,18 +1,19 @@
-//! Versions that have lost against a concurrent write, for the two kinds of register whose loss could open a door.
+//! Versions that have lost against a concurrent write, for the registers whose loss could open a door or lock data away.
 //!
-//! A specification, and each secret with a project's files, lists the versions that its writer had seen. A stored
+//! A specification, and each secret, lists the versions that its writer had seen. A stored
 //! version that no such list covers is concurrent. Compaction keeps it until a later write has seen it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::items::{Item, Items};
+use super::items::{Item, Items, mounted_items};
 use super::keys::{Aspect, Key};
 use super::register::{Actor, Register, Stamp};
-use super::snapshot::Service;
+use super::snapshot::{Desired, Service};
+use super::variables::VariableKeys;
 use crate::model::rules::{CallerRule, Ports};
 use crate::model::{
-    ContentId, HttpRoute, ItemKey, ItemKind, ProjectFiles, RuntimeKind, ServiceSpec,
+    ContentId, HttpRoute, ItemKey, ItemKind, Keys, ProjectFiles, RuntimeKind, ServiceSpec,
 };
 
 /// The most writers that a register of this key lists, and the most concurrent versions that it keeps. `None` if it
@@ -21,6 +22,7 @@ fn most_writers(key: &Key) -> Option<usize> {
     match key {
         Key::Service(_, Aspect::Spec) => Some(8),
         Key::Item(ItemKind::Secret, item) if ProjectFiles::project(item).is_some() => Some(64),
+        Key::Item(ItemKind::Secret, item) if !VariableKeys::is_key(item) => Some(8),
         _ => None,
     }
 }
@@ -163,6 +165,25 @@ pub(super) fn keep_rules(service: &mut Service, namespace: &str, others: &[Arc<S
     }
 }
 
+impl Desired {
+    /// The secrets that several nodes have written at the same time, and on which data may depend. A database keeps the
+    /// password that it was created with, and that may be the value that has lost.
+    pub fn disputed_secrets(&self) -> impl Iterator<Item = &ItemKey> {
+        let guards_data = |secret: &&ItemKey| {
+            let item = self.items.secrets.get(*secret);
+            item.is_some_and(|item| item.labels.contains_key(Keys::VOLUMES_LABEL))
+                || self.services.iter().any(|(key, service)| {
+                    service.spec.may_migrate_data()
+                        && mounted_items(&service.spec, key.namespace(), ItemKind::Secret)
+                            .any(|used| used == **secret)
+                })
+        };
+        let all = self.items.concurrent.keys();
+        all.filter(|secret| ProjectFiles::project(secret).is_none())
+            .filter(guards_data)
+    }
+}
+
 impl Items {
     /// The version of a secret that is in force, and then the concurrent ones.
     pub fn versions(&self, secret: &ItemKey) -> Vec<&Arc<Item>> {
@@ -172,7 +193,7 @@ impl Items {
         current.into_iter().chain(others).collect()
     }
 
-    /// Changes with every write of a project's files, and when a concurrent write arrives. Empty if none are stored.
+    /// Changes with every write of a secret, and when a concurrent write arrives. Empty if there is no such secret.
     pub fn basis(&self, files: &ItemKey) -> String {
         let versions = self.versions(files).into_iter();
         match &Vec::from_iter(versions.map(|item| item.content.to_string()))[..] {

@@ -46,7 +46,7 @@ pub struct Item {
 pub struct Items {
     pub secrets: BTreeMap<ItemKey, Arc<Item>>,
     pub configs: BTreeMap<ItemKey, Arc<Item>>,
-    /// Versions of the objects of projects that have lost against a concurrent write, newest first.
+    /// Versions of secrets that have lost against a concurrent write, newest first.
     pub concurrent: BTreeMap<ItemKey, Vec<Arc<Item>>>,
 }
 

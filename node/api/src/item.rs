@@ -29,6 +29,14 @@ pub struct ItemRequest {
     pub existing: Option<bool>,
 }
 
+/// Settles a secret that several nodes have written at the same time.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct SecretChoice {
+    /// `true` puts the newest value that has lost in force; `false` keeps the value in force. The others are deleted.
+    pub other: bool,
+}
+
 impl fmt::Debug for ItemRequest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("ItemRequest(..)")

@@ -119,7 +119,7 @@ pub use insight::{
     Check, CheckStatus, Convergence, ConvergenceQuery, DoctorReport, Explanation, History,
     HistoryEntry, NodeVerdict, RefusalReason, ServiceProgress, SlotState, Verdict,
 };
-pub use item::{ItemDetail, ItemList, ItemQuery, ItemRequest, ItemSummary};
+pub use item::{ItemDetail, ItemList, ItemQuery, ItemRequest, ItemSummary, SecretChoice};
 pub use job::{
     GraphQuery, JobGraph, JobList, JobQuery, JobRun, JobStep, JobSummary, QueueList, RunResponse,
     SubmitRequest, Submitted,

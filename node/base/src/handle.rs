@@ -88,6 +88,8 @@ pub struct Assumed {
     pub revisions: BTreeMap<ServiceKey, Option<String>>,
     /// A project that has no other services than these.
     pub project: Option<KnownProject>,
+    /// A secret, and the [basis](dunlin_state::desired::Items::basis) of its versions.
+    pub secret: Option<(ItemKey, String)>,
 }
 
 impl Assumed {
@@ -95,6 +97,7 @@ impl Assumed {
         Self {
             revisions: request.decided_on.clone(),
             project: request.project.clone(),
+            secret: None,
         }
     }
 
@@ -115,6 +118,13 @@ impl Assumed {
             .or_else(new)
             .cloned()
             .or_else(|| self.changed_objects(desired))
+            .or_else(|| self.changed_secret(desired))
+    }
+
+    fn changed_secret(&self, desired: &Desired) -> Option<ServiceKey> {
+        let (secret, basis) = self.secret.as_ref()?;
+        (desired.items.basis(secret) != *basis)
+            .then(|| conflict_name(secret.namespace(), [secret.name(), "secret"]))?
     }
 
     /// The project's name, if its stored objects are not as assumed.
@@ -124,11 +134,15 @@ impl Assumed {
         if desired.items.basis(&files) == *project.basis.as_ref()? {
             return None;
         }
-        // The key only names the conflict, and not every name of a project is that of a service.
-        [project.name.as_str(), "project"]
-            .into_iter()
-            .find_map(|name| ServiceKey::new(&project.namespace, name).ok())
+        conflict_name(&project.namespace, [&project.name, "project"])
     }
+}
+
+/// The key only names the conflict, and not every name of a project or secret is that of a service.
+fn conflict_name(namespace: &str, names: [&str; 2]) -> Option<ServiceKey> {
+    names
+        .into_iter()
+        .find_map(|name| ServiceKey::new(namespace, name).ok())
 }
 
 /// The state on which a change was decided.

@@ -189,7 +189,7 @@ async fn migrate(front: &Docker, one: Migration) -> Answer<()> {
     let service = one.service.key.clone();
     let assumed = Assumed {
         revisions: [(service.clone(), Some(one.service.service.revision.clone()))].into(),
-        project: None,
+        ..Assumed::default()
     };
     let commands = vec![
         Command::RunsOn {

@@ -272,6 +272,21 @@ pub(crate) async fn opened(context: &Services, key: &ItemKey) -> Answer<Option<O
     }
 }
 
+/// The value of the current version of a secret or of a concurrent one, if this node can decrypt it.
+pub(crate) async fn version_value(
+    context: &Services,
+    key: &ItemKey,
+    item: &Item,
+) -> Answer<Option<Vec<u8>>> {
+    if let Some(value) = context.vault.value_of(key, item) {
+        return Ok(Some(value));
+    }
+    let current = opened(context, key).await?;
+    Ok(current
+        .filter(|current| current.item.content == item.content)
+        .and_then(|current| current.value))
+}
+
 pub(crate) struct Opened {
     pub(crate) item: std::sync::Arc<Item>,
     /// `None` if this node cannot decrypt it.

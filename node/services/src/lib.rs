@@ -1,6 +1,7 @@
 //! Services and jobs: deploys, rollouts, followed tags, secrets and configs, and commands in replicas.
 
 mod changes;
+pub mod disputes;
 pub mod exec;
 pub mod git;
 pub mod helpers;

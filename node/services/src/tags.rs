@@ -59,7 +59,7 @@ async fn update(
     };
     let decided_on = Assumed {
         revisions: BTreeMap::from([(service.clone(), Some(follower.revision.clone()))]),
-        project: None,
+        ..Assumed::default()
     };
     let trigger = Caller::image_trigger(service.clone(), author);
     let proposed = context

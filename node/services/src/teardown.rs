@@ -260,7 +260,7 @@ impl Teardown {
             &units,
             Assumed {
                 revisions,
-                project: None,
+                ..Assumed::default()
             },
         )
         .await

@@ -23,6 +23,10 @@ const EXCUSED: &[(&str, &[Route])] = &[
         routes! { AddSecretKeys },
     ),
     (
+        "it writes the command of PutSecret, with a stored value, and only after a partition",
+        routes! { ChooseSecret },
+    ),
+    (
         "they change nothing in the cluster",
         routes! {
             Plan PlanSecret Images ImageLayers CheckLogin ExportVolume VerifyBackup CheckBackupTarget TestAlert TestLogTarget

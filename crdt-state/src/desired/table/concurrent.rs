@@ -74,7 +74,8 @@ impl Table {
         cells.filter_map(|cell| Some(cell.value?.spec)).collect()
     }
 
-    /// Only the objects of manifests can be merged. A Compose file is the whole project, and replaces the others.
+    /// Of a project's files, only the objects of manifests can be merged. A Compose file is the whole project, and
+    /// replaces the others.
     pub(super) fn concurrent_items(
         &self,
         all: &impl Registers,
@@ -86,13 +87,18 @@ impl Table {
             .items
             .get(&(kind, item.clone()))
             .and_then(|cell| cell.value.as_ref());
-        if current.is_some_and(|current| !has_objects(&current.0)) {
+        let is_files = ProjectFiles::project(item).is_some();
+        if is_files && current.is_some_and(|current| !has_objects(&current.0)) {
             return Vec::new();
         }
         let cells = self.concurrent_cells::<ItemValue>(all, &Key::Item(kind, item.clone()));
         let items = cells
             .into_iter()
             .filter_map(|cell| Some(cell.value?.at(cell.time)));
-        items.filter(has_objects).collect()
+        let differs = |other: &Arc<Item>| current.is_some_and(|own| own.0.content != other.content);
+        match is_files {
+            true => items.filter(has_objects).collect(),
+            false => items.filter(differs).collect(),
+        }
     }
 }

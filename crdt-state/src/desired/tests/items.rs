@@ -223,3 +223,31 @@ fn the_history_of_changes_names_items_and_not_their_content() {
         "{debug}"
     );
 }
+
+#[test]
+fn the_losing_value_of_a_secret_outlives_compactions_until_a_write_has_seen_it() {
+    let (mut a, mut b) = (Document::new(actor(1)), Document::new(actor(2)));
+    write(&mut a, put(ItemKind::Secret, "shop/pw", b"one"), 1);
+    write(&mut b, put(ItemKind::Secret, "shop/pw", b"two"), 2);
+    sync(&mut a, &mut b);
+    a.compact().unwrap();
+    let values = |document: &Document| {
+        let desired = document.snapshot();
+        let versions = desired.items.versions(&item("shop/pw")).into_iter();
+        let mut values = Vec::from_iter(versions.map(|version| version.stored.to_vec()));
+        values.sort();
+        values
+    };
+    assert_eq!(values(&a), [b"one", b"two"]);
+    assert_eq!(
+        a.snapshot().disputed_secrets().count(),
+        0,
+        "no data uses it"
+    );
+    assert_reads_the_same_from_disk(&a);
+
+    write(&mut a, put(ItemKind::Secret, "shop/pw", b"one"), 3);
+    assert_eq!(values(&a), [b"one"]);
+    write(&mut b, drop_item("shop/pw"), 4);
+    assert!(values(&b).is_empty());
+}

@@ -28,6 +28,11 @@ macro_rules! data_rows { ($($before:tt)*) => { $crate::operations! { $($before)*
         json(target ItemKey body ItemRequest) -> ChangeReport,
         by dunlin_services::items::add_keys, client add_secret_keys;
 
+    /// Chooses between the values that several nodes have written to a secret at the same time.
+    ChooseSecret: POST "/v1/secrets/{namespace}/{name}/choice" in "secrets" needs WriteIn to Secrets,
+        json(target ItemKey body SecretChoice) -> ChangeReport,
+        by dunlin_services::disputes::choose, client choose_secret;
+
     /// Removes a secret that no service uses.
     RemoveSecret: DELETE "/v1/secrets/{namespace}/{name}" in "secrets" needs WriteIn to Secrets,
         json(target ItemKey) -> ChangeResponse,

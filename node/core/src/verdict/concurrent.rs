@@ -27,11 +27,20 @@ pub(super) fn faults(desired: &Desired) -> impl Iterator<Item = Fault> {
         );
         Some(risk(&files.to_string(), namespace, title, next))
     });
+    let secrets = desired.disputed_secrets().map(|secret| {
+        let title = format!(
+            "secret {secret} was written on several nodes at the same time, and data may need the value that is not in force"
+        );
+        let next = format!(
+            "if the programs accept its passwords, run `dunlin secret choose {secret} current`; if not, `dunlin secret choose {secret} other`"
+        );
+        risk(&format!("secret/{secret}"), secret.namespace(), title, next)
+    });
     let services = desired.services.iter();
     let services = services.filter(|(key, service)| {
         service.rollout.has_concurrent_rules && service.jobs.run.is_none() && !key.is_instance()
     });
-    projects.chain(services.map(|(key, _)| {
+    projects.chain(secrets).chain(services.map(|(key, _)| {
         let title = format!("{key} got different rules or routes on several nodes at the same time");
         let next = format!(
             "`dunlin explain {key}` shows the rules in force; put the right ones into its file, and run `dunlin deploy`"

@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep};
 
 use super::planner::{Files, Job};
 use super::{Terms, deploy};
-use crate::{Services, items};
+use crate::{Services, disputes, items};
 
 const LOOK: Duration = Duration::from_secs(1);
 
@@ -66,8 +66,10 @@ async fn merge(context: &Services, project: &ProjectKey) -> Answer<()> {
 pub async fn run(context: &Services) {
     // When each project is due, and the pause after its next failure.
     let mut due = BTreeMap::<(ProjectKey, String), (Instant, Duration)>::new();
+    let mut twins = disputes::Twins::default();
     loop {
         sleep(LOOK).await;
+        twins.settle(context).await;
         let Ok(open) = context.engine.ask(unmerged).await else {
             continue;
         };

@@ -46,23 +46,13 @@ pub(super) struct Read {
     pub(super) is_concurrent: bool,
 }
 
-async fn value(context: &Services, key: &ItemKey, item: &Item) -> Answer<Option<Vec<u8>>> {
-    if let Some(value) = context.vault.value_of(key, item) {
-        return Ok(Some(value));
-    }
-    let current = items::opened(context, key).await?;
-    Ok(current
-        .filter(|current| current.item.content == item.content)
-        .and_then(|current| current.value))
-}
-
 async fn packed(
     context: &Services,
     all: &Items,
     key: &ItemKey,
     first: &Item,
 ) -> Answer<Option<Vec<u8>>> {
-    let head = value(context, key, first).await?;
+    let head = items::version_value(context, key, first).await?;
     let Some(count) = head.as_deref().and_then(count) else {
         return Ok(head);
     };
@@ -73,7 +63,11 @@ async fn packed(
             .iter()
             .find(|item| item.labels.get(ProjectFiles::OBJECTS_LABEL) == Some(&label));
         if let Some(item) = own.or(versions.first()) {
-            packed.extend(value(context, &part, item).await?.unwrap_or_default());
+            packed.extend(
+                items::version_value(context, &part, item)
+                    .await?
+                    .unwrap_or_default(),
+            );
         }
     }
     Ok((head == Some(index(&packed))).then_some(packed))

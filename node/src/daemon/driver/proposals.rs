@@ -140,7 +140,7 @@ mod tests {
         let web = ("default/web".parse().unwrap(), revision.map(str::to_owned));
         let (basis, outdated) = Basis::new(Assumed {
             revisions: BTreeMap::from([web]),
-            project: None,
+            ..Assumed::default()
         });
         proposals.push(Proposal {
             commands: Default::default(),
