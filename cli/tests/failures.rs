@@ -3,7 +3,7 @@
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
 
-use crate::daemon::Daemon;
+use crate::daemon::{Daemon, until};
 
 /// A service that runs this script.
 fn web(script: &str, more: &str) -> String {
@@ -43,4 +43,22 @@ fn the_logs_of_a_job_are_those_of_its_newest_run() {
     let file = web("echo migrated", ", job: {}");
     daemon.deploy(&file, &[]).expect(0, &[]);
     daemon.ask(&["logs", "web"]).expect(0, &["migrated"]);
+}
+
+#[test]
+fn an_update_is_no_success_while_its_node_may_go_back_for_lack_of_contact() {
+    let first = Daemon::start("n1", &[]);
+    let mut second = Daemon::start("n2", &["--join", &first.ticket()]);
+    until("the nodes know each other", || first.sees(2));
+    let version = |seconds: u32, monitor: &str| {
+        web(&format!("exec sleep {seconds}"), "")
+            + "    deploy:\n      placement: {constraints: [node.hostname == n1]}\n"
+            + &format!("      update_config: {{monitor: {monitor}}}\n")
+    };
+    first.deploy(&version(1000, "1s"), &[]).expect(0, &[]);
+    let update = || first.deploy(&version(1001, "5m"), &["--timeout", "2s"]);
+    until("the new version runs", || update().code == Some(0));
+    second.end();
+    until("the node is alone", || first.sees(1));
+    update().expect(4, &["has lost the others"]);
 }

@@ -149,6 +149,12 @@ impl Reconciler {
             .collect()
     }
 
+    /// Whether a replica of the service is proven only once another node answers.
+    pub(crate) fn awaits_contact(&self, service: &ServiceKey) -> bool {
+        let mut claims = self.commitments.claims.iter();
+        claims.any(|(slot, replica)| slot.service == *service && replica.awaits_contact())
+    }
+
     pub(crate) fn contact_proven(&mut self, view: &ClusterView, now: Now, out: &mut Outbox) {
         for slot in self.slots_with(LocalReplica::awaits_contact) {
             if let Some((replica, mut around)) = self.find(&slot, view, now, out) {

@@ -14,6 +14,8 @@ use super::{Claims, jobs, rollouts};
 
 const MAX_UNHEALTHY: usize = 3;
 
+const ALONE: &str = "this node has lost the others while it tried the update, and may go back after 60 s without contact";
+
 /// The post-deploy and pre-deploy hooks; `None` for a hook that is neither pending nor failed.
 type Unended = [Option<Result<String, String>>; 2];
 
@@ -66,7 +68,8 @@ fn of_replicas(
     let unreachable = closed_ports.iter().find(|problem| problem.everywhere);
     let hooks = [jobs::after_deploy(service), jobs::before_deploy(service)];
     let away = engine.away(key).len();
-    let deserted = untried(service, wanted, away, &living);
+    let deserted = untried(service, wanted, away, &living)
+        .or_else(|| engine.lacks_witness(key).then(|| ALONE.to_owned()));
     let runs =
         tally.ready >= wanted && deserted.is_none() && tally.updated >= wanted && !tally.surplus;
     let settled = runs && unreachable.is_none();

@@ -377,6 +377,11 @@ impl Engine {
         self.controller.identity_problems()
     }
 
+    /// Whether this node has lost the others while it tried an update of the service, so that it may go back.
+    pub fn lacks_witness(&self, service: &ServiceKey) -> bool {
+        self.controller.lacks_witness(service)
+    }
+
     /// Whether this node can open the current version of a secret.
     pub fn opens(&self, secret: &ItemKey) -> bool {
         self.controller.opens(secret)

@@ -374,6 +374,11 @@ impl Controller {
         states.filter_map(|state| state.problem.clone()).collect()
     }
 
+    pub fn lacks_witness(&self, service: &ServiceKey) -> bool {
+        !self.view.witnesses().any(|node| self.view.is_alive(node))
+            && self.replicas.awaits_contact(service)
+    }
+
     /// Whether this node can open the current version of a secret.
     pub fn opens(&self, secret: &ItemKey) -> bool {
         self.replicas.opens(secret, &self.view)
