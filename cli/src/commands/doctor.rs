@@ -1,5 +1,6 @@
 //! `dunlin doctor`
 
+mod engine_rules;
 mod filter;
 mod firewall;
 mod managers;

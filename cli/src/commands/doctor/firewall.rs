@@ -10,6 +10,7 @@ use std::process::Command;
 use dunlin_api::{Check, CheckStatus, NodeStatus, PrivateNetworks, RouteList};
 use dunlin_state::model::{Cidr, DIRECT_PORT, Protocol};
 
+use super::engine_rules;
 use super::filter::{Filter, Packet};
 use super::managers::{Step, Tools};
 use super::nft::Ruleset;
@@ -49,6 +50,8 @@ pub(super) struct Rules {
     pub(super) native: Ruleset,
     /// Whether containers can also reach programs other than services.
     pub(super) is_wide: bool,
+    /// Whether Docker's rules for its bridges are gone.
+    pub(super) is_flushed: bool,
 }
 
 /// The blocked traffic, and the steps that allow it.
@@ -56,6 +59,7 @@ pub(super) struct Rules {
 pub(super) struct Findings {
     missing: Vec<(Need, Vec<Step>)>,
     is_wide: bool,
+    is_flushed: bool,
 }
 
 /// Checks the rules of this host. `None` if they cannot be read, for example without root.
@@ -103,7 +107,10 @@ impl Rules {
         if iptables.is_none() && native.is_none() {
             return None;
         }
+        let nat = output(&["iptables", "-w", "-t", "nat", "-S"]).unwrap_or_default();
         Some(Self {
+            is_flushed: (iptables.as_ref())
+                .is_some_and(|filter| engine_rules::are_lost(filter, &nat, exists)),
             is_wide: iptables.as_ref().is_some_and(|text| text.contains(WIDE)),
             iptables: iptables.map_or_else(Filter::default, |text| Filter::read(&text)),
             native: native.unwrap_or_default(),
@@ -143,6 +150,7 @@ fn judge(rules: &Rules, tools: &Tools, needs: BTreeSet<Need>) -> Findings {
     Findings {
         missing: missing.collect(),
         is_wide: rules.is_wide,
+        is_flushed: rules.is_flushed,
     }
 }
 
@@ -272,6 +280,21 @@ pub(super) fn range(first: Ipv4Addr) -> String {
 
 impl Findings {
     pub(super) fn check(&self) -> Check {
+        let mut check = self.check_needs();
+        if self.is_flushed {
+            let blocked = !self.missing.is_empty();
+            let also = |text: &str| match blocked {
+                true => format!("; {text}"),
+                false => String::new(),
+            };
+            check.status = CheckStatus::Fail;
+            check.detail = engine_rules::FOUND.to_owned() + &also(&check.detail);
+            check.fix = Some(engine_rules::FIX.to_owned() + &also(&check.fix.unwrap_or_default()));
+        }
+        check
+    }
+
+    fn check_needs(&self) -> Check {
         let kept: Vec<String> = self.missing.iter().map(|(need, _)| need.what()).collect();
         let commands: Vec<String> = self.steps().iter().map(ToString::to_string).collect();
         let fine = kept.is_empty();
@@ -361,6 +384,7 @@ mod tests {
             iptables: Filter::read(iptables),
             native: Ruleset::default(),
             is_wide: iptables.contains(WIDE),
+            is_flushed: false,
         }
     }
 
