@@ -40,6 +40,11 @@ fn flat(spec: &ServiceSpec) -> Result<BTreeMap<String, Value>, serde_json::Error
     walk("", serde_json::to_value(spec)?, &mut flat);
     // The record repeats the other fields in Swarm's form.
     flat.retain(|path, _| !path.starts_with("policy.docker."));
+    // An identity without options has no field that would show it.
+    flat.extend(
+        spec.identity
+            .map(|_| ("identity".to_owned(), Value::Bool(true))),
+    );
     Ok(flat)
 }
 
@@ -58,5 +63,27 @@ fn walk(path: &str, value: Value, into: &mut BTreeMap<String, Value>) {
         other => {
             into.insert(path.to_owned(), other);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_identity_without_options_is_a_difference() {
+        let with = ServiceSpec {
+            identity: Some(dunlin_model::ServiceIdentity::default()),
+            ..ServiceSpec::default()
+        };
+        let removal = Difference {
+            field: "identity".to_owned(),
+            before: Some(Value::Bool(true)),
+            after: None,
+        };
+        assert_eq!(
+            differences(&with, &ServiceSpec::default()).unwrap(),
+            [removal]
+        );
     }
 }
