@@ -11,7 +11,7 @@ use crate::contents::{Contents, PROJECT_LABEL};
 use crate::orphans::Orphans;
 use crate::{
     EarlyHooks, Facts, Kind, Options, Refusal, binds, builds, choice, clustered, earlier, external,
-    images, kept, links, manifests, middlewares, once, orphans, ownership, pods, stack,
+    images, kept, links, manifests, middlewares, networks, once, orphans, ownership, pods, stack,
 };
 
 /// The plan of a deploy. The fields are in the order in which the caller carries them out.
@@ -100,6 +100,8 @@ pub fn decide(
         manifests::settle(&mut project, (options, facts), snapshot, &mut notes)?;
     } else if !matches!(options.kind, Kind::Single) {
         external::find(&mut project, snapshot);
+    } else {
+        networks::join(&mut project, snapshot);
     }
     middlewares::borrow(&mut project, snapshot, &mut notes);
     if !project.origin.is_manifests {

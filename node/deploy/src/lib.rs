@@ -23,6 +23,7 @@ mod kept;
 mod links;
 mod manifests;
 mod middlewares;
+mod networks;
 mod once;
 mod options;
 mod orphans;

@@ -359,6 +359,30 @@ fn a_command_is_a_job_beside_its_service() {
 }
 
 #[test]
+fn a_single_service_gets_the_subnet_of_the_network_that_it_joins() {
+    let declared = "services: {db: {image: a, networks: [back]}}\n\
+                    networks: {back: {internal: true, ipam: {config: [{subnet: 10.5.0.0/24}]}}}\n";
+    let first = deploy(declared, &cluster());
+    let (db, then) = (&first.request.services[0], after(&first, cluster()));
+    let options = Options {
+        kind: Kind::Single,
+        ..Options::default()
+    };
+    let file = "services: {web: {image: a, networks: [back]}}\nnetworks: {back: {}}\n";
+    for (namespace, is_joined) in [(db.service.namespace(), true), ("other", false)] {
+        let project = read(file, "/srv/web", Some("web"), Some(namespace));
+        let decided = with(&project, &options, Facts::default(), &then).unwrap();
+        let web = &decided.request.services[0];
+        let found = web.spec.attachments(&web.service).pop_first().unwrap().1;
+        assert_eq!(
+            found.subnet,
+            is_joined.then(|| "10.5.0.0/24".parse().unwrap())
+        );
+        assert_eq!(found.internal, is_joined);
+    }
+}
+
+#[test]
 fn a_single_service_belongs_to_no_project() {
     let project = read(
         "services: {web: {image: a, volumes: ['data:/data']}}\nvolumes: {data: {name: data}}\n",
