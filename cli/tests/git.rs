@@ -367,6 +367,40 @@ fn a_checkout_has_submodules_sealed_files_and_the_hash_of_a_given_tag() {
 }
 
 #[test]
+fn previews_and_an_egress_ceiling_exclude_each_other() {
+    let Some(server) = Server::start() else {
+        return;
+    };
+    let node = Daemon::start("n1", &[]);
+    server.push(IMAGE);
+    server.git("branch try/a");
+    let previews = "--every 1s --previews try/* --preview-domain preview.test";
+    ask(&node, &format!("git add shop {} {previews}", server.url)).expect(0, &[]);
+    let runs = |start: &str| ask(&node, "ls").text.contains(start);
+    until("the preview", || runs("shop-try-a-"));
+    let ceiling = "namespace set shop --max-egress none";
+    ask(&node, ceiling).expect(6, &["its preview shop-try-a-", "turn previews off first"]);
+
+    server.git("branch -D try/a");
+    until("the end of the preview", || {
+        !ask(&node, "git ls").text.contains("shop-try-a-")
+    });
+    ask(&node, ceiling).expect(0, &[]);
+    server.git("branch try/b");
+    until("the refusal of the next preview", || {
+        let listed = ask(&node, "git ls").text;
+        let name = listed
+            .split_whitespace()
+            .find(|word| word.starts_with("shop-try-b-"));
+        name.is_some_and(|name| {
+            let shown = ask(&node, &format!("git show {name}")).text;
+            shown.contains("would not bind a preview")
+        })
+    });
+    assert!(!runs("shop-try-b-"));
+}
+
+#[test]
 fn a_preview_has_only_its_own_variables_and_goes_with_its_branch() {
     let Some(server) = Server::start() else {
         return;
