@@ -25,6 +25,8 @@ pub struct Context {
     pub plain: BTreeSet<String>,
     /// Standard output and standard error.
     pub out: Output,
+    /// When the command began.
+    pub began: std::time::Instant,
 }
 
 /// The default socket of this user's daemon: `/run/dunlin/api.sock` for root, else `dunlin/api.sock` in the user's

@@ -193,6 +193,7 @@ fn context(global: &Global, out: Output) -> Result<Context, Failure> {
         json: global.json,
         namespace: global.namespace().map(names::namespace),
         out,
+        began: std::time::Instant::now(),
     })
 }
 

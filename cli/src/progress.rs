@@ -5,6 +5,7 @@
 
 mod crashes;
 mod display;
+mod rules;
 #[cfg(test)]
 mod tests;
 
@@ -132,7 +133,10 @@ impl Target {
     fn is_reached(&self, progress: &ServiceProgress) -> bool {
         // Only a deploy waits for hooks; a start or a scale change does not.
         let there = match self.revision {
-            Some(_) => progress.converged && self.why_in_vain(progress).is_none(),
+            Some(_) => {
+                (progress.converged || progress.unconfirmed.is_some())
+                    && self.why_in_vain(progress).is_none()
+            }
             None => progress.settled,
         };
         there && self.is_about(progress)
@@ -271,7 +275,12 @@ impl<'t> Watch<'t> {
                 let reached = *self.reached.get_or_insert_with(Instant::now);
                 let settled = reached.elapsed() >= SETTLE && (late || self.is_proven());
                 if settled || !self.could_fail() {
-                    return Ok(Exit::Ok);
+                    if self.unconfirmed(context).is_empty() {
+                        return Ok(Exit::Ok);
+                    }
+                    if late || reached.elapsed() >= rules::PATIENCE {
+                        return Ok(Exit::TimedOut);
+                    }
                 }
             } else {
                 self.reached = None;
@@ -506,6 +515,9 @@ impl<'t> Watch<'t> {
         if exit != Exit::TimedOut {
             // The check that ended the wait has already printed the reason.
             return Ok(());
+        }
+        if self.reached.is_some() {
+            return self.report_unconfirmed(context);
         }
         let after = duration(elapsed);
         context

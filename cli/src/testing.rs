@@ -80,6 +80,7 @@ pub(crate) async fn dunlin_with(
         json,
         namespace: cli.global.namespace().map(str::to_owned),
         out,
+        began: std::time::Instant::now(),
     };
     match commands::run(cli.command, &mut context).await {
         Ok(exit) => exit,

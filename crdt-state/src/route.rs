@@ -13,6 +13,7 @@ pub use dunlin_model::route::{
     WEIGHT_LABEL, ZONE_DETECTED_LABEL, ZONE_LABEL,
 };
 
+pub use self::guards::digest_of_calls;
 pub use self::lasting::{LastingPorts, SavedPorts, saved_ports};
 pub use self::numbers::ReplicaNumbers;
 pub use self::replicas::{Contact, add_replicas, lacks_replicas, valid_addresses};

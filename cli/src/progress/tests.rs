@@ -29,6 +29,7 @@ fn progress(ready: u32, wanted: u32) -> ServiceProgress {
         undone: None,
         closed_ports: Vec::new(),
         notes: Vec::new(),
+        unconfirmed: None,
     }
 }
 

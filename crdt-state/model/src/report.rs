@@ -97,6 +97,9 @@ pub struct NodeReport {
     pub floating: Vec<super::FloatingReport>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub private: Option<super::PrivateReport>,
+    /// For the claimed services with `callers` or `egress`: the digest of the rules that the host's kernel has.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub rules: BTreeMap<ServiceKey, String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub upgrade: Option<super::UpgradeReport>,
     /// Whether the daemon is being stopped on purpose. The node takes no replicas until its next start.

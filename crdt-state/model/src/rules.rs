@@ -7,6 +7,7 @@ mod bandwidth;
 mod syntax;
 #[cfg(test)]
 mod tests;
+mod tightening;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -217,6 +218,8 @@ pub struct Guard {
     /// A call to the outside must match a rule of each list.
     pub egress: Vec<Vec<EgressRule>>,
     pub bandwidth: Bandwidth,
+    /// Of the lists of callers and egress, for the node's report. Empty if there are none.
+    pub digest: String,
 }
 
 impl Guard {
@@ -287,6 +290,11 @@ impl ServiceKey {
         networks.insert(self.own_network());
         networks
     }
+}
+
+/// Whether the networks of a port stand for a list of callers: see [`ServiceKey::own_network`].
+pub fn lists_callers(networks: &Networks) -> bool {
+    networks.iter().all(|name| name.starts_with('@'))
 }
 
 impl crate::TrafficPolicy {

@@ -31,6 +31,9 @@ const DAILY_USE: usize = 280;
 /// Longest name, version, fact or label, in bytes.
 const MAX_TEXT: usize = 256;
 
+/// Longest digest of a service's rules, in bytes.
+const MAX_DIGEST: usize = 16;
+
 /// Longest message of a claim, in bytes: 300 characters of UTF-8.
 const MAX_MESSAGE: usize = 1_200;
 
@@ -185,6 +188,10 @@ fn check_host_tasks(report: &NodeReport) -> Result<(), BadRegister> {
         let obstacle = private.obstacle.as_deref().unwrap_or_default();
         text("a reason", obstacle, PrivateReport::MAX_OBSTACLE)?;
     }
+    list("the list of rules", report.rules.len(), MAX_CLAIMS)?;
+    for digest in report.rules.values() {
+        text("the digest of rules", digest, MAX_DIGEST)?;
+    }
     for host in &report.waiting {
         text("the name of a host", &host.name, 63)?;
         text("the key of a ticket", &host.invite, 52)?;
@@ -316,6 +323,7 @@ pub(super) fn host_of(report: &NodeReport) -> NodeReport {
         waiting: report.waiting.clone(),
         floating: report.floating.clone(),
         private: report.private.clone(),
+        rules: report.rules.clone(),
         upgrade: report.upgrade.clone(),
         stopping: report.stopping,
         leaves: report.leaves.clone(),
@@ -338,6 +346,13 @@ fn size_of_addresses(report: &NodeReport) -> usize {
                 .map(|private| ADDRESS * (2 + private.paths.len()) + PrivateReport::MAX_OBSTACLE),
         )
         .sum()
+}
+
+fn size_of_rules(report: &NodeReport) -> usize {
+    const PUNCTUATION: usize = 8;
+    let services = report.rules.keys();
+    let entries = services.map(|key| key.namespace().len() + key.name().len());
+    entries.map(|name| name + MAX_DIGEST + PUNCTUATION).sum()
 }
 
 fn size_of_alerts(report: &NodeReport) -> usize {
@@ -461,6 +476,7 @@ pub fn size(register: &NodeRegister) -> usize {
         + size_of_alerts(report)
         + size_of_volumes(report)
         + size_of_addresses(report)
+        + size_of_rules(report)
         + DAILY_USE
             * report
                 .claims

@@ -426,6 +426,7 @@ fn same_host(a: &NodeReport, b: &NodeReport) -> bool {
         waiting,
         floating,
         private,
+        rules,
         upgrade,
         stopping,
         started_at,
@@ -449,7 +450,7 @@ fn same_host(a: &NodeReport, b: &NodeReport) -> bool {
         && *nominees == b.nominees
         && *waiting == b.waiting
         && *floating == b.floating
-        && *private == b.private
+        && (private, rules) == (&b.private, &b.rules)
         && *upgrade == b.upgrade
         && *stopping == b.stopping
         && *leaves == b.leaves

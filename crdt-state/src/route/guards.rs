@@ -52,6 +52,15 @@ impl Desired {
     }
 }
 
+/// Identifies the lists of callers and egress in a node's report. Empty if there are none.
+pub fn digest_of_calls(rules: &ServiceRules) -> String {
+    if rules.callers.is_empty() && rules.egress.is_empty() {
+        return String::new();
+    }
+    let text = serde_json::json!([rules.callers, rules.egress]);
+    blake3::hash(text.to_string().as_bytes()).to_hex()[..16].to_owned()
+}
+
 pub(super) fn of(desired: &Desired, table: &RouteTable) -> Guards {
     let records = desired.trust.settings.namespaces();
     let restricting = records.filter(|(_, rights)| rights.rules().restricts());
@@ -78,6 +87,7 @@ pub(super) fn of(desired: &Desired, table: &RouteTable) -> Guards {
             callers,
             egress: rules.egress.iter().map(|l| l.rules.clone()).collect(),
             bandwidth: rules.bandwidth,
+            digest: digest_of_calls(rules),
         };
         guards.services.insert((*key).clone(), guard);
     }

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 
+use dunlin_model::rules::lists_callers;
 use dunlin_model::{Networks, Protocol, share_network};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -17,6 +18,9 @@ pub struct Peer {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Origin {
     Replica(Arc<Networks>),
+    /// Neither a replica nor a program of this host, such as a container that Dunlin has not started. It is told
+    /// from [`Self::Other`] only for services with `callers`.
+    Foreign,
     /// Any other client: users and programs on this host that are not replicas, or that cannot be distinguished from
     /// such.
     Other,
@@ -24,10 +28,11 @@ pub enum Origin {
 
 impl Origin {
     /// Whether the origin may connect to services in these networks. Networks isolate only services from each other;
-    /// other clients are not restricted.
+    /// a list of callers also refuses foreign clients.
     pub fn reaches(&self, networks: &Networks) -> bool {
         match self {
             Self::Replica(own) => share_network(own, networks),
+            Self::Foreign => !lists_callers(networks),
             Self::Other => true,
         }
     }
@@ -58,13 +63,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_replicas_are_held_back() {
+    fn networks_hold_back_replicas_and_callers_foreign_clients_too() {
         let networks = |names: &[&str]| names.iter().map(|n| (*n).to_owned()).collect::<Networks>();
         let replica = |names| Origin::Replica(Arc::new(networks(names)));
         let db = networks(&["shop/back"]);
         assert!(replica(&["shop/back", "shop/front"]).reaches(&db));
         assert!(!replica(&["shop/front"]).reaches(&db));
         assert!(!replica(&[]).reaches(&db));
-        assert!(Origin::Other.reaches(&db));
+        assert!(Origin::Other.reaches(&db) && Origin::Foreign.reaches(&db));
+        for callers in [networks(&["@web.shop"]), networks(&[])] {
+            assert!(Origin::Other.reaches(&callers) && !Origin::Foreign.reaches(&callers));
+        }
     }
 }

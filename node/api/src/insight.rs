@@ -197,6 +197,33 @@ pub struct ServiceProgress {
     /// image.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub notes: Vec<String>,
+    /// The nodes that are down and may run replicas under looser rules. It is set only if nothing else is waited for.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unconfirmed: Option<UnconfirmedRules>,
+}
+
+/// Nodes whose containers may pass calls that a service's `callers` or `egress` drop.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct UnconfirmedRules {
+    /// Their names.
+    pub nodes: Vec<String>,
+    /// How long ago a change of the service tightened its rules, if its history has that change.
+    pub tightened_ms_ago: Option<u64>,
+    /// Whether that is the latest change of a service in the namespace. Then the service has not converged.
+    pub is_latest: bool,
+}
+
+impl std::fmt::Display for UnconfirmedRules {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        const SHOWN: usize = 20;
+        let (shown, rest) = self.nodes.split_at(self.nodes.len().min(SHOWN));
+        write!(f, "the rules do not hold yet on {}", shown.join(", "))?;
+        if !rest.is_empty() {
+            write!(f, " and {} more", rest.len())?;
+        }
+        f.write_str("; containers keep their old rules until their node's daemon has the change")
+    }
 }
 
 fn yes() -> bool {

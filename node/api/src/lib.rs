@@ -117,7 +117,8 @@ pub use image::{
 };
 pub use insight::{
     Check, CheckStatus, Convergence, ConvergenceQuery, DoctorReport, Explanation, History,
-    HistoryEntry, NodeVerdict, RefusalReason, ServiceProgress, SlotState, Verdict,
+    HistoryEntry, NodeVerdict, RefusalReason, ServiceProgress, SlotState, UnconfirmedRules,
+    Verdict,
 };
 pub use item::{ItemDetail, ItemList, ItemQuery, ItemRequest, ItemSummary, SecretChoice};
 pub use job::{

@@ -3,11 +3,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use dunlin_api::NodeState;
+use dunlin_api::{NodeState, ServiceProgress, UnconfirmedRules};
 use dunlin_core::engine::Engine;
+use dunlin_core::hosts::loose_rules::LooseRules;
 use dunlin_state::model::{NodeRegister, Phase, ServiceKey};
 use futures::StreamExt as _;
 
+use crate::clock::wall_millis;
 use crate::questions::Question;
 use crate::streams::Destination;
 use crate::{Answer, Context, views};
@@ -52,6 +54,33 @@ pub fn of_members(
     let members = members.filter(|node| node.state != NodeState::Left);
     let registers = members.filter_map(|node| engine.register(node.id));
     Vec::from_iter(registers.filter_map(|register| expected(engine, register, &is_meant)))
+}
+
+/// The nodes that are down with looser rules, if there are any.
+pub fn unconfirmed(loose: &LooseRules) -> Option<UnconfirmedRules> {
+    (!loose.absent.is_empty()).then(|| UnconfirmedRules {
+        nodes: Vec::from_iter(loose.absent.iter().cloned()),
+        tightened_ms_ago: (loose.tightened_at).map(|at| wall_millis().saturating_sub(at)),
+        is_latest: loose.is_latest,
+    })
+}
+
+/// Holds back the change that has tightened a service's rules. Later changes get only a note, since a device may be away
+/// for months.
+pub fn hold_back(progress: &mut ServiceProgress, loose: &LooseRules) {
+    if !progress.converged {
+        return;
+    }
+    if let Some(node) = loose.present.first().filter(|_| loose.is_latest) {
+        progress.converged = false;
+        progress.reason = Some(format!("{node} has not confirmed its rules"));
+    } else if let Some(found) = unconfirmed(loose) {
+        match found.is_latest {
+            true => (progress.converged, progress.reason) = (false, Some(found.to_string())),
+            false => progress.notes.push(found.to_string()),
+        }
+        progress.unconfirmed = Some(found);
+    }
 }
 
 impl Context {

@@ -453,6 +453,8 @@ pub enum ReportPart {
     Waiting(Vec<WaitingHost>),
     Floating(Vec<FloatingReport>),
     Private(Option<dunlin_state::model::PrivateReport>),
+    /// The digests of the `callers` and `egress` that the kernel has.
+    Rules(BTreeMap<ServiceKey, String>),
     Upgrade(Option<UpgradeReport>),
     /// The certificates of services that this node has or lacks.
     Identities(IdentityStates),

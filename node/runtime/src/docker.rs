@@ -334,6 +334,14 @@ impl DockerRuntime {
         self.inner.source(address).boxed()
     }
 
+    /// Like `find_source`, for a service with `callers`, which refuses an address that is not found.
+    pub(super) fn find_caller(
+        &self,
+        address: IpAddr,
+    ) -> BoxFuture<'_, Option<Arc<model::Networks>>> {
+        self.inner.caller(address).boxed()
+    }
+
     /// Completes when an engine has appeared or disappeared, or the host uses other subnets.
     pub(super) fn changes(&self) -> impl Future<Output = ()> + Send + 'static {
         let mut engine = self.inner.engine.subscribe();

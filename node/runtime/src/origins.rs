@@ -1,7 +1,7 @@
 //! Identifies the replica that connects to a virtual address of this node.
 //!
 //! A container has its own address, even towards this host. A process uses the host's address, and is identified by its
-//! socket. Any other client is a user or program on the host, which network rules do not restrict.
+//! socket. Networks restrict no other client. A list of callers admits one only if it has an address of this host.
 
 use std::net::IpAddr;
 use std::pin::Pin;
@@ -9,14 +9,17 @@ use std::sync::Arc;
 
 use dunlin_clients::{Origin, Origins, Peer};
 use dunlin_state::model::Networks;
+use dunlin_state::model::rules::lists_callers;
+use futures::TryStreamExt as _;
+use rtnetlink::packet_route::address::{AddressAttribute, AddressMessage};
+use tokio_util::task::AbortOnDropHandle;
 
 use super::RuntimesHandle;
 
 impl Origins for RuntimesHandle {
     fn known(&self, peer: &Peer, target: &Networks) -> Option<Origin> {
         let address = peer.from.ip().to_canonical();
-        // A connection from this host to itself comes from a host program or a process replica, never from a container.
-        let own = address.is_loopback() || address == peer.to.ip().to_canonical();
+        let own = is_from_host(peer);
         if let Some(docker) = self.shared.docker.as_ref().filter(|_| !own) {
             if let Some(networks) = docker.source(address) {
                 return Some(Origin::Replica(networks));
@@ -24,6 +27,9 @@ impl Origins for RuntimesHandle {
             if docker.has_container(address) {
                 return None;
             }
+        }
+        if !own && lists_callers(target) {
+            return None;
         }
         let process = self.shared.process.as_ref();
         let others = process.is_some_and(|process| process.has_others(target));
@@ -36,13 +42,41 @@ impl Origins for RuntimesHandle {
         target: Arc<Networks>,
     ) -> Pin<Box<dyn Future<Output = Origin> + Send + '_>> {
         Box::pin(async move {
-            let found = match self.container_at(peer.from.ip().to_canonical()) {
+            let address = peer.from.ip().to_canonical();
+            if lists_callers(&target) && !is_from_host(&peer) && !is_local(address).await {
+                let found = match &self.shared.docker {
+                    Some(docker) => docker.find_caller(address).await,
+                    None => None,
+                };
+                return found.map_or(Origin::Foreign, Origin::Replica);
+            }
+            let found = match self.container_at(address) {
                 Some(asking) => asking.await,
                 None => self.process_of(peer, target).await,
             };
             found.map_or(Origin::Other, Origin::Replica)
         })
     }
+}
+
+/// A connection from this host to itself comes from a host program or a process replica, never from a container.
+fn is_from_host(peer: &Peer) -> bool {
+    let address = peer.from.ip().to_canonical();
+    address.is_loopback() || address == peer.to.ip().to_canonical()
+}
+
+/// Whether this host has the address. The kernel drops packets that bring such a source from elsewhere.
+async fn is_local(address: IpAddr) -> bool {
+    let Ok((connection, handle, _messages)) = rtnetlink::new_connection() else {
+        return false;
+    };
+    let _connection = AbortOnDropHandle::new(tokio::spawn(connection));
+    let found = handle.address().get().set_address_filter(address).execute();
+    let found: Result<Vec<AddressMessage>, _> = found.try_collect().await;
+    // The filter also matches the far end of a point-to-point link.
+    let is_far =
+        |one: &AddressAttribute| matches!(one, AddressAttribute::Local(own) if *own != address);
+    found.is_ok_and(|all| all.iter().any(|one| !one.attributes.iter().any(is_far)))
 }
 
 type Asking<'a> = futures::future::BoxFuture<'a, Option<Arc<Networks>>>;

@@ -1,5 +1,6 @@
 //! Refuses the start of a replica whose rules this node cannot enforce.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,6 +15,9 @@ use crate::select::Choice;
 use crate::{RuntimesHandle, Shared, StartError};
 
 pub(crate) type Routes = watch::Receiver<Arc<RouteTable>>;
+
+/// The digest of each service's `callers` and `egress`.
+pub(crate) type Digests = BTreeMap<ServiceKey, String>;
 
 /// The daemon publishes the route table just after the engine has ordered a start.
 const TABLE_PATIENCE: Duration = Duration::from_secs(5);
@@ -67,6 +71,20 @@ impl RuntimesHandle {
     /// Whether this node's containers of a service with rules run under the present ones.
     pub fn enforces(&self, service: &ServiceKey) -> bool {
         (self.shared.docker.as_ref()).is_none_or(|docker| docker.enforces(service))
+    }
+
+    /// Reports the digests of the rules that the kernel has, whenever they change.
+    pub async fn report_rules(&self, report: impl Fn(BTreeMap<ServiceKey, String>)) {
+        let Some(docker) = &self.shared.docker else {
+            return;
+        };
+        let mut digests = docker.enforced_digests();
+        if !digests.borrow().is_empty() {
+            digests.mark_changed();
+        }
+        while digests.changed().await.is_ok() {
+            report(digests.borrow_and_update().clone());
+        }
     }
 
     /// Whether the egress of the container at this address lists host names.

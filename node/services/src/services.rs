@@ -1,11 +1,14 @@
 //! Routes that deploy, change, list and inspect services.
 
+use std::collections::BTreeSet;
+
 use dunlin_api::{
     ChangeResponse, ClusterStatus, Convergence, DeployResponse, Explanation, History,
     ReplaceRequest, ReplicaList, ServiceDetail, ServiceList, op,
 };
 use dunlin_base::clock::wall_millis;
-use dunlin_base::{Answer, Call, Failure, nodes, views};
+use dunlin_base::{Answer, Call, Failure, enforcement, nodes, views};
+use dunlin_core::hosts::loose_rules;
 use dunlin_data::operations::backups;
 use dunlin_state::desired::Command;
 use dunlin_state::model::ServiceKey;
@@ -148,7 +151,7 @@ pub async fn convergence(context: &Services, call: Call<op::Convergence>) -> Ans
     }
     // A view of the whole cluster would ask every node.
     let is_scoped = query.namespace.is_some() || query.service.is_some();
-    let (mut services, nodes) = context
+    let (mut services, nodes, loose) = context
         .engine
         .ask(move |engine| {
             let services = views::progress(engine, |key| {
@@ -160,9 +163,12 @@ pub async fn convergence(context: &Services, call: Call<op::Convergence>) -> Ans
                     && query.service.as_ref().is_none_or(|s| s == key)
             });
             let settled = services.iter().filter(|one| is_scoped && one.settled);
-            let settled = std::collections::BTreeSet::from_iter(settled.map(|one| &one.service));
-            let nodes = dunlin_base::enforcement::of_reachable(engine, |key| settled.contains(key));
-            (services, nodes)
+            let settled = BTreeSet::from_iter(settled.map(|one| &one.service));
+            let nodes = enforcement::of_reachable(engine, |key| settled.contains(key));
+            let converged = services.iter().filter(|one| one.converged);
+            let converged = BTreeSet::from_iter(converged.map(|one| one.service.template()));
+            let loose = loose_rules::find(engine, |key| converged.contains(key));
+            (services, nodes, loose)
         })
         .await?;
     // Rules change in place, so the revisions do not show whether a node has them.
@@ -171,6 +177,11 @@ pub async fn convergence(context: &Services, call: Call<op::Convergence>) -> Ans
         for one in services.iter_mut().filter(|one| lacks(&one.service)) {
             (one.converged, one.settled) = (false, false);
             one.reason = Some(format!("{} has not confirmed its rules", node.name));
+        }
+    }
+    for one in &mut services {
+        if let Some(loose) = loose.get(&one.service.template()) {
+            enforcement::hold_back(one, loose);
         }
     }
     Ok(Convergence { services })

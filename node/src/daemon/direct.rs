@@ -1,4 +1,4 @@
-//! Runs the manager of direct paths, and passes its reports to the engine.
+//! Runs the manager of direct paths, and passes its reports and those of the packet filter to the engine.
 
 use std::sync::Arc;
 
@@ -22,7 +22,11 @@ pub(super) fn run(
             let _stopping = members.engine.report(ReportPart::Private(report));
         };
         let carrying = members.runtimes.carry_directly(routes, report);
-        stop.run_until_cancelled(Box::pin(carrying)).await;
+        let filtering = members.runtimes.report_rules(|digests| {
+            let _stopping = members.engine.report(ReportPart::Rules(digests));
+        });
+        let both = async { tokio::join!(carrying, filtering) };
+        stop.run_until_cancelled(Box::pin(both)).await;
         stop.cancelled().await;
         if members.left.is_cancelled() {
             members.runtimes.end_direct_paths().await;

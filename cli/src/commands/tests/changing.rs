@@ -22,6 +22,7 @@ fn progress(name: &str, ready: u32, wanted: u32) -> ServiceProgress {
         stuck: None,
         closed_ports: vec![],
         notes: vec![],
+        unconfirmed: None,
     }
 }
 

@@ -241,7 +241,7 @@ impl Destination {
         "ff00::/8",
     ];
 
-    fn not_public() -> impl Iterator<Item = Cidr> {
+    pub(super) fn not_public() -> impl Iterator<Item = Cidr> {
         Self::NOT_PUBLIC.iter().filter_map(|text| text.parse().ok())
     }
 

@@ -159,3 +159,47 @@ fn a_rollback_keeps_the_present_rules() {
     earlier.prepare_rollback(&present);
     assert_eq!(earlier, present);
 }
+
+#[test]
+fn only_a_change_that_drops_a_call_tightens() {
+    let open = NamespaceRules::default();
+    for (before, after, tightens) in [
+        ("-", "web", true),
+        ("-", "*/*", false),
+        ("web", "-", false),
+        ("web", "", true),
+        ("web api", "api p/web", false),
+        ("web api", "web", true),
+        ("web:80/tcp", "web:80-90 api", false),
+        ("web:80", "web:80/tcp", true),
+        ("web", "web:1-65535", true),
+        ("web q/api", "* q/*", false),
+        ("*/web", "* q/web", true),
+        ("q/a=1+b=2", "q/a=1", false),
+        ("q/a=1", "q/a=1+b=2", true),
+    ] {
+        let [old, new] = [before, after].map(|callers| service("p/db", callers, "-", &open));
+        assert_eq!(new.tighten(&old), tightens, "{before} -> {after}");
+    }
+    for (before, after, tightens) in [
+        ("-", "public", true),
+        ("-", "0.0.0.0/0", true),
+        ("a.org", "0.0.0.0/0 ::/0", false),
+        ("10.1.0.0/16:443", "10.0.0.0/8", false),
+        ("10.0.0.0/8", "10.0.0.0/16", true),
+        ("a.b.org *.c.b.org", "*.b.org", false),
+        ("*.b.org", "a.b.org", true),
+        ("8.8.8.8 public:443", "public", false),
+        ("10.0.0.1", "public", true),
+        ("a.org", "public", true),
+    ] {
+        let [old, new] = [before, after].map(|egress| service("p/db", "-", egress, &open));
+        assert_eq!(new.tighten(&old), tightens, "{before} -> {after}");
+    }
+    let ceiling = NamespaceRules {
+        max_egress: list("a.org"),
+        ..open
+    };
+    let [old, new] = ["a.org b.org", "a.org"].map(|egress| service("p/db", "-", egress, &ceiling));
+    assert!(!new.tighten(&old), "the ceiling has dropped b.org before");
+}

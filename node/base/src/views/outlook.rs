@@ -111,6 +111,7 @@ fn of_replicas(
         undone: rollouts::undone(service),
         notes: notes(service, &living, &closed_ports, away),
         closed_ports,
+        unconfirmed: None,
     }
 }
 
@@ -196,6 +197,7 @@ fn of_job(engine: &Engine, key: &ServiceKey, service: &Service) -> Option<Servic
         undone: None,
         closed_ports: Vec::new(),
         notes: Vec::new(),
+        unconfirmed: None,
     })
 }
 

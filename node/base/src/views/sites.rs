@@ -92,6 +92,7 @@ pub(super) fn progress(
         undone: rollouts::undone(template),
         closed_ports: Vec::new(),
         notes: Vec::from_iter(template.running.then_some(note)),
+        unconfirmed: None,
     }
 }
 

@@ -95,6 +95,8 @@ pub struct Controller {
     addresses_changed: bool,
     saves: Saves,
     survey: sites::Survey,
+    /// The digests of the rules that the kernel has. The report lists those of the claimed services.
+    rules: BTreeMap<ServiceKey, String>,
 }
 
 /// Deadlines for writing persistent state, including retries of failed writes.
@@ -122,6 +124,7 @@ impl Controller {
             rebalancer: Rebalancer::new(boot, seed ^ 4, now.mono),
             replicas: Reconciler::new(me, boot, seed, start.parts, now.mono),
             alerts: Alerts::new(me, start.notices, now),
+            rules: BTreeMap::new(),
             dirty: BTreeSet::new(),
             globals: BTreeSet::new(),
             overstepping: Default::default(),

@@ -205,6 +205,16 @@ impl Engine {
         self.controller.view().remembered()
     }
 
+    /// Whether a member's host meets the constraints of a service, as far as the roster describes it.
+    pub(crate) fn could_run(&self, node: NodeId, entry: &Entry, key: &ServiceKey) -> bool {
+        let desired = &self.controller.view().desired;
+        desired.services.get(key).is_some_and(|service| {
+            let host = NodeView::conditions(node, &entry.host, NodeHealth::Gone, desired);
+            (!entry.host.is_leaf() || service.spec.suits_leaves())
+                && matches_constraints(&service.spec, key, &host)
+        })
+    }
+
     /// The members that would run a global service if they were not away.
     pub fn away(&self, key: &ServiceKey) -> Vec<NodeId> {
         let view = self.controller.view();

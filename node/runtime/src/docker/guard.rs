@@ -14,7 +14,7 @@ mod tests;
 pub(super) mod tools;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, Ipv6Addr};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
@@ -24,7 +24,7 @@ use dunlin_state::model::rules::Guard;
 use dunlin_state::model::{Cidr, Networks, ServiceKey};
 use dunlin_state::route::RouteTable;
 use futures::future::OptionFuture;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 use tracing::warn;
 
 use self::filter::Filter;
@@ -32,7 +32,7 @@ use self::links::Port;
 use super::flushes::Flushes;
 use super::follow::is_alive;
 use super::{DockerRuntime, Engine, Inner, segments};
-use crate::rules::Routes;
+use crate::rules::{Digests, Routes};
 
 /// Interval at which the kernel's state is compared with the filter. The deletion of a table is noticed at once.
 const REVIEW: Duration = Duration::from_secs(5);
@@ -50,6 +50,8 @@ struct Guest {
     networks: Networks,
     /// Its IPv4 addresses with their subnets. Before the start, only own addresses are known.
     addresses: BTreeMap<Ipv4Addr, Cidr>,
+    /// Its IPv6 addresses with their subnets, once it runs.
+    ipv6: BTreeMap<Ipv6Addr, Cidr>,
     /// Its interfaces, once it runs.
     ports: Vec<Port>,
     /// While it starts: the highest interface index from before. Its own interfaces get higher ones.
@@ -80,6 +82,8 @@ pub(super) struct Guarding {
     names: names::Names,
     /// The last route table whose rules the kernel has got.
     applied: Mutex<Option<Arc<RouteTable>>>,
+    /// The digests of that table's rules.
+    digests: watch::Sender<Digests>,
 }
 
 struct State {
@@ -113,6 +117,7 @@ impl Guarding {
                 failing_since: None,
             }),
             applied: Mutex::default(),
+            digests: watch::Sender::default(),
             changed: Notify::new(),
             names: names::Names::default(),
         }
@@ -136,6 +141,22 @@ impl Guarding {
 
     fn applied(&self) -> MutexGuard<'_, Option<Arc<RouteTable>>> {
         self.applied.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn note_applied(&self, table: Arc<RouteTable>) {
+        let guards = table.guards.services.iter();
+        let listed = guards.filter(|(_, guard)| !guard.digest.is_empty());
+        let digests =
+            Digests::from_iter(listed.map(|(key, one)| (key.clone(), one.digest.clone())));
+        if *self.digests.borrow() != digests {
+            self.digests.send_replace(digests);
+        }
+        *self.applied() = Some(table);
+    }
+
+    /// The ids of the containers that are being started, in a cluster with rules.
+    pub(super) fn being_started(&self) -> BTreeSet<String> {
+        self.starting().keys().cloned().collect()
     }
 
     fn has_guards(&self) -> bool {
@@ -180,6 +201,10 @@ impl DockerRuntime {
         let guard = |table: &RouteTable| table.guards.services.get(service).cloned();
         let wanted = (guarding.routes.get()).and_then(|routes| guard(&routes.borrow()));
         wanted.is_some() && wanted == guarding.applied().as_deref().and_then(guard)
+    }
+
+    pub(crate) fn enforced_digests(&self) -> watch::Receiver<Digests> {
+        self.inner.guarding.digests.subscribe()
     }
 
     /// Keeps the kernel's rules current, forever.
@@ -344,7 +369,7 @@ impl Inner {
         let is_needed = !filter.is_empty() || guests.values().any(|g| g.guard != Guard::default());
         let is_marked = guarding.mark.exists();
         if !is_needed && !is_marked {
-            *guarding.applied() = Some(table);
+            guarding.note_applied(table);
             return Ok(());
         }
         if !is_marked {
@@ -352,7 +377,7 @@ impl Inner {
         }
         self.install(state, filter, (&guests, &table), depth)
             .await?;
-        *guarding.applied() = Some(table);
+        guarding.note_applied(table);
         let enforced = guests.into_iter();
         state.enforced = enforced.map(|(id, guest)| (id, guest.guard)).collect();
         if !is_needed {
@@ -375,6 +400,9 @@ impl Inner {
         }
         self.load(state, filter, depth).await?;
         self.guarding.names.follow(guests.values());
+        if depth == Depth::Kernel {
+            state.shaped.review().await;
+        }
         let shaped = state.shaped.follow(guests).await;
         let all = shaped != Ok(false);
         // A device may have gone while `tc` ran.
@@ -466,10 +494,16 @@ impl Inner {
             let prefix = end.ip_prefix_len?.try_into().ok()?;
             Some((ip, Cidr::new(ip.into(), prefix)?))
         }));
+        let ipv6 = ends.into_iter().flatten().filter_map(|(_, end)| {
+            let ip: Ipv6Addr = end.global_ipv6_address.as_ref()?.parse().ok()?;
+            let prefix = end.global_ipv6_prefix_len?.try_into().ok()?;
+            Some((ip, Cidr::new(ip.into(), prefix)?))
+        });
         Some(Guest {
             service: labelled.service,
             networks: labelled.networks,
             addresses,
+            ipv6: ipv6.collect(),
             ports: Vec::new(),
             starts_above: None,
             guard: Guard::default(),

@@ -109,6 +109,20 @@ impl Inner {
         found
     }
 
+    /// A program may call before the engine lists its container as running, so this waits for the starts under way.
+    pub(super) async fn caller(&self, address: IpAddr) -> Option<Arc<Networks>> {
+        let starting = self.guarding.being_started();
+        while self.sources.get(address).is_none()
+            && !starting.is_disjoint(&self.guarding.being_started())
+        {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+        if !starting.is_empty() {
+            lock(&self.sources.unknown).remove(&address);
+        }
+        self.source(address).await
+    }
+
     fn note_listed(&self, container: ContainerSummary) {
         if !container.state.is_some_and(super::follow::is_alive) {
             return;

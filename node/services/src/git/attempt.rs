@@ -261,6 +261,7 @@ impl<'a> Attempt<'a> {
             begun = state.clone();
             self.prove(&mut state).await?;
         }
+        self.warn_of_rules(&mut state).await?;
         let phase = state.runs[0].phase;
         if phase.has_result() {
             state.request = source.request;

@@ -329,6 +329,7 @@ impl Controller {
             ReportPart::Waiting(hosts) => host.waiting = hosts,
             ReportPart::Floating(addresses) => host.floating = addresses,
             ReportPart::Private(private) => host.private = private,
+            ReportPart::Rules(digests) => self.rules = digests,
             ReportPart::Upgrade(upgrade) => host.upgrade = upgrade,
             ReportPart::Identities(states) => self
                 .replicas

@@ -72,6 +72,9 @@ impl Controller {
             nominees: self.replicas.nominees().clone(),
             ..self.view.host.clone()
         };
+        let claimed = report.claims.iter().map(|claim| &claim.slot.service);
+        let rules = claimed.filter_map(|service| self.rules.get_key_value(service));
+        report.rules = rules.map(|(key, one)| (key.clone(), one.clone())).collect();
         self.services.scaling.add_to(&mut report);
         report
     }

@@ -3,7 +3,7 @@
 //! The bridge table judges calls between own addresses, on the host of the called container. It cannot use connection
 //! tracking, which many kernels lack for bridges: it judges the first segment of TCP, and remembers UDP flows in a set.
 //! It also ties addresses to ports, so that a container cannot pass as another. The inet table judges calls to the
-//! outside, which the host routes.
+//! outside, which the host routes, and keeps routed calls from containers with callers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
@@ -135,7 +135,10 @@ impl Filter {
         for (id, guest) in guests.iter().chain(&unattended) {
             let id = format!("{id:.12}");
             if let Some(callers) = &guest.guard.callers {
-                filter.admit(&id, guest, &addresses_by_port(callers, guests, table));
+                let callers = addresses_by_port(callers, guests, table);
+                filter.refuse_impostors(&id, &callers, guests);
+                filter.admit(&id, guest, &callers);
+                filter.refuse_routed(guest);
                 called.extend(guest.addresses.keys().map(|ip| (*ip, id.clone())));
             }
             if !guest.guard.egress.is_empty() {
@@ -179,6 +182,7 @@ impl Filter {
             "to_ports" => (BRIDGE, "postrouting priority 400"),
             "to_host" => (BRIDGE, "input priority 400"),
             "at_host" => (INET, "prerouting priority -450"),
+            "routed" => (INET, "forward priority -10"),
             // After connection tracking, and before an engine translates the address.
             _ => (INET, "prerouting priority -140"),
         };
@@ -240,6 +244,32 @@ impl Filter {
         }
     }
 
+    /// A container that Dunlin has not started could take the address of a caller on another host.
+    fn refuse_impostors(
+        &mut self,
+        id: &str,
+        callers: &BTreeMap<Ports, BTreeSet<Ipv4Addr>>,
+        guests: &BTreeMap<String, Guest>,
+    ) {
+        let here = BTreeSet::from_iter(guests.values().flat_map(|one| one.addresses.keys()));
+        let elsewhere = set(callers.values().flatten().filter(|ip| !here.contains(ip)));
+        let rule = elsewhere.map(|all| format!("iifname \"veth*\" ip saddr {all} drop"));
+        self.add(BRIDGE, &format!("in_{id}"), rule);
+    }
+
+    /// Calls from other bridges and hosts pass no chain of the bridge table, and an engine's own rules may let them
+    /// through. Ports that the engine publishes stay open.
+    fn refuse_routed(&mut self, guest: &Guest) {
+        // With br_netfilter, bridged packets pass here as well.
+        let ipv4 = guest.addresses.iter();
+        let ipv4 =
+            ipv4.map(|(ip, net)| format!("ip daddr {ip} ip saddr != {{ {net}, {PROXIES} }}"));
+        for call in ipv4.chain(guest.ipv6.keys().map(|ip| format!("ip6 daddr {ip}"))) {
+            let rule = format!("{call} ct state new ct status & dnat == 0 drop");
+            self.add_to_hook("routed", rule);
+        }
+    }
+
     fn admit(&mut self, id: &str, guest: &Guest, callers: &BTreeMap<Ports, BTreeSet<Ipv4Addr>>) {
         let (chain, flows) = (format!("in_{id}"), format!("flows_{id}"));
         let ends = "ipv4_addr . inet_service . ipv4_addr . inet_service";
@@ -255,7 +285,7 @@ impl Filter {
         }
         // The host would route a packet that a neighbour sends to the gateway's hardware address.
         for (ip, subnet) in &guest.addresses {
-            let rule = format!("ip saddr {subnet} ip daddr {ip} jump {chain}");
+            let rule = format!("ip saddr {{ {subnet}, {PROXIES} }} ip daddr {ip} jump {chain}");
             self.add_to_hook("detours", rule);
         }
         let replies = [
@@ -298,6 +328,9 @@ impl Filter {
         // With br_netfilter, bridged packets pass here as well.
         for subnet in guest.addresses.values() {
             rules.push(format!("ip daddr {subnet} fib daddr type unicast return"));
+        }
+        for subnet in guest.ipv6.values() {
+            rules.push(format!("ip6 daddr {subnet} fib daddr type unicast return"));
         }
         for (number, list) in guest.guard.egress.iter().enumerate() {
             let of_list = format!("{chain}_{number}");
@@ -404,6 +437,7 @@ fn unattended(guests: &BTreeMap<String, Guest>, table: &RouteTable) -> BTreeMap<
                 service: service.clone(),
                 networks: Networks::new(),
                 addresses: BTreeMap::from([(ip, subnet)]),
+                ipv6: BTreeMap::new(),
                 ports: Vec::new(),
                 starts_above: None,
                 guard: Guard {

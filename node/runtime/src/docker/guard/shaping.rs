@@ -6,6 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_state::model::rules::Bandwidth;
+use serde_json::Value;
+use tracing::warn;
 
 use super::links::{self, Port};
 use super::{Guest, tools};
@@ -24,6 +26,49 @@ const MIN_QUEUE: u64 = 128 * 1024;
 pub(super) struct Shaped(Option<BTreeMap<String, (Bandwidth, Vec<Port>)>>);
 
 impl Shaped {
+    /// Forgets the limits that another program has removed or changed, so that [`Self::follow`] sets them again.
+    pub(super) async fn review(&mut self) {
+        let Some(known) = self.0.as_mut().filter(|known| !known.is_empty()) else {
+            return;
+        };
+        let mut lines = Vec::new();
+        for (id, (limits, ports)) in known.iter() {
+            for (hook, ..) in directions(id, *limits).filter(|(.., rate)| rate.is_some()) {
+                let show = |port: &Port| format!("filter show dev {} {hook}\n", port.name);
+                lines.extend(ports.iter().map(show));
+            }
+        }
+        let qdiscs = tools::tc(&["-json", "qdisc", "show"], "").await;
+        let qdiscs = qdiscs
+            .ok()
+            .and_then(|all| serde_json::from_str::<Vec<Value>>(&all).ok());
+        let filters = tools::tc(&["-batch", "-"], &lines.concat()).await.ok();
+        // A container may have ended meanwhile. The next review looks again.
+        let Some((qdiscs, filters)) = qdiscs.zip(filters) else {
+            return;
+        };
+        let mut replaced = Vec::new();
+        known.retain(|id, (limits, ports)| {
+            let mut is_whole = true;
+            for (_, device, rate) in directions(id, *limits) {
+                let Some(rate) = rate else { continue };
+                let has_bucket = qdiscs.iter().any(|qdisc| is_bucket(qdisc, &device, rate));
+                let redirects = filters.matches(&format!("to device {device})")).count();
+                is_whole &= has_bucket && redirects == ports.len();
+                // `tc` cannot replace a qdisc of another kind that has the same handle.
+                replaced.extend((!has_bucket).then(|| format!("qdisc del dev {device} root")));
+            }
+            if !is_whole {
+                warn!(
+                    container = id,
+                    "another program has removed a limit of bandwidth; it is restored"
+                );
+            }
+            is_whole
+        });
+        tools::batch_each("tc", &replaced).await;
+    }
+
     /// Returns whether it has replaced the filters of some ports.
     pub(super) async fn follow(
         &mut self,
@@ -44,16 +89,16 @@ impl Shaped {
         let (mut devices, mut buckets) = (Vec::new(), Vec::new());
         for (id, guest) in guests {
             let is_current = wanted.contains_key(id) && known.get(id) == wanted.get(id);
-            let limits = guest.guard.bandwidth;
-            // What leaves the host's port enters the container.
-            for (hook, rate) in [("egress", limits.inbound), ("ingress", limits.outbound)] {
-                let device = format!("{PREFIX}{hook:.1}{id:.10}");
+            for (hook, device, rate) in directions(id, guest.guard.bandwidth) {
                 let ports = guest.ports.iter().filter(|port| host.has(port));
                 let exists = present.contains(&*device);
                 if let Some(rate) = rate {
                     unused.remove(&*device);
                     if !is_current {
-                        devices.extend((!exists).then(|| format!("link add {device} up type ifb")));
+                        devices.push(match exists {
+                            true => format!("link set {device} up"),
+                            false => format!("link add {device} up type ifb"),
+                        });
                         buckets.push(bucket(&device, rate));
                         buckets.extend(ports.flat_map(|port| redirect(port, hook, &device)));
                     }
@@ -73,6 +118,23 @@ impl Shaped {
         self.0 = Some(wanted);
         Ok(!buckets.is_empty())
     }
+}
+
+/// The hook, the device and the rate of each direction. What leaves the host's port enters the container.
+fn directions(
+    id: &str,
+    limits: Bandwidth,
+) -> impl Iterator<Item = (&'static str, String, Option<u64>)> {
+    let both = [("egress", limits.inbound), ("ingress", limits.outbound)];
+    (both.into_iter()).map(move |(hook, rate)| (hook, format!("{PREFIX}{hook:.1}{id:.10}"), rate))
+}
+
+/// The kernel keeps a rate in whole bytes.
+fn is_bucket(qdisc: &Value, device: &str, rate: u64) -> bool {
+    let bytes = qdisc["options"]["rate"].as_u64();
+    qdisc["dev"] == device
+        && qdisc["kind"] == "tbf"
+        && bytes.is_some_and(|bytes| bytes.abs_diff(rate / 8) <= 1)
 }
 
 fn bucket(device: &str, rate: u64) -> String {

@@ -197,6 +197,7 @@ fn host(all: &[Drawn], desired: &Desired) -> (RouteTable, BTreeMap<String, Guest
                 .iter()
                 .map(|own| (own.ip, own.segment.subnet))
                 .collect(),
+            ipv6: BTreeMap::new(),
             ports: vec![links::Port {
                 index: index.try_into().unwrap(),
                 name: format!("veth{index}"),

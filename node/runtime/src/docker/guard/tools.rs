@@ -26,6 +26,10 @@ pub(super) async fn nft(words: &[&str], input: &str) -> Result<String, String> {
     run("nft", words, input).await
 }
 
+pub(super) async fn tc(words: &[&str], input: &str) -> Result<String, String> {
+    run("tc", words, input).await
+}
+
 /// Runs lines of `tc` or `ip`, up to the first that fails.
 pub(in crate::docker) async fn batch(program: &str, lines: &[String]) -> Result<(), String> {
     if !lines.is_empty() {

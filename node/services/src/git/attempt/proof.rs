@@ -4,9 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use dunlin_api::ErrorCode;
-use dunlin_base::{Answer, Failure, views};
+use dunlin_base::{Answer, Failure, enforcement, views};
 use dunlin_core::engine::Engine;
 use dunlin_core::git::{self, Trial};
+use dunlin_core::hosts::loose_rules;
 use dunlin_state::model::{GitPhase, GitState, ServiceKey, alert_text};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -236,6 +237,24 @@ impl Attempt<'_> {
         }
         self.log.line(&text);
         (state.runs[0].phase, state.runs[0].reason) = (phase, alert_text(&text));
+        Ok(())
+    }
+
+    /// Names the nodes that are down with looser rules than the deployed commit's. A rollback would not help there.
+    pub(super) async fn warn_of_rules(&self, state: &mut GitState) -> Answer<()> {
+        if state.runs[0].phase != GitPhase::Deployed {
+            return Ok(());
+        }
+        let services = state.revisions.clone();
+        let find =
+            move |engine: &Engine| loose_rules::find(engine, |key| services.contains_key(key));
+        for (service, loose) in self.context.engine.ask(find).await? {
+            if let Some(found) = enforcement::unconfirmed(&loose) {
+                let (text, run) = (format!("{service}: {found}"), &mut state.runs[0]);
+                self.log.line(&text);
+                run.reason = alert_text(format!("{text}; {}", run.reason).trim_end_matches("; "));
+            }
+        }
         Ok(())
     }
 
