@@ -161,6 +161,10 @@ fn plan(
     });
     let mut copies = orphans.copies(snapshot)?;
     copies.extend(manifests::claims::prepared(&project, snapshot, &mut notes)?);
+    if project.origin.is_manifests {
+        manifests::secrets::note_old_data(&project, &copies, snapshot, &mut notes);
+        manifests::neighbours::note(&project, snapshot, &mut notes);
+    }
     Ok(Deployment {
         notes,
         hooks: None,

@@ -3,6 +3,7 @@
 pub(crate) mod claims;
 pub(crate) mod early;
 pub(crate) mod hooks;
+pub(crate) mod neighbours;
 pub(crate) mod secrets;
 pub(crate) mod stored;
 #[cfg(test)]

@@ -64,7 +64,6 @@ pub(crate) fn read_all<'a>(
         limit_egress(&own, workload);
         read_bandwidth(workload);
         workload.service.spec.require_features();
-        note_other_namespaces(workload, namespace);
     }
 }
 
@@ -348,32 +347,6 @@ fn read_bandwidth(workload: &mut Workload<'_>) {
             Some(rate) if Bandwidth::RATES.contains(&rate) => *limit = Some(rate),
             Some(_) => field.refuse("a limit of bandwidth is from 16k to 400G bits a second", ""),
             None => {}
-        }
-    }
-}
-
-/// In Kubernetes a namespace is open unless a policy closes it. Here the called side must open it.
-fn note_other_namespaces(workload: &Workload<'_>, own: &str) {
-    let hosts = workload.service.spec.traffic.external_names.values();
-    let texts = workload.containers().flat_map(|one| {
-        let words = one.entrypoint.iter().chain(&one.command);
-        words.chain(one.environment.values())
-    });
-    let is_name = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '.');
-    for word in texts
-        .chain(hosts)
-        .flat_map(|text| text.split(|c| !is_name(c)))
-    {
-        let name = word
-            .trim_end_matches('.')
-            .trim_end_matches(".cluster.local");
-        let parts = name
-            .strip_suffix(".svc")
-            .and_then(|name| name.rsplit_once('.'));
-        if let Some((service, other)) = parts.filter(|(_, other)| !["", own].contains(other)) {
-            workload.root.warn(format!(
-                "'{service:.64}' in the namespace '{other:.64}' answers only if its NetworkPolicy, or `callers` in its annotation x-dunlin, names the namespace '{own}'"
-            ));
         }
     }
 }

@@ -3,9 +3,9 @@
 
 use std::collections::BTreeSet;
 
-use dunlin_api::{ChangedSecrets, ItemSummary, Snapshot};
+use dunlin_api::{ChangedSecrets, ItemSummary, Snapshot, VolumeInheritance};
 use dunlin_compose::{Project, ProjectItem};
-use dunlin_state::model::{ItemKind, Keys};
+use dunlin_state::model::{ItemKind, Keys, ServiceSpec};
 
 use crate::{Facts, Options, Refusal, Setting};
 
@@ -166,4 +166,50 @@ pub(super) fn guard(
         )),
     }
     Ok(())
+}
+
+fn secrets_of(spec: &ServiceSpec) -> BTreeSet<&str> {
+    let sources = spec.item_sources();
+    sources
+        .filter_map(|(kind, name)| (kind == ItemKind::Secret).then_some(name))
+        .collect()
+}
+
+/// Warns of a workload that opens restored or imported data with a Secret that the cluster has never had.
+pub(crate) fn note_old_data(
+    project: &Project,
+    copies: &[VolumeInheritance],
+    snapshot: &Snapshot,
+    notes: &mut Vec<String>,
+) {
+    let new = project.items.iter().filter(|item| {
+        item.kind == ItemKind::Secret
+            && item.labels.contains_key(Keys::VOLUMES_LABEL)
+            && known(item, snapshot).is_none()
+    });
+    let new = BTreeSet::from_iter(new.map(|item| item.key.name()));
+    let volumes = snapshot.volumes.iter();
+    let volumes = volumes.filter(|one| one.copies.iter().any(|copy| copy.counts));
+    let volumes = volumes.map(|one| &one.volume);
+    let volumes = Vec::from_iter(volumes.chain(copies.iter().map(|copy| &copy.to)));
+    for workload in &project.services {
+        let used = secrets_of(&workload.spec);
+        let names = Vec::from_iter(used.intersection(&new).copied()).join(", ");
+        // A running workload that only gains a Secret still has the passwords of its data.
+        let before = snapshot.service(&workload.key);
+        if names.is_empty() || before.is_some_and(|old| secrets_of(&old.spec).is_subset(&used)) {
+            continue;
+        }
+        let data = volumes.iter().find(|volume| {
+            let mut containers = workload.spec.containers();
+            containers.any(|one| volume.is_used_by(&workload.key, &one.volumes))
+        });
+        notes.extend(data.map(|volume| {
+            format!(
+                "warning: the secret {names} is new, but '{}' starts with the existing data of {volume}, which may need its \
+                 earlier passwords; if the chart has made new ones, deploy it again with the earlier values and `--replace-secrets`",
+                workload.key.name()
+            )
+        }));
+    }
 }

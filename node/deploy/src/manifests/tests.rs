@@ -1,6 +1,7 @@
 mod lifecycle;
 mod objects;
 mod releases;
+mod warnings;
 
 use dunlin_api::ChangedSecrets;
 use dunlin_compose::Asked;

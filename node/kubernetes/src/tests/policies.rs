@@ -100,18 +100,3 @@ fn annotations_limit_the_bandwidth_in_bits() {
     assert_eq!((limits.inbound, limits.outbound), (None, Some(10_000_000)));
     assert!(bad(&with("1k")).contains("from 16k"));
 }
-
-#[test]
-fn deploy_says_that_another_namespace_must_admit_its_calls() {
-    let says = |host: &str| {
-        let text = pod(&format!(
-            "containers: [{{name: a, image: a, env: [{{name: DB, value: 'pg://{host}:5432'}}]}}]"
-        ));
-        good(&text)
-            .warnings
-            .iter()
-            .any(|one| one.text.contains("'db' in the namespace"))
-    };
-    assert!(says("db.shared.svc.cluster.local") && says("db.shared.svc"));
-    assert!(!says("db.default.svc.cluster.local") && !says("db.example.com"));
-}

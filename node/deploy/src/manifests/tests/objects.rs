@@ -13,7 +13,7 @@ const DUMP: &str = "---\n{apiVersion: v1, kind: Pod, metadata: {name: dump}, spe
 const SEED: &str = "---\n{apiVersion: v1, kind: ConfigMap, metadata: {name: c}, data: {level: info}}\n---\n\
     {apiVersion: batch/v1, kind: Job, metadata: {name: seed}, spec: {template: {spec: {containers: [{name: m, image: m, envFrom: [{configMapRef: {name: c}}]}]}}}}\n";
 
-fn decided(project: &Project, snapshot: &Snapshot) -> Result<Deployment, String> {
+pub(super) fn decided(project: &Project, snapshot: &Snapshot) -> Result<Deployment, String> {
     let mut facts = Facts::default();
     loop {
         match decide(project, &Options::default(), &facts, snapshot) {
@@ -29,7 +29,7 @@ fn decided(project: &Project, snapshot: &Snapshot) -> Result<Deployment, String>
     }
 }
 
-fn after(text: &str) -> Snapshot {
+pub(super) fn after(text: &str) -> Snapshot {
     let deployment = decided(&read(text), &Snapshot::default()).unwrap();
     let services = deployment.request.services.into_iter();
     let configs = deployment
