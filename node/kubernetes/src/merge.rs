@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use dunlin_compose::yaml::Documents;
-use dunlin_compose::{Asked, ComposeError, Files, Project, folded};
+use dunlin_compose::{Asked, ComposeError, Files, Position, Project, Warning, folded};
 
 use crate::field::Findings;
 use crate::objects::{self, shortened};
@@ -274,6 +274,24 @@ impl Given {
         .collect()
     }
 
+    /// The warning for a stored workload whose name now goes to another kind. Kubernetes would run both.
+    fn replaces(&self, old: &Entry) -> Option<Warning> {
+        let (kind, name) = self
+            .objects
+            .iter()
+            .find(|object| object.0 != old.kind && old.is_among(std::slice::from_ref(*object)))?;
+        Some(Warning {
+            file: old.file.clone(),
+            at: Position::default(),
+            path: format!("{kind}/{name}"),
+            text: format!(
+                "{kind}/{name} replaces {}/{name}: workloads of all kinds share their names",
+                old.kind
+            ),
+            excerpt: None,
+        })
+    }
+
     /// The project after these objects, which [`Self::read`] has found in `paths`, replace the stored ones of their kinds
     /// and names. If they are `whole`, only the stored claims stay, since a claim outlives its workloads.
     ///
@@ -288,6 +306,7 @@ impl Given {
         whole: bool,
     ) -> Result<Project, Vec<ComposeError>> {
         let (mut staying, before) = self.present(files, stored);
+        let replaced = Vec::from_iter(staying.iter().filter_map(|entry| self.replaces(entry)));
         staying.retain(|entry| !entry.is_among(&self.objects) && (!whole || entry.is_storage()));
         staying.extend(self.borrowed(stored, &staying));
         let mut project = load_with(
@@ -298,6 +317,7 @@ impl Given {
             !whole,
         )?;
         mark(&mut project, before.as_ref(), &staying, stored);
+        project.warnings.extend(replaced);
         project.origin.is_of_folder = self.is_of_folder;
         let named = staying.iter().filter(|entry| !entry.is_storage());
         project.origin.staying = named

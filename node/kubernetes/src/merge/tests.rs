@@ -158,3 +158,12 @@ fn stateful_set_mounts_the_prepared_volume() {
         .unwrap_err();
     assert!(refusal.contains("volume import data-db-0"), "{refusal}");
 }
+
+#[test]
+fn workload_that_replaces_another_kind_says_so() {
+    let mut stored = Stored::default();
+    stored.apply(&[&WEB.replace("web", "db")]);
+    let said = |project: Project| Vec::from_iter(project.warnings.into_iter().map(|one| one.text));
+    assert!(said(stored.apply(&[SET]))[0].starts_with("StatefulSet/db replaces Pod/db"));
+    assert!(said(stored.apply(&[SET])).is_empty());
+}
