@@ -388,3 +388,33 @@ fn the_same_password_on_both_sides_of_a_partition_needs_no_choice() {
         until("it has the key", || has_password(node, "same"));
     }
 }
+
+#[test]
+fn get_lists_one_kind_and_events_one_namespace() {
+    let node = Daemon::start("n1", &[]);
+    let named = workload("named", "one").replace("{containers", "{hostname: named, containers");
+    let set = workload("rows", "one").replace("Deployment", "StatefulSet");
+    let job = workload("seed", "one")
+        .replace("apps/v1, kind: Deployment", "batch/v1, kind: Job")
+        .replace("replicas: 0", "suspend: true");
+    apply(&node, &(workload("web", "one") + &named + &set + &job)).expect(0, &[]);
+    let listed = |words: &[&str]| {
+        let text = node.ask(words).expect(0, &[]).text;
+        let names = ["named", "rows", "seed", "web"].into_iter();
+        Vec::from_iter(names.filter(|name| text.contains(name))).join(" ")
+    };
+    assert_eq!(listed(&["get", "deploy"]), "named web");
+    assert_eq!(listed(&["get", "deploy", "-l", "app!=named"]), "web");
+    assert_eq!(listed(&["get", "sts"]), "rows");
+    assert_eq!(listed(&["get", "daemonsets"]), "");
+    assert_eq!(listed(&["get", "all"]), "named rows seed web");
+    // The host name makes it look like a lone Pod.
+    node.ask(&["delete", "pod", "named"]).expect(2, &[]);
+
+    until("the deploy is an event", || {
+        !listed(&["-n", "default", "events"]).is_empty()
+    });
+    assert_eq!(listed(&["-n", "shop", "events"]), "");
+    node.ask(&["logs", "--previous", "deploy/web"])
+        .expect(0, &["prints the present log too"]);
+}

@@ -30,6 +30,11 @@ pub async fn run(args: &EventsArgs, context: &mut Context) -> Result<Exit, Failu
     let mut events = context.client.events(&query).await?;
     let mut exit = Exit::Ok;
     while let Some(event) = events.next().await? {
+        // Events without a service concern the nodes, and so every namespace.
+        let about = event.service.as_ref().zip(context.namespace.as_deref());
+        if about.is_some_and(|(service, asked)| service.namespace() != asked) {
+            continue;
+        }
         if event.missing {
             exit = Exit::Unreachable;
         }

@@ -2,13 +2,14 @@
 
 mod pods;
 mod stored;
+mod workloads;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use clap::Args;
 use dunlin_api::{Exit, KnownService, SnapshotQuery, TeardownRequest};
 use dunlin_deploy::PROJECT_LABEL;
-use dunlin_state::model::{ItemKind, Mode, NamedEndpoint, ServiceKey};
+use dunlin_state::model::{ItemKind, NamedEndpoint, ServiceKey};
 
 use super::deploy::{self, FileArgs, FileOptions};
 use super::docker::{run_as, words};
@@ -72,6 +73,12 @@ enum Kind {
 }
 
 impl Objects {
+    /// The kind as it is written, in lower case.
+    fn word(&self) -> String {
+        let first = self.words.first().and_then(|first| first.split('/').next());
+        first.unwrap_or_default().to_ascii_lowercase()
+    }
+
     fn read(&self) -> Result<(Kind, Vec<String>), Failure> {
         let first = self.words.first().map_or("", String::as_str);
         let (word, own) = first
@@ -159,6 +166,9 @@ pub async fn get(args: &GetArgs, context: &mut Context) -> Result<Exit, Failure>
                 "-l selects pods or workloads, and takes no names",
             ));
         }
+        if kind == Kind::Workload {
+            return workloads::list(args, context).await;
+        }
         return run_as(
             vec![words(["ps", "--selector", selector.as_str()], &[])],
             context,
@@ -170,7 +180,7 @@ pub async fn get(args: &GetArgs, context: &mut Context) -> Result<Exit, Failure>
         (Kind::Ingress, _) => return ingresses(context).await,
         (Kind::Stored(kind), _) => return stored::get(kind, &names, context).await,
         (Kind::Pod, _) => words(["ps"], &owners(names, context).await?),
-        (Kind::Workload, true) => words(["ls"], &[]),
+        (Kind::Workload, true) => return workloads::list(args, context).await,
         (Kind::Job, true) => words(["job", "ls"], &[]),
         (Kind::Workload | Kind::Job, false) => words(["ps"], &names),
         (Kind::Item(noun), true) => words([noun, "ls"], &[]),
@@ -357,14 +367,10 @@ pub async fn delete(args: &DeleteArgs, context: &mut Context) -> Result<Exit, Fa
 /// Whether each name is that of an object of the kind Pod, which no workload would replace.
 async fn are_bare_pods(names: &[String], context: &Context) -> Result<bool, Failure> {
     let all = known(context).await?;
-    let is_pod = |known: &KnownService, name: &String| {
-        known.service.name() == name
-            && known.spec.is_of_kubernetes()
-            && known.spec.hostname.as_ref() == Some(name)
-    };
+    let pods = workloads::bare_pods(&all, context).await?;
     Ok(names
         .iter()
-        .all(|name| all.iter().any(|known| is_pod(known, name))))
+        .all(|name| pods.iter().any(|pod| pod.name() == name)))
 }
 
 /// Removes only what the files name; `down` would remove their whole project.
@@ -459,33 +465,14 @@ async fn remove(
 
 /// Refuses a name that belongs to another kind of workload, or to a project.
 async fn check_kind(objects: &Objects, names: &[String], context: &Context) -> Result<(), Failure> {
-    let word = objects
-        .words
-        .first()
-        .and_then(|first| first.split('/').next())
-        .unwrap_or_default()
-        .to_ascii_lowercase();
+    let word = objects.word();
     let all = known(context).await?;
     for name in names {
         let spec = all
             .iter()
             .find(|known| known.service.name() == name)
             .map(|known| &known.spec);
-        let kinds: &[&str] = match spec {
-            None => &[],
-            Some(spec) if spec.job.is_some() => &["job", "cj", "cronjob"],
-            Some(spec) if spec.mode == Mode::Global => &["ds", "daemonset"],
-            Some(spec)
-                if spec
-                    .hostname
-                    .as_ref()
-                    .is_some_and(|host| host.ends_with("{{.Task.Rank}}")) =>
-            {
-                &["sts", "statefulset"]
-            }
-            Some(_) => &["deploy"],
-        };
-        if !kinds.iter().any(|kind| word.starts_with(kind)) {
+        if !spec.is_some_and(|spec| workloads::is_of_kind(spec, &word)) {
             return Err(Failure::usage(format!(
                 "there is no {word} '{name}'; nothing was changed"
             )));

@@ -6,7 +6,8 @@ use std::collections::BTreeSet;
 
 use clap::Args;
 use dunlin_api::client::ClientError;
-use dunlin_api::{ErrorCode, EventQuery, Exit, LogQuery, LogRecord, ServiceQuery};
+use dunlin_api::{ErrorCode, EventQuery, Exit, LogQuery, LogRecord, ServiceQuery, SnapshotQuery};
+use dunlin_state::model::ServiceKey;
 
 use self::merged::{Merged, Source};
 use super::show;
@@ -82,6 +83,9 @@ pub async fn run(args: &LogsArgs, context: &mut Context) -> Result<Exit, Failure
     let mut sources = Vec::with_capacity(services.len());
     for text in services.iter().chain(&gone) {
         let (key, slot) = context.replica(text).await?;
+        if args.previous && sources.is_empty() {
+            explain_previous(&key, context).await?;
+        }
         let query = LogQuery {
             container: args.container.clone(),
             slot,
@@ -131,6 +135,22 @@ pub async fn run(args: &LogsArgs, context: &mut Context) -> Result<Exit, Failure
         }
     }
     Ok(exit)
+}
+
+/// kubectl's `--previous` leaves the present log out, so its users would take that log for the one of a crash.
+async fn explain_previous(key: &ServiceKey, context: &mut Context) -> Result<(), Failure> {
+    // A role that may only read logs still gets them.
+    let snapshot = context.client.snapshot(&SnapshotQuery::default()).await;
+    let snapshot = snapshot.unwrap_or_default();
+    if snapshot
+        .service(key)
+        .is_some_and(|known| known.spec.is_of_kubernetes())
+    {
+        context.out.note(
+            "dunlin: unlike in kubectl, --previous prints the present log too, after the earlier ones if there are any",
+        )?;
+    }
+    Ok(())
 }
 
 /// The most streams to open at once; this leaves some of a node's limit for other clients.

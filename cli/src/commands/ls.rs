@@ -20,7 +20,15 @@ pub struct LsArgs {
 /// Lists services by project: those of the given namespace, or else all.
 pub async fn run(args: &LsArgs, context: &mut Context) -> Result<Exit, Failure> {
     let query = ServiceQuery::within(context.namespace.clone());
-    let mut services = context.client.services(&query).await?;
+    let services = context.client.services(&query).await?;
+    print(services, args, context)
+}
+
+pub(super) fn print(
+    mut services: Vec<ServiceSummary>,
+    args: &LsArgs,
+    context: &mut Context,
+) -> Result<Exit, Failure> {
     if context.json {
         context.out.json(&services)?;
         return Ok(Exit::Ok);
