@@ -177,7 +177,7 @@ fn section(object: &Object<'_>) -> Option<&'static str> {
     };
     match row.treatment {
         Treatment::Honoured if VERSIONS.contains(&version.str()) => return Some(section),
-        Treatment::Honoured => version.refuse(
+        Treatment::Honoured | Treatment::Passed => version.refuse(
             format!(
                 "the version '{:.64}' of {kind} is not supported",
                 version.str()

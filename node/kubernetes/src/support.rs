@@ -1,5 +1,8 @@
 //! The table of fields (`fields.txt`): it checks manifests, and is the source of the reference page.
 
+#[cfg(test)]
+mod labs;
+
 use std::fmt::Write;
 use std::sync::LazyLock;
 
@@ -10,6 +13,8 @@ use crate::field::Field;
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Treatment {
     Honoured,
+    /// The container engine gets it, and the labs check no more than that.
+    Passed,
     Needless,
     /// It has no effect, and a warning says so.
     Named,
@@ -38,6 +43,7 @@ static ROWS: LazyLock<Vec<Row>> = LazyLock::new(|| {
         let mut words = words.split(' ');
         let treatment = match words.next() {
             Some("honoured") => Treatment::Honoured,
+            Some("passed") => Treatment::Passed,
             Some("needless") => Treatment::Needless,
             Some("named") => Treatment::Named,
             _ => Treatment::Refused,
@@ -110,7 +116,7 @@ fn check_field(key: &str, field: &Field<'_>, section: &'static str, must_be_read
         return;
     };
     match row.treatment {
-        Treatment::Honoured => {
+        Treatment::Honoured | Treatment::Passed => {
             if must_be_read && !field.was_read() && !field.is_empty() {
                 let when = match (section, key) {
                     ("Middleware", _) => "until an Ingress uses this Middleware",
@@ -138,7 +144,8 @@ fn check_field(key: &str, field: &Field<'_>, section: &'static str, must_be_read
 /// The reference page.
 pub fn documentation() -> String {
     let mut page = "# Kubernetes' fields\n\n<!-- Generated from node/kubernetes/src/fields.txt: UPDATE=1 cargo test -p dunlin-kubernetes documentation -->\n\n\
-        How a deploy treats each part of [a manifest](../start/from-kubernetes.md). A kind or field that is not listed is refused.\n\n\
+        How a deploy treats each part of [a manifest](../start/from-kubernetes.md). A kind or field that is not listed is refused.\n\
+        A test with real containers runs each honoured field. For a field that is passed on, the effect depends on the host.\n\n\
         | in | fields | treatment |\n|---|---|---|\n".to_owned();
     for Row {
         section,
@@ -156,6 +163,7 @@ pub fn documentation() -> String {
         };
         let treatment = match treatment {
             Treatment::Honoured => "honoured",
+            Treatment::Passed => "passed on to the container engine",
             Treatment::Needless => "not needed",
             Treatment::Named => "warning",
             Treatment::Refused => "refused",

@@ -158,6 +158,10 @@ fn cron_job(spec: &Field<'_>) -> Job {
         "@hourly" => "0 * * * *",
         fields => fields,
     };
+    let deadline = spec.get("startingDeadlineSeconds");
+    if deadline.number().is_some_and(|seconds| seconds > 60) {
+        deadline.warn("a run that is more than 60 s late is skipped; without startingDeadlineSeconds, one run makes up for missed times");
+    }
     let schedule = Schedule {
         cron: cron.replace('?', "*"),
         timezone: spec
@@ -172,10 +176,7 @@ fn cron_job(spec: &Field<'_>) -> Job {
             "Forbid" => Overlap::Forbid,
             _ => Overlap::Replace,
         },
-        catch_up: spec
-            .get("startingDeadlineSeconds")
-            .number()
-            .map_or(CatchUp::Last, |_| CatchUp::None),
+        catch_up: deadline.number().map_or(CatchUp::Last, |_| CatchUp::None),
     };
     let manual = spec.get("suspend").is_true();
     Job {

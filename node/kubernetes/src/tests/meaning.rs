@@ -162,3 +162,14 @@ fn annotations_of_traefik_choose_the_protocols() {
     let login = behind_traefik(&[]).replace("ipAllowList", "basicAuth");
     assert!(bad(&login).contains("basicAuth"));
 }
+
+#[test]
+fn long_starting_deadline_gets_a_warning() {
+    let warned = |seconds: u32| {
+        warnings(&format!(
+            "{{apiVersion: batch/v1, kind: CronJob, metadata: {{name: w}}, spec: {{schedule: '@daily', startingDeadlineSeconds: {seconds}, \
+             jobTemplate: {{spec: {{template: {{spec: {{containers: [{{name: a, image: a}}]}}}}}}}}}}}}"
+        ))
+    };
+    assert!(warned(3_600).contains("60 s late") && warned(60).is_empty());
+}
