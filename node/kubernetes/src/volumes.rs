@@ -139,8 +139,7 @@ impl<'a> Mount<'_, 'a> {
         if let Some(source) = volume.get("persistentVolumeClaim").given() {
             self.read_only |= source.get("readOnly").is_true();
             let name = source.get("claimName").required().str();
-            let claim = of_kind(objects, "PersistentVolumeClaim").find(|claim| claim.name == name);
-            if claim.is_none() && !claims::is_of_template(name, objects) {
+            if !claims::names(objects).contains(&name) && !claims::is_of_template(name, objects) {
                 source.warn(format!("the manifests have no claim '{name:.64}'; it starts empty unless an earlier deploy has made it"));
             }
             return match claims::volume_of(name, objects) {
