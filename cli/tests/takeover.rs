@@ -27,6 +27,7 @@ const DOCKER: &str = r#"#!/bin/sh
 cd "${0%/*}" && echo "$*" >> asked
 case "$1 $2" in
     "ps --all") case "$*" in *compose.project=p) cat ids ;; esac ;;
+    "ps --quiet") case "$*" in *compose.project=p) cat ids ;; esac ;;
     "ps --no-trunc") echo db1 p-db-1; cat others ;;
     "inspect --type") cat containers ;;
     "volume ls") cat volumes ;;
@@ -86,9 +87,14 @@ impl Engine {
     fn deploy_file(&self, text: &str, daemon: &Daemon, more: &[&str]) -> Said {
         self.write("compose.yaml", text);
         let file = self.at("compose.yaml").display().to_string();
-        let host = daemon.host();
-        let words = ["-H", &host, "deploy", "--timeout", "60s", &file];
-        let mut command = base(&[&words, more].concat());
+        self.ask(
+            daemon,
+            &[&["deploy", "--timeout", "60s", &file], more].concat(),
+        )
+    }
+
+    fn ask(&self, daemon: &Daemon, words: &[&str]) -> Said {
+        let mut command = base(&[&["-H", &daemon.host()], words].concat());
         let path = std::env::var("PATH").unwrap_or_default();
         command.env("PATH", format!("{}:{path}", self.0.path().display()));
         said(command)
@@ -178,6 +184,37 @@ fn a_person_may_want_to_begin_anew() {
     engine.deploy(&daemon, &["--fresh"]).expect(0, &[]);
     assert_eq!(engine.asked(), [""; 0]);
     assert!(!rows(&daemon).exists());
+}
+
+#[test]
+fn a_takeover_after_a_start_with_empty_volumes_is_no_silent_success() {
+    let (engine, daemon) = (Engine::new(), Daemon::start("n1", &[]));
+    let address = "http://127.0.0.1:9/p.git";
+    engine
+        .ask(&daemon, &["git", "add", "p", address])
+        .expect(6, &["empty volumes", "--take-over"]);
+    engine.deploy(&daemon, &["--fresh"]).expect(0, &[]);
+    let way_out = "dunlin down p/p --volumes";
+    engine
+        .deploy(&daemon, &["--take-over"])
+        .expect(6, &["both have data", way_out]);
+    engine.write("containers", &CONTAINERS.replace("true", "false"));
+    engine
+        .deploy(&daemon, &["--take-over"])
+        .expect(0, &["warning: nothing is copied from p_data", way_out]);
+    assert_eq!(changes(&engine.asked()), [""; 0]);
+
+    let shelf = engine.at("shelf").display().to_string();
+    for words in [
+        &["backup", "target", "add", "shelf", &shelf][..],
+        &["backup", "run", "p/p_data"],
+        &["down", "p/p", "--volumes", "--yes"],
+    ] {
+        daemon.ask(words).expect(0, &[]);
+    }
+    engine.deploy(&daemon, &["--take-over"]).expect(0, &[]);
+    let copied = fs::read_to_string(rows(&daemon)).expect("the rows");
+    assert_eq!(copied, "one two three\n");
 }
 
 #[test]

@@ -13,7 +13,7 @@ pub(super) mod once;
 
 mod send;
 mod snapshot;
-mod takeover;
+pub(super) mod takeover;
 #[cfg(test)]
 mod tests;
 mod transfer;
@@ -163,6 +163,7 @@ async fn deploy(args: &DeployArgs, context: &mut Context) -> Result<Exit, Failur
     };
     let known = (&args.takeover, &decider.snapshot);
     let docker = takeover::offer(&deployment.project, known, context).await?;
+    decider.brings_data = docker.is_any();
     let (deployment, deployed) =
         Box::pin(write(&mut decider, deployment, docker, args, context)).await?;
     let is_wanted = |deployed: &DeployedService| {
@@ -288,7 +289,10 @@ async fn replace(
     }
     if docker.is_any() {
         // Plan first, so that nothing is stopped for a deploy that would be refused.
-        context.client.plan(&request.deploy).await?;
+        match context.client.plan(&request.deploy).await {
+            Err(error) if may_lack_data(&error) => {}
+            planned => drop(planned?),
+        }
     }
     let mut writers = docker.services().to_vec();
     let taken = docker.begin(args.wait.timeout, context).await?;
@@ -355,7 +359,11 @@ fn targets(deployed: impl IntoIterator<Item = DeployedService>) -> Vec<Target> {
 
 /// Fails if the daemon would refuse the request, and returns the risks that the user has accepted. Only
 /// the first change of a large deploy is checked, because the daemon limits the size of a request.
-async fn check(request: &DeployRequest, context: &mut Context) -> Result<Accepted, Failure> {
+async fn check(
+    request: &DeployRequest,
+    brings_data: bool,
+    context: &mut Context,
+) -> Result<Accepted, Failure> {
     let accepted = Accepted::new(request.share_data, request.accept.clone());
     if request.services.is_empty() {
         return Ok(accepted);
@@ -364,12 +372,19 @@ async fn check(request: &DeployRequest, context: &mut Context) -> Result<Accepte
     first.services.truncate(MAX_PART);
     let question = match context.client.plan(&first).await {
         Err(ClientError::Answered(body)) if body.code == ErrorCode::TooLarge => None,
+        Err(error) if brings_data && may_lack_data(&error) => None,
         planned => planned?.question,
     };
     match question.filter(|body| !accepted.covers(body)) {
         Some(body) => accepted.confirm(body, context),
         None => Ok(accepted),
     }
+}
+
+/// A volume that has a backup and no data yet is a conflict, which a takeover ends. If the conflict is another one, the
+/// deploy itself is refused, and the takeover is undone.
+fn may_lack_data(error: &ClientError) -> bool {
+    matches!(error, ClientError::Answered(body) if body.code == ErrorCode::Conflict)
 }
 
 pub(super) async fn send_all(

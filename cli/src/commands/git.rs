@@ -193,6 +193,7 @@ pub async fn run(args: GitArgs, context: &mut Context) -> Result<Exit, Failure> 
             url,
             settings,
         } => {
+            super::deploy::takeover::check_none_runs(&key(&name, context)?, context).await?;
             let request = RepositoryRequest {
                 existing: Some(false),
                 url: Some(url),

@@ -21,6 +21,8 @@ pub(in crate::commands) struct Decider {
     facts: Facts,
     pub(in crate::commands) snapshot: Snapshot,
     has_logins: bool,
+    /// A takeover fills volumes before the deploy is written.
+    pub(super) brings_data: bool,
 }
 
 impl Decider {
@@ -76,6 +78,7 @@ impl Decider {
             file: None,
             options,
             has_logins: false,
+            brings_data: false,
         }
     }
 
@@ -117,7 +120,7 @@ impl Decider {
         let Some(hooks) = &deployment.hooks else {
             return Ok(None);
         };
-        let accepted = super::check(&deployment.request, context).await?;
+        let accepted = super::check(&deployment.request, false, context).await?;
         (self.options.share_data, self.options.accept) = (accepted.share_data, accepted.risks);
         self.bring_logins(
             &deployment.project.namespace,
@@ -197,7 +200,7 @@ impl Decider {
             if self.options.canary.is_some() || self.snapshot.roaming().next().is_some() {
                 deployment = self.foresee(deployment, context).await?;
             }
-            let accepted = super::check(&deployment.request, context).await?;
+            let accepted = super::check(&deployment.request, self.brings_data, context).await?;
             (self.options.share_data, self.options.accept) = (accepted.share_data, accepted.risks);
             deployment.request.accept.clone_from(&self.options.accept);
             deployment.request.share_data = self.options.share_data;

@@ -18,9 +18,9 @@ mod tests;
 use std::io::IsTerminal as _;
 
 use clap::Args;
-use dunlin_api::{Snapshot, VolumeTarget};
+use dunlin_api::{ProjectSummary, Snapshot, VolumeTarget};
 use dunlin_compose::Project;
-use dunlin_state::model::{Risk, RiskKind, ServiceKey, VolumeId};
+use dunlin_state::model::{ProjectKey, Risk, RiskKind, ServiceKey, VolumeId};
 
 use crate::context::Context;
 use crate::failure::Failure;
@@ -66,11 +66,20 @@ pub(super) async fn offer(
         return Ok(Takeover::default());
     }
     let mut services = project.services.iter();
-    let found = match services.any(|own| snapshot.service(&own.key).is_some()) {
+    let exists = services.any(|own| snapshot.service(&own.key).is_some());
+    let mut found = match exists {
         true => folders::find(project, snapshot, context)?,
-        false => find::find(project, context).await?,
+        false => None,
     };
+    if found.is_none() && (!exists || args.take_over) {
+        found = find::find(project, context).await?;
+    }
     let Some(found) = found else {
+        if args.take_over {
+            let note =
+                "nothing is taken over: Docker has no container or volume of this project here";
+            context.out.note(note)?;
+        }
         return Ok(Takeover::default());
     };
     let known = &snapshot.volumes;
@@ -78,6 +87,12 @@ pub(super) async fn offer(
     let (old, new): (Vec<&Move>, Vec<&Move>) = found.moves.iter().partition(|m| is_here(&m.to));
     if new.is_empty() && !found.is_running() {
         // The project was taken over before, or there is nothing to take over.
+        if args.take_over && !old.is_empty() {
+            let (data, hint) = (found.data(), start_over(project));
+            context.out.note(format!(
+                "warning: nothing is copied from {data}, since the cluster has these volumes already. If it lacks their data, {hint}"
+            ))?;
+        }
         return Ok(Takeover::default());
     }
     if !found.others.is_empty() {
@@ -106,13 +121,57 @@ pub(super) async fn offer(
                 "the cluster and Docker Compose both have data of volume {}; nothing was changed",
                 both.to
             ),
-            hint: Some(format!(
-                "`dunlin volume rm {}` deletes the cluster's data; --fresh keeps using it",
-                both.to
-            )),
+            hint: Some(match exists {
+                true => format!("{}; --fresh keeps the cluster's", start_over(project)),
+                false => format!(
+                    "`dunlin volume rm {}` deletes the cluster's data; --fresh keeps using it",
+                    both.to
+                ),
+            }),
         });
     }
     Ok(Takeover(Some(found)))
+}
+
+fn start_over(project: &Project) -> String {
+    format!(
+        "`dunlin down {}/{} --volumes` deletes the cluster's data, and the next --take-over copies Docker's",
+        project.namespace, project.name
+    )
+}
+
+/// Refuses to deploy a new project from a repository beside its running Docker Compose containers: it would serve empty
+/// volumes, since only `deploy` can copy theirs.
+pub(in crate::commands) async fn check_none_runs(
+    project: &ProjectKey,
+    context: &Context,
+) -> Result<(), Failure> {
+    let label = format!("label=com.docker.compose.project={}", project.name);
+    let Ok(Some(ids)) = docker::first(&["ps", "--quiet", "--filter", &label]).await else {
+        return Ok(());
+    };
+    let is_deployed = |one: &ProjectSummary| one.project == *project && !one.services.is_empty();
+    if ids.trim().is_empty()
+        || context
+            .client
+            .projects()
+            .await?
+            .projects
+            .iter()
+            .any(is_deployed)
+    {
+        return Ok(());
+    }
+    Err(Failure::Refused {
+        message: format!(
+            "Docker Compose runs the project '{}' here, and the cluster would start it with empty volumes; nothing was changed",
+            project.name
+        ),
+        hint: Some(
+            "run `dunlin deploy --take-over` in its folder first; or `docker compose stop`, if its data may stay behind"
+                .to_owned(),
+        ),
+    })
 }
 
 /// The risks that `--fresh` accepts: an empty volume may replace a folder, but not another volume.

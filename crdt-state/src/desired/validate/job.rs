@@ -57,7 +57,7 @@ pub(super) fn check_job(spec: &ServiceSpec) -> Result<(), SpecFault> {
     let mut standbys = spec.policy.standby.values();
     if standbys.any(|standby| standby.failover == Failover::Auto) {
         return Err(SpecFault::BadJob(
-            "cannot fail over to a copy of its data automatically; say 'failover: ask'",
+            "cannot mount a volume with 'failover: auto'; let the service that has the volume do this work, or give the volume 'failover: ask'",
         ));
     }
     if let Some(schedule) = &job.schedule {
