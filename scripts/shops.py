@@ -289,13 +289,18 @@ def mixed_site() -> None:
     for namespace in "default", "p--at-a":
         (pin := OPTIONS.work / "pin").write_text(namespace)
         hub.ask("-n", namespace, "secret", "create", "pin", str(pin))
+    hub.ask("-n", "p--at-a", "secret", "create", "own", str(pin))
     script = f"echo $$DUNLIN_RUN $$(cat $$DUNLIN_SECRETS_DIR/pin) >>{OPTIONS.work}/p--at-a"
-    tick = {"command": ["sh", "-c", script], "secrets": ["pin"]}
+    tick = {"command": ["sh", "-c", script], "secrets": ["pin", "own"]}
     services = {"tick": tick | {"x-dunlin": {"runtime": "process", "schedule": "*/2 * * * * *"}}}
-    hub.compose(json.dumps({"x-dunlin": {"per": "site"}, "services": services, "secrets": {"pin": {"external": True}}}))
+    secrets = {name: {"external": True} for name in ("pin", "own")}
+    hub.compose(json.dumps({"x-dunlin": {"per": "site"}, "services": services, "secrets": secrets}))
     until("the job has run", lambda: given("a").count("p--at-a") >= 4)
     runs = given("a").splitlines()
     require(len(set(runs)) == len(runs), f"the runs are {runs}")
+    hub.refuses("p--at-a/tick", "-n", "p--at-a", "secret", "rm", "own")
+    hub.ask("-n", "p--at-a", "secret", "rm", "pin")
+    until("the site has the common secret again", lambda: "default" in given("a"))
 
 
 SHOP = """

@@ -6,10 +6,13 @@ use dunlin_api::{
     ChangeReport, ChangeResponse, ErrorCode, ItemDetail, ItemList, ItemQuery, ItemRequest,
     ItemSummary, op,
 };
+use dunlin_base::handle::Unanswered;
 use dunlin_base::{Answer, Call, Caller, Failure};
 use dunlin_core::engine::Engine;
-use dunlin_state::desired::{Command, Item, NewItem, items_of};
-use dunlin_state::model::{ItemKey, ItemKind, Keys, MAX_ITEM_BYTES, NodeId, ProjectFiles};
+use dunlin_state::desired::{Command, Item, NewItem, Rejection, items_of, mounted_items};
+use dunlin_state::model::{
+    ItemKey, ItemKind, Keys, MAX_ITEM_BYTES, NodeId, ProjectFiles, ServiceKey,
+};
 use tokio::time::{Instant, sleep};
 
 use crate::Services;
@@ -37,6 +40,7 @@ macro_rules! handlers {
                 let (kind, item) = ($kind, call.target);
                 super::guard_files(kind, &call.caller, &item)?;
                 super::guard_passwords(kind, context, &item).await?;
+                super::guard_site(kind, context, &item).await?;
                 let command = Command::RemoveItem { kind, item };
                 context.change(&call.caller, command).await
             }
@@ -75,6 +79,39 @@ async fn guard_passwords(kind: ItemKind, context: &Services, item: &ItemKey) -> 
     Err(Failure(
         Failure::new(ErrorCode::Refused, text).0.with_hint(hint),
     ))
+}
+
+/// Refuses to remove a site's own secret or config while its services use it and have no other to return to. Desired
+/// state does not see that use, since nodes derive the instances at sites.
+async fn guard_site(kind: ItemKind, context: &Services, item: &ItemKey) -> Answer<()> {
+    let key = item.clone();
+    let user = move |engine: &Engine| {
+        let (desired, name) = (engine.desired(), key.name());
+        let mut at_site = desired
+            .services
+            .keys()
+            .filter(|service| service.is_instance() && service.namespace() == key.namespace());
+        let is_left_without = |service: &&ServiceKey| {
+            let template = service.template();
+            desired.services.get(&template).is_some_and(|known| {
+                mounted_items(&known.spec, template.namespace(), kind).any(|common| {
+                    common.name() == name && !desired.items.of(kind).contains_key(&common)
+                })
+            })
+        };
+        let exists = desired.items.of(kind).contains_key(&key);
+        at_site.find(is_left_without).filter(|_| exists).cloned()
+    };
+    let Some(service) = context.engine.ask(user).await? else {
+        return Ok(());
+    };
+    let item = item.clone();
+    Err(Unanswered::Rejected(Rejection::ItemInUse {
+        kind,
+        item,
+        service,
+    })
+    .into())
 }
 
 async fn list(
