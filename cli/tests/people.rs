@@ -210,6 +210,16 @@ fn a_user_has_one_name_and_role_on_all_devices_until_the_removal() {
 }
 
 #[test]
+fn a_user_with_a_role_of_the_cluster_adds_a_context() {
+    let a = node("a", None);
+    admin(&a, "role set oncall logs,scale");
+    let laptop = Computer::logged_in(&a, &admin(&a, "user add bob --role oncall:shop"));
+    laptop.says("context ls").expect(0, &["oncall:shop"]);
+    laptop.says("-n shop ls").expect(0, &[]);
+    laptop.says("deploy -d").expect(7, &[]);
+}
+
+#[test]
 fn access_outlives_the_host_that_gave_it() {
     let mut a = node("a", None);
     let b = node("b", Some((&a, "admin")));

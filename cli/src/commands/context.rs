@@ -166,7 +166,7 @@ fn redeem(host: &Host, ticket: &str) -> Result<(Identity, Option<u64>), Failure>
     let redeemed = block_on(client.redeem(&ticket))??;
     let identity = match redeemed.proof {
         Some(proof) => Identity::Certificate(key, proof),
-        None => Identity::Login(Token { cluster, key }, redeemed.role.to_string()),
+        None => Identity::Login(Token { cluster, key }, redeemed.role),
     };
     Ok((identity, Some(redeemed.expires_at).filter(|at| *at > 0)))
 }

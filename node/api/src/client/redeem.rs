@@ -1,6 +1,6 @@
 //! Redeems a ticket to obtain a certificate for a key.
 
-use dunlin_trust::{Chain, InviteKey, Role, Ticket};
+use dunlin_trust::{Chain, InviteKey, Ticket};
 
 use super::connection::Link;
 use super::{Client, ClientError};
@@ -11,7 +11,8 @@ use crate::{Membership, RedeemRequest, op};
 pub struct Redeemed {
     /// The root key, and the certificates from it to the client's key. `None` if the cluster has recorded the key instead.
     pub proof: Option<Proof>,
-    pub role: Role,
+    /// It may be one that the cluster has defined.
+    pub role: String,
     /// Expiry time in milliseconds since the Unix epoch.
     pub expires_at: u64,
 }
@@ -36,10 +37,10 @@ pub(super) async fn redeem(client: &Client, ticket: &Ticket) -> Result<Redeemed,
     let answer: Membership =
         serde_json::from_slice(&answer).map_err(|error| garbled(error.to_string()))?;
     if answer.chain.is_empty() {
-        let role = answer
-            .role
-            .parse::<Role>()
-            .map_err(|bad| garbled(bad.to_string()))?;
+        let role = answer.role;
+        if role.is_empty() || !role.bytes().all(|byte| byte.is_ascii_graphic()) {
+            return Err(garbled("the role is malformed".to_owned()));
+        }
         return Ok(Redeemed {
             proof: None,
             role,
@@ -59,7 +60,7 @@ pub(super) async fn redeem(client: &Client, ticket: &Ticket) -> Result<Redeemed,
                 root: proof.root,
                 chain,
             }),
-            role: role.clone(),
+            role: role.to_string(),
             expires_at: verified.not_after.saturating_mul(1_000),
         }),
         Some(_) | None => Err(garbled("the certificate is for another key".to_owned())),

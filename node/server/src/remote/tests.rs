@@ -213,7 +213,7 @@ async fn a_ticket_becomes_a_role_once_it_is_proven() {
     let wrong = anonymous.redeem(&ticket([7; 16])).await.unwrap_err();
     assert!(forbidden(&wrong).contains("not known"), "{wrong}");
     let redeemed = anonymous.redeem(&ticket(SECRET)).await.unwrap();
-    assert_eq!(redeemed.role.to_string(), "operator:ab");
+    assert_eq!(redeemed.role, "operator:ab");
     let redeemed = redeemed.proof.unwrap();
     assert_eq!(redeemed.root, cluster.root());
     let person = Credentials::certified(key(9), redeemed.root, redeemed.chain).unwrap();
