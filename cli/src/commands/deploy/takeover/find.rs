@@ -299,7 +299,11 @@ pub(super) fn moves(
             }
         }
     }
+    // A service may have lost its mount of a volume that another one keeps.
+    let named = moves.iter().filter(|(_, (from, shown))| from == shown);
+    let named = BTreeSet::from_iter(named.map(|(_, (from, _))| from.clone()));
     let moves = moves.into_iter();
+    let moves = moves.filter(|(_, (from, shown))| from == shown || !named.contains(from));
     let moves = moves.map(|(to, (from, shown))| Move { to, from, shown });
     moves.collect()
 }

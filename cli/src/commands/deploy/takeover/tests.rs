@@ -54,7 +54,7 @@ fn every_volume_goes_to_the_one_that_its_service_will_have() {
         container("db", 1, &[("/var/lib/pg", "shop_data"), ("/log", "a1")]),
         container("cache", 1, &[("/data", "a2")]),
         container("cache", 2, &[("/data", "a3")]),
-        container("web", 1, &[("/tmp/cache", "a4")]),
+        container("web", 1, &[("/tmp/cache", "a4"), ("/former", "shop_data")]),
         container("agent", 1, &[("/state", "a5")]),
         container("gone", 1, &[("/data", "a6")]),
     ];
