@@ -62,3 +62,19 @@ fn an_update_is_no_success_while_its_node_may_go_back_for_lack_of_contact() {
     until("the node is alone", || first.sees(1));
     update().expect(4, &["has lost the others"]);
 }
+
+#[test]
+fn the_update_of_a_secret_warns_that_the_next_deploy_undoes_it() {
+    let daemon = Daemon::start("n1", &[]);
+    let key = tempfile::NamedTempFile::new().expect("a file");
+    let path = key.path().display().to_string();
+    fs::write(&path, "leaked").expect("it is written");
+    let file = web("exec sleep 1000", "")
+        + &format!("    secrets: [key]\nsecrets: {{key: {{file: {path}}}}}\n");
+    daemon.deploy(&file, &[]).expect(0, &[]);
+    fs::write(&path, "new").expect("it is written");
+    let listed = daemon.ask(&["secret", "ls", "--quiet"]).text;
+    daemon
+        .ask(&["secret", "update", listed.trim(), &path])
+        .expect(0, &["the next deploy of default/p sets this secret again"]);
+}

@@ -9,9 +9,11 @@ use dunlin_api::{
 use dunlin_base::handle::Unanswered;
 use dunlin_base::{Answer, Call, Caller, Failure};
 use dunlin_core::engine::Engine;
+use dunlin_core::git;
+use dunlin_deploy::PROJECT_LABEL;
 use dunlin_state::desired::{Command, Item, NewItem, Rejection, items_of, mounted_items};
 use dunlin_state::model::{
-    ItemKey, ItemKind, Keys, MAX_ITEM_BYTES, NodeId, ProjectFiles, ServiceKey,
+    ItemKey, ItemKind, Keys, MAX_ITEM_BYTES, NodeId, ProjectFiles, ProjectKey, ServiceKey,
 };
 use tokio::time::{Instant, sleep};
 
@@ -192,6 +194,10 @@ async fn put(
         },
         ItemKind::Secret => sealed(context, &item, &value).await?,
     };
+    let warning = match request.existing {
+        Some(true) => set_by_files(kind, context, &item).await?,
+        Some(false) | None => None,
+    };
     let command = Command::PutItem {
         kind,
         item,
@@ -201,7 +207,36 @@ async fn put(
             ..new
         },
     };
-    context.change_with_notes(&caller, vec![command]).await
+    let mut report = context.change_with_notes(&caller, vec![command]).await?;
+    report.notes.extend(warning.filter(|_| report.changed));
+    Ok(report)
+}
+
+/// The warning that a project's next deploy undoes an update, which may be that of a leaked password.
+async fn set_by_files(
+    kind: ItemKind,
+    context: &Services,
+    item: &ItemKey,
+) -> Answer<Option<String>> {
+    let item = item.clone();
+    let warning = move |engine: &Engine| {
+        let desired = engine.desired();
+        let name = desired
+            .items
+            .of(kind)
+            .get(&item)?
+            .labels
+            .get(PROJECT_LABEL)?;
+        let project = ProjectKey::new(item.namespace(), name).ok()?;
+        let how = match git::sources(desired).any(|source| source.project == project) {
+            true => format!("its repository, or with `dunlin git update {project} --file`"),
+            false => "its files".to_owned(),
+        };
+        Some(format!(
+            "warning: the next deploy of {project} sets this {kind} again; change the value in {how} too"
+        ))
+    };
+    Ok(context.engine.ask(warning).await?)
 }
 
 pub async fn add_keys(context: &Services, call: Call<op::AddSecretKeys>) -> Answer<ChangeReport> {
