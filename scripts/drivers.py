@@ -120,8 +120,8 @@ def driver_data() -> None:
     memory = {"driver_opts": {"type": "tmpfs", "device": "tmpfs"}}
     saved = {**bucket(share), "x-dunlin": {"backup": {"schedule": "0 3 1 1 *"}}}
     old = writer("web", files=saved, memory=memory, own={}, moved={})
-    for words in ("backup", "target", "add", "store", str(OPTIONS.work / "store")), ("deploy", old):
-        require((said := output(host, *words, binary=former)).endswith("exit 0"), said)
+    for step in ("backup", "target", "add", "store", str(OPTIONS.work / "store")), ("deploy", old):
+        require((said := output(host, *step, binary=former)).endswith("exit 0"), said)
     require("web/web_files" in stored(host), "the former release has not recorded the volume")
     container = host.docker("ps", "--quiet")
 
