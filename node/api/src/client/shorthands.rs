@@ -201,7 +201,7 @@ impl Client {
     }
 
     /// Like [`Self::volumes`], but with the volumes of drivers.
-    pub async fn volume_list(&self, query: &VolumeQuery) -> Result<crate::VolumeList, ClientError> {
+    pub async fn volume_list(&self, query: &VolumeQuery) -> Result<VolumeList, ClientError> {
         self.json::<op::Volumes>(&(), query, NONE).await
     }
 

@@ -40,7 +40,7 @@ pub enum VolumeError {
     Placement(ServiceKey, NodeName, Box<Reason>),
 
     #[error(
-        "the container engine mounts volume {0} through a driver ({1}), so Dunlin cannot read, replace or delete its data"
+        "the container engine mounts volume {0} through a driver ({1}), so Dunlin cannot read, replace or delete its data; use the tools of its storage, or `dunlin cp` with a replica"
     )]
     OfDriver(VolumeId, String),
     #[error("no node has data of a volume '{0}'")]
@@ -147,11 +147,8 @@ impl VolumeError {
     /// What the user can do about it.
     pub fn hint(&self) -> Option<String> {
         let hint: &str = match self {
-            Self::SameNode(..) | Self::LiveCompanion(..) => return None,
+            Self::SameNode(..) | Self::LiveCompanion(..) | Self::OfDriver(..) => return None,
             Self::NoData(_) => "`dunlin volume ls` lists the volumes of all namespaces",
-            Self::OfDriver(..) => {
-                "use the tools of its storage, or `dunlin cp` with a replica that mounts it"
-            }
             Self::NotLocal(_) => "try again",
             Self::AllowsEmpty(..) => {
                 "`dunlin drain`, or constraints, bring them elsewhere without it"
