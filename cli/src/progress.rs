@@ -355,10 +355,11 @@ impl<'t> Watch<'t> {
             {
                 let name = context.display(&target.service);
                 context.out.note(format!("{name}: {}", printable(why)))?;
+                let whole = context.display(&target.service.template());
                 let paused = progress.stuck.is_none() && progress.undone.is_none();
                 context.out.note(match paused && target.is_about(progress) {
                     true => format!(
-                        "fix and deploy again, or `dunlin rollback {name}`; see `dunlin explain {name}`"
+                        "fix and deploy again, or `dunlin rollback {whole}`; see `dunlin explain {name}`"
                     ),
                     false => format!("see `dunlin explain {name}`"),
                 })?;
@@ -409,7 +410,11 @@ impl<'t> Watch<'t> {
             context
                 .out
                 .note(format!("{name}: {}", printable(&crash.why)))?;
-            context.out.note(crash.next.hint(&name))?;
+            context.out.note(
+                crash
+                    .next
+                    .hint(&name, &context.display(&service.template())),
+            )?;
         }
         Ok(!crashes.is_empty())
     }

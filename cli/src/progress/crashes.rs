@@ -42,7 +42,8 @@ pub(super) enum Next {
 }
 
 impl Next {
-    pub(super) fn hint(self, name: &str) -> String {
+    /// `whole` names the template of an instance, and any other service itself.
+    pub(super) fn hint(self, name: &str, whole: &str) -> String {
         match self {
             Self::Restart => {
                 format!("it keeps being restarted; `dunlin logs {name}` shows all that it wrote")
@@ -51,7 +52,7 @@ impl Next {
                 "its restart policy does not restart it; `dunlin logs {name}` shows all that it wrote"
             ),
             Self::Update => {
-                format!("nothing was stopped; `dunlin rollback {name}` ends the attempts")
+                format!("nothing was stopped; `dunlin rollback {whole}` ends the attempts")
             }
         }
     }

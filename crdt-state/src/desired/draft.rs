@@ -119,7 +119,7 @@ impl Draft {
         for command in commands {
             draft.check_instance(command)?;
             draft.run(command)?;
-            draft.overrule_sites(command);
+            draft.overrule_sites(command, commands);
         }
         quotas::check(before.as_ref().unwrap_or(current), &draft.desired, commands)?;
         draft.fold_instances();

@@ -21,6 +21,10 @@ pub struct Host {
 }
 
 impl Host {
+    pub(super) fn has_label(&self, key: &str) -> bool {
+        self.labels.contains_key(key)
+    }
+
     pub fn meets(&self, constraint: &Constraint) -> bool {
         constraint.holds(
             Constraint::value_on(

@@ -200,10 +200,43 @@ impl Desired {
     /// A revision of the template, as the claims of this instance name it. A restart replaces the site's replicas, and so
     /// does a secret or config that the site gets for itself. A job does not run again for those.
     pub fn revision_at(&self, instance: &ServiceKey, spec: &ServiceSpec, revision: &str) -> String {
-        let restarts = self
-            .instances
+        self.revision_with(self.restarts(instance), instance, spec, revision)
+    }
+
+    fn restarts(&self, instance: &ServiceKey) -> u32 {
+        self.instances
             .get(instance)
-            .map_or(0, |state| state.restarts);
+            .map_or(0, |state| state.restarts)
+    }
+
+    /// The present name of the newest or the previous revision, if `claimed` was its name before the instance's last restarts.
+    pub fn after_restart(&self, instance: &ServiceKey, claimed: &str) -> Option<String> {
+        // A replica follows each restart, unless its site is away.
+        const MISSED: usize = 8;
+        let restarts = Some(self.restarts(instance)).filter(|count| *count > 0)?;
+        let template = self.services.get(&instance.template())?;
+        let previous = template
+            .rollout
+            .previous
+            .iter()
+            .map(|old| (&old.spec, &old.revision));
+        let mut known = [(&template.spec, &template.revision)]
+            .into_iter()
+            .chain(previous);
+        let (spec, revision) = known.find(|(spec, revision)| {
+            let mut earlier = (0..restarts).rev().take(MISSED);
+            earlier.any(|count| self.revision_with(count, instance, spec, revision) == claimed)
+        })?;
+        Some(self.revision_at(instance, spec, revision))
+    }
+
+    fn revision_with(
+        &self,
+        restarts: u32,
+        instance: &ServiceKey,
+        spec: &ServiceSpec,
+        revision: &str,
+    ) -> String {
         let own = spec.item_sources().filter(|(kind, name)| {
             spec.job.is_none()
                 && self.has_item(

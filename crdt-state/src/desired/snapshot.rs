@@ -55,7 +55,8 @@ pub struct Rollout {
     pub canary: Option<u32>,
     /// Widens a canary of no slots to the replicas on nodes that meet one of these constraints.
     pub groups: Vec<Constraint>,
-    /// The slots on those nodes. Each node derives them from the registers; they are not written.
+    /// The slots on those nodes, or those that a paused update had reached before their site was restarted.
+    /// Each node derives them from the registers; they are not written.
     pub reached: BTreeSet<Slot>,
     /// Slots that this node holds at the previous revision because the update has cut it off. Not written either.
     pub reverted: BTreeSet<Slot>,
@@ -145,7 +146,9 @@ impl Service {
             {
                 false
             }
-            (Some(_) | None, Slot::Replica(_) | Slot::Node(_)) => self.rollout.paused,
+            (Some(_) | None, Slot::Replica(_) | Slot::Node(_)) => {
+                self.rollout.paused && !self.rollout.reached.contains(&slot)
+            }
         };
         match &self.rollout.previous {
             Some(previous)

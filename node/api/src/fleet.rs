@@ -24,7 +24,7 @@ pub struct BundleOrder {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct SiteGroup {
-    /// `updated`, `updating`, `waiting`, `busy`, `held`, `failed` or `away`.
+    /// `updated`, `updating`, `waiting`, `busy`, `held`, `blocked`, `stopped`, `failed` or `away`.
     pub stage: String,
     /// The revisions of their replicas, when they last reported.
     pub revisions: BTreeSet<String>,

@@ -40,6 +40,7 @@ use crate::commitments::lease::Memory;
 use crate::io::{Outbox, RuntimeCommand, WorkloadId};
 use crate::placement::{Reason, Verdict, judge};
 use crate::services::depend::Gate;
+use crate::services::rollout::sites::awaits_turn;
 use crate::services::rollout::stages::Reverted;
 use boot::Boot;
 pub(crate) use handovers::Handovers;
@@ -333,7 +334,11 @@ impl Reconciler {
         let wanted = service.running && own && self.is_adopted();
         let slot = Slot::Node(self.me);
         let held = self.commitments.holds(key, slot);
-        if wanted && !held && Gate::of(view).bars(key, service, slot).is_none() {
+        let is_free = || {
+            Gate::of(view).bars(key, service, slot).is_none()
+                && !awaits_turn(key, service, slot, view)
+        };
+        if wanted && !held && is_free() {
             self.claim_by_itself(key, slot, service, view, now, out);
         }
     }

@@ -208,18 +208,12 @@ impl SecretKeys {
                     .to_owned(),
             );
         }
-        for kind in ItemKind::ALL {
-            let items = desired.items.of(kind);
-            for key in mounted_items(spec, service.namespace(), kind) {
-                let Some(item) = items.get(&key) else {
-                    return Some(format!(
-                        "waits for {kind} '{key}', which does not exist: make it with `dunlin \
-                         {kind} create`"
-                    ));
-                };
-                if kind == ItemKind::Secret && !self.opens(&key, item) {
-                    return Some(self.waiting_text(&key, now));
-                }
+        if let Some(missing) = desired.missing_item(service, spec) {
+            return Some(missing.to_string());
+        }
+        for key in mounted_items(spec, service.namespace(), ItemKind::Secret) {
+            if !self.opens(&key, desired.items.secrets.get(&key)?) {
+                return Some(self.waiting_text(&key, now));
             }
         }
         spec.containers()

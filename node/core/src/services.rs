@@ -33,6 +33,7 @@ use pins::Pins;
 use rollout::Steering;
 
 pub use jobs::scheduled_at;
+pub use rollout::restarts::is_restarting;
 pub use rollout::sites::SiteStage;
 
 /// Maximum milliseconds until the wall clock is read again, since it may be set forward or back.

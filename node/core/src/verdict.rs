@@ -41,6 +41,7 @@ pub mod rule {
     pub const REQUESTS: &str = "requests-failing";
     pub const UNHEALTHY: &str = "check-failing";
     pub const PORT_CLOSED: &str = "port-closed";
+    pub const INPUT_MISSING: &str = "input-missing";
     pub const UPDATING: &str = "updating";
     pub const UPDATE_FAILED: &str = "update-failed";
     pub const REGISTRY: &str = "registry-failing";
@@ -182,7 +183,12 @@ pub(crate) fn faults(view: &ClusterView, scope: Scope<'_>, now: Now) -> Faults {
         if let Some(outage) = &mut outage {
             updates::suspect(key, service, outage, replicas.of(key), now.wall);
         }
-        for mut fault in update.into_iter().chain(replicas.unhealthy(key)) {
+        let missing = updates::missing(key, service, view);
+        for mut fault in update
+            .into_iter()
+            .chain(missing)
+            .chain(replicas.unhealthy(key))
+        {
             fault.finding.cause = outage.as_ref().map(|outage| outage.finding.name.clone());
             add(&mut faults, fault);
         }

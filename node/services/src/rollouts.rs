@@ -269,7 +269,7 @@ fn counting_sites(status: RolloutStatus) -> RolloutStatus {
         &["updated"][..],
         &["updating"],
         &["failed"],
-        &["waiting", "busy", "held"],
+        &["waiting", "busy", "held", "blocked", "stopped"],
         &["away"],
     ]
     .map(count);

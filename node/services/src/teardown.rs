@@ -328,8 +328,12 @@ impl Teardown {
             match volumes::remove(&context.data, call).await {
                 Ok(removal) if !removal.unreachable.is_empty() => {
                     let nodes = removal.unreachable.join(", ");
+                    let done = match removal.removed.join(", ") {
+                        none if none.is_empty() => none,
+                        some => format!("was removed from {some}, and "),
+                    };
                     report.notes.push(format!(
-                        "{volume} is still on {nodes}, which cannot be reached"
+                        "{volume} {done}is still on {nodes}, which cannot be reached"
                     ));
                 }
                 Err(failure) if failure.0.code != ErrorCode::NoSuchItem => return Err(failure),

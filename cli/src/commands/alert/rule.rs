@@ -12,7 +12,7 @@ use crate::output::{Cell, Table, Tone};
 use crate::words;
 
 /// The alerts that need no user-defined rule.
-const BUILT_IN: [(&str, &str); 28] = [
+const BUILT_IN: [(&str, &str); 29] = [
     ("node-lost", "a node does not answer"),
     ("sites-lost", "sites of a fleet do not answer"),
     ("site-split", "the leaves of a site do not reach each other"),
@@ -22,6 +22,7 @@ const BUILT_IN: [(&str, &str); 28] = [
     ("requests-failing", "a fifth of a site's requests fail"),
     ("check-failing", "the health check of an image fails"),
     ("port-closed", "a published port cannot be opened"),
+    ("input-missing", "a secret, config or label does not exist"),
     ("update-failed", "an update has failed or was rolled back"),
     ("registry-failing", "a followed tag cannot be checked"),
     ("disk-full", "the disk of a node refuses writes"),

@@ -155,7 +155,12 @@ impl Draft {
     }
 
     /// A stop, start or scale of the template applies to all sites, also where it changes nothing in the template.
-    pub(super) fn overrule_sites(&mut self, command: &Command) {
+    /// The start that comes with a deploy does not: a site may have stopped its instance to restore its data.
+    pub(super) fn overrule_sites(&mut self, command: &Command, all: &[Command]) {
+        let is_deployed = |key: &ServiceKey| {
+            all.iter()
+                .any(|other| matches!(other, Command::Deploy { service, .. } if service == key))
+        };
         let states =
             |template| instances_in(&self.desired.instances, template).map(|(_, state)| state);
         let (service, aspect, value) = match command {
@@ -165,7 +170,8 @@ impl Draft {
                 (service, Aspect::Scale, json(replicas))
             }
             Command::SetRunning { service, running }
-                if states(service).any(|state| state.running == Some(!running)) =>
+                if states(service).any(|state| state.running == Some(!running))
+                    && !(*running && is_deployed(service)) =>
             {
                 (service, Aspect::Run, json(running))
             }

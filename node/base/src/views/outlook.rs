@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_api::{NodeState, PortProblem, ServiceProgress};
 use dunlin_core::engine::Engine;
+use dunlin_core::services::is_restarting;
 use dunlin_state::desired::Service;
 use dunlin_state::model::{
     Claim, Health, Mode, NodeId, NodeRegister, Phase, ServiceKey, Slot, SlotId, Trial,
@@ -33,6 +34,7 @@ pub(crate) fn progress(
     }
     let mut progress = of_job(engine, key, service)
         .unwrap_or_else(|| of_replicas(engine, claims, key, service, states));
+    super::sites::explain_instance(engine, service, &mut progress);
     if engine.is_out_of_sight(key, service) && !service.is_job() {
         (
             progress.converged,
@@ -73,7 +75,8 @@ fn of_replicas(
     let runs =
         tally.ready >= wanted && deserted.is_none() && tally.updated >= wanted && !tally.surplus;
     let settled = runs && unreachable.is_none();
-    let converged = settled && !service.rollout.paused && hooks.iter().all(Option::is_none);
+    let pause = pause(engine, key, service, &living);
+    let converged = settled && pause.is_none() && hooks.iter().all(Option::is_none);
     let unreachable = unreachable.filter(|_| runs).map(PortProblem::line);
     let stuck = match runs {
         true => None,
@@ -105,7 +108,7 @@ fn of_replicas(
         },
         halted: match converged {
             true => None,
-            false => halted(service, hooks).or_else(|| stuck.clone()),
+            false => halted(pause, hooks).or_else(|| stuck.clone()),
         },
         stuck,
         undone: rollouts::undone(service),
@@ -113,6 +116,21 @@ fn of_replicas(
         closed_ports,
         unconfirmed: None,
     }
+}
+
+/// A pause concerns a site only if it has failed itself, or the pause keeps one of its replicas from changing.
+fn pause(
+    engine: &Engine,
+    key: &ServiceKey,
+    service: &Service,
+    living: &[(&NodeRegister, &Claim)],
+) -> Option<String> {
+    let is_concerned = |claim: &Claim| match service.allows(claim.slot.slot, &claim.revision) {
+        true => matches!(claim.trial, Trial::Failed(_)),
+        false => claim.ready && !is_restarting(service, claim, engine.desired()),
+    };
+    rollouts::halted(service)
+        .filter(|_| !key.is_instance() || living.iter().any(|(_, claim)| is_concerned(claim)))
 }
 
 /// Why nothing shows that the change works, although no replica is waited for.
@@ -228,7 +246,9 @@ impl Tally {
                 spare += u32::from(claim.ready);
             } else if (claim.ready || ended)
                 && ready.insert(claim.slot.slot)
-                && claim.revision == service.target(claim.slot.slot).0
+                && (claim.revision == service.target(claim.slot.slot).0
+                    || claim.slot.service.is_instance()
+                        && service.allows(claim.slot.slot, &claim.revision))
             {
                 updated.insert(claim.slot.slot);
                 if ended || claim.trial == Trial::Proven {
@@ -292,9 +312,9 @@ fn pending(hooks: &Unended) -> Option<String> {
 }
 
 /// Why a service cannot reach its desired state without user action.
-fn halted(service: &Service, [after, before]: Unended) -> Option<String> {
+fn halted(pause: Option<String>, [after, before]: Unended) -> Option<String> {
     after
         .and_then(Result::err)
-        .or_else(|| rollouts::halted(service))
+        .or(pause)
         .or_else(|| before?.err())
 }

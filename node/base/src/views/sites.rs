@@ -50,31 +50,39 @@ pub(super) fn progress(
     let all = engine.desired().instances_of(key).count();
     let is_staged = !template.rollout.groups.is_empty();
     let held = present(engine, key)
-        .filter(|(_, instance)| is_staged && instance.rollout.previous.is_none())
+        .filter(|(_, instance)| {
+            is_staged && instance.running && instance.rollout.previous.is_none()
+        })
         .count();
     let untried = (template.running && all > 0 && sites.len() == held).then(|| {
         "all sites that it is for are away, and get the change when they return".to_owned()
     });
     let sum = |of: fn(&ServiceProgress) -> u32| sites.iter().map(of).fold(0, u32::saturating_add);
+    let (blocked, others): (Vec<_>, Vec<_>) =
+        sites.iter().partition(|site| is_blocked(engine, site));
+    // The other sites go on without a blocked one, so it ends the wait only after them.
+    let is_last = others.iter().all(|site| site.converged && site.proven);
     let first = |of: fn(&ServiceProgress) -> &Option<String>| {
-        sites.iter().find_map(|site| {
-            Some(format!(
-                "at {}: {}",
-                site.service.site()?,
-                of(site).as_ref()?
-            ))
-        })
+        others
+            .iter()
+            .chain(blocked.iter().filter(|_| is_last))
+            .find_map(|site| {
+                Some(format!(
+                    "at {}: {}",
+                    site.service.site()?,
+                    of(site).as_ref()?
+                ))
+            })
     };
+    let stopped = present(engine, key)
+        .filter(|(_, instance)| !instance.running)
+        .count();
     let updated = sites
         .iter()
         .filter(|site| site.settled)
         .count()
-        .saturating_sub(held);
-    let note = match (all, held) {
-        (0, _) => "no site has an instance yet: a node gets one by the label zone, or by joining as a leaf, if it meets the constraints".to_owned(),
-        (_, 0) => format!("sites: {updated} updated, {} away", all - sites.len()),
-        _ => format!("sites: {updated} updated, {held} wait for `dunlin rollout promote`, {} away", all - sites.len()),
-    };
+        .saturating_sub(held + stopped);
+    let note = note(key, [updated, held, stopped, all - sites.len()], all);
     ServiceProgress {
         service: key.clone(),
         revision: template.revision.clone(),
@@ -83,7 +91,9 @@ pub(super) fn progress(
         ready: sum(|site| site.ready),
         idle: template.running && untried.is_none() && sites.iter().all(|site| site.idle),
         updated: sum(|site| site.updated),
-        converged: untried.is_none() && sites.iter().all(|site| site.converged),
+        converged: untried.is_none()
+            && !template.rollout.paused
+            && sites.iter().all(|site| site.converged),
         settled: untried.is_none() && sites.iter().all(|site| site.settled),
         proven: sites.iter().all(|site| site.proven),
         reason: untried.or_else(|| first(|site| &site.reason)),
@@ -93,6 +103,51 @@ pub(super) fn progress(
         closed_ports: Vec::new(),
         notes: Vec::from_iter(template.running.then_some(note)),
         unconfirmed: None,
+    }
+}
+
+fn is_blocked(engine: &Engine, site: &ServiceProgress) -> bool {
+    let service = engine
+        .desired()
+        .services
+        .get(&site.service)
+        .filter(|_| site.stuck.is_some());
+    service.is_some_and(|service| {
+        matches!(
+            engine.site_stage(&site.service, service),
+            SiteStage::Blocked(_)
+        )
+    })
+}
+
+fn note(key: &ServiceKey, [updated, held, stopped, away]: [usize; 4], all: usize) -> String {
+    if all == 0 {
+        return "no site has an instance yet: a node gets one by the label zone, or by joining as a leaf, if it meets the constraints".to_owned();
+    }
+    let held = (held > 0).then(|| format!("{held} wait for `dunlin rollout promote`, "));
+    let stopped =
+        (stopped > 0).then(|| format!("{stopped} stopped (`dunlin start {key}` starts all), "));
+    format!(
+        "sites: {updated} updated, {}{}{away} away",
+        held.unwrap_or_default(),
+        stopped.unwrap_or_default()
+    )
+}
+
+/// Adds what only the update of the whole fleet explains.
+pub(super) fn explain_instance(engine: &Engine, service: &Service, progress: &mut ServiceProgress) {
+    if !progress.service.is_instance() || progress.converged {
+        return;
+    }
+    match engine.site_stage(&progress.service, service) {
+        SiteStage::Blocked(why) => {
+            (progress.reason, progress.halted, progress.stuck) =
+                (Some(why.clone()), Some(why.clone()), Some(why));
+        }
+        SiteStage::Vacant if !service.rollout.paused => {
+            progress.reason = Some("it starts when the update reaches its site".to_owned());
+        }
+        _ => {}
     }
 }
 
@@ -127,11 +182,13 @@ pub fn groups(engine: &Engine, key: &ServiceKey, template: &Service) -> Vec<Site
         let stage = match engine.site_stage(key, instance) {
             SiteStage::Away => "away",
             SiteStage::Proven => "updated",
+            SiteStage::Blocked(_) => "blocked",
+            SiteStage::Idle if template.running && !instance.running => "stopped",
             SiteStage::Idle if revisions.contains(&template.revision) || instance.is_job() => {
                 "updated"
             }
             SiteStage::Idle => "held",
-            SiteStage::Waiting => "waiting",
+            SiteStage::Waiting | SiteStage::Vacant | SiteStage::Unplaced => "waiting",
             SiteStage::Busy => "busy",
             SiteStage::Updating => "updating",
             SiteStage::Failed(_) | SiteStage::Stranded => "failed",

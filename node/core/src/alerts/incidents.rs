@@ -298,6 +298,7 @@ fn closing(notice: &Notice, view: &ClusterView) -> Option<String> {
     }
     let others = [
         rule::JOB_FAILED,
+        rule::INPUT_MISSING,
         rule::UPDATE_FAILED,
         rule::UNHEALTHY,
         rule::PORT_CLOSED,

@@ -25,6 +25,7 @@ use crate::io::{Effect, Event, Outbox};
 use crate::placement::{Reason, reserves_anything};
 use crate::schedulers::Schedulers;
 use crate::services::depend::Gate;
+use crate::services::rollout::sites::awaits_turn;
 use crate::timers::Timers;
 
 /// Maximum rounds that one node has in flight. Each takes one round trip, so this allows thousands of rounds a second,
@@ -140,7 +141,10 @@ impl Auctioneer {
         let auction = self.auctions.entry(service.clone()).or_default();
         auction.note_vacancy(vacant, &view.cluster, now.mono);
         let gate = Gate::of(view);
-        let waits = |slot: &u32| gate.bars(service, known, Slot::Replica(*slot)).is_some();
+        let waits = |slot: &u32| {
+            let slot = Slot::Replica(*slot);
+            gate.bars(service, known, slot).is_some() || awaits_turn(service, known, slot, view)
+        };
         let need: Vec<u32> = vacant
             .iter()
             .copied()

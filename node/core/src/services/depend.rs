@@ -87,10 +87,16 @@ impl<'a> Gate<'a> {
         self.wait(key, service)
     }
 
-    pub(crate) fn wait(&self, key: &ServiceKey, service: &Service) -> Option<Wait> {
+    /// The first dependency that is not met.
+    pub(crate) fn dependency(&self, service: &Service) -> Option<Wait> {
         let mut dependencies = service.spec.depends_on.iter();
-        let wait = dependencies.find_map(|dependency| self.unmet(service, dependency));
-        let wait = wait.or_else(|| before_deploy(service))?;
+        dependencies.find_map(|dependency| self.unmet(service, dependency))
+    }
+
+    pub(crate) fn wait(&self, key: &ServiceKey, service: &Service) -> Option<Wait> {
+        let wait = self
+            .dependency(service)
+            .or_else(|| before_deploy(service))?;
         let claims = self.cluster.all_claims(key);
         let mut past = claims
             .iter()

@@ -71,7 +71,10 @@ pub fn failed(key: &ServiceKey, service: &Service) -> Option<UpdateFault> {
         (false, _) => (
             UpdateFaultKind::Failed,
             "",
-            format!("run `dunlin rollback {key}` if the old version can still read its data"),
+            format!(
+                "run `dunlin rollback {}` if the old version can still read its data",
+                key.template()
+            ),
         ),
     };
     Some(UpdateFault {

@@ -145,9 +145,13 @@ fn data(view: &ClusterView) -> Vec<Fault> {
                 .or_default()
                 .insert(volume.clone());
         }
+        // The atlas remembers the copies of former members, which no command reaches.
+        let answers = |node: NodeId| {
+            view.cluster.register(node).is_some() && view.cluster.health(node).holds_claims()
+        };
         for node in atlas
             .kept_on(volume)
-            .filter(|node| *node != home && view.cluster.health(*node).holds_claims())
+            .filter(|node| *node != home && answers(*node))
         {
             older
                 .entry((volume.namespace(), view.name(node)))

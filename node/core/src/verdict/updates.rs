@@ -1,7 +1,7 @@
 //! Judges a service by its rollout, its registry and its runs.
 
 use dunlin_state::desired::Service;
-use dunlin_state::model::{ImageRef, Level, Outcome, Phrase, ServiceKey};
+use dunlin_state::model::{ImageRef, Level, Mode, Outcome, Phrase, ServiceKey};
 
 use super::replicas::Replica;
 use super::{Fault, LATER_MS, SOON_MS, rule};
@@ -49,8 +49,9 @@ fn unfinished<'a>(
 ) -> Option<Fault> {
     let fault = |level, reason| Fault::of_service(rule::UPDATE_FAILED, key, level, reason);
     let failed = |reason| fault(Level::Warning, reason).after(SOON_MS);
+    let whole = key.template();
     let (rollout, undo) = (&service.rollout, || {
-        format!("fix and deploy again, or `dunlin rollback {key}`")
+        format!("fix and deploy again, or `dunlin rollback {whole}`")
     });
     if let Some(update) = updates::failed(key, service) {
         return Some(failed(update.text).next(update.hint));
@@ -81,7 +82,7 @@ fn unfinished<'a>(
     {
         return Some(
             failed("a node lost contact while it tried the update, and went back".to_owned()).next(
-                format!("`dunlin ps {key}` names it; `dunlin rollout resume {key}` tries again"),
+                format!("`dunlin ps {key}` names it; `dunlin rollout resume {whole}` tries again"),
             ),
         );
     }
@@ -96,16 +97,37 @@ fn unfinished<'a>(
     match retried.max() {
         _ if rollout.paused => Some(
             changing("a user has paused its rollout")
-                .next(format!("`dunlin rollout resume {key}`")),
+                .next(format!("`dunlin rollout resume {whole}`")),
         ),
         Some(Some(why)) => Some(failed(why.clone()).after(LATER_MS).next(undo())),
         Some(None) => Some(changing("its replicas are being updated")),
         None if !rollout.groups.is_empty() => Some(
             changing("only its canary has the new version")
-                .next(format!("`dunlin rollout promote {key}`, or `abort`")),
+                .next(format!("`dunlin rollout promote {whole}`, or `abort`")),
         ),
         None => None,
     }
+}
+
+/// Finds a secret, config or label that keeps the next replica or run from starting. That does not pass by itself.
+pub(super) fn missing(key: &ServiceKey, service: &Service, view: &ClusterView) -> Option<Fault> {
+    let starts = match service.spec.job.as_deref() {
+        // A leaf gets only the items of the services that it may run.
+        _ if service.is_template() || view.is_leaf() && !key.is_instance() => false,
+        Some(job) => {
+            job.schedule.is_some()
+                || service.own_run().is_some()
+                || service.jobs.runs.values().any(|run| run.result.is_none())
+        }
+        None => {
+            service.spec.mode == Mode::Global
+                || service.most_replicas() as usize > service.closed_slots().len()
+        }
+    };
+    let missing = starts.then(|| view.desired.missing_input(key, &service.spec))??;
+    let reason = format!("it waits for {}", missing.what);
+    let fault = Fault::of_service(rule::INPUT_MISSING, key, Level::Warning, reason);
+    Some(fault.after(LATER_MS).next(missing.fix))
 }
 
 fn failed_hook(service: &Service) -> Option<String> {
@@ -165,7 +187,8 @@ pub(super) fn suspect<'a>(
         let image = ImageRef::shown(&service.spec.image);
         finding.reason = format!("after the automatic update to {image}, {}", finding.reason);
         finding.next = Some(format!(
-            "read `dunlin logs {key}`; push a fixed image, or run `dunlin rollback {key}` if the old version can still read its data"
+            "read `dunlin logs {key}`; push a fixed image, or run `dunlin rollback {}` if the old version can still read its data",
+            key.template()
         ));
     }
 }

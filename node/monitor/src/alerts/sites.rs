@@ -133,8 +133,9 @@ impl Site {
         let port = silent_port(context, key)
             .map(|port| format!("check that it serves HTTP on port {port}, and "));
         let next = format!(
-            "{}read `dunlin logs {key}`; if a deploy caused it, `dunlin rollback {key}`",
-            port.unwrap_or_default()
+            "{}read `dunlin logs {key}`; if a deploy caused it, `dunlin rollback {}`",
+            port.unwrap_or_default(),
+            key.template()
         );
         let found = problem(
             format!("{}/{key}", rule::REQUESTS),

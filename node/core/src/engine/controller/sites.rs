@@ -139,7 +139,16 @@ impl Controller {
         now: Now,
     ) -> Outbox {
         let mut out = self.outbox();
-        self.view.uplink = uplink;
+        if std::mem::replace(&mut self.view.uplink, uplink).is_some() && uplink.is_none() {
+            // A site without replicas stops waiting for its turn.
+            let instances = self
+                .view
+                .desired
+                .services
+                .keys()
+                .filter(|key| key.is_instance());
+            self.dirty.extend(instances.cloned());
+        }
         self.take_turns(turns, now);
         self.settle(now, &mut out);
         out

@@ -231,7 +231,15 @@ impl Controller {
                     .instances_of(key)
                     .map(|(key, instance)| sites::stage(key, instance, &self.view));
                 let mut stages = stages
-                    .filter(|stage| !matches!(stage, SiteStage::Away | SiteStage::Idle))
+                    .filter(|stage| {
+                        !matches!(
+                            stage,
+                            SiteStage::Away
+                                | SiteStage::Idle
+                                | SiteStage::Blocked(_)
+                                | SiteStage::Unplaced
+                        )
+                    })
                     .peekable();
                 return service.rollout.canary.is_none()
                     && stages.peek().is_some()

@@ -19,6 +19,7 @@ use crate::replicas::quorum::{self, Disruption};
 use crate::replicas::volumes::writers;
 use crate::replicas::votes::Votes;
 use crate::services::depend::Gate;
+use crate::services::is_restarting;
 use crate::services::rollout::Rollout;
 use rivals::{beaten_by, runs_elsewhere};
 use wanted::{awaits_record, is_unrecorded};
@@ -252,7 +253,9 @@ fn update(
         return Decision::Defer(hold);
     }
     let rollout = Rollout::of(&claim.slot.service, service, &view.cluster);
-    let waits = if held.is_up() {
+    let waits = if is_restarting(service, claim, &view.desired) {
+        !rollout.may_restart(claim, &view.desired)
+    } else if held.is_up() {
         let turn = claim.leaving
             || held.has_turn(service, view) && rollout.may_change(claim.slot.slot, &view.desired);
         !turn || rollout.is_halted()

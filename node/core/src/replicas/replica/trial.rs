@@ -4,7 +4,7 @@ use dunlin_state::model::{Phase, Trial};
 
 use super::{LocalReplica, Stage, Surroundings};
 use crate::cluster::ClusterView;
-use crate::services::rollout::Rollout;
+use crate::services::rollout::{Rollout, sites};
 
 /// Milliseconds from the first start within which a replica has to become ready, beyond the start
 /// period of its health check: long enough to fetch an image, and short enough for a person who
@@ -86,7 +86,10 @@ impl LocalReplica {
             return false;
         };
         let rollout = Rollout::of(&slot.service, service, &view.cluster);
-        self.claim.revision == service.revision && (self.in_place || rollout.has_earlier())
+        self.claim.revision == service.revision
+            && (self.in_place
+                || rollout.has_earlier()
+                || slot.service.is_instance() && sites::is_underway(service))
     }
 
     pub(super) fn trial_due(&self) -> Option<u64> {

@@ -107,9 +107,14 @@ impl LocalReplica {
     }
 
     fn lacks_files(&mut self, around: &Surroundings<'_>) -> bool {
-        if let Some(sealed) = self.spec.take_if(|spec| spec.policy.sealed.is_some()) {
+        // A run keeps its revision when its site gets a secret of its own, so it has to look for the new source.
+        let may_be_stale = self.waits_for_files && self.claim.slot.service.is_instance();
+        if let Some(known) = self
+            .spec
+            .take_if(|spec| may_be_stale || spec.policy.sealed.is_some())
+        {
             self.find_spec(around.view);
-            self.spec.get_or_insert(sealed);
+            self.spec.get_or_insert(known);
         }
         let Some(spec) = self.spec.clone() else {
             return false;

@@ -7,11 +7,14 @@
 use std::collections::BTreeMap;
 
 use dunlin_state::desired::{Outcome, RolloutChange, Service};
-use dunlin_state::model::{Availability, Claim, FailureAction, Mode, NodeId, ServiceKey};
+use dunlin_state::model::{
+    Availability, Claim, FailureAction, Mode, NodeId, Phase, ServiceKey, Slot,
+};
 
-use super::{Rollout, is_proven};
+use super::{Rollout, is_proven, obstacles};
 use crate::cluster::ClusterView;
 use crate::cluster::liveness::NodeHealth;
+use crate::services::depend::Gate;
 
 /// Where a site stands in the update of a template.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -19,6 +22,12 @@ pub enum SiteStage {
     Away,
     /// It has no replica to update, or a staged update has not reached it.
     Idle,
+    /// It cannot try the update until a user acts, so the other sites do not wait for it.
+    Blocked(String),
+    /// It is new or was stopped, and starts with the update when its turn comes.
+    Vacant,
+    /// Like `Vacant`, but none of its nodes has a place for a replica, so the next site does not wait for it.
+    Unplaced,
     Waiting,
     /// Its application holds the update back, so the next site does not wait for it.
     Busy,
@@ -29,7 +38,7 @@ pub enum SiteStage {
     Stranded,
 }
 
-fn is_underway(service: &Service) -> bool {
+pub(crate) fn is_underway(service: &Service) -> bool {
     service.rollout.previous.is_some() && !service.rollout.done && !service.is_job()
 }
 
@@ -56,11 +65,52 @@ pub(crate) fn may_begin(key: &ServiceKey, service: &Service, view: &ClusterView)
     !needs_turn
         || view.turns.get(key) == Some(&service.revision)
         || is_delivered() == Some(true)
-        // A site that has begun goes on without its uplink, and a new one has nothing to lose.
+        // A site that has begun goes on without its uplink. One without replicas does not wait for a turn that cannot
+        // come: it is offline, or only it knows that a client has woken the service.
         || key.is_instance() && {
             let claims = view.cluster.all_claims(key);
-            claims.is_empty() || claims.iter().any(|(_, claim)| claim.revision == service.revision)
+            let is_alone = view.is_leaf() && view.uplink.is_none() || service.spec.autoscale.is_some();
+ claims.is_empty() && is_alone || claims.iter().any(|(_, claim)| claim.revision == service.revision)
         }
+}
+
+/// Whether the slot stays vacant until its site's turn. It does not start the previous version meanwhile, since the site
+/// may have been stopped because of that version, or have migrated its data already.
+pub(crate) fn awaits_turn(
+    key: &ServiceKey,
+    service: &Service,
+    slot: Slot,
+    view: &ClusterView,
+) -> bool {
+    key.is_instance()
+        && service.jobs.run.is_none()
+        && !service.rollout.paused
+        && service.target(slot).0 == service.revision
+        && !may_begin(key, service, view)
+        // A replica whose node has failed is replaced at once.
+        && view.cluster.all_claims(key).is_empty()
+}
+
+/// Whether a site should have replicas, or a job's run.
+fn is_wanted(service: &Service) -> bool {
+    service.running
+        && match service.spec.mode {
+            _ if service.is_job() => service.own_run().is_some(),
+            Mode::Replicated => service.wanted_replicas() as usize > service.closed_slots().len(),
+            Mode::Global => true,
+        }
+}
+
+/// The stage of a site without replicas.
+fn vacancy(key: &ServiceKey, service: &Service, view: &ClusterView) -> SiteStage {
+    if !is_underway(service) || !is_wanted(service) || Gate::of(view).dependency(service).is_some()
+    {
+        SiteStage::Idle
+    } else if obstacles::has_place(key, service, view) {
+        SiteStage::Vacant
+    } else {
+        SiteStage::Unplaced
+    }
 }
 
 pub(crate) fn stage(key: &ServiceKey, service: &Service, view: &ClusterView) -> SiteStage {
@@ -83,6 +133,14 @@ pub(crate) fn stage(key: &ServiceKey, service: &Service, view: &ClusterView) -> 
         };
     }
     claims.retain(|(node, _)| cluster.health(*node).holds_claims());
+    let begun = Vec::from_iter(claims.iter().filter(|(_, claim)| is_new(claim)));
+    let has_tried = begun.iter().any(|(_, claim)| claim.phase != Phase::Claimed);
+    if is_wanted(service)
+        && !has_tried
+        && let Some(why) = obstacles::lasting(key, service, !begun.is_empty(), view)
+    {
+        return SiteStage::Blocked(why);
+    }
     let (tally, hook) = (
         rollout.tally(),
         service.pre_hook().and_then(|run| service.jobs.result(&run)),
@@ -104,6 +162,7 @@ pub(crate) fn stage(key: &ServiceKey, service: &Service, view: &ClusterView) -> 
             SiteStage::Updating
         }
         None if claims.iter().any(|(_, claim)| is_new(claim)) => SiteStage::Proven,
+        None if claims.is_empty() => vacancy(key, service, view),
         None => SiteStage::Idle,
         Some(_) => match outdated.all(|(_, claim)| claim.busy) {
             true => SiteStage::Busy,
@@ -192,20 +251,28 @@ impl Pace {
         }
         let (proven, updating) = (count(SiteStage::Proven), count(SiteStage::Updating));
         let mut room = proven.max(1).saturating_sub(updating);
-        for (key, service, stage) in sites
+        // Sites without replicas go first: they are down already, and an update elsewhere would take down a second.
+        let down = sites
             .iter()
-            .filter(|(.., stage)| matches!(stage, SiteStage::Waiting | SiteStage::Busy))
-        {
+            .filter(|(.., stage)| matches!(stage, SiteStage::Vacant | SiteStage::Unplaced));
+        let serving = sites
+            .iter()
+            .filter(|(.., stage)| matches!(stage, SiteStage::Waiting | SiteStage::Busy));
+        for (key, service, stage) in down.chain(serving) {
             if room > 0 {
                 view.desired
                     .fleet
                     .tied(&service.spec)
                     .iter()
                     .for_each(|host| self.give(host.id, key, service));
-                room -= usize::from(*stage == SiteStage::Waiting);
+                room -= usize::from(matches!(stage, SiteStage::Waiting | SiteStage::Vacant));
             }
         }
-        let is_open = updating + count(SiteStage::Waiting) + count(SiteStage::Busy) > 0
+        let is_open = updating
+            + count(SiteStage::Vacant)
+            + count(SiteStage::Waiting)
+            + count(SiteStage::Busy)
+            > 0
             || template.rollout.canary.is_some();
         if proven > 0
             && !is_open

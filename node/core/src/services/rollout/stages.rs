@@ -58,7 +58,7 @@ pub(crate) fn reached(
             .is_some_and(|of| is_in(groups, node, &of.report, desired))
     };
     match service.spec.mode {
-        _ if groups.is_empty() => BTreeSet::new(),
+        _ if groups.is_empty() => super::restarts::updated_slots(key, service, cluster, desired),
         Mode::Global => cluster
             .nodes()
             .map(|(node, _)| node)
