@@ -1,7 +1,8 @@
-"""The scenario of `scripts/sites` in which a rollback with data passes over a version that has failed."""
+"""The scenarios of `scripts/sites` in which a rollback with data follows a version that has failed."""
 
 import json
 
+from forge import TOKEN, URL, Forge
 from internet import OPTIONS, found, public, require, until
 
 
@@ -29,3 +30,25 @@ def skipped_version() -> None:
     host.ask("project", "rollback", "p", "--data", "--yes")
     until("the first version runs on its own data", lambda: rows.read_text().split() == ["1", "1"])
     require('"VERSION": "1"' in host.ask("inspect", "p/app", "--json"), "app has another version than db")
+
+
+def failed_migration() -> None:
+    """after git has rolled a failed commit back, a rollback with data restores the data and keeps the version"""
+    forge = Forge()
+    found(host := public("a"))
+    host.ask("backup", "target", "add", "store", str(OPTIONS.work / "store"))
+    (token := OPTIONS.work / "token").write_text(TOKEN)
+    forge.commit({"compose.yaml": project(1)})
+    host.ask("git", "add", "p", URL, "--token-file", str(token), "--every", "1h", "--host-access")
+    forge.commit({"compose.yaml": project(2)})
+    host.ask("git", "sync", "p")
+    forge.commit({"compose.yaml": project(3, fails=True)})
+    host.refuses("but not its data: `dunlin project rollback p --data`", "git", "sync", "p")
+    rows = OPTIONS.work / "a/volumes/p/p_data/rows"
+    require("3" in rows.read_text(), "the failed commit has not written")
+
+    host.refuses("only their data goes back", "project", "rollback", "p", "--data")
+    host.ask("project", "rollback", "p", "--data", "--yes")
+    until("the second version runs on its own data", lambda: rows.read_text().split() == ["1", "2", "2"])
+    host.ask("project", "rollback", "p", "--data", "--yes")
+    until("the first version runs on its own data", lambda: rows.read_text().split() == ["1", "1"])

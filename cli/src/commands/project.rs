@@ -193,6 +193,11 @@ async fn agree_on_backup(
             .await
     })
     .await?;
+    if plan.only_data {
+        context
+            .out
+            .note("The services are rolled back already, so only their data goes back.")?;
+    }
     for backup in &plan.backups {
         context.out.note(format!(
             "{} gives up the writes of the last {}, since {}",

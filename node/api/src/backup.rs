@@ -62,6 +62,9 @@ pub struct DataRollback {
     pub backups: Vec<Backup>,
     /// The result, once it is done.
     pub report: Option<crate::DeployReport>,
+    /// Whether the services are rolled back already, and keep their version.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub only_data: bool,
 }
 
 /// A new backup target.

@@ -28,7 +28,7 @@ use tokio::time::timeout;
 
 pub use self::guard::{check_deploy, check_start};
 pub use self::targets::{add, rekey, remove, schedule, targets, update};
-pub use self::updates::{before_update, restore_all};
+pub use self::updates::{before_undone_update, before_update, restore_all};
 use super::volumes::source;
 use crate::Data;
 use crate::backup::{Listing, state};

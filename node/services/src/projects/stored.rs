@@ -418,7 +418,7 @@ pub(super) async fn undone(
         return Err(Failure::new(
             ErrorCode::Refused,
             format!(
-                "a rollback of {project} would change no service, so no backup belongs to it; roll back without --data first, or restore a backup of `dunlin backup ls {project}`"
+                "a rollback of {project} would change no service, so no backup belongs to it; `dunlin backup ls {project}` lists the backups, and `dunlin backup restore {project} --at ID` restores one while the project is stopped"
             ),
         ));
     }
@@ -443,6 +443,31 @@ pub(super) async fn undone(
         [earlier, of_version, present.collect()],
         stored.history().basis,
     ))
+}
+
+/// If the services of the last deploy are rolled back already: the revisions of the project, and the number of its services.
+/// Hooks are left out of the revisions, since a rollback changes theirs.
+pub(super) async fn rolled_back(
+    context: &Services,
+    caller: &Caller,
+    project: &ProjectKey,
+) -> Answer<Option<(Vec<String>, usize)>> {
+    let stored = Stored::read(context, project).await?;
+    let is_rolled_back = match stored.versions.current(&stored.marks) {
+        // A rollback of the project stores the version that it has restored as the newest.
+        0 => stored
+            .versions
+            .listed(0)
+            .get(1)
+            .is_some_and(|last| last.rolled_back),
+        current => rollbacks(&stored, current, caller).1.is_empty(),
+    };
+    let lasting = stored
+        .services
+        .values()
+        .filter(|service| service.spec.policy.hook.is_none());
+    let revisions = Vec::from_iter(lasting.map(|service| service.revision.clone()));
+    Ok((is_rolled_back && !revisions.is_empty()).then_some((revisions, stored.services.len())))
 }
 
 fn nothing(project: &ProjectKey) -> Failure {

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use dunlin_api::{Backup, DataRollback, DeployedService, ErrorCode, Verb, op};
+use dunlin_api::{Backup, DataRollback, DeployReport, DeployedService, ErrorCode, Verb, op};
 use dunlin_base::{Answer, Call, Caller, Failure};
 use dunlin_core::data::backups::{RollbackRecord, RollbackState, open_rollback};
-use dunlin_data::operations::backups::{before_update, restore_all};
+use dunlin_data::operations::backups::{before_undone_update, before_update, restore_all};
 use dunlin_state::desired::Command;
 use dunlin_state::model::{ItemKind, ProjectKey, ServiceKey};
 use tokio::time::Instant;
@@ -88,23 +88,85 @@ async fn write(
     context.change(caller, command).await.map(drop)
 }
 
+/// What a rollback restores.
+struct Plan {
+    backups: Vec<Backup>,
+    /// The revisions to which services return.
+    earlier: Vec<String>,
+    /// The basis for the rollback of the services; `None` if they are rolled back already.
+    basis: Option<String>,
+}
+
+async fn plan(context: &Services, caller: &Caller, project: &ProjectKey) -> Answer<Plan> {
+    let asked = project.clone();
+    let open = context
+        .engine
+        .ask(move |engine| open_rollback(engine, &asked));
+    // An interrupted rollback is finished in the way that it began.
+    let began_with_data = open.await?.map(|(record, _)| {
+        let mut stopped = record.stopped.values();
+        !record.earlier.is_empty() && stopped.all(|revision| record.earlier.contains(revision))
+    });
+    if began_with_data != Some(false)
+        && let Some((present, count)) = stored::rolled_back(context, caller, project).await?
+    {
+        let is_interrupted = began_with_data.is_some();
+        let backups =
+            before_undone_update(&context.data, project, (&present, count), is_interrupted).await?;
+        if !backups.is_empty() {
+            let all = [
+                services(context, project, true).await?,
+                services(context, project, false).await?,
+            ];
+            let earlier = all.into_iter().flatten().map(|one| one.revision).collect();
+            return Ok(Plan {
+                backups,
+                earlier,
+                basis: None,
+            });
+        }
+    }
+    let ([earlier, of_version, present], basis) = stored::undone(context, caller, project).await?;
+    let backups = before_update(&context.data, project, [&of_version, &present]).await?;
+    Ok(Plan {
+        backups,
+        earlier,
+        basis: Some(basis),
+    })
+}
+
 async fn perform(context: &Services, call: Call<op::RollBackData>) -> Answer<DataRollback> {
     let (caller, project) = (call.caller.accepting(&call.body.accept, false), call.target);
     caller.require(Verb::Data)?;
-    let mut stopped = left_stopped(context, &project).await?;
-    let ([earlier, of_version, present], basis) =
-        stored::undone(context, &caller, &project).await?;
-    let backups = before_update(&context.data, &project, [&of_version, &present]).await?;
+    let stopped = left_stopped(context, &project).await?;
+    let plan = Box::pin(plan(context, &caller, &project)).await?;
+    let mut answer = DataRollback {
+        backups: plan.backups.clone(),
+        only_data: plan.basis.is_none(),
+        report: None,
+    };
     match call.body.backup {
-        None => {
-            return Ok(DataRollback {
-                backups,
-                report: None,
-            });
+        None => {}
+        Some(id) if id != plan.backups[0].id => return Err(stored::outdated()),
+        Some(_) => {
+            answer.report =
+                Some(Box::pin(carry_out(context, caller, project, plan, stopped)).await?)
         }
-        Some(id) if id != backups[0].id => return Err(stored::outdated()),
-        Some(_) => {}
     }
+    Ok(answer)
+}
+
+async fn carry_out(
+    context: &Services,
+    caller: Caller,
+    project: ProjectKey,
+    Plan {
+        backups,
+        earlier,
+        basis,
+    }: Plan,
+    mut stopped: BTreeMap<ServiceKey, String>,
+) -> Answer<DeployReport> {
     let was_interrupted = !stopped.is_empty();
     let running = services(context, &project, true).await?;
     stopped.extend(running.into_iter().map(|one| (one.service, one.revision)));
@@ -122,14 +184,22 @@ async fn perform(context: &Services, call: Call<op::RollBackData>) -> Answer<Dat
     write(context, &caller, &project, Some(&record)).await?;
     let mut left = backups.clone();
     let restoring = Box::pin(restore(context, &caller, &mut record, &mut left));
-    let done = Box::pin(stored::go_back(
-        context,
-        caller.clone(),
-        project.clone(),
-        Some(basis),
-        restoring,
-    ))
-    .await;
+    let done = match basis {
+        Some(_) => {
+            Box::pin(stored::go_back(
+                context,
+                caller.clone(),
+                project.clone(),
+                basis,
+                restoring,
+            ))
+            .await
+        }
+        None => restoring.await.map(|()| DeployReport {
+            changed: true,
+            ..DeployReport::default()
+        }),
+    };
     // Whatever fails from here on leaves an interrupted rollback.
     record.daemon = None;
     let done = match done {
@@ -155,10 +225,7 @@ async fn perform(context: &Services, call: Call<op::RollBackData>) -> Answer<Dat
     let mut report = done?;
     report.notes.extend(notes?);
     report.services = services(context, &project, true).await?;
-    Ok(DataRollback {
-        backups,
-        report: Some(report),
-    })
+    Ok(report)
 }
 
 /// Starts what the rollback has stopped. Returns notes on the other services.

@@ -9,7 +9,8 @@ use dunlin_base::streams::frames::Frames;
 use dunlin_base::streams::{BackupReason, BackupRequest, Destination, Restore, StreamRequest};
 use dunlin_base::{Answer, Caller, Failure};
 use dunlin_core::data::backups::volumes_of;
-use dunlin_state::model::{Feature, ProjectKey};
+use dunlin_core::data::history;
+use dunlin_state::model::{Cause, Feature, ProjectKey};
 use futures::future::BoxFuture;
 
 use super::{bad, destination, split};
@@ -94,11 +95,58 @@ async fn save(context: &Data, project: &ProjectKey, caller: &Caller) -> Answer<(
     Ok(())
 }
 
+fn had(backup: &Backup, revisions: &[String]) -> bool {
+    revisions
+        .iter()
+        .all(|revision| backup.before_update.contains(&short(revision)))
+}
+
 /// The newest backup of each volume from the time when the project had the `earlier` revisions, and not all `present` ones.
 pub async fn before_update(
     context: &Data,
     project: &ProjectKey,
     [earlier, present]: [&[String]; 2],
+) -> Answer<Vec<Backup>> {
+    let fits = |backup: &Backup| had(backup, earlier) && !had(backup, present);
+    let found = newest(context, project, fits).await?;
+    if found.is_empty() {
+        let text = format!(
+            "{project} has no backup from before its last update that fits the version to which it would return; nothing was changed"
+        );
+        return Err(Failure(ErrorBody::new(ErrorCode::NoSuchItem, text).with_hint("'x-dunlin: {backup_before_update: true}' in its file makes such backups, and 'keep' removes them; `dunlin backup ls` lists the others")));
+    }
+    Ok(found)
+}
+
+/// The backups from before an update whose services are rolled back already. The project then had the `present` revisions,
+/// and no more than its `services`. Empty if there are none, or they were restored since.
+pub async fn before_undone_update(
+    context: &Data,
+    project: &ProjectKey,
+    (present, services): (&[String], usize),
+    is_interrupted: bool,
+) -> Answer<Vec<Backup>> {
+    let fits = |backup: &Backup| had(backup, present) && backup.before_update.len() <= services;
+    let found = newest(context, project, fits).await?;
+    let left = context.engine.ask(move |engine| {
+        let is_restored = found.iter().all(|backup| {
+            let line = history::active(engine, &backup.volume);
+            line.is_some_and(|line| line.cause == Cause::Restore && line.since >= backup.at)
+        });
+        if is_restored && !is_interrupted {
+            Vec::new()
+        } else {
+            found
+        }
+    });
+    Ok(left.await?)
+}
+
+/// The backups of the project's volumes from before the last update for which one fits.
+async fn newest(
+    context: &Data,
+    project: &ProjectKey,
+    fits: impl Fn(&Backup) -> bool,
 ) -> Answer<Vec<Backup>> {
     let (listing, asked) = (Listing::read(context, None).await?, project.clone());
     if let Some(fault) = listing.faults.first() {
@@ -111,27 +159,19 @@ pub async fn before_update(
         .engine
         .ask(move |engine| volumes_of(engine, &asked))
         .await?;
-    let had = |backup: &Backup, revisions: &[String]| {
-        revisions
-            .iter()
-            .all(|revision| backup.before_update.contains(&short(revision)))
-    };
     let mut found = listing.backups;
     found.retain(|backup| {
         volumes.contains(&backup.volume)
             && !backup.before_update.is_empty()
             && !backup.incomplete
             && !backup.foreign
-            && had(backup, earlier)
-            && !had(backup, present)
+            && fits(backup)
     });
     found.reverse();
-    let Some(revisions) = found.first().map(|newest| newest.before_update.clone()) else {
-        let text = format!(
-            "{project} has no backup from before its last update that fits the version to which it would return; nothing was changed"
-        );
-        return Err(Failure(ErrorBody::new(ErrorCode::NoSuchItem, text).with_hint("'x-dunlin: {backup_before_update: true}' in its file makes such backups, and 'keep' removes them; `dunlin backup ls` lists the others")));
-    };
+    let revisions = found
+        .first()
+        .map(|newest| newest.before_update.clone())
+        .unwrap_or_default();
     found.retain(|backup| backup.before_update == revisions && volumes.remove(&backup.volume));
     Ok(found)
 }

@@ -229,7 +229,10 @@ impl Attempt<'_> {
         };
         if goes_back {
             text += &match self.go_back(state).await {
-                Ok(()) => "; the project is rolled back".to_owned(),
+                Ok(()) => format!(
+                    "; the project is rolled back{}",
+                    self.advise_on_data().await?
+                ),
                 Err(Failure(error)) => {
                     format!("; the project is not rolled back: {}", reason(&error))
                 }
@@ -315,5 +318,21 @@ impl Attempt<'_> {
             .map(|one| (one.service, one.revision))
             .collect();
         Ok(())
+    }
+
+    /// The failed commit may have changed the data, which a rollback leaves as it is.
+    async fn advise_on_data(&self) -> Answer<String> {
+        let (project, asked) = (&self.source.project, self.source.project.clone());
+        let has_backup = self.context.engine.ask(move |engine| {
+            let mut services = engine.desired().services.iter();
+            services
+                .any(|(key, one)| one.spec.policy.backup_before_update && asked.has(key, &one.spec))
+        });
+        Ok(match has_backup.await? {
+            true => format!(
+                ", but not its data: `dunlin project rollback {project} --data` restores that"
+            ),
+            false => String::new(),
+        })
     }
 }
