@@ -166,21 +166,20 @@ pub(super) fn keep_rules(service: &mut Service, namespace: &str, others: &[Arc<S
 }
 
 impl Desired {
-    /// The secrets that several nodes have written at the same time, and on which data may depend. A database keeps the
-    /// password that it was created with, and that may be the value that has lost.
+    /// The secrets that several nodes have written at the same time, and that a service or a claim uses. The value that has
+    /// lost may be the password of a database, or the replacement for a leaked key.
     pub fn disputed_secrets(&self) -> impl Iterator<Item = &ItemKey> {
-        let guards_data = |secret: &&ItemKey| {
+        let is_used = |secret: &&ItemKey| {
             let item = self.items.secrets.get(*secret);
             item.is_some_and(|item| item.labels.contains_key(Keys::VOLUMES_LABEL))
                 || self.services.iter().any(|(key, service)| {
-                    service.spec.may_migrate_data()
-                        && mounted_items(&service.spec, key.namespace(), ItemKind::Secret)
-                            .any(|used| used == **secret)
+                    mounted_items(&service.spec, key.namespace(), ItemKind::Secret)
+                        .any(|used| used == **secret)
                 })
         };
         let all = self.items.concurrent.keys();
         all.filter(|secret| ProjectFiles::project(secret).is_none())
-            .filter(guards_data)
+            .filter(is_used)
     }
 }
 

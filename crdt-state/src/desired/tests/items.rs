@@ -242,7 +242,7 @@ fn the_losing_value_of_a_secret_outlives_compactions_until_a_write_has_seen_it()
     assert_eq!(
         a.snapshot().disputed_secrets().count(),
         0,
-        "no data uses it"
+        "nothing uses it"
     );
     assert_reads_the_same_from_disk(&a);
 

@@ -29,10 +29,10 @@ pub(super) fn faults(desired: &Desired) -> impl Iterator<Item = Fault> {
     });
     let secrets = desired.disputed_secrets().map(|secret| {
         let title = format!(
-            "secret {secret} was written on several nodes at the same time, and data may need the value that is not in force"
+            "secret {secret} was written on several nodes at the same time, and only one of the values is in force"
         );
         let next = format!(
-            "if the programs accept its passwords, run `dunlin secret choose {secret} current`; if not, `dunlin secret choose {secret} other`"
+            "`dunlin secret update {secret} FILE` sets a value that you know; `dunlin secret choose {secret} current` keeps this one, and `other` takes the other"
         );
         risk(&format!("secret/{secret}"), secret.namespace(), title, next)
     });
