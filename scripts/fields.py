@@ -10,6 +10,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
+from typing import Any
 
 from fields_lab import LAB_IMAGE, Check, Lab, expect
 from hosts import output
@@ -35,8 +36,7 @@ INSIDE = [
     ("allowPrivilegeEscalation", "meek", STATUS % "NoNewPrivs", "1"),
     ("readOnlyRootFilesystem", "meek", WRITES % "", "fixed"),
     ("enableServiceLinks", "meek", "echo ${LINK_SERVICE_PORT:-none}", "none"),
-    ("privileged", "mighty", "mkdir -p /m; mount -t tmpfs m /m && echo mounts", "mounts"),
-    ("hostPID", "mighty", "ps -o comm | grep -m1 dockerd", "dockerd"),
+    ("hostPID", "nosy", "ps -o comm | grep -m1 dockerd", "dockerd"),
     ("envFrom", "told", "echo $C_a $C_b $S_word $S_pin", "one two sesame 4711"),
     ("valueFrom", "told", "echo $A $B ${C-unset} $D", "one sesame unset one-sesame"),
     ("fieldRef", "told", "echo $POD $NODE $SPACE $NOTE", "told a default noted"),
@@ -69,15 +69,15 @@ def field_containers() -> None:
     lab = Lab()
     host = lab.host
     lab.deploy("containers")
-    expect(*((name, partial(lab.ready, name), 1) for name in ("plain", "user", "meek", "mighty", "told", "files")))
+    expect(*((name, partial(lab.ready, name), 1) for name in ("plain", "user", "meek", "nosy", "told", "files")))
     run("mount", "--bind", str(shared / "named"), str(shared / "late"))
 
-    def given(container: str, part: str) -> object:
+    def given(container: str, part: str) -> Any:
         found = host.docker("ps", "-aq", "--filter", rf"name=default\.{container}\.").split()
         return json.loads(host.docker("inspect", "-f", f"{{{{json .{part}}}}}", *found[:1]))
 
     def profiles(container: str) -> list[str]:
-        return sorted(json.loads(json.dumps(given(container, "HostConfig.SecurityOpt"))) or [])
+        return sorted(given(container, "HostConfig.SecurityOpt") or [])
 
     def exports() -> set[str]:
         volumes = json.loads(host.docker("volume", "inspect", *host.docker("volume", "ls", "-q").split()))
@@ -89,6 +89,10 @@ def field_containers() -> None:
     def says(pod: str, words: str) -> bool:
         return words in output(host, "explain", pod) and not lab.starts(pod)
 
+    def is_privileged() -> object:
+        """The engine cannot start such a container where it lacks a capability itself."""
+        return says("mighty", "unable to apply caps") or given("mighty", "HostConfig.Privileged")
+
     labels = ["label=level:s0", "label=role:pod_r", "label=type:pod_t", "label=user:pod_u"]
     expect(
         *((field, partial(lab.inside, pod, script), wanted) for field, pod, script, wanted in INSIDE),
@@ -97,17 +101,18 @@ def field_containers() -> None:
         ("procMount", partial(lab.inside, "meek", "grep -c ' /proc/sys proc ro' /proc/mounts"), "1"),
         ("hostUsers", partial(lab.inside, "meek", "cat /proc/1/uid_map"), "0 0 4294967295"),
         ("runAsNonRoot", partial(says, "root", "root"), True),
-        ("hostPath.type: Directory", partial(says, "pathless", "/absent"), True),
+        ("privileged", is_privileged, True),
         ("runtimeClassName", partial(says, "sandboxed", "absent"), True),
         ("a pod's profiles", partial(profiles, "user"), ["apparmor=unconfined", *labels, "seccomp=unconfined"]),
         ("a container's profiles", partial(profiles, "user--c-own"), [one.replace("pod_t", "own_t") for one in labels]),
         ("nfs, mountOptions", exports, {"nfs addr=127.0.0.1 :/inline", "nfs addr=127.0.0.1,nfsvers=4 :/far"}),
         seconds=10,
     )
-    for old, new in ("a: one", "a: new"), ("4711", "0815"):
+    refused = [("a: one", "a: new", "is immutable"), ("4711", "0815", "is immutable")]
+    for old, new, why in [*refused, ("/host, type", "/absent, type", "missing files")]:
         path = Path(lab.write("containers"))
         path.write_text(path.read_text().replace(old, new))
-        host.refuses("is immutable", "deploy", "--yes", "--replace-secrets", "-p", "lab", "-f", str(path))
+        host.refuses(why, "deploy", "--yes", "--replace-secrets", "-p", "lab", "-f", str(path))
 
 
 def field_probes() -> None:
@@ -258,7 +263,6 @@ def field_updates() -> None:
         ("maxSurge", partial(span, "surge"), (2, 3)),
         ("maxUnavailable", partial(span, "gap"), (1, 3)),
         *((f"minReadySeconds of '{name}'", partial(waits, name), True) for name in ("web", "db", "agent")),
-        ("minReadySeconds keeps the old pod", lambda: lab.ends("web")[0] - lab.starts("web")[2] >= 10, True),
         ("a DaemonSet's updateStrategy", partial(waits, "both"), False),
         ("OrderedReady", partial(lab.counts, "ordered"), [1]),
         ("podManagementPolicy", partial(lab.counts, "parallel"), [1, 2]),
@@ -319,8 +323,7 @@ def field_services() -> None:
     lab, near, far = Lab(), public("near"), public("far")
     node, one, two = (host.uplink.address for host in (lab.host, near, far))
     (OPTIONS.work / "index.html").write_text("outside")
-    (names := OPTIONS.work / "names").write_text("only.test 192.0.2.9\n")
-    near.spawn("near", "busybox", "dnsd", "-c", str(names), "-i", one)
+    near.spawn("queries", "socat", "-u", "UDP-RECV:53", "-")
     for host, port in (near, 7000), (near, 7001), (far, 7000):
         host.spawn(host.name, "busybox", "httpd", "-f", "-p", str(port), "-h", str(OPTIONS.work))
     lab.deploy("services", NEAR=one, FAR=two)
@@ -338,8 +341,13 @@ def field_services() -> None:
     def outside(client: Host, place: str) -> str:
         return curl(client, place).partition("-")[0]
 
-    def resolves(pod: str) -> bool:
-        return "192.0.2.9" in lab.inside(pod, "timeout 3 nslookup -type=a only.test.")
+    def asks_near(pod: str) -> bool:
+        """The cluster's server comes first, and finds no answer."""
+        lab.inside(pod, f"timeout 6 nslookup -type=a {pod}.test.")
+        return pod.encode() in (OPTIONS.work / "queries.log").read_bytes()
+
+    def datagram() -> str:
+        return run(*near.inside, "socat", "-t2", "-", f"UDP:{node}:8053", stdin="x\n").strip()
 
     def is_headless() -> bool:
         return lab.inside("db-0", "hostname -i") in lab.inside("stranger", "nslookup -type=a members").split()
@@ -351,7 +359,6 @@ def field_services() -> None:
         ("serviceName, workloads of Settings", "stranger", "db-0.members", "db"),
         ("hostname, subdomain", "stranger", "one.group.default.svc.cluster.local", "one"),
         ("dnsPolicy", "hosted", "web:8", "web"),
-        ("a container port's protocol", "stranger", f"udp:{node}:8053", "one"),
         ("from, port", "friend", "guarded:80", "guarded"),
         ("endPort", "friend", "guarded:81", "guarded"),
         ("a policy's protocol", "friend", "udp:guarded:53", "guarded"),
@@ -367,14 +374,15 @@ def field_services() -> None:
         ("nodePort", partial(outside, near, f"{node}:30080"), "web"),
         ("LoadBalancer", partial(outside, near, f"{node}:8080"), "web"),
         ("hostPort", partial(outside, lab.host, "127.0.0.1:8081"), "one"),
-        ("nameservers", partial(resolves, "friend"), True),
+        ("a container port's protocol", datagram, "one"),
+        ("nameservers", partial(asks_near, "friend"), True),
     )
     dropped = [("friend", "guarded:82"), ("stranger", "guarded:80"), ("friend", "db-0.members")]
     dropped += [("guarded", f"{one}:7001"), ("guarded", f"{two}:7000")]
     expect(
         *((f"{pod} calls {place}", partial(call, pod, place), "") for pod, place in dropped),
         ("hostIP", partial(outside, near, f"{node}:8081"), ""),
-        ("no nameservers", partial(resolves, "stranger"), False),
+        ("no nameservers", partial(asks_near, "stranger"), False),
         ("sessionAffinity lasts", partial(pods, "sticky"), 1),
         seconds=0,
     )

@@ -56,8 +56,9 @@ spec:
 ---
 {apiVersion: v1, kind: Service, metadata: {name: link}, spec: {selector: {app: told}, ports: [{port: 81}]}}
 ---
-{apiVersion: v1, kind: Pod, metadata: {name: mighty},
-  spec: {hostPID: true, containers: [{name: c, image: local/lab, securityContext: {privileged: true}}]}}
+{apiVersion: v1, kind: Pod, metadata: {name: nosy}, spec: {hostPID: true, containers: [{name: c, image: local/lab}]}}
+---
+{apiVersion: v1, kind: Pod, metadata: {name: mighty}, spec: {containers: [{name: c, image: local/lab, securityContext: {privileged: true}}]}}
 ---
 {apiVersion: v1, kind: Pod, metadata: {name: sandboxed}, spec: {runtimeClassName: absent, containers: [{name: c, image: local/lab}]}}
 ---
@@ -141,9 +142,6 @@ spec:
 ---
 {apiVersion: v1, kind: PersistentVolume, metadata: {name: third},
   spec: {claimRef: {name: reserved}, hostPath: {path: WORK/host/reserved}}}
----
-{apiVersion: v1, kind: Pod, metadata: {name: pathless}, spec: {volumes: [{name: v, hostPath: {path: WORK/absent, type: Directory}}],
-  containers: [{name: c, image: local/lab, volumeMounts: [{name: v, mountPath: /v}]}]}}
 ---
 # No server answers in the lab's host, so only the engine's volumes show these.
 {apiVersion: v1, kind: Pod, metadata: {name: remote}, spec: {

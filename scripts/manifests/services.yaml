@@ -1,4 +1,4 @@
-# The lab `field_services`. NEAR and FAR are hosts outside the cluster, and NEAR has a DNS server.
+# The lab `field_services`. NEAR and FAR are hosts outside the cluster, and NEAR records DNS queries.
 {apiVersion: apps/v1, kind: Deployment, metadata: {name: web}, spec: {replicas: 2,
   template: {metadata: {labels: {app: web}}, spec: {containers: [{name: c, image: local/lab, command: [serve, '80', '53'],
     ports: [{name: http, containerPort: 80}]}]}}}}

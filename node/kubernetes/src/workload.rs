@@ -284,10 +284,7 @@ fn make_lasting(workload: &mut Workload<'_>, fields: &Field<'_>) {
     if kind == "OnDelete" {
         strategy.get("type").warn("OnDelete has no effect: a deploy replaces the replicas one by one, or with `--canary N` only some");
     }
-    spec.update.monitor_ms = spec
-        .update
-        .monitor_ms
-        .max(fields.get("minReadySeconds").millis().unwrap_or(0));
+    read_min_ready(&fields.get("minReadySeconds"), spec);
     if workload.kind == "DaemonSet" {
         spec.mode = Mode::Global;
     }
@@ -298,6 +295,14 @@ fn make_lasting(workload: &mut Workload<'_>, fields: &Field<'_>) {
             == "OrderedReady";
         spec.policy.quorum = (count > 1).then(|| key.name().to_owned());
         check_retention(fields);
+    }
+}
+
+fn read_min_ready(field: &Field<'_>, spec: &mut ServiceSpec) {
+    let wanted = field.millis().unwrap_or(0);
+    spec.update.monitor_ms = spec.update.monitor_ms.max(wanted);
+    if wanted > 0 && spec.update.order == UpdateOrder::StartFirst {
+        field.warn("minReadySeconds delays only the next step of an update: an old pod stops as soon as its successor is ready");
     }
 }
 

@@ -173,3 +173,11 @@ fn long_starting_deadline_gets_a_warning() {
     };
     assert!(warned(3_600).contains("60 s late") && warned(60).is_empty());
 }
+
+#[test]
+fn old_pod_that_does_not_wait_for_min_ready_seconds_gets_a_warning() {
+    let warns = |kind, spec| warnings(&workload(kind, spec, SCRATCH)).contains("its successor");
+    assert!(warns("Deployment", "minReadySeconds: 5,"));
+    assert!(!warns("Deployment", "minReadySeconds: 0,"));
+    assert!(!warns("StatefulSet", "minReadySeconds: 5,"));
+}
