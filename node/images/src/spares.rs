@@ -14,8 +14,8 @@ const LOOK: Duration = Duration::from_secs(5);
 /// Images that a registry has, and failed fetches, wait for every twelfth look.
 const LOOKS_PER_ROUND: u64 = 12;
 
-/// Interval for checking that a copy still exists.
-const RECHECK: Duration = Duration::from_secs(3_600);
+/// Interval for checking that a copy still exists. It has no tag and no container, so `docker image prune` deletes it.
+const RECHECK: Duration = Duration::from_secs(60);
 
 /// The round in which a failure becomes an event.
 const REPORTED: u32 = 2;

@@ -1,0 +1,24 @@
+"""The scenario of `scripts/sites` with the spare copy of an image."""
+
+import json
+
+from clustered import IMAGE, form
+from internet import public, require, until
+
+
+def pruned_spare() -> None:
+    """the copy of an image that no registry has returns after `docker image prune`"""
+    one, two = public("one"), public("two")
+    form([one, two], [one])
+    web = {"image": IMAGE, "command": ["sleep", "999"], "stop_grace_period": "0s"}
+    one.ask("cordon", "two")
+    one.compose(json.dumps({"services": {"web": web}}))
+    one.ask("uncordon", "two")
+
+    def has_copy() -> bool:
+        return bool(two.docker("images", "--all", "--quiet").strip())
+
+    until("the second host has a copy", has_copy, 180)
+    two.docker("image", "prune", "--all", "--force")
+    require(not has_copy(), "the prune has spared the copy")
+    until("the copy is back", has_copy, 180)
