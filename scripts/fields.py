@@ -72,16 +72,17 @@ def field_containers() -> None:
     expect(*((name, partial(lab.ready, name), 1) for name in ("plain", "user", "meek", "nosy", "told", "files")))
     run("mount", "--bind", str(shared / "named"), str(shared / "late"))
 
-    def given(container: str, part: str) -> Any:
+    def given(container: str) -> dict[str, Any]:
         found = host.docker("ps", "-aq", "--filter", rf"name=default\.{container}\.").split()
-        return json.loads(host.docker("inspect", "-f", f"{{{{json .{part}}}}}", *found[:1]))
+        return dict(json.loads(host.docker("inspect", *found))[0]["HostConfig"])
 
     def profiles(container: str) -> list[str]:
-        return sorted(given(container, "HostConfig.SecurityOpt") or [])
+        return sorted(given(container)["SecurityOpt"] or [])
 
     def exports() -> set[str]:
         volumes = json.loads(host.docker("volume", "inspect", *host.docker("volume", "ls", "-q").split()))
-        return {"{type} {o} {device}".format(**one["Options"]) for one in volumes if one["Options"]}
+        options = [one["Options"] or {} for one in volumes]
+        return {f"{one['o']} {one['device']}" for one in options if one.get("type") == "nfs"}
 
     def is_control(script: str, wanted: str) -> bool:
         return lab.inside("plain", script) != wanted
@@ -91,7 +92,7 @@ def field_containers() -> None:
 
     def is_privileged() -> object:
         """The engine cannot start such a container where it lacks a capability itself."""
-        return says("mighty", "unable to apply caps") or given("mighty", "HostConfig.Privileged")
+        return says("mighty", "unable to apply caps") or given("mighty")["Privileged"]
 
     labels = ["label=level:s0", "label=role:pod_r", "label=type:pod_t", "label=user:pod_u"]
     expect(
@@ -105,7 +106,7 @@ def field_containers() -> None:
         ("runtimeClassName", partial(says, "sandboxed", "absent"), True),
         ("a pod's profiles", partial(profiles, "user"), ["apparmor=unconfined", *labels, "seccomp=unconfined"]),
         ("a container's profiles", partial(profiles, "user--c-own"), [one.replace("pod_t", "own_t") for one in labels]),
-        ("nfs, mountOptions", exports, {"nfs addr=127.0.0.1 :/inline", "nfs addr=127.0.0.1,nfsvers=4 :/far"}),
+        ("nfs, mountOptions", exports, {"addr=127.0.0.1 :/inline", "addr=127.0.0.1,nfsvers=4 :/far"}),
         seconds=10,
     )
     refused = [("a: one", "a: new", "is immutable"), ("4711", "0815", "is immutable")]

@@ -271,3 +271,23 @@ def kept_claims() -> None:
     host.ask("-n", "team", "down", "blog")
     host.ask("-n", "team", "down", "blog", "-v", "-y")
     until("the volume of a Compose project in a shared namespace is gone", lambda: not volumes())
+
+
+def restored_claim() -> None:
+    """a chart that brings a new password to a restored claim gets a warning, and its first deploy gets none"""
+    form([host := public("a")], [host])
+    host.ask("backup", "target", "add", "disk", str(OPTIONS.work / "backups"))
+    db = pod("db", box("c", f"echo $password >>/work/rows; {STAY}", envFrom=[{"secretRef": {"name": "keys"}}]))
+    del db["spec"]["volumes"][1]
+    chart = many("StatefulSet", db, volumeClaimTemplates=[{"metadata": {"name": "work"}}])
+
+    def deploy(password: str) -> str:
+        return told(host, "apply", "-p", "shop", "-f", write(data("Secret", "keys", password=password), chart))
+
+    require("is new" not in (text := deploy("first")), f"an empty claim gets a warning: {text}")
+    host.ask("backup", "run", "shop")
+    host.ask("down", "shop", "--volumes", "--yes")
+    host.ask("backup", "restore", "work-db-0")
+    require("the secret keys is new" in (text := deploy("second")), f"the restored claim gets no warning: {text}")
+    until("the pod has its data", lambda: host.ask("exec", "db-0", "cat", "/work/rows").split() == ["first", "second"])
+    require("is new" not in (text := deploy("second")), f"the warning is repeated: {text}")
