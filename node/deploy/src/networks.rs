@@ -5,7 +5,7 @@
 
 use dunlin_api::Snapshot;
 use dunlin_compose::Project;
-use dunlin_state::model::NetworkOptions;
+use dunlin_state::model::{NetworkOptions, RuntimeKind};
 
 pub(crate) fn join(project: &mut Project, snapshot: &Snapshot) {
     for service in &mut project.services {
@@ -19,6 +19,10 @@ pub(crate) fn join(project: &mut Project, snapshot: &Snapshot) {
                 let name = full.strip_prefix(&format!("{}/", key.namespace()));
                 let container = service.spec.container.get_or_insert_default();
                 (container.network_options).insert(name.unwrap_or(&full).to_owned(), options);
+                for constraint in container.constraints() {
+                    service.spec.require(constraint);
+                }
+                service.spec.runtime = RuntimeKind::Docker;
             }
         }
     }

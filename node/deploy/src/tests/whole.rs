@@ -379,6 +379,7 @@ fn a_single_service_gets_the_subnet_of_the_network_that_it_joins() {
             is_joined.then(|| "10.5.0.0/24".parse().unwrap())
         );
         assert_eq!(found.internal, is_joined);
+        dunlin_state::desired::check_spec(&web.spec).unwrap();
     }
 }
 
