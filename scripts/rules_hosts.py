@@ -2,6 +2,7 @@
 
 import json
 import subprocess
+import time
 from typing import Any
 
 from clustered import IMAGE, address, replicas
@@ -59,7 +60,7 @@ def absent_rules() -> None:
     deploy(4, True)
     require(one.nodes()["two"]["state"] != "alive", "the node is not down")
     require(UNLISTED in two.sh("nft list ruleset"), "the node has lost its old rules")
-    summary = json.loads(deploy(4, False, "--json", "--timeout=2s"))
+    summary = json.loads(deploy(4, True, "--json", "--timeout=2s"))
     found = [each["unconfirmed"]["nodes"] for each in summary["services"] if not each["converged"]]
     require(found == [["two"]], f"a repeated deploy reports {summary}")
 
@@ -167,25 +168,28 @@ def tampered() -> None:
     buckets = sorted(each["dev"] for each in qdiscs if each["kind"] == "tbf")
     port = next(each["dev"] for each in qdiscs if each["kind"] == "clsact" and each["dev"].startswith("veth"))
 
-    def limits() -> tuple[list[int], list[int]]:
+    def limits() -> tuple[list[int], list[bool]]:
         rates = sorted(
             each["options"]["rate"] for each in json.loads(one.sh("tc -json qdisc")) if each["kind"] == "tbf"
         )
-        filters = one.sh(f"tc filter show dev {port} egress; tc filter show dev {port} ingress")
-        return rates, [filters.count(f"to device {device})") for device in buckets]
+        hooks = [one.sh(f"tc filter show dev {port} {hook}") for hook in ("egress", "ingress")]
+        return rates, [f"to device {device})" in listed for device, listed in zip(buckets, hooks, strict=True)]
 
     whole = limits()
-    require(whole == ([187_500, 5_000_000], [1, 1]), f"the limits are {whole}")
+    require(whole == ([187_500, 5_000_000], [True, True]), f"the limits are {whole}")
     changes = [
         f"tc qdisc del dev {buckets[0]} root",
         f"tc qdisc change dev {buckets[1]} root handle 1: tbf rate 1gbit burst 1m limit 1m",
         f"tc qdisc del dev {buckets[0]} root; tc qdisc add dev {buckets[0]} root handle 1: pfifo",
         f"tc qdisc del dev {port} clsact",
+        f"tc filter del dev {port} ingress",
         f"ip link del {buckets[1]}",
     ]
     for change in changes:
         one.sh(change)
         until(f"the limits are back after `{change}`", lambda: limits() == whole, 15)
+    # One more review must find nothing to restore.
+    time.sleep(6)
     require(one.log().count("removed a limit of bandwidth") == len(changes), "the daemon has restored whole limits")
     require(one.sh(f"echo hi | socat -t 5 - TCP:{address(lab.known['app'])}:1") == "hi\n", "no call passes")
 

@@ -53,8 +53,7 @@ impl Shaped {
             for (_, device, rate) in directions(id, *limits) {
                 let Some(rate) = rate else { continue };
                 let has_bucket = qdiscs.iter().any(|qdisc| is_bucket(qdisc, &device, rate));
-                let redirects = filters.matches(&format!("to device {device})")).count();
-                is_whole &= has_bucket && redirects == ports.len();
+                is_whole &= has_bucket && redirects(&filters, &device) == ports.len();
                 // `tc` cannot replace a qdisc of another kind that has the same handle.
                 replaced.extend((!has_bucket).then(|| format!("qdisc del dev {device} root")));
             }
@@ -127,6 +126,14 @@ fn directions(
 ) -> impl Iterator<Item = (&'static str, String, Option<u64>)> {
     let both = [("egress", limits.inbound), ("ingress", limits.outbound)];
     (both.into_iter()).map(move |(hook, rate)| (hook, format!("{PREFIX}{hook:.1}{id:.10}"), rate))
+}
+
+/// Counts by the index of the action, because `tc` lists a port's filters of both directions under each hook.
+fn redirects(filters: &str, device: &str) -> usize {
+    let pattern = format!("to device {device})");
+    let actions = filters.split(&pattern).skip(1);
+    let indexes = actions.filter_map(|rest| rest.split_once("index ")?.1.split(' ').next());
+    BTreeSet::from_iter(indexes).len()
 }
 
 /// The kernel keeps a rate in whole bytes.
