@@ -10,7 +10,7 @@ from internet import OPTIONS, Host, require, until
 from mixed import former_program
 from recipes import with_own_folders
 
-RCLONE = ["rclone", "serve", "docker", "--cache-dir", "/var/cache/rclone", "--forget-state"]
+RCLONE = ["rclone", "serve", "docker", "--cache-dir", "/var/cache/rclone"]
 
 # A driver that mounts nothing, and hands out a folder of the host.
 FOLDERS = """
