@@ -9,7 +9,8 @@ from internet import public, require, until
 def pruned_spare() -> None:
     """the copy of an image that no registry has returns after `docker image prune`"""
     one, two = public("one"), public("two")
-    form([one, two], [one])
+    form([one, two], [one, two])
+    two.docker("rmi", IMAGE)
     web = {"image": IMAGE, "command": ["sleep", "999"], "stop_grace_period": "0s"}
     one.ask("cordon", "two")
     one.compose(json.dumps({"services": {"web": web}}))
