@@ -65,11 +65,13 @@ fn hosts_of(site: usize) -> Range<usize> {
 impl Fleet {
     fn live(&mut self) -> Checked {
         self.form()?;
-        let mut episodes: [fn(&mut Self) -> Checked; 9] = [
+        let mut episodes: [fn(&mut Self) -> Checked; 11] = [
             Self::split_site,
             Self::rest,
             Self::staged_update,
             Self::bad_update,
+            Self::stopped_sites,
+            Self::blocked_site,
             Self::harmful_update,
             Self::lost_hub,
             Self::offline_site,

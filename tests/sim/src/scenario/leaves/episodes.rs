@@ -117,6 +117,73 @@ impl Fleet {
         Ok(())
     }
 
+    /// Sites without replicas take turns too, although they have nothing to lose.
+    pub(super) fn stopped_sites(&mut self) -> Checked {
+        let run = |running| {
+            Ok::<_, String>(Command::SetRunning {
+                service: parse(TILL)?,
+                running,
+            })
+        };
+        self.order(vec![run(false)?]);
+        self.wait(20);
+        let (good, mut reached) = (self.revision(TILL), BTreeSet::new());
+        let deploy = self.version(TILL, MISSING_IMAGE)?;
+        self.order(vec![deploy, run(true)?]);
+        let bad = self.revision(TILL);
+        self.until("a bad update of stopped sites is rolled back", |fleet| {
+            let has_tried = |host: &usize| {
+                fleet.engine(*host).is_some_and(|leaf| {
+                    leaf.report()
+                        .claims
+                        .iter()
+                        .any(|claim| claim.revision == bad)
+                })
+            };
+            reached.extend((HUBS..fleet.world.hosts.len()).filter(has_tried));
+            fleet.revision(TILL) == good
+        })?;
+        require(
+            reached.len() == 1,
+            &format!("a bad update reaches one stopped site, and not {reached:?}"),
+        )?;
+        self.order(vec![run(false)?]);
+        self.wait(20);
+        let deploy = self.version(TILL, "good")?;
+        self.order(vec![deploy, run(true)?]);
+        self.settle()
+    }
+
+    /// The site that would go first lacks a label that the new version needs.
+    pub(super) fn blocked_site(&mut self) -> Checked {
+        let first = self.present().next().ok_or("a site is present")?;
+        let mut deploy = self.version(TILL, "good")?;
+        if let Command::Deploy { spec, .. } = &mut deploy {
+            spec.environment
+                .insert("STORE".to_owned(), "{{.Node.Labels.store}}".to_owned());
+        }
+        for site in self.sites().filter(|site| *site != first) {
+            self.label(site);
+        }
+        self.order(vec![deploy]);
+        self.until("the other sites do not wait for a blocked one", |fleet| {
+            fleet
+                .present()
+                .all(|site| fleet.is_updated(site, TILL) == (site != first))
+                && fleet.service(TILL).is_some_and(|till| till.rollout.done)
+        })?;
+        self.label(first);
+        self.settle()
+    }
+
+    fn label(&mut self, site: usize) {
+        let commands = hosts_of(site).map(|host| Command::SetLabels {
+            node: self.world.hosts[host].id,
+            labels: [("store".to_owned(), site.to_string())].into(),
+        });
+        self.order(commands.collect());
+    }
+
     /// The new version cuts the link of each site that runs it.
     pub(super) fn harmful_update(&mut self) -> Checked {
         let name = self.either();

@@ -1,0 +1,109 @@
+"""The scenarios of `scripts/sites` in which the state of one site must not upset the rest of a fleet."""
+
+import json
+
+from hosts import output
+from internet import OPTIONS, Host, found, public, require, until
+from shops import add_target, given, holders, join
+
+# Each start adds a line to the file of its site. The version `bad` fails everywhere, and `picky` at site b.
+TILL = """cd {}; echo $$VERSION >>$$DUNLIN_NAMESPACE
+case $$VERSION$$DUNLIN_NAMESPACE in bad* | picky*-b) exit 1; esac; exec sleep 999"""
+
+
+def fleet(sites: str) -> list[Host]:
+    hub, *leaves = (public(name) for name in ["hub", *(f"{site}1" for site in sites)])
+    found(hub)
+    for leaf in leaves:
+        join(hub, leaf, leaf.name[0])
+    return [hub, *leaves]
+
+
+def deploy(version: str, secrets: tuple[str, ...] = (), **more: object) -> list[str]:
+    """The words of a deploy."""
+    till = {
+        "command": ["sh", "-c", TILL.format(OPTIONS.work)],
+        "environment": {"VERSION": version},
+        "secrets": secrets,
+        "x-dunlin": {"runtime": "process"},
+    }
+    external = {name: {"external": True} for name in secrets}
+    project = {"x-dunlin": {"per": "site"}, "services": {"till": till, **more}, "secrets": external}
+    (file := OPTIONS.work / "compose.yaml").write_text(json.dumps(project))
+    return ["deploy", "-p", "p", "-f", str(file), "--timeout", "60s"]
+
+
+def versions() -> list[str]:
+    return [given(site).split()[-1] for site in "abc"]
+
+
+def site_secret() -> None:
+    """a site without its secret is an incident, holds no other site back, and catches up when it gets one"""
+    hub, *_ = fleet("bc")
+    (pin := OPTIONS.work / "pin").write_text("1")
+    for site in "bc":
+        hub.ask("-n", f"p--at-{site}", "secret", "create", "pin", str(pin))
+    tick = {
+        "command": ["sh", "-c", f"touch {OPTIONS.work}/ran-$$DUNLIN_NAMESPACE"],
+        "secrets": ["pin"],
+        "x-dunlin": {"runtime": "process", "schedule": "*/2 * * * * *"},
+    }
+    hub.ask(*deploy("1", ("pin",), tick=tick))
+    join(hub, public("a1"), "a")
+    fix = "dunlin -n p--at-a secret create pin FILE"
+    until("the run waits", lambda: fix in hub.ask("ps", "p--at-a/tick", "--json"))
+    incidents = {one["name"]: one["next"] for one in json.loads(output(hub, "status", "--json"))["incidents"]}
+    for name in "till", "tick":
+        require(fix in incidents.get(f"input-missing/p--at-a/{name}", ""), f"the incidents are {incidents}")
+    hub.refuses(fix, *deploy("2", ("pin",), tick=tick))
+    require([given(site) for site in "abc"] == ["", "1\n2", "1\n2"], "the other sites have waited for the first")
+    require("1 blocked" in hub.ask("rollout", "status", "p/till"), "the rollout does not name the site")
+    hub.ask("-n", "p--at-a", "secret", "create", "pin", str(pin))
+    until("the site catches up", lambda: given("a") == "2" and (OPTIONS.work / "ran-p--at-a").exists())
+    until("the incidents end", lambda: "Nothing is wrong" in output(hub, "status"))
+
+
+def site_stops() -> None:
+    """stopped sites get an update in turn, a deploy keeps a site's own stop, and a pause bars no restart"""
+    hub, *_ = fleet("abc")
+    hub.ask(*deploy("1"))
+    hub.ask("stop", "p/till")
+    hub.refuses("1 of 3 sites failed", *deploy("bad"))
+    hub.ask("rollback", "p/till")
+    require(["bad" in given(site) for site in "abc"] == [True, False, False], "a bad update has reached a second site")
+
+    hub.ask("stop", "p--at-a/till")
+    hub.ask(*deploy("2"))
+    require(versions() == ["1", "2", "2"] and not holders(hub, "p--at-a/till"), "a deploy has started a stopped site")
+    require("1 stopped" in hub.ask("rollout", "status", "p/till"), "the rollout does not name the stopped site")
+    hub.ask("start", "p/till")
+
+    hub.refuses("at b", *deploy("picky"))
+    for site, version in ("a", "picky"), ("c", "2"), ("a", "picky"):
+        before = given(site)
+        hub.ask("restart", f"p--at-{site}/till", "--timeout", "30s")
+        require(given(site) == f"{before}\n{version}", f"site {site} has started {given(site).split()}")
+    before = given("c")
+    hub.ask("rollback", "p/till")
+    require(versions() == ["2"] * 3 and given("c") == before, "the rollback has restarted a site that it had spared")
+
+
+def site_replaced() -> None:
+    """the copy on a removed device is no risk, and the removal of the project says where it has removed the data"""
+    hub, old = fleet("a")
+    add_target(hub)
+    db = {"command": ["sleep", "999"], "volumes": ["data:/data"], "x-dunlin": {"runtime": "process"}}
+    hub.compose(json.dumps({"x-dunlin": {"per": "site"}, "services": {"db": db}, "volumes": {"data": {}}}))
+    (next(OPTIONS.work.glob("a1/volumes/p--at-a/*data*")) / "f").write_text("row")
+    hub.ask("backup", "run", "p")
+    old.power_off()
+    hub.ask("remove", "a1", "--force")
+    join(hub, public("a2"), "a")
+    until("the site has its data", lambda: hub.ask("backup", "restore", "p--at-a"))
+    until("the replacement serves", lambda: holders(hub, "p--at-a/db") == ["a2"])
+    # A daemon that starts again knows the removed device only by its volumes.
+    hub.restart()
+    until("the hub has the site again", lambda: holders(hub, "p--at-a/db") == ["a2"], 120)
+    status = output(hub, "status")
+    require("older copies" not in status, status)
+    hub.refuses("was removed from a2, and is still on a1", "down", "p", "--volumes", "--yes")
