@@ -1,9 +1,10 @@
 """The scenarios of `scripts/sites` in which the state of one site must not upset the rest of a fleet."""
 
 import json
+import time
 
 from hosts import output
-from internet import OPTIONS, Host, found, public, require, until
+from internet import OPTIONS, Host, found, home, public, require, until
 from shops import add_target, given, holders, join
 
 # Each start adds a line to the file of its site. The version `bad` fails everywhere, and `picky` at site b.
@@ -52,6 +53,8 @@ def site_secret() -> None:
     join(hub, public("a1"), "a")
     fix = "dunlin -n p--at-a secret create pin FILE"
     until("the run waits", lambda: fix in hub.ask("ps", "p--at-a/tick", "--json"))
+    users = json.loads(hub.ask("-n", "p--at-b", "secret", "ls", "--json"))[0]["used_by"]
+    require(users == ["p--at-b/tick", "p--at-b/till"], f"the secret is used by {users}")
     incidents = {one["name"]: one["next"] for one in json.loads(output(hub, "status", "--json"))["incidents"]}
     for name in "till", "tick":
         require(fix in incidents.get(f"input-missing/p--at-a/{name}", ""), f"the incidents are {incidents}")
@@ -88,6 +91,41 @@ def site_stops() -> None:
     require(versions() == ["2"] * 3 and given("c") == before, "the rollback has restarted a site that it had spared")
 
 
+def site_offline() -> None:
+    """of the commands at an offline site and at the hub, the later counts; an overruled secret is reported"""
+    hub, leaf = public("hub"), home("a1", "port-restricted")
+    found(hub)
+    join(hub, leaf, "a", "--role", "operator:p--at-a")
+
+    def put(host: Host, verb: str, name: str, value: str) -> None:
+        (file := OPTIONS.work / "value").write_text(value)
+        host.ask("-n", "p--at-a", "secret", verb, name, str(file))
+
+    for name in "xy":
+        put(hub, "create", name, "first")
+    script = f"while cat $$DUNLIN_SECRETS_DIR/[xy] >{OPTIONS.work}/p--at-a; do sleep 0.2; done"
+    till = {"command": ["sh", "-c", script], "secrets": ["x", "y"], "x-dunlin": {"runtime": "process"}}
+    secrets = {name: {"external": True} for name in "xy"}
+    hub.compose(json.dumps({"x-dunlin": {"per": "site"}, "services": {"till": till}, "secrets": secrets}))
+    hub.refuses("would keep it", "label", "a1", "store-")
+    leaf.refuses("do it on a full node\n", "label", "a1", "ring=1")
+    leaf.uplink.cut()
+    put(hub, "update", "y", "hub")
+    for value in "one", "two", "site":
+        put(leaf, "update", "x", value)
+    leaf.ask("stop", "till")
+    # Time is the subject: the counters of these commands have run ahead of the clock by a second each.
+    time.sleep(6)
+    put(leaf, "update", "y", "site")
+    put(hub, "update", "x", "hub")
+    hub.ask("start", "--detach", "p/till")
+    leaf.uplink.cut(False)
+    until("the later commands count", lambda: given("a") == "hubsite" and holders(hub, "p--at-a/till"), 120)
+    until("the hub reports its lost value", lambda: "secret p--at-a/y was written" in output(hub, "status"))
+    put(hub, "update", "y", "new")
+    until("a new value settles it", lambda: given("a") == "hubnew" and "p--at-a/y" not in output(hub, "status"))
+
+
 def site_replaced() -> None:
     """the copy on a removed device is no risk, and the removal of the project says where it has removed the data"""
     hub, old = fleet("a")
@@ -96,9 +134,11 @@ def site_replaced() -> None:
     hub.compose(json.dumps({"x-dunlin": {"per": "site"}, "services": {"db": db}, "volumes": {"data": {}}}))
     (next(OPTIONS.work.glob("a1/volumes/p--at-a/*data*")) / "f").write_text("row")
     hub.ask("backup", "run", "p")
+    hub.refuses("that you may see", "backup", "restore", "p--at-b")
     old.power_off()
     hub.ask("remove", "a1", "--force")
     join(hub, public("a2"), "a")
+    until("the status names the remedy", lambda: "backup restore" in output(hub, "status"))
     until("the site has its data", lambda: hub.ask("backup", "restore", "p--at-a"))
     until("the replacement serves", lambda: holders(hub, "p--at-a/db") == ["a2"])
     # A daemon that starts again knows the removed device only by its volumes.

@@ -185,6 +185,10 @@ pub(super) async fn named(
             .find(|one| !says_more && one.namespace() == project)
             .cloned()
     });
+    if found.is_none() && !says_more && text.contains(INSTANCE_MARK) {
+        let message = format!("'{text}' has no volumes or backups that you may see");
+        return Err(Failure::usage(message));
+    }
     Ok(vec![found.unwrap_or(exact)])
 }
 

@@ -147,7 +147,7 @@ pub(super) async fn listed(
 }
 
 /// Whether a node in this state can stop replicas now. Other nodes do so when they are back.
-fn answers(state: NodeState) -> bool {
+pub(super) fn answers(state: NodeState) -> bool {
     match state {
         NodeState::Alive | NodeState::Suspect => true,
         NodeState::Down | NodeState::Left => false,

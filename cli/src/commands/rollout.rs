@@ -276,6 +276,14 @@ pub async fn back(args: &RollbackArgs, context: &mut Context) -> Result<Exit, Fa
             steered => steered?,
         };
         let status = context.client.rollout(&key).await?;
+        // An update that some sites had not proven is skipped, so the target may be older than the user expects.
+        if !status.sites.is_empty() && !context.json {
+            let image = context.client.inspect(&key).await?.spec.image.clone();
+            let revision = show::short(&status.revision);
+            context
+                .out
+                .note(format!("all sites return to revision {revision} {image}").trim_end())?;
+        }
         let target = Target::new(key).of_revision(status.revision).of_rollback();
         return progress::wait(&[target], &args.wait, context).await;
     };

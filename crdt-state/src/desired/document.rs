@@ -32,6 +32,7 @@ use super::command::Command;
 
 use super::draft::{Writes, draft};
 use super::engine::{Engine, EngineFault, Limits, Whole};
+use super::import::least_counter;
 use super::keys::{Aspect, Key, TrustKey};
 use super::pending::{Pending, Quarantine};
 use super::refused::LoadError;
@@ -330,7 +331,11 @@ impl Document {
         now: Now,
     ) -> Result<BTreeMap<String, Bytes>, Rejection> {
         let stamp = Stamp {
-            counter: self.table.next_counter(),
+            counter: self.table.next_counter().max(least_counter(
+                writes.keys(),
+                self.table.desired(),
+                now.wall,
+            )),
             actor: self.actor,
         };
         let author = cut(author, MAX_AUTHOR_BYTES);

@@ -6,13 +6,15 @@ use bytes::Bytes;
 use serde::Deserialize;
 
 use super::engine::{Registers, Whole};
-use super::keys::{Key, TrustKey};
+use super::keys::{Aspect, Key, TrustKey};
 use super::rebase::owner;
 use super::register::{Register, newest};
 use super::remote::MAX_COUNTER_LEAP;
 use super::rules::Voids;
-use super::{Document, MAX_CHANGE_BYTES, MAX_REGISTER_BYTES, Rejection, Setting, TOMBSTONE_AGE_MS};
-use crate::model::Delivery;
+use super::{
+    Desired, Document, MAX_CHANGE_BYTES, MAX_REGISTER_BYTES, Rejection, Setting, TOMBSTONE_AGE_MS,
+};
+use crate::model::{Delivery, INSTANCE_MARK};
 
 /// Registers by their keys, as their authors signed them.
 pub type Signed = BTreeMap<String, Bytes>;
@@ -52,6 +54,32 @@ pub fn import_parts(registers: Signed) -> Vec<Signed> {
         room = room.saturating_sub(bytes);
     }
     parts
+}
+
+/// The least counter for a change of these registers. An offline site and the hubs count apart for days, so their counters
+/// say nothing about which command came later. A command that both may give therefore counts at least the seconds since
+/// 2020. A wrong clock can only decide between concurrent writes, as the counters would.
+pub(super) fn least_counter<'a>(
+    mut keys: impl Iterator<Item = &'a Key>,
+    desired: &Desired,
+    wall: u64,
+) -> u64 {
+    const EPOCH_S: u64 = 1_577_836_800;
+    let is_shared = |key: &Key| match key {
+        Key::Item(_, item) => item.namespace().contains(INSTANCE_MARK),
+        Key::Service(key, Aspect::Run | Aspect::Scale) | Key::Ask(key, _) => desired
+            .services
+            .get(&key.template())
+            .is_some_and(|known| known.is_template()),
+        _ => false,
+    };
+    let seconds = (wall / 1_000).saturating_sub(EPOCH_S);
+    // Other nodes would refuse the stamp of a clock that is a century ahead.
+    if seconds < MAX_COUNTER_LEAP / 2 && keys.any(is_shared) {
+        seconds
+    } else {
+        0
+    }
 }
 
 /// The records of trust, together with those that are about to be written.

@@ -29,9 +29,13 @@ impl NotAllowed {
             .iter()
             .filter_map(|c: &Credential| c.verified().role());
         let is_confined = roles.any(Role::is_confined);
+        let is_of_site = !["node", "rebalancing", "quota", "trust"]
+            .iter()
+            .any(|kind| key.starts_with(kind));
         Self {
             message: format!("{me} may not {}", deed(key, is_confined)),
             hint: match engine.is_leaf() {
+                true if is_confined || !is_of_site => "do it on a full node".to_owned(),
                 true => format!(
                     "do it on a full node, or let this leaf manage its site: {}",
                     role_command(engine, "operator:PROJECT--at-SITE")

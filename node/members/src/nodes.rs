@@ -70,14 +70,15 @@ fn check_site(engine: &Engine, node: NodeId, labels: &BTreeMap<String, String>) 
             .into_iter()
             .filter(|copy| copy.node == node && copy.counts),
     );
-    let user = desired.instances_on(node).find(|(key, service)| {
+    let users = desired.instances_on(node).filter(|(key, service)| {
         service.running
             && is_of_site(key)
             && data
                 .iter()
                 .any(|copy| copy.held.volume.is_used_by(key, &service.spec.volumes))
     });
-    user.map_or(Ok(()), |(key, _)| {
+    let users = Vec::from_iter(users.map(|(key, _)| key.to_string()));
+    users.first().map_or(Ok(()), |key| {
         Err(Failure(
             ErrorBody::new(
                 ErrorCode::Refused,
@@ -85,7 +86,7 @@ fn check_site(engine: &Engine, node: NodeId, labels: &BTreeMap<String, String>) 
             )
             .with_hint(format!(
                 "move the data to a neighbour, or give it up with `dunlin stop {}`",
-                key.namespace()
+                users.join(" ")
             )),
         ))
     })
@@ -101,6 +102,11 @@ pub async fn set_labels(context: &Members, call: Call<op::Labels>) -> Answer<Cha
             Ok::<_, Failure>((node, intent.map(|i| i.labels.clone()).unwrap_or_default()))
         })
         .await??;
+    let removed = request.remove.clone();
+    context
+        .engine
+        .ask(move |engine| check_removal(engine, node, &removed))
+        .await??;
     labels.extend(request.set);
     for key in &request.remove {
         labels.remove(key);
@@ -112,4 +118,21 @@ pub async fn set_labels(context: &Members, call: Call<op::Labels>) -> Answer<Cha
         .await??;
     let command = Command::SetLabels { node, labels };
     context.change(&caller, command).await
+}
+
+/// Refuses to remove a label that the node would keep. Removing another value than the node's own brings that one back.
+fn check_removal(engine: &Engine, node: NodeId, keys: &[String]) -> Answer<()> {
+    let Some(own) = engine
+        .register(node)
+        .map(|register| &register.report.labels)
+    else {
+        return Ok(());
+    };
+    let present = engine.desired().labels_of(node, own);
+    let stays = |key: &&String| own.contains_key(*key) && own.get(*key) == present.get(*key);
+    keys.iter().find(stays).map_or(Ok(()), |key| {
+        let text = format!("the node has the label '{key}' from its ticket or command line, so it would keep it; nothing was changed");
+        let hint = format!("give it another value with {key}=VALUE");
+        Err(Failure(ErrorBody::new(ErrorCode::Refused, text).with_hint(hint)))
+    })
 }

@@ -415,7 +415,8 @@ pub(crate) async fn sealed(
 pub(crate) fn summary(engine: &Engine, kind: ItemKind, key: &ItemKey, item: &Item) -> ItemSummary {
     let services = engine.desired().services.iter();
     let uses = services.filter(|(service, s)| {
-        items_of(&s.spec, service.namespace(), kind).any(|used| used == *key)
+        s.jobs.run.is_none()
+            && items_of(&s.spec, service.namespace(), kind).any(|used| used == *key)
     });
     ItemSummary {
         name: key.clone(),

@@ -10,6 +10,7 @@ use dunlin_state::model::{Phrase, ServiceKey};
 
 use super::graph::GraphArgs;
 use super::{complete, one, page, parameters, state};
+use crate::commands::end::answers;
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::words::{self, Since};
@@ -191,6 +192,9 @@ async fn follow(
             .iter()
             .flat_map(|asked| asked.jobs.iter().map(|job| (job, &asked.runs[..]))),
     );
+    if let Some(site) = open.first().and_then(|(job, _)| job.site()) {
+        note_absence(site, context).await?;
+    }
     let (mut ended, mut warned) = (Vec::new(), BTreeSet::new());
     while !open.is_empty() {
         tokio::time::sleep(LOOK_EVERY).await;
@@ -222,6 +226,20 @@ async fn follow(
         _ => {}
     }
     Ok(if failed == 0 { Exit::Ok } else { Exit::Failed })
+}
+
+/// The wait for a site that is away may take days. The caller may lack the right to list nodes, which must not end it.
+async fn note_absence(site: &str, context: &mut Context) -> Result<(), Failure> {
+    let mut nodes = context.client.nodes().await.unwrap_or_default();
+    nodes.retain(|node| {
+        node.site().eq_ignore_ascii_case(site) || node.name.eq_ignore_ascii_case(site)
+    });
+    if !nodes.is_empty() && !nodes.iter().any(|node| answers(node.state)) {
+        context.out.note(format!(
+            "site {site} does not answer, and begins the run when it returns"
+        ))?;
+    }
+    Ok(())
 }
 
 /// The runs at the head of the list that have ended; if there are none, why the first one waits.

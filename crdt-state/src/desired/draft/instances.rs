@@ -154,31 +154,40 @@ impl Draft {
         Ok(())
     }
 
-    /// A stop, start or scale of the template applies to all sites, also where it changes nothing in the template.
-    /// The start that comes with a deploy does not: a site may have stopped its instance to restore its data.
+    /// A stop, start or scale of the template applies to all sites, so it is written also where it changes nothing here: an
+    /// offline site may have said otherwise. The start that comes with a deploy does not apply to them, since a site may
+    /// have stopped its instance to restore its data.
     pub(super) fn overrule_sites(&mut self, command: &Command, all: &[Command]) {
-        let is_deployed = |key: &ServiceKey| {
+        let known = command
+            .service()
+            .and_then(|key| self.desired.services.get_key_value(key));
+        let Some((key, _)) = known.filter(|(_, service)| service.is_template()) else {
+            return;
+        };
+        let states = || instances_in(&self.desired.instances, key).map(|(_, state)| state);
+        let is_deployed = || {
             all.iter()
                 .any(|other| matches!(other, Command::Deploy { service, .. } if service == key))
         };
-        let states =
-            |template| instances_in(&self.desired.instances, template).map(|(_, state)| state);
-        let (service, aspect, value) = match command {
-            Command::Scale { service, replicas }
-                if states(service).any(|state| state.replicas.is_some()) =>
-            {
-                (service, Aspect::Scale, json(replicas))
-            }
-            Command::SetRunning { service, running }
-                if states(service).any(|state| state.running == Some(!running))
-                    && !(*running && is_deployed(service)) =>
-            {
-                (service, Aspect::Run, json(running))
+        let (aspect, value) = match command {
+            Command::Scale { replicas, .. } => (Aspect::Scale, json(replicas)),
+            Command::SetRunning { running, .. } => {
+                let differs = states().any(|state| state.running == Some(!running));
+                // The write would cancel requested runs, and repeat the slots that have done their work.
+                let is_idle = states()
+                    .all(|state| state.jobs.asks.is_empty() && state.jobs.ended.slots.is_empty());
+                let applies = match is_deployed() {
+                    true => differs && !running,
+                    false => differs || is_idle,
+                };
+                if !applies {
+                    return;
+                }
+                (Aspect::Run, json(running))
             }
             _ => return,
         };
-        self.writes
-            .insert(Key::Service(service.clone(), aspect), value);
+        self.writes.insert(Key::Service(key.clone(), aspect), value);
     }
 
     /// Takes the instances out of the services again, and keeps what the commands have changed in them.

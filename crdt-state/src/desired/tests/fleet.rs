@@ -213,3 +213,59 @@ fn a_replica_that_may_change_its_host_writes_to_no_bind_mount() {
         );
     }
 }
+
+fn start(name: &str) -> Command {
+    Command::SetRunning {
+        service: key(name),
+        running: true,
+    }
+}
+
+fn runs_at_a(document: &Document) -> bool {
+    derived(document).services[&key("shop--at-a/till")].running
+}
+
+#[test]
+fn a_deploy_keeps_the_stop_of_one_site() {
+    let mut hub = hub();
+    write(&mut hub, stop("shop--at-a/till"), NOW);
+    let commands = [deploy("shop/till", template("till:2")), start("shop/till")];
+    hub.propose(&commands, "ada", at(NOW)).unwrap();
+    assert!(!runs_at_a(&hub));
+    write(&mut hub, start("shop/till"), NOW);
+    assert!(runs_at_a(&hub));
+}
+
+#[test]
+fn the_later_command_counts_although_the_other_side_has_written_more() {
+    for hub_is_later in [true, false] {
+        let (mut hub, mut leaf) = (hub(), signed(2, with_role(5, "operator:shop--at-a")));
+        import(&mut leaf, &share(&hub, "a"));
+        let (at_hub, at_leaf) = match hub_is_later {
+            true => (NOW + 20_000, NOW + 10_000),
+            false => (NOW + 10_000, NOW + 20_000),
+        };
+        for count in 2..6 {
+            match hub_is_later {
+                true => write(&mut leaf, scale("shop--at-a/till", count), at_leaf),
+                false => write(&mut hub, scale("shop--at-b/till", count), at_hub),
+            };
+        }
+        write(&mut leaf, stop("shop--at-a/till"), at_leaf);
+        write(&mut hub, start("shop/till"), at_hub);
+        import(&mut hub, &share(&leaf, "a"));
+        import(&mut leaf, &share(&hub, "a"));
+        assert_eq!([runs_at_a(&hub), runs_at_a(&leaf)], [hub_is_later; 2]);
+    }
+}
+
+#[test]
+fn a_clock_that_is_far_ahead_does_not_cut_a_site_off() {
+    let (desired, run) = (
+        hub().snapshot(),
+        crate::desired::keys::Key::Service(key("shop--at-a/till"), Aspect::Run),
+    );
+    let least = |wall| crate::desired::import::least_counter([&run].into_iter(), &desired, wall);
+    assert!(least(NOW) > 0);
+    assert_eq!([least(0), least(9_000_000_000_000)], [0, 0]);
+}

@@ -173,7 +173,11 @@ pub fn groups(engine: &Engine, key: &ServiceKey, template: &Service) -> Vec<Site
         let revisions = BTreeSet::from_iter(claims.filter(|claim| claim.slot.service == *key).map(
             |claim| {
                 known
-                    .get(&claim.revision)
+                    .get(
+                        &desired
+                            .after_restart(key, &claim.revision)
+                            .unwrap_or_else(|| claim.revision.clone()),
+                    )
                     .copied()
                     .unwrap_or(&claim.revision)
                     .clone()

@@ -281,9 +281,9 @@ impl<'a> Replicas<'a> {
             }
         }
         let lost = self.lost_node(key, service, held);
-        let of_data = refusals
-            .iter()
-            .find(|reason| lost.is_some() && matches!(reason, Reason::DataElsewhere(_)));
+        let of_data = refusals.iter().find(|reason| {
+            (lost.is_some() || key.is_instance()) && matches!(reason, Reason::DataElsewhere(_))
+        });
         let next = of_data.map_or_else(
             || format!("`dunlin explain {key}` says what each node lacks"),
             |reason| reason.fix(),
