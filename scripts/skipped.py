@@ -50,5 +50,7 @@ def failed_migration() -> None:
     host.refuses("only their data goes back", "project", "rollback", "p", "--data")
     host.ask("project", "rollback", "p", "--data", "--yes")
     until("the second version runs on its own data", lambda: rows.read_text().split() == ["1", "2", "2"])
+    host.refuses("would follow an earlier rollback", "project", "rollback", "p", "--data", "--yes")
+    host.ask("project", "rollback", "p")
     host.ask("project", "rollback", "p", "--data", "--yes")
     until("the first version runs on its own data", lambda: rows.read_text().split() == ["1", "1"])

@@ -415,10 +415,14 @@ pub(super) async fn undone(
             .keys()
             .all(|key| stored.versions.services(version).contains(key))
     {
+        let why = match stored.versions.differing(version, &stored.marks).is_empty() {
+            true => "would change no service, so no backup belongs to it",
+            false => "would follow an earlier rollback, so its backup is not certain",
+        };
         return Err(Failure::new(
             ErrorCode::Refused,
             format!(
-                "a rollback of {project} would change no service, so no backup belongs to it; `dunlin backup ls {project}` lists the backups, and `dunlin backup restore {project} --at ID` restores one while the project is stopped"
+                "a rollback of {project} {why}; `dunlin backup ls {project}` lists the backups, and `dunlin backup restore {project} --at ID` restores one while the project is stopped"
             ),
         ));
     }
