@@ -6,7 +6,6 @@ import time
 from typing import Any
 
 from clustered import IMAGE, address, replicas
-from hosts import output
 from internet import OPTIONS, Host, require, until
 from rules import ECHO, LISTED, TCP, UDP, UNLISTED, Lab, service
 from swarm import docker
@@ -194,7 +193,8 @@ def tampered() -> None:
     require(one.sh(f"echo hi | socat -t 5 - TCP:{address(lab.known['app'])}:1") == "hi\n", "no call passes")
 
     def firewall() -> dict[str, str]:
-        return next(dict(each) for each in json.loads(output(one, "doctor", "--json")) if each["name"] == "firewall")
+        checks = json.loads(one.sh(f"{OPTIONS.binary} --host {one.api} doctor --json || true"))
+        return next(dict(each) for each in checks if each["name"] == "firewall")
 
     require(firewall()["status"] == "ok", str(firewall()))
     saved = one.sh("iptables-save")
