@@ -285,7 +285,7 @@ def restored_claim() -> None:
         return told(host, "apply", "-p", "shop", "-f", write(data("Secret", "keys", password=password), chart))
 
     require("is new" not in (text := deploy("first")), f"an empty claim gets a warning: {text}")
-    host.ask("backup", "run", "shop")
+    host.ask("backup", "run", "work-db-0")
     host.ask("down", "shop", "--volumes", "--yes")
     host.ask("backup", "restore", "work-db-0")
     require("the secret keys is new" in (text := deploy("second")), f"the restored claim gets no warning: {text}")

@@ -62,10 +62,19 @@ pub enum Tail {
     Last(u32),
 }
 
+impl Tail {
+    fn lines(self) -> Option<u32> {
+        match self {
+            Self::All => None,
+            Self::Last(lines) => Some(lines),
+        }
+    }
+}
+
 /// Prints lines as they arrive. Unreachable nodes are named on standard error and make the exit code 3, since lines are
 /// missing.
 pub async fn run(args: &LogsArgs, context: &mut Context) -> Result<Exit, Failure> {
-    let tail = args.tail(context).await?;
+    let tail = args.tail(context).await?.lines();
     let services = match (&args.selector, args.services.is_empty()) {
         (Some(selector), _) => context.selected(selector).await?,
         (None, true) if args.all => all(context).await?,
@@ -89,10 +98,7 @@ pub async fn run(args: &LogsArgs, context: &mut Context) -> Result<Exit, Failure
         let query = LogQuery {
             container: args.container.clone(),
             slot,
-            tail: match tail {
-                Tail::All => None,
-                Tail::Last(lines) => Some(lines),
-            },
+            tail,
             since: args.since.map(|s| s.instant(context.out.now())),
             grep: args.grep.clone(),
             previous: wants_past,
