@@ -11,13 +11,16 @@ use dunlin_base::handle::Request;
 use dunlin_base::streams::{IncomingStream, Opener, Stream};
 use dunlin_core::engine::Engine;
 use dunlin_core::handover::Task;
-use dunlin_core::io::{Effect, Input, Running, RuntimeCommand, RuntimeEvent, Workload, WorkloadId};
+use dunlin_core::io::{
+    Effect, Input, ReportPart, Running, RuntimeCommand, RuntimeEvent, Workload, WorkloadId,
+};
 use dunlin_gossip::net::RpcError;
 use dunlin_gossip::replication::ProposalId;
 use dunlin_runtime::{SecretVault, VolumeRoot};
 use dunlin_state::Now;
 use dunlin_state::desired::Rejection;
 use dunlin_state::model::{Availability, NodeId};
+use dunlin_state::route::digest_of_calls;
 use futures::future::BoxFuture;
 use tokio::sync::{mpsc, oneshot};
 
@@ -266,7 +269,8 @@ impl State {
                     .map(|answer| (at, Input::Secret(answer)))
             }
             Effect::Changed(changed) if changed.desired => {
-                return node.vault.set_items(&node.engine.desired().items);
+                node.vault.set_items(&node.engine.desired().items);
+                Some((at, Input::Report(node.loaded_rules())))
             }
             Effect::Handover(task) => {
                 return node
@@ -295,6 +299,18 @@ impl Node {
             replicas: BTreeMap::new(),
             rivals: Vec::new(),
         }
+    }
+
+    /// A daemon reports the rules that its kernel has loaded. These nodes have no packet filter, and confirm them at once.
+    fn loaded_rules(&self) -> ReportPart {
+        let desired = self.engine.desired();
+        let digests = desired.services.iter().map(|(key, service)| {
+            (
+                key.clone(),
+                digest_of_calls(&desired.rules_of(key, &service.spec)),
+            )
+        });
+        ReportPart::Rules(digests.filter(|(_, digest)| !digest.is_empty()).collect())
     }
 
     fn run(&mut self, command: RuntimeCommand) -> Option<RuntimeEvent> {
