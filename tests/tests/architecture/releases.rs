@@ -11,6 +11,7 @@ const FOREIGN_WORDS: &[&str] = &[
     "crdt-state/model/src/template.rs",
     "node/runtime/src/docker/execute.rs",
     "cli/src/commands/deploy/takeover/docker.rs",
+    "cli/src/commands/doctor/engine_rules.rs",
     "cli/src/commands/doctor/managers.rs",
     "cli/src/commands/https.rs",
     "node/api/src/credential_helper.rs",
