@@ -6,6 +6,7 @@ import time
 from typing import Any
 
 from clustered import IMAGE, address, replicas
+from forge import TOKEN, URL, Forge
 from internet import OPTIONS, Host, require, until
 from rules import ECHO, LISTED, TCP, UDP, UNLISTED, Lab, service
 from swarm import docker
@@ -93,6 +94,27 @@ def absent_rules() -> None:
     deploy(0, False)
     app["x-dunlin"]["callers"] = []
     deploy(4, True)
+
+
+def absent_git() -> None:
+    """a commit that tightens rules stays deployed, and its result names the node that is down"""
+    forge, lab = Forge(), Lab()
+    one = lab.one
+
+    def push(*egress: str) -> None:
+        app = {**service("", "sleep 9999", egress=egress), "deploy": {"mode": "global"}}
+        del app["cap_add"]
+        forge.push("page", compose=json.dumps({"services": {"app": app}}))
+
+    push(LISTED, UNLISTED)
+    (token := OPTIONS.work / "token").write_text(TOKEN)
+    one.ask("git", "add", "site", URL, "--token-file", str(token), "--every", "1h")
+    lab.two.daemon.kill()
+    until("the node is down", lambda: one.nodes()["two"]["state"] == "down")
+    push(LISTED)
+    ends(one, 4, True, "git", "sync", "site", "--alone")
+    last = json.loads(one.ask("git", "show", "site", "--json"))["runs"][0]
+    require(last["phase"] == "deployed" and NOT_YET in last["reason"], f"the run is {last}")
 
 
 def foreign_callers() -> None:
