@@ -52,7 +52,7 @@ def site_secret() -> None:
     hub.ask(*deploy("1", ("pin",), tick=tick))
     join(hub, public("a1"), "a")
     fix = "dunlin -n p--at-a secret create pin FILE"
-    until("the run waits", lambda: fix in hub.ask("ps", "p--at-a/tick", "--json"))
+    until("the run waits", lambda: any(fix in line and "tick" in line for line in hub.ask("ps").splitlines()))
     users = json.loads(hub.ask("-n", "p--at-b", "secret", "ls", "--json"))[0]["used_by"]
     require(users == ["p--at-b/tick", "p--at-b/till"], f"the secret is used by {users}")
     incidents = {one["name"]: one["next"] for one in json.loads(output(hub, "status", "--json"))["incidents"]}
