@@ -262,9 +262,10 @@ impl Context {
         let list = self.client.volume_list(&VolumeQuery::default()).await?;
         let known = list.volumes.iter().map(|known| &known.volume);
         let driven = list.driven.iter().map(|known| &known.volume);
-        let known = std::collections::BTreeSet::from_iter(known.chain(driven));
+        let driven = driven.filter(|one| known.clone().all(|other| other != *one));
+        let all = Vec::from_iter(known.clone().chain(driven));
         Ok(self
-            .volume_among(text, known.iter().copied())?
+            .volume_among(text, all.iter().copied())?
             .unwrap_or(exact))
     }
 

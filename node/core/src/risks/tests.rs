@@ -419,6 +419,7 @@ fn egress_to_a_name_of_extra_hosts_is_refused() {
 #[test]
 fn a_service_keeps_the_data_of_a_driver_although_no_node_reports_it() {
     let mut driven = database("nas:/db:cache");
+    driven.runtime = dunlin_state::model::RuntimeKind::Docker;
     let options = serde_json::json!({"volume_drivers": {"nas": {"driver": "rclone"}}});
     driven.container = serde_json::from_value(options).unwrap();
     driven.placement.constraints.extend(

@@ -1,6 +1,7 @@
 //! The mounts that a process sees, from `/proc/PID/mountinfo` (proc(5)).
 
 use std::collections::BTreeSet;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
@@ -25,7 +26,10 @@ impl Mounts {
         let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
         processes.filter_map(move |entry| {
             let pid = entry.file_name().to_str()?.parse().ok()?;
-            let is_new = known.insert(fs::read_link(entry.path().join("ns/mnt")).ok()?);
+            let namespace = fs::read_link(entry.path().join("ns/mnt")).ok()?;
+            // A process sees only the mounts below its root, and the kernel's threads may have another one.
+            let root = fs::metadata(entry.path().join("root")).ok()?;
+            let is_new = known.insert((namespace, root.dev(), root.ino()));
             is_new.then(|| Self::of(pid).ok())?
         })
     }
