@@ -263,9 +263,9 @@ fn the_later_command_counts_although_the_other_side_has_written_more() {
 fn a_clock_that_is_far_ahead_does_not_cut_a_site_off() {
     let (desired, run) = (
         hub().snapshot(),
-        crate::desired::keys::Key::Service(key("shop--at-a/till"), Aspect::Run),
+        keys::Key::Service(key("shop--at-a/till"), Aspect::Run),
     );
-    let least = |wall| crate::desired::import::least_counter([&run].into_iter(), &desired, wall);
+    let least = |wall| import::least_counter([&run].into_iter(), &desired, wall);
     assert!(least(NOW) > 0);
     assert_eq!([least(0), least(9_000_000_000_000)], [0, 0]);
 }

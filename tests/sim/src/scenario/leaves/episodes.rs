@@ -9,6 +9,7 @@ use rand::RngExt;
 use super::{AGENT, Checked, Fleet, HUBS, PAIRS, TILL, hosts_of, parse, require};
 use crate::runtime::MISSING_IMAGE;
 use crate::workload;
+use crate::world::SECOND;
 
 impl Fleet {
     fn either(&mut self) -> &'static str {
@@ -131,18 +132,23 @@ impl Fleet {
         let deploy = self.version(TILL, MISSING_IMAGE)?;
         self.order(vec![deploy, run(true)?]);
         let bad = self.revision(TILL);
-        self.until("a bad update of stopped sites is rolled back", |fleet| {
+        // The failure and the rollback take less than a second.
+        for _ in 0..600 {
+            self.world.run_until(self.world.now + SECOND / 20);
             let has_tried = |host: &usize| {
-                fleet.engine(*host).is_some_and(|leaf| {
+                self.engine(*host).is_some_and(|leaf| {
                     leaf.report()
                         .claims
                         .iter()
                         .any(|claim| claim.revision == bad)
                 })
             };
-            reached.extend((HUBS..fleet.world.hosts.len()).filter(has_tried));
-            fleet.revision(TILL) == good
-        })?;
+            reached.extend((HUBS..self.world.hosts.len()).filter(has_tried));
+        }
+        require(
+            self.revision(TILL) == good,
+            "a bad update of stopped sites is rolled back",
+        )?;
         require(
             reached.len() == 1,
             &format!("a bad update reaches one stopped site, and not {reached:?}"),
