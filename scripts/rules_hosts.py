@@ -82,6 +82,7 @@ def absent_rules() -> None:
     until("the daemon answers", one.nodes)
     near["x-dunlin"] = {"callers": [], "egress": []}
     deploy(0, False)
+    ends(one, 4, True, "namespace", "set", "shops", "--max-egress", "none")
     app["x-dunlin"] = {"egress": []}
     deploy(4, True)
 

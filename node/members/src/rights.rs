@@ -10,6 +10,7 @@ use std::time::Duration;
 use dunlin_api::{ErrorCode, NamespaceRights, RightsChange, Verb, op};
 use dunlin_base::{Answer, Call, Caller, Failure, enforcement};
 use dunlin_core::engine::Engine;
+use dunlin_core::hosts::loose_rules;
 use dunlin_state::desired::{Desired, Setting, TrustCommand, is_own_namespace};
 use dunlin_state::model::{
     ANY_POOL, Feature, Network, Policy, ServiceKey, check_label, template_namespace,
@@ -108,10 +109,15 @@ async fn unconfirmed(context: &Members, namespace: String) -> Answer<Vec<String>
     loop {
         let name = namespace.clone();
         let is_meant = move |key: &ServiceKey| template_namespace(key.namespace()) == name;
-        let nodes = (context.engine).ask(move |engine| enforcement::of_members(engine, is_meant));
-        let lacking = context.lacking_rules(nodes.await?).await;
+        let nodes = context.engine.ask(move |engine| {
+            let forgotten = loose_rules::forgotten(engine, &is_meant);
+            (enforcement::of_members(engine, is_meant), forgotten)
+        });
+        let (nodes, mut names) = nodes.await?;
+        let lacking = context.lacking_rules(nodes).await;
         if lacking.is_empty() || began.elapsed() > PATIENCE {
-            return Ok(lacking.into_iter().map(|(node, _)| node.name).collect());
+            names.extend(lacking.into_iter().map(|(node, _)| node.name));
+            return Ok(Vec::from_iter(names));
         }
         tokio::time::sleep(Duration::from_millis(200)).await;
     }

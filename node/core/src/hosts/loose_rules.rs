@@ -94,12 +94,11 @@ fn deployed(desired: &Desired, key: &ServiceKey) -> ServiceKey {
     run.map_or(key, |run| &run.job).template()
 }
 
-/// By the key under which a service is deployed. Services without such nodes are left out.
-pub fn find(
-    engine: &Engine,
+/// The services with `callers` or `egress`, each with its rules and their digest.
+fn guarded(
+    desired: &Desired,
     is_meant: impl Fn(&ServiceKey) -> bool,
-) -> BTreeMap<ServiceKey, LooseRules> {
-    let desired = engine.desired();
+) -> BTreeMap<&ServiceKey, (ServiceRules, String)> {
     let mut guarded = BTreeMap::new();
     for (key, service) in &desired.services {
         let (spec, rights) = (
@@ -116,6 +115,24 @@ pub fn find(
             guarded.extend((!digest.is_empty()).then_some((key, (rules, digest))));
         }
     }
+    guarded
+}
+
+/// The names of the nodes that may run one of these services, and that have been down for so long that their reports are
+/// forgotten.
+pub fn forgotten(engine: &Engine, is_meant: impl Fn(&ServiceKey) -> bool) -> BTreeSet<String> {
+    let all = doubtful(engine, &guarded(engine.desired(), is_meant)).into_iter();
+    let lost = all.filter(|(.., known)| matches!(known, Known::LostAt(_)));
+    lost.map(|(_, _, name, _)| name.to_owned()).collect()
+}
+
+/// By the key under which a service is deployed. Services without such nodes are left out.
+pub fn find(
+    engine: &Engine,
+    is_meant: impl Fn(&ServiceKey) -> bool,
+) -> BTreeMap<ServiceKey, LooseRules> {
+    let desired = engine.desired();
+    let guarded = guarded(desired, is_meant);
     let (mut found, mut histories) = (BTreeMap::<_, LooseRules>::new(), BTreeMap::new());
     for (key, node, name, known) in doubtful(engine, &guarded) {
         let service = deployed(desired, key);
