@@ -338,9 +338,7 @@ fn has_password(node: &Daemon, password: &str) -> bool {
     let folder = tempfile::tempdir().expect("a directory");
     let path = folder.path().join("app.yaml").display().to_string();
     fs::write(&path, chart(password)).expect("a file");
-    node.ask(&["apply", "--dry-run", "-p", "app", "-f", &path])
-        .code
-        == Some(0)
+    node.ask(&["plan", "-p", "app", "-f", &path]).code == Some(0)
 }
 
 fn asks_for_a_choice(node: &Daemon) -> bool {
@@ -358,7 +356,8 @@ fn a_user_chooses_between_the_passwords_of_both_sides_of_a_partition() {
         }
         let in_force = |node: &Daemon| ["first", "second"].map(|one| has_password(node, one));
         until("both have the winner's key", || {
-            in_force(&nodes[0]) == in_force(&nodes[1]) && in_force(&nodes[0]).contains(&true)
+            let [first, second] = in_force(&nodes[0]);
+            first != second && in_force(&nodes[1]) == [first, second]
         });
         let wanted = in_force(&nodes[0]).map(|has| has == (side == "current"));
         let choose = ["secret", "choose", "keys", side];

@@ -194,7 +194,7 @@ fn a_takeover_after_a_start_with_empty_volumes_is_no_silent_success() {
         .ask(&daemon, &["git", "add", "p", address])
         .expect(6, &["empty volumes", "--take-over"]);
     engine.deploy(&daemon, &["--fresh"]).expect(0, &[]);
-    let way_out = "dunlin down p/p --volumes";
+    let way_out = "dunlin -n p down p --volumes";
     engine
         .deploy(&daemon, &["--take-over"])
         .expect(6, &["both have data", way_out]);
@@ -208,7 +208,7 @@ fn a_takeover_after_a_start_with_empty_volumes_is_no_silent_success() {
     for words in [
         &["backup", "target", "add", "shelf", &shelf][..],
         &["backup", "run", "p/p_data"],
-        &["down", "p/p", "--volumes", "--yes"],
+        &["-n", "p", "down", "p", "--volumes", "--yes"],
     ] {
         daemon.ask(words).expect(0, &[]);
     }

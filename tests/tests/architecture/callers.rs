@@ -17,6 +17,8 @@ const CALLERS: &[(&str, &[&str])] = &[
             "node/ingress/src/identities/signer.rs",
             "node/members/src/rights.rs",
             "node/server/src/local.rs",
+            // Writes a secret again with the value that all of its concurrent versions have.
+            "node/services/src/disputes.rs",
             // Adds and removes previews. Their files are deployed with the owner's rights, within one namespace.
             "node/services/src/git/previews.rs",
             // Renews a stored registry login.

@@ -135,7 +135,7 @@ pub(super) async fn offer(
 
 fn start_over(project: &Project) -> String {
     format!(
-        "`dunlin down {}/{} --volumes` deletes the cluster's data, and the next --take-over copies Docker's",
+        "`dunlin -n {} down {} --volumes` deletes the cluster's data, and the next --take-over copies Docker's",
         project.namespace, project.name
     )
 }
