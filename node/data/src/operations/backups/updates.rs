@@ -10,7 +10,7 @@ use dunlin_base::streams::{BackupReason, BackupRequest, Destination, Restore, St
 use dunlin_base::{Answer, Caller, Failure};
 use dunlin_core::data::backups::volumes_of;
 use dunlin_core::data::history;
-use dunlin_state::model::{Cause, Feature, ProjectKey};
+use dunlin_state::model::{Feature, ProjectKey};
 use futures::future::BoxFuture;
 
 use super::{bad, destination, split};
@@ -131,7 +131,8 @@ pub async fn before_undone_update(
     let left = context.engine.ask(move |engine| {
         let is_restored = found.iter().all(|backup| {
             let line = history::active(engine, &backup.volume);
-            line.is_some_and(|line| line.cause == Cause::Restore && line.since >= backup.at)
+            let mut forks = line.iter().flat_map(|line| &line.ancestors);
+            forks.any(|fork| (fork.line, fork.at) == (backup.lineage.line, Some(backup.at)))
         });
         if is_restored && !is_interrupted {
             Vec::new()
