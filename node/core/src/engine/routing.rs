@@ -257,7 +257,7 @@ impl Engine {
                 .service()
                 .is_some_and(|service| !self.replication.may_change(service))
         {
-            if let (true, Command::RecordRuns { service, record }) = (self.is_leaf(), command) {
+            if let Command::RecordRuns { service, record } = command {
                 self.controller.keep_unrecorded(&service, record, self.now);
             }
             return;

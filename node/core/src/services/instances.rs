@@ -1,4 +1,4 @@
-//! Adds the instances of sites to desired state, and the results of runs that a leaf knows before they are recorded.
+//! Adds the instances of sites to desired state, and the results of runs that a device knows before they are recorded.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -28,8 +28,8 @@ impl Instances {
         self.fleet = None;
     }
 
-    /// Keeps the results in a record that this leaf may not write. Without them an offline site would start neither what
-    /// waits for a job nor its next run. Returns whether there are new ones.
+    /// Keeps the results in a record that this leaf or roaming node may not write. Without them an offline site would
+    /// start neither what waits for a job nor its next run. Returns whether there are new ones.
     pub(crate) fn note_results(
         &mut self,
         key: &ServiceKey,
@@ -44,6 +44,22 @@ impl Instances {
         else {
             return false;
         };
+        if !view.is_leaf() {
+            // A full node sees the runs of others too, and cannot judge them while it is away.
+            let is_away = view.is_roaming(view.me()) && view.lacks_manager();
+            let is_own = |run: ServiceKey| {
+                view.cluster
+                    .all_claims(&run)
+                    .iter()
+                    .any(|(node, _)| *node == view.me())
+            };
+            record.runs.retain(|id, _| {
+                is_away && matches!(id, RunId::Instant(_)) && id.service(key).is_some_and(is_own)
+            });
+            if record.runs.is_empty() {
+                return false;
+            }
+        }
         // An instant that no node has recorded holds nothing up.
         record.runs.retain(|id, run| {
             run.result.is_some()
@@ -66,6 +82,9 @@ impl Instances {
         wall: u64,
     ) -> Arc<Desired> {
         if !is_fleet(&desired, view) {
+            if !self.unrecorded.is_empty() {
+                self.add_unrecorded(Arc::make_mut(&mut desired), wall);
+            }
             return desired;
         }
         self.fleet.take_if(|(_, nodes)| *nodes != desired.nodes);
@@ -85,6 +104,11 @@ impl Instances {
         });
         let whole = Arc::make_mut(&mut desired);
         whole.add_instances(Arc::clone(fleet), &view.desired);
+        self.add_unrecorded(whole, wall);
+        desired
+    }
+
+    fn add_unrecorded(&mut self, whole: &mut Desired, wall: u64) {
         self.unrecorded.retain(|key, record| {
             let Some(job) = whole.services.get_mut(key) else {
                 return false;
@@ -105,6 +129,5 @@ impl Instances {
             Arc::make_mut(&mut job.jobs).record(record);
             !record.runs.is_empty()
         });
-        desired
     }
 }
