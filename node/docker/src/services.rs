@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use data_encoding::{BASE64, BASE64URL_NOPAD};
 use dunlin_api::{
-    Empty, ErrorCode, ImageLook, ImageQuestion, ItemRequest, Right, RolloutRequest, RolloutStep,
+    DeployService, Empty, ErrorCode, ImageLook, ImageQuestion, ItemRequest, Right, RolloutRequest,
+    RolloutStep,
 };
 use dunlin_base::handle::Unanswered;
 use dunlin_base::{Answer, Call, Failure};
@@ -160,6 +161,9 @@ async fn write(
         let mut plan = front.look(&caller).await?.plan(&change, &sent, &found)?;
         let marked = move |engine: &Engine| {
             for one in &mut plan.request.services {
+                if plan.request.accept.is_empty() {
+                    plan.warnings.extend(inherit_rules(engine, one));
+                }
                 one.spec.policy.co_writers =
                     dunlin_core::risks::co_writers(engine, &one.service, &one.spec);
             }
@@ -179,6 +183,22 @@ async fn write(
         .tasks
         .finish(Box::pin(writing))
         .await
+}
+
+/// Docker's API cannot name rules, so a service that is created again gets those that it had. Returns a warning.
+fn inherit_rules(engine: &Engine, new: &mut DeployService) -> Option<String> {
+    let DeployService { service, spec, .. } = new;
+    if engine.desired().services.contains_key(service) {
+        return None;
+    }
+    let mut removed = engine.removed().services.into_iter();
+    let old = removed.find(|old| old.service == *service && old.spec.traffic.has_rules())?;
+    let (old, own) = (old.spec.traffic.only_rules(), &mut spec.traffic);
+    (own.callers, own.egress, own.bandwidth) = (old.callers, old.egress, old.bandwidth);
+    spec.require_features();
+    Some(format!(
+        "{service} keeps the callers, egress and bandwidth from before its removal; `dunlin deploy` changes them"
+    ))
 }
 
 async fn roll_back(exchange: &Exchange, key: ServiceKey) -> Answer<Option<Vec<String>>> {

@@ -180,8 +180,12 @@ impl Trial<'_> {
         if find_overlay(&self.cluster.overlays(), name).is_ok() {
             return;
         }
+        let flag = match network["Attachable"] == true {
+            true => " --attachable",
+            false => "",
+        };
         match stack_of(network) {
-            "" => self.report.obstacles.push(format!("the cluster lacks the network {name}; run `docker network create -d overlay {name}` against Dunlin's socket")),
+            "" => self.report.obstacles.push(format!("the cluster lacks the network {name}; run `docker network create -d overlay{flag} {name}` against Dunlin's socket")),
             other if other != self.stack => self.report.notes.push(format!("deploy {other} first, which creates the network {name}")),
             _ => {}
         }
