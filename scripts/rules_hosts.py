@@ -65,8 +65,11 @@ def absent_rules() -> None:
     require(found == [["two"]], f"a repeated deploy reports {summary}")
 
     near["environment"] = {"VERSION": "2"}
+    deploy(4, True, "--timeout=15s")
+    one.ask("label", "two", "roaming=true")
     deploy(0, True)
     deploy(0, True)
+    one.ask("label", "two", "roaming=false")
     app["x-dunlin"] = {"egress": ["203.0.113.0/24", "example.com"]}
     deploy(0, False)
     # The node has never run this service, and its rules for the other are tighter than these.
@@ -179,6 +182,10 @@ def foreign_callers() -> None:
     require(datagrams() == before, "a container has passed with the address of a caller on another host")
     lab.inside("web", send)
     until("the caller's own datagram arrives", lambda: datagrams() > before, 10)
+
+    docker(one, "service rm p_db")
+    docker(one, f"service create --detach --name p_db --label com.docker.stack.namespace=p {IMAGE} sleep 9999")
+    require('"callers"' in one.ask("inspect", "--json", "p/db"), "a service that is created again has lost its rules")
 
 
 def tampered() -> None:

@@ -18,7 +18,7 @@ impl Watch<'_> {
         let targets = targets.filter(|target| target.wanted.is_none() && !target.started);
         let lines = targets.filter_map(|target| {
             let found = self.newest.get(&target.service)?.unconfirmed.as_ref()?;
-            (found.is_latest || found.tightened_ms_ago.is_some_and(is_own))
+            (found.holds_back || found.tightened_ms_ago.is_some_and(is_own))
                 .then(|| printable(&format!("{}: {found}", context.display(&target.service))))
         });
         lines.collect()

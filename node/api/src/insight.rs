@@ -210,8 +210,8 @@ pub struct UnconfirmedRules {
     pub nodes: Vec<String>,
     /// How long ago a change of the service tightened its rules, if its history has that change.
     pub tightened_ms_ago: Option<u64>,
-    /// Whether that is the latest change of a service in the namespace. Then the service has not converged.
-    pub is_latest: bool,
+    /// Whether the service has not converged: one of the nodes does not roam, or that is the project's latest change.
+    pub holds_back: bool,
 }
 
 impl std::fmt::Display for UnconfirmedRules {

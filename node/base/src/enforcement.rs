@@ -61,21 +61,20 @@ pub fn unconfirmed(loose: &LooseRules) -> Option<UnconfirmedRules> {
     (!loose.absent.is_empty()).then(|| UnconfirmedRules {
         nodes: Vec::from_iter(loose.absent.iter().cloned()),
         tightened_ms_ago: (loose.tightened_at).map(|at| wall_millis().saturating_sub(at)),
-        is_latest: loose.is_latest,
+        holds_back: loose.holds_back,
     })
 }
 
-/// Holds back the change that has tightened a service's rules. Later changes get only a note, since a device may be away
-/// for months.
+/// Keeps a service from converging while nodes have looser rules for it, or adds a note if they do not hold it back.
 pub fn hold_back(progress: &mut ServiceProgress, loose: &LooseRules) {
     if !progress.converged {
         return;
     }
-    if let Some(node) = loose.present.first().filter(|_| loose.is_latest) {
+    if let Some(node) = loose.present.first().filter(|_| loose.holds_back) {
         progress.converged = false;
         progress.reason = Some(format!("{node} has not confirmed its rules"));
     } else if let Some(found) = unconfirmed(loose) {
-        match found.is_latest {
+        match found.holds_back {
             true => (progress.converged, progress.reason) = (false, Some(found.to_string())),
             false => progress.notes.push(found.to_string()),
         }

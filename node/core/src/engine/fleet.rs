@@ -215,6 +215,10 @@ impl Engine {
         })
     }
 
+    pub(crate) fn is_roaming(&self, node: NodeId) -> bool {
+        self.controller.view().is_roaming(node)
+    }
+
     /// The members that would run a global service if they were not away.
     pub fn away(&self, key: &ServiceKey) -> Vec<NodeId> {
         let view = self.controller.view();

@@ -25,8 +25,9 @@ pub struct LooseRules {
     pub absent: BTreeSet<String>,
     /// When a change of the service last tightened its rules, if the history has that change.
     pub tightened_at: Option<u64>,
-    /// Whether no service of the namespace has been changed since.
-    pub is_latest: bool,
+    /// Whether a deploy of the service is incomplete. A roaming node may be away for months, so it counts only until
+    /// the project's next change.
+    pub holds_back: bool,
 }
 
 /// The kept specifications of a service with their times, newest first. Only their rules are filled in.
@@ -140,17 +141,19 @@ pub fn find(
         let history = history.or_insert_with(|| Versions::of(engine, &service));
         if is_looser(known, &guarded[key].0, &history.rules(desired, key)) {
             let loose = found.entry(service).or_default();
-            match node == engine.me().node || engine.health(node) == NodeHealth::Alive {
+            let is_present = node == engine.me().node || engine.health(node) == NodeHealth::Alive;
+            match is_present {
                 true => loose.present.insert(name.to_owned()),
                 false => loose.absent.insert(name.to_owned()),
             };
+            loose.holds_back |= !is_present && !engine.is_roaming(node);
         }
     }
     for (service, loose) in &mut found {
         let versions = histories[service].rules(desired, service);
         let step = versions.windows(2).find(|two| two[0].1.tighten(&two[1].1));
         loose.tightened_at = step.map(|two| two[0].0);
-        loose.is_latest = loose.tightened_at >= Some(last_change(engine, service.namespace()));
+        loose.holds_back |= loose.tightened_at >= Some(last_change(engine, service));
     }
     found
 }
@@ -202,10 +205,15 @@ fn doubtful<'a>(
     found
 }
 
-/// When a user last changed a service of the namespace.
-fn last_change(engine: &Engine, namespace: &str) -> u64 {
-    let all = engine.desired().services.iter();
-    let own = all.filter(|(key, one)| key.namespace() == namespace && one.jobs.run.is_none());
+/// When a user last changed a service of this one's project.
+fn last_change(engine: &Engine, service: &ServiceKey) -> u64 {
+    let all = &engine.desired().services;
+    let project = all.get(service).map(|one| &one.spec.policy.project);
+    let own = all.iter().filter(|(key, one)| {
+        key.namespace() == service.namespace()
+            && Some(&one.spec.policy.project) == project
+            && one.jobs.run.is_none()
+    });
     let times = own.map(|(key, _)| engine.version_of(key).last);
     times.max().unwrap_or(0)
 }
