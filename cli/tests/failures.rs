@@ -78,3 +78,28 @@ fn the_update_of_a_secret_warns_that_the_next_deploy_undoes_it() {
         .ask(&["secret", "update", listed.trim(), &path])
         .expect(0, &["the next deploy of default/p sets this secret again"]);
 }
+
+#[test]
+fn a_rollback_to_a_removed_secret_is_refused() {
+    let daemon = Daemon::start("n1", &[]);
+    let value = tempfile::NamedTempFile::new().expect("a file");
+    fs::write(value.path(), "word").expect("it is written");
+    let path = value.path().display().to_string();
+    let create = |name: &str| {
+        daemon
+            .ask(&["secret", "create", name, &path])
+            .expect(0, &[])
+    };
+    for name in ["old", "new"] {
+        create(name);
+        let file = web("exec sleep 1000", "")
+            + &format!("    secrets: [{name}]\nsecrets: {{{name}: {{external: true}}}}\n");
+        daemon.deploy(&file, &[]).expect(0, &[]);
+    }
+    daemon.ask(&["secret", "rm", "old"]).expect(0, &[]);
+    daemon
+        .ask(&["rollback", "web"])
+        .expect(6, &["needs the secret default/old"]);
+    create("old");
+    daemon.ask(&["rollback", "web"]).expect(0, &[]);
+}

@@ -39,6 +39,7 @@ pub async fn steer(context: &Services, call: Call<op::Steer>) -> Answer<ChangeRe
                 ),
             ));
         }
+        check_secrets(context, &service).await?;
         // Otherwise the next member would take the bad version as soon as this one is well again.
         let asked = service.clone();
         for service in context
@@ -73,6 +74,32 @@ pub async fn steer(context: &Services, call: Call<op::Steer>) -> Answer<ChangeRe
     };
     commands.push(command);
     restoration.write_with(context, &caller, commands).await
+}
+
+/// Refuses a rollback to a revision whose secret was removed. The running replicas would stay, but none could replace them.
+async fn check_secrets(context: &Services, key: &ServiceKey) -> Answer<()> {
+    let asked = key.clone();
+    let removed = move |engine: &Engine| {
+        let desired = engine.desired();
+        // Sites may have secrets of their own.
+        let now = (desired.services.get(&asked.template())).filter(|now| !now.is_template())?;
+        let earlier = now.rollout.previous.as_ref()?.spec.secrets.iter();
+        earlier
+            .filter(|old| now.spec.secrets.iter().all(|new| new.source != old.source))
+            .filter_map(|old| old.item(asked.namespace()).ok())
+            .find(|secret| !desired.items.secrets.contains_key(secret))
+    };
+    let Some(secret) = context.engine.ask(removed).await? else {
+        return Ok(());
+    };
+    let text = format!(
+        "the previous revision of {key} needs the secret {secret}, which does not exist; nothing was changed"
+    );
+    let hint =
+        format!("create it with `dunlin secret create {secret} FILE`, or deploy another file");
+    Err(Failure(
+        Failure::new(ErrorCode::Refused, text).0.with_hint(hint),
+    ))
 }
 
 pub async fn status(context: &Services, call: Call<op::Rollout>) -> Answer<RolloutStatus> {
