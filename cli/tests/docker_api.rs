@@ -252,6 +252,31 @@ fn both_command_lines_change_one_service() {
 }
 
 #[test]
+fn a_client_sees_and_removes_the_mount_of_a_missing_secret() {
+    let a = Daemon::start("a", &[]);
+    let socket = Socket::of(&a);
+    let file = format!(
+        "services: {{web: {{image: '{}', secrets: [gone], deploy: {{replicas: 0}}}}}}\nsecrets: {{gone: {{external: true}}}}",
+        image()
+    );
+    a.deploy(&file, &["-d"]).expect(0, &[]);
+    let is_mounted = || {
+        let shown = a.ask(&["service", "inspect", "web", "--json"]);
+        shown.expect(0, &[]).text.contains("\"gone\"")
+    };
+    let (update, spec) = socket.edit("web");
+    let secrets = &spec["TaskTemplate"]["ContainerSpec"]["Secrets"];
+    assert_eq!(secrets[0]["SecretName"], "gone");
+    let edited = with(spec, "TaskTemplate.ContainerSpec.Env", json!(["A=1"]));
+    socket.expect(200, &update, &edited);
+    assert!(is_mounted());
+    let (update, spec) = socket.edit("web");
+    let edited = with(spec, "TaskTemplate.ContainerSpec.Secrets", json!([]));
+    socket.expect(200, &update, &edited);
+    assert!(!is_mounted());
+}
+
+#[test]
 fn keys_that_docker_ignores_are_ignored() {
     let a = Daemon::start("a", &[]);
     let socket = Socket::of(&a);

@@ -8,7 +8,7 @@ use dunlin_state::model::{
 };
 use serde_json::{Value, json};
 
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, prefixed};
 use crate::items::ListedItem;
 use crate::json::{NANOS_PER_MS, id_of};
 use crate::networks::Overlays;
@@ -232,10 +232,20 @@ fn files(
 ) -> Value {
     let shown = mounts.iter().filter_map(|mount| {
         let key = mount.item(service.namespace()).ok()?;
-        let item = ListedItem::new(kind, &key, cluster.desired.items.of(kind).get(&key)?);
+        // A client can take only the mounts away that it sees, so one of a missing item is shown too.
+        let (id, name) = match cluster.desired.items.of(kind).get(&key) {
+            Some(item) => {
+                let ListedItem { id, name, .. } = ListedItem::new(kind, &key, item);
+                (id, name)
+            }
+            None => (
+                id_of(format!("{kind} {key}")),
+                prefixed(key.namespace(), key.name()),
+            ),
+        };
         let [uid, gid] = [mount.uid, mount.gid].map(|id| id.unwrap_or(0).to_string());
         let file = json!({"Name": mount.target(), "UID": uid, "GID": gid, "Mode": mount.mode.unwrap_or(0o444)});
-        Some(json!({"File": file, format!("{word}ID"): item.id, format!("{word}Name"): item.name}))
+        Some(json!({"File": file, format!("{word}ID"): id, format!("{word}Name"): name}))
     });
     shown.collect()
 }

@@ -9,7 +9,7 @@ use dunlin_state::model::{
 use serde_json::Value;
 
 use super::{Setting, Translation, count};
-use crate::cluster::{DEFAULT, STACK};
+use crate::cluster::{DEFAULT, STACK, prefixed};
 use crate::json::Json;
 use crate::volumes::OF_ENGINE;
 
@@ -198,19 +198,33 @@ impl Translation<'_> {
         }
     }
 
-    fn file(
-        &self,
-        kind: ItemKind,
-        word: &str,
-        folder: &str,
-        sent: &Value,
-    ) -> Result<FileMount, String> {
+    /// The source of a mount that the service has already, although no item has this name.
+    fn missing_source(&self, kind: ItemKind, name: &str) -> Option<String> {
+        let Setting { key, present, .. } = self.setting;
+        let mounts = match kind {
+            ItemKind::Secret => &present.secrets,
+            ItemKind::Config => &present.configs,
+        };
+        let is_it = |mount: &&FileMount| {
+            (mount.item(key.namespace()))
+                .is_ok_and(|item| prefixed(item.namespace(), item.name()) == name)
+        };
+        mounts.iter().find(is_it).map(|mount| mount.source.clone())
+    }
+
+    /// The source and the name of the item that a client refers to.
+    fn source(&self, kind: ItemKind, word: &str, sent: &Value) -> Result<(String, String), String> {
         let Setting { cluster, key, .. } = self.setting;
         // Dunlin's own commands can give an item new content, and with it another id.
         let by = |field: &str| cluster.item(kind, sent[format!("{word}{field}")].text());
-        let item = by("ID")
-            .or_else(|_| by("Name"))
-            .map_err(|fault| fault.message)?;
+        let item = match by("ID").or_else(|_| by("Name")) {
+            Ok(item) => item,
+            Err(fault) => {
+                let name = sent[format!("{word}Name")].text();
+                let source = self.missing_source(kind, name).ok_or(fault.message)?;
+                return Ok((source, name.to_owned()));
+            }
+        };
         let source = match item.key.namespace() {
             own if own == key.namespace() => item.key.name().to_owned(),
             DEFAULT => item.key.to_string(),
@@ -221,6 +235,17 @@ impl Translation<'_> {
                 ));
             }
         };
+        Ok((source, item.name))
+    }
+
+    fn file(
+        &self,
+        kind: ItemKind,
+        word: &str,
+        folder: &str,
+        sent: &Value,
+    ) -> Result<FileMount, String> {
+        let (source, name) = self.source(kind, word, sent)?;
         let file = &sent["File"];
         let id = |name: &str| {
             file[name]
@@ -229,7 +254,7 @@ impl Translation<'_> {
                 .transpose()
                 .map_err(|_text| format!("File.{name} must be a number"))
         };
-        let target = match file["Name"].as_str().unwrap_or(&item.name) {
+        let target = match file["Name"].as_str().unwrap_or(&name) {
             path if path.starts_with('/') || (kind == ItemKind::Secret && !path.contains('/')) => {
                 path.to_owned()
             }
