@@ -47,6 +47,11 @@ pub struct Subject {
     pub settled: Option<u64>,
 }
 
+impl Subject {
+    /// Begins the tag that names the node, if each node has data of its own under the subject's name.
+    pub const OWNER: &str = "data-of=";
+}
+
 /// A backup in a repository.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Backup {

@@ -136,7 +136,11 @@ impl Repository {
 }
 
 fn snapshot(subject: &Subject) -> SnapshotFile {
+    let mut tags = subject.tags.iter();
+    let owner = tags.find_map(|tag| tag.strip_prefix(Subject::OWNER));
     let mut snapshot = SnapshotFile {
+        // Unchanged files come from the newest backup with the same label. Equal timestamps on another node prove nothing.
+        label: owner.unwrap_or_default().to_owned(),
         hostname: HOST.to_owned(),
         username: HOST.to_owned(),
         program_version: format!("dunlin {}", env!("CARGO_PKG_VERSION")),

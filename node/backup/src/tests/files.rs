@@ -55,6 +55,24 @@ fn a_copy_is_read_only_where_its_original_has_changed() {
 }
 
 #[test]
+fn a_file_of_another_node_with_the_same_timestamps_is_read() {
+    let lab = Lab::new();
+    for node in ["one", "two"] {
+        rewrite(&lab.at("small"), node, 1);
+        let subject = Subject {
+            tags: vec![format!("{}{node}", Subject::OWNER)],
+            ..settled()
+        };
+        let saved = lab.open().save_copy(lab.data.path(), &subject).unwrap();
+        let to = tempdir().unwrap();
+        lab.open()
+            .restore(&saved.id, Path::new("small"), to.path())
+            .unwrap();
+        assert_eq!(fs::read_to_string(to.path().join("small")).unwrap(), node);
+    }
+}
+
+#[test]
 fn pipes_and_the_attributes_of_the_top_folder_come_back() {
     let (lab, to) = (Lab::new(), tempdir().unwrap());
     mkfifoat(CWD, lab.at("pipe"), Mode::RUSR).unwrap();

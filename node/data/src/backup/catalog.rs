@@ -22,7 +22,7 @@ pub(super) const CLUSTER: &str = "from=";
 pub(super) const LINEAGE: &str = "lineage=";
 pub(super) const PROJECT: &str = "project=";
 pub(super) const REVISION: &str = "revision=";
-pub(super) const NODE: &str = "data-of=";
+pub(super) const NODE: &str = dunlin_backup::Subject::OWNER;
 pub(super) const WHY: &str = "why=";
 pub(super) const WITH: &str = "with=";
 pub(super) const SAFETY: &str = "safety";
