@@ -82,6 +82,16 @@ class Lab:
         require("no longer encrypted" in said, f"the command says only: {said}")
         self.wait_for("is direct")
 
+    def require_rest(self) -> None:
+        """A table gets a new handle whenever it is loaded."""
+
+        def stays() -> bool:
+            before = self.a.sh("nft --handle list table ip dunlin-direct").splitlines()[0]
+            self.inside("client", f"ping -c 3 {self.server}")
+            return bool(before == self.a.sh("nft --handle list table ip dunlin-direct").splitlines()[0])
+
+        until("the daemon leaves its filter alone", stays, 20)
+
     def download(self, source: str) -> str:
         """Returns the path that has carried the file."""
 
@@ -186,6 +196,7 @@ def direct() -> None:
     own = Echo(lab, lab.server)
     a.refuses("public addresses", "private-network", "add", "198.51.100.0/24")
     lab.declare()
+    lab.require_rest()
     a.refuses("overlaps", "private-network", "add", "10.7.0.0/16")
     print(outside.ask("private-network", "ls"), end="")
     lab.require_path("direct")

@@ -145,8 +145,13 @@ pub(super) async fn load(script: &str) -> io::Result<()> {
 }
 
 pub(super) async fn is_loaded() -> bool {
-    let script = "list chain ip dunlin-direct input\nlist chain bridge dunlin-direct prerouting\n";
-    load(script).await.is_ok()
+    // In one script, nft 1.0.6 finds only the table of the last command.
+    for chain in ["ip dunlin-direct input", "bridge dunlin-direct prerouting"] {
+        if load(&format!("list chain {chain}\n")).await.is_err() {
+            return false;
+        }
+    }
+    true
 }
 
 pub(super) async fn remove() {
