@@ -26,6 +26,7 @@ use self::devices::{Device, Kernel};
 use self::prober::Prober;
 use super::DockerRuntime;
 use super::flushes::Flushes;
+use super::interlock::{DIRECT_MARK, unmarked};
 
 /// Lets a burst of route changes cost one look.
 const PAUSE: Duration = Duration::from_millis(10);
@@ -223,7 +224,12 @@ impl DirectManager<'_> {
             if self.prober.is_none() {
                 self.prober = Some(Prober::open()?);
             }
-            if self.rules.as_ref() != Some(&rules) || (is_due && !filter::is_loaded().await) {
+            let has_changed = self.rules.as_ref() != Some(&rules);
+            let is_missing = (has_changed || is_due) && !filter::is_loaded().await;
+            if is_missing {
+                filter::load(&unmarked(&rules, DIRECT_MARK)).await?;
+            }
+            if has_changed || is_missing {
                 filter::load(&rules).await?;
                 filter::forbid_forwarding().await;
             }

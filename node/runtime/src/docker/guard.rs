@@ -31,6 +31,7 @@ use self::filter::Filter;
 use self::links::Port;
 use super::flushes::Flushes;
 use super::follow::is_alive;
+use super::interlock::{RULES_MARK, unmarked};
 use super::{DockerRuntime, Engine, Inner, segments};
 use crate::rules::{Digests, Routes};
 
@@ -421,7 +422,7 @@ impl Inner {
         if rules.is_some() && depth < Depth::Kernel {
             return Ok(());
         }
-        let present = filter::present().await?;
+        let mut present = filter::present().await?;
         match rules {
             Some(rules) if rules == present.rules => return Ok(()),
             Some(_) => {
@@ -430,9 +431,15 @@ impl Inner {
             }
             None => {}
         }
+        let sets = present.sets();
+        if !filter.is_empty() && (rules.is_some() || present.rules == 0) {
+            let first = unmarked(&filter.script(&present), RULES_MARK);
+            tools::nft(&["-f", "-"], &first).await?;
+            present = filter::present().await?;
+        }
         tools::nft(&["-f", "-"], &filter.script(&present)).await?;
         self.guarding.names.forget();
-        state.opened.restore(&filter.sets(), &present.sets()).await;
+        state.opened.restore(&filter.sets(), &sets).await;
         let rules = filter.rules();
         state.loaded = Some((filter, rules));
         Ok(())
