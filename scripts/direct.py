@@ -83,14 +83,14 @@ class Lab:
         self.wait_for("is direct")
 
     def require_rest(self) -> None:
-        """A table gets a new handle whenever it is loaded."""
+        """A table gets a new handle whenever it is loaded. The pings last longer than the daemon's reviews are apart."""
 
         def stays() -> bool:
             before = self.a.sh("nft --handle list table ip dunlin-direct").splitlines()[0]
-            self.inside("client", f"ping -c 3 {self.server}")
+            self.inside("client", f"ping -c 13 {self.server}")
             return bool(before == self.a.sh("nft --handle list table ip dunlin-direct").splitlines()[0])
 
-        until("the daemon leaves its filter alone", stays, 20)
+        until("the daemon leaves its filter alone", stays, 30)
 
     def download(self, source: str) -> str:
         """Returns the path that has carried the file."""

@@ -422,7 +422,7 @@ impl Inner {
         if rules.is_some() && depth < Depth::Kernel {
             return Ok(());
         }
-        let mut present = filter::present().await?;
+        let present = filter::present().await?;
         match rules {
             Some(rules) if rules == present.rules => return Ok(()),
             Some(_) => {
@@ -431,15 +431,14 @@ impl Inner {
             }
             None => {}
         }
-        let sets = present.sets();
+        let mut script = filter.script(&present);
         if !filter.is_empty() && (rules.is_some() || present.rules == 0) {
-            let first = unmarked(&filter.script(&present), RULES_MARK);
-            tools::nft(&["-f", "-"], &first).await?;
-            present = filter::present().await?;
+            tools::nft(&["-f", "-"], &unmarked(&script, RULES_MARK)).await?;
+            script = filter.script(&filter::present().await?);
         }
-        tools::nft(&["-f", "-"], &filter.script(&present)).await?;
+        tools::nft(&["-f", "-"], &script).await?;
         self.guarding.names.forget();
-        state.opened.restore(&filter.sets(), &sets).await;
+        state.opened.restore(&filter.sets(), &present.sets()).await;
         let rules = filter.rules();
         state.loaded = Some((filter, rules));
         Ok(())
