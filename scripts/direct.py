@@ -83,7 +83,7 @@ class Lab:
         self.wait_for("is direct")
 
     def require_rest(self) -> None:
-        """A table gets a new handle whenever it is loaded. The pings last longer than the daemon's reviews are apart."""
+        """A table gets a new handle whenever it is loaded. The pings span two of the daemon's reviews."""
 
         def stays() -> bool:
             before = self.a.sh("nft --handle list table ip dunlin-direct").splitlines()[0]
