@@ -18,8 +18,8 @@ pub struct Peer {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Origin {
     Replica(Arc<Networks>),
-    /// Neither a replica nor a program of this host, such as a container that Dunlin has not started. It is told
-    /// from [`Self::Other`] only for services with `callers`.
+    /// A client such as a container that Dunlin has not started: it is not a replica, and not a program of this host.
+    /// Only services with `callers` treat it differently from [`Self::Other`].
     Foreign,
     /// Any other client: users and programs on this host that are not replicas, or that cannot be distinguished from
     /// such.
