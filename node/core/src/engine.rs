@@ -15,6 +15,7 @@ mod holders;
 mod inputs;
 mod known_peers;
 mod leaves;
+mod proposals;
 mod recall;
 mod routing;
 mod sites;

@@ -1,0 +1,123 @@
+//! Checks and completes a user's commands with what only the engine knows, before they are written.
+
+use dunlin_gossip::replication;
+use dunlin_state::desired::{Command, MAX_COMMANDS, Rejection, RolloutChange};
+use dunlin_state::model::Feature;
+
+use super::Engine;
+use crate::cluster::voters;
+use crate::io::Effect;
+use crate::queues;
+
+impl Engine {
+    pub(super) fn propose(
+        &mut self,
+        id: replication::ProposalId,
+        commands: Vec<Command>,
+        author: String,
+        out: &mut Vec<Effect>,
+    ) {
+        if let Some(what) = commands.iter().find_map(queues::needs_release)
+            && let Some(node) = self.node_without(Feature::Queues)
+        {
+            let result = Err(Rejection::EarlierRelease { node, what });
+            return out.push(Effect::Proposed { id, result });
+        }
+        if let Some(refusal) = commands
+            .iter()
+            .find_map(|command| self.check_stage(command))
+        {
+            return out.push(Effect::Proposed {
+                id,
+                result: Err(refusal),
+            });
+        }
+        let commands = self.with_proofs(commands);
+        self.replication_input(
+            replication::Input::Propose {
+                id,
+                commands,
+                author,
+            },
+            out,
+        );
+    }
+
+    /// Precedes each deploy with a record that the replaced revision has proven itself, if it has. Only claims show
+    /// that.
+    pub(crate) fn with_proofs(&self, commands: Vec<Command>) -> Vec<Command> {
+        let ends = commands.iter().filter_map(|one| self.finish_before(one));
+        let mut all = Vec::from_iter(ends.take(MAX_COMMANDS.saturating_sub(commands.len())));
+        for mut command in commands {
+            voters::fill(&mut command, self.cluster(), self.desired());
+            if let Command::Deploy {
+                service,
+                spec,
+                replicas: replicas @ None,
+            } = &mut command
+                && spec.autoscale.is_none()
+                && let Some(known) = self.controller.desired().services.get(service)
+                && known.spec.autoscale.is_some()
+            {
+                // A service that stops autoscaling keeps its current size.
+                *replicas = Some(known.replicas);
+            }
+            if let Command::Deploy { service, .. }
+            | Command::SetRunning {
+                service,
+                running: true,
+            }
+            | Command::Rollout {
+                service,
+                change: RolloutChange::Resume,
+                ..
+            } = &command
+            {
+                // Only the sites where a job or hook has failed run it again.
+                let failed = self
+                    .desired()
+                    .failed_instances(service)
+                    .take(MAX_COMMANDS / 4);
+                all.extend(failed.map(|key| Command::RestartInstance {
+                    service: key.clone(),
+                }));
+            }
+            if let Command::Deploy { service, .. } = &command
+                && self.controller.is_proven(service)
+            {
+                let service = service.clone();
+                all.push(Command::Proven { service });
+            }
+            all.push(command);
+        }
+        all
+    }
+
+    /// A complete rollout is recorded a few seconds late, and a stop in that time removes the claims that prove it. A
+    /// later rollback would then skip a revision that has worked.
+    fn finish_before(&self, command: &Command) -> Option<Command> {
+        let (Command::SetRunning {
+            service,
+            running: false,
+        }
+        | Command::Scale {
+            service,
+            replicas: 0,
+        }) = command
+        else {
+            return None;
+        };
+        let known = self
+            .desired()
+            .services
+            .get(service)
+            .filter(|_| !service.is_instance())?;
+        let outcome =
+            crate::services::rollout::Rollout::of(service, known, self.cluster()).outcome();
+        matches!(outcome, Some(RolloutChange::Finish)).then(|| Command::Rollout {
+            service: service.clone(),
+            revision: Some(known.revision.clone()),
+            change: RolloutChange::Finish,
+        })
+    }
+}
