@@ -16,6 +16,7 @@ pub(crate) mod objects;
 pub(crate) mod parts;
 pub mod planner;
 mod process;
+pub mod rollback;
 mod sent;
 pub mod stored;
 #[cfg(test)]

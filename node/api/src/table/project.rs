@@ -26,7 +26,7 @@ macro_rules! project_rows { ($($before:tt)*) => { $crate::operations! { $($befor
     /// Returns a project's services, secrets and files to the version before its last deploy.
     RollBackProject: POST "/v1/projects/{namespace}/{name}/rollback" in "projects" needs WriteIn,
         json(target ProjectKey query RollbackQuery) -> DeployReport,
-        by dunlin_services::projects::stored::roll_back, client roll_back_project;
+        by dunlin_services::projects::rollback::roll_back, client roll_back_project;
 
         /// Stops a project, restores the backup from before its last update, rolls it back, and starts it.
         RollBackData: POST "/v1/projects/{namespace}/{name}/rollback-data" in "projects" needs WriteIn,

@@ -11,7 +11,7 @@ use dunlin_state::model::{ItemKind, ProjectKey, ServiceKey};
 use tokio::time::Instant;
 
 use super::planner::broken;
-use super::stored;
+use super::{rollback, stored};
 use crate::items::config;
 use crate::teardown::{stages, still_runs};
 use crate::{Services, replace};
@@ -108,7 +108,7 @@ async fn plan(context: &Services, caller: &Caller, project: &ProjectKey) -> Answ
         !record.earlier.is_empty() && stopped.all(|revision| record.earlier.contains(revision))
     });
     if began_with_data != Some(false)
-        && let Some((present, count)) = stored::rolled_back(context, caller, project).await?
+        && let Some((present, count)) = rollback::rolled_back(context, caller, project).await?
     {
         let is_interrupted = began_with_data.is_some();
         let backups =
@@ -126,7 +126,8 @@ async fn plan(context: &Services, caller: &Caller, project: &ProjectKey) -> Answ
             });
         }
     }
-    let ([earlier, of_version, present], basis) = stored::undone(context, caller, project).await?;
+    let ([earlier, of_version, present], basis) =
+        rollback::undone(context, caller, project).await?;
     let backups = before_update(&context.data, project, [&of_version, &present]).await?;
     Ok(Plan {
         backups,
@@ -186,7 +187,7 @@ async fn carry_out(
     let restoring = Box::pin(restore(context, &caller, &mut record, &mut left));
     let done = match basis {
         Some(_) => {
-            Box::pin(stored::go_back(
+            Box::pin(rollback::go_back(
                 context,
                 caller.clone(),
                 project.clone(),

@@ -12,7 +12,7 @@ use dunlin_state::model::{GitPhase, GitState, ServiceKey, alert_text};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{Attempt, deployer, previews, reason, records};
-use crate::projects::stored;
+use crate::projects::rollback;
 
 const LOOK: Duration = Duration::from_millis(250);
 /// How long a rollout may make no progress. A job or hook may be a long migration, which must not be cut short.
@@ -300,7 +300,7 @@ impl Attempt<'_> {
         let (context, project) = (self.context, &self.source.project);
         let caller = deployer(context, self.source)?.named(format!("git on {}", context.name));
         let confirm = Box::pin(crate::git::majority::confirm(context, project));
-        let report = Box::pin(stored::go_back(
+        let report = Box::pin(rollback::go_back(
             context,
             caller,
             project.clone(),
