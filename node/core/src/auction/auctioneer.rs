@@ -260,9 +260,15 @@ impl Auctioneer {
             moved_from: None,
         };
         nodes.iter().for_each(|to| out.bid(*to, message.clone()));
-        let is_new = |node: &NodeId| self.is_new(*node, now);
-        let newcomers = nodes.iter().copied().filter(is_new);
-        let awaited = newcomers.chain(company).collect();
+        // A placement lasts, so a busy node must not lose a replica that prefers it.
+        let is_choosy = !spec.placement.preferences.is_empty() || !spec.placement.spread.is_empty();
+        let matters = |node: &NodeId| is_choosy || self.is_new(*node, now);
+        let awaited = nodes
+            .iter()
+            .copied()
+            .filter(matters)
+            .chain(company)
+            .collect();
         let mut round = Round::new(service.clone(), revision, lot, by_force, nodes, now.mono);
         round.wait_for(awaited, self.delays.window(round.silent()));
         self.rounds.insert(id, round);

@@ -13,9 +13,9 @@ use crate::placement::{Domains, Reason};
 /// ([`super::BID_WINDOW_MS`]) plus a round trip on a bad path.
 pub(super) const ROUND_WINDOW_MS: u64 = 500;
 
-/// The longer window while an important node has not answered: either a new node, which is asked for the first time and
-/// has the most capacity, or a node with data of the service's project. Longer than a new node waits for desired state
-/// ([`super::FIRST_STATE_MS`]), and shorter than offers are valid.
+/// The longer window while an important node has not answered: a new node, which is asked for the first time and has the
+/// most capacity, a node with data of the service's project, or any node if the service has preferences. Longer than a
+/// new node waits for desired state ([`super::FIRST_STATE_MS`]), and shorter than offers are valid.
 pub(super) const AWAITED_WINDOW_MS: u64 = 2_000;
 
 /// Milliseconds after which a round closes if its bids fill all slots and most candidates have answered. One hung node

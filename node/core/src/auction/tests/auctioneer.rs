@@ -184,6 +184,29 @@ fn bid_without(hall: &mut Hall, calls: &[(NodeId, Message)], silent: NodeId) {
     }
 }
 
+#[test]
+fn a_service_with_preferences_waits_for_a_busy_node() {
+    let mut hall = Hall::new(0, 1);
+    let service = Arc::make_mut(&mut hall.view.desired)
+        .services
+        .get_mut(&web())
+        .unwrap();
+    let preferences = serde_json::json!([{"of": {"service": web()}, "weight": 100}]);
+    Arc::make_mut(&mut service.spec).placement.preferences =
+        serde_json::from_value(preferences).unwrap();
+    let busy = (0..5).map(id).find(|node| *node != hall.view.me()).unwrap();
+    let calls = hall.review();
+    bid_without(&mut hall, &calls, busy);
+    assert!(hall.wait(1_900).is_empty());
+    let (round, scores) = (open_round(&calls), vec![5]);
+    let out = hall.receive(busy, Message::Bid { round, scores });
+    let slots = vec![Slot::Replica(0)];
+    assert!(
+        out.contains(&(busy, Message::Award { round, slots })),
+        "{out:?}"
+    );
+}
+
 /// Regression: a host that was busy while joining got no slots, although it had the most capacity.
 #[test]
 fn a_new_member_gets_time_for_its_first_bid_and_only_for_that() {
