@@ -355,3 +355,26 @@ fn a_stack_deploy_finds_a_service_whose_name_is_no_dns_label() {
         "{all}"
     );
 }
+
+#[test]
+fn down_keeps_a_network_that_another_stack_uses() {
+    let node = Daemon::start("a", &[]);
+    let docker = Socket::of(&node);
+    let network =
+        json!({"Name": "proxy_front", "Driver": "overlay", "Labels": service("proxy")["Labels"]});
+    let id = docker.expect(201, "POST /networks/create", &network)["Id"].clone();
+    for stack in ["proxy", "shop"] {
+        let member = with(
+            service(stack),
+            "TaskTemplate.Networks",
+            json!([{"Target": id}]),
+        );
+        docker.expect(201, CREATE, &member);
+    }
+    node.ask(&["down", "proxy"])
+        .expect(0, &["network proxy_front is kept, since shop/web uses it"]);
+    assert_eq!(docker.get("/networks/proxy_front")["Id"], id);
+    node.ask(&["down", "shop"]).expect(0, &[]);
+    node.ask(&["down", "proxy"]).expect(0, &[]);
+    docker.expect(404, "GET /networks/proxy_front", &Value::Null);
+}

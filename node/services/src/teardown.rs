@@ -13,7 +13,9 @@ use dunlin_core::engine::Engine;
 use dunlin_data::operations::volumes;
 use dunlin_deploy::stop_order;
 use dunlin_state::desired::Command;
-use dunlin_state::model::{ItemKey, ItemKind, Keys, RunId, ServiceKey, Verb, VolumeId};
+use dunlin_state::model::{
+    DockerRecord, ItemKey, ItemKind, Keys, Network, RunId, ServiceKey, Verb, VolumeId,
+};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
@@ -55,6 +57,26 @@ pub async fn teardown(context: &Services, call: Call<op::Teardown>) -> Answer<Te
     }
     let (work, entry) = Teardown::begin(context, &call.caller, call.body).await?;
     work.run(context, &call.caller, entry).await
+}
+
+/// The network that a config records, and a service that is still in it.
+async fn network_user(
+    context: &Services,
+    config: &ItemKey,
+) -> Answer<Option<(String, ServiceKey)>> {
+    if !config.name().starts_with(DockerRecord::NETWORK) {
+        return Ok(None);
+    }
+    let config = config.clone();
+    let found = context.engine.ask(move |engine| {
+        let record = &engine.desired().items.configs.get(&config)?.stored;
+        let record: serde_json::Value = serde_json::from_slice(record).ok()?;
+        let network = Network::new(record["Name"].as_str()?, true).ok()?;
+        let mut services = engine.desired().services.iter();
+        let (user, _) = services.find(|(_, service)| service.spec.networks.contains(&network))?;
+        Some((network.name().to_owned(), user.clone()))
+    });
+    Ok(found.await?)
 }
 
 fn verb(request: &TeardownRequest) -> Verb {
@@ -289,6 +311,14 @@ impl Teardown {
                             "secret {key} is kept, since volume {volume} may need its passwords"
                         )
                     }));
+                    continue;
+                }
+                if kind == ItemKind::Config
+                    && let Some((network, user)) = network_user(context, key).await?
+                {
+                    report
+                        .notes
+                        .push(format!("network {network} is kept, since {user} uses it"));
                     continue;
                 }
                 let item = key.clone();
