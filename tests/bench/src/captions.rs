@@ -10,6 +10,7 @@ const CAPTIONS: &[(&str, &str, &str)] = &[
     ("one container is replaced", "Time to replace one container", "interval"),
     ("from the loss to six containers elsewhere", "Time until six containers run on the other hosts", "fault"),
     ("tasks", "Completed tasks", "workload"),
+    ("backup", "Time of a backup", "backup"),
     ("redis", "Redis GET requests", "load"),
     ("download", "Throughput of one HTTP download", "file"),
     ("killed: known to all others", "Time until all hosts detect a killed host", "hosts"),

@@ -5,11 +5,12 @@ use super::{Bench, across, containers, idle, machine, members, scripts, single, 
 use dunlin_tests::lab::{self, LabError};
 
 /// All comparisons, in the order in which they run.
-pub const ALL: [Kind; 14] = [
+pub const ALL: [Kind; 15] = [
     Kind::Deploy,
     Kind::Update,
     Kind::Loss,
     Kind::Jobs,
+    Kind::Backup,
     Kind::Across,
     Kind::Detection,
     Kind::Spread,
@@ -31,6 +32,7 @@ pub enum Kind {
     /// From the loss of a host to its replicas running elsewhere.
     Loss,
     Jobs,
+    Backup,
     /// Traffic between containers on two hosts.
     Across,
     /// Time from a node's death until all other nodes have detected it.
@@ -55,6 +57,7 @@ impl Kind {
             Self::Update => "update",
             Self::Loss => "loss",
             Self::Jobs => "jobs",
+            Self::Backup => "backup",
             Self::Across => "across",
             Self::Detection => "detection",
             Self::Spread => "spread",
@@ -78,6 +81,7 @@ impl Kind {
             Self::Update => "Updates, beside Docker Compose",
             Self::Loss => "Losing a host, beside Docker Swarm",
             Self::Jobs => "Short jobs, beside Nomad",
+            Self::Backup => "Backups, beside restic",
             Self::Across => "Traffic between hosts, beside Swarm's overlay",
             Self::Detection => "Failure detection, beside serf",
             Self::Spread => "Spreading a write, beside serf",
@@ -112,6 +116,7 @@ impl Kind {
             Self::Update => update::run(bench, &mut taken).await?,
             Self::Loss => containers::loss(bench, &mut taken).await?,
             Self::Jobs => scripts::jobs(bench, &mut taken)?,
+            Self::Backup => scripts::backup(bench, &mut taken)?,
             Self::Across => across::run(bench, &mut taken).await?,
             Self::Detection => members::detection(bench, &mut taken).await?,
             Self::Spread => members::spread(bench, &mut taken).await?,

@@ -22,7 +22,7 @@ Dunlin encrypts traffic between hosts in user space; Swarm's overlay stays in th
 machine's speed varies between runs, so compare figures only within a row.
 
 More figures: [a fleet](benchmarks/fleet.md), [busy daemons](benchmarks/soak.md), [start and size](benchmarks/start.md), [simulated clusters](benchmarks/simulator.md),
-and [single measurements](benchmarks/single.md) of backups, volumes, images, sites, the panel and autoscaling.
+and [single measurements](benchmarks/single.md) of volumes, images, sites, the panel and autoscaling.
 
 ```sh
 scripts/bench                # measures everything and writes these pages; needs root on Debian

@@ -267,6 +267,33 @@ pub(super) fn jobs(bench: &Bench, taken: &mut Comparison) -> Result<(), LabError
     Ok(())
 }
 
+/// Compares backups with `scripts/bench-data`.
+pub(super) fn backup(bench: &Bench, taken: &mut Comparison) -> Result<(), LabError> {
+    if let Some(reason) = lacks(&["restic", "python3"]) {
+        taken.skipped.push(reason);
+        return Ok(());
+    }
+    let version = machine::version(&found("restic"), &["version"]);
+    taken.versions.insert("restic".to_owned(), version);
+    let binary = bench.binary.display().to_string();
+    let environment = [("DUNLIN", binary.as_str()), ("GIGABYTES", "1")];
+    for _ in 0..bench.times(3, 1) {
+        let said = script(bench, "scripts/bench-data", &["backup"], &environment)?;
+        said.lines().for_each(|line| read_backup(line, taken));
+        expect_some(taken, &said)?;
+    }
+    Ok(())
+}
+
+/// `first backup, 1946 MB: 24.50 s (restic 10.70 s)`
+fn read_backup(line: &str, taken: &mut Comparison) {
+    let (round, times) = line.split_once(", ").unwrap_or_default();
+    if let Some((own, restic)) = after(times, ": ").zip(after(times, "restic ")) {
+        taken.add("backup", "s", OWN, round, own);
+        taken.add("backup", "s", "restic", round, restic);
+    }
+}
+
 /// Measures the cost of membership and the speed of placement in simulated clusters.
 pub(super) fn simulator(bench: &Bench, taken: &mut Comparison) -> Result<(), LabError> {
     let members = if bench.quick {
