@@ -12,7 +12,7 @@ from recipes import with_own_folders
 
 RCLONE = ["rclone", "serve", "docker", "--cache-dir", "/var/cache/rclone"]
 
-# A driver that mounts nothing, and hands out a folder of the host.
+# A driver that mounts nothing, and hands out a folder of the host, whose path may contain the volume's name.
 FOLDERS = """
 import json, os, socketserver, sys
 from http.server import BaseHTTPRequestHandler
@@ -21,7 +21,9 @@ class Driver(BaseHTTPRequestHandler):
     def do_POST(self):
         name = (json.loads(self.rfile.read(int(self.headers.get("Content-Length", 0))) or "{}") or {}).get("Name")
         known.update([name] if self.path.endswith("Create") else [])
-        volume = {"Name": name, "Mountpoint": sys.argv[1]}
+        volume = {"Name": name, "Mountpoint": sys.argv[1].format(name=name)}
+        if self.path.endswith("Create"):
+            os.makedirs(volume["Mountpoint"], exist_ok=True)
         answer = {"Implements": ["VolumeDriver"], "Capabilities": {"Scope": "local"}, "Volume": volume, **volume}
         is_unknown = self.path.endswith("Get") and name not in known
         self.send_response(500 if is_unknown else 200)
@@ -33,10 +35,10 @@ socketserver.ThreadingUnixStreamServer("/run/docker/plugins/folders.sock", Drive
 """
 
 
-def start(host: Host, binary: str) -> None:
+def start(host: Host, binary: str, *more: str) -> None:
     """Starts a daemon that runs both containers and processes."""
     own = ["--name", host.name, "--data-dir", str(OPTIONS.work / host.name), "--api", host.api, "--no-mdns"]
-    host.daemon = host.spawn(host.name, "env", f"DOCKER_HOST={host.engine}", binary, "up", *own)
+    host.daemon = host.spawn(host.name, "env", f"DOCKER_HOST={host.engine}", binary, "up", *own, *more)
     until("the node answers", host.nodes)
 
 
@@ -111,6 +113,40 @@ def driver_mounts() -> None:
     file = writer("other", files={**bucket(share), "driver": "port"})
     host.refuses("does not see what the driver port mounts", "deploy", file)
     require(not host.sh("find /var/lib/docker-volumes -type f"), "a file has gone to the host's disk")
+
+
+def driver_names() -> None:
+    """all nodes get the same data from a driver that goes by name, and a volume of the former release keeps its data"""
+    one, share = prepare(former := former_program())
+    engines(two := with_own_folders("b"))
+    (script := OPTIONS.work / "folders.py").write_text(FOLDERS)
+    drivers = [host.spawn(f"driver-{host.name}", sys.executable, str(script), f"{share}/{{name}}") for host in (one, two)]
+
+    def on(node: str, name: str, **options: object) -> str:
+        service: dict[str, object] = {
+            "image": "busybox",
+            "init": True,
+            "command": ["sh", "-c", f"echo {node} >>/files/{name}; exec sleep 1000"],
+            "volumes": ["files:/files"],
+            "deploy": {"placement": {"constraints": [f"node.hostname == {node}"]}},
+        }
+        return write(name, service, files={"driver": "folders", **options})
+
+    def written(name: str) -> list[str]:
+        return [file.read_text().replace("\n", "") for file in share.glob(f"*/{name}")]
+
+    require((said := output(one, "deploy", on("a", "old"), binary=former)).endswith("exit 0"), said)
+    one.stop()
+    start(one, OPTIONS.binary)
+    start(two, OPTIONS.binary, "--join", one.ask("ticket").split()[-1])
+    one.ask("restart", "old/app")
+    require(written("old") == ["aa"], f"the upgraded node has left its data behind: {written('old')}")
+
+    for node in "ab":
+        one.ask("deploy", on(node, "new"))
+    require(written("new") == ["ab"], f"the nodes have different data: {written('new')}")
+    one.refuses("other-data", "deploy", on("b", "new", driver_opts={"size": "9"}))
+    require(all(driver.poll() is None for driver in drivers), "a driver has ended")
 
 
 def driver_data() -> None:

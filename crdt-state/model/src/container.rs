@@ -288,6 +288,11 @@ pub struct VolumeDriver {
 }
 
 impl VolumeDriver {
+    /// Whether another program than the container engine provides the volume.
+    pub fn is_plugin(&self) -> bool {
+        !["", "local", super::DockerRecord::ENGINE_VOLUME].contains(&self.driver.as_str())
+    }
+
     /// The name that users know it by: the driver's own, or for `local` the type of file system, such as `nfs`.
     pub fn shown(&self) -> &str {
         match (self.driver.as_str(), self.options.get("type")) {

@@ -79,7 +79,10 @@ impl<'a> Mounted<'a> {
             (
                 one.place(),
                 one.mount.scope,
-                one.spec.driver_of(one.mount).is_some(),
+                // A plugin gets a new volume when its settings change.
+                one.spec
+                    .driver_of(one.mount)
+                    .map(|driver| driver.is_plugin().then_some(driver)),
             )
         });
         let is_one_volume = own == theirs
@@ -194,6 +197,17 @@ fn left_behind(change: &Change<'_>, old: &Mounted<'_>, new: &[Mounted<'_>]) -> O
         // The target of a sidecar's volume is only a number.
         (_, Some(_)) if old.mount.is_of_companion() => return None,
         _ if is_renamed && is_used() => return None,
+        (Some(new), _)
+            if new.name() == left
+                && new.spec.driver_of(new.mount) != old.spec.driver_of(old.mount) =>
+        {
+            (
+                format!(
+                    "{key} gets a new volume at {target}, since the driver or its options change; the data may stay behind in {left}"
+                ),
+                true,
+            )
+        }
         (Some(new), _) => {
             let is_empty = !new.mount.is_bind()
                 && new.spec.driver_of(new.mount).is_none()

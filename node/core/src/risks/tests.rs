@@ -429,7 +429,10 @@ fn a_service_keeps_the_data_of_a_driver_although_no_node_reports_it() {
             .flat_map(|options| options.constraints()),
     );
     let cluster = Cluster::with(driven.clone());
-    assert_eq!(cluster.risks(&[deploy("db", driven)]), "");
+    assert_eq!(cluster.risks(&[deploy("db", driven.clone())]), "");
+    let options = serde_json::json!({"volume_drivers": {"nas": {"driver": "rclone", "options": {"size": "9"}}}});
+    driven.container = serde_json::from_value(options).unwrap();
+    assert_eq!(cluster.risks(&[deploy("db", driven)]), "other-data:nas!");
     assert_eq!(
         cluster.risks(&[deploy("db", database("nas:/db"))]),
         "other-data:nas!"

@@ -13,7 +13,7 @@ use std::{fs, io};
 
 use bytes::Bytes;
 use dunlin_core::io::Workload;
-use dunlin_state::model::{DockerRecord, is_volume_name};
+use dunlin_state::model::is_volume_name;
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::Request;
 use hyper::client::conn::http1;
@@ -46,9 +46,11 @@ impl Inner {
         workload: &Workload,
     ) -> Result<(), StartError> {
         let options = workload.spec.container.iter();
-        let plugins = Vec::from_iter(options.flat_map(|all| &all.volume_drivers).filter(
-            |(_, one)| !["", "local", DockerRecord::ENGINE_VOLUME].contains(&one.driver.as_str()),
-        ));
+        let plugins = Vec::from_iter(
+            options
+                .flat_map(|all| &all.volume_drivers)
+                .filter(|(_, one)| one.is_plugin()),
+        );
         if plugins.is_empty() || engine.remote {
             return Ok(());
         }

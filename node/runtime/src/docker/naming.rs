@@ -16,6 +16,8 @@ use super::create::port_name;
 const PREFIX: &str = "io.dunlin.";
 /// Number of characters of the node id in container names. Several nodes may share one engine in tests and demos.
 const NODE_CHARS: usize = 6;
+/// More than [`NODE_CHARS`], so that no name of the cluster is also a node's.
+const CLUSTER_CHARS: usize = 8;
 
 /// The prefix of the names of internal bridges.
 pub(super) const INTERNAL: &str = "internal-";
@@ -25,6 +27,14 @@ pub(super) const INTERNAL: &str = "internal-";
 pub(super) struct Owner {
     cluster: String,
     node: NodeId,
+}
+
+fn volume_name(owner: &str, volume: &VolumeId) -> String {
+    let (namespace, name) = (volume.namespace(), volume.name());
+    match volume.replica() {
+        None => format!("dunlin-n-{owner}-{namespace}.{name}"),
+        Some((service, slot)) => format!("dunlin-r-{owner}-{namespace}.{service}.{slot}.{name}"),
+    }
 }
 
 /// An attempt, as described by its container's labels.
@@ -82,13 +92,13 @@ impl Owner {
     /// The name of the engine volume that represents one of Dunlin's volume directories. DNS labels contain no dots, so
     /// no two volumes get the same name.
     pub(super) fn volume_name(&self, volume: &VolumeId) -> String {
-        let (node, namespace, name) = (self.node_part(), volume.namespace(), volume.name());
-        match volume.replica() {
-            None => format!("dunlin-n-{node}-{namespace}.{name}"),
-            Some((service, slot)) => {
-                format!("dunlin-r-{node}-{namespace}.{service}.{slot}.{name}")
-            }
-        }
+        volume_name(&self.node_part(), volume)
+    }
+
+    /// The name of a volume on all nodes of the cluster. Another cluster may use the same storage.
+    pub(super) fn common_volume_name(&self, volume: &VolumeId) -> String {
+        let cluster: String = self.cluster.chars().take(CLUSTER_CHARS).collect();
+        volume_name(&cluster, volume)
     }
 
     /// Parses the name of an engine volume into the id of a replica's volume on this node.

@@ -9,7 +9,9 @@ use std::path::{Path, PathBuf};
 use bollard::models::{Volume, VolumeCreateRequest};
 use bollard::query_parameters::RemoveVolumeOptions;
 use dunlin_core::io::Workload;
-use dunlin_state::model::{DockerRecord, ServiceSpec, Slot, VolumeDriver, VolumeId, VolumeMount};
+use dunlin_state::model::{
+    DockerRecord, ServiceSpec, Slot, VolumeDriver, VolumeId, VolumeMount, VolumeScope,
+};
 use tracing::debug;
 
 use super::super::{StartError, bound};
@@ -83,7 +85,13 @@ impl Inner {
                 names.insert(mount.source.clone(), name.clone());
                 continue;
             }
-            let request = driven_request(&self.owner, &volume, driver);
+            let mut request = driven_request(&self.owner, &volume, driver);
+            let is_per_node =
+                mount.scope == VolumeScope::Replica && matches!(slot.slot, Slot::Node(_));
+            // A plugin may find the data by the volume's name. Earlier releases named the node in it, and that data stays.
+            if driver.is_plugin() && !is_per_node && !exists(engine, &request).await? {
+                request.name = Some(with_hash(&self.owner.common_volume_name(&volume), driver));
+            }
             let name = request.name.clone().unwrap_or_default();
             let created = engine.client.create_volume(request).await;
             created.map_err(|error| refused("make a volume for", &error))?;
@@ -193,16 +201,31 @@ fn driver<'s>(spec: &'s ServiceSpec, mount: &VolumeMount) -> Option<&'s VolumeDr
     options.volume_drivers.get(&mount.source)
 }
 
+/// The engine fails, and does not deny the volume, while the driver that it has recorded for it is down.
+async fn exists(engine: &Engine, request: &VolumeCreateRequest) -> Result<bool, StartError> {
+    let name = request.name.as_deref().unwrap_or_default();
+    match engine.client.inspect_volume(name).await {
+        Ok(_) => Ok(true),
+        Err(bollard::errors::Error::DockerResponseServerError {
+            status_code: 404, ..
+        }) => Ok(false),
+        Err(error) => Err(refused("find a volume for", &error)),
+    }
+}
+
 /// The engine never changes an existing volume, so a hash of the driver settings is part of the name.
-fn driven_request(owner: &Owner, volume: &VolumeId, driver: &VolumeDriver) -> VolumeCreateRequest {
+fn with_hash(name: &str, driver: &VolumeDriver) -> String {
     let text = serde_json::to_string(driver).unwrap_or_default();
-    let hash = blake3::hash(text.as_bytes()).to_hex();
+    format!("{name}.{}", &blake3::hash(text.as_bytes()).to_hex()[..8])
+}
+
+fn driven_request(owner: &Owner, volume: &VolumeId, driver: &VolumeDriver) -> VolumeCreateRequest {
     let name = match driver.driver.as_str() {
         "" => "local",
         name => name,
     };
     VolumeCreateRequest {
-        name: Some(format!("{}.{}", owner.volume_name(volume), &hash[..8])),
+        name: Some(with_hash(&owner.volume_name(volume), driver)),
         driver: Some(name.to_owned()),
         driver_opts: Some(driver.options.clone().into_iter().collect()),
         labels: Some(owner.volume_labels(volume)),
