@@ -5,7 +5,7 @@ use dunlin_api::{Operation, Snapshot, op};
 use dunlin_base::{Answer, Call};
 use dunlin_data::operations::undo;
 use dunlin_deploy::ProjectParts;
-use dunlin_services::projects::stored;
+use dunlin_services::projects::{rollback, stored};
 use dunlin_services::{Services, rollouts, services, snapshot, teardown, update};
 use serde_json::{Value, json};
 
@@ -204,7 +204,7 @@ pub(crate) async fn roll_back_project(
 ) -> Said {
     call::<op::RollBackProject>(
         cluster,
-        stored::roll_back,
+        rollback::roll_back,
         &file.key(&file.project),
         json!({"accept": accept.join(",")}),
     )

@@ -10,7 +10,7 @@ use dunlin_base::clock::wall_millis;
 use dunlin_base::{Answer, Call, Caller, Failure};
 use dunlin_core::engine::Engine;
 use dunlin_deploy::{Kept, Marks, Versions, mark};
-use dunlin_state::desired::{Command, Service};
+use dunlin_state::desired::Service;
 use dunlin_state::model::{ItemKey, ItemKind, Keys, ProjectFiles, ProjectKey, ServiceKey};
 
 use super::planner::{Files, Job, Message, broken};
