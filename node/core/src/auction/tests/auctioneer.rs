@@ -200,7 +200,7 @@ fn a_service_with_preferences_waits_for_a_busy_node() {
     assert!(hall.wait(1_900).is_empty());
     let (round, scores) = (open_round(&calls), vec![5]);
     let out = hall.receive(busy, Message::Bid { round, scores });
-    let slots = vec![Slot::Replica(0)];
+    let slots = vec![(Slot::Replica(0), 1)];
     assert!(
         out.contains(&(busy, Message::Award { round, slots })),
         "{out:?}"
