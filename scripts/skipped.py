@@ -42,10 +42,14 @@ def failed_migration() -> None:
     host.ask("git", "add", "p", URL, "--token-file", str(token), "--every", "1h", "--host-access")
     forge.commit({"compose.yaml": project(2)})
     host.ask("git", "sync", "p")
-    forge.commit({"compose.yaml": project(3, fails=True)})
+    # The rollback has to deploy this service anew, and must not take that for an update.
+    bad = json.loads(project(3, fails=True))
+    del bad["services"]["app"]
+    forge.commit({"compose.yaml": json.dumps(bad)})
     host.refuses("but not its data: `dunlin project rollback p --data`", "git", "sync", "p")
     rows = OPTIONS.work / "a/volumes/p/p_data/rows"
     require("3" in rows.read_text(), "the failed commit has not written")
+    require((saved := host.ask("backup", "ls", "p")).count("p/p_data") == 2, f"the rollback has saved bad data: {saved}")
 
     host.refuses("only their data goes back", "project", "rollback", "p", "--data")
     host.ask("project", "rollback", "p", "--data", "--yes")

@@ -33,6 +33,8 @@ pub struct Caller {
     plugins: Vec<ServiceKey>,
     /// Whether admission plugins have allowed the whole change of which this caller proposes parts.
     pub(crate) is_admitted: bool,
+    /// Whether its deploys restore an earlier version.
+    pub(crate) is_going_back: bool,
     /// The risks that the caller accepts with this request.
     pub consent: Consent,
 }
@@ -94,6 +96,7 @@ impl Caller {
             verb: Verb::Deploy,
             plugins: Vec::new(),
             is_admitted: false,
+            is_going_back: false,
             consent: Consent::default(),
         }
     }
@@ -108,6 +111,15 @@ impl Caller {
         Self {
             consent: self.consent.clone().and(accept, share_data),
             ..self.clone()
+        }
+    }
+
+    /// A rollback makes no backup. That would hold what the undone update has written, and pass for the one from before it.
+    #[must_use]
+    pub fn going_back(self) -> Self {
+        Self {
+            is_going_back: true,
+            ..self
         }
     }
 

@@ -31,7 +31,10 @@ impl EngineHandle {
         commands: &[Command],
         assumed: &Assumed,
     ) -> Result<(), Unanswered> {
-        if !commands.iter().any(|command| matches!(command, Command::Deploy { spec, .. } if spec.policy.backup_before_update)) { return Ok(()); }
+        let asks = |command: &Command| matches!(command, Command::Deploy { spec, .. } if spec.policy.backup_before_update);
+        if caller.is_going_back || !commands.iter().any(asks) {
+            return Ok(());
+        }
         let desired = self.ask(|engine| Arc::clone(engine.desired())).await?;
         // A change that will be refused must not pause the project.
         caller.check_bounds(&desired, commands)?;

@@ -152,7 +152,7 @@ pub(crate) async fn go_back(
     basis: Option<String>,
     prepare: futures::future::BoxFuture<'_, Answer<()>>,
 ) -> Answer<DeployReport> {
-    let stored = Stored::read(context, &project).await?;
+    let (caller, stored) = (caller.going_back(), Stored::read(context, &project).await?);
     if basis.is_some_and(|basis| basis != stored.history().basis) {
         return Err(outdated());
     }
