@@ -2,6 +2,7 @@
 
 import os
 import subprocess
+from functools import partial
 from pathlib import Path
 
 from clustered import IMAGE, form
@@ -144,7 +145,7 @@ def swarm_move() -> None:
     add_proxy(one, two)
     deploy_through_other_fronts(one)
     refused("other-data:shop_data", one, deploy_words(STACK.replace("data:", "rows:")))
-    use_as_any_volume(one, rows)
+    use_as_any_volume(one, two, rows)
 
     remove_stack(front(one), one, two)
     one.ask("volume", "export", VOLUME, "-o", archive := str(OPTIONS.work / "data.tar"))
@@ -163,14 +164,20 @@ def swarm_move() -> None:
     require(not two.docker("ps", "-qf", "volume=new_data"), "--fresh has taken a volume over")
     one.ask("down", "shop", "--volumes", "--yes")
     docker(two, "volume prune -f")
+    until("nothing refers to the volume", lambda: not two.docker("ps", "-aqf", "volume=shop_data"))
     two.docker("volume", "rm", "shop_data")
     one.refuses("deleted", "rollback", "shop")
     two.power_off()
     refused("two does not answer", one, deploy_words().removesuffix("shop") + "late")
 
 
-def use_as_any_volume(one: Host, rows: Rows) -> None:
+def use_as_any_volume(one: Host, two: Host, rows: Rows) -> None:
     one.refuses("destroys databases", "scale", "shop/db=2")
+    one.ask("scale", "shop/db=0")
+    users = partial(two.docker, "ps", "--all", "--filter=volume=shop_data", "--format={{.Image}}")
+    until("only the keeper refers to the volume", lambda: users().split() == ["localhost/dunlin-keeper"])
+    require("shop_data" not in two.docker("volume", "prune", "--force"), "the engine has pruned the database")
+    one.ask("scale", "shop/db=1")
     one.ask("backup", "target", "add", "store", "node:one")
     one.ask("backup", "run", "shop")
     docker(one, "node update --label-add disk=ssd one")
@@ -212,7 +219,7 @@ def former_stack() -> None:
     require(container(one, "shop_db") == before, "the database was restarted")
     require(page(two) == "private", "the site has lost its route")
     add_proxy(one, two)
-    use_as_any_volume(one, rows)
+    use_as_any_volume(one, two, rows)
 
 
 def sequences() -> None:

@@ -17,6 +17,7 @@ use dunlin_state::desired::Command;
 use dunlin_state::model::{Cause, VolumeId};
 use futures::{FutureExt as _, StreamExt as _, stream};
 use tokio::io::AsyncWriteExt as _;
+use tokio::time::Instant;
 
 use crate::Data;
 use crate::operations::volumes::{act_there, heard};
@@ -27,6 +28,9 @@ use crate::volume::{blocking, failed};
 const AT_ONCE: usize = 32;
 /// An engine that hangs must not stop deploys.
 const PATIENCE: Duration = Duration::from_secs(5);
+const LOOK: Duration = Duration::from_secs(2);
+/// `docker container prune` removes the protection of volumes, which returns after this time.
+const RENEW: Duration = Duration::from_secs(30);
 /// As many of the longest names as fit into the opening of a stream.
 const MAX_NAMES: usize = 900;
 
@@ -169,6 +173,35 @@ pub async fn perform(context: &Data, caller: &Caller, order: &Adoption) -> Answe
         adoption::is_adopted(engine, &volume, node)
     })
     .await
+}
+
+/// Protects this node's adopted volumes from a prune of the engine, for as long as services mount them.
+pub(crate) async fn protect(server: &Data) {
+    let (records, mut last) = (server.volumes.adoption_record(""), None);
+    loop {
+        let has_adopted = tokio::fs::try_exists(&records).await.unwrap_or(true);
+        tokio::time::sleep(if has_adopted { LOOK } else { 5 * LOOK }).await;
+        if !has_adopted {
+            continue;
+        }
+        let Ok(mounted) = server.engine.ask(adoption::mounted).await else {
+            continue;
+        };
+        let in_engine = mounted
+            .iter()
+            .filter(|volume| server.volumes.in_engine(volume).is_some());
+        let names = BTreeSet::from_iter(in_engine.map(|volume| volume.name().to_owned()));
+        if last
+            .as_ref()
+            .is_some_and(|(known, at): &(_, Instant)| *known == names && at.elapsed() < RENEW)
+        {
+            continue;
+        }
+        match tokio::time::timeout(RENEW, server.runtimes.keep_foreign(&names)).await {
+            Ok(Ok(())) => last = Some((names, Instant::now())),
+            failed => tracing::debug!(?failed, "Docker's volumes are not protected from a prune"),
+        }
+    }
 }
 
 pub(crate) async fn link(server: &Data, volume: &VolumeId) -> Result<(), ErrorBody> {

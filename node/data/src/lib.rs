@@ -81,7 +81,8 @@ impl Data {
         tokio::join!(
             moves.run(stop.clone()),
             keeping,
-            backup::follow(self.clone(), stop)
+            stop.run_until_cancelled(adoption::protect(self)),
+            backup::follow(self.clone(), stop.clone())
         );
     }
 }

@@ -69,6 +69,7 @@ pub(super) mod images;
 mod interlock;
 mod iptables;
 mod join;
+mod keeper;
 mod kept;
 pub(super) mod listening;
 mod log_files;

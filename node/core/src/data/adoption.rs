@@ -85,6 +85,22 @@ pub fn is_adopted(engine: &Engine, volume: &VolumeId, node: NodeId) -> bool {
         .all(|line| line.as_ref().is_some_and(|line| line.cause == Cause::Adopt))
 }
 
+/// The volumes that this node has taken over, and that a service mounts.
+pub fn mounted(engine: &Engine) -> Vec<VolumeId> {
+    let own = engine.report().volumes.into_iter();
+    own.filter(|held| {
+        held.lineage
+            .as_ref()
+            .is_some_and(|line| line.cause == Cause::Adopt)
+    })
+    .map(|held| held.volume)
+    .filter(|volume| {
+        let mut services = engine.desired().services.iter();
+        services.any(|(key, service)| volume.is_used_by(key, &service.spec.volumes))
+    })
+    .collect()
+}
+
 /// The nodes that have an engine, and can be asked about it.
 pub fn nodes(engine: &Engine) -> Vec<NodeId> {
     let revoked = &engine.desired().trust.revoked;

@@ -72,6 +72,10 @@ impl Owner {
         format!("{slot}{}-{}-{node}", id.epoch, id.attempt)
     }
 
+    pub(super) fn keeper_name(&self) -> String {
+        format!("dunlin-keeps-volumes-{}", self.node_part())
+    }
+
     pub(super) fn trial_name(&self) -> String {
         format!("dunlin-trial-{}", self.node_part())
     }
