@@ -52,9 +52,15 @@ impl Receiver {
         is_declared && Self::name(secret).is_some()
     }
 
-    /// Whether the receiver gets alerts for `namespace`. `None` stands for alerts that belong to no namespace.
+    /// Whether the receiver gets alerts for `namespace`. A project's receiver gets those of its instances. `None` stands for
+    /// alerts that belong to no namespace.
     pub fn hears_of(secret: &ItemKey, namespace: Option<&str>) -> bool {
-        secret.namespace() == Self::EVERYTHING || Some(secret.namespace()) == namespace
+        let heard = [
+            Some(Self::EVERYTHING),
+            namespace,
+            namespace.map(crate::template_namespace),
+        ];
+        heard.contains(&Some(secret.namespace()))
     }
 }
 

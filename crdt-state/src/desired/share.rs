@@ -11,8 +11,9 @@ use super::rules::author;
 use super::settings::delivery_name;
 use super::{Aspect, Desired, Document, GrantKind, Service, Setting, VariableKeys, items_of};
 use crate::model::{
-    BACKUP_TARGETS, HttpCertificate, INSTANCE_MARK, ItemKey, ItemKind, LogTarget, NodeId, Per,
-    ServiceKey, ServiceSpec, instance_namespace, networks_of, share_network,
+    ALERT_RULE_PREFIX, BACKUP_TARGETS, HttpCertificate, INSTANCE_MARK, ItemKey, ItemKind,
+    LogTarget, NodeId, Per, Receiver, ServiceKey, ServiceSpec, instance_namespace, networks_of,
+    share_network,
 };
 
 /// What a site needs to know.
@@ -274,10 +275,12 @@ fn audience(key: Key, register: &Register, desired: &Desired) -> Option<Audience
         }
         Key::Item(kind, item) => {
             let is_log_target = LogTarget::is(&item, &desired.items.of(kind).get(&item)?.labels);
+            let is_rule = kind == ItemKind::Config && item.name().starts_with(ALERT_RULE_PREFIX);
             match item.namespace() {
+                Receiver::EVERYTHING if is_rule => Audience::All,
                 BACKUP_TARGETS if kind == ItemKind::Secret => Audience::All,
                 LogTarget::EVERYTHING if is_log_target => Audience::All,
-                namespace if is_log_target || VariableKeys::is_key(&item) => {
+                namespace if is_log_target || is_rule || VariableKeys::is_key(&item) => {
                     Audience::Namespace(namespace.to_owned())
                 }
                 _ => Audience::Item(kind, item),

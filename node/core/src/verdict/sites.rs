@@ -1,10 +1,11 @@
 //! Sums up a fleet: sites that went away together are one incident, and so is one fault at many sites.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_state::desired::Host;
 use dunlin_state::model::{
     Constraint, ConstraintOp, Level, Per, ServiceKey, ServiceVerdict, SiteCounts,
+    instance_namespace,
 };
 
 use super::groups::merge;
@@ -84,22 +85,12 @@ pub(super) fn gather_absences(view: &ClusterView, faults: &mut Faults) {
     }
     missed.sort_unstable();
     // A site that is down for weeks must not hide the next outage.
-    while let Some(&(began, first)) = missed.first() {
+    while let Some(&(began, _)) = missed.first() {
         let wave = Vec::from_iter(missed.extract_if(.., |(seen, _)| *seen <= began + WAVE_MS));
-        let title = if wave.len() == 1 {
-            format!("site {first} does not answer")
-        } else {
-            format!("{} sites do not answer", wave.len())
-        };
-        let mut fault = Fault::new(
-            format!("{}/{}", rule::SITES_LOST, began / WAVE_MS),
-            Level::Degraded,
-            title,
-        );
-        if wave.len() > 1 {
-            fault.finding.reason = some_of(wave.iter().map(|(_, site)| *site));
-        }
-        add(faults, fault.after(GATHER_MS).next("`dunlin nodes --by site --filter state=down` lists them; the label roaming=true marks devices that may be away"));
+        let sites = Vec::from_iter(wave.iter().map(|(_, site)| *site));
+        let fault = absence(format!("{}/{}", rule::SITES_LOST, began / WAVE_MS), &sites);
+        add_to_projects(view, &fault.finding.name, &sites, faults);
+        add(faults, fault.next("`dunlin nodes --by site --filter state=down` lists them; the label roaming=true marks devices that may be away"));
     }
     for (node, entry) in view.roster.members() {
         if let Some(fault) = faults.get_mut(&lost(node))
@@ -112,6 +103,50 @@ pub(super) fn gather_absences(view: &ClusterView, faults: &mut Faults) {
             fault.after = None;
         }
     }
+}
+
+/// Repeats the absence of sites for each project and instance. Their operators and receivers do not see faults of nodes.
+fn add_to_projects(view: &ClusterView, cause: &str, sites: &[&str], faults: &mut Faults) {
+    let services = &view.desired.services;
+    let mut absent: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
+    for (key, _) in services
+        .iter()
+        .filter(|(_, one)| one.spec.policy.per == Some(Per::Site))
+    {
+        let runs = |site: &&&str| {
+            let instance = ServiceKey::new(&instance_namespace(key.namespace(), site), key.name());
+            instance.is_ok_and(|key| services.get(&key).is_some_and(|one| one.running))
+        };
+        for site in sites.iter().filter(runs) {
+            absent.entry(key.namespace()).or_default().insert(site);
+        }
+    }
+    let mut report = |namespace: &str, cause: &str, sites: &[&str]| {
+        let name = format!("{cause}/{namespace}");
+        let mut fault = absence(name.clone(), sites);
+        (fault.namespace, fault.finding.cause) =
+            (Some(namespace.to_owned()), Some(cause.to_owned()));
+        add(faults, fault.next("check the power and the link there"));
+        name
+    };
+    for (project, sites) in absent {
+        let of_project = report(project, cause, &Vec::from_iter(sites.iter().copied()));
+        for site in sites {
+            report(&instance_namespace(project, site), &of_project, &[site]);
+        }
+    }
+}
+
+fn absence(name: String, sites: &[&str]) -> Fault {
+    let title = match sites {
+        [one] => format!("site {one} does not answer"),
+        _ => format!("{} sites do not answer", sites.len()),
+    };
+    let mut fault = Fault::new(name, Level::Degraded, title);
+    if sites.len() > 1 {
+        fault.finding.reason = some_of(sites.iter().copied());
+    }
+    fault.after(GATHER_MS)
 }
 
 /// A leaf does not know why it lacks the full nodes.

@@ -70,14 +70,19 @@ impl Rule {
     }
 
     fn is_about(&self, service: &ServiceKey) -> bool {
-        let is_near =
-            [Receiver::EVERYTHING, service.namespace()].contains(&self.namespace.as_str());
+        let template = service.template();
+        let near = [
+            Receiver::EVERYTHING,
+            service.namespace(),
+            template.namespace(),
+        ];
+        let is_near = near.contains(&self.namespace.as_str());
         is_near
             && self
                 .rule
                 .service
                 .as_ref()
-                .is_none_or(|only| only == service)
+                .is_none_or(|only| only == service || *only == template)
     }
 }
 
