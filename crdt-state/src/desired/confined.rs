@@ -261,7 +261,13 @@ impl Desired {
         if extent == Extent::Host {
             return Ok(());
         }
-        check_within(spec, extent)?;
+        match service.is_instance() {
+            true => check_within(
+                &without_common_configs(spec, service.template().namespace()),
+                extent,
+            )?,
+            false => check_within(spec, extent)?,
+        }
         check_joined(service, spec, extent, |other| self.specs_in_use(other))
     }
 
@@ -284,6 +290,21 @@ impl Desired {
             .chain([&*known.spec])
             .collect()
     }
+}
+
+/// The configs of a project are as open to its sites as its specifications. Its secrets are not.
+fn without_common_configs(spec: &ServiceSpec, project: &str) -> ServiceSpec {
+    let mut spec = spec.clone();
+    let is_common = |source: &str| {
+        source
+            .split_once('/')
+            .is_some_and(|(owner, _)| owner == project)
+    };
+    spec.configs.retain(|mount| !is_common(&mount.source));
+    for companion in spec.pod.iter_mut().flat_map(|pod| &mut pod.companions) {
+        companion.spec = without_common_configs(&companion.spec, project);
+    }
+    spec
 }
 
 /// Checks that no container shares network, processes or memory with a more privileged one, also by way of others.

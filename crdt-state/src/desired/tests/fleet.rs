@@ -2,6 +2,7 @@
 
 use super::signed::{NOW, admin, signed, with_role};
 use super::*;
+use crate::desired::Extent;
 use crate::model::{LEAF_LABEL, NodeReport, Per};
 
 fn template(image: &str) -> ServiceSpec {
@@ -97,6 +98,20 @@ fn a_share_has_nothing_of_other_sites_or_of_the_hubs() {
     write(&mut hub, scale("shop--at-b/till", 3), NOW);
     assert_eq!(share(&hub, "a"), before);
     assert_ne!(share(&hub, "b"), before);
+}
+
+#[test]
+fn the_operator_of_a_site_enters_replicas_with_configs_of_the_project_but_not_with_its_secrets() {
+    let may_enter = |field: &str, source: &str| {
+        let mut written = serde_json::to_value(spec("till:1")).unwrap();
+        written[field] = serde_json::json!([{"source": source}]);
+        let spec = serde_json::from_value(written).unwrap();
+        Desired::default()
+            .check_enclosed(&key("shop--at-a/till"), &spec, Extent::Namespace)
+            .is_ok()
+    };
+    assert!(may_enter("configs", "shop/menu") && may_enter("secrets", "pin"));
+    assert!(!may_enter("secrets", "shop/pin") && !may_enter("configs", "office/menu"));
 }
 
 #[test]
