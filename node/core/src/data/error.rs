@@ -34,6 +34,8 @@ pub enum VolumeError {
     RunningJob(ServiceKey),
     #[error("{1} is not at the site of {0}")]
     OtherSite(String, NodeName),
+    #[error("{1} has data of its own in volume {0}, which is probably newer than any backup")]
+    Survived(VolumeId, NodeName),
     #[error("{0} has not reported yet")]
     NoReport(NodeName),
     #[error("{0} cannot run on {1}: {2}")]
@@ -163,6 +165,9 @@ impl VolumeError {
             Self::SharedPath(..) => "remove that mount or that service first",
             Self::RunningJob(_) => "wait until it has ended",
             Self::NoReport(_) | Self::OtherSite(..) => "`dunlin nodes` lists the nodes",
+            Self::Survived(volume, node) => &format!(
+                "`dunlin volume promote {volume} --node {node} --force` goes on with that data; a restore with --node {node} replaces it"
+            ),
             Self::Placement(.., reason) => &reason.fix(),
             Self::PrimaryAlive(volume, _) => &format!(
                 "`dunlin volume move {volume} --node NODE` brings it to another node with nothing lost"

@@ -22,6 +22,25 @@ pub struct Promotion {
     pub at: Option<u64>,
 }
 
+/// Fails if a recovery has parked a site's volume on a hub, although `node` of that site still has the data.
+pub fn check_not_survived(
+    engine: &Engine,
+    volume: &VolumeId,
+    node: NodeId,
+) -> Result<(), VolumeError> {
+    let atlas = engine.cluster().atlas();
+    let is_parked = atlas
+        .home(volume)
+        .is_some_and(|(home, _)| engine.desired().is_of_other_site(home, volume.namespace()));
+    match atlas.held_by(volume, node) {
+        Some(held) if is_parked && held.used => Err(VolumeError::Survived(
+            volume.clone(),
+            node_name(engine, node),
+        )),
+        _ => Ok(()),
+    }
+}
+
 /// The active copy of a volume, if a promotion may supersede it.
 pub fn lost_primary(
     engine: &Engine,

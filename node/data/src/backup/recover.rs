@@ -187,7 +187,7 @@ impl Run<'_> {
             .map(|one| one.volume.namespace())
             .find(|namespace| namespace.contains(INSTANCE_MARK))
         {
-            self.report.notes.push(format!("each site waits for its data: once it has joined, restore it as in `dunlin backup restore {namespace}`"));
+            self.report.notes.push(format!("each site waits for its data: once it has joined, restore it as in `dunlin backup restore {namespace}`, or keep a surviving device's data with `dunlin volume promote {namespace} --node NODE --force`"));
         }
         patiently(to, self.finish(document.state, desired)).await?;
         patiently(to, self.propose(of_git)).await?;

@@ -423,6 +423,9 @@ fn destination(
             "join a device with that zone, or restore a copy elsewhere with --as",
         )));
     }
+    if order.to.is_none() && order.node.is_none() {
+        dunlin_core::data::promote::check_not_survived(engine, volume, node)?;
+    }
     if order.path.is_some() && active.is_some_and(|active| active != node) {
         let text = format!(
             "{name} does not have volume {volume}, so the restored part would become the whole volume"

@@ -293,7 +293,12 @@ impl Controller {
         let atlas = self.view.cluster.atlas();
         let is_home = |held: &&HeldVolume| {
             let home = atlas.home(&held.volume);
-            home.is_some_and(|(home, _)| home == self.view.me())
+            // A recovery parks the data of all sites on a hub. A new backup would make it look newer than it is.
+            let is_parked = self
+                .view
+                .desired
+                .is_of_other_site(self.view.me(), held.volume.namespace());
+            home.is_some_and(|(home, _)| home == self.view.me() && !is_parked)
                 || backups::is_of_global(&self.view.desired, &held.volume)
         };
         let held = self.replicas.volumes().held().filter(is_home);
