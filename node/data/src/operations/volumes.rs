@@ -388,6 +388,17 @@ fn find(engine: &Engine, volume: &VolumeId) -> Result<Volume, Failure> {
     })
 }
 
+/// Whether no service uses the volume any more, and several nodes have begun it independently.
+fn was_per_node(engine: &Engine, found: &Volume) -> bool {
+    let newest = found.copies.iter().map(|copy| copy.generation).max();
+    let held = engine.volumes().into_iter().map(|copy| copy.held);
+    let origins = held
+        .filter(|held| held.volume == found.volume && held.used && held.given.is_none())
+        .filter(|held| Some(held.generation) == newest)
+        .filter_map(|held| Some(held.lineage?.identity));
+    found.used_by.is_empty() && BTreeSet::from_iter(origins).len() > 1
+}
+
 /// The node that sends the data: the named node, or the node with the active copy.
 pub(crate) fn source(
     engine: &Engine,
@@ -404,9 +415,11 @@ pub(crate) fn source(
             false => driven.into(),
         });
     }
-    if node.is_none() && found.copies.iter().any(|copy| copy.own) {
-        let text =
-            format!("a global service uses volume {volume}, so each node has data of its own");
+    if node.is_none() && (found.copies.iter().any(|copy| copy.own) || was_per_node(engine, &found))
+    {
+        let text = format!(
+            "each node has data of its own in volume {volume}, as a global service writes it"
+        );
         let hint = "`dunlin volume export --node NODE` saves the data of one node";
         return Err(Failure(
             ErrorBody::new(ErrorCode::Refused, text).with_hint(hint),
