@@ -30,7 +30,7 @@ pub(crate) fn find(project: &mut Project, snapshot: &Snapshot) {
     }
     let mut services = std::mem::take(&mut project.services);
     for service in &mut services {
-        let spec = &mut service.spec;
+        let (known, spec) = (snapshot.service(&service.key), &mut service.spec);
         for (kind, mounts, items) in [
             (ItemKind::Secret, &mut spec.secrets, &snapshot.secrets),
             (ItemKind::Config, &mut spec.configs, &snapshot.configs),
@@ -42,10 +42,20 @@ pub(crate) fn find(project: &mut Project, snapshot: &Snapshot) {
                 .iter_mut()
                 .filter(|mount| !is_brought(project, kind, mount))
             {
-                if !has(&project.namespace, &mount.source) && has(default, &mount.source) {
+                // An operator of single namespaces does not see `default`.
+                let common = format!("{default}/{}", mount.source);
+                let is_in_use = known.is_some_and(|known| {
+                    known
+                        .spec
+                        .item_sources()
+                        .any(|used| used == (kind, &common))
+                });
+                if !has(&project.namespace, &mount.source)
+                    && (is_in_use || has(default, &mount.source))
+                {
                     // The file keeps its name.
                     mount.target = mount.target().to_owned();
-                    mount.source = format!("{default}/{}", mount.source);
+                    mount.source = common;
                 }
             }
         }

@@ -1,7 +1,7 @@
 use dunlin_state::model::{ContentId, FileMount};
 
 use super::*;
-use crate::tests::{read, volume};
+use crate::tests::{known_service, read, volume};
 
 const TEXT: &str = "
 services:
@@ -14,6 +14,19 @@ secrets: {pw: {external: true}, cert: {external: true}, own: {environment: OWN}}
 configs: {site: {external: true}}
 volumes: {data: {}, shared: {external: true}, named: {name: named}}
 ";
+
+#[test]
+fn a_secret_of_default_stays_in_use_if_the_caller_does_not_see_it() {
+    let mut project = read(TEXT, "/srv/shop", None, None);
+    let mut running = known_service("shop/web", project.services[0].spec.clone());
+    running.spec.secrets[0].source = "default/pw".to_owned();
+    let snapshot = Snapshot {
+        services: vec![running],
+        ..Snapshot::default()
+    };
+    find(&mut project, &snapshot);
+    assert_eq!(project.services[0].spec.secrets[0].source, "default/pw");
+}
 
 #[test]
 fn what_is_external_is_of_the_project_or_else_of_default() {
