@@ -3,6 +3,7 @@
 import json
 import time
 
+from forge import ADDRESS, Forge
 from hosts import output
 from internet import OPTIONS, Host, found, home, public, require, until
 from shops import add_target, given, holders, join
@@ -147,3 +148,55 @@ def site_replaced() -> None:
     status = output(hub, "status")
     require("older copies" not in status, status)
     hub.refuses("was removed from a2, and is still on a1", "down", "p", "--volumes", "--yes")
+
+
+def site_alerts() -> None:
+    """the rules of the cluster and of a project apply on leaves, and the project's receiver hears of its instances"""
+    forge = Forge()
+    hub, _ = fleet("a")
+    script = "while :; do echo jammed; sleep 1; done"
+    till = {"command": ["sh", "-c", script], "x-dunlin": {"runtime": "process"}}
+    hub.compose(json.dumps({"x-dunlin": {"per": "site"}, "services": {"till": till}}))
+    hub.ask("-n", "p", "alert", "add", "team", f"http://{ADDRESS}/alerts")
+    hub.ask("alert", "rule", "add", "paper", "--log", "jammed", "--service", "p/till")
+    hub.ask("-n", "p", "alert", "rule", "add", "greedy", "memory > 1kB")
+    texts = "paper: p--at-a/till.0 on node a1 writes", "greedy: memory of p--at-a/till.0"
+    until("the receiver gets both alerts", lambda: all(text in str(forge.alerts) for text in texts), 120)
+
+
+def site_lost() -> None:
+    """a technician learns that the site is down, a config passes no stage, and a device keeps its data when the hub is lost"""
+    hub, leaf = fleet("a")
+    add_target(hub)
+
+    def project(menu: str) -> list[str]:
+        db = {"command": ["sleep", "999"], "volumes": ["data:/data"], "configs": ["menu"]}
+        services = {"db": {**db, "x-dunlin": {"runtime": "process"}}}
+        parts = {"services": services, "volumes": {"data": {}}, "configs": {"menu": {"content": menu}}}
+        (file := OPTIONS.work / "compose.yaml").write_text(json.dumps({"x-dunlin": {"per": "site"}, **parts}))
+        return ["deploy", "-p", "p", "-f", str(file)]
+
+    hub.ask(*project("tea"))
+    hub.refuses("--accept unstaged", *project("coffee"))
+    (rows := next(OPTIONS.work.glob("a1/volumes/p--at-a/*data*")) / "rows").write_text("saved")
+    hub.ask("backup", "run", "p")
+    rows.write_text("live")
+    leaf.uplink.cut()
+    until("the site is missed", lambda: "Sites: 0 up" in output(hub, "status"), 150)
+    for scope in [], ["-n", "p"], ["-n", "p--at-a"]:
+        said = output(hub, *scope, "status")
+        require("1 incident" in said and "site a does not answer" in said, said)
+
+    hub.power_off()
+    leaf.uplink.cut(False)
+    found(hub := public("hub2"))
+    add_target(hub)
+    hub.ask("backup", "recover")
+    leaf.ask("leave", "--force")
+    leaf.stop()
+    join(hub, leaf, "a")
+    until("the hub knows the device's data", lambda: "a1" in hub.ask("volume", "ls"))
+    hub.refuses("probably newer than any backup", "backup", "restore", "p--at-a")
+    hub.ask("volume", "promote", "p--at-a", "--node", "a1", "--force")
+    until("the site runs", lambda: holders(hub, "p--at-a/db") == ["a1"])
+    require(rows.read_text() == "live", "the device has lost its writes")

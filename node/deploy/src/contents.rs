@@ -85,7 +85,9 @@ impl Contents {
                 .and(&request.accept, false)
                 .and(&label, false)
                 .names(RiskKind::Unstaged.name());
-            if !is_accepted && (could_strand || matches!(service.canary, Some(Canary::Nodes(_)))) {
+            let is_staged =
+                known.spec.policy.per.is_some() || matches!(service.canary, Some(Canary::Nodes(_)));
+            if !is_accepted && (could_strand || is_staged) {
                 return Err(Refusal::new(text).hint(format!("{hint}; or pass --accept unstaged")));
             }
             if service.canary.is_some() || service.spec.policy.defers_updates() {
