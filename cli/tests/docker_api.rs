@@ -378,3 +378,39 @@ fn down_keeps_a_network_that_another_stack_uses() {
     node.ask(&["down", "proxy"]).expect(0, &[]);
     docker.expect(404, "GET /networks/proxy_front", &Value::Null);
 }
+
+#[test]
+fn a_specification_names_the_content_that_replicas_get() {
+    let node = Daemon::start("a", &[]);
+    let docker = Socket::of(&node);
+    let config = json!({"Name": "menu", "Data": "eA=="});
+    let first = docker.expect(201, "POST /configs/create", &config)["ID"].clone();
+    let mounts = json!([{"ConfigID": first, "ConfigName": "menu", "File": {"Name": "/menu"}}]);
+    docker.expect(
+        201,
+        CREATE,
+        &with(
+            service("shop"),
+            "TaskTemplate.ContainerSpec.Configs",
+            mounts,
+        ),
+    );
+    let (update, spec) = docker.edit("shop_web");
+    docker.expect(200, &update, &with(spec, "Labels.changed", json!("yes")));
+    let file = node.directory.join("menu");
+    std::fs::write(&file, "other").expect("a file");
+    node.ask(&["config", "update", "menu", &file.to_string_lossy()])
+        .expect(0, &[]);
+
+    let (shown, present) = (
+        docker.get("/services/shop_web"),
+        docker.get("/configs/menu"),
+    );
+    assert_ne!(present["ID"], first);
+    for spec in ["Spec", "PreviousSpec"] {
+        assert_eq!(
+            shown[spec]["TaskTemplate"]["ContainerSpec"]["Configs"][0]["ConfigID"], present["ID"],
+            "{spec}"
+        );
+    }
+}

@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use dunlin_state::model::{ImageRef, Mode, ServiceKey, ServiceSpec, VipRange};
+use dunlin_state::model::{ImageRef, ItemKind, Mode, ServiceKey, ServiceSpec, VipRange};
 use serde_json::{Value, json};
 
 use crate::cluster::{Cluster, Listed, STACK};
 use crate::filters::Filters;
+use crate::items::ListedItem;
 use crate::json::{Json, index_of, patch, time};
 use crate::networks::Overlays;
 use crate::{Outcome, derive, schema};
@@ -87,8 +88,30 @@ impl Cluster {
         if let Some(replicas) = shown.pointer_mut("/Mode/Replicated/Replicas") {
             *replicas = listed.service.replicas.into();
         }
+        self.renew_ids(listed, &mut shown);
         self.redact(&mut shown, "/TaskTemplate/ContainerSpec/Env");
         shown
+    }
+
+    /// New content gives a secret or config another id. Replicas get that content, whichever id their service was sent with.
+    fn renew_ids(&self, listed: &Listed, shown: &mut Value) {
+        let spec = &listed.service.spec;
+        for (kind, word, mounts) in [
+            (ItemKind::Secret, "Secret", &spec.secrets),
+            (ItemKind::Config, "Config", &spec.configs),
+        ] {
+            let ids = BTreeMap::from_iter(mounts.iter().filter_map(|mount| {
+                let key = mount.item(listed.key.namespace()).ok()?;
+                let item = ListedItem::new(kind, &key, self.desired.items.of(kind).get(&key)?);
+                Some((item.name, item.id))
+            }));
+            let sent = shown.pointer_mut(&format!("/TaskTemplate/ContainerSpec/{word}s"));
+            for mount in sent.and_then(Value::as_array_mut).into_iter().flatten() {
+                if let Some(id) = ids.get(mount[format!("{word}Name")].text()) {
+                    mount.set(&[&format!("{word}ID")], id.as_str());
+                }
+            }
+        }
     }
 
     /// Variables often hold passwords.
@@ -115,6 +138,7 @@ impl Cluster {
         let changes = serde_json::from_str(&record.previous).ok()?;
         let mut previous = recorded(spec)?;
         patch(&mut previous, changes);
+        self.renew_ids(listed, &mut previous);
         self.redact(&mut previous, "/TaskTemplate/ContainerSpec/Env");
         schema::service(&previous).ok()
     }
