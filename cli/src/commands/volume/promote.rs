@@ -3,7 +3,7 @@
 use crate::commands::status::until_up;
 use crate::progress::WaitArgs;
 use clap::Args;
-use dunlin_api::{Exit, VolumePromoted, VolumeQuery, VolumeTarget};
+use dunlin_api::{Exit, Volume, VolumePromoted, VolumeQuery, VolumeTarget};
 use dunlin_state::model::VolumeId;
 
 use super::VolumeName;
@@ -50,6 +50,21 @@ pub(super) async fn run(args: &PromoteArgs, context: &mut Context) -> Result<Exi
     // Of a project only the lost volumes are meant. If none is lost, the daemon says so.
     if !args.force && !volumes.iter().all(answers) {
         volumes.retain(|volume| !answers(volume));
+    }
+    let lacks_copy = |one: &&Volume| {
+        volumes.contains(&one.volume)
+            && one.standbys.is_empty()
+            && one.copies.iter().all(|copy| !copy.reachable)
+    };
+    if let Some(Volume { volume, .. }) = known.iter().find(lacks_copy).filter(|_| volumes.len() > 1)
+    {
+        let message =
+            format!("no node that answers has a copy of volume {volume}; nothing was changed");
+        let hint = "wait for its node, or restore it from a backup; `dunlin volume promote VOLUME` promotes another volume alone";
+        return Err(Failure::Refused {
+            message,
+            hint: Some(hint.to_owned()),
+        });
     }
     let target = VolumeTarget {
         node: args.node.clone(),
