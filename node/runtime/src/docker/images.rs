@@ -161,7 +161,16 @@ impl DockerRuntime {
         let transfer = images.transfer(image);
         let _one = transfer.turn.lock().await;
         let here = images.find(&engine, image).await;
-        if here.map_err(|error| error.to_string())?.is_some() {
+        if let Some(here) = here.map_err(|error| error.to_string())? {
+            // It may have come here for another namespace.
+            if images
+                .permits
+                .permission(here.id(), slot.service.namespace())
+                == permits::Permission::Unknown
+            {
+                let permitted = self.inner.permit_image(&engine, &here, image, slot).await;
+                permitted.map_err(|error| error.to_string())?;
+            }
             return Ok(false);
         }
         if disks::is_full(&engine, images.settings.room).await {
