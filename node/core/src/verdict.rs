@@ -160,7 +160,7 @@ fn services<'a>(
 
 pub(crate) fn faults(view: &ClusterView, scope: Scope<'_>, now: Now) -> Faults {
     let mut faults = hosts::faults(view, now);
-    sites::gather_absences(view, &mut faults);
+    let absences = sites::gather_absences(view, &mut faults);
     for fault in settings::faults(view)
         .chain(git::faults(view))
         .chain(sites::splits(view))
@@ -214,6 +214,9 @@ pub(crate) fn faults(view: &ClusterView, scope: Scope<'_>, now: Now) -> Faults {
     causes::link(view, &replicas, &outages, &mut faults);
     groups::gather(&view.desired, &mut faults);
     sites::gather_instances(&mut faults);
+    for (cause, absent) in absences {
+        sites::add_to_projects(view, &cause, &absent, &mut faults);
+    }
     risks::faults(view)
         .chain(concurrent::faults(&view.desired))
         .for_each(|risk| add(&mut faults, risk));

@@ -51,21 +51,7 @@ pub(super) async fn run(args: &PromoteArgs, context: &mut Context) -> Result<Exi
     if !args.force && !volumes.iter().all(answers) {
         volumes.retain(|volume| !answers(volume));
     }
-    let lacks_copy = |one: &&Volume| {
-        volumes.contains(&one.volume)
-            && one.standbys.is_empty()
-            && one.copies.iter().all(|copy| !copy.reachable)
-    };
-    if let Some(Volume { volume, .. }) = known.iter().find(lacks_copy).filter(|_| volumes.len() > 1)
-    {
-        let message =
-            format!("no node that answers has a copy of volume {volume}; nothing was changed");
-        let hint = "wait for its node, or restore it from a backup; `dunlin volume promote VOLUME` promotes another volume alone";
-        return Err(Failure::Refused {
-            message,
-            hint: Some(hint.to_owned()),
-        });
-    }
+    check_copies(&volumes, &known)?;
     let target = VolumeTarget {
         node: args.node.clone(),
         force: args.force,
@@ -113,6 +99,26 @@ pub(super) async fn run(args: &PromoteArgs, context: &mut Context) -> Result<Exi
             .filter(|node| **node != promoted.node_name)
     }));
     until_up(&users.collect(), &left, &args.wait, context).await
+}
+
+/// A project must not be left with old data in some volumes and none in others.
+fn check_copies(volumes: &[VolumeId], known: &[Volume]) -> Result<(), Failure> {
+    let lacks_copy = |one: &&Volume| {
+        volumes.contains(&one.volume)
+            && one.standbys.is_empty()
+            && one.copies.iter().all(|copy| !copy.reachable)
+    };
+    if let Some(Volume { volume, .. }) = known.iter().find(lacks_copy).filter(|_| volumes.len() > 1)
+    {
+        let message =
+            format!("no node that answers has a copy of volume {volume}; nothing was changed");
+        let hint = "wait for its node, or restore it from a backup; `dunlin volume promote VOLUME` promotes another volume alone";
+        return Err(Failure::Refused {
+            message,
+            hint: Some(hint.to_owned()),
+        });
+    }
+    Ok(())
 }
 
 fn report(promoted: &VolumePromoted, context: &mut Context) -> Result<(), Failure> {

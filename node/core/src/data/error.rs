@@ -34,7 +34,9 @@ pub enum VolumeError {
     RunningJob(ServiceKey),
     #[error("{1} is not at the site of {0}")]
     OtherSite(String, NodeName),
-    #[error("{1} has data of its own in volume {0}, which is probably newer than any backup")]
+    #[error(
+        "{1} has data of its own in volume {0}, which is probably newer than any backup; `dunlin volume promote {0} --node {1} --force` goes on with it"
+    )]
     Survived(VolumeId, NodeName),
     #[error("{0} has not reported yet")]
     NoReport(NodeName),
@@ -150,11 +152,10 @@ impl VolumeError {
     pub fn hint(&self) -> Option<String> {
         let hint: &str = match self {
             Self::SameNode(..) | Self::LiveCompanion(..) | Self::OfDriver(..) => return None,
+            Self::Survived(..) => "to replace that data, name its node with --node",
             Self::NoData(_) => "`dunlin volume ls` lists the volumes of all namespaces",
             Self::NotLocal(_) => "try again",
-            Self::AllowsEmpty(..) => {
-                "`dunlin drain`, or constraints, bring them elsewhere without it"
-            }
+            Self::AllowsEmpty(..) => "`dunlin drain` or constraints move them without it",
             Self::IncompleteRollout(_) => "finish it or roll it back first",
             Self::UnreportedFiles(..) => "start it once, and try again",
             Self::NodeConstraint(..) => "remove that constraint, deploy the file, and try again",
@@ -165,9 +166,6 @@ impl VolumeError {
             Self::SharedPath(..) => "remove that mount or that service first",
             Self::RunningJob(_) => "wait until it has ended",
             Self::NoReport(_) | Self::OtherSite(..) => "`dunlin nodes` lists the nodes",
-            Self::Survived(volume, node) => &format!(
-                "`dunlin volume promote {volume} --node {node} --force` goes on with that data; a restore with --node {node} replaces it"
-            ),
             Self::Placement(.., reason) => &reason.fix(),
             Self::PrimaryAlive(volume, _) => &format!(
                 "`dunlin volume move {volume} --node NODE` brings it to another node with nothing lost"
@@ -184,7 +182,6 @@ impl VolumeError {
             Self::NoSuchCopy(volume, _) => &format!(
                 "`dunlin volume history {volume}` lists the ids; `dunlin backup restore` takes those of backups"
             ),
-
             Self::MixedSet(volume, _) => &format!(
                 "a database may not start on them; --at with an id from `dunlin volume history {volume}` takes them anyway"
             ),

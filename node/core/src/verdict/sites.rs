@@ -59,13 +59,17 @@ fn some_of<'a>(names: impl ExactSizeIterator<Item = &'a str>) -> String {
     Vec::from_iter(names.take(5)).join(", ") + &more
 }
 
-/// Replaces the faults of the nodes of absent sites.
-pub(super) fn gather_absences(view: &ClusterView, faults: &mut Faults) {
+/// Replaces the faults of the nodes of absent sites. Returns the names of the new faults, each with its sites.
+pub(super) fn gather_absences<'a>(
+    view: &'a ClusterView,
+    faults: &mut Faults,
+) -> Vec<(String, Vec<&'a str>)> {
     let (fleet, lost) = (&view.desired.fleet, |node| {
         format!("{}/{node}", rule::NODE_LOST)
     });
     if view.is_leaf() {
-        return gather_uplinks(view, faults);
+        gather_uplinks(view, faults);
+        return Vec::new();
     }
     let away = Vec::from_iter(fleet.places(Per::Site).filter(|site| is_away(site, view)));
     let mut missed = Vec::new();
@@ -84,12 +88,13 @@ pub(super) fn gather_absences(view: &ClusterView, faults: &mut Faults) {
         missed.extend(seen.max().map(|seen| (seen, *site)));
     }
     missed.sort_unstable();
+    let mut waves = Vec::new();
     // A site that is down for weeks must not hide the next outage.
     while let Some(&(began, _)) = missed.first() {
         let wave = Vec::from_iter(missed.extract_if(.., |(seen, _)| *seen <= began + WAVE_MS));
         let sites = Vec::from_iter(wave.iter().map(|(_, site)| *site));
         let fault = absence(format!("{}/{}", rule::SITES_LOST, began / WAVE_MS), &sites);
-        add_to_projects(view, &fault.finding.name, &sites, faults);
+        waves.push((fault.finding.name.clone(), sites));
         add(faults, fault.next("`dunlin nodes --by site --filter state=down` lists them; the label roaming=true marks devices that may be away"));
     }
     for (node, entry) in view.roster.members() {
@@ -103,10 +108,16 @@ pub(super) fn gather_absences(view: &ClusterView, faults: &mut Faults) {
             fault.after = None;
         }
     }
+    waves
 }
 
 /// Repeats the absence of sites for each project and instance. Their operators and receivers do not see faults of nodes.
-fn add_to_projects(view: &ClusterView, cause: &str, sites: &[&str], faults: &mut Faults) {
+pub(super) fn add_to_projects(
+    view: &ClusterView,
+    cause: &str,
+    sites: &[&str],
+    faults: &mut Faults,
+) {
     let services = &view.desired.services;
     let mut absent: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
     for (key, _) in services
