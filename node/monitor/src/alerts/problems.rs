@@ -147,7 +147,8 @@ async fn look(
     let asked = context.engine.ask(|engine| {
         let mut secrets = engine.desired().items.secrets.iter();
         let volumes = engine.report().volumes.into_iter().map(|held| held.volume);
-        let heard = secrets.any(|(key, item)| Receiver::is(key, &item.labels));
+        // A leaf does not know the receivers.
+        let heard = engine.is_leaf() || secrets.any(|(key, item)| Receiver::is(key, &item.labels));
         let volumes = volumes.map(|volume| {
             let users = users(engine, &volume);
             (volume, users)
