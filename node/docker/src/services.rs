@@ -232,9 +232,15 @@ fn with_way_out(Failure(body): Failure, key: &ServiceKey, is_rollback: bool) -> 
         true => format!(
             "to go back anyway, deploy the earlier settings of {key} with the label {label}"
         ),
-        false => format!(
-            "if you mean that, give the service the label {label}; otherwise deploy the earlier file again"
-        ),
+        false => {
+            // The rest of the hint names a flag of Dunlin's command line.
+            let fix = body
+                .hint
+                .as_deref()
+                .and_then(|hint| hint.split(", or give `--accept").next());
+            let fix = fix.unwrap_or("deploy the earlier file again");
+            format!("{fix}; or, if you mean the change, give the service the label {label}")
+        }
     };
     Failure(body.with_hint(hint))
 }
