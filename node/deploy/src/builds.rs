@@ -25,13 +25,15 @@ pub(crate) fn find(
     (facts, is_look): (&Facts, bool),
     snapshot: &Snapshot,
 ) -> bool {
+    let mut made = Vec::new();
     for index in 0..project.services.len() {
         let service = &project.services[index];
         if service.build.is_none() {
             continue;
         }
         let known = snapshot.service(&service.key).map(|known| &known.spec);
-        let prefix = tagged(&name_of(project, service), "");
+        let (name, before) = (name_of(project, service), known.map(|known| &known.image));
+        let prefix = tagged(&name, "");
         let built = facts.built.get(&service.key);
         let spec = &mut project.services[index].spec;
         let known = known.filter(|known| built.is_some() || known.image.starts_with(&prefix));
@@ -41,7 +43,11 @@ pub(crate) fn find(
             (None, None) if is_look => {}
             (None, _) => return false,
         }
+        if spec.image.starts_with(&prefix) {
+            made.push((name, spec.clone(), before != Some(&spec.image)));
+        }
     }
+    share_by_name(project, &made, snapshot);
     share_with_steps(project);
     true
 }
@@ -66,6 +72,29 @@ fn give(spec: &mut ServiceSpec, built: &Built, known: Option<&ServiceSpec>) {
     } else if let Some(node) = node {
         let only = Constraint::new("node.id", ConstraintOp::Equal, node.to_string());
         spec.placement.constraints.push(only);
+    }
+}
+
+/// A service that names the image of another's build gets that very image, since a node tags no build of a commit. Each of
+/// `made` is a name, the specification with the image, and whether that image is new.
+fn share_by_name(project: &mut Project, made: &[(String, ServiceSpec, bool)], snapshot: &Snapshot) {
+    for service in project
+        .services
+        .iter_mut()
+        .filter(|one| one.build.is_none() && one.written.has_image)
+    {
+        let named = &service.spec.image;
+        let is_it = |name: &str| {
+            ImageRef::new(named).digest.is_none() && ImageRef::is_same_tag(name, named)
+        };
+        let Some((name, builder, is_new)) = made.iter().find(|(name, ..)| is_it(name)) else {
+            continue;
+        };
+        // Earlier releases have deployed it by its plain name, and an unchanged file restarts nothing.
+        let known = snapshot.service(&service.key);
+        if *is_new || !known.is_some_and(|known| ImageRef::is_same_tag(&known.spec.image, name)) {
+            take_over(&mut service.spec, builder);
+        }
     }
 }
 

@@ -256,6 +256,28 @@ fn images_are_built_before_and_looks_take_those_that_run() {
 }
 
 #[test]
+fn a_service_that_names_a_built_image_follows_each_build() {
+    let project = shop("services: {web: {build: ., image: app}, worker: {image: 'app:latest'}}\n");
+    let mut snapshot = cluster();
+    for content in ["01", "01", "02"] {
+        let mut facts = Facts::default();
+        let built = Built::Image {
+            image: format!("app:dunlin-{content}"),
+            digest: Some(format!("id+content:{content}")),
+            node: None,
+            arch: None,
+        };
+        facts.built.insert("shop/web".parse().unwrap(), built);
+        let deployed = with(&project, &Options::default(), facts, &snapshot).unwrap();
+        assert_eq!(
+            spec(&deployed, "worker").image,
+            format!("app:dunlin-{content}@id+content:{content}")
+        );
+        snapshot = after(&deployed, cluster());
+    }
+}
+
+#[test]
 fn a_small_file_travels_and_a_folder_keeps_its_service() {
     let text = "
 services:
