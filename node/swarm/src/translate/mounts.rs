@@ -1,5 +1,7 @@
 //! Mounts, secrets and configs.
 
+use std::collections::BTreeSet;
+
 use std::path::{Component, Path};
 
 use dunlin_state::model::{
@@ -15,6 +17,8 @@ use crate::volumes::OF_ENGINE;
 
 const FIELD: &str = "TaskTemplate.ContainerSpec.Mounts";
 const SLOT: &str = "{{.Task.Slot}}";
+/// The slots of a new service for which the engines are asked.
+const MAX_SLOTS: u64 = 1_000;
 
 impl Translation<'_> {
     pub(super) fn mounts(&mut self, service: &Value) {
@@ -83,7 +87,7 @@ impl Translation<'_> {
         if !is_volume_name(&name) || driver.to_string().contains("{{") {
             return self.refuse(FIELD, format!("'{}' cannot name a volume: use letters, digits, '_', '.', '-' and {SLOT}, and no templates in DriverConfig", mount.source));
         }
-        mount.source.clone_from(&name);
+        let written = std::mem::replace(&mut mount.source, name.clone());
         if !driver["Options"].is_null() || !["", "local"].contains(&driver["Name"].text()) {
             mount.allow_empty = true;
             let driver = VolumeDriver {
@@ -100,11 +104,15 @@ impl Translation<'_> {
         let known = mounted
             .map(|known| ServiceKey::place_of(own, &known.source))
             .find(|(_, known)| *known == name);
+        let has_slots = written.contains(SLOT) && self.spec.mode != Mode::Global;
+        if has_slots && known.is_none() && cluster.confined.is_none() {
+            self.check_slots(&written, &name, service);
+        }
         let home = known
             .map(|(home, _)| home)
             .or([own, DEFAULT].into_iter().find(|home| homes.contains(home)));
         let home = match (home, homes.first(), engine_volumes.get(&first)) {
-            (_, _, Some(holders)) if !holders.is_empty() && !self.is_adopted(mount, holders, service) => return self.engine_volume(mount, (&first, holders), service),
+            (_, _, Some(holders)) if !has_slots && !holders.is_empty() && !self.is_adopted(mount, holders, service) => return self.engine_volume(mount, (&first, holders), service),
             (Some(home), ..) => home,
             (None, Some(other), _) => return self.refuse(FIELD, format!("volume {name} belongs to the stack {other}; stacks share only volumes without a stack's prefix")),
             // An engine's volumes belong to no namespace.
@@ -121,6 +129,49 @@ impl Translation<'_> {
             && service["Mode"]["Replicated"]["Replicas"].number() > 1
         {
             self.warnings.push(format!("all replicas share the volume {name} and run on its node; the label dunlin.volume-scope=replica gives each its own"));
+        }
+    }
+
+    /// Refuses a new service if an engine has the volume of a slot that would start empty.
+    fn check_slots(&mut self, written: &str, name: &str, service: &Value) {
+        let Setting {
+            cluster,
+            key,
+            engine_volumes,
+            ..
+        } = self.setting;
+        let reports = cluster
+            .members
+            .values()
+            .map(|member| &member.register.report);
+        let held = reports
+            .flat_map(|report| &report.volumes)
+            .map(|held| &held.volume);
+        let filled =
+            BTreeSet::from_iter(held.filter(|held| held.name() == name).filter_map(|held| {
+                let (owner, slot) = held.replica()?;
+                (owner == key.name() && [key.namespace(), DEFAULT].contains(&held.namespace()))
+                    .then_some(slot)
+            }));
+        let replicas = service["Mode"]["Replicated"]["Replicas"]
+            .number()
+            .clamp(1, MAX_SLOTS);
+        for slot in (0..)
+            .take(replicas as usize)
+            .filter(|slot| !filled.contains(slot))
+        {
+            let own = written.replace(SLOT, &(slot + 1).to_string());
+            match engine_volumes.get(&own).map(|holders| holders.first()) {
+                None => self.unknown_volumes.extend([own]),
+                Some(None) => {}
+                Some(Some(node)) => {
+                    let (node, volume) = (
+                        cluster.node_name(*node),
+                        format!("{}/{name}@{}.{slot}", key.namespace(), key.name()),
+                    );
+                    self.refuse(FIELD, format!("Docker on {node} has the volume {own}; first bring its files in with `dunlin volume import {volume}`, or remove it"));
+                }
+            }
         }
     }
 
