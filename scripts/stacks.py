@@ -162,6 +162,7 @@ def swarm_move() -> None:
     two.docker("volume", "create", "--label", "com.docker.stack.namespace=new", "new_data")
     one.ask("deploy", "--fresh", "-p", "new", "-f", str(stack_file()))
     require(not two.docker("ps", "-qf", "volume=new_data"), "--fresh has taken a volume over")
+    import_slots(one, two)
     one.ask("down", "shop", "--volumes", "--yes")
     docker(two, "volume prune -f")
     until("nothing refers to the volume", lambda: not two.docker("ps", "-aqf", "volume=shop_data"))
@@ -171,11 +172,25 @@ def swarm_move() -> None:
     refused("two does not answer", one, deploy_words().removesuffix("shop") + "late")
 
 
+def import_slots(one: Host, two: Host) -> None:
+    """Each replica's volume has to be imported, not only the first."""
+    mount = "type=volume,source=work_{{.Task.Slot}},target=/work"
+    create = f"service create -d --name worker --replicas 2 --mount {mount} {IMAGE} busybox sleep 999"
+    for slot in 1, 2:
+        two.docker("volume", "create", f"work_{slot}")
+    one.sh(f"tar -cf {(archive := OPTIONS.work / 'slot.tar')} -C {stack_file().parent} compose.yaml")
+    for slot in 0, 1:
+        refused(f"dunlin volume import {(volume := f'default/work_slot@worker.{slot}')}", one, create)
+        one.ask("volume", "import", volume, "-i", str(archive))
+    docker(one, create)
+
+
 def use_as_any_volume(one: Host, two: Host, rows: Rows) -> None:
     one.refuses("destroys databases", "scale", "shop/db=2")
     one.ask("scale", "shop/db=0")
-    users = partial(two.docker, "ps", "--all", "--filter=volume=shop_data", "--format={{.Image}}")
-    until("only the keeper refers to the volume", lambda: users().split() == ["localhost/dunlin-keeper"])
+    users = partial(two.docker, "ps", "--all", "--filter=volume=shop_data", "--format={{.Image}} {{.State}}")
+    until("only the keeper refers to the volume", lambda: users().split() == ["localhost/dunlin-keeper", "running"])
+    two.docker("container", "prune", "--force")
     require("shop_data" not in two.docker("volume", "prune", "--force"), "the engine has pruned the database")
     one.ask("scale", "shop/db=1")
     one.ask("backup", "target", "add", "store", "node:one")

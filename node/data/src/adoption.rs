@@ -29,8 +29,8 @@ const AT_ONCE: usize = 32;
 /// An engine that hangs must not stop deploys.
 const PATIENCE: Duration = Duration::from_secs(5);
 const LOOK: Duration = Duration::from_secs(2);
-/// `docker container prune` removes the protection of volumes, which returns after this time.
-const RENEW: Duration = Duration::from_secs(30);
+/// A restart of the engine ends the protection of volumes, which returns after this time.
+const RENEW: Duration = Duration::from_secs(15);
 /// As many of the longest names as fit into the opening of a stream.
 const MAX_NAMES: usize = 900;
 

@@ -1,25 +1,25 @@
 //! Keeps `docker volume prune` from deleting the volumes that were taken over from the engine.
 //!
-//! The engine spares only volumes that a container refers to, and a service without replicas has none. So a container
-//! that never starts mounts them. Without labels, it is not taken for a replica.
+//! The engine spares only volumes that a container refers to, and a service without replicas has none. So an idle
+//! container mounts them. It runs, because a prune first removes stopped containers. Without labels, it is not taken for a replica.
 
 use std::collections::BTreeSet;
 
 use bollard::errors::Error;
 use bollard::models::{ContainerCreateBody, HostConfig, Mount, MountType, MountVolumeOptions};
 use bollard::query_parameters::{
-    CreateContainerOptions, CreateImageOptions, RemoveContainerOptions,
+    CreateContainerOptions, CreateImageOptions, RemoveContainerOptions, StartContainerOptions,
 };
 use futures::TryStreamExt as _;
 
 use super::Engine;
+use super::pod::pause;
 use super::start::status;
 use crate::RuntimesHandle;
 
-/// An image without files.
+/// An image whose only file is the program.
 const IMAGE: &str = "localhost/dunlin-keeper";
-/// Two empty blocks are an empty tar archive.
-const EMPTY_ARCHIVE: &[u8] = &[0; 1_024];
+const PROGRAM: &str = "pause";
 
 impl RuntimesHandle {
     /// Protects exactly these volumes of the engine.
@@ -45,13 +45,20 @@ async fn keep(engine: &Engine, keeper: &str, names: &BTreeSet<String>) -> Result
         wanted.extend(if_present(client.inspect_volume(name).await)?.map(|_| name.clone()));
     }
     if let Some(found) = if_present(client.inspect_container(keeper, None).await)? {
+        let runs = found.state.and_then(|state| state.running) == Some(true);
         let mounts = found.mounts.into_iter().flatten();
         if BTreeSet::from_iter(mounts.filter_map(|mount| mount.name)) == wanted {
-            return Ok(());
+            return if runs {
+                Ok(())
+            } else {
+                start(engine, keeper).await
+            };
         }
-        client
-            .remove_container(keeper, None::<RemoveContainerOptions>)
-            .await?;
+        let options = RemoveContainerOptions {
+            force: true,
+            ..RemoveContainerOptions::default()
+        };
+        client.remove_container(keeper, Some(options)).await?;
     }
     if wanted.is_empty() {
         return Ok(());
@@ -62,7 +69,7 @@ async fn keep(engine: &Engine, keeper: &str, names: &BTreeSet<String>) -> Result
             repo: Some(IMAGE.to_owned()),
             ..CreateImageOptions::default()
         };
-        let archive = bollard::body_full(EMPTY_ARCHIVE.into());
+        let archive = bollard::body_full(archive()?.into());
         let steps = client.create_image(Some(options), Some(archive), None);
         steps.try_collect::<Vec<_>>().await?;
     }
@@ -72,8 +79,34 @@ async fn keep(engine: &Engine, keeper: &str, names: &BTreeSet<String>) -> Result
     };
     client
         .create_container(Some(options), container(wanted))
-        .await
-        .map(drop)
+        .await?;
+    start(engine, keeper).await
+}
+
+/// On a processor without the program, the container stays created, which is enough for `docker volume prune`.
+async fn start(engine: &Engine, keeper: &str) -> Result<(), Error> {
+    match pause::program() {
+        Some(_) => {
+            engine
+                .client
+                .start_container(keeper, None::<StartContainerOptions>)
+                .await
+        }
+        None => Ok(()),
+    }
+}
+
+fn archive() -> std::io::Result<Vec<u8>> {
+    let program = pause::program().unwrap_or_default();
+    let mut header = tar::Header::new_gnu();
+    header.set_size(program.len() as u64);
+    header.set_mode(0o555);
+    header.set_uid(0);
+    header.set_gid(0);
+    header.set_mtime(0);
+    let mut archive = tar::Builder::new(Vec::new());
+    archive.append_data(&mut header, PROGRAM, &*program)?;
+    archive.into_inner()
 }
 
 fn container(volumes: BTreeSet<String>) -> ContainerCreateBody {
@@ -90,9 +123,12 @@ fn container(volumes: BTreeSet<String>) -> ContainerCreateBody {
     });
     ContainerCreateBody {
         image: Some(IMAGE.to_owned()),
-        cmd: Some(vec!["never-runs".to_owned()]),
+        cmd: Some(vec![format!("/{PROGRAM}")]),
+        user: Some("65534:65534".to_owned()),
+        stop_signal: Some("SIGKILL".to_owned()),
         host_config: Some(HostConfig {
             network_mode: Some("none".to_owned()),
+            cap_drop: Some(vec!["ALL".to_owned()]),
             mounts: Some(mounts.collect()),
             ..HostConfig::default()
         }),

@@ -11,7 +11,7 @@ mod disk;
 mod holder;
 mod init;
 mod memory;
-mod pause;
+pub(super) mod pause;
 mod plain;
 mod policy;
 mod restart;

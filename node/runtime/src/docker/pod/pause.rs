@@ -42,7 +42,7 @@ fn code() -> Option<(u16, Vec<u8>)> {
 }
 
 /// The executable file; `None` on other processors.
-pub(super) fn program() -> Option<Vec<u8>> {
+pub(in crate::docker) fn program() -> Option<Vec<u8>> {
     const ADDRESS: u64 = 0x40_0000;
     const HEADER: u16 = 64;
     const SEGMENT: u16 = 56;
