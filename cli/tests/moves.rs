@@ -14,6 +14,8 @@ services:
     volumes: ['data:/data']
     x-dunlin:
       runtime: process
+      # Its finished run mounts the volume too, and must not keep it in place.
+      hooks: {pre_deploy: {command: 'true'}}
   reader:
     command: [sleep, '1000']
     volumes: ['data:/data:ro']

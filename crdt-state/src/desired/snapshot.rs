@@ -293,6 +293,14 @@ impl Service {
         (job.schedule.is_none() && !job.manual && !ended).then_some(run)
     }
 
+    /// Whether the service stands for a run of a job or hook that has its result. It starts no replica any more.
+    pub fn is_ended_run(&self) -> bool {
+        self.jobs
+            .run
+            .as_ref()
+            .is_some_and(|run| run.result.is_some())
+    }
+
     /// Whether the service is a job and its run for this revision ended without success.
     pub fn has_failed(&self) -> bool {
         let run = RunId::Revision(self.revision.clone());

@@ -9,7 +9,6 @@
 use std::collections::BTreeMap;
 
 use dunlin_state::Now;
-use dunlin_state::desired::Desired;
 use dunlin_state::model::{NodeId, ServiceKey, SlotId, VolumeId};
 
 use crate::cluster::ClusterView;
@@ -120,7 +119,7 @@ pub(super) fn obstacle(
             "the copy of volume {volume} was {age} old when {name} stopped answering, more than its max_age; {by_hand}"
         ));
     }
-    let other = other_user(&view.desired, volume, &slot.service)?;
+    let other = other_user(view, (volume, from), &slot.service)?;
     Some(format!(
         "{other} uses volume {volume} too, and may still write to it on {name}; {by_hand}"
     ))
@@ -129,14 +128,29 @@ pub(super) fn obstacle(
 /// The service of another slot that may write to the volume. That slot has its own votes, which may be valid for
 /// longer.
 fn other_user<'a>(
-    desired: &'a Desired,
-    volume: &VolumeId,
+    view: &'a ClusterView,
+    (volume, from): (&VolumeId, NodeId),
     service: &ServiceKey,
 ) -> Option<&'a ServiceKey> {
-    let mut users = desired.services.iter().filter(|(key, other)| {
-        let is_shared = *key != service || other.replicas > 1 && volume.replica().is_none();
-        is_shared && volume.is_used_by(key, &other.spec.volumes)
-    });
+    let claims = view
+        .cluster
+        .register(from)
+        .map(|register| &register.report.claims);
+    // A run that was cancelled has ended before its replica has.
+    let may_run = |key: &ServiceKey| {
+        claims.is_none_or(|claims| {
+            claims
+                .iter()
+                .any(|claim| claim.slot.service == *key && !claim.phase.has_ended())
+        })
+    };
+    let services = view.desired.services.iter();
+    let mut users = services
+        .filter(|(key, other)| !other.is_ended_run() || may_run(key))
+        .filter(|(key, other)| {
+            let is_shared = *key != service || other.replicas > 1 && volume.replica().is_none();
+            is_shared && volume.is_used_by(key, &other.spec.volumes)
+        });
     users.next().map(|(key, _)| key)
 }
 

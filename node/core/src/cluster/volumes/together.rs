@@ -26,7 +26,11 @@ impl Together {
         };
         loop {
             let before = found.clone();
-            for (key, service) in &desired.services {
+            for (key, service) in desired
+                .services
+                .iter()
+                .filter(|(_, one)| !one.is_ended_run())
+            {
                 let files = mounted(desired, key, service, here);
                 for slot in slots(key, service, here) {
                     let mut needed = needed(service, &slot, here);
