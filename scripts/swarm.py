@@ -166,6 +166,21 @@ def docker_roles() -> None:
         require((client.wait(60), client.stdout.read()) == (7, b"got it\n"), "`dunlin attach` fails")
 
 
+def force_restored_job(host: Host) -> None:
+    def runs() -> int:
+        return len(list(OPTIONS.work.glob("run.*")))
+
+    mount = f"--mount type=bind,src={OPTIONS.work},dst=/work"
+    docker(host, f"service create --mode replicated-job --name batch {mount} {IMAGE} mktemp /work/run.XXXXXX")
+    until("the job has its result", lambda: "succeeded" in host.ask("job", "ls"))
+    docker(host, "service rm batch")
+    host.ask("rollback", "batch")
+    require(runs() == 1, "the rollback has repeated the job")
+    docker(host, "service update --force batch")
+    require(runs() == 2, "the client has reported a run that did not happen")
+    docker(host, "service rm batch")
+
+
 def docker_faults() -> None:
     """Docker's API across a restart and a crash of the daemon, and beside a lost node"""
     one, two = pair("curl")
@@ -194,6 +209,7 @@ def docker_faults() -> None:
     until("its container is gone", lambda: not one.docker("ps", "-aq", "--filter", "volume=left"))
     docker(one, "volume prune -f")
     one.docker("volume", "inspect", "left")
+    force_restored_job(one)
     before = identities()
     for host in two, one:
         client = execute(one, far, "sleep 999")

@@ -445,6 +445,16 @@ fn finish(
     if *present != ServiceSpec::default() {
         dunlin_compose::stack::respell(spec, present);
     }
+    // A job that came back after its removal waits only until it is changed or forced.
+    let is_changed = (&spec.edition, &spec.image, derive::basis(spec))
+        != (&present.edition, &present.image, derive::basis(present));
+    if let Some(job) = spec
+        .job
+        .as_mut()
+        .filter(|_| present.policy.is_restored && is_changed)
+    {
+        (job.manual, spec.policy.is_restored) = (false, false);
+    }
     check_spec(spec).map_err(|fault| invalid(format!("invalid service: {fault}")))?;
     let Some(mut record) = record else {
         spec.policy.docker = None;
