@@ -56,17 +56,30 @@ pub(crate) fn settle(
             continue;
         };
         stale.extend(unchecked(want, answer, when)?);
-        match choose(want, answer) {
+        match choose(want, answer, facts.is_kept) {
             Some(digest) => drop(contents.insert(image.clone(), (digest, &answer.archs))),
             None => unknown.push(answer),
         }
     }
     open.extend(unpinned(project, &contents, snapshot).filter(|one| facts.answer(one).is_none()));
+    let plain = Vec::from_iter(
+        project
+            .services
+            .iter()
+            .filter(|one| stays_plain(one, when, snapshot)),
+    );
+    let questions = BTreeSet::from_iter(plain.iter().map(|one| one.spec.image.as_str()))
+        .into_iter()
+        .map(on_node);
+    open.extend(Vec::from_iter(
+        questions.filter(|one| facts.answer(one).is_none() && !open.contains(one)),
+    ));
     if !open.is_empty() {
         return Ok(open);
     }
     report(&unknown, when, notes)?;
     notes.extend(stale);
+    notes.extend(plain.into_iter().filter_map(|one| unseen_build(one, facts)));
     for service in &mut project.services {
         if want(service, when, snapshot).is_some()
             && let Some((digest, archs)) = contents.get(&service.spec.image)
@@ -127,6 +140,26 @@ fn question(image: &str, want: &Wanted, when: Option<Pull>) -> ImageQuestion {
         known: want.known.clone(),
         updates_of: None,
     }
+}
+
+/// Whether the service was deployed with a plain tag, and keeps it.
+fn stays_plain(service: &ProjectService, when: Option<Pull>, snapshot: &Snapshot) -> bool {
+    let spec = &service.spec;
+    let is_tag = !spec.image.is_empty()
+        && spec.runtime != RuntimeKind::Process
+        && ImageRef::new(&spec.image).digest.is_none();
+    is_tag && want(service, when, snapshot).is_none()
+}
+
+/// Nobody knows which content such a service runs, so a deploy cannot tell whether its image was rebuilt.
+fn unseen_build(
+    ProjectService { key, spec, .. }: &ProjectService,
+    facts: &Facts,
+) -> Option<String> {
+    let answer = facts.answer(&on_node(&spec.image))?.as_ref()?;
+    answer.local.then(|| {
+        format!("warning: {key} has the plain tag {}, so a rebuilt image does not update it; `dunlin restart {key}` does", spec.image)
+    })
 }
 
 /// The tag of a service that was deployed without a digest and gets one now.
@@ -261,11 +294,12 @@ fn unchecked(
 }
 
 /// Chooses the digest to pin for an image.
-fn choose(want: &Wanted, answer: &ImageContent) -> Option<String> {
+fn choose(want: &Wanted, answer: &ImageContent, is_kept: bool) -> Option<String> {
     let known = want.known.clone();
     match (&answer.digest, want.newest) {
-        // An image built on this node replaces the one that the service used.
-        (Some(digest), false) if answer.local => Some(digest.clone()),
+        // An image built on this node replaces the one that the service used, but not when stored files are deployed again:
+        // a rollback has just returned the service to its earlier image.
+        (Some(digest), false) if answer.local && !is_kept => Some(digest.clone()),
         (digest, false) => known.or_else(|| digest.clone()),
         (digest, true) => digest.clone().or(known),
     }

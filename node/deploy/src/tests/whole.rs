@@ -278,6 +278,52 @@ fn a_service_that_names_a_built_image_follows_each_build() {
 }
 
 #[test]
+fn an_image_that_was_rebuilt_by_hand_is_taken_or_named_but_not_by_a_rollback() {
+    let project = shop("services: {web: {image: tool}}\n");
+    let with_local = |digest: Option<&str>, is_kept: bool, snapshot: &Snapshot| {
+        let mut facts = Facts {
+            is_kept,
+            ..Facts::default()
+        };
+        while let Err(Undecided::Images(lookup)) =
+            decide(&project, &Options::default(), &facts, snapshot)
+        {
+            let answer = ImageContent {
+                image: "tool".to_owned(),
+                digest: digest.map(str::to_owned),
+                local: digest.is_some(),
+                ..ImageContent::default()
+            };
+            facts.images.extend(
+                lookup
+                    .questions
+                    .into_iter()
+                    .map(|one| (one, Some(answer.clone()))),
+            );
+        }
+        decide(&project, &Options::default(), &facts, snapshot).unwrap()
+    };
+    let pinned = after(
+        &with_local(Some("id+content:01"), false, &cluster()),
+        cluster(),
+    );
+    for (is_kept, image) in [(false, "tool@id+content:02"), (true, "tool@id+content:01")] {
+        assert_eq!(
+            spec(&with_local(Some("id+content:02"), is_kept, &pinned), "web").image,
+            image
+        );
+    }
+    let plain = after(&with_local(None, false, &cluster()), cluster());
+    let notes = with_local(Some("id+content:02"), false, &plain).notes;
+    assert!(
+        notes
+            .iter()
+            .any(|note| note.contains("dunlin restart shop/web")),
+        "{notes:?}"
+    );
+}
+
+#[test]
 fn a_small_file_travels_and_a_folder_keeps_its_service() {
     let text = "
 services:
