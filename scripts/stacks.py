@@ -1,5 +1,6 @@
 """The scenarios of `scripts/sites` in which a stack's data comes from Swarm, and passes through several fronts."""
 
+import json
 import os
 import subprocess
 from functools import partial
@@ -183,6 +184,11 @@ def import_slots(one: Host, two: Host) -> None:
         refused(f"dunlin volume import {(volume := f'default/work_slot@worker.{slot}')}", one, create)
         one.ask("volume", "import", volume, "-i", str(archive))
     docker(one, create)
+    two.docker("volume", "create", "--label", "com.docker.stack.namespace=mill", "mill_work_1")
+    worker = {"image": IMAGE, "command": ["busybox", "sleep", "999"], "volumes": ["work:/work"]}
+    project = {"services": {"worker": worker}, "volumes": {"work": {"name": "mill_work_{{.Task.Slot}}"}}}
+    (file := OPTIONS.work / "mill.json").write_text(json.dumps(project))
+    one.refuses("stays behind in Docker's mill_work_1", "deploy", "-p", "mill", "-f", str(file))
 
 
 def use_as_any_volume(one: Host, two: Host, rows: Rows) -> None:

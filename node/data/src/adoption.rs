@@ -123,10 +123,7 @@ pub async fn plan(
         .await?;
     let answers = find(
         context,
-        wanted
-            .iter()
-            .map(|one| one.volume.name().to_owned())
-            .collect(),
+        wanted.iter().flat_map(adoption::Wanted::names).collect(),
     )
     .await?;
     let is_confined = caller.confined().is_some();

@@ -48,6 +48,40 @@ pub struct Wanted {
     pub spec: ServiceSpec,
 }
 
+impl Wanted {
+    /// The names to ask the engines for. Swarm usually has the slot at the end of the name of a replica's volume.
+    pub fn names(&self) -> Vec<String> {
+        let name = self.volume.name();
+        match self.volume.replica() {
+            None => vec![name.to_owned()],
+            Some(_) => ["_", "-", ".", ""]
+                .map(|gap| format!("{name}{gap}1"))
+                .into(),
+        }
+    }
+
+    /// The volumes of single replicas are not taken over.
+    fn left_in_slots(&self, engine: &Engine, answers: &Answers) -> Option<Risk> {
+        let (names, project) = (self.names(), self.spec.policy.project.as_ref()?);
+        let (node, name) = answers.iter().find_map(|(node, answer)| {
+            let mut found = answer.as_ref()?.volumes.iter();
+            let (name, _) = found.find(|(name, found)| {
+                names.contains(name) && found.stack.as_ref() == Some(project)
+            })?;
+            Some((node_name(engine, *node), name))
+        })?;
+        let message = format!(
+            "{} starts with empty volumes, and its data stays behind in Docker's {name} on {node}",
+            self.service
+        );
+        let fix = format!(
+            "bring in the data of each replica, as in `dunlin volume import {}`",
+            self.volume
+        );
+        Some(Risk::warning(RiskKind::OtherData, self.volume.name(), message).needing_consent(fix))
+    }
+}
+
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Adoption {
     pub volume: VolumeId,
@@ -142,7 +176,11 @@ pub fn wanted(engine: &Engine, commands: &[Command]) -> Vec<Wanted> {
         let plain = spec
             .volumes
             .iter()
-            .filter(|mount| mount.scope == VolumeScope::Node && spec.driver_of(mount).is_none());
+            // Docker's front knows the names of the slots' volumes, and checks those itself.
+            .filter(|mount| {
+                mount.scope == VolumeScope::Node || !(mount.is_anonymous() || spec.is_of_swarm())
+            })
+            .filter(|mount| spec.driver_of(mount).is_none());
         for volume in plain.filter_map(|mount| mount.volume(&slot)) {
             let is_mounted =
                 known.is_some_and(|known| volume.is_used_by(service, &known.spec.volumes));
@@ -235,6 +273,21 @@ fn in_use(name: &str, node: &str, found: &EngineVolume, active: Option<&Lineage>
 
 /// The copies to take over, with the risks of that. The error says why the service cannot be deployed.
 pub fn choose(
+    engine: &Engine,
+    wanted: &Wanted,
+    answers: &Answers,
+    is_confined: bool,
+) -> Result<(Vec<Adoption>, Vec<Risk>), String> {
+    match wanted.volume.replica() {
+        Some(_) => Ok((
+            Vec::new(),
+            Vec::from_iter(wanted.left_in_slots(engine, answers)),
+        )),
+        None => choose_shared(engine, wanted, answers, is_confined),
+    }
+}
+
+fn choose_shared(
     engine: &Engine,
     wanted: &Wanted,
     answers: &Answers,
