@@ -197,6 +197,7 @@ def site_lost() -> None:
     join(hub, leaf, "a")
     until("the hub knows the device's data", lambda: "a1" in hub.ask("volume", "ls"))
     hub.refuses("probably newer than any backup", "backup", "restore", "p--at-a")
+    hub.refuses("probably newer than any backup", "volume", "move", "p--at-a/p_data", "--node", "a1")
     hub.ask("volume", "promote", "p--at-a", "--node", "a1", "--force")
     until("the site runs", lambda: holders(hub, "p--at-a/db") == ["a1"])
     require(rows.read_text() == "live", "the device has lost its writes")

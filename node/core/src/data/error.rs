@@ -152,7 +152,7 @@ impl VolumeError {
     pub fn hint(&self) -> Option<String> {
         let hint: &str = match self {
             Self::SameNode(..) | Self::LiveCompanion(..) | Self::OfDriver(..) => return None,
-            Self::Survived(..) => "to replace that data, name its node with --node",
+            Self::Survived(..) => "`dunlin backup restore` with --node replaces it",
             Self::NoData(_) => "`dunlin volume ls` lists the volumes of all namespaces",
             Self::NotLocal(_) => "try again",
             Self::AllowsEmpty(..) => "`dunlin drain` or constraints move them without it",
