@@ -96,7 +96,7 @@ pub(super) async fn run(args: &PromoteArgs, context: &mut Context) -> Result<Exi
             .superseded
             .iter()
             .chain([&promoted.lost])
-            .filter(|node| **node != promoted.node_name)
+            .filter(|node| all.iter().all(|one| one.node_name != **node))
     }));
     until_up(&users.collect(), &left, &args.wait, context).await
 }
