@@ -6,7 +6,7 @@ use clap::{Args, ValueEnum};
 use dunlin_api::Exit;
 use dunlin_api::{Node, NodeFilter, NodeGroup};
 use dunlin_state::model::{
-    ClusterStatus, Level, ServiceKey, instance_namespace, template_namespace,
+    ClusterStatus, Finding, Level, ServiceKey, instance_namespace, template_namespace,
 };
 
 use crate::context::Context;
@@ -125,9 +125,15 @@ pub(super) fn narrow(
             "site '{site}' has no instances; `dunlin nodes --by site` lists the sites"
         ))
     })?;
-    status
-        .incidents
-        .retain(|incident| status.level == Level::Unknown && incident.rule() == "sites-lost");
+    // The alert of a user's rule names its replica, and changes no service's verdict.
+    let own = format!("{}/", instance_namespace("", &site.to_ascii_lowercase()));
+    let is_of_rule =
+        |incident: &Finding| incident.rule().starts_with("rule.") && incident.name.contains(&own);
+    status.incidents.retain(|incident| {
+        is_of_rule(incident) || status.level == Level::Unknown && incident.rule() == "sites-lost"
+    });
+    let levels = status.incidents.iter().map(|incident| incident.level);
+    status.level = levels.fold(status.level, Level::min);
     status.incidents.extend(
         status
             .services
