@@ -162,6 +162,8 @@ def site_alerts() -> None:
     hub.ask("-n", "p", "alert", "rule", "add", "greedy", "memory > 1kB")
     texts = "paper: p--at-a/till.0 on node a1 writes", "greedy: memory of p--at-a/till.0"
     until("the receiver gets both alerts", lambda: all(text in str(forge.alerts) for text in texts), 120)
+    hub.refuses("", "status", "--site", "a")
+    require("paper" in (said := output(hub, "status", "--site", "a")), said)
 
 
 def site_lost() -> None:
@@ -169,15 +171,17 @@ def site_lost() -> None:
     hub, leaf = fleet("a")
     add_target(hub)
 
-    def project(menu: str) -> list[str]:
-        db = {"command": ["sleep", "999"], "volumes": ["data:/data"], "configs": ["menu"]}
+    def project(menu: str, name: str = "menu") -> list[str]:
+        db = {"command": ["sleep", "999"], "volumes": ["data:/data"], "configs": [{"source": name, "target": "menu"}]}
         services = {"db": {**db, "x-dunlin": {"runtime": "process"}}}
-        parts = {"services": services, "volumes": {"data": {}}, "configs": {"menu": {"content": menu}}}
+        parts = {"services": services, "volumes": {"data": {}}, "configs": {name: {"content": menu}}}
         (file := OPTIONS.work / "compose.yaml").write_text(json.dumps({"x-dunlin": {"per": "site"}, **parts}))
         return ["deploy", "-p", "p", "-f", str(file)]
 
     hub.ask(*project("tea"))
     hub.refuses("--accept unstaged", *project("coffee"))
+    hub.ask("-n", "p--at-a", "config", "create", "menu", str(OPTIONS.work / "compose.yaml"))
+    hub.refuses("p--at-a has its own config menu", *project("coffee", "menu2"))
     (rows := next(OPTIONS.work.glob("a1/volumes/p--at-a/*data*")) / "rows").write_text("saved")
     hub.ask("backup", "run", "p")
     rows.write_text("live")

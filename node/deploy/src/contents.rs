@@ -8,7 +8,8 @@ use dunlin_api::{DeployService, Snapshot};
 use dunlin_compose::Project;
 use dunlin_state::model::DockerRecord;
 use dunlin_state::model::{
-    Canary, Consent, ContentId, FileMount, ItemKey, ItemKind, RiskKind, ServiceSpec,
+    Canary, Consent, ContentId, FileMount, ItemKey, ItemKind, RiskKind, ServiceKey, ServiceSpec,
+    template_namespace,
 };
 
 use crate::Facts;
@@ -59,6 +60,7 @@ impl Contents {
             let Some(known) = snapshot.service(&service.service) else {
                 continue;
             };
+            check_sites_own(service, &known.spec, snapshot)?;
             let mut items = known.spec.item_sources().filter_map(|(kind, source)| {
                 Some((
                     kind,
@@ -88,7 +90,9 @@ impl Contents {
             let is_staged =
                 known.spec.policy.per.is_some() || matches!(service.canary, Some(Canary::Nodes(_)));
             if !is_accepted && (could_strand || is_staged) {
-                return Err(Refusal::new(text).hint(format!("{hint}; or pass --accept unstaged")));
+                return Err(Refusal::new(text).hint(format!(
+                    "{hint}; or pass --accept unstaged, in git as the label dunlin.accept=unstaged"
+                )));
             }
             if service.canary.is_some() || service.spec.policy.defers_updates() {
                 notes.push(format!("{text}; {hint}"));
@@ -130,6 +134,50 @@ impl Contents {
             }
         }
     }
+}
+
+/// A site's own secret or config replaces the project's by its name, so a new name would take it away.
+fn check_sites_own(
+    new: &DeployService,
+    old: &ServiceSpec,
+    snapshot: &Snapshot,
+) -> Result<(), Refusal> {
+    let name = |mount: &FileMount| ServiceKey::place_of("", &mount.source).1.to_owned();
+    for (kind, before) in mounts(old).filter(|_| old.policy.per.is_some()) {
+        let mut same_place = mounts(&new.spec)
+            .filter(|(other, mount)| *other == kind && mount.target() == before.target());
+        let Some((before, after)) = same_place
+            .next()
+            .map(|(_, after)| (name(before), name(after)))
+        else {
+            continue;
+        };
+        let items = match kind {
+            ItemKind::Secret => &snapshot.secrets,
+            ItemKind::Config => &snapshot.configs,
+        };
+        let owners = |name: &str| {
+            let keys = items
+                .iter()
+                .map(|item| &item.name)
+                .filter(|key| key.name() == name);
+            let project = new.service.namespace();
+            BTreeSet::from_iter(
+                keys.map(ItemKey::namespace)
+                    .filter(|own| *own != project && template_namespace(own) == project),
+            )
+        };
+        if let Some(site) = owners(&before).difference(&owners(&after)).next() {
+            let text = format!(
+                "{site} has its own {kind} {before}, and would get the project's {after} in its place"
+            );
+            let hint = format!(
+                "first run `dunlin -n {site} {kind} create {after} FILE` for each such site, or `{kind} rm {before}` there"
+            );
+            return Err(Refusal::new(text).hint(hint));
+        }
+    }
+    Ok(())
 }
 
 /// The secrets and configs that replicas get.

@@ -40,7 +40,11 @@ fn a_tag_keeps_its_content_until_the_newest_is_requested() {
         (want(false, None), answer(None, false), None),
     ];
     for (want, answer, expected) in table {
-        assert_eq!(choose(&want, &answer).as_deref(), expected, "{want:?}");
+        assert_eq!(
+            choose(&want, &answer, false).as_deref(),
+            expected,
+            "{want:?}"
+        );
     }
 }
 
