@@ -79,14 +79,17 @@ pub(crate) fn settle(
     }
     report(&unknown, when, notes)?;
     notes.extend(stale);
-    notes.extend(plain.into_iter().filter_map(|one| unseen_build(one, facts)));
     for service in &mut project.services {
         if want(service, when, snapshot).is_some()
             && let Some((digest, archs)) = contents.get(&service.spec.image)
         {
             pin(&mut service.spec, digest, archs);
         }
+        let is_plain = stays_plain(service, when, snapshot);
         keep_tag(service, facts, snapshot);
+        if is_plain {
+            take_build(service, facts);
+        }
         suit(service, snapshot, notes);
     }
     Ok(open)
@@ -142,24 +145,29 @@ fn question(image: &str, want: &Wanted, when: Option<Pull>) -> ImageQuestion {
     }
 }
 
-/// Whether the service was deployed with a plain tag, and keeps it.
+/// Whether the service has a plain tag because no node could look it up at its first deploy.
 fn stays_plain(service: &ProjectService, when: Option<Pull>, snapshot: &Snapshot) -> bool {
     let spec = &service.spec;
     let is_tag = !spec.image.is_empty()
         && spec.runtime != RuntimeKind::Process
         && ImageRef::new(&spec.image).digest.is_none();
-    is_tag && want(service, when, snapshot).is_none()
+    // The releases without projects pinned no image, and an upgrade restarts no service.
+    let known = snapshot.service(&service.key);
+    is_tag
+        && known.is_some_and(|known| known.spec.policy.project.is_some())
+        && want(service, when, snapshot).is_none()
 }
 
-/// Nobody knows which content such a service runs, so a deploy cannot tell whether its image was rebuilt.
-fn unseen_build(
-    ProjectService { key, spec, .. }: &ProjectService,
-    facts: &Facts,
-) -> Option<String> {
-    let answer = facts.answer(&on_node(&spec.image))?.as_ref()?;
-    answer.local.then(|| {
-        format!("warning: {key} has the plain tag {}, so a rebuilt image does not update it; `dunlin restart {key}` does", spec.image)
-    })
+/// Pins a plain tag to an image that was built on this node. No registry will ever say that it has changed.
+fn take_build(service: &mut ProjectService, facts: &Facts) {
+    let answer = facts
+        .answer(&on_node(&service.spec.image))
+        .and_then(Option::as_ref);
+    if let Some(answer) = answer.filter(|answer| answer.local && !facts.is_kept)
+        && let Some(digest) = &answer.digest
+    {
+        pin(&mut service.spec, digest, &answer.archs);
+    }
 }
 
 /// The tag of a service that was deployed without a digest and gets one now.

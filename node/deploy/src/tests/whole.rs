@@ -278,7 +278,7 @@ fn a_service_that_names_a_built_image_follows_each_build() {
 }
 
 #[test]
-fn an_image_that_was_rebuilt_by_hand_is_taken_or_named_but_not_by_a_rollback() {
+fn an_image_that_was_rebuilt_by_hand_is_taken_but_not_by_a_rollback() {
     let project = shop("services: {web: {image: tool}}\n");
     let with_local = |digest: Option<&str>, is_kept: bool, snapshot: &Snapshot| {
         let mut facts = Facts {
@@ -314,12 +314,9 @@ fn an_image_that_was_rebuilt_by_hand_is_taken_or_named_but_not_by_a_rollback() {
         );
     }
     let plain = after(&with_local(None, false, &cluster()), cluster());
-    let notes = with_local(Some("id+content:02"), false, &plain).notes;
-    assert!(
-        notes
-            .iter()
-            .any(|note| note.contains("dunlin restart shop/web")),
-        "{notes:?}"
+    assert_eq!(
+        spec(&with_local(Some("id+content:02"), false, &plain), "web").image,
+        "tool@id+content:02"
     );
 }
 
