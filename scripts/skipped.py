@@ -32,6 +32,26 @@ def skipped_version() -> None:
     require('"VERSION": "1"' in host.ask("inspect", "p/app", "--json"), "app has another version than db")
 
 
+def failed_hook() -> None:
+    """a second rollback does not repeat the hook of the revision that the first has undone"""
+    found(host := public("a"))
+    runs = OPTIONS.work / "runs"
+
+    def file(version: int) -> str:
+        hook = {"command": ["sh", "-c", f"echo {version} >>{runs}; test {version} = 1"]}
+        own = {"runtime": "process", "hooks": {"pre_deploy": hook}}
+        service = {"command": ["sleep", "1000"], "environment": {"VERSION": str(version)}, "x-dunlin": own}
+        (path := OPTIONS.work / "p.json").write_text(json.dumps({"name": "p", "services": {"app": service}}))
+        return str(path)
+
+    host.ask("deploy", "--file", file(1))
+    host.refuses("hook", "deploy", "--file", file(2))
+    host.ask("rollback", "p/app")
+    before = runs.read_text()
+    host.refuses("would repeat the pre_deploy hook", "rollback", "p/app")
+    require(runs.read_text() == before, "the hook has run again")
+
+
 def failed_migration() -> None:
     """after git has rolled a failed commit back, a rollback with data restores the data and keeps the version"""
     forge = Forge()

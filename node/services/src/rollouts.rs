@@ -11,10 +11,43 @@ use dunlin_base::views::rollouts::BY;
 use dunlin_base::{Answer, Call, Failure};
 use dunlin_core::engine::Engine;
 use dunlin_state::desired::{Aspect, Command, HistoryEntry, RolloutChange, read_spec, revision_of};
-use dunlin_state::model::{Claim, Mode, Phase, ServiceKey, ServiceSpec, Slot, Trial};
+use dunlin_state::model::{
+    Claim, Mode, Outcome, Phase, RunId, ServiceKey, ServiceSpec, Slot, Trial,
+};
 
 use crate::Services;
 use crate::projects::configs::Restoration;
+
+/// Undoing a rollback deploys the undone revision again, with its hook and without a backup.
+async fn check_hook(context: &Services, service: &ServiceKey) -> Answer<()> {
+    let asked = service.clone();
+    let repeats = context.engine.ask(move |engine| {
+        let known = engine.desired().services.get(&asked)?;
+        let undone = known
+            .rollout
+            .previous
+            .as_ref()
+            .filter(|_| known.rollout.is_rollback)?;
+        undone.spec.hooks.as_ref()?.pre_deploy.as_ref()?;
+        let has_worked = known.jobs.runs.iter().any(|(run, state)| {
+            matches!(run, RunId::Pre(revision, _) if *revision == undone.revision)
+                && state
+                    .result
+                    .as_ref()
+                    .is_some_and(|end| end.outcome == Outcome::Succeeded)
+        });
+        Some(!has_worked)
+    });
+    match repeats.await? {
+        Some(true) => Err(Failure::new(
+            ErrorCode::Refused,
+            format!(
+                "{service} is rolled back already, and going back again would repeat the pre_deploy hook of the undone revision; deploy that file if you mean it"
+            ),
+        )),
+        _ => Ok(()),
+    }
+}
 
 pub async fn steer(context: &Services, call: Call<op::Steer>) -> Answer<ChangeReport> {
     let (caller, service, request) = (call.caller, call.target, call.body);
@@ -39,6 +72,7 @@ pub async fn steer(context: &Services, call: Call<op::Steer>) -> Answer<ChangeRe
                 ),
             ));
         }
+        check_hook(context, &service).await?;
         check_secrets(context, &service).await?;
         // Otherwise the next member would take the bad version as soon as this one is well again.
         let asked = service.clone();

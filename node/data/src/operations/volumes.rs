@@ -322,7 +322,7 @@ pub async fn relocate(context: &Data, call: Upload<op::MoveVolume>) -> Answer<By
     let found = context.engine.ask(move |engine| {
         let to = nodes::resolve(engine, &node)?;
         // A leaf does not know the nodes of other sites.
-        dunlin_core::data::promote::check_not_survived(engine, &asked, to)?;
+        promote::check_not_survived(engine, &asked, to)?;
         if engine.desired().is_of_other_site(to, asked.namespace()) {
             return Err(VolumeError::OtherSite(asked.namespace().to_owned(), node).into());
         }
