@@ -393,14 +393,11 @@ fn read_ticket() -> Result<String, Failure> {
 }
 
 /// A bare level applies to Dunlin's own messages. From libraries an operator needs only warnings, except at `trace`.
-/// `netlink_packet_route` is limited to errors, because it warns about every kernel newer than itself. So is the check of
-/// a new backup, which warns about the files of other backups in progress.
+/// `netlink_packet_route` is limited to errors, because it warns about every kernel newer than itself.
 fn filter(level: &str) -> String {
     match level {
         "off" | "error" | "warn" | "trace" => level.to_owned(),
-        "info" | "debug" => format!(
-            "warn,netlink_packet_route=error,rustic_core::commands::check=error,dunlin={level}"
-        ),
+        "info" | "debug" => format!("warn,netlink_packet_route=error,dunlin={level}"),
         filter => filter.to_owned(),
     }
 }
@@ -476,10 +473,7 @@ mod tests {
     #[test]
     fn levels_become_filters_that_are_understood() {
         for (level, shown) in [
-            (
-                "info",
-                "warn,netlink_packet_route=error,rustic_core::commands::check=error,dunlin=info",
-            ),
+            ("info", "warn,netlink_packet_route=error,dunlin=info"),
             ("trace", "trace"),
             ("info,quinn=debug", "info,quinn=debug"),
         ] {
