@@ -111,13 +111,10 @@ pub(super) fn narrow(
         });
         return Ok(());
     };
-    let is_there = |key: &ServiceKey| {
-        key.namespace()
-            == instance_namespace(
-                template_namespace(key.namespace()),
-                &site.to_ascii_lowercase(),
-            )
+    let is_own = |namespace: &str| {
+        namespace == instance_namespace(template_namespace(namespace), &site.to_ascii_lowercase())
     };
+    let is_there = |key: &ServiceKey| is_own(key.namespace());
     status.services.retain(|verdict| is_there(&verdict.service));
     let worst = status.services.iter().map(|verdict| verdict.level).min();
     status.level = worst.ok_or_else(|| {
@@ -126,9 +123,9 @@ pub(super) fn narrow(
         ))
     })?;
     // The alert of a user's rule names its replica, and changes no service's verdict.
-    let own = format!("{}/", instance_namespace("", &site.to_ascii_lowercase()));
-    let is_of_rule =
-        |incident: &Finding| incident.rule().starts_with("rule.") && incident.name.contains(&own);
+    let is_of_rule = |incident: &Finding| {
+        incident.rule().starts_with("rule.") && incident.name.split('/').any(is_own)
+    };
     status.incidents.retain(|incident| {
         is_of_rule(incident) || status.level == Level::Unknown && incident.rule() == "sites-lost"
     });
