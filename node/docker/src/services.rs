@@ -233,11 +233,11 @@ fn with_way_out(Failure(body): Failure, key: &ServiceKey, is_rollback: bool) -> 
             "to go back anyway, deploy the earlier settings of {key} with the label {label}"
         ),
         false => {
-            // The rest of the hint names a flag of Dunlin's command line.
+            // Other hints name a flag of Dunlin's command line.
             let fix = body
                 .hint
                 .as_deref()
-                .and_then(|hint| hint.split(", or give `--accept").next());
+                .filter(|_| body.code == ErrorCode::SharedData);
             let fix = fix.unwrap_or("deploy the earlier file again");
             format!("{fix}; or, if you mean the change, give the service the label {label}")
         }
