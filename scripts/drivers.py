@@ -120,7 +120,9 @@ def driver_names() -> None:
     one, share = prepare(former := former_program())
     engines(two := with_own_folders("b"))
     (script := OPTIONS.work / "folders.py").write_text(FOLDERS)
-    drivers = [host.spawn(f"driver-{host.name}", sys.executable, str(script), f"{share}/{{name}}") for host in (one, two)]
+    drivers = [
+        host.spawn(f"driver-{host.name}", sys.executable, str(script), f"{share}/{{name}}") for host in (one, two)
+    ]
 
     def on(node: str, name: str, **options: object) -> str:
         service: dict[str, object] = {

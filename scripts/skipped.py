@@ -69,7 +69,9 @@ def failed_migration() -> None:
     host.refuses("but not its data: `dunlin project rollback p --data`", "git", "sync", "p")
     rows = OPTIONS.work / "a/volumes/p/p_data/rows"
     require("3" in rows.read_text(), "the failed commit has not written")
-    require((saved := host.ask("backup", "ls", "p")).count("p/p_data") == 2, f"the rollback has saved bad data: {saved}")
+    require(
+        (saved := host.ask("backup", "ls", "p")).count("p/p_data") == 2, f"the rollback has saved bad data: {saved}"
+    )
 
     host.refuses("only their data goes back", "project", "rollback", "p", "--data")
     host.ask("project", "rollback", "p", "--data", "--yes")

@@ -167,7 +167,7 @@ def site_alerts() -> None:
 
 
 def site_lost() -> None:
-    """a technician learns that the site is down, a config passes no stage, and a device keeps its data when the hub is lost"""
+    """all roles learn that a site is down, a config passes no stage, and a device keeps its data without its hub"""
     hub, leaf = fleet("a")
     add_target(hub)
 
