@@ -171,7 +171,9 @@ def force_restored_job(host: Host) -> None:
         return len(list(OPTIONS.work.glob("run.*")))
 
     mount = f"--mount type=bind,src={OPTIONS.work},dst=/work"
-    docker(host, f"service create --mode replicated-job --name batch {mount} {IMAGE} mktemp /work/run.XXXXXX")
+    docker(
+        host, f"service create --mode replicated-job --name batch {mount} {IMAGE} busybox mktemp -p /work run.XXXXXX"
+    )
     until("the job has its result", lambda: "succeeded" in host.ask("job", "ls"))
     docker(host, "service rm batch")
     host.ask("rollback", "batch")
