@@ -205,7 +205,8 @@ fn driver<'s>(spec: &'s ServiceSpec, mount: &VolumeMount) -> Option<&'s VolumeDr
 async fn exists(engine: &Engine, request: &VolumeCreateRequest) -> Result<bool, StartError> {
     let name = request.name.as_deref().unwrap_or_default();
     match engine.client.inspect_volume(name).await {
-        Ok(_) => Ok(true),
+        // A plugin may describe its volume in a form that the client's types lack.
+        Ok(_) | Err(bollard::errors::Error::JsonDataError { .. }) => Ok(true),
         Err(bollard::errors::Error::DockerResponseServerError {
             status_code: 404, ..
         }) => Ok(false),
