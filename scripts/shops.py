@@ -147,7 +147,7 @@ def bundles() -> None:
         leaf.restart()
     hub.restart()
     until("the hub is back", hub.nodes)
-    hub.compose(json.dumps(later), "--detach", "--remove-orphans")
+    hub.compose(json.dumps(later), "--detach", "--remove-orphans", "--accept", "unstaged")
     hub.ask("bundle", "create", "b", str(new))
     hub.ask("bundle", "create", "a", str(foreign))
     b.refuses("is for site a", "bundle", "apply", str(foreign))

@@ -307,7 +307,10 @@ fn an_image_that_was_rebuilt_by_hand_is_taken_but_not_by_a_rollback() {
         &with_local(Some("id+content:01"), false, &cluster()),
         cluster(),
     );
-    for (is_kept, image) in [(false, "tool@id+content:02"), (true, "tool@id+content:01")] {
+    for (is_kept, image) in [
+        (false, "tool:latest@id+content:02"),
+        (true, "tool:latest@id+content:01"),
+    ] {
         assert_eq!(
             spec(&with_local(Some("id+content:02"), is_kept, &pinned), "web").image,
             image
@@ -316,7 +319,7 @@ fn an_image_that_was_rebuilt_by_hand_is_taken_but_not_by_a_rollback() {
     let plain = after(&with_local(None, false, &cluster()), cluster());
     assert_eq!(
         spec(&with_local(Some("id+content:02"), false, &plain), "web").image,
-        "tool@id+content:02"
+        "tool:latest@id+content:02"
     );
 }
 
