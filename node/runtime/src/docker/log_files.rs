@@ -296,13 +296,20 @@ mod tests {
                 since: (DAY + since) * 1_000,
                 pattern: LogPattern::new(pattern),
             };
-            let query = LogQuery {
+            let mut query = LogQuery {
                 wanted: Some(filter.into()),
                 ..query()
             };
-            let found = piece(&path, &query);
-            assert!(found.at_end);
-            texts(&found)
+            // A search pauses after some time, which a busy machine reaches.
+            let mut lines = Vec::new();
+            loop {
+                let found = piece(&path, &query);
+                lines.extend(texts(&found));
+                if found.at_end {
+                    return lines;
+                }
+                query.cursor = Some(found.next);
+            }
         };
         assert_eq!(search("line 3333", 0), ["line 3333 <"]);
         assert_eq!(search("line 3333", 1_111), ["line 3333 <"]);
