@@ -80,3 +80,8 @@ def failed_migration() -> None:
     host.ask("project", "rollback", "p")
     host.ask("project", "rollback", "p", "--data", "--yes")
     until("the first version runs on its own data", lambda: rows.read_text().split() == ["1", "1"])
+
+    for version in 4, 5:
+        forge.commit({"compose.yaml": project(version, fails=True)})
+        host.refuses("rolled back", "git", "sync", "p")
+    host.refuses("several updates of p were undone", "project", "rollback", "p", "--data", "--yes")

@@ -108,7 +108,7 @@ pub async fn before_update(
     [earlier, present]: [&[String]; 2],
 ) -> Answer<Vec<Backup>> {
     let fits = |backup: &Backup| had(backup, earlier) && !had(backup, present);
-    let found = newest(context, project, fits).await?;
+    let (found, _) = newest(context, project, fits).await?;
     if found.is_empty() {
         let text = format!(
             "{project} has no backup from before its last update that fits the version to which it would return; nothing was changed"
@@ -127,7 +127,7 @@ pub async fn before_undone_update(
     is_interrupted: bool,
 ) -> Answer<Vec<Backup>> {
     let fits = |backup: &Backup| had(backup, present) && backup.before_update.len() <= services;
-    let found = newest(context, project, fits).await?;
+    let (found, earlier) = newest(context, project, fits).await?;
     let left = context.engine.ask(move |engine| {
         let is_restored = found.iter().all(|backup| {
             let line = history::active(engine, &backup.volume);
@@ -140,15 +140,35 @@ pub async fn before_undone_update(
             found
         }
     });
-    Ok(left.await?)
+    let left: Vec<Backup> = left.await?;
+    // Without a restore between two undone updates, the later backup has what the first update wrote.
+    let is_continued = |old: &&Backup| {
+        left.iter()
+            .any(|new| new.volume == old.volume && new.lineage.line == old.lineage.line)
+    };
+    match earlier
+        .iter()
+        .find(is_continued)
+        .filter(|_| !is_interrupted)
+    {
+        None => Ok(left),
+        Some(old) => Err(Failure::new(
+            ErrorCode::Refused,
+            format!(
+                "several updates of {project} were undone, so its newest backup may have what an earlier one wrote; stop the project, and choose with `dunlin backup restore {project} --at ID`: {:.8} is from before an earlier update",
+                old.id
+            ),
+        )),
+    }
 }
 
-/// The backups of the project's volumes from before the last update for which one fits.
+/// The backups of the project's volumes from before the last update for which one fits, and the earlier ones of the
+/// same version.
 async fn newest(
     context: &Data,
     project: &ProjectKey,
     fits: impl Fn(&Backup) -> bool,
-) -> Answer<Vec<Backup>> {
+) -> Answer<(Vec<Backup>, Vec<Backup>)> {
     let (listing, asked) = (Listing::read(context, None).await?, project.clone());
     if let Some(fault) = listing.faults.first() {
         return Err(Failure::new(
@@ -173,8 +193,11 @@ async fn newest(
         .first()
         .map(|newest| newest.before_update.clone())
         .unwrap_or_default();
-    found.retain(|backup| backup.before_update == revisions && volumes.remove(&backup.volume));
-    Ok(found)
+    found.retain(|backup| backup.before_update == revisions);
+    let (newest, earlier) = found
+        .into_iter()
+        .partition(|backup| volumes.remove(&backup.volume));
+    Ok((newest, earlier))
 }
 
 /// Restores backups whose services are stopped. Those that are done leave the list.
