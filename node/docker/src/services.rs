@@ -92,7 +92,12 @@ pub(crate) async fn tasks(exchange: &mut Exchange, rest: &[&str]) -> Answer<Repl
     let owners = cluster.owners(&filters)?;
     explain(exchange, &mut cluster, &owners).await?;
     if rest.is_empty() {
-        return ok(cluster.list_tasks(&owners, &filters)?);
+        let mut removed = Vec::new();
+        if cluster.has_ending_tasks(&filters) {
+            let all = exchange.front.services.engine.ask(Engine::removed).await?;
+            removed = cluster.removed_owners(all.services, &filters);
+        }
+        return ok(cluster.list_tasks(&owners, &removed, &filters)?);
     }
     let (task, overlays) = (cluster.task(&owners, &rest.join("/"))?, cluster.overlays());
     ok(cluster.show_task(&task, cluster.template(&task, &overlays), &overlays))

@@ -67,6 +67,28 @@ pub struct Listed {
 }
 
 impl Listed {
+    pub(crate) fn new(key: &ServiceKey, service: Service) -> Self {
+        let mut listed = Self {
+            key: key.clone(),
+            service,
+            id: String::new(),
+            name: String::new(),
+        };
+        (listed.id, listed.name) = match listed.service.spec.policy.docker.as_deref() {
+            Some(record) if !record.id.is_empty() => (record.id.clone(), record.name.clone()),
+            _ => {
+                let stack = listed
+                    .stack()
+                    .filter(|stack| ServiceKey::namespace_of(stack) == key.namespace());
+                (
+                    id_of(key.as_str()),
+                    prefixed(stack.unwrap_or(key.namespace()), key.name()),
+                )
+            }
+        };
+        listed
+    }
+
     pub(crate) fn stack(&self) -> Option<&str> {
         let project = self
             .service
@@ -98,27 +120,7 @@ impl Cluster {
             .services
             .iter()
             .filter(|(_, service)| service.jobs.run.is_none());
-        own.map(|(key, service)| {
-            let mut listed = Listed {
-                key: key.clone(),
-                service: service.clone(),
-                id: String::new(),
-                name: String::new(),
-            };
-            (listed.id, listed.name) = match service.spec.policy.docker.as_deref() {
-                Some(record) if !record.id.is_empty() => (record.id.clone(), record.name.clone()),
-                _ => {
-                    let stack = listed
-                        .stack()
-                        .filter(|stack| ServiceKey::namespace_of(stack) == key.namespace());
-                    (
-                        id_of(key.as_str()),
-                        prefixed(stack.unwrap_or(key.namespace()), key.name()),
-                    )
-                }
-            };
-            listed
-        })
+        own.map(|(key, service)| Listed::new(key, service.clone()))
     }
 
     pub fn service(&self, text: &str) -> Outcome<Listed> {

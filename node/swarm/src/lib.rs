@@ -3,6 +3,7 @@
 mod cluster;
 mod containers;
 mod derive;
+mod ending;
 mod events;
 mod filters;
 mod items;

@@ -123,7 +123,7 @@ impl<'a> Task<'a> {
 }
 
 /// The attempts of a claim, newest first.
-fn attempts<'a>(listed: &'a Listed, member: &Member, claim: &'a Claim) -> Vec<Task<'a>> {
+pub(crate) fn attempts<'a>(listed: &'a Listed, member: &Member, claim: &'a Claim) -> Vec<Task<'a>> {
     let at = claim.history.last().map_or(claim.since, |change| change.at);
     let is_surplus = matches!(claim.slot.slot, Slot::Replica(index) if index >= listed.service.replicas && !listed.service.is_job());
     let bare = Task {
@@ -387,7 +387,13 @@ impl Cluster {
         Ok(services)
     }
 
-    pub fn list_tasks(&self, services: &[Listed], filters: &Filters) -> Outcome<Value> {
+    /// `removed` is the result of [`Self::removed_owners`].
+    pub fn list_tasks(
+        &self,
+        services: &[Listed],
+        removed: &[Listed],
+        filters: &Filters,
+    ) -> Outcome<Value> {
         let nodes = filters
             .get("node")
             .iter()
@@ -395,7 +401,11 @@ impl Cluster {
         let (nodes, overlays) = (nodes.collect::<Outcome<Vec<_>>>()?, self.overlays());
         let mut templates = BTreeMap::new();
         let mut shown = Vec::new();
-        for mut task in self.tasks(services) {
+        for mut task in self
+            .tasks(services)
+            .into_iter()
+            .chain(self.ending_tasks(removed))
+        {
             if !filters.get("_up-to-date").is_empty() && !task.is_up_to_date() {
                 // The client waits only for the nodes of a global service that it sees a task of.
                 if !task.is_wanted || matches!(task.slot.slot, Slot::Replica(_)) {
