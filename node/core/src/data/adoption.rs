@@ -1,5 +1,7 @@
 //! Decides which volumes of container engines a deploy takes over. Swarm leaves a stack's data wherever its tasks ran.
 
+mod slots;
+
 use std::collections::BTreeMap;
 use std::fmt;
 
@@ -37,6 +39,14 @@ pub struct EngineVolume {
     pub written: u64,
 }
 
+impl EngineVolume {
+    fn is_newer_than(&self, line: &Lineage) -> bool {
+        /// The last write before a move and the move itself have the times of two clocks.
+        const SKEW_MS: u64 = 5_000;
+        self.written > line.since.saturating_add(SKEW_MS)
+    }
+}
+
 /// `None` for a node that did not answer.
 pub type Answers = BTreeMap<NodeId, Option<EngineVolumes>>;
 
@@ -46,39 +56,16 @@ pub struct Wanted {
     pub volume: VolumeId,
     pub service: ServiceKey,
     pub spec: ServiceSpec,
+    replicas: u32,
 }
 
 impl Wanted {
-    /// The names to ask the engines for. Swarm usually has the slot at the end of the name of a replica's volume.
+    /// The names to ask the engines for.
     pub fn names(&self) -> Vec<String> {
-        let name = self.volume.name();
         match self.volume.replica() {
-            None => vec![name.to_owned()],
-            Some(_) => ["_", "-", ".", ""]
-                .map(|gap| format!("{name}{gap}1"))
-                .into(),
+            None => vec![self.volume.name().to_owned()],
+            Some(_) => slots::namesakes(self).map(|(_, name)| name).collect(),
         }
-    }
-
-    /// The volumes of single replicas are not taken over.
-    fn left_in_slots(&self, engine: &Engine, answers: &Answers) -> Option<Risk> {
-        let (names, project) = (self.names(), self.spec.policy.project.as_ref()?);
-        let (node, name) = answers.iter().find_map(|(node, answer)| {
-            let mut found = answer.as_ref()?.volumes.iter();
-            let (name, _) = found.find(|(name, found)| {
-                names.contains(name) && found.stack.as_ref() == Some(project)
-            })?;
-            Some((node_name(engine, *node), name))
-        })?;
-        let message = format!(
-            "{} starts with empty volumes, and its data stays behind in Docker's {name} on {node}",
-            self.service
-        );
-        let fix = format!(
-            "bring in the data of each replica, as in `dunlin volume import {}`",
-            self.volume
-        );
-        Some(Risk::warning(RiskKind::OtherData, self.volume.name(), message).needing_consent(fix))
     }
 }
 
@@ -152,7 +139,12 @@ pub fn nodes(engine: &Engine) -> Vec<NodeId> {
 pub fn wanted(engine: &Engine, commands: &[Command]) -> Vec<Wanted> {
     let mut all = Vec::new();
     for command in commands {
-        let Command::Deploy { service, spec, .. } = command else {
+        let Command::Deploy {
+            service,
+            spec,
+            replicas,
+        } = command
+        else {
             continue;
         };
         let is_in_project = spec
@@ -176,16 +168,14 @@ pub fn wanted(engine: &Engine, commands: &[Command]) -> Vec<Wanted> {
         let plain = spec
             .volumes
             .iter()
-            // Docker's front knows the names of the slots' volumes, and checks those itself.
-            .filter(|mount| {
-                mount.scope == VolumeScope::Node || !(mount.is_anonymous() || spec.is_of_swarm())
-            })
+            .filter(|mount| mount.scope == VolumeScope::Node || !mount.is_anonymous())
             .filter(|mount| spec.driver_of(mount).is_none());
         for volume in plain.filter_map(|mount| mount.volume(&slot)) {
             let is_mounted =
                 known.is_some_and(|known| volume.is_used_by(service, &known.spec.volumes));
             if !is_mounted
                 && (spec.is_of_swarm()
+                    || volume.replica().is_some()
                     || history::active(engine, &volume)
                         .is_none_or(|line| line.cause == Cause::Adopt))
             {
@@ -193,6 +183,7 @@ pub fn wanted(engine: &Engine, commands: &[Command]) -> Vec<Wanted> {
                     volume,
                     service: service.clone(),
                     spec: (**spec).clone(),
+                    replicas: replicas.or(known.map(|known| known.replicas)).unwrap_or(1),
                 });
             }
         }
@@ -222,6 +213,7 @@ fn namesakes<'a>(
         volume,
         service,
         spec,
+        ..
     }: &Wanted,
     answers: &'a Answers,
     is_confined: bool,
@@ -250,14 +242,13 @@ fn namesakes<'a>(
 
 /// Swarm may still use the engine's volume, or may have used it since the cluster has had its own data.
 fn in_use(name: &str, node: &str, found: &EngineVolume, active: Option<&Lineage>) -> Option<Risk> {
-    /// The last write before a move and the move itself have the times of two clocks.
-    const SKEW_MS: u64 = 5_000;
     if let Some(own) = active.filter(|line| line.cause != Cause::Adopt) {
         let message = format!(
             "Docker's volume {name} on {node} has writes that the cluster's volume of that name lacks"
         );
         let fix = "remove the outdated one, with `dunlin volume rm` or with `docker volume rm` against that engine";
-        return (found.written > own.since.saturating_add(SKEW_MS))
+        return found
+            .is_newer_than(own)
             .then(|| Risk::warning(RiskKind::OtherData, name, message).needing_consent(fix));
     }
     let message = format!(
@@ -281,7 +272,7 @@ pub fn choose(
     match wanted.volume.replica() {
         Some(_) => Ok((
             Vec::new(),
-            Vec::from_iter(wanted.left_in_slots(engine, answers)),
+            Vec::from_iter(slots::risk(engine, wanted, answers, is_confined)),
         )),
         None => choose_shared(engine, wanted, answers, is_confined),
     }
@@ -297,6 +288,7 @@ fn choose_shared(
         volume,
         service,
         spec,
+        ..
     } = wanted;
     let (name, is_global) = (volume.name(), spec.mode == Mode::Global);
     let all = namesakes(wanted, answers, is_confined);
@@ -361,6 +353,7 @@ fn withheld(
         volume,
         service,
         spec,
+        ..
     }: &Wanted,
     answers: &Answers,
 ) -> Option<Risk> {
@@ -382,6 +375,7 @@ fn unanswered(
         volume,
         service,
         spec,
+        ..
     }: &Wanted,
     answers: &Answers,
     is_found: bool,

@@ -1,0 +1,98 @@
+//! Compares the volumes of single replicas with those that Swarm has left for its slots. They are not taken over.
+
+use dunlin_state::model::{Risk, RiskKind, ServiceKey, VolumeId};
+
+use super::{Answers, EngineVolume, Wanted};
+use crate::data::{history, node_name};
+use crate::engine::Engine;
+
+/// A deploy waits while each engine looks up several names for each slot.
+const MAX_SLOTS: u32 = 100;
+
+/// Docker's front writes this word for `{{.Task.Slot}}`.
+const SLOT: &str = "slot";
+
+/// The names that Swarm may have given to the volume of its slot `number`. The reader of files leaves the template out
+/// of the name, so there the number is assumed at the end, where it usually is.
+fn names(name: &str, number: u32) -> impl Iterator<Item = String> {
+    let filled = name
+        .match_indices(SLOT)
+        .map(move |(at, _)| format!("{}{number}{}", &name[..at], &name[at + SLOT.len()..]));
+    filled.chain(["_", "-", ".", ""].map(|gap| format!("{name}{gap}{number}")))
+}
+
+/// Each replica's volume with each name that it may have in an engine.
+pub(super) fn namesakes(wanted: &Wanted) -> impl Iterator<Item = (VolumeId, String)> {
+    let (namespace, name) = (wanted.volume.namespace(), wanted.volume.name());
+    (0..wanted.replicas.clamp(1, MAX_SLOTS)).flat_map(move |slot| {
+        names(name, slot + 1).filter_map(move |theirs| {
+            let owner = wanted.volume.replica()?.0.to_owned();
+            Some((
+                VolumeId::new(namespace, name, Some((owner, slot))).ok()?,
+                theirs,
+            ))
+        })
+    })
+}
+
+/// A volume that was restored by hand has no label, so its name decides.
+fn is_meant(
+    Wanted { service, spec, .. }: &Wanted,
+    name: &str,
+    found: &EngineVolume,
+    is_confined: bool,
+) -> bool {
+    let project =
+        spec.policy.project.as_ref().filter(|project| {
+            !is_confined || ServiceKey::namespace_of(project) == service.namespace()
+        });
+    match &found.stack {
+        Some(stack) => project == Some(stack),
+        None => {
+            spec.policy.docker.is_some() && !is_confined
+                || project.is_some_and(|project| name.starts_with(&format!("{project}_")))
+        }
+    }
+}
+
+/// The first replica that would start without data which an engine has for it.
+pub(super) fn risk(
+    engine: &Engine,
+    wanted: &Wanted,
+    answers: &Answers,
+    is_confined: bool,
+) -> Option<Risk> {
+    let (message, fix) = namesakes(wanted).find_map(|(volume, name)| {
+        let (node, found) = answers
+            .iter()
+            .filter_map(|(node, answer)| Some((*node, answer.as_ref()?.volumes.get(&name)?)))
+            .filter(|(_, found)| is_meant(wanted, &name, found, is_confined))
+            .max_by_key(|(_, found)| found.written)?;
+        let node = node_name(engine, node);
+        match history::active(engine, &volume) {
+            None => Some((
+                format!("{} starts with an empty volume, and its data stays behind in Docker's {name} on {node}", wanted.service),
+                format!("bring in the data of each replica, as in `dunlin volume import {volume}`"),
+            )),
+            Some(own) => found.is_newer_than(&own).then(|| (
+                format!("Docker's volume {name} on {node} has writes that the cluster's volume {volume} lacks"),
+                format!("bring them in with `dunlin volume import --force {volume}`, or run `docker volume rm {name}` against that engine"),
+            )),
+        }
+    })?;
+    Some(Risk::warning(RiskKind::OtherData, wanted.volume.name(), message).needing_consent(fix))
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_number_replaces_the_word_or_ends_the_name() {
+        for (ours, theirs) in [
+            ("shop_work", "shop_work_2"),
+            ("shop_slot-pg", "shop_2-pg"),
+            ("slots_slot", "slots_2"),
+        ] {
+            assert!(super::names(ours, 2).any(|name| name == theirs), "{ours}");
+        }
+    }
+}
