@@ -11,7 +11,7 @@ use crate::failure::Failure;
 pub struct RemoveArgs {
     /// The node: its name, its id, or a unique prefix of the id
     pub node: String,
-    /// Allow removing the node you are connected to, one known by its whole id only, one whose data would fail over, or a user
+    /// Allow removing the node you are connected to, one known by its whole id only, one whose data would be lost, or a user
     #[arg(short, long)]
     pub force: bool,
     /// The reason, recorded for `dunlin audit`

@@ -62,6 +62,22 @@ pub fn failing_over_from(engine: &Engine, node: NodeId) -> Option<VolumeId> {
     })
 }
 
+/// A named volume that the cluster would lose with a node that is up, and could still move. The data of a global service
+/// belongs to its node, and cannot move.
+pub fn leaving_with(engine: &Engine, node: NodeId) -> Option<VolumeId> {
+    let (desired, copies) = (engine.desired(), engine.volumes().into_iter());
+    copies
+        .filter(|copy| {
+            copy.node == node && copy.counts && copy.held.used && copy.health.holds_claims()
+        })
+        .map(|copy| copy.held.volume)
+        .find(|volume| {
+            !volume.is_anonymous()
+                && !crate::services::backups::is_of_global(desired, volume)
+                && drivers::check(desired, volume).is_ok()
+        })
+}
+
 /// Whether a global service uses the volume, and has written different data to it on several nodes.
 pub fn is_per_node(engine: &Engine, volume: &VolumeId) -> bool {
     let may_have_others =

@@ -5,7 +5,7 @@ use std::time::Duration;
 use dunlin_api::{AuditEntry, AuditList, ErrorCode, RemovalResponse, op};
 
 use dunlin_base::{Answer, Call, Failure, nodes};
-use dunlin_core::data::failing_over_from;
+use dunlin_core::data::{failing_over_from, leaving_with};
 use dunlin_core::engine::Engine;
 use dunlin_state::desired::{Command, TrustCommand};
 use dunlin_state::model::NodeId;
@@ -88,16 +88,16 @@ fn departed(engine: &Engine, name: &str) -> Option<NodeId> {
 }
 
 async fn check_data(context: &Members, node: NodeId, name: &str) -> Answer<()> {
-    let Some(volume) = context
-        .engine
-        .ask(move |engine| failing_over_from(engine, node))
-        .await?
-    else {
-        return Ok(());
+    let ask = move |engine: &Engine| (failing_over_from(engine, node), leaving_with(engine, node));
+    let text = match context.engine.ask(ask).await? {
+        (Some(volume), _) => format!(
+            "{name} has the last writes to volume {volume}, which would fail over to an older copy: run `dunlin drain {name}` while it is up, or add --force"
+        ),
+        (None, Some(volume)) => format!(
+            "{name} has the data of volume {volume}, which the cluster would lose: first move it with `dunlin drain {name}` or `dunlin volume move`; add --force if the host is stolen or the data may go"
+        ),
+        (None, None) => return Ok(()),
     };
-    let text = format!(
-        "{name} has the last writes to volume {volume}, which would fail over to an older copy: run `dunlin drain {name}` while it is up, or add --force"
-    );
     Err(Failure::new(ErrorCode::Refused, text))
 }
 

@@ -259,6 +259,19 @@ fn only_a_live_node_has_writes_that_its_removal_would_drop() {
 }
 
 #[test]
+fn a_live_node_takes_its_active_volumes_along() {
+    let mut net = cluster();
+    let at_risk = |net: &Net, index| crate::data::leaving_with(engine(net, 1), node_id(index));
+    assert_eq!(
+        (at_risk(&net, 0), at_risk(&net, 1)),
+        (Some(volume("data")), None)
+    );
+    net.kill(0);
+    net.run(20_000);
+    assert_eq!(at_risk(&net, 0), None);
+}
+
+#[test]
 fn copies_of_two_moments_are_promoted_only_by_id() {
     let (mut net, data) = (cluster(), volume("data"));
     let copies = [("data", 30), ("log", 10)].map(|(name, at)| StandbyCopy {
