@@ -86,6 +86,8 @@ pub(crate) struct LocalReplica {
     permanent_failures: u32,
     /// Since when the replica's revision has been on trial.
     trial_since: Option<u64>,
+    /// When this daemon last saw it prove that revision.
+    proven_at: Option<u64>,
     /// Milliseconds for which it must be continuously ready to be proven.
     monitor_ms: u64,
     /// The round of the rollout that its trial is part of.
@@ -216,6 +218,7 @@ impl LocalReplica {
             failures: 0,
             permanent_failures: 0,
             trial_since: None,
+            proven_at: None,
             monitor_ms: 0,
             round: 0,
             in_place: false,
@@ -384,6 +387,7 @@ impl LocalReplica {
             self.claim.updated_at_restart = Some(self.attempt);
             self.claim.trial = Trial::Pending;
             self.trial_since = None;
+            self.proven_at = None;
             self.first_run = None;
             self.round = service.rollout.round;
         }

@@ -248,6 +248,9 @@ impl LocalReplica {
         if sequel != Sequel::Complete && !may_recover {
             self.fail_trial("ended", around);
         }
+        if !clean {
+            self.reopen_trial(around);
+        }
         if let Some(text) = alarm(&slot, failures, ran, &policy, &how) {
             around.event(&slot, true, text);
         }

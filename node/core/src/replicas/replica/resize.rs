@@ -109,6 +109,7 @@ impl LocalReplica {
         self.claim.revision = resize.revision;
         self.claim.resources = resize.spec.reservation;
         self.claim.trial = Trial::Pending;
+        self.proven_at = None;
         self.claim.updated_at_restart = Some(self.attempt);
         self.spec = Some(resize.spec);
         self.ready_since = self.ready_since.and(Some(around.now.mono));

@@ -20,6 +20,13 @@ const START_TRIES: u32 = 3;
 /// Milliseconds for which a member of a quorum must be ready on a new node: the others may still refuse it.
 const MOVED_MEMBER_MS: u64 = 5_000;
 
+/// Milliseconds after its proof in which a crash puts a site's replica on trial again.
+const PROBATION_MS: u64 = 60_000;
+
+/// Milliseconds for which a site's replica must be ready once it has crashed in an update. A program in a crash loop is
+/// ready for a moment at each start.
+const RETRIAL_MS: u64 = 15_000;
+
 impl LocalReplica {
     pub(super) fn judge_trial(&mut self, around: &mut Surroundings<'_>) {
         let now = around.now.mono;
@@ -33,6 +40,7 @@ impl LocalReplica {
         }
         if self.ready_since.is_some() || self.stage == Stage::Ended {
             self.claim.trial = Trial::Proven;
+            self.proven_at = Some(now);
             self.reach = None;
             return around.save();
         }
@@ -53,6 +61,35 @@ impl LocalReplica {
             let text = format!("{slot} {how} with its new specification {revision}{why}");
             around.event(slot, true, text);
         }
+    }
+
+    /// Withdraws a recent proof while the update of a fleet goes on, because each proof lets a further site begin. One
+    /// crash does not fail the update: the restart of another service may have caused it.
+    pub(super) fn reopen_trial(&mut self, around: &mut Surroundings<'_>) {
+        let (key, now) = (&self.claim.slot.service, around.now.mono);
+        let is_spreading = around
+            .view
+            .desired
+            .services
+            .get(key)
+            .is_some_and(|service| {
+                key.is_instance()
+                    && sites::is_underway(service)
+                    && !service.rollout.is_rollback
+                    && service.revision == self.claim.revision
+            });
+        let is_recent = self
+            .proven_at
+            .is_some_and(|at| now.saturating_sub(at) < PROBATION_MS);
+        if !is_spreading || !is_recent || self.claim.trial != Trial::Proven {
+            return;
+        }
+        (self.claim.trial, self.trial_since) = (Trial::Pending, Some(now));
+        if self.stage == Stage::Ended {
+            return self.fail_trial("ended", around);
+        }
+        around.save();
+        self.set_timer(around);
     }
 
     /// Counts a failed start, and fails the revision after a few.
@@ -99,7 +136,11 @@ impl LocalReplica {
             .as_ref()
             .is_some_and(|spec| spec.policy.quorum.is_some());
         let has_moved = self.claim.epoch > 1 && !self.in_place;
-        let least = if is_member && has_moved {
+        let has_crashed = self.proven_at.is_some()
+            || self.in_place && matches!(self.claim.trial, Trial::Failed(_));
+        let least = if has_crashed && self.claim.slot.service.is_instance() {
+            RETRIAL_MS
+        } else if is_member && has_moved {
             MOVED_MEMBER_MS
         } else {
             0
