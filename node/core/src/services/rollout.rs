@@ -32,6 +32,7 @@ use crate::cluster::Cluster;
 /// Characters of a rollout's reason that desired state keeps.
 const MAX_REASON: usize = 300;
 
+mod companions;
 mod obstacles;
 pub(crate) mod restarts;
 pub(crate) mod sites;

@@ -4,14 +4,14 @@
 //! have proven the update. So a bad version reaches one site, and a good one reaches a thousand in eleven rounds. Every full
 //! node computes the turns from the claims, and passes them on to its leaves.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_state::desired::{Outcome, RolloutChange, Service};
 use dunlin_state::model::{
     Availability, Claim, FailureAction, Mode, NodeId, Phase, ServiceKey, Slot,
 };
 
-use super::{Rollout, is_proven, obstacles};
+use super::{Rollout, companions, is_proven, obstacles};
 use crate::cluster::ClusterView;
 use crate::cluster::liveness::NodeHealth;
 use crate::services::depend::Gate;
@@ -172,6 +172,64 @@ pub(crate) fn stage(key: &ServiceKey, service: &Service, view: &ClusterView) -> 
     }
 }
 
+type Site<'a> = (&'a ServiceKey, &'a Service, SiteStage);
+
+/// The update of one template.
+struct Update<'a> {
+    template: &'a Service,
+    sites: Vec<Site<'a>>,
+    /// Why it halts, if it does.
+    failure: Option<String>,
+}
+
+impl<'a> Update<'a> {
+    fn of(key: &ServiceKey, template: &'a Service, view: &'a ClusterView) -> Self {
+        let instances = view.desired.instances_of(key);
+        let sites = Vec::from_iter(
+            instances.map(|(key, service)| (key, service, stage(key, service, view))),
+        );
+        let failure = failure(template, &sites, view);
+        Self {
+            template,
+            sites,
+            failure,
+        }
+    }
+
+    /// The failure action.
+    fn halt(&self, reason: String, view: &ClusterView) -> Option<RolloutChange> {
+        let goes_back = match self.template.update().failure_action {
+            FailureAction::Continue => return None,
+            FailureAction::Rollback => true,
+            FailureAction::Pause => {
+                let mut reached = self
+                    .sites
+                    .iter()
+                    .filter(|(_, service, _)| is_underway(service));
+                self.template.rollout.unattended
+                    && reached.all(|(key, service, _)| {
+                        Rollout::of(key, service, &view.cluster).goes_back_by_default()
+                    })
+            }
+        };
+        let reason = Some(reason);
+        Some(if goes_back && !self.template.rollout.is_rollback {
+            RolloutChange::Rollback { reason }
+        } else {
+            RolloutChange::Pause { reason }
+        })
+    }
+}
+
+/// The namespaces of the sites at which one of these updates is in one of these stages.
+fn sites_in<'a>(updates: &[&Update<'a>], stages: &[SiteStage]) -> BTreeSet<&'a str> {
+    let sites = updates.iter().flat_map(|update| &update.sites);
+    sites
+        .filter(|(.., stage)| stages.contains(stage))
+        .map(|(key, ..)| key.namespace())
+        .collect()
+}
+
 /// The state of all paced updates.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Pace {
@@ -184,7 +242,7 @@ pub(crate) struct Pace {
 impl Pace {
     /// `has_heard_all` is false while the leaves may not have found this daemon yet.
     pub(crate) fn of(view: &ClusterView, has_heard_all: bool) -> Self {
-        let mut pace = Self::default();
+        let (mut pace, mut updates) = (Self::default(), BTreeMap::new());
         for (key, service) in view
             .desired
             .services
@@ -192,9 +250,27 @@ impl Pace {
             .filter(|(key, service)| is_paced(key, service) && !service.rollout.paused)
         {
             match service.is_template() {
-                true => pace.add_template(key, service, view, has_heard_all),
+                true => updates.extend([(key, Update::of(key, service, view))]),
                 false => pace.add_global(key, service, view),
             }
+        }
+        for (key, update) in &updates {
+            let (template, mut failure, mut others) =
+                (update.template, update.failure.clone(), Vec::new());
+            for companion in companions::of(key, template, &view.desired) {
+                let other = updates.get(companion.key);
+                if companion.has_halted || other.is_some_and(|other| other.failure.is_some()) {
+                    failure.get_or_insert_with(|| companion.describe_failure());
+                } else {
+                    others.extend(other);
+                }
+            }
+            let change = failure
+                .and_then(|reason| update.halt(reason, view))
+                .or_else(|| pace.add_template(update, &others, view, has_heard_all));
+            let about = (template.revision.clone(), template.rollout.round);
+            pace.outcomes
+                .extend(change.map(|change| ((*key).clone(), (about, change))));
         }
         pace
     }
@@ -231,26 +307,41 @@ impl Pace {
         }
     }
 
+    /// Gives the turns. Returns the change to write if the update is complete.
     fn add_template(
         &mut self,
-        key: &ServiceKey,
-        template: &Service,
+        Update {
+            template, sites, ..
+        }: &Update<'_>,
+        companions: &[&Update<'_>],
         view: &ClusterView,
         has_heard_all: bool,
-    ) {
-        let sites = Vec::from_iter(
-            view.desired
-                .instances_of(key)
-                .map(|(key, service)| (key, service, stage(key, service, view))),
-        );
+    ) -> Option<RolloutChange> {
         let count = |wanted: SiteStage| sites.iter().filter(|(.., stage)| *stage == wanted).count();
-        let about = (template.revision.clone(), template.rollout.round);
-        if let Some(halt) = halt(template, &sites, view) {
-            self.outcomes.insert(key.clone(), (about, halt));
-            return;
-        }
-        let (proven, updating) = (count(SiteStage::Proven), count(SiteStage::Updating));
+        let untried = sites_in(
+            companions,
+            &[SiteStage::Vacant, SiteStage::Waiting, SiteStage::Updating],
+        );
+        let held = sites
+            .iter()
+            .filter(|(key, _, stage)| {
+                *stage == SiteStage::Proven && untried.contains(key.namespace())
+            })
+            .count();
+        let (proven, updating) = (
+            count(SiteStage::Proven) - held,
+            count(SiteStage::Updating) + held,
+        );
         let mut room = proven.max(1).saturating_sub(updating);
+        // Companions that have begun at different sites would wait for each other, so one site may always catch up.
+        let ahead = sites_in(companions, &[SiteStage::Proven]);
+        let awaited = sites.iter().find(|(key, _, stage)| {
+            matches!(stage, SiteStage::Waiting | SiteStage::Vacant)
+                && ahead.contains(key.namespace())
+        });
+        let awaited = awaited
+            .filter(|_| count(SiteStage::Updating) == 0)
+            .map(|(key, ..)| *key);
         // Sites without replicas go first: they are down already, and an update elsewhere would take down a second.
         let down = sites
             .iter()
@@ -259,13 +350,16 @@ impl Pace {
             .iter()
             .filter(|(.., stage)| matches!(stage, SiteStage::Waiting | SiteStage::Busy));
         for (key, service, stage) in down.chain(serving) {
-            if room > 0 {
+            if room > 0 || awaited == Some(*key) {
                 view.desired
                     .fleet
                     .tied(&service.spec)
                     .iter()
                     .for_each(|host| self.give(host.id, key, service));
-                room -= usize::from(matches!(stage, SiteStage::Waiting | SiteStage::Vacant));
+                room = room.saturating_sub(usize::from(matches!(
+                    stage,
+                    SiteStage::Waiting | SiteStage::Vacant
+                )));
             }
         }
         let is_open = updating
@@ -274,61 +368,39 @@ impl Pace {
             + count(SiteStage::Busy)
             > 0
             || template.rollout.canary.is_some();
-        if proven > 0
+        (proven > 0
             && !is_open
             && (has_heard_all || count(SiteStage::Away) == 0)
-            && view.isolation.is_over()
-        {
-            self.outcomes
-                .insert(key.clone(), (about, RolloutChange::Finish));
-        }
+            && view.isolation.is_over())
+        .then_some(RolloutChange::Finish)
     }
 }
 
-/// The failure action, if more sites have failed than the ratio allows. Each resume passes over one more silent site.
-fn halt(
-    template: &Service,
-    sites: &[(&ServiceKey, &Service, SiteStage)],
-    view: &ClusterView,
-) -> Option<RolloutChange> {
+/// The reason to halt, if more sites have failed than the ratio allows. Each resume passes over one more silent site.
+fn failure(template: &Service, sites: &[Site<'_>], view: &ClusterView) -> Option<String> {
     let (policy, rollout) = (template.update(), &template.rollout);
-    let failed = sites
-        .iter()
-        .filter_map(|(key, service, stage)| match stage {
-            SiteStage::Failed(why) => Some((*key, *service, why.as_str())),
-            _ => None,
-        });
+    if policy.failure_action == FailureAction::Continue {
+        return None;
+    }
+    let failed = sites.iter().filter_map(|(key, _, stage)| match stage {
+        SiteStage::Failed(why) => Some((*key, why.as_str())),
+        _ => None,
+    });
     // A node that is cut off itself cannot blame the others.
     let silent = sites.iter().filter(|(.., stage)| {
         *stage == SiteStage::Stranded && !rollout.is_rollback && view.isolation.is_over()
     });
     let silent = silent
         .skip(rollout.round as usize)
-        .map(|(key, service, _)| {
-            (
-                *key,
-                *service,
-                "it stopped answering while trying the update",
-            )
-        });
+        .map(|(key, ..)| (*key, "it stopped answering while trying the update"));
     let all = Vec::from_iter(failed.chain(silent));
-    let (key, service, why) = all
+    let (key, why) = all
         .first()
         .filter(|_| all.len() * 1_000 > policy.max_failure_permille as usize * sites.len())?;
-    let reason = Some(format!(
+    Some(format!(
         "{} of {} sites failed; at {}: {why}",
         all.len(),
         sites.len(),
         key.site()?
-    ));
-    let goes_back = match policy.failure_action {
-        FailureAction::Continue => return None,
-        FailureAction::Rollback => true,
-        FailureAction::Pause => Rollout::of(key, service, &view.cluster).goes_back_by_default(),
-    };
-    Some(if goes_back && !rollout.is_rollback {
-        RolloutChange::Rollback { reason }
-    } else {
-        RolloutChange::Pause { reason }
-    })
+    ))
 }
