@@ -1,6 +1,7 @@
 //! Three hubs and many sites of leaves, of which a third is away at any time. Each site runs an instance of `till`, and each
 //! leaf a replica of the global service `agent`.
 
+mod crashes;
 mod episodes;
 
 use std::collections::BTreeSet;
@@ -65,7 +66,7 @@ fn hosts_of(site: usize) -> Range<usize> {
 impl Fleet {
     fn live(&mut self) -> Checked {
         self.form()?;
-        let mut episodes: [fn(&mut Self) -> Checked; 11] = [
+        let mut episodes: [fn(&mut Self) -> Checked; 13] = [
             Self::split_site,
             Self::rest,
             Self::staged_update,
@@ -77,6 +78,8 @@ impl Fleet {
             Self::offline_site,
             Self::removal,
             Self::outage,
+            Self::crash_loop,
+            Self::shared_config,
         ];
         episodes.shuffle(&mut self.world.rng);
         for episode in episodes {
