@@ -6,6 +6,7 @@ import subprocess
 from functools import partial
 from pathlib import Path
 
+import swarm
 from clustered import IMAGE, form
 from internet import OPTIONS, Host, all_alive, public, require, run, until
 from mixed import former_program
@@ -174,7 +175,7 @@ def swarm_move() -> None:
 
 
 def import_slots(one: Host, two: Host) -> None:
-    """Each replica's volume has to be imported, not only the first."""
+    """Each replica's volume has to be imported, not only the first, and again after Swarm has written to it."""
     mount = "type=volume,source=work_{{.Task.Slot}},target=/work"
     create = f"service create -d --name worker --replicas 2 --mount {mount} {IMAGE} busybox sleep 999"
     for slot in 1, 2:
@@ -183,6 +184,12 @@ def import_slots(one: Host, two: Host) -> None:
     for slot in 0, 1:
         refused(f"dunlin volume import {(volume := f'default/work_slot@worker.{slot}')}", one, create)
         one.ask("volume", "import", volume, "-i", str(archive))
+    docker(one, create)
+    docker(one, "service rm worker")
+    later = "busybox touch -d @$(($(busybox date +%s) + 60)) /work/row"
+    docker(two.engine, f"run --rm --network none -v work_2:/work {IMAGE} sh -c", later)
+    refused("work_2 on two has writes that the cluster's volume default/work_slot@worker.1 lacks", one, create)
+    two.docker("volume", "rm", "work_2")
     docker(one, create)
     two.docker("volume", "create", "--label", "com.docker.stack.namespace=mill", "mill_work_1")
     worker = {"image": IMAGE, "command": ["busybox", "sleep", "999"], "volumes": ["work:/work"]}
@@ -194,6 +201,7 @@ def import_slots(one: Host, two: Host) -> None:
 def use_as_any_volume(one: Host, two: Host, rows: Rows) -> None:
     one.refuses("destroys databases", "scale", "shop/db=2")
     one.ask("scale", "shop/db=0")
+    one.refuses(f"two has the data of volume {VOLUME}", "node", "rm", "two")
     users = partial(two.docker, "ps", "--all", "--filter=volume=shop_data", "--format={{.Image}} {{.State}}")
     until("only the keeper refers to the volume", lambda: users().split() == ["localhost/dunlin-keeper", "running"])
     two.docker("container", "prune", "--force")
@@ -212,6 +220,28 @@ def use_as_any_volume(one: Host, two: Host, rows: Rows) -> None:
     one.ask("start", "shop/db")
     del rows.written[-2:]
     rows.add(front(one), "restored")
+
+
+def stack_removal() -> None:
+    """the tasks of a removed stack are listed until they have ended, so that clients can wait for them"""
+    one, two = pair()
+    flags = "--label com.docker.stack.namespace=shop --constraint node.hostname==two --stop-grace-period 5m"
+    replica = swarm.create(one, "shop_db", flags, "until test -e /done; do sleep 0.1; done")
+
+    def states(stack: str) -> list[list[str]]:
+        words = ["docker", "--host", front(one), "stack", "ps", stack, "--format={{.DesiredState}} {{.CurrentState}}"]
+        return [line.split()[:2] for line in subprocess.run(words, capture_output=True, text=True).stdout.splitlines()]
+
+    until("the task runs", lambda: states("shop") == [["Running", "Running"]])
+    docker(one, "stack rm shop")
+    require(states("shop") == [["Shutdown", "Running"]], f"the tasks are {states('shop')}")
+    require(not states("other") and not docker(one, "service ls -q"), "the removed service is in another list")
+    two.uplink.cut()
+    until("a task out of reach stays listed", lambda: states("shop") == [["Shutdown", "Orphaned"]])
+    two.uplink.cut(False)
+    two.docker("exec", "-d", replica, "busybox", "touch", "/done")
+    until("the task goes", lambda: not states("shop"))
+    require(not two.docker("ps", "-qf", f"id={replica}"), "the container has outlived its task")
 
 
 def former_stack() -> None:

@@ -39,6 +39,36 @@ def versions() -> list[str]:
     return [given(site).split()[-1] for site in "abc"]
 
 
+def site_config() -> None:
+    """a new config that only one of its services crashes on stays at the first site"""
+    hub, *_ = fleet("abc")
+
+    def menu(name: str) -> list[str]:
+        def service(script: str, monitor: str) -> dict[str, object]:
+            return {
+                "command": ["sh", "-c", f"{script}; exec sleep 999"],
+                "configs": [{"source": name, "target": "menu"}],
+                "deploy": {"update_config": {"failure_action": "rollback", "monitor": monitor}},
+                "x-dunlin": {"runtime": "process"},
+            }
+
+        services = {
+            "sign": service(f"echo {name} >>{OPTIONS.work}/$$DUNLIN_NAMESPACE", "100ms"),
+            "till": service("sleep 5; exit 1", "60s") if name == "bad" else service("true", "100ms"),
+        }
+        project = {"x-dunlin": {"per": "site"}, "services": services, "configs": {name: {"content": name}}}
+        (file := OPTIONS.work / "compose.yaml").write_text(json.dumps(project))
+        return ["deploy", "-p", "p", "-f", str(file)]
+
+    hub.ask(*menu("tea"))
+    hub.refuses("rolled back", *menu("bad"))
+    until("all sites have the earlier config", lambda: versions() == ["tea"] * 3)
+    require(len(reached := [site for site in "abc" if "bad" in given(site)]) == 1, f"it has reached {reached}")
+    require("same new config bad" in (said := output(hub, "rollout", "status", "p/sign")), said)
+    hub.ask(*menu("coffee"))
+    require(versions() == ["coffee"] * 3, f"a good config has led to {versions()}")
+
+
 def site_secret() -> None:
     """a site without its secret is an incident, holds no other site back, and catches up when it gets one"""
     hub, *_ = fleet("bc")
