@@ -390,6 +390,7 @@ def shops() -> None:
     until("the copy is promoted", lambda: left.ask("volume", "promote", "p--at-a/p_data"))
     until("the shop has its rows", lambda: page(left, "cgi-bin/rows") == "sale at a")
 
+    hub.refuses("b1 has the data of volume", "node", "rm", "b1")
     b1.power_off()
     hub.ask("remove", "b1")
     join(hub, spare, "b")

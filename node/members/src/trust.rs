@@ -4,11 +4,12 @@ use std::time::Duration;
 
 use dunlin_api::{AuditEntry, AuditList, ErrorCode, RemovalResponse, op};
 
+use dunlin_base::streams::StreamRequest;
 use dunlin_base::{Answer, Call, Failure, nodes};
 use dunlin_core::data::{failing_over_from, leaving_with};
 use dunlin_core::engine::Engine;
 use dunlin_state::desired::{Command, TrustCommand};
-use dunlin_state::model::NodeId;
+use dunlin_state::model::{Feature, NodeId};
 use dunlin_trust::PublicKey;
 
 use crate::Members;
@@ -93,12 +94,31 @@ async fn check_data(context: &Members, node: NodeId, name: &str) -> Answer<()> {
         (Some(volume), _) => format!(
             "{name} has the last writes to volume {volume}, which would fail over to an older copy: run `dunlin drain {name}` while it is up, or add --force"
         ),
-        (None, Some(volume)) => format!(
+        (None, Some(volume)) if answers(context, node).await? => format!(
             "{name} has the data of volume {volume}, which the cluster would lose: first move it with `dunlin drain {name}` or `dunlin volume move`; add --force if the host is stolen or the data may go"
         ),
-        (None, None) => return Ok(()),
+        (None, _) => return Ok(()),
     };
     Err(Failure::new(ErrorCode::Refused, text))
+}
+
+/// A dead leaf counts as alive for more than a minute, so the node gets an empty question.
+async fn answers(context: &Members, node: NodeId) -> Answer<bool> {
+    const PATIENCE: Duration = Duration::from_secs(5);
+    let place = move |engine: &Engine| {
+        let understands = engine.register(node)?.report.supports(Feature::Adoption);
+        understands.then(|| nodes::place(engine, node, ""))
+    };
+    let Some(to) = context.engine.ask(place).await? else {
+        return Ok(true);
+    };
+    let question = context
+        .streams
+        .open(&to, StreamRequest::EngineVolumes(Vec::new()));
+    Ok(matches!(
+        tokio::time::timeout(PATIENCE, question).await,
+        Ok(Ok(_))
+    ))
 }
 
 /// Until the keyring is replaced, the removed node can certify others.
