@@ -31,7 +31,7 @@ struct Args {
     #[arg(long, value_name = "FOLDER")]
     out: Option<PathBuf>,
     /// The folder of the built programs
-    #[arg(long, default_value = "target/release")]
+    #[arg(long, default_value = "target/dist")]
     built: PathBuf,
     /// The folder of the project
     #[arg(long, default_value = ".")]
