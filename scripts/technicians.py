@@ -43,30 +43,34 @@ def site_config() -> None:
     """a new config that only one of its services crashes on stays at the first site"""
     hub, *_ = fleet("abc")
 
-    def menu(name: str) -> list[str]:
+    def menu(name: str, action: str = "rollback", *, crashes: bool = False) -> list[str]:
         def service(script: str, monitor: str) -> dict[str, object]:
             return {
                 "command": ["sh", "-c", f"{script}; exec sleep 999"],
                 "configs": [{"source": name, "target": "menu"}],
-                "deploy": {"update_config": {"failure_action": "rollback", "monitor": monitor}},
+                "deploy": {"update_config": {"failure_action": action, "monitor": monitor}},
                 "x-dunlin": {"runtime": "process"},
             }
 
         services = {
             "sign": service(f"echo {name} >>{OPTIONS.work}/$$DUNLIN_NAMESPACE", "100ms"),
-            "till": service("sleep 5; exit 1", "60s") if name == "bad" else service("true", "100ms"),
+            "till": service("sleep 5; exit 1", "60s") if crashes else service("true", "100ms"),
         }
         project = {"x-dunlin": {"per": "site"}, "services": services, "configs": {name: {"content": name}}}
         (file := OPTIONS.work / "compose.yaml").write_text(json.dumps(project))
         return ["deploy", "-p", "p", "-f", str(file)]
 
     hub.ask(*menu("tea"))
-    hub.refuses("rolled back", *menu("bad"))
+    hub.refuses("rolled back", *menu("bad", crashes=True))
     until("all sites have the earlier config", lambda: versions() == ["tea"] * 3)
     require(len(reached := [site for site in "abc" if "bad" in given(site)]) == 1, f"it has reached {reached}")
     require("same new config bad" in (said := output(hub, "rollout", "status", "p/sign")), said)
-    hub.ask(*menu("coffee"))
-    require(versions() == ["coffee"] * 3, f"a good config has led to {versions()}")
+    for _ in range(2):
+        hub.refuses("paused", *menu("coffee", "pause", crashes=True))
+        until("both halt", lambda: "same new config coffee" in output(hub, "rollout", "status", "p/sign"))
+        require(versions().count("coffee") == 1, f"a paused update has led to {versions()}")
+    hub.ask(*menu("coffee", "pause"))
+    require(versions() == ["coffee"] * 3, f"the mended program has led to {versions()}")
 
 
 def site_secret() -> None:

@@ -7,11 +7,14 @@ use std::collections::BTreeSet;
 use dunlin_state::desired::{Desired, Rollout, Service};
 use dunlin_state::model::{ItemKind, ServiceKey};
 
+/// Marks the reason of an update that has not failed itself.
+const FOLLOWS: &str = " has failed with the same new ";
+
 type Item<'a> = (ItemKind, &'a str);
 
 pub(super) struct Companion<'a> {
     pub(super) key: &'a ServiceKey,
-    /// Whether a failure has paused or undone its update.
+    /// Whether its own failure has paused or undone its update.
     pub(super) has_halted: bool,
     item: Item<'a>,
 }
@@ -19,7 +22,7 @@ pub(super) struct Companion<'a> {
 impl Companion<'_> {
     pub(super) fn describe_failure(&self) -> String {
         let (kind, name) = self.item;
-        format!("{} has failed with the same new {kind} {name}", self.key)
+        format!("{}{FOLLOWS}{kind} {name}", self.key)
     }
 }
 
@@ -36,14 +39,14 @@ fn added(service: &Service) -> BTreeSet<Item<'_>> {
     }
 }
 
-/// A rollback waits for no other service, and neither does an update that a user has resumed.
+/// A rollback waits for no other service.
 pub(super) fn of<'a>(
     own: &ServiceKey,
     template: &'a Service,
     desired: &'a Desired,
 ) -> Vec<Companion<'a>> {
     let items = added(template);
-    if items.is_empty() || template.rollout.is_rollback || template.rollout.round > 0 {
+    if items.is_empty() || template.rollout.is_rollback {
         return Vec::new();
     }
     let others = desired.services.iter().filter(|(key, other)| {
@@ -56,7 +59,7 @@ pub(super) fn of<'a>(
             && rollout
                 .reason
                 .as_ref()
-                .is_some_and(|why| !why.starts_with(Rollout::BY));
+                .is_some_and(|why| !why.starts_with(Rollout::BY) && !why.contains(FOLLOWS));
         (has_halted || !rollout.is_rollback).then_some(Companion {
             key,
             has_halted,
