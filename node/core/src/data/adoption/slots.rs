@@ -72,11 +72,11 @@ pub(super) fn risk(
         match history::active(engine, &volume) {
             None => Some((
                 format!("{} starts with an empty volume, and its data stays behind in Docker's {name} on {node}", wanted.service),
-                format!("bring in the data of each replica, as in `dunlin volume import {volume}`"),
+                format!("bring in the data of each replica, as in `dunlin volume import {volume} -i FILE`"),
             )),
             Some(own) => found.is_newer_than(&own).then(|| (
                 format!("Docker's volume {name} on {node} has writes that the cluster's volume {volume} lacks"),
-                format!("bring them in with `dunlin volume import --force {volume}`, or run `docker volume rm {name}` against that engine"),
+                format!("compare the two, since Swarm starts a slot empty on another host; then run `docker volume rm {name}` against that engine, or replace all of the cluster's data with `dunlin volume import --force {volume} -i FILE`"),
             )),
         }
     })?;
