@@ -51,15 +51,16 @@ pub fn remember(data_dir: &Path) -> io::Result<()> {
     crate::identity::write_durably(record, format!("{line}\n").as_bytes()).map_err(io::Error::other)
 }
 
-/// Completes when the directory is on another mount than at this call.
+/// Completes when the directory is on another mount than at this call. A bind mount of a folder onto itself changes
+/// the mount too, but leaves the same directory there.
 pub fn replaced(data_dir: PathBuf) -> impl Future<Output = DiskError> {
-    let first = mount_of(&data_dir);
+    let first = place_of(&data_dir);
     async move {
         loop {
             tokio::time::sleep(LOOK).await;
-            if mount_of(&data_dir)
+            if place_of(&data_dir)
                 .zip(first)
-                .is_some_and(|(now, first)| now != first)
+                .is_some_and(|(now, first)| now.mount != first.mount && now.inode != first.inode)
             {
                 return DiskError::Replaced(data_dir);
             }
@@ -67,17 +68,34 @@ pub fn replaced(data_dir: PathBuf) -> impl Future<Output = DiskError> {
     }
 }
 
+#[derive(Clone, Copy)]
+struct Place {
+    mount: u64,
+    /// The device and the number on it.
+    inode: (u64, u64),
+}
+
 /// Kernels before 5.8 give no id, so the device stands in for it.
-fn mount_of(path: &Path) -> Option<u64> {
-    let mut answers = path
-        .ancestors()
-        .map(|path| statx(CWD, path, AtFlags::STATX_DONT_SYNC, StatxFlags::MNT_ID));
+fn place_of(path: &Path) -> Option<Place> {
+    let mut answers = path.ancestors().map(|path| {
+        statx(
+            CWD,
+            path,
+            AtFlags::STATX_DONT_SYNC,
+            StatxFlags::MNT_ID | StatxFlags::INO,
+        )
+    });
     let found = answers
         .find(|answer| !matches!(answer, Err(rustix::io::Errno::NOENT)))?
         .ok()?;
-    Some(match found.stx_mnt_id {
-        0 => rustix::fs::makedev(found.stx_dev_major, found.stx_dev_minor),
+    let device = rustix::fs::makedev(found.stx_dev_major, found.stx_dev_minor);
+    let mount = match found.stx_mnt_id {
+        0 => device,
         id => id,
+    };
+    Some(Place {
+        mount,
+        inode: (device, found.stx_ino),
     })
 }
 
