@@ -291,6 +291,33 @@ fn the_next_daemon_runs_after_in_the_named_service() {
 }
 
 #[test]
+fn a_node_does_not_go_with_the_data_of_a_stopped_service() {
+    let one = Daemon::start("n1", &[]);
+    let two = Daemon::start("n2", &["--join", &one.ticket()]);
+    until("a cluster of two", || one.sees(2) && two.sees(2));
+    let folder = tempfile::tempdir().expect("a folder");
+    let file = folder.path().join("compose.yaml");
+    let db = "{command: [sleep, '999'], volumes: ['data:/data'], x-dunlin: {runtime: process}}";
+    fs::write(
+        &file,
+        format!("services: {{db: {db}}}\nvolumes: {{data: }}"),
+    )
+    .expect("a file");
+    run(&one, "cordon n1").expect(0, &[]);
+    run(&one, &format!("deploy -p p -f {}", file.display())).expect(0, &[]);
+    run(&one, "uncordon n1").expect(0, &[]);
+    run(&one, "stop p/db").expect(0, &[]);
+    let data = ["has the data of volume p/p_data"];
+    run(&one, "drain n2").expect(0, &data);
+    run(&one, "node rm n2").expect(6, &data);
+    run(&two, "leave").expect(6, &data);
+    run(&one, "volume move p/p_data --node n1").expect(0, &[]);
+    run(&two, "leave").expect(0, &[]);
+    until("one node", || one.sees(1));
+    run(&one, "leave").expect(0, &[]);
+}
+
+#[test]
 fn a_node_does_not_leave_with_backups_unnoticed() {
     let one = Daemon::start("n1", &[]);
     let two = Daemon::start("n2", &["--join", &one.ticket()]);

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use clap::Args;
-use dunlin_api::{Exit, ReplicaQuery};
+use dunlin_api::{Exit, ReplicaQuery, VolumeCopy, VolumeQuery};
 use dunlin_state::model::Availability;
 use tokio::time::Instant;
 
@@ -41,6 +41,28 @@ pub async fn run(args: &DrainArgs, context: &mut Context) -> Result<Exit, Failur
     }
 }
 
+/// A drain moves only the data that replicas use.
+async fn warn_of_data(node: &str, context: &mut Context) -> Result<(), Failure> {
+    let is_here = |copy: &VolumeCopy| {
+        copy.counts
+            && copy.used
+            && (copy.node_name.eq_ignore_ascii_case(node) || node.starts_with(&copy.node.short()))
+    };
+    let mut left = context
+        .client
+        .volumes(&VolumeQuery::default())
+        .await
+        .unwrap_or_default();
+    left.retain(|known| !known.volume.is_anonymous() && known.copies.iter().any(is_here));
+    for known in left {
+        context.out.note(format!(
+            "warning: {node} still has the data of volume {}",
+            known.volume
+        ))?;
+    }
+    Ok(())
+}
+
 async fn empty(
     args: &DrainArgs,
     client: dunlin_api::client::Client,
@@ -64,6 +86,7 @@ async fn empty(
                     args.node
                 ))?;
             }
+            warn_of_data(&args.node, context).await?;
             if !context.json {
                 context.out.line(format!("{} is empty", args.node))?;
             }

@@ -1,7 +1,7 @@
 //! `dunlin leave`
 
 use clap::Args;
-use dunlin_api::Exit;
+use dunlin_api::{Exit, LeaveQuery};
 
 use super::show;
 use crate::context::Context;
@@ -10,7 +10,7 @@ use crate::failure::Failure;
 /// Arguments of `dunlin leave`.
 #[derive(Debug, Args)]
 pub struct LeaveArgs {
-    /// Leave even if this node stores backups or has replicas; other nodes take the replicas over after it has gone
+    /// Leave even if this node has volumes, backups or replicas; other nodes take the replicas over after it has gone
     #[arg(short, long)]
     pub force: bool,
 }
@@ -45,7 +45,10 @@ pub async fn run(args: &LeaveArgs, context: &mut Context) -> Result<Exit, Failur
         }
         context.out.note(format!("warning: {message}"))?;
     }
-    let answer = context.client.leave().await?;
+    let query = LeaveQuery {
+        check_data: !args.force,
+    };
+    let answer = context.client.leave(&query).await?;
     if context.json {
         context.out.json(&answer)?;
     } else {

@@ -85,8 +85,9 @@ pub use backup::{
 };
 pub use cluster::{
     AuditEntry, AuditList, AvailabilityRequest, Counts, DnsStatus, DocumentStatus, HaltProgress,
-    LabelsRequest, Membership, Node, NodeList, NodePath, NodeQuery, NodeState, NodeStatus,
-    PathKind, RedeemRequest, RemovalResponse, RemoveQuery, Ticket, TicketRequest, VersionInfo,
+    LabelsRequest, LeaveQuery, Membership, Node, NodeList, NodePath, NodeQuery, NodeState,
+    NodeStatus, PathKind, RedeemRequest, RemovalResponse, RemoveQuery, Ticket, TicketRequest,
+    VersionInfo,
 };
 pub use difference::{Difference, differences};
 pub use dunlin_model::{

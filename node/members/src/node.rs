@@ -11,6 +11,7 @@ use dunlin_base::clock::wall_millis;
 use dunlin_base::context::NodeInfo;
 use dunlin_base::views;
 use dunlin_base::{Answer, Call, Failure, host};
+use dunlin_core::data::{leaving_with, node_name};
 use dunlin_core::engine::Engine;
 use dunlin_gossip::membership::MemberState;
 use dunlin_ingress::http_proxy::HttpProxyView;
@@ -18,7 +19,7 @@ use dunlin_runtime::{RoutingRules, engines_of_users};
 use dunlin_state::model::Problem;
 use dunlin_trust::{Credential, Role, SKEW_SECONDS, Seconds, Verified};
 
-use crate::{Members, roles};
+use crate::{Members, roles, trust};
 
 /// Time for replicas to stop when their node leaves. Replicas that still run after that are not killed.
 const LEAVE_DEADLINE: Duration = Duration::from_secs(20);
@@ -94,7 +95,21 @@ fn counts(engine: &Engine) -> Counts {
     }
 }
 
-pub async fn leave(context: &Members, _call: Call<op::Leave>) -> Answer<ChangeResponse> {
+pub async fn leave(context: &Members, call: Call<op::Leave>) -> Answer<ChangeResponse> {
+    let at_risk = |engine: &Engine| {
+        let me = engine.me().node;
+        // The last member has no node to give its data to.
+        let has_others = views::nodes(engine)
+            .iter()
+            .any(|node| node.id != me && node.state != NodeState::Left);
+        let volume = leaving_with(engine, me).filter(|_| has_others)?;
+        Some(trust::would_lose(&node_name(engine, me), &volume))
+    };
+    if call.query.check_data
+        && let Some(refusal) = context.engine.ask(at_risk).await?
+    {
+        return Err(refusal);
+    }
     context.engine.leave()?;
     let deadline = Instant::now() + LEAVE_DEADLINE;
     while Instant::now() < deadline && !context.engine.ask(|e| e.report().claims.is_empty()).await?

@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use dunlin_api::{AuditEntry, AuditList, ErrorCode, RemovalResponse, op};
+use dunlin_api::{AuditEntry, AuditList, ErrorBody, ErrorCode, RemovalResponse, op};
 
 use dunlin_base::streams::StreamRequest;
 use dunlin_base::{Answer, Call, Failure, nodes};
 use dunlin_core::data::{failing_over_from, leaving_with};
 use dunlin_core::engine::Engine;
 use dunlin_state::desired::{Command, TrustCommand};
-use dunlin_state::model::{Feature, NodeId};
+use dunlin_state::model::{Feature, NodeId, VolumeId};
 use dunlin_trust::PublicKey;
 
 use crate::Members;
@@ -94,12 +94,19 @@ async fn check_data(context: &Members, node: NodeId, name: &str) -> Answer<()> {
         (Some(volume), _) => format!(
             "{name} has the last writes to volume {volume}, which would fail over to an older copy: run `dunlin drain {name}` while it is up, or add --force"
         ),
-        (None, Some(volume)) if answers(context, node).await? => format!(
-            "{name} has the data of volume {volume}, which the cluster would lose: first move it with `dunlin drain {name}` or `dunlin volume move`; add --force if the host is stolen or the data may go"
-        ),
+        (None, Some(volume)) if answers(context, node).await? => {
+            return Err(would_lose(name, &volume));
+        }
         (None, _) => return Ok(()),
     };
     Err(Failure::new(ErrorCode::Refused, text))
+}
+
+pub(crate) fn would_lose(name: &str, volume: &VolumeId) -> Failure {
+    let text = format!("{name} has the data of volume {volume}, which the cluster would lose");
+    Failure(ErrorBody::new(ErrorCode::Refused, text).with_hint(format!(
+        "move it with `dunlin volume move {volume} --node NODE`; or add --force if you have a backup, the data may go, or the host is stolen"
+    )))
 }
 
 /// A dead leaf counts as alive for more than a minute, so the node gets an empty question.

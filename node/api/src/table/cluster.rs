@@ -235,7 +235,7 @@ macro_rules! cluster_rows { ($($before:tt)*) => { $crate::operations! { $($befor
 
     /// The node leaves the cluster permanently, and its daemon stops.
     Leave: POST "/v1/leave" in "nodes" needs Admin,
-        json() -> ChangeResponse,
+        json(query LeaveQuery) -> ChangeResponse,
         by dunlin_members::node::leave, client leave;
 
     /// Hands over the replicas that other nodes can run, and accepts no new ones until the daemon restarts. Responds
