@@ -290,8 +290,8 @@ fn the_next_daemon_runs_after_in_the_named_service() {
     until("the end of the lock", || fs::metadata(&lock).is_err());
 }
 
-#[test]
-fn a_node_does_not_go_with_the_data_of_a_stopped_service() {
+/// Two nodes, of which the second has the data of a stopped service.
+fn with_idle_data() -> (Daemon, Daemon) {
     let one = Daemon::start("n1", &[]);
     let two = Daemon::start("n2", &["--join", &one.ticket()]);
     until("a cluster of two", || one.sees(2) && two.sees(2));
@@ -307,6 +307,33 @@ fn a_node_does_not_go_with_the_data_of_a_stopped_service() {
     run(&one, &format!("deploy -p p -f {}", file.display())).expect(0, &[]);
     run(&one, "uncordon n1").expect(0, &[]);
     run(&one, "stop p/db").expect(0, &[]);
+    (one, two)
+}
+
+#[test]
+fn the_api_lets_a_node_leave_with_data_only_by_force() {
+    let (_one, two) = with_idle_data();
+    let answer = std::process::Command::new("curl")
+        .args([
+            "-sS",
+            "-XPOST",
+            "http://localhost/v1/leave",
+            "--unix-socket",
+        ])
+        .arg(two.directory.join("api.sock"))
+        .output()
+        .expect("curl runs");
+    let text = String::from_utf8_lossy(&answer.stdout);
+    assert!(
+        text.contains("has the data of volume p/p_data"),
+        "{answer:?}"
+    );
+    run(&two, "leave --force").expect(0, &["has left"]);
+}
+
+#[test]
+fn a_node_does_not_go_with_the_data_of_a_stopped_service() {
+    let (one, two) = with_idle_data();
     let data = ["has the data of volume p/p_data"];
     run(&one, "drain n2").expect(0, &data);
     run(&one, "node rm n2").expect(6, &data);

@@ -45,9 +45,7 @@ pub async fn run(args: &LeaveArgs, context: &mut Context) -> Result<Exit, Failur
         }
         context.out.note(format!("warning: {message}"))?;
     }
-    let query = LeaveQuery {
-        check_data: !args.force,
-    };
+    let query = LeaveQuery { force: args.force };
     let answer = context.client.leave(&query).await?;
     if context.json {
         context.out.json(&answer)?;

@@ -333,14 +333,14 @@ pub struct RemoveQuery {
     pub reason: Option<String>,
 }
 
-/// Options of leaving. The check is off by default, because `leave --force` of earlier releases sends no parameter.
+/// Options of leaving.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::IntoParams))]
 #[cfg_attr(feature = "openapi", into_params(parameter_in = Query))]
 #[serde(default)]
 pub struct LeaveQuery {
-    /// Refuse to leave with the data of a volume, unless this is the last node.
-    pub check_data: bool,
+    /// Leave even with the data of a volume. The last node does not need this.
+    pub force: bool,
 }
 
 /// The result of removing a node.

@@ -105,7 +105,7 @@ pub async fn leave(context: &Members, call: Call<op::Leave>) -> Answer<ChangeRes
         let volume = leaving_with(engine, me).filter(|_| has_others)?;
         Some(trust::would_lose(&node_name(engine, me), &volume))
     };
-    if call.query.check_data
+    if !call.query.force
         && let Some(refusal) = context.engine.ask(at_risk).await?
     {
         return Err(refusal);
