@@ -332,6 +332,13 @@ fn the_api_lets_a_node_leave_with_data_only_by_force() {
 }
 
 #[test]
+fn the_removal_of_an_absent_node_names_its_volumes() {
+    let (one, two) = with_idle_data();
+    drop(two);
+    run(&one, "node rm n2").expect(0, &["n2 had the data of volume p/p_data"]);
+}
+
+#[test]
 fn a_node_does_not_go_with_the_data_of_a_stopped_service() {
     let (one, two) = with_idle_data();
     let data = ["has the data of volume p/p_data"];

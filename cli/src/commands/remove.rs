@@ -62,6 +62,12 @@ pub async fn run(args: &RemoveArgs, context: &mut Context) -> Result<Exit, Failu
             "{} is removed: its connections are closed, its changes are refused, and the cluster's keys are replaced",
             args.node
         ))?;
+        for volume in &answer.volumes {
+            context.out.note(format!(
+                "warning: {} had the data of volume {volume}; its services need a standby copy or a backup",
+                args.node
+            ))?;
+        }
         for target in context.client.backup_targets().await.unwrap_or_default() {
             if let Some(fault) = target.fault {
                 context.out.note(format!(

@@ -344,7 +344,7 @@ pub struct LeaveQuery {
 }
 
 /// The result of removing a node.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(default)]
 pub struct RemovalResponse {
@@ -355,6 +355,8 @@ pub struct RemovalResponse {
     pub had_authority: bool,
     /// Whether the name was that of a user and not of a node.
     pub was_user: bool,
+    /// The named volumes whose active copy was on the node.
+    pub volumes: Vec<String>,
 }
 
 /// One signed change of desired state.

@@ -62,20 +62,24 @@ pub fn failing_over_from(engine: &Engine, node: NodeId) -> Option<VolumeId> {
     })
 }
 
-/// A named volume that the cluster would lose with a node that is up, and could still move. The data of a global service
-/// belongs to its node, and cannot move.
-pub fn leaving_with(engine: &Engine, node: NodeId) -> Option<VolumeId> {
+/// The named volumes that the cluster would lose with a node. The data of a global service belongs to its node.
+pub fn lost_with(engine: &Engine, node: NodeId) -> impl Iterator<Item = VolumeId> {
     let (desired, copies) = (engine.desired(), engine.volumes().into_iter());
     copies
-        .filter(|copy| {
-            copy.node == node && copy.counts && copy.held.used && copy.health.holds_claims()
-        })
+        .filter(move |copy| copy.node == node && copy.counts && copy.held.used)
         .map(|copy| copy.held.volume)
-        .find(|volume| {
+        .filter(move |volume| {
             !volume.is_anonymous()
                 && !crate::services::backups::is_of_global(desired, volume)
                 && drivers::check(desired, volume).is_ok()
         })
+}
+
+/// One of [these](lost_with) if the node is up, so that the volume could still move.
+pub fn leaving_with(engine: &Engine, node: NodeId) -> Option<VolumeId> {
+    lost_with(engine, node)
+        .next()
+        .filter(|_| engine.health(node).holds_claims())
 }
 
 /// Whether a global service uses the volume, and has written different data to it on several nodes.

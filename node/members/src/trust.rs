@@ -6,7 +6,7 @@ use dunlin_api::{AuditEntry, AuditList, ErrorBody, ErrorCode, RemovalResponse, o
 
 use dunlin_base::streams::StreamRequest;
 use dunlin_base::{Answer, Call, Failure, nodes};
-use dunlin_core::data::{failing_over_from, leaving_with};
+use dunlin_core::data::{failing_over_from, leaving_with, lost_with};
 use dunlin_core::engine::Engine;
 use dunlin_state::desired::{Command, TrustCommand};
 use dunlin_state::model::{Feature, NodeId, VolumeId};
@@ -36,8 +36,8 @@ pub async fn remove(context: &Members, call: Call<op::RemoveNode>) -> Answer<Rem
             return match users::remove_named(context, &caller, &word).await {
                 Ok(answer) => Ok(RemovalResponse {
                     changed: answer.changed,
-                    had_authority: false,
                     was_user: true,
+                    ..RemovalResponse::default()
                 }),
                 Err(failure) if failure.0.code == ErrorCode::NoSuchItem => Err(unknown),
                 Err(failure) => Err(failure),
@@ -66,6 +66,8 @@ pub async fn remove(context: &Members, call: Call<op::RemoveNode>) -> Answer<Rem
     });
     let http_proxy = context.monitor.traffic.http_proxy.as_ref();
     let had_authority = http_proxy.is_some_and(|http_proxy| http_proxy.has_key_of_authority(node));
+    let lost = move |engine: &Engine| lost_with(engine, node).map(|id| id.to_string()).collect();
+    let volumes = context.engine.ask(lost).await?;
     let changed = context.engine.propose(&caller, vec![command]).await?;
     if node != me {
         await_keyring(context, &word).await?;
@@ -74,6 +76,7 @@ pub async fn remove(context: &Members, call: Call<op::RemoveNode>) -> Answer<Rem
         changed,
         had_authority: changed && had_authority,
         was_user: false,
+        volumes,
     })
 }
 
