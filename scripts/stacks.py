@@ -191,11 +191,18 @@ def import_slots(one: Host, two: Host) -> None:
     refused("work_2 on two has writes that the cluster's volume default/work_slot@worker.1 lacks", one, create)
     two.docker("volume", "rm", "work_2")
     docker(one, create)
+    two.docker("volume", "create", "work_3")
+    refused(hint := "dunlin volume import default/work_slot@worker.2", one, "service scale -d worker=3")
+    one.refuses(hint, "scale", "default/worker=3")
+    one.ask("volume", "import", "default/work_slot@worker.2", "-i", str(archive))
+    one.ask("scale", "default/worker=3")
     two.docker("volume", "create", "--label", "com.docker.stack.namespace=mill", "mill_work_1")
     worker = {"image": IMAGE, "command": ["busybox", "sleep", "999"], "volumes": ["work:/work"]}
     project = {"services": {"worker": worker}, "volumes": {"work": {"name": "mill_work_{{.Task.Slot}}"}}}
     (file := OPTIONS.work / "mill.json").write_text(json.dumps(project))
     one.refuses("stays behind in Docker's mill_work_1", "deploy", "-p", "mill", "-f", str(file))
+    one.ask("volume", "import", other := "mill/mill_work_slot@worker.0", "-i", str(archive))
+    one.refuses(f"stays behind in {other}", "deploy", "-p", "mill", "-f", str(file))
 
 
 def use_as_any_volume(one: Host, two: Host, rows: Rows) -> None:

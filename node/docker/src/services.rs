@@ -243,7 +243,9 @@ fn with_way_out(Failure(body): Failure, key: &ServiceKey, is_rollback: bool) -> 
                 .hint
                 .as_deref()
                 .filter(|_| body.code == ErrorCode::SharedData);
-            let fix = fix.unwrap_or("deploy the earlier file again");
+            let fix = fix
+                .or(dunlin_base::handle::risks::fix_of(&body))
+                .unwrap_or("deploy the earlier file again");
             format!("{fix}; or, if you mean the change, give the service the label {label}")
         }
     };

@@ -3,12 +3,15 @@
 use std::collections::BTreeSet;
 
 use dunlin_api::{
-    ChangeResponse, ClusterStatus, Convergence, DeployResponse, Explanation, History,
+    ChangeResponse, ClusterStatus, Convergence, DeployResponse, ErrorBody, Explanation, History,
     ReplaceRequest, ReplicaList, ServiceDetail, ServiceList, op,
 };
 use dunlin_base::clock::wall_millis;
+use dunlin_base::handle::risks;
 use dunlin_base::{Answer, Call, Failure, enforcement, nodes, views};
 use dunlin_core::hosts::loose_rules;
+use dunlin_core::risks::Assessment;
+use dunlin_data::adoption;
 use dunlin_data::operations::backups;
 use dunlin_state::desired::Command;
 use dunlin_state::model::ServiceKey;
@@ -57,6 +60,16 @@ pub async fn scale(context: &Services, call: Call<op::Scale>) -> Answer<ChangeRe
         service,
         replicas: request.replicas,
     };
+    let mut found = Assessment::default();
+    adoption::plan(context, &caller, vec![command.clone()], &mut found).await?;
+    if !found.refused.is_empty() {
+        let refusal = risks::refusal(&found.refused);
+        let fix = risks::fix_of(&refusal).unwrap_or_default();
+        let hint = format!("{fix}; or give the service the label dunlin.accept=other-data");
+        return Err(Failure(
+            ErrorBody::new(refusal.code, refusal.message).with_hint(hint),
+        ));
+    }
     context
         .change(&caller.accepting("", request.share_data), command)
         .await

@@ -58,6 +58,13 @@ pub fn notes(found: &Assessment) -> Result<Vec<String>, Unanswered> {
         .collect())
 }
 
+const OR_ACCEPT: &str = ", or give `--accept ";
+
+/// The hint of a [`refusal`], for a caller that has no flag `--accept`.
+pub fn fix_of(refusal: &ErrorBody) -> Option<&str> {
+    Some(refusal.hint.as_ref()?.rsplit_once(OR_ACCEPT)?.0)
+}
+
 /// Its choice accepts exactly these risks.
 pub fn refusal(risks: &BTreeSet<Risk>) -> ErrorBody {
     let list = |part: fn(&Risk) -> Option<String>, between| {
@@ -97,6 +104,6 @@ pub fn refusal(risks: &BTreeSet<Risk>) -> ErrorBody {
     );
     ErrorBody {
         choices,
-        ..refusal.with_hint(format!("{fix}, or give `--accept {kinds}`"))
+        ..refusal.with_hint(format!("{fix}{OR_ACCEPT}{kinds}`"))
     }
 }

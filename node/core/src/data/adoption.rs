@@ -4,6 +4,7 @@ mod slots;
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::ops::Range;
 
 use dunlin_state::desired::Command;
 use dunlin_state::model::{
@@ -56,7 +57,8 @@ pub struct Wanted {
     pub volume: VolumeId,
     pub service: ServiceKey,
     pub spec: ServiceSpec,
-    replicas: u32,
+    /// The slots that begin to mount it.
+    slots: Range<u32>,
 }
 
 impl Wanted {
@@ -139,13 +141,18 @@ pub fn nodes(engine: &Engine) -> Vec<NodeId> {
 pub fn wanted(engine: &Engine, commands: &[Command]) -> Vec<Wanted> {
     let mut all = Vec::new();
     for command in commands {
-        let Command::Deploy {
-            service,
-            spec,
-            replicas,
-        } = command
-        else {
-            continue;
+        let services = &engine.desired().services;
+        let (service, spec, replicas): (_, &ServiceSpec, _) = match command {
+            Command::Deploy {
+                service,
+                spec,
+                replicas,
+            } => (service, spec, *replicas),
+            Command::Scale { service, replicas } => match services.get(service) {
+                Some(known) => (service, &known.spec, Some(*replicas)),
+                None => continue,
+            },
+            _ => continue,
         };
         let is_in_project = spec
             .policy
@@ -159,7 +166,7 @@ pub fn wanted(engine: &Engine, commands: &[Command]) -> Vec<Wanted> {
             continue;
         }
         let (known, slot) = (
-            engine.desired().services.get(service),
+            services.get(service),
             SlotId {
                 service: service.clone(),
                 slot: Slot::Replica(0),
@@ -171,19 +178,24 @@ pub fn wanted(engine: &Engine, commands: &[Command]) -> Vec<Wanted> {
             .filter(|mount| mount.scope == VolumeScope::Node || !mount.is_anonymous())
             .filter(|mount| spec.driver_of(mount).is_none());
         for volume in plain.filter_map(|mount| mount.volume(&slot)) {
-            let is_mounted =
-                known.is_some_and(|known| volume.is_used_by(service, &known.spec.volumes));
-            if !is_mounted
-                && (spec.is_of_swarm()
-                    || volume.replica().is_some()
-                    || history::active(engine, &volume)
-                        .is_none_or(|line| line.cause == Cause::Adopt))
-            {
+            let mounting = known.filter(|known| volume.is_used_by(service, &known.spec.volumes));
+            let count = replicas.or(known.map(|known| known.replicas)).unwrap_or(1);
+            let slots = mounting.map_or(0..count.max(1), |known| known.replicas..count);
+            let is_wanted = match volume.replica() {
+                Some(_) => !slots.is_empty(),
+                None => {
+                    mounting.is_none()
+                        && (spec.is_of_swarm()
+                            || history::active(engine, &volume)
+                                .is_none_or(|line| line.cause == Cause::Adopt))
+                }
+            };
+            if is_wanted {
                 all.push(Wanted {
                     volume,
                     service: service.clone(),
-                    spec: (**spec).clone(),
-                    replicas: replicas.or(known.map(|known| known.replicas)).unwrap_or(1),
+                    spec: spec.clone(),
+                    slots,
                 });
             }
         }

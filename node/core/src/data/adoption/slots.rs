@@ -7,7 +7,7 @@ use crate::data::{history, node_name};
 use crate::engine::Engine;
 
 /// A deploy waits while each engine looks up several names for each slot.
-const MAX_SLOTS: u32 = 100;
+const MAX_SLOTS: usize = 100;
 
 /// Docker's front writes this word for `{{.Task.Slot}}`.
 const SLOT: &str = "slot";
@@ -24,7 +24,7 @@ fn names(name: &str, number: u32) -> impl Iterator<Item = String> {
 /// Each replica's volume with each name that it may have in an engine.
 pub(super) fn namesakes(wanted: &Wanted) -> impl Iterator<Item = (VolumeId, String)> {
     let (namespace, name) = (wanted.volume.namespace(), wanted.volume.name());
-    (0..wanted.replicas.clamp(1, MAX_SLOTS)).flat_map(move |slot| {
+    wanted.slots.clone().take(MAX_SLOTS).flat_map(move |slot| {
         names(name, slot + 1).filter_map(move |theirs| {
             let owner = wanted.volume.replica()?.0.to_owned();
             Some((
@@ -55,6 +55,18 @@ fn is_meant(
     }
 }
 
+/// The same replica's volume under the name that the other front derives from the engine's name `theirs`.
+fn twin(engine: &Engine, volume: &VolumeId, theirs: &str) -> Option<VolumeId> {
+    let (_, slot) = volume.replica()?;
+    let mut held = engine.volumes().into_iter().map(|copy| copy.held.volume);
+    held.find(|other| {
+        other != volume
+            && other.namespace() == volume.namespace()
+            && other.replica() == volume.replica()
+            && names(other.name(), slot + 1).any(|name| name == theirs)
+    })
+}
+
 /// The first replica that would start without data which an engine has for it.
 pub(super) fn risk(
     engine: &Engine,
@@ -70,9 +82,13 @@ pub(super) fn risk(
             .max_by_key(|(_, found)| found.written)?;
         let node = node_name(engine, node);
         match history::active(engine, &volume) {
+            None if let Some(twin) = twin(engine, &volume, &name) => Some((
+                format!("{} starts with the empty volume {volume}, and its data stays behind in {twin}", wanted.service),
+                format!("deploy with the other of `docker stack deploy` and `dunlin deploy`, which name this volume differently; or export {twin} and import it as {volume}"),
+            )),
             None => Some((
                 format!("{} starts with an empty volume, and its data stays behind in Docker's {name} on {node}", wanted.service),
-                format!("bring in the data of each replica, as in `dunlin volume import {volume} -i FILE`"),
+                format!("bring in the data of each replica, as in `dunlin volume import {volume} -i FILE`, or run `docker volume rm {name}` against that engine"),
             )),
             Some(own) => found.is_newer_than(&own).then(|| (
                 format!("Docker's volume {name} on {node} has writes that the cluster's volume {volume} lacks"),
