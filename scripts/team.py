@@ -299,6 +299,8 @@ def paste_manifests(tab: Tab) -> None:
     tab.shows("second has 3 letters", ".log")
     tab.shows("Its Secrets and the data", "#actions")
     tab.press("Roll back", "Yes, roll back")
+    tab.shows("secret default/key keeps its present value")
+    tab.press("Continue")
     tab.shows("first has 3 letters", ".log")
     tab.press("Remove")
     tab.page.press("[name=volumes]", "Space")
