@@ -297,7 +297,7 @@ def paste_manifests(tab: Tab) -> None:
     tab.look("manifests")
     tab.press("Deploy")
     tab.shows("second has 3 letters", ".log")
-    tab.shows("Its Secrets and the data", "#actions")
+    tab.shows("Secrets go back where that is safe", "#actions")
     tab.press("Roll back", "Yes, roll back")
     tab.shows("secret default/key keeps its present value")
     tab.press("Continue")

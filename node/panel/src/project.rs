@@ -245,7 +245,7 @@ impl Project {
         let (what, stays) = match self.has_manifests {
             true => (
                 "services and files",
-                "Its Secrets and the data in its volumes stay as they are.",
+                "The data in its volumes stays as it is. Secrets go back where that is safe, and the rollback names the others.",
             ),
             false => (
                 "services, files and secrets",
