@@ -400,7 +400,9 @@ def fail_over(hosts: list[Host], numbers: Iterator[int], delay: float) -> tuple[
     lost.start()
     all_alive(*hosts)
     until("the older copies are named", lambda: "older-copy" in risks(entry))
-    until("they are removed", lambda: entry.ask("volume", "rm", "shop/shop_rows", "shop/shop_uploads", "--node", name))
+    # One at a time: a repeated command would fail on the volume that it has removed already.
+    until("the rows are removed", lambda: entry.ask("volume", "rm", "shop/shop_rows", "--node", name))
+    until("the uploads are removed", lambda: entry.ask("volume", "rm", "shop/shop_uploads", "--node", name))
     return outage, loss
 
 
