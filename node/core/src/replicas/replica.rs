@@ -88,6 +88,8 @@ pub(crate) struct LocalReplica {
     trial_since: Option<u64>,
     /// When this daemon last saw it prove that revision.
     proven_at: Option<u64>,
+    /// The workload that the runtime ends because the container that it has joined has ended.
+    detached: Option<WorkloadId>,
     /// Milliseconds for which it must be continuously ready to be proven.
     monitor_ms: u64,
     /// The round of the rollout that its trial is part of.
@@ -219,6 +221,7 @@ impl LocalReplica {
             permanent_failures: 0,
             trial_since: None,
             proven_at: None,
+            detached: None,
             monitor_ms: 0,
             round: 0,
             in_place: false,

@@ -102,6 +102,7 @@ impl LocalReplica {
 
     pub(super) fn on_detached(&mut self, id: &WorkloadId, around: &mut Surroundings<'_>) {
         if self.id() == *id && matches!(self.stage, Stage::Running { .. }) {
+            self.detached = Some(id.clone());
             self.withdraw("the container that it has joined has ended", around);
         }
     }

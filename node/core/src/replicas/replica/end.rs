@@ -239,12 +239,15 @@ impl LocalReplica {
             }
             Sequel::Fail => self.set_ended(Phase::Failed),
         }
+        // A sidecar ends whenever its main container is replaced, which says nothing about its own revision.
+        let was_detached = self.detached.take().as_ref() == Some(&id);
         let previous = self.residue.replace(id);
         around.save();
         self.set_timer(around);
         let slot = self.claim.slot.clone();
         around.event(&slot, !clean, format!("{slot} {how}"));
-        let may_recover = matches!(sequel, Sequel::Restart { .. }) && self.may_crash_early();
+        let may_recover =
+            matches!(sequel, Sequel::Restart { .. }) && (was_detached || self.may_crash_early());
         if sequel != Sequel::Complete && !may_recover {
             self.fail_trial("ended", around);
         }

@@ -77,6 +77,25 @@ fn broken(cluster: &mut TestCluster) -> ServiceSpec {
 }
 
 #[test]
+fn a_sidecar_fails_its_update_only_by_its_own_crash() {
+    for (is_detached, expected) in [(true, Trial::Pending), (false, Trial::Failed(0))] {
+        let mut cluster = proven(1, 1);
+        let mut spec = version(2);
+        spec.update.monitor_ms = 30_000;
+        roll(&mut cluster, spec, |_| {});
+        assert!(cluster.run_until(20_000, |f| f.is_exact("web")).is_some());
+        let (node, workload) = cluster.running().remove(0);
+        if is_detached {
+            cluster.detach(node, workload.clone());
+        }
+        cluster.run(100);
+        cluster.exit(node, workload, 137);
+        cluster.run(5_000);
+        assert_eq!(trials(&cluster), [expected]);
+    }
+}
+
+#[test]
 fn a_bad_specification_replaces_no_more_than_its_parallelism() {
     for parallelism in [1, 3] {
         let mut cluster = proven(3, 9);

@@ -384,6 +384,10 @@ impl TestCluster {
         node.running.insert(workload);
     }
 
+    pub(crate) fn detach(&mut self, id: NodeId, workload: WorkloadId) {
+        self.push(0, id, Delivery::Runtime(RuntimeEvent::Detached(workload)));
+    }
+
     pub(crate) fn exit(&mut self, id: NodeId, workload: WorkloadId, code: i32) {
         self.exit_with_outputs(id, workload, code, Ok(Outputs::default()));
     }
