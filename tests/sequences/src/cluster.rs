@@ -29,6 +29,9 @@ pub(crate) struct Replica {
 }
 
 pub(crate) trait Cluster {
+    /// Whether the backup target `store` exists from the start, and has to stay.
+    const HAS_TARGET: bool = false;
+
     /// Sends an operation to a daemon, or gives it to the function that a daemon would call.
     async fn call<O: Operation>(
         &self,

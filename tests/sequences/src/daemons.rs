@@ -80,6 +80,8 @@ impl Lab {
 }
 
 impl Cluster for Lab {
+    const HAS_TARGET: bool = true;
+
     async fn call<O: Operation>(
         &self,
         _: impl AsyncFn(&Services, Call<O>) -> Answer<O::Response>,

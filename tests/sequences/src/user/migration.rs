@@ -71,6 +71,9 @@ impl<C: Cluster> User<'_, C> {
             (done, &self.seen.replicas),
         )?;
         self.read_and_write()?;
+        if C::HAS_TARGET {
+            return Ok(());
+        }
         let removed = call::<op::RemoveBackupTarget>(
             cluster,
             async |all, call| backups::remove(&all.data, call).await,
@@ -82,20 +85,22 @@ impl<C: Cluster> User<'_, C> {
     }
 
     async fn add_target(&self, address: &str) -> Said<()> {
-        call::<op::AddBackupTarget>(
-            self.cluster,
-            async |all, call| backups::add(&all.data, call).await,
-            "store",
-            json!({"address": address}),
-        )
-        .await?;
-        call::<op::UpdateBackupTarget>(
-            self.cluster,
-            async |all, call| backups::update(&all.data, call).await,
-            "store",
-            json!({}),
-        )
-        .await?;
+        if !C::HAS_TARGET {
+            call::<op::AddBackupTarget>(
+                self.cluster,
+                async |all, call| backups::add(&all.data, call).await,
+                "store",
+                json!({"address": address}),
+            )
+            .await?;
+            call::<op::UpdateBackupTarget>(
+                self.cluster,
+                async |all, call| backups::update(&all.data, call).await,
+                "store",
+                json!({}),
+            )
+            .await?;
+        }
         let policy = json!({"policy": {"schedule": {"cron": "0 3 1 1 *"}}});
         call::<op::ScheduleBackups>(
             self.cluster,
