@@ -203,6 +203,11 @@ def import_slots(one: Host, two: Host) -> None:
     one.refuses("stays behind in Docker's mill_work_1", "deploy", "-p", "mill", "-f", str(file))
     one.ask("volume", "import", other := "mill/mill_work_slot@worker.0", "-i", str(archive))
     one.refuses(f"stays behind in {other}", "deploy", "-p", "mill", "-f", str(file))
+    one.ask("volume", "import", "mill/mill_work@worker.0", "-i", str(archive))
+    two.docker("volume", "create", "--label", "com.docker.stack.namespace=mill", "mill_work_3")
+    scaled = {**worker, "x-dunlin": {"autoscale": {"min": 1, "max": 3, "targets": {"requests": 10}}}}
+    file.write_text(json.dumps({**project, "services": {"worker": {**scaled, "ports": ["8099:80"]}}}))
+    one.refuses("stays behind in Docker's mill_work_3", "deploy", "-p", "mill", "-f", str(file))
 
 
 def use_as_any_volume(one: Host, two: Host, rows: Rows) -> None:

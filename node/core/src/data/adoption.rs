@@ -138,6 +138,11 @@ pub fn nodes(engine: &Engine) -> Vec<NodeId> {
         .collect()
 }
 
+/// An autoscaler asks nobody, so the deploy checks every slot that it may start.
+fn most_slots(spec: &ServiceSpec, replicas: u32) -> u32 {
+    spec.autoscale.as_ref().map_or(replicas, |scale| scale.max)
+}
+
 pub fn wanted(engine: &Engine, commands: &[Command]) -> Vec<Wanted> {
     let mut all = Vec::new();
     for command in commands {
@@ -180,7 +185,10 @@ pub fn wanted(engine: &Engine, commands: &[Command]) -> Vec<Wanted> {
         for volume in plain.filter_map(|mount| mount.volume(&slot)) {
             let mounting = known.filter(|known| volume.is_used_by(service, &known.spec.volumes));
             let count = replicas.or(known.map(|known| known.replicas)).unwrap_or(1);
-            let slots = mounting.map_or(0..count.max(1), |known| known.replicas..count);
+            let most = most_slots(spec, count);
+            let slots = mounting.map_or(0..most.max(1), |known| {
+                most_slots(&known.spec, known.replicas)..most
+            });
             let is_wanted = match volume.replica() {
                 Some(_) => !slots.is_empty(),
                 None => {
