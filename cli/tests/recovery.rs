@@ -361,6 +361,7 @@ fn a_node_does_not_leave_with_backups_unnoticed() {
         run(&two, "backup target ls").text.contains("ready")
     });
     run(&two, "leave").expect(6, &["backups of target far"]);
+    run(&one, "node rm n2").expect(6, &["backups of target far"]);
     run(&two, "leave --force").expect(0, &["backups of target far"]);
     until("its true state", || {
         run(&one, "backup target ls")

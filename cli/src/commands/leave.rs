@@ -28,25 +28,17 @@ pub async fn run(args: &LeaveArgs, context: &mut Context) -> Result<Exit, Failur
         });
     }
     let targets = context.client.backup_targets().await.unwrap_or_default();
+    let query = LeaveQuery { force: args.force };
+    let answer = context.client.leave(&query).await?;
     for target in targets
         .iter()
         .filter(|target| target.node == Some(status.node.id))
     {
-        let message = format!(
-            "{name} stores the backups of target {}, which leave with it",
+        context.out.note(format!(
+            "warning: {name} stores the backups of target {}, which leave with it",
             target.name
-        );
-        if !args.force {
-            let hint = Some(format!(
-                "back up to another target and `dunlin backup target rm {}` first, or use --force",
-                target.name
-            ));
-            return Err(Failure::Refused { message, hint });
-        }
-        context.out.note(format!("warning: {message}"))?;
+        ))?;
     }
-    let query = LeaveQuery { force: args.force };
-    let answer = context.client.leave(&query).await?;
     if context.json {
         context.out.json(&answer)?;
     } else {

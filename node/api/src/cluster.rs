@@ -327,7 +327,7 @@ pub struct Ticket {
 #[cfg_attr(feature = "openapi", into_params(parameter_in = Query))]
 #[serde(default)]
 pub struct RemoveQuery {
-    /// Allow removing the answering node, or a node known only by its id.
+    /// Allow removing the answering node, a node known only by its id, or one whose data would be lost.
     pub force: bool,
     /// The reason, recorded with the removal.
     pub reason: Option<String>,
@@ -339,7 +339,7 @@ pub struct RemoveQuery {
 #[cfg_attr(feature = "openapi", into_params(parameter_in = Query))]
 #[serde(default)]
 pub struct LeaveQuery {
-    /// Leave even with the data of a volume. The last node does not need this.
+    /// Leave even with backups or the data of a volume. The last node needs this only for backups.
     pub force: bool,
 }
 

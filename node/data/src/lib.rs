@@ -29,6 +29,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::moves::{MoveTask, Moves};
 use crate::targets::Backups;
+pub use crate::targets::target_on;
 
 #[derive(Clone)]
 pub struct Data {

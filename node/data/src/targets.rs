@@ -16,6 +16,7 @@ use dunlin_base::events::EventLog;
 use dunlin_base::handle::EngineHandle;
 use dunlin_base::nodes::place;
 use dunlin_base::streams::{BackupRequest, StreamRequest, Streams};
+use dunlin_core::data::node_name;
 use dunlin_core::engine::Engine;
 use dunlin_core::liveness::NodeHealth;
 use dunlin_gossip::membership::Distance;
@@ -204,6 +205,17 @@ pub(crate) fn addresses(engine: &Engine) -> BTreeMap<String, String> {
             )
         })
         .collect()
+}
+
+/// The name of a target whose backups this member stores.
+pub fn target_on(engine: &Engine, vault: &SecretVault, node: NodeId) -> Option<String> {
+    let mut targets = addresses(engine).into_iter();
+    let found = targets.find(|(name, address)| match Target::open(vault, name) {
+        Ok(target) => target.node == Some(node),
+        // Plain nodes of a tightened cluster see only the address.
+        Err(_sealed) => address.strip_prefix("node:") == Some(node_name(engine, node).as_str()),
+    });
+    found.map(|(name, _)| name)
 }
 
 fn has_left(engine: &Engine, node: NodeId) -> bool {

@@ -11,7 +11,6 @@ use dunlin_base::clock::wall_millis;
 use dunlin_base::context::NodeInfo;
 use dunlin_base::views;
 use dunlin_base::{Answer, Call, Failure, host};
-use dunlin_core::data::{leaving_with, node_name};
 use dunlin_core::engine::Engine;
 use dunlin_gossip::membership::MemberState;
 use dunlin_ingress::http_proxy::HttpProxyView;
@@ -96,15 +95,8 @@ fn counts(engine: &Engine) -> Counts {
 }
 
 pub async fn leave(context: &Members, call: Call<op::Leave>) -> Answer<ChangeResponse> {
-    let at_risk = |engine: &Engine| {
-        let me = engine.me().node;
-        // The last member has no node to give its data to.
-        let has_others = views::nodes(engine)
-            .iter()
-            .any(|node| node.id != me && node.state != NodeState::Left);
-        let volume = leaving_with(engine, me).filter(|_| has_others)?;
-        Some(trust::would_lose(&node_name(engine, me), &volume))
-    };
+    let vault = context.vault.clone();
+    let at_risk = move |engine: &Engine| trust::would_lose(engine, &vault, engine.me().node);
     if !call.query.force
         && let Some(refusal) = context.engine.ask(at_risk).await?
     {

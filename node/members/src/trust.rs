@@ -2,14 +2,16 @@
 
 use std::time::Duration;
 
-use dunlin_api::{AuditEntry, AuditList, ErrorBody, ErrorCode, RemovalResponse, op};
+use dunlin_api::{AuditEntry, AuditList, ErrorBody, ErrorCode, NodeState, RemovalResponse, op};
 
 use dunlin_base::streams::StreamRequest;
-use dunlin_base::{Answer, Call, Failure, nodes};
-use dunlin_core::data::{failing_over_from, leaving_with, lost_with};
+use dunlin_base::{Answer, Call, Failure, nodes, views};
+use dunlin_core::data::{failing_over_from, leaving_with, lost_with, node_name};
 use dunlin_core::engine::Engine;
+use dunlin_data::target_on;
+use dunlin_runtime::SecretVault;
 use dunlin_state::desired::{Command, TrustCommand};
-use dunlin_state::model::{Feature, NodeId, VolumeId};
+use dunlin_state::model::{Feature, NodeId};
 use dunlin_trust::PublicKey;
 
 use crate::Members;
@@ -92,24 +94,52 @@ fn departed(engine: &Engine, name: &str) -> Option<NodeId> {
 }
 
 async fn check_data(context: &Members, node: NodeId, name: &str) -> Answer<()> {
-    let ask = move |engine: &Engine| (failing_over_from(engine, node), leaving_with(engine, node));
-    let text = match context.engine.ask(ask).await? {
-        (Some(volume), _) => format!(
-            "{name} has the last writes to volume {volume}, which would fail over to an older copy: run `dunlin drain {name}` while it is up, or add --force"
-        ),
-        (None, Some(volume)) if answers(context, node).await? => {
-            return Err(would_lose(name, &volume));
-        }
-        (None, _) => return Ok(()),
+    let vault = context.vault.clone();
+    let ask = move |engine: &Engine| {
+        (
+            failing_over_from(engine, node),
+            would_lose(engine, &vault, node),
+        )
     };
-    Err(Failure::new(ErrorCode::Refused, text))
+    match context.engine.ask(ask).await? {
+        (Some(volume), _) => Err(Failure::new(
+            ErrorCode::Refused,
+            format!(
+                "{name} has the last writes to volume {volume}, which would fail over to an older copy: run `dunlin drain {name}` while it is up, or add --force"
+            ),
+        )),
+        (None, Some(refusal)) if answers(context, node).await? => Err(refusal),
+        (None, _) => Ok(()),
+    }
 }
 
-pub(crate) fn would_lose(name: &str, volume: &VolumeId) -> Failure {
-    let text = format!("{name} has the data of volume {volume}, which the cluster would lose");
-    Failure(ErrorBody::new(ErrorCode::Refused, text).with_hint(format!(
-        "move it with `dunlin volume move {volume} --node NODE`; or add --force if you have a backup, the data may go, or the host is stolen"
-    )))
+/// The refusal to let a node go, by `leave` or by removal, while its data can still be saved.
+pub(crate) fn would_lose(engine: &Engine, vault: &SecretVault, node: NodeId) -> Option<Failure> {
+    let name = node_name(engine, node);
+    // The last member has no node to give its volumes to.
+    let has_others = views::nodes(engine)
+        .iter()
+        .any(|other| other.id != node && other.state != NodeState::Left);
+    let (text, hint) = if let Some(volume) = leaving_with(engine, node).filter(|_| has_others) {
+        (
+            format!("{name} has the data of volume {volume}, which the cluster would lose"),
+            format!(
+                "move it with `dunlin volume move {volume} --node NODE`; or add --force if you have a backup, the data may go, or the host is stolen"
+            ),
+        )
+    } else {
+        let target =
+            target_on(engine, vault, node).filter(|_| engine.health(node).holds_claims())?;
+        (
+            format!("{name} stores the backups of target {target}, which the cluster would lose"),
+            format!(
+                "back up to another target and run `dunlin backup target rm {target}`; or add --force if they may go, or the host is stolen"
+            ),
+        )
+    };
+    Some(Failure(
+        ErrorBody::new(ErrorCode::Refused, text).with_hint(hint),
+    ))
 }
 
 /// A dead leaf counts as alive for more than a minute, so the node gets an empty question.
