@@ -50,6 +50,23 @@ pub fn load(
     load_with(files, paths, (asked, skip), &[], false)
 }
 
+/// Like [`load`], for a version that the cluster has stored. Its objects may have been applied one by one, so some may
+/// refer to others that came later.
+///
+/// # Errors
+/// Those of [`load`], except for such references.
+pub fn load_stored(
+    files: &dyn Files,
+    paths: &[PathBuf],
+    asked: &Asked<'_>,
+) -> Result<Project, Vec<ComposeError>> {
+    match load_with(files, paths, (asked, &[]), &[], true)? {
+        // Going back to a lone Service or Ingress would remove every workload.
+        project if project.services.is_empty() => load(files, paths, asked, &[]),
+        project => Ok(project),
+    }
+}
+
 /// Like [`load`], with the texts of stored objects by the names of their files.
 fn load_with(
     files: &dyn Files,

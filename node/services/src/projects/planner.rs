@@ -157,11 +157,12 @@ fn work() -> Result<Message, Failure> {
             plan(&Sent::unpack(&archive, &query, is_local)?)?.0
         }
         Files::Edited(stored, edit) => {
-            plan(&Sent::kept(
-                detached::edited(stored.map(|kept| *kept), &edit)?,
-                &query,
-            ))?
-            .0
+            let files = detached::edited(stored.map(|kept| *kept), &edit)?;
+            let sent = match edit.files.is_empty() {
+                true => Sent::unedited(files, &query),
+                false => Sent::kept(files, &query),
+            };
+            plan(&sent)?.0
         }
         Files::Commit(checkout) => {
             let kept = checkout.read()?;
@@ -179,7 +180,7 @@ fn work() -> Result<Message, Failure> {
             deployment
         }
         Files::Items(kept) => {
-            let sent = Sent::kept(Editable::new(*kept), &query);
+            let sent = Sent::unedited(Editable::new(*kept), &query);
             return Ok(Message::Items(
                 sent.read(sent.asked().namespace.as_deref())?.items,
             ));

@@ -30,6 +30,8 @@ pub(super) struct Sent {
     withheld: Withheld,
     /// `None` for an archive.
     kept: Option<Kept>,
+    /// Whether the files are a stored version without changes.
+    is_unedited: bool,
     /// The Compose files and env files, if the request names them.
     compose: Vec<PathBuf>,
     env_files: Vec<PathBuf>,
@@ -66,6 +68,7 @@ impl Sent {
             files,
             withheld: Withheld::default(),
             kept: None,
+            is_unedited: false,
             asked: asked.clone(),
         })
     }
@@ -78,6 +81,7 @@ impl Sent {
             files,
             withheld,
             kept: Some(kept.clone()),
+            is_unedited: false,
             compose: kept.compose,
             env_files: kept.env_files,
             facts: Facts {
@@ -93,6 +97,14 @@ impl Sent {
                 namespace: asked.namespace.or(kept.namespace),
                 ..asked
             },
+        }
+    }
+
+    /// Like [`Self::kept`], for a version that the cluster has accepted before.
+    pub(super) fn unedited(files: Editable, asked: &ProjectQuery) -> Self {
+        Self {
+            is_unedited: true,
+            ..Self::kept(files, asked)
         }
     }
 
@@ -124,6 +136,7 @@ impl Sent {
             is_look: false,
         };
         let project = match dunlin_kubernetes::are_manifests(&self.files, &files) {
+            true if self.is_unedited => dunlin_kubernetes::load_stored(&self.files, &files, &asked),
             true => dunlin_kubernetes::load(
                 &self.files,
                 &files,
