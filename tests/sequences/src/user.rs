@@ -203,9 +203,11 @@ impl<C: Cluster> User<'_, C> {
         };
         let (accepts, repeats) = (self.rng.random(), self.rng.random_bool(0.3));
         let again = match (step, steps::front(&mut self.rng, &self.file)) {
-            // The stack deploy uses `--resolve-image never`, so it keeps the old image after a push.
+            // The panel's editor and a stack deploy with `--resolve-image never` keep the old image after a push.
             // Another front would deploy the new image, so the repeat must use the same front.
-            (Step::Deploy(_, front @ Front::Stack { .. }), _) if self.has_pushed => {
+            (Step::Deploy(_, front @ (Front::Panel | Front::Stack { .. })), _)
+                if self.has_pushed =>
+            {
                 Step::Deploy(Edit::Nothing, front)
             }
             (Step::Deploy(..), front) => Step::Deploy(Edit::Nothing, front),
