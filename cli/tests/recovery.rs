@@ -352,6 +352,31 @@ fn a_node_does_not_go_with_the_data_of_a_stopped_service() {
 }
 
 #[test]
+fn a_voter_does_not_take_the_majority_with_it() {
+    let one = Daemon::start("n1", &[]);
+    let [two, three] = ["n2", "n3"].map(|name| Daemon::start(name, &["--join", &one.ticket()]));
+    until("a cluster of three", || {
+        [&one, &two, &three].iter().all(|node| node.sees(3))
+    });
+    let nodes: Vec<serde_json::Value> =
+        serde_json::from_str(&run(&one, "nodes --json").text).expect("JSON");
+    let voters = Vec::from_iter(nodes.iter().map(|node| &node["id"]));
+    let file = serde_json::json!({"services": {"db": {
+        "command": ["sleep", "3600"],
+        "deploy": {"placement": {"constraints": ["node.hostname==n1"]}},
+        "x-dunlin": {"runtime": "process", "singleton": {"voters": voters}},
+    }}});
+    two.deploy(&file.to_string(), &[]).expect(0, &[]);
+    run(&three, "leave").expect(0, &[]);
+    until("both know of it", || one.sees(2) && two.sees(2));
+    let why = ["a majority of its voters only with n2"];
+    run(&two, "leave").expect(6, &why);
+    run(&one, "node rm n2").expect(6, &why);
+    run(&two, "stop default/db").expect(0, &[]);
+    run(&two, "leave").expect(0, &[]);
+}
+
+#[test]
 fn a_node_does_not_leave_with_backups_unnoticed() {
     let one = Daemon::start("n1", &[]);
     let two = Daemon::start("n2", &["--join", &one.ticket()]);

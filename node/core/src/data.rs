@@ -20,9 +20,10 @@ pub mod switch;
 
 use std::collections::BTreeSet;
 
-use dunlin_state::model::{Failover, NodeId, StandbyCopy, VolumeId};
+use dunlin_state::model::{Failover, NodeId, ServiceKey, StandbyCopy, VolumeId};
 
 pub use crate::cluster::volumes::sets;
+use crate::cluster::voters;
 use crate::engine::Engine;
 use crate::planning::standby;
 pub use error::VolumeError;
@@ -80,6 +81,21 @@ pub fn leaving_with(engine: &Engine, node: NodeId) -> Option<VolumeId> {
     lost_with(engine, node)
         .next()
         .filter(|_| engine.health(node).holds_claims())
+}
+
+/// A running strict singleton that has its majority only with this node's vote. Without a majority it stops, and can
+/// replace no voter.
+pub fn needing_vote_of(engine: &Engine, node: NodeId) -> Option<&ServiceKey> {
+    let (cluster, desired) = (engine.cluster(), engine.desired());
+    let votes = |voter: &&NodeId| {
+        engine.health(**voter).holds_claims() && !voters::is_gone(**voter, cluster, desired)
+    };
+    desired.services.iter().find_map(|(key, service)| {
+        let all = &service.spec.policy.voters;
+        let voting = Vec::from_iter(all.iter().filter(votes).copied());
+        (service.running && voting.contains(&node) && voting.len() == all.len() / 2 + 1)
+            .then_some(key)
+    })
 }
 
 /// Whether a global service uses the volume, and has written different data to it on several nodes.

@@ -6,7 +6,7 @@ use dunlin_api::{AuditEntry, AuditList, ErrorBody, ErrorCode, NodeState, Removal
 
 use dunlin_base::streams::StreamRequest;
 use dunlin_base::{Answer, Call, Failure, nodes, views};
-use dunlin_core::data::{failing_over_from, leaving_with, lost_with, node_name};
+use dunlin_core::data::{failing_over_from, leaving_with, lost_with, needing_vote_of, node_name};
 use dunlin_core::engine::Engine;
 use dunlin_data::target_on;
 use dunlin_runtime::SecretVault;
@@ -113,10 +113,10 @@ async fn check_data(context: &Members, node: NodeId, name: &str) -> Answer<()> {
     }
 }
 
-/// The refusal to let a node go, by `leave` or by removal, while its data can still be saved.
+/// The refusal to let a node go, by `leave` or by removal, while the cluster needs its data or its vote.
 pub(crate) fn would_lose(engine: &Engine, vault: &SecretVault, node: NodeId) -> Option<Failure> {
     let name = node_name(engine, node);
-    // The last member has no node to give its volumes to.
+    // The last member has no node to give its volumes and votes to.
     let has_others = views::nodes(engine)
         .iter()
         .any(|other| other.id != node && other.state != NodeState::Left);
@@ -125,6 +125,13 @@ pub(crate) fn would_lose(engine: &Engine, vault: &SecretVault, node: NodeId) -> 
             format!("{name} has the data of volume {volume}, which the cluster would lose"),
             format!(
                 "move it with `dunlin volume move {volume} --node NODE`; or add --force if you have a backup, the data may go, or the host is stolen"
+            ),
+        )
+    } else if let Some(service) = needing_vote_of(engine, node).filter(|_| has_others) {
+        (
+            format!("{service} would stop, since it has a majority of its voters only with {name}"),
+            format!(
+                "wait until its absent voters are back or replaced, or run `dunlin stop {service}`; or add --force if it may stop, or the host is stolen"
             ),
         )
     } else {
