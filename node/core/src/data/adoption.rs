@@ -138,7 +138,7 @@ pub fn nodes(engine: &Engine) -> Vec<NodeId> {
         .collect()
 }
 
-/// An autoscaler asks nobody, so the deploy checks every slot that it may start.
+/// The autoscaler adds replicas without looking for Docker's volumes, so a deploy checks all slots up to its maximum.
 fn most_slots(spec: &ServiceSpec, replicas: u32) -> u32 {
     spec.autoscale.as_ref().map_or(replicas, |scale| scale.max)
 }
