@@ -1,4 +1,4 @@
-//! The load generator for `scripts/bench-proxy`: TCP clients and their backend, on one thread.
+//! The load generator for `tests/bench/scripts/proxy`: TCP clients and their backend, on one thread.
 //!
 //! ```text
 //! load_proxy backend LISTEN                                answers until it is killed

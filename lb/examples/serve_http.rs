@@ -1,4 +1,4 @@
-//! Runs the HTTP proxy alone on one thread, for `scripts/bench-http`:
+//! Runs the HTTP proxy alone on one thread, for `tests/bench/scripts/http`:
 //!
 //! ```text
 //! serve_http HTTP HTTPS PEM BACKEND…   PEM holds a chain and its key; the host bench.test leads to the backends

@@ -1,4 +1,4 @@
-//! The proxy by itself, on one thread for each node, to be measured by `scripts/bench-proxy`:
+//! The proxy by itself, on one thread for each node, to be measured by `tests/bench/scripts/proxy`:
 //!
 //! ```text
 //! serve_proxy local LISTEN BACKEND…   a node with these replicas

@@ -32,7 +32,7 @@ pub struct Bench {
     /// Folder of the other compiled programs.
     pub built: PathBuf,
     pub root: PathBuf,
-    /// Samples from an earlier run of `scripts/soak`, to use instead of a new run.
+    /// Samples from an earlier run of `tests/bench/scripts/soak`, to use instead of a new run.
     pub soak: Option<PathBuf>,
     /// Take few samples: enough for a smoke test and rough figures.
     pub quick: bool,

@@ -24,7 +24,7 @@ struct Args {
     /// Measure nothing; regenerate the page and the plots from the existing samples
     #[arg(long)]
     page: bool,
-    /// For `soak`: the samples of an earlier `scripts/soak`, instead of running it
+    /// For `soak`: the samples of an earlier `tests/bench/scripts/soak`, instead of running it
     #[arg(long, value_name = "CSV")]
     soak: Option<PathBuf>,
     /// The folder of the page, its plots and the samples; the project's `docs/reference` by default

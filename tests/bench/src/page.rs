@@ -161,7 +161,7 @@ fn about(text: &mut String, kind: Kind, taken: &Comparison) {
         true => {
             let samples = samples(&taken.series);
             format!(
-                "From an earlier `scripts/soak`, {samples}, read {date} at commit {commit}; {versions}."
+                "From an earlier `tests/bench/scripts/soak`, {samples}, read {date} at commit {commit}; {versions}."
             )
         }
         false => format!(
@@ -243,7 +243,7 @@ mod tests {
         taken.circumstances.imported = true;
         let mut text = String::new();
         about(&mut text, Kind::Soak, &taken);
-        assert!(text.contains("From an earlier `scripts/soak`"), "{text}");
+        assert!(text.contains("From an earlier `tests/bench/scripts/soak`"), "{text}");
         assert!(!text.contains("load"), "{text}");
     }
 }

@@ -18,7 +18,7 @@ const PLACING: [usize; 3] = [10, 100, 1_000];
 /// Loads, in percent, at which a quick run measures latency. The scripts define those of a full run.
 const FEW_SHARES: (&str, &str) = ("SHARES", "50 90");
 
-/// Compares DNS servers with `scripts/bench-dns`.
+/// Compares DNS servers with `tests/bench/scripts/dns`.
 pub(super) fn names(bench: &Bench, taken: &mut Comparison) -> Result<(), LabError> {
     if let Some(reason) = lacks(&["dnsperf", "unbound"]) {
         taken.skipped.push(reason);
@@ -44,14 +44,14 @@ pub(super) fn names(bench: &Bench, taken: &mut Comparison) -> Result<(), LabErro
     let single = vec![("CLIENTS", "100"), ("OUTSTANDING", "100"), ("SHARES", "")];
     for (load, mut environment) in [("4 sockets", bursts), ("100 sockets", single)] {
         environment.push(("DUNLIN_DNS_SERVER", &server));
-        let said = script(bench, "scripts/bench-dns", &[rounds, seconds], &environment)?;
+        let said = script(bench, "tests/bench/scripts/dns", &[rounds, seconds], &environment)?;
         said.lines().for_each(|line| read_names(line, load, taken));
         expect_some(taken, &said)?;
     }
     Ok(())
 }
 
-/// Parses one output line of `scripts/bench-dns`.
+/// Parses one output line of `tests/bench/scripts/dns`.
 fn read_names(line: &str, load: &str, taken: &mut Comparison) {
     if line.starts_with("round ") {
         for (who, rate, cost) in round_of_names(line) {
@@ -87,10 +87,10 @@ fn round_of_names(line: &str) -> Vec<(&str, f64, f64)> {
     rounds.collect()
 }
 
-/// Limits a quick run of `scripts/bench-proxy` to one other proxy.
+/// Limits a quick run of `tests/bench/scripts/proxy` to one other proxy.
 const QUICK_PEER: (&str, &str) = ("PEERS", "haproxy");
 
-/// Compares proxies with `scripts/bench-proxy`.
+/// Compares proxies with `tests/bench/scripts/proxy`.
 pub(super) fn proxy(bench: &Bench, taken: &mut Comparison) -> Result<(), LabError> {
     if let Some(reason) = lacks(&["openssl"]) {
         taken.skipped.push(reason);
@@ -126,7 +126,7 @@ pub(super) fn proxy(bench: &Bench, taken: &mut Comparison) -> Result<(), LabErro
         if bench.quick {
             environment.extend([FEW_SHARES, QUICK_PEER]);
         }
-        let said = script(bench, "scripts/bench-proxy", &["1", seconds], &environment)?;
+        let said = script(bench, "tests/bench/scripts/proxy", &["1", seconds], &environment)?;
         let mut place = String::new();
         said.lines()
             .for_each(|line| read_proxy(line, &mut place, taken));
@@ -135,7 +135,7 @@ pub(super) fn proxy(bench: &Bench, taken: &mut Comparison) -> Result<(), LabErro
     Ok(())
 }
 
-/// Names in the output of `scripts/bench-proxy`, and names in the results.
+/// Names in the output of `tests/bench/scripts/proxy`, and names in the results.
 const PROXIES: [(&str, &str); 7] = [
     ("dunlin", OWN),
     ("haproxy", "haproxy"),
@@ -146,7 +146,7 @@ const PROXIES: [(&str, &str); 7] = [
     ("quinn alone", "quinn, no proxy"),
 ];
 
-/// Parses one output line of `scripts/bench-proxy`. `place` remembers the current heading for the lines below it.
+/// Parses one output line of `tests/bench/scripts/proxy`. `place` remembers the current heading for the lines below it.
 fn read_proxy(line: &str, place: &mut String, taken: &mut Comparison) {
     let (head, rest) = line.split_once(": ").unwrap_or((line, ""));
     let mut add = |what: &str, unit, at: &str| {
@@ -204,7 +204,7 @@ fn after_open(head: &str) -> String {
         .to_owned()
 }
 
-/// Compares HTTP proxies with `scripts/bench-http`.
+/// Compares HTTP proxies with `tests/bench/scripts/http`.
 pub(super) fn http(bench: &Bench, taken: &mut Comparison) -> Result<(), LabError> {
     if let Some(reason) = lacks(&["nginx", "haproxy", "h2load", "openssl"]) {
         taken.skipped.push(reason);
@@ -221,7 +221,7 @@ pub(super) fn http(bench: &Bench, taken: &mut Comparison) -> Result<(), LabError
     let seconds = if bench.quick { "1" } else { "3" };
     // The proxies differ by a few percent, and single rounds by more.
     for _ in 0..bench.times(12, 1) {
-        let said = script(bench, "scripts/bench-http", &["1", seconds], &environment)?;
+        let said = script(bench, "tests/bench/scripts/http", &["1", seconds], &environment)?;
         said.lines().for_each(|line| read_http(line, taken));
         expect_some(taken, &said)?;
     }
@@ -244,7 +244,7 @@ fn read_http(line: &str, taken: &mut Comparison) {
     }
 }
 
-/// Compares short jobs with `scripts/bench-jobs`.
+/// Compares short jobs with `tests/bench/scripts/jobs`.
 pub(super) fn jobs(bench: &Bench, taken: &mut Comparison) -> Result<(), LabError> {
     if let Some(reason) = lacks(&["nomad", "curl", "python3"]) {
         taken.skipped.push(reason);
@@ -254,7 +254,7 @@ pub(super) fn jobs(bench: &Bench, taken: &mut Comparison) -> Result<(), LabError
     taken.versions.insert("nomad".to_owned(), version);
     let binary = bench.binary.display().to_string();
     for _ in 0..bench.times(3, 1) {
-        let said = script(bench, "scripts/bench-jobs", &[&binary, "100"], &[])?;
+        let said = script(bench, "tests/bench/scripts/jobs", &[&binary, "100"], &[])?;
         for line in said.lines() {
             if let [who, workload, rate] = line.split('\t').collect::<Vec<_>>()[..]
                 && let Ok(rate) = rate.parse()
@@ -267,7 +267,7 @@ pub(super) fn jobs(bench: &Bench, taken: &mut Comparison) -> Result<(), LabError
     Ok(())
 }
 
-/// Compares backups with `scripts/bench-data`.
+/// Compares backups with `tests/bench/scripts/data`.
 pub(super) fn backup(bench: &Bench, taken: &mut Comparison) -> Result<(), LabError> {
     if let Some(reason) = lacks(&["restic", "python3"]) {
         taken.skipped.push(reason);
@@ -278,7 +278,7 @@ pub(super) fn backup(bench: &Bench, taken: &mut Comparison) -> Result<(), LabErr
     let binary = bench.binary.display().to_string();
     let environment = [("DUNLIN", binary.as_str()), ("GIGABYTES", "1")];
     for _ in 0..bench.times(3, 1) {
-        let said = script(bench, "scripts/bench-data", &["backup"], &environment)?;
+        let said = script(bench, "tests/bench/scripts/data", &["backup"], &environment)?;
         said.lines().for_each(|line| read_backup(line, taken));
         expect_some(taken, &said)?;
     }

@@ -1,4 +1,4 @@
-//! The daemons' resource use under sustained load, from the samples of `scripts/soak`.
+//! The daemons' resource use under sustained load, from the samples of `tests/bench/scripts/soak`.
 
 use std::fs;
 use std::path::Path;
@@ -19,14 +19,14 @@ pub(super) fn run(bench: &Bench, taken: &mut Comparison) -> Result<(), LabError>
     let folder = tempfile::tempdir().map_err(|e| LabError::new("make a folder", e))?;
     let samples = folder.path().join("soak.csv");
     let minutes = bench.times(30, 1).to_string();
-    let status = Command::new(bench.root.join("scripts/soak"))
+    let status = Command::new(bench.root.join("tests/bench/scripts/soak"))
         .arg(minutes)
         .arg(&samples)
         .env("DUNLIN", &bench.binary)
         .status()
-        .map_err(|e| LabError::new("run scripts/soak", e))?;
+        .map_err(|e| LabError::new("run tests/bench/scripts/soak", e))?;
     if !status.success() {
-        return Err(LabError::broken("scripts/soak failed"));
+        return Err(LabError::broken("tests/bench/scripts/soak failed"));
     }
     read(&samples, taken)
 }

@@ -142,7 +142,7 @@ impl Engine {
             }
             None => command.args(["unshare", "--mount", "sh", "-c", &prepare, "sh"]),
         };
-        // `scripts/engines` names a program that starts another engine.
+        // `tests/labs/harness/engines` names a program that starts another engine.
         match std::env::var_os("DUNLIN_LAB_ENGINE") {
             Some(other) => command.arg(other).arg(&self.folder),
             None => command

@@ -236,9 +236,14 @@ impl Network {
     }
 }
 
+/// Reads `/proc`, because `/sys` shows the machine's devices even if the lab has a network namespace of its own.
 fn sent(device: &str) -> Result<u64, LabError> {
-    let text = std::fs::read_to_string(format!("/sys/class/net/{device}/statistics/tx_bytes"));
-    let bytes = text.ok().and_then(|text| text.trim().parse().ok());
+    let table = std::fs::read_to_string("/proc/self/net/dev").unwrap_or_default();
+    let counters = table
+        .lines()
+        .find_map(|line| line.trim_start().strip_prefix(device)?.strip_prefix(':'));
+    // Eight columns of received traffic come first.
+    let bytes = counters.and_then(|line| line.split_whitespace().nth(8)?.parse().ok());
     bytes.ok_or_else(|| LabError::broken(format!("{device} has no statistics")))
 }
 

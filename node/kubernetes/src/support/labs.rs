@@ -7,23 +7,28 @@ use dunlin_compose::yaml::Documents;
 use super::*;
 use crate::field::Findings;
 
-macro_rules! scripts {
-    ($($name:literal),*) => { [$(include_str!(concat!("../../../../scripts/", $name))),*] };
+macro_rules! labs {
+    ($($name:literal),*) => { [$(include_str!(concat!("../../../../tests/labs/", $name))),*] };
 }
 
-/// The manifests of `scripts/fields.py`.
-const MANIFESTS: [&str; 7] = scripts!(
-    "manifests/containers.yaml",
-    "manifests/ingresses.yaml",
-    "manifests/jobs.yaml",
-    "manifests/placement.yaml",
-    "manifests/probes.yaml",
-    "manifests/services.yaml",
-    "manifests/updates.yaml"
+/// The manifests of `tests/labs/pods/test_fields.py`.
+const MANIFESTS: [&str; 7] = labs!(
+    "pods/manifests/containers.yaml",
+    "pods/manifests/ingresses.yaml",
+    "pods/manifests/jobs.yaml",
+    "pods/manifests/placement.yaml",
+    "pods/manifests/probes.yaml",
+    "pods/manifests/services.yaml",
+    "pods/manifests/updates.yaml"
 );
 
 /// The labs that compute their manifests, so that only the names of fields can be found in them.
-const SCRIPTS: [&str; 3] = scripts!("pods.py", "pod_rules.py", "charts.py");
+const SCRIPTS: [&str; 4] = labs!(
+    "harness/pods.py",
+    "pods/test_pods.py",
+    "pods/test_lifecycle.py",
+    "pods/test_charts.py"
+);
 
 /// The fields that only those labs run, each line with its section first.
 const IN_SCRIPTS: &str = "\
@@ -99,6 +104,6 @@ fn a_lab_runs_each_honoured_field() {
     let missing = Vec::from_iter(all.filter(|field| !found.contains(field)));
     assert!(
         missing.is_empty(),
-        "add these to scripts/manifests, and check their effect in scripts/fields.py: {missing:?}"
+        "add these to tests/labs/pods/manifests, and check their effect in test_fields.py: {missing:?}"
     );
 }

@@ -93,7 +93,7 @@ pub(super) async fn run(lab: &mut Lab, pace: &Pace, figures: &mut Figures) -> Re
     result.map_err(|error| {
         torture.story.print();
         LabError::broken(format!(
-            "{error}\nagain: scripts/torture --seconds {seconds} --seed {seed} --hosts {hosts}"
+            "{error}\nagain: lab torture --seconds {seconds} --seed {seed} --hosts {hosts}"
         ))
     })
 }

@@ -1,0 +1,66 @@
+"""Conditions, waits and commands. Each raises `Failure` with what it has seen."""
+
+import contextlib
+import subprocess
+import threading
+import time
+from collections.abc import Callable, Iterator
+
+
+class Failure(Exception):
+    pass
+
+
+def require(holds: object, problem: str) -> None:
+    if not holds:
+        raise Failure(problem)
+
+
+def until(what: str, holds: Callable[[], object], seconds: float = 60) -> float:
+    """Returns the seconds it waited."""
+    begun, error = time.monotonic(), ""
+    while time.monotonic() - begun < seconds:
+        try:
+            if holds():
+                return time.monotonic() - begun
+            error = ""
+        except (Failure, OSError) as problem:
+            error = f": {problem}"
+        time.sleep(0.05)
+    raise Failure(f"timed out after {seconds} s waiting until {what}{error}")
+
+
+def run(*words: str, stdin: str = "") -> str:
+    try:
+        done = subprocess.run(words, input=stdin, capture_output=True, text=True, timeout=60)
+    except subprocess.TimeoutExpired as error:
+        raise Failure(str(error)) from None
+    require(done.returncode == 0, f"`{' '.join(words)}` failed: {done.stderr.strip()}")
+    return done.stdout
+
+
+def report(what: str, figure: str) -> None:
+    print(f"  {what:<66} {figure}", flush=True)
+
+
+@contextlib.contextmanager
+def repeating(action: Callable[[], object], pause: float) -> Iterator[None]:
+    """Repeats the action in the background. Its first error ends that, and is raised after the block."""
+    done, errors = threading.Event(), []
+
+    def repeat() -> None:
+        try:
+            while not done.wait(pause):
+                action()
+        except (Failure, OSError) as error:
+            errors.append(error)
+
+    thread = threading.Thread(target=repeat, daemon=True)
+    thread.start()
+    try:
+        yield
+    finally:
+        done.set()
+        thread.join(5)
+        if errors:
+            raise Failure(f"{action.__name__}: {errors[0]}")

@@ -1,0 +1,1 @@
+"""Seeded sequences of commands and faults on a service with data."""

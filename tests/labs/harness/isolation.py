@@ -1,0 +1,125 @@
+"""Gives a lab process, mount and network namespaces of its own.
+
+So no packet leaves a lab, no process or mount outlives it, and several labs can run at once.
+"""
+
+import ctypes
+import os
+import re
+import signal
+import sys
+import tempfile
+import traceback
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+from typing import NoReturn
+from unittest import SkipTest
+
+from harness import machine
+from harness.checks import Failure, run
+from harness.network import CLONE_NEWNET, LIBC
+from harness.options import OPTIONS
+
+CLONE_NEWNS, CLONE_NEWPID = 0x20000, 0x20000000
+PR_SET_PDEATHSIG = 1
+# These variables would lead a lab's programs to the user's own cluster, engine or proxy.
+FOREIGN = re.compile(
+    r"DUNLIN_(HOST|TOKEN|TICKET|CONTEXT|NAMESPACE|DATA_DIR|NO_UPGRADES)|DOCKER_(HOST|CONTEXT)|(?i:\w+_proxy)"
+)
+
+
+def check(status: int) -> None:
+    if status:
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+
+
+def prepare_machine() -> None:
+    os.environ["PATH"] += ":/usr/sbin:/sbin"
+    machine.need('test "$(id -u)" = 0', "needs root")
+    machine.install(*machine.BASICS)
+    machine.need("unshare --net --mount --pid --fork ip link add type veth", "needs network namespaces")
+
+
+def fork(action: Callable[[], int]) -> int:
+    """Returns the id of a process that ends with the action's result, and without the parent's cleanup."""
+    sys.stdout.flush()
+    if child := os.fork():
+        return child
+    status = 1
+    try:
+        status = action()
+    except BaseException:
+        traceback.print_exc()
+    finally:
+        sys.stdout.flush()
+        os._exit(status)
+
+
+def supervise(action: Callable[[], int]) -> int:
+    """Runs as process 1, which reaps orphans. When it ends, the kernel ends all other processes of the lab."""
+    signal.signal(signal.SIGTERM, signal.SIG_DFL)
+    check(LIBC.prctl(PR_SET_PDEATHSIG, signal.SIGKILL))
+    check(LIBC.unshare(CLONE_NEWNS))
+    run("mount", "--make-rprivate", "/")
+    run("mount", "-t", "proc", "proc", "/proc")
+    lab = fork(action)
+    while (ended := os.wait())[0] != lab:
+        pass
+    return ended[1] != 0
+
+
+def isolated(action: Callable[[], int]) -> bool:
+    """Runs the action in new process and mount namespaces, with a new `OPTIONS.work`. Returns whether it gave 0."""
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    # /tmp may be in memory, and engines need a disk.
+    with tempfile.TemporaryDirectory(prefix="dunlin-", dir="/var/tmp", ignore_cleanup_errors=True) as work:
+        OPTIONS.work = Path(work)
+        with open("/proc/self/ns/pid") as own:
+            check(LIBC.unshare(CLONE_NEWPID))
+            first = fork(lambda: supervise(action))
+            check(LIBC.setns(own.fileno(), CLONE_NEWPID))
+        try:
+            return os.waitpid(first, 0)[1] == 0
+        except KeyboardInterrupt:
+            os.kill(first, signal.SIGKILL)
+            os.waitpid(first, 0)
+            raise
+
+
+def leave_network() -> None:
+    """Moves an isolated process to a new network namespace, which is named `internet`."""
+    for name in list(filter(FOREIGN.fullmatch, os.environ)):
+        del os.environ[name]
+    check(LIBC.unshare(CLONE_NEWNET))
+    run("mount", "-t", "tmpfs", "run", "/run")
+    run("ip", "netns", "attach", "internet", str(os.getpid()))
+    run("ip", "link", "set", "lo", "up")
+
+
+def ends_of_logs() -> dict[str, str]:
+    logs = sorted(OPTIONS.work.glob("*.log"))
+    return {log.name: "\n".join(log.read_text(errors="replace").splitlines()[-25:]) for log in logs}
+
+
+def benchmark(*measurements: Callable[[], object], prepare: Callable[[], object] = tuple) -> NoReturn:
+    """The main function of a benchmark. `prepare` has the machine's network, and each measurement is isolated."""
+
+    def measure(measurement: Callable[[], object]) -> int:
+        leave_network()
+        os.chdir(OPTIONS.work)
+        try:
+            measurement()
+        except Failure as failure:
+            for name, end in ends_of_logs().items():
+                print(f"--- {name}\n{end}", file=sys.stderr)
+            print(f"error: {failure}", file=sys.stderr)
+            return 1
+        return 0
+
+    try:
+        prepare_machine()
+        prepare()
+    except SkipTest as lack:
+        sys.exit(f"error: this benchmark {lack}")
+    sys.exit(not all(isolated(partial(measure, each)) for each in measurements))

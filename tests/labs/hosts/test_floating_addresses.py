@@ -1,0 +1,74 @@
+"""A floating address follows the nodes that live."""
+
+import json
+import time
+
+from harness.checks import report, until
+from harness.floating import V4, V6, form, holders, serves
+from harness.hosts import Host, all_alive
+
+NO_REPORTS = """table inet late {
+  chain in { type filter hook input priority 0; th dport 7401 drop; th sport 7401 drop; }
+  chain out { type filter hook output priority 0; th dport 7401 drop; th sport 7401 drop; }
+}"""
+
+
+def test_address() -> None:
+    """one node holds an address through a drain, two partitions and a dead daemon; an address in use is refused"""
+    hosts, client, port = form()
+    for host in hosts:
+        # A network that passes ARP, and delivers only the addresses that it knows.
+        host.nft("table inet cloud { chain c { type filter hook input priority 0; ip daddr 192.168.1.70 drop; }; }")
+    hosts[0].refuses("does not reach", "address", "add", "192.168.1.70")
+    hosts[0].ip("addr add 2001:db8:7::1/128 dev wan", "route add 2001:db8:7::/64 dev wan")
+    for verb in "add", "rm":
+        hosts[0].ask("address", verb, "2001:db8:7::50")
+    first = hosts[0]
+    for wrong, why in ("192.168.1.13", "in use by the device"), ("2001:db8::4", "in use by the device"):
+        first.refuses(why, "address", "add", wrong)
+    first.refuses("in use by node b", "address", "add", "192.168.1.11")
+    first.refuses("no live node", "address", "add", "192.168.2.50")
+    for each in V4, V6:
+        first.ask("address", "add", each)
+
+    def settled(what: str, without: Host | None = None) -> Host:
+        def holds(each: str) -> bool:
+            found = holders(hosts, each)
+            return len(found) == 1 and found != [without] and bool(serves(client, each, port))
+
+        report(f"one holder serves {what} after", f"{until(what, lambda: holds(V4) and holds(V6), 20):.1f} s")
+        return holders(hosts, V4)[0]
+
+    def partition(is_short: bool) -> Host:
+        [old] = holders(hosts, V6)
+        port_of = f"link set port{10 + hosts.index(old)}"
+        first.router.ip(f"{port_of} nomaster")
+        until("both sides hold it", lambda: len(holders(hosts, V6)) == 2 and serves(client, V6, port))
+        present = ("alive",) if is_short else ("alive", "suspect")
+        until("the lone host knows it", lambda: sum(node["state"] in present for node in old.nodes().values()) == 1)
+        # As a client has it that was on the lone host's side.
+        client.ip(f"neigh replace {V6} lladdr {old.sh('ip -brief link show wan').split()[2]} dev wan nud reachable")
+        if is_short:
+            old.nft(NO_REPORTS)
+        first.router.ip(f"{port_of} master lan")
+        if is_short:
+            # Membership recovers at once, while connections may wait this long for their next retransmission.
+            time.sleep(3)
+            old.nft("delete table inet late")
+        new = settled(f"when a {'short' if is_short else 'long'} partition has healed", without=old)
+        all_alive(*hosts)
+        return new
+
+    settled("the new addresses")
+    old = partition(is_short=True)
+    first.ask("drain", old.name)
+    settled("in a drain", without=old)
+    first.ask("uncordon", old.name)
+    old = partition(is_short=False)
+    old.daemon.kill()
+    new = settled("when the daemon is dead", without=old)
+    old.start()
+    until("it stands by again", lambda: old.name in json.loads(new.ask("address", "ls", "--json"))[0]["standbys"])
+    until("the list agrees", lambda: json.loads(new.ask("address", "ls", "--json"))[0]["holders"] == [new.name])
+    new.ask("address", "rm", V4)
+    until("the address is released", lambda: not holders(hosts, V4))

@@ -1,0 +1,115 @@
+"""A host shuts down in order."""
+
+import json
+import os
+import signal
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from harness.checks import require, until
+from harness.hosts import found, output, public
+from harness.images import form
+from harness.options import OPTIONS
+from harness.services import replicas
+
+# The application says farewell to the database by its name. The database needs longer than Docker's default grace.
+SHOP = """services:
+  db:
+    image: local/tools
+    stop_signal: SIGUSR1
+    stop_grace_period: 60s
+    volumes: [data:/data]
+    command:
+      - sh
+      - -c
+      - trap 'echo signal >>/data/log; sleep 11; echo clean >>/data/log; exit 0' USR1; httpd -h /etc; sleep 999 & wait
+  app:
+    image: local/tools
+    depends_on: [db]
+    volumes: [data:/data]
+    command:
+      - sh
+      - -c
+      - trap 'sleep 1; wget -qO- db/hosts && echo farewell >>/data/log; exit 0' TERM; httpd; sleep 999 & wait
+volumes: {data: {}}
+"""
+
+
+def shut_down(former: str | None) -> None:
+    one, two = public("one"), public("two")
+    one.binary = former or one.binary
+    form([one, two], [one])
+    one.compose(SHOP)
+    if former:
+        one.binary = OPTIONS.binary
+        one.restart()
+        until("the containers are adopted", lambda: len(one.replicas()) == 2)
+    else:
+        grace = one.docker("inspect", "--format={{.Config.StopTimeout}}", replicas(one)["db"]["workload"])
+        require(grace == "60\n", f"the engine would give the database {grace}")
+    one.ask("systemd", "shutdown")
+    log = (OPTIONS.work / "one/volumes/p/p_data/log").read_text().split()
+    require(log == ["farewell", "signal", "clean"], f"the services have logged {log}")
+    require(not one.docker("ps", "--quiet"), "a container still runs")
+    one.daemon.terminate()
+    one.daemon.wait()
+    require(not (OPTIONS.work / "one/listeners.sock").exists(), "a holder keeps the data disk busy")
+    until("the peer knows why", lambda: "since it was shut down" in output(two, "status"))
+    one.restart()
+    until("both services run again", lambda: len(one.replicas()) == 2)
+
+
+@pytest.mark.docker
+@pytest.mark.also("runtimes")
+def test_shutdown() -> None:
+    """a shutdown stops containers in order, with their signals, grace and names; a supervisor survives SIGTERM"""
+    shut_down(None)
+    found(lone := public("lone"))
+    notes = OPTIONS.work / "notes"
+    script = f"trap 'sleep 1; echo clean >{notes}; exit 0' TERM; echo $$ $PPID >{notes}; sleep 999 & wait"
+    lone.ask("run", "--name", "db", "--", "sh", "-c", script)
+    until("the process runs", notes.read_text)
+    process, supervisor = notes.read_text().split()
+    require(int(Path(f"/proc/{process}/oom_score_adj").read_text()) >= 0, "a replica is protected like the daemon")
+    lone.daemon.terminate()
+    lone.daemon.wait()
+    os.kill(int(supervisor), signal.SIGTERM)
+    until("the process ends cleanly", lambda: notes.read_text() == "clean\n")
+    lone.start()
+    until("it runs again", lambda: notes.read_text() != "clean\n")
+
+
+@pytest.mark.long
+@pytest.mark.also("data")
+def test_slow_stop() -> None:
+    """a shutdown brings the last writes to all standby copies, although one database outlasts the handover"""
+    one, two, three = public("one"), public("two"), public("three")
+    ticket, stops = found(one), {"a": 65, "b": 0}
+    script = "trap 'sleep %d; touch $$DUNLIN_VOLUME_%s/last; exit' TERM; sleep 999 & wait"
+    common = {"stop_grace_period": "2m", "x-dunlin": {"runtime": "process"}}
+    services = {
+        name: {"command": ["sh", "-c", script % (seconds, name.upper())], "volumes": [f"{name}:/data"], **common}
+        for name, seconds in stops.items()
+    }
+    volumes = dict.fromkeys(stops, {"x-dunlin": {"standby": {"copies": 1, "every": "1h"}}})
+    one.compose(json.dumps({"services": services, "volumes": volumes}))
+    for host in two, three:
+        host.start("--join", ticket)
+    until(
+        "both have copies", lambda: all(each.get("standbys") for each in json.loads(one.ask("volume", "ls", "--json")))
+    )
+    subprocess.run([OPTIONS.binary, "--host", one.api, "systemd", "shutdown"], check=True, timeout=300)
+    one.power_off()
+    until("both run elsewhere", lambda: {name for name, node, _ in two.replicas() if node != "one"} == set(stops))
+    for name, node, _ in two.replicas():
+        require((OPTIONS.work / node / f"volumes/p/p_{name}/last").exists(), f"{name} lacks its last write")
+
+
+@pytest.mark.long
+@pytest.mark.docker
+@pytest.mark.also("upgrade")
+def test_former_stop(older: str) -> None:
+    """a shutdown gives containers of the former release their grace too"""
+    shut_down(older)

@@ -1,0 +1,221 @@
+"""The package is installed in a virtual machine with systemd."""
+
+import os
+import shlex
+import shutil
+import subprocess
+import time
+from pathlib import Path
+
+import pytest
+
+from harness.checks import Failure, report, require, until
+from harness.options import CACHE, OPTIONS, TOP
+from harness.services import READER
+
+GUESTS = Path(__file__).with_name("guests")
+# Raise the number when `guests make` changes.
+DISK = CACHE / "guest-1"
+PATIENCE = 900
+
+# The image has only links into the host's /usr. The writer's last row needs the database's name during the shutdown,
+# and its first stop outlasts the unit's timeout.
+SHOP = """x-host: &host
+  image: local/links
+  environment: {PATH: "/usr/lib/postgresql/15/bin:/usr/bin", PGDATA: /data/pg, PGUSER: postgres, PGHOST: db}
+  stop_grace_period: 3m
+services:
+  db:
+    <<: *host
+    stop_signal: SIGINT
+    volumes: [/usr:/usr:ro, data:/data]
+    command:
+      - sh
+      - -ec
+      - |
+        own='setpriv --reuid=postgres --regid=postgres --clear-groups'
+        chown postgres /data
+        [ -e $$PGDATA ] || { $$own initdb; echo 'host all all all trust' >>$$PGDATA/pg_hba.conf; }
+        exec $$own postgres -h '*' -k '' 2>>/data/log
+  writer:
+    <<: *host
+    depends_on: [db]
+    volumes: [/usr:/usr:ro]
+    command:
+      - sh
+      - -c
+      - |
+        trap '[ -e /stopped ] || sleep 95; touch /stopped; psql -c "insert into rows values (-1)"; exit' TERM
+        until psql -c 'create table if not exists rows (n int)'; do sleep 5; done
+        while :; do printf '%s\\n' 'insert into rows values (0) \\watch 0.5' | psql -q >/dev/null; sleep 3; done &
+        wait
+  process:
+    command: [sh, -c, 'trap "sleep 3; touch /root/clean; exit" TERM; sleep 9999 & wait']
+    x-dunlin: {runtime: process}
+volumes: {data: {}}
+"""
+
+
+@pytest.fixture(scope="session")
+def disk() -> None:
+    subprocess.run(["cargo", "fetch", "--locked", "--quiet"], cwd=TOP, check=True)
+    if (DISK / "root").exists() or not (DISK / "disk").exists():
+        shutil.rmtree(DISK, ignore_errors=True)
+        subprocess.run(["unshare", "--mount", GUESTS, "make", DISK], check=True)
+
+
+def guests(order: str, *words: str, seconds: int = PATIENCE) -> str:
+    command = [str(GUESTS), order, str(OPTIONS.work), "box", *words]
+    try:
+        done = subprocess.run(command, capture_output=True, text=True, timeout=seconds)
+    except subprocess.TimeoutExpired as error:
+        raise Failure(str(error)) from None
+    require(done.returncode == 0, f"{order} {words}: {done.stdout}{done.stderr}")
+    return done.stdout.strip()
+
+
+def sh(script: str) -> str:
+    return guests("run", f"set -e; export HOME=/root; cd; {script}")
+
+
+def soon(condition: str) -> None:
+    sh(f"for _ in $(seq 60); do if {condition}; then exit; fi; sleep 3; done >/dev/null 2>&1; dunlin ps; {condition}")
+
+
+def sql(query: str) -> str:
+    return f"dunlin exec writer -- psql -Atc {shlex.quote(query)}"
+
+
+def wait_for_boot(earlier: str = "") -> None:
+    until(
+        "it has booted", lambda: guests("run", "cat /proc/sys/kernel/random/boot_id", seconds=20) != earlier, PATIENCE
+    )
+    sh("systemctl is-system-running --wait || true")
+
+
+def boot() -> None:
+    guests("start", "-m", "1536")
+    wait_for_boot()
+
+
+def install() -> None:
+    for name in "disk", "kernel", "initrd":
+        (OPTIONS.work / name).symlink_to(DISK / name)
+    (files := OPTIONS.work / "files").mkdir()
+    (files / "compose.yaml").write_text(SHOP)
+    for version in "1", "2":
+        words = ["--binary", OPTIONS.binary, "--out", files, "--version", version, "--fast", "deb"]
+        subprocess.run([TOP / "scripts/package", *words], check=True, stdout=subprocess.DEVNULL)
+    boot()
+    subprocess.run(["nsenter", "--net=/run/netns/dunlin-guests", "busybox", "httpd", "-h", files], check=True)
+    sh(
+        "curl -fsS --retry 9 --retry-all-errors -O 'http://10.77.0.1/{compose.yaml,dunlin_1_amd64.deb,dunlin_2_amd64.deb}'"
+    )
+    # The data has a disk of its own, and a drop-in names the program of an earlier `dunlin install`.
+    sh("""mkdir -p /srv/disk /var/lib/dunlin /etc/dunlin /etc/systemd/system/dunlin.service.d
+        echo '/srv/disk /var/lib/dunlin none bind,nofail' >>/etc/fstab
+        echo 'DUNLIN_FLAGS=--label rack=7' >/etc/dunlin/environment
+        printf '[Service]\\nExecStartPre=/usr/local/bin/dunlin --version' >/etc/systemd/system/dunlin.service.d/own.conf
+        dpkg-deb --extract dunlin_1_amd64.deb unpacked; unpacked/usr/bin/dunlin install
+        dpkg --install dunlin_1_amd64.deb
+        test ! -e /etc/systemd/system/dunlin.service; test -e /srv/disk/node.key; test -s /etc/dunlin/data-disk
+        dunlin node inspect box | grep rack
+        grep -x -- -500 /proc/$(systemctl show --value -p MainPID dunlin)/oom_score_adj
+        tar -C / -c bin lib lib64 etc/passwd etc/group | docker import - local/links
+        dunlin deploy -p shop --timeout 10m""")
+    soon(sql("select n from rows") + " | grep 0")
+
+
+def reboot() -> None:
+    wait_for_boot(sh("cat /proc/sys/kernel/random/boot_id; systemd-run --quiet --on-active=5 systemctl reboot"))
+    soon(sql("select 1"))
+    log = sh("cat /var/lib/dunlin/volumes/shop/shop_data/log")
+    require("database system is shut down" in log and "recovery" not in log, f"PostgreSQL has logged: {log}")
+    require(sh(sql("select min(n) from rows")) == "-1", "the writer lost its database, or its grace period")
+    sh("rm clean")
+    require("target is busy" not in sh("journalctl --boot -1 -t umount"), "the data disk could not be unmounted")
+
+
+def power_cut() -> None:
+    sh(f"""sync; sysctl vm.dirty_writeback_centisecs=0 vm.dirty_expire_centisecs=360000
+        {sql("insert into rows values (42)")}
+        echo sesame | dunlin secret create password -
+        echo '{READER}' >late.yaml; dunlin deploy --detach -p late -f late.yaml""")
+    guests("cut")
+    # As on a Raspberry Pi, for the next step.
+    os.environ["KERNEL_FLAGS"] = "cgroup_disable=memory"
+    boot()
+    # The deployed file is the control: the cut has lost it, so nothing but Dunlin's own sync has saved the deploy.
+    sh("test ! -s late.yaml")
+    soon(sql("select max(n) from rows") + " | grep -x 42")
+    soon("dunlin exec reader -- sh -c 'cat $DUNLIN_SECRETS_DIR/password' | grep sesame")
+
+
+def ignored_limit() -> None:
+    sh("dunlin run --detach --name small --memory 32M -v /usr:/usr:ro local/links sleep 9999")
+    soon("dunlin status | grep -i 'memory limit'")
+    sh("dunlin doctor | grep cgroup_enable; dunlin rm small")
+
+
+def networkd() -> None:
+    sh("""printf '[Match]\\nName=lo\\n[Network]\\nAddress=10.78.0.1/32\\n' >/etc/systemd/network/lo.network
+        networkctl reload; systemctl restart systemd-networkd""")
+    # Debian 12's networkd spares the routes of `lo`; that of Debian 13 removes them.
+    sh("ip route flush table local proto 93")
+    soon("journalctl -u dunlin | grep 'removed a route'")
+    soon(sql("select 1"))
+
+
+def nftables() -> None:
+    sh("systemctl restart nftables; dunlin doctor | grep NAT; systemctl restart docker")
+    soon(sql("select 1"))
+    sh("dunlin doctor | grep 'test packets *ok'")
+
+
+def ufw() -> None:
+    sh("ufw --force enable; dunlin doctor | grep 'ufw allow'; dunlin doctor --fix")
+    sh(sql("select 1"))
+
+
+def out_of_memory() -> None:
+    sh("dunlin run --detach --name hog --memory 32M -v /usr:/usr:ro local/links tail /dev/zero")
+    soon("dunlin ps hog | grep -i 'OOM'")
+    sh("dunlin rm hog")
+
+
+def upgrade() -> None:
+    before = sh(started := sql("select pg_postmaster_start_time()"))
+    sh("dunlin upgrade ./dunlin_2_amd64.deb; dpkg-query --show dunlin | grep -w 2")
+    soon(started)
+    require(sh(started) == before, "the upgrade has restarted the database")
+
+
+def reinstall() -> None:
+    sh("""dpkg --remove dunlin; test -z "$(docker ps --quiet)"; test -e clean
+        tail -1 /var/lib/dunlin/volumes/shop/shop_data/log | grep 'is shut down'
+        dpkg --install dunlin_2_amd64.deb; systemctl is-enabled dunlin""")
+    soon(sql("select max(n) from rows") + " | grep -x 42")
+
+
+def purge() -> None:
+    sh("""rm clean; systemctl stop dunlin; pgrep postgres; dpkg --purge dunlin; test -z "$(docker ps --quiet)"
+        test -e clean; test ! -e /etc/dunlin; test ! -L /usr/local/bin/dunlin; test -d /srv/disk/volumes/shop""")
+
+
+@pytest.mark.long
+@pytest.mark.debian
+@pytest.mark.alone
+@pytest.mark.packages(
+    "qemu-system-x86_64:qemu-system-x86", "qemu-img:qemu-utils", "mmdebstrap:mmdebstrap", "busybox:busybox-static"
+)
+def test_booted(optimized: None, disk: None) -> None:
+    """a virtual machine with the package and PostgreSQL: reboot, power cut, firewalls, OOM, upgrade, removal"""
+    boots = install, out_of_memory, reboot, power_cut, ignored_limit
+    for step in *boots, networkd, nftables, ufw, upgrade, reinstall, purge:
+        begun = time.monotonic()
+        try:
+            step()
+        except Failure:
+            (OPTIONS.work / "journal.log").write_text(guests("run", "journalctl -u dunlin -o cat", seconds=60))
+            raise
+        report(step.__name__.replace("_", " "), f"{time.monotonic() - begun:.0f} s")
