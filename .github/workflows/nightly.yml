@@ -15,7 +15,7 @@ jobs:
       - uses: actions/checkout@v4
         with: { fetch-depth: 0, persist-credentials: false }
       # The labs need root.
-      - run: sudo env "PATH=$PATH" "HOME=$HOME" scripts/test --all --jobs 2
+      - run: sudo env "PATH=$PATH" "HOME=$HOME" scripts/test --all
       - uses: actions/upload-artifact@v4
         if: failure()
         with: { name: test-logs, path: target/test-logs }

@@ -53,19 +53,22 @@ class Record:
 class History:
     folder: Path
 
+    def file(self, name: str, suffix: str) -> Path:
+        return self.folder / f"{name.replace('/', '.')}.{suffix}"
+
     def log(self, name: str) -> Path:
-        return self.folder / f"{name}.log"
+        return self.file(name, "log")
 
     def get(self, name: str) -> Record | None:
         try:
-            stored = json.loads((self.folder / f"{name}.json").read_text())
+            stored = json.loads(self.file(name, "json").read_text())
             return Record(stored["revision"], stored["seconds"], Result(**stored["result"]))
         except (FileNotFoundError, ValueError, KeyError, TypeError):
             # A record that a power cut has torn only makes its part run again.
             return None
 
     def put(self, name: str, record: Record) -> None:
-        (self.folder / f"{name}.json").write_text(json.dumps(asdict(record)))
+        self.file(name, "json").write_text(json.dumps(asdict(record)))
 
     def passed_on(self, name: str, revisions: set[str]) -> Record | None:
         record = self.get(name)

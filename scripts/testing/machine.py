@@ -13,37 +13,17 @@ from pathlib import Path
 
 from parts import Problem
 
-PACKAGES = """labs dig:bind9-dnsutils pebble:pebble restic:restic chromium:chromium npm:npm curl:curl pip3:python3-pip
+PACKAGES = """labs dig:bind9-dnsutils pebble:pebble restic:restic curl:curl
     /usr/lib/openssh/sftp-server:openssh-sftp-server"""
-PACKAGES_OF_LONG_PARTS = "/usr/lib/postgresql/*/bin/pgbench:postgresql"
 
-# For each need, the lines of sh that have to succeed, with the reason for skipping a part if one fails.
-NET = {
-    'test "$(id -u)" = 0': "needs root",
-    "command -v ip": "needs iproute2",
-    "unshare --net --mount ip link add type veth": "needs network namespaces",
+# For each need, the lines of sh that have to succeed, with the reason for skipping a part if one fails. A lab checks
+# its further needs itself.
+NAMESPACES = {
+    'test "$(id -u)" = 0': "needs root, to make network namespaces",
+    "unshare --net --mount ip link add type veth": "needs iproute2 and network namespaces",
 }
-ENGINE = {
-    "docker version": "needs a container engine",
-    'path=$(command -v busybox) && ! ldd "$path"': "needs a static busybox",
-}
-CHECKS = {
-    "net": NET,
-    "docker": NET | ENGINE,
-    "browser": {"command -v chromium": "needs chromium"},
-    "conda": {"command -v micromamba": "needs micromamba, to install programs of conda-forge"},
-    "debian": {"grep -x ID=debian /etc/os-release": "needs Debian"},
-    "former": {"scripts/former --commit": "needs the former release's commit; run `git fetch --unshallow`"},
-    **{
-        need: {
-            f'test -d "$(rustc --print target-libdir --target {target})"': f"needs Rust's target {target}",
-            "dpkg --compare-versions $(uname -r) ge 6.7": "needs Linux 6.7, to register qemu in a namespace",
-        }
-        for need, target in (("arm", "aarch64-unknown-linux-gnu"), ("armhf", "armv7-unknown-linux-gnueabihf"))
-    },
-    "cpu": {},
-    "alone": {},
-}
+CHECKS = {"lab": NAMESPACES, "root": NAMESPACES | {"grep -x ID=debian /etc/os-release": "needs Debian"}}
+ENGINE = "docker version", 'path=$(command -v busybox) && ! ldd "$path"'
 
 
 def succeeds(line: str) -> bool:
@@ -52,11 +32,11 @@ def succeeds(line: str) -> bool:
 
 @functools.cache
 def lacks(need: str) -> str:
-    return next((reason for line, reason in CHECKS[need].items() if not succeeds(line)), "")
+    return next((reason for line, reason in CHECKS.get(need, {}).items() if not succeeds(line)), "")
 
 
-def install(*, long: bool) -> None:
-    subprocess.run(["scripts/install", *PACKAGES.split(), *([PACKAGES_OF_LONG_PARTS] if long else [])], check=True)
+def install() -> None:
+    subprocess.run(["scripts/install", *PACKAGES.split()], check=True)
 
 
 @contextlib.contextmanager

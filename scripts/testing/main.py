@@ -1,9 +1,9 @@
-"""Runs the tests and labs of tests/list.txt, and ends with a summary: passed, failed, skipped and why.
+"""Runs the parts of tests/list.txt and the labs, and ends with a summary: passed, failed, skipped and why.
 
   scripts/test             the parts that CI runs
-  scripts/test data pods   these subjects with their long parts; the name of a part selects that part
+  scripts/test data pods   these subjects with their long parts; a name selects one part or lab
   scripts/test --all       all parts that have not yet passed on these sources, so it continues a stopped run
-  scripts/test --list      the parts, their subjects and durations, and what has passed on which commit
+  scripts/test --list      the parts and their subjects, and what has passed on which commit in what time
 
 As root on Debian, it installs missing packages and starts a Docker engine for the run. A test that lacks root, an
 engine or a program is skipped. Logs and results are in target/test-logs; delete that folder to start --all anew.
@@ -19,6 +19,7 @@ import subprocess
 import sys
 from pathlib import Path
 
+import labs
 import machine
 import report
 from history import History, Record, commits_since, revision
@@ -33,7 +34,7 @@ def arguments() -> argparse.Namespace:
     parser.add_argument("--all", action="store_true", help="run what has not passed; with subjects, only theirs")
     parser.add_argument("--since", metavar="COMMIT", help="as --all, and keep what passed on this or a later commit")
     parser.add_argument("--list", action="store_true", help="run nothing")
-    parser.add_argument("--jobs", type=int, default=1, metavar="N", help="labs at once [1]")
+    parser.add_argument("--jobs", type=int, default=2, metavar="N", help="labs at once [2]")
     parser.add_argument("--no-lab", action="store_true", help="skip the labs, which create network namespaces")
     # Accepted for older callers: every run includes the tests of the benchmark program.
     parser.add_argument("--bench", action="store_true", help=argparse.SUPPRESS)
@@ -47,7 +48,7 @@ def arguments() -> argparse.Namespace:
 
 
 def reason_to_skip(part: Part, options: argparse.Namespace) -> str:
-    if options.no_lab and {"net", "docker"} & set(part.needs):
+    if options.no_lab and {"lab", "root"} & set(part.needs):
         return "--no-lab was given"
     return next(filter(None, map(machine.lacks, part.needs)), "")
 
@@ -72,7 +73,7 @@ def run(listed: list[Part], chosen: list[Part], history: History, options: argpa
     if len(records) == len(chosen):
         print("all parts have passed before")
         return report.summary(chosen, records, history)
-    machine.install(long=any(part.is_long for part in chosen))
+    machine.install()
     programs = machine.build()
     tests = assign(listed, (f"{name}::{test}" for name in sorted(programs) for test in programs[name].tests()))
     with machine.engine(history.log("dockerd")):
@@ -101,7 +102,7 @@ def main() -> int:
     history = History(Path(os.environ.get("CARGO_TARGET_DIR", "target"), "test-logs"))
     os.environ["PYTHONUNBUFFERED"] = "1"
     try:
-        listed = parse(LIST.read_text())
+        listed = parse(LIST.read_text()) + labs.collect()
         chosen = select(listed, options.words) or [p for p in listed if options.all or options.list or not p.is_long]
         if options.list:
             signal.signal(signal.SIGPIPE, signal.SIG_DFL)

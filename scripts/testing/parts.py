@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 LIST = Path("tests/list.txt")
-NEEDS = {"net", "docker", "browser", "debian", "conda", "former", "arm", "armhf", "cpu", "alone"}
+NEEDS = {"root", "cpu"}
 
 
 class Problem(Exception):
@@ -18,7 +18,6 @@ class Part:
     name: str
     subjects: tuple[str, ...]
     is_long: bool
-    seconds: int
     needs: tuple[str, ...]
     # Of the Rust tests that belong to this part.
     prefixes: tuple[str, ...]
@@ -32,11 +31,11 @@ def parse(text: str) -> list[Part]:
         if not line.strip() or line.startswith("#"):
             continue
         place = f"{LIST}, line {number}"
-        match line.split(None, 5):
-            case [name, subjects, "ci" | "long" as when, seconds, needs, command] if seconds.isdecimal():
+        match line.split(None, 4):
+            case [name, subjects, "ci" | "long" as when, needs, command]:
                 needed = () if needs == "-" else tuple(needs.split(","))
             case _:
-                raise Problem(f"{place}: expected a name, subjects, ci or long, seconds, needs and a command")
+                raise Problem(f"{place}: expected a name, subjects, ci or long, needs and a command")
         if unknown := set(needed) - NEEDS:
             raise Problem(f"{place}: unknown need '{unknown.pop()}'; the needs are {', '.join(sorted(NEEDS))}")
         if any(part.name == name for part in parts):
@@ -46,15 +45,21 @@ def parse(text: str) -> list[Part]:
         if {";", "&", "&&", "|", "||"} & set(shlex.shlex(command, posix=True, punctuation_chars=True)):
             raise Problem(f"{place}: expected one command; put several into `sh -ec '...'`")
         prefixes = tuple(tests.split()[1:])
-        parts.append(Part(name, tuple(subjects.split(",")), when == "long", int(seconds), needed, prefixes, command))
+        parts.append(Part(name, tuple(subjects.split(",")), when == "long", needed, prefixes, command))
     return parts
 
 
+def short_names(name: str) -> set[str]:
+    """`git/pushes[podman]` may lack its folder, its parameter, or both."""
+    return {form for whole in (name, name.partition("[")[0]) for form in (whole, whole.rpartition("/")[2])}
+
+
 def select(parts: list[Part], words: list[str]) -> list[Part]:
-    """The parts with these names or subjects, in the order of the words."""
+    """The parts with these names or subjects, in the order of the words. A lab's name may be given in part."""
     chosen: list[Part] = []
     for word in words:
-        if not (found := [part for part in parts if word in (part.name, *part.subjects)]):
+        found = [part for part in parts if word in (part.name, *part.subjects)]
+        if not (found := found or [part for part in parts if word in short_names(part.name)]):
             subjects = ", ".join(sorted({subject for part in parts for subject in part.subjects}))
             raise Problem(f"no subject or part is named '{word}'; --list shows the parts. The subjects: {subjects}")
         chosen += found

@@ -10,13 +10,15 @@ NAMED = 5
 
 
 def listing(parts: list[Part], history: History) -> None:
-    print(f"{'PART':<24}{'SUBJECTS':<24}{'WHEN':<6}{'USUAL':>6}  LAST RESULT")
+    print(f"{'PART':<40}{'SUBJECTS':<24}{'WHEN':<6}LAST RESULT")
+    seconds = Counter[str]()
     for part in parts:
         record = history.get(part.name)
         last = f"{record.result.outcome} on {record.revision} in {record.seconds} s" if record else "not run"
-        when = "long" if part.is_long else "ci"
-        print(f"{part.name:<24}{','.join(part.subjects):<24}{when:<6}{part.seconds:>4} s  {last}")
-    print(f"{len(parts)} parts, {sum(part.seconds for part in parts) / 60:.0f} min one after the other")
+        print(f"{part.name:<39} {','.join(part.subjects):<24}{'long' if part.is_long else 'ci':<6}{last}")
+        seconds.update(dict.fromkeys(part.subjects, record.seconds if record else 0))
+    minutes = ", ".join(f"{subject} {count / 60:.0f}" for subject, count in seconds.most_common() if count)
+    print(f"{len(parts)} parts" + (f"; minutes of their last runs, one after the other: {minutes}" if minutes else ""))
 
 
 def some(names: list[str]) -> str:

@@ -28,9 +28,8 @@ def may_start(part: Part, running: Sequence[Part], jobs: int) -> bool:
     waiting = [other for other in running if "cpu" not in other.needs]
     if any("alone" in each.needs for each in (part, *waiting)):
         return not waiting
-    # All labs of $LAB use the same addresses, and Rust tests share the host's engine and loopback.
-    clashes = ("$LAB" in part.command and "$LAB" in o.command or part.prefixes and o.prefixes for o in waiting)
-    return len(waiting) < jobs and not any(clashes)
+    # Rust tests share the host's engine and loopback.
+    return len(waiting) < jobs and not (part.prefixes and any(other.prefixes for other in waiting))
 
 
 async def execute(words: list[str], folder: Path, log: Path) -> tuple[str, int]:
@@ -101,7 +100,7 @@ class Runner:
         self.finished[part] = record = Record(self.revision, round(time.monotonic() - begun), result)
         self.history.put(part.name, record)
         counts = f"  ({result})" if part.prefixes else ""
-        print(f"{part.name:<24}{result.outcome:<8}{record.seconds:>5} s{counts}")
+        print(f"{part.name:<39} {result.outcome:<8}{record.seconds:>5} s{counts}")
         if result.failed:
             text = log.read_text(errors="replace")
-            print(*(re.findall(r"(?ms)^failures:$.*?^test result:.*?$", text) or text.splitlines()[-150:]), sep="\n")
+            print(*(re.findall(r"(?ms)^failures:$.*?^test result:.*?$", text) or text.splitlines()[-250:]), sep="\n")

@@ -4,16 +4,17 @@ import sys
 import unittest
 from pathlib import Path
 
-sys.path.append(str(Path(__file__).resolve().parent.parent))
+sys.path.append(str(Path(__file__).resolve().parents[2] / "tests/labs"))
 
-from guides_runner import TOP, blocks, matches, patched  # noqa: E402
+from harness.guides import blocks, matches, patched
+from harness.options import TOP
 
 
 class Guides(unittest.TestCase):
     def test_each_page_with_blocks_for_a_lab_has_one(self) -> None:
         pages = [page for page in (TOP / "docs").rglob("*.md") if blocks(page.read_text())]
         self.assertGreater(len(pages), 10)
-        labs = "".join(file.read_text() for file in (TOP / "scripts").glob("*.py"))
+        labs = "".join(file.read_text() for file in (TOP / "tests/labs").glob("*/test_*.py"))
         for page in pages:
             path = str(page.relative_to(TOP / "docs"))
             names = path, path.removeprefix("guides/")

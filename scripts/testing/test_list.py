@@ -1,52 +1,56 @@
-"""Checks that tests/list.txt names every lab. `scripts/test runner` sets the variables."""
+"""Checks that `scripts/test` leaves nothing out. `scripts/test runner` sets the variables."""
 
+import ast
 import os
 import re
 import subprocess
+import sys
+import tomllib
 import unittest
 from pathlib import Path
 
+from labs import LABS
 from parts import LIST, Problem, parse
 
-NOT_TESTS = {
-    "measures, and is run for the benchmarks": "bench bench-dns bench-docker bench-http bench-jobs bench-logs "
-    "bench-fleet bench-proxy coverage rebuild-times soak",
-    "needs Compose projects from elsewhere": "apps",
-    "builds and starts a program that the list runs itself": "faults fuzz torture",
-    "is run by scripts/packaging/test-release": "publish release",
-    "is a tool": "advisories guests install manual package test",
-}
-COMMANDS = "\n".join(f"{part.command} " for part in parse(LIST.read_text()))
+BENCHMARKS = {"idle", "images", "spread"}
+LAB_FILES = sorted(LABS.glob("*/test_*.py"))
 
 
-def output(*words: str) -> str:
-    return subprocess.check_output(words, text=True)
+def scenarios(program: str) -> set[str]:
+    return set(subprocess.check_output([os.environ[program], "--list"], text=True).split())
 
 
 class ListIsComplete(unittest.TestCase):
-    def assert_listed(self, before: str, names: list[str]) -> None:
-        self.assertTrue(names)
-        commands = COMMANDS.replace('"$(scripts/build release)"', "$DUNLIN")
-        listed = set(re.findall(rf"{re.escape(before)} (\S+)", commands))
-        self.assertEqual(set(names), listed, f"the scenarios differ from the lines with `{before}` in {LIST}")
-
     def test_a_second_command_is_refused(self) -> None:
         for command in "true && false", "true; false", "false | true":
             with self.assertRaisesRegex(Problem, "line 1: expected one command"):
-                parse(f"part subject ci 1 - {command}")
+                parse(f"part subject ci - {command}")
 
-    def test_labs_in_rust(self) -> None:
-        self.assert_listed("$LAB", output(os.environ["LAB"], "--list").split())
+    def test_each_scenario_in_rust_has_a_lab(self) -> None:
+        named = re.findall(r'scenario\("([\w-]+)"', "".join(file.read_text() for file in LAB_FILES))
+        self.assertEqual(scenarios("LAB") - BENCHMARKS, set(named))
 
-    def test_scenarios_of_the_simulator(self) -> None:
-        self.assert_listed("--scenario", output(os.environ["SIM"], "--list").split())
+    def test_each_scenario_of_the_simulator_is_listed(self) -> None:
+        self.assertEqual(scenarios("SIM"), set(re.findall(r"--scenario (\S+)", LIST.read_text())))
 
-    def test_labs_of_sites(self) -> None:
-        epilog = output("scripts/sites", "--help").rpartition("\n\n")[2]
-        self.assert_listed("scripts/sites $DUNLIN", [line.split()[0] for line in epilog.splitlines()])
+    def test_labs_import_only_the_harness(self) -> None:
+        allowed = {*sys.stdlib_module_names, "pytest", "harness"}
+        for file in LAB_FILES:
+            nodes = list(ast.walk(ast.parse(file.read_text())))
+            modules = [alias.name for node in nodes if isinstance(node, ast.Import) for alias in node.names]
+            modules += ["." * node.level + (node.module or "") for node in nodes if isinstance(node, ast.ImportFrom)]
+            self.assertEqual([name for name in modules if name.partition(".")[0] not in allowed], [], file)
 
-    def test_scripts(self) -> None:
-        scripts = {path.name for path in Path("scripts").iterdir() if path.is_file() and os.access(path, os.X_OK)}
-        listed = scripts & set(re.findall(r"scripts/([\w.-]+)", COMMANDS))
-        excused = set(" ".join(NOT_TESTS.values()).split())
-        self.assertEqual(scripts, listed | excused, f"a script belongs in {LIST}, or in NOT_TESTS with a reason")
+    def test_ruff_reads_each_python_program(self) -> None:
+        programs = subprocess.check_output(
+            ["git", "grep", "-lE", "^#!.*python3$", ":!*.py", ":!*.md", ":!*.rs"], text=True
+        )
+        settings = tomllib.loads(Path("pyproject.toml").read_text())
+        self.assertEqual(programs.split(), settings["tool"]["ruff"]["extend-include"])
+
+    def test_each_benchmark_can_be_imported(self) -> None:
+        for script in Path("tests/bench/scripts").iterdir():
+            if script.is_file() and script.read_text().startswith("#!/usr/bin/env python3"):
+                subprocess.run(
+                    [sys.executable, "-c", "import runpy, sys; runpy.run_path(sys.argv[1])", script], check=True
+                )

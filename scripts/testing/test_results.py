@@ -1,8 +1,9 @@
 """Checks that no failed, skipped or unlisted test counts as passed."""
 
 import unittest
+from dataclasses import replace
 
-from parts import Problem, assign, parse
+from parts import Problem, assign, parse, select
 from results import Result, read
 from runner import may_start
 
@@ -53,20 +54,31 @@ class Reading(unittest.TestCase):
 
 class Listing(unittest.TestCase):
     def test_each_rust_test_has_one_part(self) -> None:
-        parts = quick, slow = parse("quick s ci 1 - rust lb\nslow s long 1 - rust lb::long")
+        parts = quick, slow = parse("quick s ci - rust lb\nslow s long - rust lb::long")
         tests = ["lb::longer::a", "lb::long::b"]
         self.assertEqual(assign(parts, tests), {quick: tests[:1], slow: tests[1:]})
         self.assertRaisesRegex(Problem, "dns::c is in no part", assign, parts, [*tests, "dns::c"])
         self.assertRaisesRegex(Problem, "no test matches lb::long", assign, parts, tests[:1])
 
     def test_a_bad_line_is_named(self) -> None:
-        for line in "b s ci 1 -", "b s often 1 - true", "b s ci soon - true", "b s ci 1 gpu true", "a s ci 1 - true":
-            self.assertRaisesRegex(Problem, "line 2", parse, f"a s ci 1 - true\n{line}")
+        for line in "b s ci -", "b s often - true", "b s ci gpu true", "a s ci - true":
+            self.assertRaisesRegex(Problem, "line 2", parse, f"a s ci - true\n{line}")
 
     def test_parts_that_would_disturb_each_other_take_turns(self) -> None:
-        lab, script, computing = parse("a s ci 1 net $LAB a\nb s ci 1 net script\nc s ci 1 cpu $SIM")
-        self.assertEqual([may_start(part, [lab], 1) for part in (script, computing)], [False, True])
-        self.assertEqual([may_start(p, [lab, computing], 2) for p in (lab, script, computing)], [False, True, False])
-        [greedy] = parse("d s ci 1 net,alone script")
-        self.assertEqual([may_start(greedy, [other], 2) for other in (lab, computing)], [False, True])
-        self.assertFalse(may_start(lab, [greedy], 2))
+        rust, script, computing = parse("a s ci - rust a\nb s ci - script\nc s ci cpu $SIM")
+        self.assertEqual([may_start(part, [rust], 1) for part in (script, computing)], [False, True])
+        self.assertEqual([may_start(p, [rust, computing], 2) for p in (rust, script, computing)], [False, True, False])
+        greedy = replace(script, needs=("lab", "alone"))
+        self.assertEqual([may_start(greedy, [other], 2) for other in (rust, computing)], [False, True])
+        self.assertFalse(may_start(rust, [greedy], 2))
+
+    def test_a_subject_comes_before_the_short_name_of_a_lab(self) -> None:
+        parts = one, two, three = parse("a/b[x] a ci - true\na/b[y] a ci - true\nc/a c ci - true")
+        for word, chosen in (
+            ("a", [one, two]),
+            ("b", [one, two]),
+            ("a/b", [one, two]),
+            ("b[y]", [two]),
+            ("c/a", [three]),
+        ):
+            self.assertEqual(select(parts, [word]), chosen, word)

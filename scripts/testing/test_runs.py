@@ -9,9 +9,9 @@ from pathlib import Path
 
 MAIN = [sys.executable, str(Path(__file__).resolve().with_name("main.py"))]
 LIST = """
-first  one ci   1 -   sh -c 'echo first >>target/ran'
-second two long 1 -   sh -c 'echo second >>target/ran; . target/second'
-lab    one long 1 net false
+first  one ci   -    sh -c 'echo first >>target/ran'
+second two long -    sh -c 'echo second >>target/ran; . target/second'
+lab    one long root false
 """
 
 
