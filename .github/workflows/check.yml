@@ -15,7 +15,8 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 180
     steps:
+      # One lab builds the former release from the history.
       - uses: actions/checkout@v4
-        with: { persist-credentials: false }
+        with: { fetch-depth: 0, persist-credentials: false }
       # The labs need root.
       - run: sudo env "PATH=$PATH" "HOME=$HOME" .ci/run
