@@ -1,4 +1,4 @@
-//! Docker's API on nodes without an engine. `scripts/swarm.py` has the tests with containers.
+//! Docker's API on nodes without an engine. `tests/labs/docker/` has the tests with containers.
 
 use std::path::PathBuf;
 use std::process::{Child, Stdio};

@@ -4,7 +4,7 @@
 //! The words after `sh` in a fenced block say how it is treated. `sh on a` is run on the node `a`, which the page
 //! itself starts with `dunlin up`. `sh shown` needs something that tests lack (root, Docker, systemd), so it is only
 //! checked against the grammar, as are commands within sentences. `sh lab a` is checked in the same way, and
-//! `scripts/guides.py` runs it. Any other block fails the test. A small wrapper
+//! `tests/labs/manual/` runs it. Any other block fails the test. A small wrapper
 //! script around the real program gives each daemon on this machine its own name, address and folder.
 //!
 //! A block marked `yaml file NAME` is written to that file, and `diff file NAME` changes it. A `text output` block is
@@ -100,6 +100,8 @@ fn words_of(line: &str) -> Vec<&str> {
     bare.filter(|word| !word.is_empty()).collect()
 }
 
+const SCRIPTS: [&str; 3] = ["scripts/", "tests/", ".ci/"];
+
 /// Expands usage notation into commands: optional parts are included, and `a|b` gives one command each.
 fn spelled_out(line: &str) -> Vec<String> {
     let mut all = vec![String::new()];
@@ -153,7 +155,11 @@ fn check_command(words: &[&str], line: &str) {
             matches!(words, ["daemon-reload"]) || words.last() == Some(&"dunlin"),
             "{line}"
         ),
-        [script, ..] if script.starts_with("scripts/") || *script == ".ci/run" => {
+        ["pytest", .., lab] => {
+            let file = lab.split("::").next().unwrap_or_default();
+            assert!(root().join(file).exists(), "{line}");
+        }
+        [script, ..] if SCRIPTS.iter().any(|folder| script.starts_with(folder)) => {
             assert!(root().join(script).exists(), "{line}");
         }
         _ => panic!("no rule for a command that is shown: {line}"),

@@ -1,4 +1,4 @@
-//! Deploys from a repository that `git daemon` serves. `scripts/sites` has builds, credentials and lost nodes.
+//! Deploys from a repository that `git daemon` serves. `tests/labs/git/` has builds, credentials and lost nodes.
 
 use std::fs;
 use std::net::TcpStream;

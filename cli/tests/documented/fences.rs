@@ -16,7 +16,7 @@ pub(super) enum Kind {
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Block {
     pub(super) on: Option<String>,
-    /// A lab of `scripts/guides.py` runs it, on hosts that this test does not have.
+    /// A lab of `tests/labs/manual/` runs it, on hosts that this test does not have.
     pub(super) in_lab: bool,
     pub(super) text: String,
     pub(super) kind: Kind,

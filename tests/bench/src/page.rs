@@ -243,7 +243,10 @@ mod tests {
         taken.circumstances.imported = true;
         let mut text = String::new();
         about(&mut text, Kind::Soak, &taken);
-        assert!(text.contains("From an earlier `tests/bench/scripts/soak`"), "{text}");
+        assert!(
+            text.contains("From an earlier `tests/bench/scripts/soak`"),
+            "{text}"
+        );
         assert!(!text.contains("load"), "{text}");
     }
 }

@@ -44,7 +44,12 @@ pub(super) fn names(bench: &Bench, taken: &mut Comparison) -> Result<(), LabErro
     let single = vec![("CLIENTS", "100"), ("OUTSTANDING", "100"), ("SHARES", "")];
     for (load, mut environment) in [("4 sockets", bursts), ("100 sockets", single)] {
         environment.push(("DUNLIN_DNS_SERVER", &server));
-        let said = script(bench, "tests/bench/scripts/dns", &[rounds, seconds], &environment)?;
+        let said = script(
+            bench,
+            "tests/bench/scripts/dns",
+            &[rounds, seconds],
+            &environment,
+        )?;
         said.lines().for_each(|line| read_names(line, load, taken));
         expect_some(taken, &said)?;
     }
@@ -126,7 +131,12 @@ pub(super) fn proxy(bench: &Bench, taken: &mut Comparison) -> Result<(), LabErro
         if bench.quick {
             environment.extend([FEW_SHARES, QUICK_PEER]);
         }
-        let said = script(bench, "tests/bench/scripts/proxy", &["1", seconds], &environment)?;
+        let said = script(
+            bench,
+            "tests/bench/scripts/proxy",
+            &["1", seconds],
+            &environment,
+        )?;
         let mut place = String::new();
         said.lines()
             .for_each(|line| read_proxy(line, &mut place, taken));
@@ -221,7 +231,12 @@ pub(super) fn http(bench: &Bench, taken: &mut Comparison) -> Result<(), LabError
     let seconds = if bench.quick { "1" } else { "3" };
     // The proxies differ by a few percent, and single rounds by more.
     for _ in 0..bench.times(12, 1) {
-        let said = script(bench, "tests/bench/scripts/http", &["1", seconds], &environment)?;
+        let said = script(
+            bench,
+            "tests/bench/scripts/http",
+            &["1", seconds],
+            &environment,
+        )?;
         said.lines().for_each(|line| read_http(line, taken));
         expect_some(taken, &said)?;
     }

@@ -1,4 +1,4 @@
-//! A cluster of real daemons and engines, which `scripts/sites` has started, with Dunlin's and Docker's command lines.
+//! A cluster of real daemons and engines, which a lab has started, with Dunlin's and Docker's command lines.
 
 use std::fs;
 use std::path::PathBuf;
