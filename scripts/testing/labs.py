@@ -18,7 +18,7 @@ UNLISTED = Part("labs", tuple(sorted({file.parent.name for file in LABS.glob("*/
 def collect() -> list[Part]:
     if not UNLISTED.subjects:
         return []
-    installed = subprocess.run(["scripts/install", "pypi", "pytest>=8"], stdout=subprocess.PIPE, text=True)
+    installed = subprocess.run(["scripts/install", "pypi", "pytest>=8.4"], stdout=subprocess.PIPE, text=True)
     if installed.returncode and os.geteuid():
         return [UNLISTED]
     if installed.returncode:
