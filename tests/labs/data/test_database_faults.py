@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from harness.checks import Failure, run, until
+from harness.checks import Failure, require, run, until
 from harness.database import AS_POSTGRES, ROWS, Clients, Cluster, database, install, programs
 from harness.options import OPTIONS
 
@@ -82,6 +82,7 @@ def test_exports_with_faults(postgres: None) -> None:
             clients.ask("checkpoint")
         print(f"{rounds} exports under faults: {whole} ended with code 0; {broken} of those do not start")
         print(f"  acknowledged rows missing: {missing}; the database answered again after each")
+        require(whole, "no export has succeeded")
         if broken or missing:
             raise Failure("a copy is damaged")
 
