@@ -137,7 +137,9 @@ def reboot() -> None:
 
 
 def power_cut() -> None:
-    sh(f"""sync; sysctl vm.dirty_writeback_centisecs=0 vm.dirty_expire_centisecs=360000
+    # The flusher must sleep until the cut: once awake, it writes all files of a cgroup that has written little of late.
+    # An interval of 0 would wake it at once for a cgroup's first dirty file. Timers of the usual interval take 5 s.
+    sh(f"""sysctl vm.dirty_writeback_centisecs=360000 vm.dirty_expire_centisecs=360000; sleep 6; sync
         {sql("insert into rows values (42)")}
         echo sesame | dunlin secret create password -
         echo '{READER}' >late.yaml; dunlin deploy --detach -p late -f late.yaml""")
@@ -146,7 +148,8 @@ def power_cut() -> None:
     os.environ["KERNEL_FLAGS"] = "cgroup_disable=memory"
     boot()
     # The deployed file is the control: the cut has lost it, so nothing but Dunlin's own sync has saved the deploy.
-    sh("test ! -s late.yaml")
+    kept = sh("test ! -e late.yaml || cat late.yaml")
+    require(not kept, "the control file has survived: a program synced the whole disk, as a container's end does")
     soon(sql("select max(n) from rows") + " | grep -x 42")
     soon("dunlin exec reader -- sh -c 'cat $DUNLIN_SECRETS_DIR/password' | grep sesame")
 
