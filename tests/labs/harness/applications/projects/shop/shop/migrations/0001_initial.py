@@ -1,0 +1,16 @@
+from django.db import migrations, models
+
+
+class Migration(migrations.Migration):
+    initial = True
+    operations = [
+        migrations.CreateModel(
+            "Order",
+            [
+                ("id", models.BigAutoField(auto_created=True, primary_key=True, serialize=False, verbose_name="ID")),
+                ("title", models.TextField()),
+                ("artwork", models.FileField(upload_to="artwork")),
+                ("receipt", models.FileField(upload_to="receipts", blank=True)),
+            ],
+        )
+    ]
