@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use dunlin_base::clock::background_period;
 use dunlin_core::images::spares::wanted;
 use dunlin_state::model::ImageRef;
 use tokio::time::{Instant, MissedTickBehavior, interval};
@@ -22,7 +23,7 @@ const REPORTED: u32 = 2;
 
 /// Fetches the spare images that this node should have, for as long as it is polled.
 pub(crate) async fn follow(server: &Images) {
-    let mut ticks = interval(LOOK);
+    let mut ticks = interval(background_period(LOOK));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     // Skip the first tick, because placement may still change right after startup.
     ticks.tick().await;
@@ -31,7 +32,7 @@ pub(crate) async fn follow(server: &Images) {
     for look in 1..=u64::MAX {
         ticks.tick().await;
         let urgent = !look.is_multiple_of(LOOKS_PER_ROUND);
-        if since.elapsed() > RECHECK {
+        if since.elapsed() > background_period(RECHECK) {
             (seen, since) = (BTreeSet::new(), Instant::now());
         }
         let Ok(wanted) = server

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use dunlin_api::{ChangeResponse, ErrorCode, credential_helper, op};
-use dunlin_base::clock::wall_millis;
+use dunlin_base::clock::{background_period, wall_millis};
 use dunlin_base::{Answer, Call, Caller, Failure};
 use dunlin_core::engine::Engine;
 use dunlin_runtime::LoginVerdict as Verdict;
@@ -19,7 +19,7 @@ use crate::{Services, items};
 const LOOK: Duration = Duration::from_secs(60);
 
 /// Google's tokens last an hour, and its helpers may return a cached one.
-const RENEW_MS: u64 = 10 * 60_000;
+const RENEW: Duration = Duration::from_mins(10);
 
 /// Marks a login as a helper's. A login by hand replaces it, and so ends the renewals.
 const LABEL: &str = "dunlin.helper";
@@ -101,8 +101,8 @@ fn due(engine: &Engine) -> Vec<(String, String)> {
                 .items
                 .secrets
                 .get(&RegistryLogin::key(RegistryLogin::EVERYWHERE, registry).ok()?)?;
-            (stored.labels.get(LABEL) == Some(helper)
-                && stored.updated.abs_diff(wall_millis()) > RENEW_MS)
+            let age = Duration::from_millis(stored.updated.abs_diff(wall_millis()));
+            (stored.labels.get(LABEL) == Some(helper) && age > background_period(RENEW))
                 .then(|| (registry.clone(), helper.clone()))
         });
     due.collect()
@@ -112,7 +112,7 @@ fn due(engine: &Engine) -> Vec<(String, String)> {
 pub async fn renew(context: &Services) {
     let mut failing = BTreeSet::new();
     loop {
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(background_period(LOOK)).await;
         for (registry, helper) in context.engine.ask(due).await.unwrap_or_default() {
             let renewed = async {
                 let command = fetch(context, &registry, &helper, Some(true)).await?;

@@ -20,7 +20,7 @@ import pytest
 
 from harness.checks import Failure, report, require, run, until
 from harness.forge import ADDRESS, TOKEN, URL, Forge
-from harness.hosts import POWER_OFF, Host, all_alive, beside, found, home, public
+from harness.hosts import POWER_OFF, Host, all_alive, beside, found, home, public, speed_up
 from harness.images import form, load_postgres
 from harness.network import internet
 from harness.options import OPTIONS, TOP
@@ -253,6 +253,7 @@ def recover(last: Host, others: list[Host], new: Host, file: str) -> None:
 @pytest.mark.long
 def test_unsaved() -> None:
     """settings that no target takes are reported until they are saved"""
+    speed_up(60)
     found(host := public("one"))
     host.ask("backup", "target", "add", "offsite", str(store := OPTIONS.work / "store"))
     moved = store.rename(OPTIONS.work / "unplugged")
@@ -261,9 +262,9 @@ def test_unsaved() -> None:
     def is_reported() -> bool:
         return "would lack settings" in host.sh(f"{OPTIONS.binary} --host {host.api} status || true")
 
-    until("the failure is reported", is_reported, 180)
+    until("the failure is reported", is_reported)
     moved.rename(store)
-    until("the report ends", lambda: not is_reported(), 180)
+    until("the report ends", lambda: not is_reported())
 
 
 @pytest.mark.long
@@ -273,16 +274,14 @@ def test_renewal(forge: Forge) -> None:
     (helper := OPTIONS.work / "docker-credential-cloud").write_text(HELPER.replace("expiring", TOKEN))
     helper.chmod(0o755)
     os.environ["PATH"] += f":{OPTIONS.work}"
+    speed_up(60)
     found(host := public("one"))
+    begun = time.monotonic()
     host.ask("login", ADDRESS, "--helper", "cloud")
     helper.write_text(helper.read_text().replace("cloud", "next"))
-
-    def is_renewed() -> bool:
-        time.sleep(5)
-        return "docker-credential-cloud" in host.ask("audit")
-
-    require(not is_renewed(), "a fresh login is renewed")
-    until("the login is renewed", is_renewed, 780)
+    until("the login is renewed", lambda: "docker-credential-cloud" in host.ask("audit"))
+    # Ten minutes have become ten seconds.
+    require(time.monotonic() - begun > 10, "a fresh login is renewed")
 
 
 def cut_power(host: Host) -> None:

@@ -198,6 +198,11 @@ def all_alive(*hosts: Host) -> float:
     return sum(map(wait, hosts))
 
 
+def speed_up(factor: int) -> None:
+    """Daemons that start from now on run their slow background tasks this many times as often, at most 60."""
+    os.environ["DUNLIN_TEST_SPEEDUP"] = str(factor)
+
+
 def cluster(first: Host, *others: Host) -> str:
     ticket = found(first)
     for host in others:

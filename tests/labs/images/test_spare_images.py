@@ -5,7 +5,7 @@ import json
 import pytest
 
 from harness.checks import require, until
-from harness.hosts import public
+from harness.hosts import public, speed_up
 from harness.images import IMAGE, form
 
 
@@ -13,6 +13,7 @@ from harness.images import IMAGE, form
 @pytest.mark.docker
 def test_pruned_spare() -> None:
     """the copy of an image that no registry has returns after `docker image prune`"""
+    speed_up(10)
     one, two = public("one"), public("two")
     form([one, two], [one, two])
     two.docker("rmi", IMAGE)
@@ -25,6 +26,6 @@ def test_pruned_spare() -> None:
         return bool(two.docker("images", "--all", "--quiet").strip())
 
     until("the second host has a copy", has_copy, 180)
-    two.docker("image", "prune", "--all", "--force")
-    require(not has_copy(), "the prune has spared the copy")
+    copy = two.docker("images", "--all", "--quiet", "--no-trunc").split()[0]
+    require(copy in two.docker("image", "prune", "--all", "--force"), "the prune has spared the copy")
     until("the copy is back", has_copy, 180)

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use dunlin_api::{ErrorBody, SavedState};
 use dunlin_backup::{Backup as Snapshot, Fault, Subject};
-use dunlin_base::clock::wall_millis;
+use dunlin_base::clock::{background_period, wall_millis};
 use dunlin_core::data::backups::finished::FinishedJobs;
 use dunlin_core::data::backups::retained;
 use dunlin_core::engine::Engine;
@@ -166,7 +166,7 @@ pub(super) async fn follow(server: &Data) {
             }
         }
         server.unsaved.send_replace(failing.clone());
-        sleep(LOOK).await;
+        sleep(background_period(LOOK)).await;
     }
 }
 
