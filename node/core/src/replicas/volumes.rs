@@ -45,6 +45,7 @@ pub(crate) struct Volumes {
     counted: BTreeSet<VolumeId>,
     /// The daemon is exchanging their directories.
     locked: BTreeSet<VolumeId>,
+    writers: writers::Writers,
     /// Whether the list on disk may still have a volume that is gone.
     has_unsaved_removal: bool,
     has_changed: bool,
@@ -276,7 +277,8 @@ impl Volumes {
         if let Some(volume) = self.locked.iter().find(is_mounted) {
             return wait(format!("its volume {volume} is being replaced"), None);
         }
-        let obstacle = writers::obstacle(slot, spec, view);
+        let obstacle = writers::obstacle(slot, spec, view)
+            .or_else(|| self.writers.predecessor(slot, spec, view));
         if let Some(why) = obstacle.or_else(|| self.goes_away(slot, spec, handovers, view)) {
             return wait(why, None);
         }
@@ -340,6 +342,9 @@ impl Volumes {
             }
         }
         self.fill_files(slot, view, now);
+        if let Some(spec) = &replica.spec {
+            self.writers.note_start(slot, spec);
+        }
     }
 
     /// Records that the files of the slot's bind mounts are here. If another node had them before, the current
@@ -393,6 +398,7 @@ impl Volumes {
         others: impl Iterator<Item = &'r LocalReplica>,
     ) {
         self.withdraw(gone.volumes());
+        self.writers.forget(&gone.claim.slot);
         let mut unused: BTreeSet<VolumeId> = gone.volumes().collect();
         unused.retain(|volume| self.own.get(volume).is_some_and(|o| !o.held.used));
         if unused.is_empty() {

@@ -1,8 +1,87 @@
 //! The rules by which the node with the data allows only intended writers, and only on the active copy.
 
-use dunlin_state::model::{ImageRef, Phase, ServiceSpec, SlotId};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use dunlin_state::model::{ImageRef, Phase, ServiceKey, ServiceSpec, SlotId, both_write};
 
 use crate::cluster::ClusterView;
+
+/// The replicas with mounts that have run on this node, for as long as it holds their slots.
+///
+/// A deploy waits for the end of a service before it gives the data to another, but not for a node that is away. Such a
+/// node gets both changes at once when it returns, and has to keep their order itself.
+#[derive(Debug, Default)]
+pub(super) struct Writers(BTreeMap<SlotId, Writer>);
+
+#[derive(Debug)]
+struct Writer {
+    /// Desired state no longer has it once the service is removed.
+    spec: Arc<ServiceSpec>,
+    /// Services that have shared the data with it. They need not wait for its end, which may take long.
+    beside: BTreeSet<ServiceKey>,
+}
+
+impl Writers {
+    pub(super) fn note_start(&mut self, slot: &SlotId, spec: &Arc<ServiceSpec>) {
+        let mut beside = self
+            .0
+            .remove(slot)
+            .map(|own| own.beside)
+            .unwrap_or_default();
+        if spec.volumes.is_empty() {
+            return;
+        }
+        for (other, writer) in &mut self.0 {
+            if shared_source((slot, spec), (other, &writer.spec)).is_some() {
+                writer.beside.insert(slot.service.clone());
+                beside.insert(other.service.clone());
+            }
+        }
+        let spec = Arc::clone(spec);
+        self.0.insert(slot.clone(), Writer { spec, beside });
+    }
+
+    pub(super) fn forget(&mut self, slot: &SlotId) {
+        self.0.remove(slot);
+    }
+
+    /// Why a replica may not start yet: a stopped or removed service still writes to its data.
+    pub(super) fn predecessor(
+        &self,
+        slot: &SlotId,
+        spec: &ServiceSpec,
+        view: &ClusterView,
+    ) -> Option<String> {
+        if spec.volumes.is_empty() {
+            return None;
+        }
+        let mut claims = view.cluster.register(view.me())?.report.claims.iter();
+        claims.find_map(|claim| {
+            let (key, writer) = (&claim.slot.service, self.0.get(&claim.slot)?);
+            let service = view.desired.services.get(key);
+            let is_ending = service.is_none_or(|service| !service.running)
+                && matches!(claim.phase, Phase::Running | Phase::Stopping);
+            let source = shared_source((slot, spec), (&claim.slot, &writer.spec))?;
+            (is_ending && !writer.beside.contains(&slot.service))
+                .then(|| format!("waits until {key} has ended, which still writes to {source}"))
+        })
+    }
+}
+
+/// Data to which the replicas of two services would both write. Jobs are meant to work beside a service.
+fn shared_source<'s>(
+    (slot, spec): (&SlotId, &'s ServiceSpec),
+    (other, theirs): (&SlotId, &ServiceSpec),
+) -> Option<&'s str> {
+    let may_share = slot.service != other.service
+        && slot.service.namespace() == other.service.namespace()
+        && spec.job.is_none()
+        && theirs.job.is_none();
+    let mut mounts = spec.volumes.iter().filter(|_| may_share);
+    let shared = mounts.find(|mount| theirs.volumes.iter().any(|its| both_write(mount, its)))?;
+    Some(&shared.source)
+}
 
 /// Why a running replica has to stop: whatever it writes from now on is missing in the active copy.
 pub(in crate::replicas) fn superseded(
