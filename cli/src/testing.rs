@@ -140,6 +140,7 @@ pub(crate) fn node(name: &str, key: u8) -> Node {
 pub(crate) fn replica(slot: u32, on: &Node) -> Replica {
     Replica {
         addresses: std::collections::BTreeMap::new(),
+        pending_stop: None,
         service: "web".parse().unwrap(),
         slot: Slot::Replica(slot),
         node: on.id,

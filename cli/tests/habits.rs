@@ -161,25 +161,6 @@ fn a_stop_that_does_not_wait_long_enough_says_what_still_runs() {
     assert!(!daemon.ask(&["ps", "-q", "--node", "n1"]).text.is_empty());
 }
 
-#[test]
-fn a_stop_names_nodes_that_do_not_answer() {
-    let one = Daemon::start("n1", &[]);
-    let mut two = Daemon::start("n2", &["--join", &one.ticket()]);
-    until("a cluster of two", || one.sees(2) && two.sees(2));
-    let file = "
-services:
-  web:
-    command: sleep 1000
-    deploy: {placement: {constraints: [node.hostname == n2]}}
-    x-dunlin: {runtime: process}
-";
-    one.deploy(file, &[]).expect(0, &[]);
-    two.end();
-    until("n2 to be missed", || one.sees(1));
-    one.ask(&["stop", "web"])
-        .expect(3, &["n2 does not answer: web.0 may still run there"]);
-}
-
 /// A database service; several replicas of it would share one volume.
 fn database(more: &str) -> String {
     format!(

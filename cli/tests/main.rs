@@ -3,6 +3,7 @@
 mod applies;
 mod archives;
 mod autoscale;
+mod away;
 mod backups;
 mod bad_input;
 mod binds;

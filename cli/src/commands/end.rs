@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use dunlin_api::client::{Client, ClientError};
 use dunlin_api::{
-    ErrorCode, Exit, NodeState, Replica, ReplicaQuery, TeardownReport, TeardownRequest,
+    ErrorCode, Exit, NodeState, PendingStop, Replica, ReplicaQuery, TeardownReport, TeardownRequest,
 };
 use dunlin_deploy::stop_limit;
 use dunlin_state::model::{RunId, ServiceKey, Slot};
@@ -96,9 +96,19 @@ pub(super) async fn remaining(
     timeout: Duration,
     client: &Client,
 ) -> Result<Vec<Replica>, ClientError> {
+    remaining_of(services, |_| true, timeout, client).await
+}
+
+async fn remaining_of(
+    services: &[ServiceKey],
+    mut is_meant: impl FnMut(&Replica) -> bool,
+    timeout: Duration,
+    client: &Client,
+) -> Result<Vec<Replica>, ClientError> {
     let began = Instant::now();
     loop {
-        let left = listed(services, client).await?;
+        let mut left = listed(services, client).await?;
+        left.retain(&mut is_meant);
         let is_over = !timeout.is_zero() && began.elapsed() > timeout;
         if is_over || !left.iter().any(|replica| answers(replica.node_state)) {
             return Ok(left);
@@ -107,18 +117,22 @@ pub(super) async fn remaining(
     }
 }
 
-/// The replicas beyond the new scale that are on unreachable nodes.
+/// The replicas beyond the new scale whose nodes are not alive. A service's progress leaves those out, so this waits
+/// until a suspected node has stopped them or is marked down.
 pub(super) async fn unheard(
     service: &ServiceKey,
     replicas: u32,
+    timeout: Duration,
     client: &Client,
 ) -> Result<Vec<Replica>, ClientError> {
-    let mut left = listed(std::slice::from_ref(service), client).await?;
-    left.retain(|replica| {
-        let is_beyond = replica.slot >= Slot::Replica(replicas);
-        is_beyond && !answers(replica.node_state)
-    });
-    Ok(left)
+    let mut silent = BTreeSet::new();
+    let is_meant = |replica: &Replica| {
+        if replica.node_state != NodeState::Alive {
+            silent.insert(replica.node);
+        }
+        replica.slot >= Slot::Replica(replicas) && silent.contains(&replica.node)
+    };
+    remaining_of(std::slice::from_ref(service), is_meant, timeout, client).await
 }
 
 /// The replicas of these services, including those of job runs, that may still have a running process.
@@ -154,7 +168,8 @@ pub(super) fn answers(state: NodeState) -> bool {
     }
 }
 
-/// Reports replicas that remain after their services were stopped or removed.
+/// Reports replicas that remain after their services were stopped or removed. The daemon decides whether one on a node
+/// that is away is a reason to fail.
 pub(super) fn report(left: &[Replica], context: &mut Context) -> Result<Exit, Failure> {
     let mut exit = Exit::Ok;
     for replica in left {
@@ -169,12 +184,17 @@ pub(super) fn report(left: &[Replica], context: &mut Context) -> Result<Exit, Fa
                 )
             }
             false => {
-                if exit == Exit::Ok {
+                // Daemons of earlier releases do not decide it.
+                let stop = replica.pending_stop.clone().unwrap_or_else(|| PendingStop {
+                    note: format!(
+                        "{node} does not answer: {name} may still run there, and is stopped when {node} is back"
+                    ),
+                    doubtful: true,
+                });
+                if stop.doubtful && exit == Exit::Ok {
                     exit = Exit::Unreachable;
                 }
-                format!(
-                    "{node} does not answer: {name} may still run there, and is stopped when {node} is back"
-                )
+                stop.note
             }
         };
         context.out.note(text)?;

@@ -113,6 +113,7 @@ fn replica(node: u32, slot: u32, superseded: bool) -> Replica {
     let key = u8::try_from(node).expect("a small number");
     Replica {
         addresses: std::collections::BTreeMap::new(),
+        pending_stop: None,
         service: "hello".parse().expect("a name"),
         slot: Slot::Replica(slot),
         node: NodeId::from_bytes([key; 32]),

@@ -163,7 +163,7 @@ pub use rights::{
 pub use role::{RoleRequest, RoleResponse};
 pub use service::{
     AutoscaleStatus, ChangeReport, ChangeResponse, DeployRequest, DeployResponse, DeployService,
-    DeployedService, KnownProject, RemoveRequest, Replica, ReplicaList, ReplicaQuery,
+    DeployedService, KnownProject, PendingStop, RemoveRequest, Replica, ReplicaList, ReplicaQuery,
     RevisionEntry, RevisionList, RolloutRequest, RolloutStatus, RolloutStep, ScaleRequest,
     ServiceDetail, ServiceList, ServiceQuery, ServiceSummary, UndoRequest, Undone, WaitingService,
 };

@@ -3,7 +3,7 @@
 use dunlin_model::{ItemKey, ServiceKey, VolumeId};
 use serde::{Deserialize, Serialize};
 
-use crate::{DeployRequest, DeployedService};
+use crate::{DeployRequest, DeployedService, PendingStop};
 
 /// A deploy whose services take the place of others.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
@@ -99,6 +99,8 @@ pub struct TeardownReport {
     pub volumes: Vec<VolumeId>,
     /// What was kept, and why.
     pub notes: Vec<String>,
+    /// The replicas on nodes that are down. The teardown does not wait for them.
+    pub away: Vec<PendingStop>,
 }
 
 /// Derives new specifications from the present ones, without undoing a concurrent deploy.

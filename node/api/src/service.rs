@@ -518,6 +518,19 @@ pub struct Replica {
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[cfg_attr(feature = "openapi", schema(value_type = BTreeMap<String, String>))]
     pub addresses: BTreeMap<String, Ipv4Addr>,
+    /// Present if the replica is no longer wanted, and its node is down.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pending_stop: Option<PendingStop>,
+}
+
+/// A replica that its node stops when it returns.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct PendingStop {
+    /// Names the node, and says what happens to the replica and its data.
+    pub note: String,
+    /// Whether the service must not count as stopped until then; the note says why.
+    pub doubtful: bool,
 }
 
 /// The result of a change that may have warnings.

@@ -11,9 +11,10 @@ pub mod standbys;
 use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_api::{
-    AutoscaleStatus, Maintenance, NamedWindow, Node, NodeState, PortProblem, Replica, ReplicaList,
-    ServiceDetail, ServiceProgress, ServiceSummary, WaitingService,
+    AutoscaleStatus, Maintenance, NamedWindow, Node, NodeState, PendingStop, PortProblem, Replica,
+    ReplicaList, ServiceDetail, ServiceProgress, ServiceSummary, WaitingService,
 };
+use dunlin_core::data::ending;
 use dunlin_core::engine::Engine;
 use dunlin_gossip::membership::MemberState;
 use dunlin_state::desired::{Aspect, Conflict, NodeIntent, Service};
@@ -172,7 +173,7 @@ pub fn replicas(engine: &Engine, wanted: &Wanted) -> ReplicaList {
         .all
         .iter()
         .filter(|(register, _)| wanted.node.is_none_or(|n| n == register.node))
-        .map(|(register, claim)| claims.replica(register, claim, &states))
+        .map(|(register, claim)| claims.replica(engine, register, claim, &states))
         .collect();
     let vacant = if wanted.node.is_some() {
         Vec::new()
@@ -203,6 +204,13 @@ pub fn replicas(engine: &Engine, wanted: &Wanted) -> ReplicaList {
         waiting,
         asleep: asleep.map(|(key, _)| key.clone()).collect(),
         notes,
+    }
+}
+
+pub fn pending_stop(found: ending::PendingStop) -> PendingStop {
+    PendingStop {
+        note: found.note,
+        doubtful: found.is_doubtful,
     }
 }
 
@@ -407,20 +415,24 @@ impl<'a> Claims<'a> {
 
     fn replica(
         &self,
+        engine: &Engine,
         register: &NodeRegister,
         claim: &Claim,
         states: &BTreeMap<NodeId, NodeState>,
     ) -> Replica {
         let winner = self.winners.get(&claim.slot);
+        let node_state = states.get(&register.node).copied();
+        let node_state = node_state.unwrap_or(NodeState::Down);
         Replica {
             service: claim.slot.service.clone(),
             slot: claim.slot.slot,
             node: register.node,
             node_name: register.report.name.clone(),
-            node_state: states
-                .get(&register.node)
-                .copied()
-                .unwrap_or(NodeState::Down),
+            node_state,
+            pending_stop: match node_state {
+                NodeState::Down => ending::pending_stop(engine, register, claim).map(pending_stop),
+                NodeState::Alive | NodeState::Suspect | NodeState::Left => None,
+            },
             phase: claim.phase,
             ready: claim.ready && holds(states, register.node),
             health: claim.health.filter(|_| claim.phase == Phase::Running),

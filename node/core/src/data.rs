@@ -7,6 +7,7 @@ pub mod backups;
 pub mod create;
 pub mod drain;
 pub mod drivers;
+pub mod ending;
 mod error;
 pub mod history;
 pub mod leftovers;

@@ -46,7 +46,7 @@ use boot::Boot;
 pub(crate) use handovers::Handovers;
 use keys::Keys;
 use replica::{LocalReplica, Next, REPLACE_SOON_MS};
-pub(crate) use replica::{forbids_update, is_closed, runs_again};
+pub(crate) use replica::{done, forbids_update, is_closed, runs_again, unwanted};
 use surroundings::{Shared, Surroundings};
 pub(crate) use volumes::Volumes;
 use votes::Votes;
@@ -238,7 +238,7 @@ impl Reconciler {
         };
         // While the award waited for desired state, that state may have marked the part as done.
         let is_held = self.commitments.claims.contains_key(&slot);
-        if is_held || replica::done(slot.slot, service).is_some() {
+        if is_held || done(slot.slot, service).is_some() {
             return;
         }
         let changes = &mut self.shared.changes;

@@ -20,7 +20,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::pending::{Entry, POLL, QUEUE_TIME};
 use crate::projects::objects;
-use crate::teardown::{Stage, Teardown, set_running, stages, still_runs};
+use crate::teardown::{Stage, Teardown, away_notes, set_running, stages, still_runs};
 use crate::{Services, changes, plan, snapshot};
 
 /// How long orphans keep running while the deployed services are not yet up to date.
@@ -110,6 +110,7 @@ async fn attempt(
         in_place_of_others(context, caller, request, units, entry).await?
     };
     context.pending.supersede(&running(request));
+    let away = away_notes(context, &request.stops).await?;
     let copied =
         |VolumeInheritance { from, to, node }: &_| format!("copied {from} to {to} on {node}");
     Ok(DeployReport {
@@ -121,6 +122,7 @@ async fn attempt(
             .map(copied)
             .chain(notes.clone())
             .chain(warnings)
+            .chain(away)
             .collect(),
     })
 }

@@ -4,17 +4,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use dunlin_api::{
-    Empty, ErrorBody, ErrorCode, NodeState, TeardownReport, TeardownRequest, Volume, VolumeTarget,
-    op,
+    Empty, ErrorBody, ErrorCode, TeardownReport, TeardownRequest, Volume, VolumeTarget, op,
 };
 use dunlin_base::handle::Assumed;
 use dunlin_base::{Answer, Call, Caller, Context, Failure, views};
+use dunlin_core::data::ending::{self, Remains};
 use dunlin_core::engine::Engine;
 use dunlin_data::operations::volumes;
 use dunlin_deploy::stop_order;
 use dunlin_state::desired::Command;
 use dunlin_state::model::{
-    DockerRecord, ItemKey, ItemKind, Keys, Network, RunId, ServiceKey, Verb, VolumeId,
+    DockerRecord, ItemKey, ItemKind, Keys, Network, ServiceKey, Verb, VolumeId,
 };
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
@@ -227,6 +227,8 @@ impl Teardown {
         let mut report = TeardownReport::default();
         self.remove_items(context, caller, &mut report).await?;
         self.remove_volumes(context, caller, &mut report).await?;
+        let away = remains(context, self.services()).await?.away;
+        report.away = away.into_iter().map(views::pending_stop).collect();
         Ok(report)
     }
 
@@ -345,7 +347,7 @@ impl Teardown {
         report: &mut TeardownReport,
     ) -> Answer<()> {
         if !self.request.volumes.is_empty()
-            && let Some(writer) = running(context, self.services()).await?
+            && let Some(writer) = remains(context, self.services()).await?.running
         {
             return Err(still_runs(&writer, "the volumes are kept"));
         }
@@ -363,7 +365,8 @@ impl Teardown {
                         some => format!("was removed from {some}, and "),
                     };
                     report.notes.push(format!(
-                        "{volume} {done}is still on {nodes}, which cannot be reached"
+                        "{volume} {done}is still on {nodes}, which cannot be reached; once that is back, \
+                         `dunlin volume rm {volume}` removes it"
                     ));
                 }
                 Err(failure) if failure.0.code != ErrorCode::NoSuchItem => return Err(failure),
@@ -446,7 +449,7 @@ impl Stage {
         };
         loop {
             sleep(POLL).await;
-            let running = running(context, &self.services).await?;
+            let running = remains(context, &self.services).await?.running;
             if running.is_none() || since.elapsed() > limit {
                 return Ok(running);
             }
@@ -454,36 +457,17 @@ impl Stage {
     }
 }
 
-/// One of these services that has a process, or a run with one, on a reachable node.
-async fn running(context: &Context, services: &[ServiceKey]) -> Answer<Option<ServiceKey>> {
-    let mut services: BTreeSet<ServiceKey> = services.iter().cloned().collect();
-    let find = move |engine: &Engine| {
-        // Waiting for a service that was started again would not end. The callers' next check notices it.
-        services.retain(|key| {
-            engine
-                .desired()
-                .services
-                .get(key)
-                .is_none_or(|service| !service.running)
-        });
-        let states = views::states(engine);
-        let reachable = engine.observed().filter(|register| {
-            matches!(
-                states.get(&register.node),
-                Some(NodeState::Alive | NodeState::Suspect)
-            )
-        });
-        let claims = reachable.flat_map(|register| &register.report.claims);
-        claims
-            .filter(|claim| !claim.phase.has_ended())
-            .find_map(|claim| {
-                let key = &claim.slot.service;
-                services
-                    .get(key)
-                    .or_else(|| services.get(&key.template()))
-                    .or_else(|| services.get(&RunId::of_service(key)?.0))
-                    .cloned()
-            })
-    };
+async fn remains(context: &Context, services: &[ServiceKey]) -> Answer<Remains> {
+    let services = services.to_vec();
+    let find = move |engine: &Engine| ending::remains(engine, &services);
     Ok(context.engine.ask(find).await?)
+}
+
+/// Notes on the replicas of stopped services whose nodes are away, for an operation that goes on without those nodes.
+pub(crate) async fn away_notes(context: &Context, services: &[ServiceKey]) -> Answer<Vec<String>> {
+    if services.is_empty() {
+        return Ok(Vec::new());
+    }
+    let away = remains(context, services).await?.away;
+    Ok(away.into_iter().map(|one| one.note).collect())
 }

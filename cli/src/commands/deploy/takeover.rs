@@ -345,6 +345,13 @@ impl Found {
                     .first()
         {
             let key = &writer.service;
+            // The copy would lack what that replica still writes.
+            if let Some(stop) = &writer.pending_stop {
+                return Err(Failure::Refused {
+                    message: stop.note.clone(),
+                    hint: Some(format!("deploy again when {} is back", writer.node_name)),
+                });
+            }
             return Err(Failure::Refused {
                 message: format!("'{key}' still runs after {} s", timeout.as_secs()),
                 hint: Some(format!(

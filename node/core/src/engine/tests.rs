@@ -1,5 +1,6 @@
 mod copies;
 mod data;
+mod ending;
 mod holders;
 mod moved;
 mod net;

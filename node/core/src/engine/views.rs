@@ -111,6 +111,11 @@ impl Engine {
         self.controller.health(node)
     }
 
+    /// Whether this node reaches fewer than half of the nodes.
+    pub fn is_cut_off(&self) -> bool {
+        self.controller.view().isolation.is_cut_off()
+    }
+
     /// For each service, the nodes on which a container runs with an address that other hosts do not reach.
     pub fn local_addresses(&self) -> BTreeMap<ServiceKey, BTreeSet<NodeId>> {
         let mut found: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();

@@ -246,14 +246,11 @@ async fn perform(
                 .into_iter()
                 .map(|service| service.service)
                 .collect();
-            api.submit::<op::Teardown>(
-                &(),
-                &TeardownRequest {
-                    services,
-                    ..TeardownRequest::default()
-                },
-            )
-            .await?;
+            let request = TeardownRequest {
+                services,
+                ..TeardownRequest::default()
+            };
+            return tear_down(api, &request).await;
         }
         "start" => {
             for service in services(api, project).await? {
@@ -283,6 +280,13 @@ async fn perform(
         other => return Err(unknown(other)),
     }
     Ok(Vec::new())
+}
+
+/// Returns notes on what is left.
+async fn tear_down(api: &Api, request: &TeardownRequest) -> Result<Vec<String>, ErrorBody> {
+    let report = api.submit::<op::Teardown>(&(), request).await?;
+    let away = report.away.into_iter().map(|stop| stop.note);
+    Ok(away.chain(report.notes).collect())
 }
 
 async fn remove(
@@ -323,7 +327,7 @@ async fn remove(
         remove: true,
         ..TeardownRequest::default()
     };
-    let mut notes = api.submit::<op::Teardown>(&(), &request).await?.notes;
+    let mut notes = tear_down(api, &request).await?;
     if with_data {
         notes.extend(list.left_to_drivers(&request.services));
     }

@@ -131,6 +131,9 @@ pub(super) async fn remove(context: &Services, project: &ProjectKey) -> Answer<(
         if report.volumes.len() < volumes {
             return Err(super::refused(report.notes.join("; ")));
         }
+        for stop in report.away {
+            context.record(true, stop.note);
+        }
     }
     context.record(false, format!("the preview {project} is removed"));
     records::remove(context, &author(context), project).await

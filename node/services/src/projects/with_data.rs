@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use super::planner::broken;
 use super::{rollback, stored};
 use crate::items::config;
-use crate::teardown::{stages, still_runs};
+use crate::teardown::{away_notes, stages, still_runs};
 use crate::{Services, replace};
 
 pub async fn roll_back(context: &Services, call: Call<op::RollBackData>) -> Answer<DataRollback> {
@@ -215,6 +215,7 @@ async fn carry_out(
         done => done,
     };
     left_stopped(context, &project).await?;
+    let away = away_notes(context, &Vec::from_iter(record.stopped.keys().cloned())).await?;
     let notes = start(context, &caller, &record).await;
     write(
         context,
@@ -225,6 +226,7 @@ async fn carry_out(
     .await?;
     let mut report = done?;
     report.notes.extend(notes?);
+    report.notes.extend(away);
     report.services = services(context, &project, true).await?;
     Ok(report)
 }

@@ -29,6 +29,7 @@ fn end(n: u8) -> Endpoint {
 fn replica(n: u8) -> Replica {
     Replica {
         addresses: BTreeMap::new(),
+        pending_stop: None,
         service: web(),
         slot: Slot::Replica(n.into()),
         node: id(n),
