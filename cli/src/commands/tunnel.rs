@@ -12,6 +12,7 @@ use hyper_util::rt::TokioIo;
 use serde_json::Value;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, duplex, split};
 
+use super::end::answers;
 use crate::failure::Failure;
 
 /// More than the description of any container.
@@ -122,19 +123,46 @@ pub(super) async fn replica(
     service: &ServiceKey,
     slot: Option<&str>,
 ) -> Result<Replica, Failure> {
-    let all = client.inspect(service).await?.replicas.into_iter();
-    let named = all.filter(|one| {
+    let all = client.inspect(service).await?.replicas;
+    choose(all, slot).ok_or_else(|| Failure::Refused {
+        message: format!(
+            "{service}{} does not run now",
+            slot.map(|slot| format!(".{slot}")).unwrap_or_default()
+        ),
+        hint: Some(format!("`dunlin ps {service}` shows its state")),
+    })
+}
+
+/// A busy node is often suspected for a moment, and still answers.
+fn choose(all: Vec<Replica>, slot: Option<&str>) -> Option<Replica> {
+    let named = all.into_iter().filter(|one| {
         slot.is_none_or(|slot| slot == one.slot.to_string() || slot == one.node_name)
     });
-    let running =
-        named.filter(|one| one.phase == Phase::Running && one.node_state == NodeState::Alive);
-    running
-        .min_by_key(|one| (!one.ready, one.superseded, one.slot))
-        .ok_or_else(|| Failure::Refused {
-            message: format!(
-                "{service}{} does not run now",
-                slot.map(|slot| format!(".{slot}")).unwrap_or_default()
-            ),
-            hint: Some(format!("`dunlin ps {service}` shows its state")),
-        })
+    let running = named.filter(|one| one.phase == Phase::Running && answers(one.node_state));
+    running.min_by_key(|one| {
+        let is_suspect = one.node_state != NodeState::Alive;
+        (is_suspect, !one.ready, one.superseded, one.slot)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing;
+
+    #[test]
+    fn a_replica_on_a_suspected_node_is_the_second_choice() {
+        let on = |slot, node_state| Replica {
+            node_state,
+            ..testing::replica(slot, &testing::node("n1", 1))
+        };
+        let chosen = |all| choose(all, None).map(|one| one.node_state);
+        let suspect = || on(0, NodeState::Suspect);
+        assert_eq!(chosen(vec![suspect()]), Some(NodeState::Suspect));
+        assert_eq!(
+            chosen(vec![suspect(), on(1, NodeState::Alive)]),
+            Some(NodeState::Alive)
+        );
+        assert_eq!(chosen(vec![on(0, NodeState::Down)]), None);
+    }
 }
