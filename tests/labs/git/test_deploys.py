@@ -91,8 +91,6 @@ def test_pushes(forge: Forge) -> None:
     found = subprocess.run(search, cwd=OPTIONS.work, capture_output=True, text=True).stdout
     require(not found, f"credentials are readable in {found}")
 
-    # Otherwise `down` fails whenever the lost host had the replica.
-    host.ask("remove", fetcher.name, "--force")
     forge.gate.clear()
     forge.at_gate.clear()
     forge.push("too late", f"wget -qO- http://{ADDRESS}/gate")

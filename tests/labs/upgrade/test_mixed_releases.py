@@ -183,7 +183,7 @@ class Site:
 
 
 def restore(host: Host, backup: str, least: set[int], highest: int) -> None:
-    ask(host, "stop", "p/db")
+    """The database must be stopped."""
     ask(host, "backup", "restore", VOLUME, "--at", backup, "--node", host.name)
     ask(host, "start", "p/db")
     found = rows(host)
@@ -247,11 +247,15 @@ def test_mixed(former: str) -> None:
     until("the host with the data is lost", lambda: one.name not in two.alive() | three.alive())
     until("the former release promotes its copy", lambda: ask(three, "volume", "promote", VOLUME, "--node", three.name))
     require(copied <= rows(three), "the standby copy lacks rows")
+    for host, backup in (three, by_new), (two, by_former):
+        # The former release ends a stop with an error while a host is away.
+        ask(two, "stop", "p/db")
+        restore(host, *backup)
+    restored = rows(two)
     one.uplink.cut(False)
     all_alive(*site.hosts)
     until("the returned host stops its database", lambda: not one.docker("ps", "--quiet", "--filter", "name=p.db"))
-    restore(three, *by_new)
-    restore(two, *by_former)
+    require(rows(two) == restored, "the returned host has replaced the restored rows")
 
 
 @pytest.mark.docker
