@@ -13,6 +13,7 @@ mod abstain;
 mod auctioneer;
 mod bidder;
 mod candidates;
+mod choosy;
 mod company;
 mod delays;
 mod evenly;

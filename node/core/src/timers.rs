@@ -47,6 +47,14 @@ impl<K: Ord + Clone> Timers<K> {
         due
     }
 
+    pub(crate) fn get(&self, key: &K) -> Option<u64> {
+        self.by_key.get(key).copied()
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.by_key.len()
+    }
+
     pub(crate) fn next(&self) -> Option<u64> {
         self.by_time.first().map(|(at, _)| *at)
     }

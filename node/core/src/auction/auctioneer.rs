@@ -11,6 +11,7 @@ use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
 use super::candidates::{Invitation, invite, without_devices};
+use super::choosy::{Rivals, is_choosy, missing_bids};
 use super::delays::Delays;
 use super::evenly::domains;
 use super::round::{ENOUGH_MS, LastRound, Round};
@@ -56,6 +57,7 @@ pub(crate) struct Auctioneer {
     unplaced: BTreeSet<ServiceKey>,
     turns: Turns,
     delays: Delays,
+    rivals: Rivals,
     schedulers: Schedulers,
     /// For each other node, until when its first bid gets extra time; 0 once it has answered or used that time.
     new_until: BTreeMap<NodeId, u64>,
@@ -76,6 +78,7 @@ impl Auctioneer {
             unplaced: BTreeSet::new(),
             turns: Turns::default(),
             delays: Delays::default(),
+            rivals: Rivals::default(),
             schedulers: Schedulers::default(),
             new_until: BTreeMap::new(),
         }
@@ -99,11 +102,20 @@ impl Auctioneer {
 
     /// Records that another node called for bids. If that node ranks higher, this one need not take over.
     pub(crate) fn heard_call(&mut self, service: &ServiceKey, from: NodeId, now: u64) {
-        if from != self.me
-            && let Some(auction) = self.auctions.get_mut(service)
-        {
-            auction.better_heard = Some(now);
+        if from == self.me {
+            return;
         }
+        let own = self.auctions.get_mut(service).and_then(|auction| {
+            auction.better_heard = Some(now);
+            self.rounds.get_mut(&auction.round?)
+        });
+        // Two nodes may disagree on their ranks, so their ids decide between rounds that have crossed.
+        match own {
+            Some(_) if self.me < from => return,
+            Some(round) => round.has_rival = true,
+            None => {}
+        }
+        self.rivals.heard_call(service, now);
     }
 
     /// Cuts short the backoff of unplaced services after a change that may let them fit.
@@ -192,6 +204,13 @@ impl Auctioneer {
         view: &ClusterView,
         now: u64,
     ) -> u64 {
+        let over = self.rivals.over_at(service);
+        if over > now && is_choosy(&known.spec) {
+            let latest = self.auction(service).wait_choosily(now);
+            if latest > now {
+                return over.min(latest);
+            }
+        }
         let is_patient = self.auction(service).is_patient(now);
         if is_patient && company::is_early(&self.auctions, service, view) {
             return self.auction(service).next_look(now);
@@ -261,8 +280,7 @@ impl Auctioneer {
         };
         nodes.iter().for_each(|to| out.bid(*to, message.clone()));
         // A placement lasts, so a busy node must not lose a replica that prefers it.
-        let is_choosy = !spec.placement.preferences.is_empty() || !spec.placement.spread.is_empty();
-        let matters = |node: &NodeId| is_choosy || self.is_new(*node, now);
+        let matters = |node: &NodeId| is_choosy(spec) || self.is_new(*node, now);
         let awaited = nodes
             .iter()
             .copied()
@@ -304,8 +322,12 @@ impl Auctioneer {
                 }
                 self.close_if_over(round, view, now, out);
             }
-            Message::AwardRefused { slots, reason, .. } => {
-                for service in self.award_refused(from, &slots, &reason, now) {
+            Message::AwardRefused {
+                round,
+                slots,
+                reason,
+            } => {
+                for service in self.award_refused((round, from), &slots, &reason, now) {
                     self.review(&service, view, now, out);
                 }
             }
@@ -317,17 +339,17 @@ impl Auctioneer {
     /// Handles a node's refusal of an award. Returns the services that have vacant slots again.
     fn award_refused(
         &mut self,
-        from: NodeId,
+        award: (RoundId, NodeId),
         slots: &[Slot],
         reason: &Reason,
         now: Now,
     ) -> Vec<ServiceKey> {
-        // The round in the message is already closed, so find the slots by their winner.
+        // The round in the message is already closed, so search the pending slots.
         let mut touched = Vec::new();
         for (service, auction) in &mut self.auctions {
             let before = auction.pending.len();
             auction.pending.retain(|slot, pending| {
-                pending.node != from || !slots.contains(&Slot::Replica(*slot))
+                (pending.round, pending.node) != award || !slots.contains(&Slot::Replica(*slot))
             });
             if auction.pending.len() < before {
                 let wait = if reason.is_transient() {
@@ -469,7 +491,13 @@ impl Auctioneer {
         };
         let given = auction.pending.iter().map(|(slot, p)| (*slot, p.node));
         let domains = domains(&view.cluster, &view.desired, &spec, watch, given);
-        let awards = round.assign(&still, domains, forbidden);
+        let missing = missing_bids(&round, &spec, view, now.wall);
+        let is_flawed = round.has_rival && is_choosy(&spec)
+            || round.misses_winner(&missing, &still, &domains, forbidden);
+        let repeats = auction.repeats(is_flawed, now.mono);
+        let awards = round.assign(&still, domains, |slot, node| {
+            repeats || forbidden(slot, node)
+        });
         for bidder in round.bidders() {
             let slots = awards.get(&bidder).map_or(&[][..], Vec::as_slice);
             if slots.is_empty() && (round.by_force || !reserves_anything(&spec)) {
@@ -477,23 +505,35 @@ impl Auctioneer {
             }
             // The award and the claim take another round trip.
             let at = now.mono + self.delays.of(bidder);
-            let slots = auction.promise(slots, bidder, watch, round.by_force, at);
+            let slots = auction.promise(slots, (id, bidder), watch, round.by_force, at);
             out.bid(bidder, Message::Award { round: id, slots });
         }
         if awards.is_empty() && !still.is_empty() {
-            let is_transient = is_early || round.is_transient();
-            let wait = auction.back_off(is_transient, round.is_making_room());
-            let outranks = !is_transient && outranks(&service, &view.desired);
-            auction.consider_force(round.by_force, outranks);
-            auction.not_before = now.mono + wait + self.rng.next_u64() % (wait / 5).max(1);
-            if self.unplaced.insert(service.clone()) && !is_transient {
+            let is_transient = is_early || repeats || round.is_transient();
+            if self.back_off(&round, is_transient, view, now.mono) {
                 out.effect(Effect::Event(unplaced(&service, still.len())));
             }
         } else {
             auction.failed_rounds = 0;
             self.unplaced.remove(&service);
         }
-        auction.last = Some(round.summary(&awards, now.wall));
+        self.auction(&service).last = Some(round.summary(&awards, now.wall));
+    }
+
+    /// Schedules the next round after one that placed nothing. Returns whether to warn the user.
+    fn back_off(
+        &mut self,
+        round: &Round,
+        is_transient: bool,
+        view: &ClusterView,
+        now: u64,
+    ) -> bool {
+        let auction = self.auctions.entry(round.service.clone()).or_default();
+        let wait = auction.back_off(is_transient, round.is_making_room());
+        let outranks = !is_transient && outranks(&round.service, &view.desired);
+        auction.consider_force(round.by_force, outranks);
+        auction.not_before = now + wait + self.rng.next_u64() % (wait / 5).max(1);
+        self.unplaced.insert(round.service.clone()) && !is_transient
     }
 
     /// Ends the auction of a service that this node no longer auctions.

@@ -6,6 +6,7 @@ use dunlin_state::Now;
 use dunlin_state::desired::Service;
 use dunlin_state::model::{NodeId, ServiceKey, ServiceSpec, Slot, SlotId};
 
+use super::choosy::is_choosy;
 use super::{BID_WINDOW_MS, FIRST_STATE_MS, Message, OFFER_MS, RoundId};
 use crate::cluster::{ClusterView, volumes};
 use crate::commitments::Offer;
@@ -243,6 +244,17 @@ fn scores(
         return Err(vec![reason]);
     }
     let first = Slot::Replica(call.first);
+    // The auctioneer has not seen the claim yet. A bid for one more replica would lose the slot to a worse node.
+    let slot = SlotId {
+        service: service.clone(),
+        slot: first,
+    };
+    if is_choosy(spec)
+        && replicas.commitments.holds(service, first)
+        && view.cluster.claimants(&slot).any(|node| node == view.me())
+    {
+        return Err(vec![Reason::HoldsSlot]);
+    }
     let lacks = volumes::lacks(&view.cluster, service, spec, first, view.me());
     if !lacks.is_empty() {
         return Err(lacks.into_iter().map(Reason::from).collect());

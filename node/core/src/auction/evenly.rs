@@ -9,7 +9,7 @@ use crate::cluster::{Cluster, Watch};
 use crate::placement::{Domains, NodeView};
 
 /// Counts the service's replicas by the values of its spread labels. Includes valid claims, and slots that were awarded
-/// and are not claimed yet.
+/// and are not claimed yet. A suspected node counts too, or a moment of suspicion would lift the limit on the skew.
 pub(super) fn domains(
     cluster: &Cluster,
     desired: &Desired,
@@ -26,9 +26,12 @@ pub(super) fn domains(
     for (_, node) in held {
         *counts.entry(node).or_default() += 1;
     }
-    let nodes = cluster.alive().filter_map(|node| {
-        let report = &cluster.register(node)?.report;
-        let view = NodeView::conditions(node, report, cluster.health(node), desired);
+    let nodes = cluster
+        .peers()
+        .filter(|(_, known)| known.health.holds_claims());
+    let nodes = nodes.filter_map(|(node, known)| {
+        let report = &known.register.as_ref()?.report;
+        let view = NodeView::conditions(node, report, known.health, desired);
         Some((view, counts.get(&node).copied().unwrap_or(0)))
     });
     let nodes: Vec<(NodeView, u32)> = nodes.collect();

@@ -47,6 +47,8 @@ pub(super) struct Round {
     pub(super) slots: Vec<u32>,
     /// Whether bidders may evict replicas of lower priority.
     pub(super) by_force: bool,
+    /// Whether another node has opened a round at the same time, and goes first.
+    pub(super) has_rival: bool,
     pub(super) opened: u64,
     window: u64,
     pub(super) asked: u32,
@@ -71,6 +73,7 @@ impl Round {
             revision,
             slots,
             by_force,
+            has_rival: false,
             opened: now,
             window: ROUND_WINDOW_MS,
             asked: u32::try_from(candidates.len()).unwrap_or(u32::MAX),
@@ -197,6 +200,23 @@ impl Round {
             }
         }
         awards
+    }
+
+    /// Whether one of the `missing` bids would win a slot.
+    pub(super) fn misses_winner(
+        &mut self,
+        missing: &BTreeMap<NodeId, Vec<i64>>,
+        slots: &[u32],
+        domains: &Domains,
+        forbidden: impl Fn(u32, NodeId) -> bool,
+    ) -> bool {
+        if missing.is_empty() {
+            return false;
+        }
+        self.bids.extend(missing.clone());
+        let awards = self.assign(slots, domains.clone(), forbidden);
+        self.bids.retain(|node, _| !missing.contains_key(node));
+        awards.keys().any(|node| missing.contains_key(node))
     }
 
     pub(super) fn summary(mut self, awards: &BTreeMap<NodeId, Vec<u32>>, wall: u64) -> LastRound {

@@ -12,7 +12,7 @@ use crate::cluster::{Cluster, Watch};
 
 /// Milliseconds until an awarded slot counts as vacant again if no claim arrives. A push through the cluster takes a
 /// tenth of that.
-const PENDING_MS: u64 = 1_500;
+pub(super) const PENDING_MS: u64 = 1_500;
 
 /// Backoff in milliseconds after the first round without a winner; doubles with each further one.
 pub(super) const FIRST_BACKOFF_MS: u64 = 250;
@@ -57,6 +57,8 @@ pub(super) struct Auction {
     yielding: Option<u64>,
     /// Until when this vacancy waits for the location of the project's data.
     patient_until: Option<u64>,
+    /// Until when a service with preferences or a spread waits for missing bids and for the rounds of other nodes.
+    choosy_until: Option<u64>,
     /// Rounds in a row that placed nothing.
     pub(super) failed_rounds: u32,
     pub(super) retried: u64,
@@ -73,6 +75,7 @@ pub(super) struct Auction {
 
 #[derive(Debug)]
 pub(super) struct Pending {
+    pub(super) round: RoundId,
     pub(super) node: NodeId,
     pub(super) until: u64,
 }
@@ -90,6 +93,7 @@ impl Auction {
             self.vacant_since = None;
             self.yielding = None;
             self.patient_until = None;
+            self.choosy_until = None;
             self.promised.clear();
         } else if shrank || self.vacant_since.is_none() {
             self.vacant_since = Some(now);
@@ -139,6 +143,19 @@ impl Auction {
         now + (waited / 4).clamp(FIRST_LOOK_MS, TRANSIENT_MS)
     }
 
+    /// Begins or continues the wait of a service with preferences or a spread; returns its latest end.
+    pub(super) fn wait_choosily(&mut self, now: u64) -> u64 {
+        *self.choosy_until.get_or_insert(now + PATIENCE_MS)
+    }
+
+    /// Whether a round that has missed a winner or met another round should award nothing.
+    pub(super) fn repeats(&mut self, is_flawed: bool, now: u64) -> bool {
+        if !is_flawed {
+            self.choosy_until = None;
+        }
+        is_flawed && now < self.wait_choosily(now)
+    }
+
     /// The slots that may preempt other replicas now.
     pub(super) fn may_force(&self, slots: &[u32], now: u64) -> Vec<u32> {
         let cool = |slot: &u32| {
@@ -157,7 +174,7 @@ impl Auction {
     pub(super) fn promise(
         &mut self,
         slots: &[u32],
-        node: NodeId,
+        (round, node): (RoundId, NodeId),
         watch: &Watch,
         by_force: bool,
         now: u64,
@@ -174,7 +191,7 @@ impl Auction {
             let promised = self.promised.entry(*index).or_default();
             let epoch = watch.highest_epoch(slot).max(*promised).saturating_add(1);
             *promised = epoch;
-            self.pending.insert(*index, Pending { node, until });
+            self.pending.insert(*index, Pending { round, node, until });
             won.push((slot, epoch));
         }
         won

@@ -317,11 +317,11 @@ fn domains(
     for holder in held.filter(|h| !h.claim.leaving) {
         *counts.entry(holder.node).or_default() += 1;
     }
-    let alive = sources
+    let present = sources
         .cluster
         .peers()
-        .filter(|(_, n)| n.health == NodeHealth::Alive);
-    let nodes: Vec<(NodeView, u32)> = alive
+        .filter(|(_, n)| n.health.holds_claims());
+    let nodes: Vec<(NodeView, u32)> = present
         .filter_map(|(node, known)| {
             let report = &known.register.as_ref()?.report;
             let view = NodeView::conditions(node, report, known.health, sources.desired);

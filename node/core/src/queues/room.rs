@@ -111,7 +111,17 @@ impl<'a> Nodes<'a> {
                 node.view.services.get(demand.key).copied().unwrap_or(0),
             )
         });
-        Domains::of(demand.spec, &counted.collect::<Vec<_>>())
+        // As in an auction, a suspected node still limits the skew.
+        let suspects = self.view.cluster.peers().filter_map(|(id, known)| {
+            let register = known
+                .register
+                .as_ref()
+                .filter(|_| known.health == NodeHealth::Suspect)?;
+            let node = NodeView::of_report(id, &register.report, known.health, &self.view.desired);
+            let replicas = node.services.get(demand.key).copied().unwrap_or(0);
+            Some((node, replicas))
+        });
+        Domains::of(demand.spec, &counted.chain(suspects).collect::<Vec<_>>())
     }
 
     /// The conditions that [`judge`] leaves out.

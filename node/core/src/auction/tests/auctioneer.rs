@@ -34,6 +34,18 @@ impl Hall {
         }
     }
 
+    fn with_preferences(rank: usize) -> Self {
+        let mut hall = Self::new(rank, 1);
+        let service = Arc::make_mut(&mut hall.view.desired)
+            .services
+            .get_mut(&web())
+            .unwrap();
+        let preferences = serde_json::json!([{"of": {"service": web()}, "weight": 100}]);
+        Arc::make_mut(&mut service.spec).placement.preferences =
+            serde_json::from_value(preferences).unwrap();
+        hall
+    }
+
     fn with(
         &mut self,
         act: impl FnOnce(&mut Auctioneer, &ClusterView, Now, &mut Outbox),
@@ -186,14 +198,7 @@ fn bid_without(hall: &mut Hall, calls: &[(NodeId, Message)], silent: NodeId) {
 
 #[test]
 fn a_service_with_preferences_waits_for_a_busy_node() {
-    let mut hall = Hall::new(0, 1);
-    let service = Arc::make_mut(&mut hall.view.desired)
-        .services
-        .get_mut(&web())
-        .unwrap();
-    let preferences = serde_json::json!([{"of": {"service": web()}, "weight": 100}]);
-    Arc::make_mut(&mut service.spec).placement.preferences =
-        serde_json::from_value(preferences).unwrap();
+    let mut hall = Hall::with_preferences(0);
     let busy = (0..5).map(id).find(|node| *node != hall.view.me()).unwrap();
     let calls = hall.review();
     bid_without(&mut hall, &calls, busy);
@@ -205,6 +210,73 @@ fn a_service_with_preferences_waits_for_a_busy_node() {
         out.contains(&(busy, Message::Award { round, slots })),
         "{out:?}"
     );
+}
+
+/// Lets all called nodes bid; returns the winners.
+fn winners(hall: &mut Hall, calls: &[(NodeId, Message)]) -> Vec<NodeId> {
+    let round = open_round(calls);
+    let answers = calls.iter().flat_map(|(to, _)| {
+        let scores = vec![1];
+        hall.receive(*to, Message::Bid { round, scores })
+    });
+    let wins =
+        |message: &Message| matches!(message, Message::Award { slots, .. } if !slots.is_empty());
+    answers.filter(|(_, m)| wins(m)).map(|(to, _)| to).collect()
+}
+
+/// Each round would be even by itself, but the claims that prevail would come from both.
+#[test]
+fn of_two_rounds_at_once_only_one_awards() {
+    let mut halls = [0, 1].map(Hall::with_preferences);
+    let _ = halls[1].review();
+    halls[1].now += TAKEOVER_MS;
+    let calls = halls.each_mut().map(Hall::review);
+    let nodes = halls.each_ref().map(|hall| hall.view.me());
+    let awards = [0, 1].map(|index| {
+        let hall = &mut halls[index];
+        hall.auctioneer
+            .heard_call(&web(), nodes[1 - index], hall.now);
+        winners(hall, &calls[index]).len()
+    });
+    assert_eq!(awards.iter().sum::<usize>(), 1, "{awards:?}");
+}
+
+/// A call often arrives before its service does.
+#[test]
+fn a_round_begins_only_when_that_of_another_node_is_over() {
+    for rank in [0, 1] {
+        let mut hall = Hall::with_preferences(rank);
+        hall.auctioneer.heard_call(&web(), id(9), hall.now);
+        assert!(hall.review().is_empty());
+        let sent = hall.wait(4_000);
+        assert_eq!(sent.first().map(|(at, ..)| *at), Some(13_500));
+    }
+}
+
+#[test]
+fn endless_calls_of_another_node_delay_a_round_by_ten_seconds() {
+    let mut hall = Hall::with_preferences(0);
+    let first = (0..20).find_map(|_| {
+        hall.auctioneer.heard_call(&web(), id(9), hall.now);
+        let _ = hall.review();
+        hall.wait(1_000).first().map(|(at, ..)| *at)
+    });
+    assert_eq!(first, Some(20_000));
+}
+
+/// All services have a slot 0, so the slot and the node do not identify an award.
+#[test]
+fn a_refused_award_leaves_the_awards_of_other_rounds_alone() {
+    let mut hall = Hall::new(0, 1);
+    let calls = hall.review();
+    let winner = winners(&mut hall, &calls)[0];
+    let refused = Message::AwardRefused {
+        round: round(77),
+        slots: vec![Slot::Replica(0)],
+        reason: Reason::Lapsed,
+    };
+    let _ = hall.receive(winner, refused);
+    assert!(hall.wait(1_000).is_empty());
 }
 
 /// Regression: a host that was busy while joining got no slots, although it had the most capacity.

@@ -1,5 +1,6 @@
 mod addresses;
 mod alerts;
+mod busy;
 mod chaos;
 mod containers;
 mod ended;

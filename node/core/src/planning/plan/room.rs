@@ -167,11 +167,11 @@ impl<'d> FreeCapacity<'d> {
         for node in held {
             *counts.entry(node).or_default() += 1;
         }
-        let alive = self
+        let present = self
             .places
             .values()
-            .filter(|p| p.bare.health == NodeHealth::Alive);
-        let nodes: Vec<(NodeView, u32)> = alive
+            .filter(|p| p.bare.health.holds_claims());
+        let nodes: Vec<(NodeView, u32)> = present
             .map(|p| (p.bare.clone(), counts.get(&p.bare.id).copied().unwrap_or(0)))
             .collect();
         Domains::of(spec, &nodes)

@@ -84,6 +84,8 @@ pub(crate) struct TestCluster {
     pub(crate) init_complains: bool,
     /// The delay in milliseconds with which each busy node gets its inputs.
     pub(crate) busy: BTreeMap<NodeId, u64>,
+    /// The delay in milliseconds with which the register of each such node reaches the others.
+    pub(crate) late_registers: BTreeMap<NodeId, u64>,
     /// Attempts that fail their health checks.
     pub(crate) unwell: BTreeSet<WorkloadId>,
     /// Whether replicas listen on the ports of their specifications, so that those ports are probed.
@@ -175,6 +177,7 @@ impl TestCluster {
             full_nodes: BTreeSet::new(),
             init_complains: false,
             busy: BTreeMap::new(),
+            late_registers: BTreeMap::new(),
             unwell: BTreeSet::new(),
             listening: false,
             calls: 0,

@@ -116,9 +116,10 @@ impl TestCluster {
                 Request::Report(_) => {
                     self.nodes.get_mut(&id).unwrap().seq += 1;
                     let register = self.own_register(id);
+                    let delay = self.late_registers.get(&id).copied().unwrap_or(LATENCY);
                     for to in self.reachable(id) {
                         if let Some(register) = &register {
-                            self.push(LATENCY, to, Delivery::Register(Arc::clone(register)));
+                            self.push(delay, to, Delivery::Register(Arc::clone(register)));
                         }
                     }
                     self.lowest = self.lowest.min(self.served().len());
