@@ -19,14 +19,15 @@ def require(holds: object, problem: str) -> None:
 def until(what: str, holds: Callable[[], object], seconds: float = 60) -> float:
     """Returns the seconds it waited."""
     begun, error = time.monotonic(), ""
-    while time.monotonic() - begun < seconds:
+    while (asked := time.monotonic()) - begun < seconds:
         try:
             if holds():
                 return time.monotonic() - begun
             error = ""
         except (Failure, OSError) as problem:
             error = f": {problem}"
-        time.sleep(0.05)
+        # A check that starts a command would otherwise take a whole core from the daemons.
+        time.sleep(min(max(2 * (time.monotonic() - asked), 0.05), 0.5))
     raise Failure(f"timed out after {seconds} s waiting until {what}{error}")
 
 
