@@ -31,6 +31,8 @@ pub struct Outcome {
     pub moved_volumes: u64,
     /// Standby copies that replaced the data of lost hosts.
     pub inherited: u64,
+    /// Hosts that died between the promotions of a replica's two volumes.
+    pub interrupted: u64,
     /// Volumes that users promoted.
     pub promoted: u64,
     /// Changes that were refused because of a quota.

@@ -68,6 +68,8 @@ pub enum Scenario {
     Strict,
     /// Like `Strict`, with standby copies of the data on other nodes. Worst-case faults strike during a failover.
     Standby,
+    /// Like `Standby`, but the host that takes over dies between the promotions of a replica's two volumes.
+    Interrupted,
     /// A host with data is lost, and a user promotes its copies. Then a host is drained while daemons crash.
     Evacuation,
     /// Slots stay with their data while nodes die, the network splits, and finally all nodes lose power.
@@ -130,13 +132,14 @@ impl Scenario {
     ];
 
     /// The scenarios that run only when they are named.
-    pub const ON_REQUEST: [Self; 6] = [
+    pub const ON_REQUEST: [Self; 7] = [
         Self::Fleet,
         Self::Leaves,
         Self::Scale,
         Self::Placement,
         Self::Tenants,
         Self::Scheduled,
+        Self::Interrupted,
     ];
 
     /// Its name on the command line.
@@ -164,6 +167,7 @@ impl Scenario {
             Self::Projects => "projects",
             Self::Strict => "strict",
             Self::Standby => "standby",
+            Self::Interrupted => "interrupted",
             Self::Evacuation => "evacuation",
             Self::Volumes => "volumes",
             Self::Forget => "forget",
@@ -218,6 +222,7 @@ impl Scenario {
             | Self::Projects
             | Self::Strict
             | Self::Standby
+            | Self::Interrupted
             | Self::Evacuation
             | Self::Volumes
             | Self::Forget
@@ -254,6 +259,7 @@ impl Scenario {
             | Self::Projects
             | Self::Strict
             | Self::Standby
+            | Self::Interrupted
             | Self::Evacuation
             | Self::Volumes
             | Self::Forget
@@ -301,7 +307,7 @@ impl Scenario {
             Self::Quota => Variety::Bounded,
             Self::Projects => Variety::Projects,
             Self::Strict => Variety::Strict,
-            Self::Standby | Self::Evacuation => Variety::Standby,
+            Self::Standby | Self::Interrupted | Self::Evacuation => Variety::Standby,
             Self::Volumes | Self::Forget => Variety::Volumes,
             Self::Autoscale => Variety::Following,
         }
@@ -331,6 +337,7 @@ impl Scenario {
         // own claims has given them up.
         watch.epochs_are_kept = !matches!(self, Self::Disk | Self::Volumes | Self::Forget);
         watch.worst_case = self == Self::Standby;
+        world.standby.interrupts = self == Self::Interrupted;
         for host in &mut world.hosts {
             host.knows_pods = self == Self::Pods && host.index != 1;
         }
@@ -425,7 +432,7 @@ pub fn run(
     let stretched = hours.filter(|_| has_sites || scenario == Scenario::Lossy);
     let usual = match scenario {
         Scenario::Rebalance if world.watch.gentle => SLOWLY_ENDS,
-        Scenario::Standby | Scenario::Evacuation => TAKEOVERS_END,
+        Scenario::Standby | Scenario::Interrupted | Scenario::Evacuation => TAKEOVERS_END,
         _ => TROUBLE_ENDS,
     };
     let ends = stretched.map_or(usual, |h| FORMED + (h * 3_600.0 * SECOND as f64) as u64);
@@ -456,6 +463,7 @@ pub fn run(
         _ => {}
     }
     world.ops.crash_on_accept = false;
+    world.standby.interrupts = false;
     mend(&mut world);
     rest(&mut world);
     undrain(&mut world);

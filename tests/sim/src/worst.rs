@@ -70,3 +70,16 @@ pub(super) fn taken_over(world: &mut Simulation, host: usize, volume: &VolumeId)
     world.plan(ends, Fault::Heal);
     world.plan(ends, Fault::Start(gone));
 }
+
+/// Kills a host that has promoted one of a replica's two volumes. It returns before or after its votes have expired.
+pub(super) fn interrupt_takeover(world: &mut Simulation, host: usize) {
+    world.outcome.interrupted += 1;
+    world.note(format!("n{host} dies between two promotions"));
+    let fault = match world.rng.random_bool(0.5) {
+        true => Fault::Kill(host),
+        false => Fault::PowerOff(host),
+    };
+    strike(world, fault);
+    let returns = world.now + world.rng.random_range(0..40 * SECOND);
+    world.plan(returns, Fault::Start(host));
+}

@@ -54,7 +54,7 @@ pub(super) fn plan_trouble(world: &mut Simulation, scenario: Scenario, ends: u64
             }
             plan_stalls(world, ends);
         }
-        Scenario::Standby => {
+        Scenario::Standby | Scenario::Interrupted => {
             plan_hits(world, ends);
             plan_jumps(world);
         }

@@ -145,6 +145,7 @@ impl Simulation {
             Task::Move { .. } => {}
             Task::TakeOver { volume, generation } => {
                 crate::worst::taken_over(self, host, &volume);
+                self.standby.promoting.insert((host, volume.clone()));
                 let take = Step::TakeOver {
                     host,
                     boot,

@@ -28,6 +28,12 @@ pub(crate) struct Copies {
     /// Whether refreshes follow the daemon's schedule. Otherwise they happen as often as any setting allows, so that
     /// more of them meet a fault.
     pub(crate) is_scheduled: bool,
+
+    /// The promotions that engines have ordered, and their hosts have not yet performed.
+    pub(super) promoting: BTreeSet<(usize, VolumeId)>,
+
+    /// Whether the next host that has promoted only one of a replica's volumes dies.
+    pub(crate) interrupts: bool,
 }
 
 impl Copies {
@@ -202,11 +208,25 @@ impl Simulation {
         })
     }
 
+    /// Whether this host has yet to promote another volume of the replica that mounts this one.
+    fn is_halfway(&self, host: usize, volume: &VolumeId) -> bool {
+        let engine = self.hosts[host].engine.iter();
+        let mut services = engine.flat_map(|engine| engine.desired().services.values());
+        services.any(|service| {
+            let mounts = &service.spec.volumes;
+            let has = |volume: &VolumeId| mounts.iter().any(|mount| mount.source == volume.name());
+            let is_sibling = |other: &VolumeId| has(other) && other.replica() == volume.replica();
+            let mut promoting = self.standby.promoting.iter();
+            has(volume) && promoting.any(|(at, other)| *at == host && is_sibling(other))
+        })
+    }
+
     pub(super) fn take_over(&mut self, host: usize, boot: u64, volume: VolumeId, generation: u64) {
+        let key = (host, volume.clone());
+        self.standby.promoting.remove(&key);
         if self.hosts[host].boot != boot || !self.hosts[host].is_up() {
             return;
         }
-        let key = (host, volume.clone());
         let Some(copy) = self.standby.kept.get(&key) else {
             // A user may have promoted the copy meanwhile.
             if self.is_home(host, &volume) {
@@ -229,5 +249,9 @@ impl Simulation {
             self.standby.kept.remove(&(host, volume));
         }
         self.report_copies(host);
+        if self.standby.interrupts && self.is_halfway(host, &volume) {
+            self.standby.interrupts = false;
+            crate::worst::interrupt_takeover(self, host);
+        }
     }
 }

@@ -163,6 +163,14 @@ fn data_has_one_writer_although_copies_take_over() {
     }
 }
 
+/// The replica goes on with both copies or with neither, and its data has one writer.
+#[test]
+fn a_host_may_die_between_the_promotions_of_two_volumes() {
+    let runs = (1..=8).map(|seed| assert_holds_in(Scenario::Interrupted, (5, 2), seed));
+    let interrupted: u64 = runs.map(|run| run.interrupted).sum();
+    assert!(interrupted >= 2, "only {interrupted} runs had this case");
+}
+
 /// In 543 the new host lost power just after the takeover, and then no longer reported the lost writes. In 2389 a user
 /// promotes the copy that a node is about to take.
 #[test]
