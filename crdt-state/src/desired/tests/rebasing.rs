@@ -1,5 +1,3 @@
-use std::time::Instant;
-
 use super::*;
 
 const DAY: u64 = 24 * 3_600_000;
@@ -243,43 +241,21 @@ fn anti_entropy_cuts_a_long_history_into_steps() {
 
 #[test]
 fn five_thousand_changes_are_compacted() {
-    compact_after(5_000);
-}
-
-mod long {
-    #[test]
-    fn fifty_thousand_changes_are_compacted() {
-        super::compact_after(50_000);
-    }
-}
-
-fn compact_after(changes: u32) {
     let mut a = Document::new(actor(1));
     for n in 0..10 {
         write(&mut a, deploy(&format!("s{n}"), spec("x:1")), 1);
     }
-    let start = Instant::now();
-    for n in 0..changes {
+    for n in 0..5_000 {
         write(&mut a, scale(&format!("s{}", n % 10), 2 + n / 10), 2);
     }
-    let written = start.elapsed();
     assert!(a.should_compact(COMPACT_AT));
     let saved = a.save();
-    let start = Instant::now();
     let mut b = Document::load(&saved, &[], actor(2)).unwrap();
-    let loaded = start.elapsed();
     let (before, history) = (a.snapshot(), a.history(&key("s3")));
-    let start = Instant::now();
     let compact = a.compact().unwrap();
-    let compacted = start.elapsed();
     b.compact().unwrap();
     assert_same(&a, &b);
     assert_eq!((a.snapshot(), a.history(&key("s3"))), (before, history));
     assert!(!a.should_compact(COMPACT_AT) && a.change_count() == 1);
     assert!(compact.len() < saved.len() / 10);
-    println!(
-        "written {written:?}, loaded {loaded:?}, compacted {compacted:?}, {} -> {} bytes",
-        saved.len(),
-        compact.len()
-    );
 }

@@ -270,8 +270,9 @@ fn every_backup_restores_beside_restic_prune() {
 }
 
 mod long {
+    /// Content returns to a node after seven rounds, so each node repeats each content three times.
     #[test]
     fn every_backup_restores_beside_restic_prune() {
-        super::three_nodes_beside_restic(200);
+        super::three_nodes_beside_restic(28);
     }
 }
