@@ -19,6 +19,12 @@ const TAG: &str = "dunlin-";
 /// Hexadecimal digits of the content hash in an image tag.
 const TAG_DIGITS: usize = 12;
 
+/// Whether a deploy has built this image. Its tag names its content, so no registry has a newer one.
+pub fn is_built(image: &str) -> bool {
+    let parts = ImageRef::new(image);
+    parts.local_id().is_some() && parts.tag.is_some_and(|tag| tag.starts_with(TAG))
+}
+
 /// Assigns the built images to their services. Returns whether all images have been built.
 pub(crate) fn find(
     project: &mut Project,
@@ -175,5 +181,13 @@ mod tests {
         ] {
             assert_eq!(tagged(name, content), expected);
         }
+    }
+
+    #[test]
+    fn a_built_image_differs_from_a_loaded_and_a_pulled_one() {
+        assert!(is_built("host:5000/a:dunlin-0123456789ab@id+content:0123"));
+        assert!(!is_built("postgres:latest@id+content:0123"));
+        assert!(!is_built("host:5000/a:dunlin-demo@sha256:0123"));
+        assert!(!is_built(""));
     }
 }

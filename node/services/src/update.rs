@@ -10,7 +10,7 @@ use dunlin_api::{
 use dunlin_base::handle::Unanswered;
 use dunlin_base::{Answer, Call, Caller, Failure};
 use dunlin_core::engine::Engine;
-use dunlin_deploy::pin;
+use dunlin_deploy::{builds, pin};
 use dunlin_images::operations::look_up_all;
 
 use dunlin_state::desired::{Command, RolloutChange, Service};
@@ -210,6 +210,7 @@ async fn derive(
             spec.restarts = spec.restarts.saturating_add(1);
             match change {
                 ServiceChange::Restart { pull: false } => Ok(None),
+                ServiceChange::Restart { .. } if builds::is_built(&spec.image) => Ok(None),
                 _ => renew(context, key, spec, *change == ServiceChange::NewestImage).await,
             }
         }

@@ -36,6 +36,10 @@ def test_wordpress_takeover(wordpress: WordPress) -> None:
     script = "require 'wp-load.php'; readfile(get_attached_file(get_posts(['post_type' => 'attachment'])[0]->ID));"
     assert host.ask("exec", "wordpress/cron", "php", "-r", script) == newest.upload.decode()
 
+    # The check would have noticed a loss.
+    host.ask("exec", "wordpress/cron", "sh", "-c", f"truncate --size -1 wp-content/uploads/*/*/{newest.title}.txt")
+    assert wordpress.lost(host) == {newest: "the upload differs"}
+
 
 @pytest.mark.long
 def test_gitea_update(gitea: Gitea) -> None:
@@ -89,6 +93,7 @@ def test_shop_update(shop: Shop) -> None:
     shop.dunlin(one, "start", "worker")
     shop.check(one)
 
-    shop.dunlin(two, "restart", "shop")
+    # No registry has an image that the deploy has built, so the restart asks none for it.
+    assert "shop-web" not in shop.dunlin(two, "restart", "shop")
     shop.write(two)
     shop.check(two)
