@@ -6,6 +6,11 @@ use std::path::Path;
 
 use crate::daemon::{Daemon, until};
 
+/// It must outlive the daemons, whose replicas end only while it has their `.go` files.
+fn folder() -> tempfile::TempDir {
+    tempfile::tempdir().expect("a folder")
+}
+
 fn pair() -> (Daemon, Daemon) {
     let one = Daemon::start("n1", &[]);
     let two = Daemon::start("n2", &["--join", &one.ticket()]);
@@ -43,7 +48,7 @@ fn let_end(log: &Path) {
 
 #[test]
 fn commands_succeed_without_an_absent_host_which_follows_when_it_returns() {
-    let ((one, mut two), folder) = (pair(), tempfile::tempdir().expect("a folder"));
+    let (folder, (one, mut two)) = (folder(), pair());
     let log = folder.path().join("log");
     let_end(&log);
     let others = ["stopped", "scaled", "removed"].map(|name| service(name, &log, ""));
@@ -124,7 +129,7 @@ services:
 
 #[test]
 fn a_stop_fails_on_a_node_that_is_cut_off() {
-    let ((one, mut two), folder) = (pair(), tempfile::tempdir().expect("a folder"));
+    let (folder, (one, mut two)) = (folder(), pair());
     let mut three = Daemon::start("n3", &["--join", &one.ticket()]);
     until("a cluster of three", || one.sees(3));
     let file = database("db", &folder.path().join("log"));
@@ -140,7 +145,7 @@ fn a_stop_fails_on_a_node_that_is_cut_off() {
 
 /// Replaces `db` with `pg` while their host is away. The host then gets both changes at once.
 fn replace_while_away(replace: impl FnOnce(&Daemon, &str)) {
-    let ((one, mut two), folder) = (pair(), tempfile::tempdir().expect("a folder"));
+    let (folder, (one, mut two)) = (folder(), pair());
     let log = folder.path().join("log");
     one.deploy(&database("db", &log), &[]).expect(0, &[]);
     two.end();
@@ -176,10 +181,7 @@ fn a_returned_host_ends_a_removed_service_before_another_gets_its_data() {
 
 #[test]
 fn a_service_restarts_beside_an_ending_one_with_which_it_has_shared_data() {
-    let (one, folder) = (
-        Daemon::start("n2", &[]),
-        tempfile::tempdir().expect("a folder"),
-    );
+    let (folder, one) = (folder(), Daemon::start("n2", &[]));
     let [slow, quick] = ["slow", "quick"].map(|name| folder.path().join(name));
     let_end(&quick);
     let file = database("worker", &slow) + &service("web", &quick, "volumes: ['data:/data']");
