@@ -3,6 +3,7 @@
 import json
 import shutil
 import ssl
+import subprocess
 from pathlib import Path
 
 import pytest
@@ -272,7 +273,8 @@ def test_own_volumes() -> None:
     require(all(file.read_text() == site for site, file in files.items()), "a site has other data")
     b.stop()
     until("the hub misses the site", lambda: hub.nodes()["b1"]["state"] == "down")
-    hub.refuses("b1 does not answer", "stop", "p/db")
+    stop = subprocess.run([OPTIONS.binary, "--host", hub.api, "stop", "p/db"], capture_output=True, text=True)
+    require(stop.returncode == 0 and "b1 does not answer" in stop.stdout + stop.stderr, f"it says {stop}")
     hub.refuses("its site does not answer", "backup", "run", "p")
     recover_site((hub, a, b))
 
