@@ -7,6 +7,10 @@ import time
 from collections.abc import Callable, Iterator
 
 
+# A command that takes this many seconds has hung. The backup of an image by a debug build takes a minute.
+HUNG = 180
+
+
 class Failure(Exception):
     pass
 
@@ -33,7 +37,7 @@ def until(what: str, holds: Callable[[], object], seconds: float = 60) -> float:
 
 def run(*words: str, stdin: str = "") -> str:
     try:
-        done = subprocess.run(words, input=stdin, capture_output=True, text=True, timeout=60)
+        done = subprocess.run(words, input=stdin, capture_output=True, text=True, timeout=HUNG)
     except subprocess.TimeoutExpired as error:
         raise Failure(str(error)) from None
     require(done.returncode == 0, f"`{' '.join(words)}` failed: {done.stderr.strip()}")
