@@ -36,7 +36,6 @@ def begin(forge: Forge, *flags: str) -> tuple[Host, list[Host]]:
     return hosts[0], hosts[1:]
 
 
-@pytest.mark.long
 @pytest.mark.docker
 @pytest.mark.packages("sshd:openssh-server")
 def test_pushes(forge: Forge) -> None:
