@@ -6,7 +6,6 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 
-
 # A command that takes this many seconds has hung. The backup of an image by a debug build takes a minute.
 HUNG = 180
 
