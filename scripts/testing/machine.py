@@ -4,6 +4,7 @@ import contextlib
 import functools
 import json
 import os
+import re
 import shutil
 import subprocess
 import time
@@ -97,3 +98,13 @@ def build() -> dict[str, TestProgram]:
     # Most tests wait for daemons and containers, so two at a time would leave a small machine idle.
     os.environ.setdefault("RUST_TEST_THREADS", str(max(4, len(os.sched_getaffinity(0)))))
     return programs
+
+
+def build_optimized(commands: list[str]) -> None:
+    """Builds each `$OPTIMIZED/NAME` of these commands now, since a part would build it at the lowest priority."""
+    os.environ["OPTIMIZED"] = str(Path(os.environ.get("CARGO_TARGET_DIR", "target"), "release").resolve())
+    if names := sorted(set(re.findall(r"\$OPTIMIZED/(\w+)", " ".join(commands)))):
+        print(f"==> building {' and '.join(names)} with optimization")
+        # With the whole workspace selected, all release builds share their crates.
+        flags = ["--release", "--locked", "--workspace", *(f"--bin={name}" for name in names)]
+        subprocess.run(["cargo", "build", *flags], check=True)

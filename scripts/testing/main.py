@@ -75,6 +75,7 @@ def run(listed: list[Part], chosen: list[Part], history: History, options: argpa
         return report.summary(chosen, records, history)
     machine.install()
     programs = machine.build()
+    machine.build_optimized([part.command for part in chosen if part not in records])
     tests = assign(listed, (f"{name}::{test}" for name in sorted(programs) for test in programs[name].tests()))
     with machine.engine(history.log("dockerd")):
         print(f"==> testing {now}: {len(chosen) - len(records)} of {len(listed)} parts")

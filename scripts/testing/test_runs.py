@@ -75,6 +75,14 @@ class Runs(unittest.TestCase):
         self.sh("rm new")
         self.expect("--all", 0, "second")
 
+    def test_only_the_chosen_parts_get_an_optimized_build(self) -> None:
+        self.sh("""echo 'echo "$@" >>target/cargo' >>scripts/cargo; mkdir target/release
+            ln -s /bin/true target/release/sim; echo 'third three long cpu $OPTIMIZED/sim' >>tests/list.txt""")
+        self.expect("", 0, "first")
+        self.assertNotIn("--release", self.sh("cat target/cargo"))
+        self.expect("three", 0, "")
+        self.assertIn("build --release --locked --workspace --bin=sim\n", self.sh("cat target/cargo"))
+
     def test_a_run_can_span_commits(self) -> None:
         self.expect("", 0, "first")
         later = self.commit()
