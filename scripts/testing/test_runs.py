@@ -35,7 +35,7 @@ class Runs(unittest.TestCase):
 
     def expect(self, words: str, status: int, ran: str) -> str:
         (self.top / "target/ran").write_text("")
-        command = [*MAIN, *words.split(), *([] if words == "--list" else ["--no-lab"])]
+        command = [*MAIN, *words.split(), *([] if words == "--list" else ["--no-lab", "--jobs=1"])]
         done = subprocess.run(command, cwd=self.top, env=self.environment, capture_output=True, text=True, timeout=120)
         said = done.stdout + done.stderr
         self.assertEqual((done.returncode, self.sh("cat target/ran").split()), (status, ran.split()), said)

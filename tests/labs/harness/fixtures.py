@@ -13,10 +13,6 @@ from harness.hosts import Host, home, public
 from harness.images import form
 from harness.options import OPTIONS
 
-# The last release. See docs/internals/releasing.md.
-FORMER = "05c390c2"
-OLDER = "ee032a8c"
-
 
 @pytest.fixture(autouse=True)
 def own_network() -> None:
@@ -65,13 +61,13 @@ def browser() -> Browser:
 @pytest.fixture(scope="session")
 def former() -> str:
     """The program of the last release."""
-    return machine.release(FORMER)
+    return machine.release("former")
 
 
 @pytest.fixture(scope="session")
 def older() -> str:
     """The program of the release before it, for labs of the data and behaviour that only this one has."""
-    return machine.release(OLDER)
+    return machine.release("older")
 
 
 @pytest.fixture(scope="session")

@@ -54,7 +54,9 @@ def build(*words: str) -> str:
     return subprocess.check_output([TOP / "scripts/build", *words], text=True).strip()
 
 
-def release(commit: str) -> str:
+def release(name: str) -> str:
     """Returns the path of a released program."""
-    need(f"git -C '{TOP}' cat-file -e {commit}", f"needs the commit {commit}; run `git fetch --unshallow`")
-    return subprocess.check_output([Path(__file__).with_name("build-release"), commit], text=True).strip()
+    said = subprocess.check_output([Path(__file__).with_name("build-release"), name], text=True).strip()
+    if said.startswith("skipped: "):
+        raise SkipTest(said.removeprefix("skipped: "))
+    return said
