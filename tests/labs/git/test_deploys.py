@@ -36,6 +36,7 @@ def begin(forge: Forge, *flags: str) -> tuple[Host, list[Host]]:
     return hosts[0], hosts[1:]
 
 
+@pytest.mark.long
 @pytest.mark.docker
 @pytest.mark.packages("sshd:openssh-server")
 def test_pushes(forge: Forge) -> None:
@@ -233,7 +234,6 @@ def test_bad_commits(forge: Forge) -> None:
     host.refuses("name the port", "git", "sync", "lone")
 
 
-@pytest.mark.long
 @pytest.mark.docker
 def test_proxied(forge: Forge) -> None:
     """a node that reaches the git server only through a proxy fetches and builds through it"""
