@@ -134,6 +134,9 @@ fn a_stop_fails_on_a_node_that_is_cut_off() {
     until("a cluster of three", || one.sees(3));
     let file = database("db", &folder.path().join("log"));
     one.deploy(&file, &[]).expect(0, &[]);
+    let local = ["--constraint", "node.hostname==n1", "--", "sleep", "999"];
+    one.ask(&[&["run", "--name", "local"][..], &local].concat())
+        .expect(0, &[]);
     three.end();
     two.end();
     until("both to be marked down", || {
@@ -141,6 +144,10 @@ fn a_stop_fails_on_a_node_that_is_cut_off() {
     });
     one.ask(&["stop", "db"])
         .expect(3, &["n2 does not answer", "fewer than half"]);
+    // The node can end its own replicas, but the others may have started more.
+    for verb in ["stop", "rm"] {
+        one.ask(&[verb, "local"]).expect(0, &["fewer than half"]);
+    }
 }
 
 /// Replaces `db` with `pg` while their host is away. The host then gets both changes at once.

@@ -26,21 +26,15 @@ pub(super) async fn stop(
     timeout: Option<Duration>,
     client: &Client,
 ) -> Result<Vec<Replica>, ClientError> {
-    let request = TeardownRequest {
+    Ok(tear_down(&stopping(keys, timeout), client).await?.1)
+}
+
+pub(super) fn stopping(keys: &[ServiceKey], timeout: Option<Duration>) -> TeardownRequest {
+    TeardownRequest {
         services: keys.to_vec(),
         timeout_ms: timeout.map(operation::millis),
         ..TeardownRequest::default()
-    };
-    Ok(tear_down(&request, client).await?.1)
-}
-
-/// Removes services. Returns the replicas that remain at the timeout.
-pub(super) async fn remove(
-    keys: &[ServiceKey],
-    wait: &WaitArgs,
-    client: &Client,
-) -> Result<Vec<Replica>, ClientError> {
-    Ok(tear_down(&removal(keys, wait), client).await?.1)
+    }
 }
 
 pub(super) fn removal(keys: &[ServiceKey], wait: &WaitArgs) -> TeardownRequest {

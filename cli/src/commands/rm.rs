@@ -25,7 +25,7 @@ pub struct RmArgs {
 /// Removes services, waits until they have ended, and prints each one's name, as Docker does.
 pub async fn run(args: &RmArgs, context: &mut Context) -> Result<Exit, Failure> {
     let keys = context.services(&args.services).await?;
-    let left = end::remove(&keys, &args.wait, &context.client).await?;
+    let (report, left) = end::tear_down(&end::removal(&keys, &args.wait), &context.client).await?;
     for name in args.services.iter().filter(|_| !context.json) {
         context.out.line(name)?;
     }
@@ -33,6 +33,9 @@ pub async fn run(args: &RmArgs, context: &mut Context) -> Result<Exit, Failure> 
         context
             .out
             .json(&serde_json::json!({ "removed": args.services }))?;
+    }
+    for note in report.notes {
+        context.out.note(note)?;
     }
     end::report(&left, context)
 }

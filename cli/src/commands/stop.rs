@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use clap::Args;
-use dunlin_api::Exit;
+use dunlin_api::{Exit, TeardownReport};
 
 use super::end;
 use crate::context::Context;
@@ -29,14 +29,14 @@ pub struct StopArgs {
 pub async fn run(args: &StopArgs, context: &mut Context) -> Result<Exit, Failure> {
     let names = context.with_projects(&args.services, false).await?;
     let keys = context.services(&names).await?;
-    let left = match args.detach {
+    let (report, left) = match args.detach {
         true => {
             for key in &keys {
                 context.client.stop(key).await?;
             }
-            Vec::new()
+            (TeardownReport::default(), Vec::new())
         }
-        false => end::stop(&keys, args.timeout, &context.client).await?,
+        false => end::tear_down(&end::stopping(&keys, args.timeout), &context.client).await?,
     };
     if context.json {
         context.out.json(&serde_json::json!({ "stopped": names }))?;
@@ -44,6 +44,9 @@ pub async fn run(args: &StopArgs, context: &mut Context) -> Result<Exit, Failure
         for name in &names {
             context.out.line(name)?;
         }
+    }
+    for note in report.notes {
+        context.out.note(note)?;
     }
     end::report(&left, context)
 }

@@ -22,6 +22,9 @@ use tokio::time::{Instant, sleep};
 use crate::pending::{Entry, Kind, POLL};
 use crate::{Services, changes};
 
+const CUT_OFF: &str = "this node reaches fewer than half of the nodes; the others get the change when they are in \
+                       reach, and may run replicas until then";
+
 /// Services that end together, and the time that their replicas may take.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Stage {
@@ -229,6 +232,10 @@ impl Teardown {
         self.remove_volumes(context, caller, &mut report).await?;
         let away = remains(context, self.services()).await?.away;
         report.away = away.into_iter().map(views::pending_stop).collect();
+        // The note of a replica that is away already says so.
+        if report.away.is_empty() && context.engine.ask(Engine::is_cut_off).await? {
+            report.notes.push(CUT_OFF.to_owned());
+        }
         Ok(report)
     }
 
