@@ -112,4 +112,5 @@ class Browser:
             except (Failure, playwright.Error) as error:
                 tab.faults.append(f"{error}\n{tab.page.url} shows:\n{tab.page.inner_text('body')}")
         require(not tab.faults, "\n".join(tab.faults))
-        report("pages that axe-core accepts, and that fit each width", str(tab.seen))
+        if tab.seen:
+            report("pages that axe-core accepts, and that fit each width", str(tab.seen))

@@ -16,7 +16,7 @@ from harness.options import OPTIONS
 
 @pytest.fixture(autouse=True)
 def own_network() -> None:
-    isolation.leave_network()
+    isolation.enter_own_network()
 
 
 @pytest.fixture

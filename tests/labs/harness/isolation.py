@@ -1,4 +1,4 @@
-"""Gives a lab process, mount and network namespaces of its own.
+"""Runs each lab in its own PID, mount and network namespaces.
 
 So no packet leaves a lab, no process or mount outlives it, and several labs can run at once.
 """
@@ -24,7 +24,7 @@ from harness.options import OPTIONS
 CLONE_NEWNS, CLONE_NEWPID = 0x20000, 0x20000000
 PR_SET_PDEATHSIG = 1
 # These variables would lead a lab's programs to the user's own cluster, engine or proxy.
-FOREIGN = re.compile(
+USER_VARIABLES = re.compile(
     r"DUNLIN_(HOST|TOKEN|TICKET|CONTEXT|NAMESPACE|DATA_DIR|NO_UPGRADES)|DOCKER_(HOST|CONTEXT)|(?i:\w+_proxy)"
 )
 
@@ -36,13 +36,13 @@ def check(status: int) -> None:
 
 def prepare_machine() -> None:
     os.environ["PATH"] += ":/usr/sbin:/sbin"
-    machine.need('test "$(id -u)" = 0', "needs root")
+    machine.skip_unless('test "$(id -u)" = 0', "needs root")
     machine.install(*machine.BASICS)
-    machine.need("unshare --net --mount --pid --fork ip link add type veth", "needs network namespaces")
+    machine.skip_unless("unshare --net --mount --pid --fork ip link add type veth", "needs network namespaces")
 
 
 def fork(action: Callable[[], int]) -> int:
-    """Returns the id of a process that ends with the action's result, and without the parent's cleanup."""
+    """Runs the action in a child, which exits with its result and skips cleanup handlers. Returns its id."""
     sys.stdout.flush()
     if child := os.fork():
         return child
@@ -87,9 +87,9 @@ def isolated(action: Callable[[], int]) -> bool:
             raise
 
 
-def leave_network() -> None:
+def enter_own_network() -> None:
     """Moves an isolated process to a new network namespace, which is named `internet`."""
-    for name in list(filter(FOREIGN.fullmatch, os.environ)):
+    for name in list(filter(USER_VARIABLES.fullmatch, os.environ)):
         del os.environ[name]
     check(LIBC.unshare(CLONE_NEWNET))
     run("mount", "-t", "tmpfs", "run", "/run")
@@ -106,7 +106,7 @@ def benchmark(*measurements: Callable[[], object], prepare: Callable[[], object]
     """The main function of a benchmark. `prepare` has the machine's network, and each measurement is isolated."""
 
     def measure(measurement: Callable[[], object]) -> int:
-        leave_network()
+        enter_own_network()
         os.chdir(OPTIONS.work)
         try:
             measurement()

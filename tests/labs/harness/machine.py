@@ -14,14 +14,14 @@ from harness.options import CACHE, TOP
 BASICS = "ip:iproute2", "nft:nftables", "curl:curl", "git:git", "openssl:openssl"
 
 
-def need(line: str, reason: str) -> None:
+def skip_unless(line: str, reason: str) -> None:
     """Skips the lab unless this line of sh succeeds."""
     if subprocess.run(line, shell=True, capture_output=True).returncode:
         raise SkipTest(reason)
 
 
 def install(*pairs: str) -> None:
-    """Takes the words of `scripts/install`."""
+    """Installs each PROGRAM:PACKAGE, or skips the lab."""
     subprocess.run([TOP / "scripts/install", *pairs], check=True)
     for program, _, package in (pair.partition(":") for pair in pairs):
         if package and not (glob.glob(program) if "/" in program else shutil.which(program)):
@@ -45,7 +45,7 @@ def conda(program: str, package: str) -> None:
     home = CACHE / "tools" / package
     os.environ["PATH"] += f":{home}/bin"
     if not shutil.which(program):
-        need("command -v micromamba", f"needs micromamba, to install {package} from conda-forge")
+        skip_unless("command -v micromamba", f"needs micromamba, to install {package} from conda-forge")
         subprocess.run(["micromamba", "create", "-qy", "-p", home, "-c", "conda-forge", package], check=True)
 
 

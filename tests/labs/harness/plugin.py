@@ -1,4 +1,4 @@
-"""Makes pytest run each lab in namespaces of its own, after it has installed what the lab's markers name."""
+"""Makes pytest run each lab in namespaces of its own, after installing what its markers require."""
 
 import json
 import os
@@ -36,7 +36,7 @@ def name_of(lab: pytest.Item) -> str:
     return f"{lab.path.parent.name}/{lab.name.removeprefix('test_')}"
 
 
-def words_of(lab: pytest.Item, marker: str) -> list[str]:
+def marker_args(lab: pytest.Item, marker: str) -> list[str]:
     return [word for mark in lab.iter_markers(marker) for word in mark.args]
 
 
@@ -46,7 +46,7 @@ def pytest_collection_finish(session: pytest.Session) -> None:
             {
                 "name": name_of(lab),
                 "id": lab.nodeid,
-                "also": words_of(lab, "also"),
+                "also": marker_args(lab, "also"),
                 "markers": [mark.name for mark in lab.iter_markers()],
             }
             for lab in session.items
@@ -89,14 +89,14 @@ def pytest_runtest_protocol(item: pytest.Item) -> bool | None:
 
 def pytest_runtest_setup(item: pytest.Item) -> None:
     if item.get_closest_marker("debian"):
-        machine.need("grep -x ID=debian /etc/os-release", "needs Debian")
+        machine.skip_unless("grep -x ID=debian /etc/os-release", "needs Debian")
     if item.get_closest_marker("docker"):
         machine.install("labs")
         # In CI, a broken engine must not turn the container labs into skipped ones.
         if "DUNLIN_REQUIRE_DOCKER" not in os.environ:
-            machine.need("command -v dockerd && command -v docker", "needs Docker")
-            machine.need('path=$(command -v busybox) && ! ldd "$path"', "needs a static busybox")
-    machine.install(*words_of(item, "packages"))
+            machine.skip_unless("command -v dockerd && command -v docker", "needs Docker")
+            machine.skip_unless('path=$(command -v busybox) && ! ldd "$path"', "needs a static busybox")
+    machine.install(*marker_args(item, "packages"))
 
 
 @pytest.hookimpl(wrapper=True)

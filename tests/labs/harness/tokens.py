@@ -1,4 +1,4 @@
-"""Tokens, and the commands that are tried with their rights."""
+"""Tokens, and the commands that are tried with their rights. The daemon needs `--api-listen` on port 7443."""
 
 import os
 import subprocess

@@ -74,8 +74,10 @@ volumes: {data: {}}
 @pytest.fixture(scope="session", params=TARGETS)
 def program(request: pytest.FixtureRequest) -> str:
     target = TARGETS[request.param]
-    machine.need(f'test -d "$(rustc --print target-libdir --target {target})"', f"needs Rust's target {target}")
-    machine.need("dpkg --compare-versions $(uname -r) ge 6.7", "needs Linux 6.7, to register qemu in a namespace")
+    machine.skip_unless(f'test -d "$(rustc --print target-libdir --target {target})"', f"needs Rust's target {target}")
+    machine.skip_unless(
+        "dpkg --compare-versions $(uname -r) ge 6.7", "needs Linux 6.7, to register qemu in a namespace"
+    )
     return machine.build("dev", request.param)
 
 

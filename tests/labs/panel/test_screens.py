@@ -243,7 +243,7 @@ def provider() -> Path:
     machine.install("npm:npm")
     home = CACHE / "tools/oidc-provider"
     if not (home / "node_modules/oidc-provider").exists():
-        machine.need(f"npm install --silent --prefix '{home}' oidc-provider@9", "needs oidc-provider from npm")
+        machine.skip_unless(f"npm install --silent --prefix '{home}' oidc-provider@9", "needs oidc-provider from npm")
     return Path(shutil.copy(Path(__file__).with_name("openid-provider.mjs"), home))
 
 

@@ -14,9 +14,11 @@ def build(wanted: list[images.Image]) -> None:
     """Only fixtures of the session have the network for this."""
     for image in images.layers(wanted):
         if not image.cached.exists():
-            machine.need("grep -x ID=debian /etc/os-release", "needs Debian")
+            machine.skip_unless("grep -x ID=debian /etc/os-release", "needs Debian")
             if image.conda:
-                machine.need("command -v micromamba", f"needs micromamba, to take {image.conda} from conda-forge")
+                machine.skip_unless(
+                    "command -v micromamba", f"needs micromamba, to take {image.conda} from conda-forge"
+                )
     images.build(wanted)
 
 
