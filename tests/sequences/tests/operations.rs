@@ -37,7 +37,7 @@ const EXCUSED: &[(&str, &[Route])] = &[
         routes! { RemoveServices },
     ),
     (
-        "they need a git server, and then deploy as DeployProject does; `sites-swarm_move` mixes them with other fronts",
+        "they need a git server, and then deploy as DeployProject does; `docker/swarm_move` mixes them with other fronts",
         routes! {
             SetRepository SyncRepository DeployCommit CancelDeploy SetCatalogue RepositoryWebhook RemoveRepository
         },
@@ -49,7 +49,7 @@ const EXCUSED: &[(&str, &[Route])] = &[
         },
     ),
     (
-        "they need a leaf, and carry only what other operations wrote; `sites-bundles` tests them",
+        "they need a leaf, and carry only what other operations wrote; `sites/bundles` tests them",
         routes! { CreateBundle ApplyBundle },
     ),
     (
