@@ -70,12 +70,13 @@ impl Engine {
             self.circle.connected.insert(node);
             self.review_connection(node, out);
             self.uplink_connected(node, out);
+            self.leaf_connected(node, out);
         } else {
             self.circle.connected.remove(&node);
             self.circle.admitted.remove(&node);
             self.on_disconnected(node, out);
             self.uplink_disconnected(node, out);
-            self.detach_leaf(node);
+            self.dismiss_leaf(node, out);
         }
     }
 
@@ -152,7 +153,7 @@ impl Engine {
                 .register(id.node)
                 .is_none_or(|known| known.version.boot < id.boot)
         {
-            self.detach_leaf(id.node);
+            self.dismiss_leaf(id.node, out);
             self.drop_node(id.node, out);
             self.controller.roster_mut().remove(id.node);
             self.review_connection(id.node, out);

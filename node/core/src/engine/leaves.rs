@@ -36,6 +36,8 @@ const SWEEP_MS: u64 = 5_000;
 #[derive(Debug, Default)]
 pub(super) struct Leaves {
     sessions: BTreeMap<NodeId, Session>,
+    /// Sessions that were lost with their connection, and the time by which each leaf notices that itself.
+    lost: BTreeMap<NodeId, (u32, u64)>,
     presence: BTreeMap<NodeId, Presence>,
     pub(super) due: Option<u64>,
     /// Whether something has happened that a leaf may have to hear of.
@@ -81,7 +83,7 @@ impl Leaves {
     }
 
     pub(super) fn is_idle(&self) -> bool {
-        self.sessions.is_empty() && self.presence.is_empty()
+        self.sessions.is_empty() && self.lost.is_empty() && self.presence.is_empty()
     }
 
     /// Returns whether the members of sites have changed.
@@ -115,9 +117,28 @@ impl Engine {
         self.leaves.has_news = true;
     }
 
-    pub(super) fn detach_leaf(&mut self, node: NodeId) {
-        if self.leaves.sessions.remove(&node).is_some() {
-            self.tend_leaves_soon();
+    fn detach_leaf(&mut self, node: NodeId) -> Option<Session> {
+        let session = self.leaves.sessions.remove(&node)?;
+        self.tend_leaves_soon();
+        Some(session)
+    }
+
+    /// Ends a session that the leaf still counts on. Unless it is told, the leaf notices that only with its next
+    /// heartbeat, and has been declared gone by then.
+    pub(super) fn dismiss_leaf(&mut self, node: NodeId, out: &mut Vec<Effect>) {
+        if let Some(session) = self.detach_leaf(node) {
+            let noticed = self.now.mono + HEARTBEAT_MS;
+            self.leaves.lost.insert(node, (session.id, noticed));
+        }
+        if self.circle.connected.contains(&node) {
+            self.leaf_connected(node, out);
+        }
+    }
+
+    /// The leaf may have had a second connection all along, and then has seen no interruption.
+    pub(super) fn leaf_connected(&mut self, node: NodeId, out: &mut Vec<Effect>) {
+        if let Some((id, _)) = self.leaves.lost.remove(&node) {
+            self.send(node, PeerMessage::Uplink(id, Message::End), out);
         }
     }
 
@@ -147,7 +168,7 @@ impl Engine {
                 session.awaits = None;
                 self.tend_leaves_soon();
             }
-            (Some(_), Message::End) => self.detach_leaf(from),
+            (Some(_), Message::End) => drop(self.detach_leaf(from)),
             _ => {}
         }
     }
@@ -236,6 +257,7 @@ impl Engine {
                 .extract_if(.., is_over)
                 .map(|(node, _)| Effect::Disconnect(node)),
         );
+        self.leaves.lost.retain(|_, (_, noticed)| now < *noticed);
         let requests = self
             .controller
             .set_leaves(self.leaves.sessions.keys().copied().collect(), self.now);

@@ -2,6 +2,7 @@ mod copies;
 mod data;
 mod ending;
 mod holders;
+mod leaves;
 mod moved;
 mod net;
 mod ports;

@@ -9,8 +9,9 @@ use dunlin_gossip::membership::{MemberId, Profile};
 use dunlin_gossip::replication::ProposalId;
 use dunlin_state::Now;
 use dunlin_state::desired::{Command, Rejection};
+use dunlin_state::model::route::ZONE_LABEL;
 use dunlin_state::model::{
-    Facts, NodeId, Phase, Resources, RuntimeKind, ServiceKey, ServiceSpec, Slot,
+    Facts, LEAF_LABEL, NodeId, Phase, Resources, RuntimeKind, ServiceKey, ServiceSpec, Slot,
 };
 use dunlin_state::observed::{Seal, SharedSecret};
 
@@ -25,10 +26,12 @@ const LATENCY: u64 = 2;
 const DISK: u64 = 3;
 const RUNTIME: u64 = 5;
 
+#[derive(Default)]
 pub(super) struct Host {
     pub(super) engine: Option<Engine>,
     pub(super) boot: u64,
     pub(super) side: u32,
+    pub(super) labels: BTreeMap<String, String>,
     pub(super) running: BTreeMap<WorkloadId, String>,
     pub(super) connected: BTreeSet<NodeId>,
     pub(super) document: Option<(Bytes, Vec<Bytes>)>,
@@ -124,18 +127,7 @@ impl Net {
             tasks: Vec::new(),
         };
         for index in 0..count {
-            let host = Host {
-                engine: None,
-                boot: 0,
-                side: 0,
-                running: BTreeMap::new(),
-                connected: BTreeSet::new(),
-                document: None,
-                recovered: Recovered::default(),
-                holders: BTreeMap::new(),
-                answers: Vec::new(),
-            };
-            net.hosts.insert(node_id(index), host);
+            net.hosts.insert(node_id(index), Host::default());
             net.boot(index);
             if index > 0 {
                 net.input(node_id(index), Input::Join(address(0)));
@@ -149,6 +141,18 @@ impl Net {
         net.run_until(10_000, joined)
             .expect("the nodes find each other");
         net
+    }
+
+    /// Adds a leaf that the first node has admitted.
+    pub(super) fn add_leaf(&mut self, index: u8, site: &str) {
+        let labels = [(LEAF_LABEL, "true"), (ZONE_LABEL, site)];
+        let host = Host {
+            labels: BTreeMap::from(labels.map(|(key, value)| (key.to_owned(), value.to_owned()))),
+            ..Host::default()
+        };
+        self.hosts.insert(node_id(index), host);
+        self.boot(index);
+        self.connect(node_id(index), node_id(0));
     }
 
     pub(super) fn time(&self) -> Now {
@@ -170,7 +174,10 @@ impl Net {
         let now = self.time();
         let host = self.host(index);
         host.boot += 1;
-        let config = config(index, host.boot);
+        let config = NodeConfig {
+            labels: host.labels.clone(),
+            ..config(index, host.boot)
+        };
         host.recovered.document.clone_from(&host.document);
         let recovered = host.recovered.clone();
         let (engine, effects) = Engine::new(config, seal(node_id(index)), recovered, now).unwrap();
