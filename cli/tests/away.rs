@@ -83,6 +83,11 @@ fn commands_succeed_without_an_absent_host_which_follows_when_it_returns() {
     one.ask(&["stop", "db"]).expect(0, &[kept]);
     one.ask(&["down", "p"])
         .expect(0, &[&note("db", "stopped and removed"), kept]);
+    let again = one.ask(&["down", "p"]).text;
+    assert!(
+        again.contains(&note("db", "stopped and removed")) && !again.contains("bystander"),
+        "{again}"
+    );
     let with_data = ["down", "p", "--volumes", "--yes"];
     one.ask(&with_data).expect(
         3,

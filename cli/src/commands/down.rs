@@ -5,7 +5,7 @@ use std::io::{BufRead, IsTerminal as _, stdin};
 use clap::Args;
 use dunlin_api::client::ClientError;
 use dunlin_api::{
-    ErrorBody, ErrorCode, Exit, ItemQuery, ServiceQuery, TeardownRequest, VolumeQuery,
+    ErrorBody, ErrorCode, Exit, ItemQuery, Replica, ServiceQuery, TeardownRequest, VolumeQuery,
 };
 use dunlin_deploy::ProjectParts;
 use dunlin_state::model::{ItemKind, ServiceKey, VolumeId};
@@ -67,7 +67,9 @@ pub async fn run(args: &DownArgs, context: &mut Context) -> Result<Exit, Failure
         && parts.volumes.is_empty()
     {
         report_kept(&parts, context)?;
-        return nothing(&name, args, context);
+        let existing = Vec::from_iter(listed.into_iter().map(|one| one.service));
+        let left = end::orphans(&namespaces[0], &existing, &context.client).await?;
+        return nothing(&name, &left, args, context);
     }
     if !args.yes && !parts.volumes.is_empty() {
         ask(&name, &parts.volumes, args.now, context)?;
@@ -147,16 +149,26 @@ fn project(args: &DownArgs, context: &mut Context) -> Result<(String, Vec<String
     Ok((name, namespaces))
 }
 
-/// Reports that the project is empty; fails if it was named explicitly.
-fn nothing(name: &str, args: &DownArgs, context: &mut Context) -> Result<Exit, Failure> {
-    let text = format!("project '{name}' does not exist");
+/// Reports that the project is empty, and the replicas that an earlier removal has `left`. Fails if the project was
+/// named explicitly.
+fn nothing(
+    name: &str,
+    left: &[Replica],
+    args: &DownArgs,
+    context: &mut Context,
+) -> Result<Exit, Failure> {
+    let exit = end::report(left, context)?;
+    let mut text = format!("project '{name}' does not exist");
+    if !left.is_empty() {
+        text += ", but the removed replicas above have not ended yet";
+    }
     if args.project.is_some() {
         let body = ErrorBody::new(ErrorCode::NoSuchService, text)
             .with_hint("`dunlin ls` shows which projects there are");
         return Err(ClientError::Answered(body).into());
     }
     context.out.note(text)?;
-    Ok(Exit::Ok)
+    Ok(exit)
 }
 
 /// Asks the user to confirm the deletion of data.

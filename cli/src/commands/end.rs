@@ -137,21 +137,38 @@ pub(super) async fn listed(
     let spaces: BTreeSet<&str> = services.iter().map(ServiceKey::namespace).collect();
     let mut found = Vec::new();
     for space in spaces {
-        let query = ReplicaQuery {
-            namespace: Some(space.to_owned()),
-            ..ReplicaQuery::default()
-        };
         // A removed service cannot be queried by name, so list its whole namespace.
-        let replicas = client.replicas(&query).await?.replicas;
-        found.extend(replicas.into_iter().filter(|replica| {
-            let job = RunId::of_service(&replica.service).map(|(job, _)| job);
-            let is_one =
-                |key: &ServiceKey| services.contains(key) || services.contains(&key.template());
-            let is_gone = replica.phase.has_ended() || replica.node_state == NodeState::Left;
-            !is_gone && (is_one(&replica.service) || job.as_ref().is_some_and(is_one))
-        }));
+        found.extend(unfinished(space, client).await?);
     }
+    found.retain(|replica| belongs_to(replica, services));
     Ok(found)
+}
+
+/// The replicas in a namespace that may still have a running process, although their services are not among `existing`.
+pub(super) async fn orphans(
+    namespace: &str,
+    existing: &[ServiceKey],
+    client: &Client,
+) -> Result<Vec<Replica>, ClientError> {
+    let mut found = unfinished(namespace, client).await?;
+    found.retain(|replica| !belongs_to(replica, existing));
+    Ok(found)
+}
+
+async fn unfinished(namespace: &str, client: &Client) -> Result<Vec<Replica>, ClientError> {
+    let query = ReplicaQuery {
+        namespace: Some(namespace.to_owned()),
+        ..ReplicaQuery::default()
+    };
+    let mut replicas = client.replicas(&query).await?.replicas;
+    replicas.retain(|replica| !replica.phase.has_ended() && replica.node_state != NodeState::Left);
+    Ok(replicas)
+}
+
+fn belongs_to(replica: &Replica, services: &[ServiceKey]) -> bool {
+    let job = RunId::of_service(&replica.service).map(|(job, _)| job);
+    let is_one = |key: &ServiceKey| services.contains(key) || services.contains(&key.template());
+    is_one(&replica.service) || job.as_ref().is_some_and(is_one)
 }
 
 /// Whether a node in this state can stop replicas now. Other nodes do so when they are back.
