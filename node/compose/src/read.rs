@@ -149,6 +149,9 @@ impl Report<'_> {
             let Some(entry) = section.entry(key) else {
                 if !key.starts_with("x-") || key == "x-dunlin" {
                     self.unknown_key(&child, key, section);
+                } else if is_near_own_key(key) {
+                    let text = format!("{key} was ignored; did you mean 'x-dunlin'?");
+                    self.warn_key(&child, text);
                 }
                 continue;
             };
@@ -416,4 +419,9 @@ pub(super) fn last_key(path: &str) -> &str {
     } else {
         path.rsplit('.').next().unwrap_or(path)
     }
+}
+
+/// Whether the key of an extension is a misspelt `x-dunlin`. Other extensions are for other tools, or hold anchors.
+fn is_near_own_key(key: &str) -> bool {
+    closest(key, ["x-dunlin"].into_iter()).is_some()
 }

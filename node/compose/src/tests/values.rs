@@ -169,3 +169,23 @@ fn suggestions() {
     assert_eq!(closest("zzz", keys()), None);
     assert_eq!(closest(&"x".repeat(1_000_000), keys()), None);
 }
+
+#[test]
+fn a_misspelt_x_dunlin_is_named_wherever_it_stands() {
+    let project = super::good(
+        "
+x-Dunlin: {backup_before_update: true}
+x-dunlin-defaults: {}
+x-logging: {}
+services:
+  db: {image: db, volumes: ['rows:/data'], x-dunlim: {callers: [web]}}
+volumes:
+  rows: {x-dulin: {standby: {}}}
+",
+    );
+    let warnings = format!("{:?}", project.warnings);
+    assert_eq!(project.warnings.len(), 3, "{warnings}");
+    for key in ["x-Dunlin", "x-dunlim", "x-dulin"] {
+        assert!(warnings.contains(&format!("{key} was ignored")), "{warnings}");
+    }
+}
