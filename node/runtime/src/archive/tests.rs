@@ -241,3 +241,26 @@ fn archives_of_other_programs_are_taken() {
     }
     assert!(taken >= 4, "every host has GNU tar");
 }
+
+#[test]
+fn more_directories_than_fit_in_memory_keep_their_attributes() {
+    let (from, to) = (TempDir::new().unwrap(), TempDir::new().unwrap());
+    let folders = ["a/1", "a/2", "a/3", "a", "b/1/x", "b/1", "b", "c"];
+    for folder in folders {
+        let path = from.path().join(folder);
+        fs::create_dir_all(&path).unwrap();
+        fs::write(path.join("z"), folder).unwrap();
+        fs::set_permissions(&path, fs::Permissions::from_mode(0o750)).unwrap();
+        let opened = fs::File::open(&path).unwrap();
+        opened.set_modified(std::time::UNIX_EPOCH).unwrap();
+    }
+    let mut archive = Vec::new();
+    pack(from.path(), &mut archive).unwrap();
+    unpack::unpack_within(&archive[..], to.path(), 3).unwrap();
+    for folder in folders {
+        let path = to.path().join(folder);
+        let found = fs::metadata(&path).unwrap();
+        assert_eq!((found.mode() & 0o777, found.mtime()), (0o750, 0), "{folder}");
+        assert_eq!(fs::read_to_string(path.join("z")).unwrap(), folder);
+    }
+}

@@ -25,8 +25,11 @@ pub enum BadArchive {
     Entry { path: String, source: io::Error },
 }
 
-/// Maximum number of directories in one archive. Their attributes stay in memory until all entries are unpacked.
-const MAX_DIRECTORIES: usize = 100_000;
+/// Maximum number of directories whose attributes wait in memory, since further entries may go into them.
+const MAX_UNFINISHED: usize = 100_000;
+
+/// Directories by their paths. In reverse order, each comes before those above it.
+type Unfinished = BTreeMap<Vec<OsString>, Attributes>;
 
 /// Unpacks an archive below `root`, which must be empty and unused by other programs. Files keep their modes, times and
 /// extended attributes, and their owners if this process runs as root. The same holds for `root` itself if the archive
@@ -36,29 +39,35 @@ const MAX_DIRECTORIES: usize = 100_000;
 /// When the archive is damaged or truncated, or contains entries that do not belong in a volume: absolute paths, `..`,
 /// hard links that point outside, or devices.
 pub fn unpack(from: impl Read, root: &Path) -> Result<(), BadArchive> {
+    unpack_within(from, root, MAX_UNFINISHED)
+}
+
+pub(super) fn unpack_within(from: impl Read, root: &Path, max_unfinished: usize) -> Result<(), BadArchive> {
     let limit = HeaderLimit::default();
     let mut archive = open(limit.reader(from))?;
     let tree = Tree::open(root)?;
-    match unpack_entries(&mut archive, &limit, &tree) {
+    match unpack_entries(&mut archive, &limit, &tree, max_unfinished) {
         Err(BadArchive::Io(error)) => Err(explain(archive, &error).into()),
         Err(error) => Err(error),
         Ok(directories) => {
             finish(archive)?;
-            for (path, attributes) in directories.iter().rev() {
-                tree.finish(path, attributes)?;
-            }
-            Ok(())
+            Ok(finish_all(&tree, &directories)?)
         }
     }
 }
 
-/// Unpacks everything except the attributes of directories, which it returns. In reverse order, deeper directories come
-/// first.
+fn finish_all(tree: &Tree, directories: &Unfinished) -> io::Result<()> {
+    let mut deepest_first = directories.iter().rev();
+    deepest_first.try_for_each(|(path, attributes)| tree.finish(path, attributes))
+}
+
+/// Unpacks all entries, and returns the directories that do not have their attributes yet.
 fn unpack_entries(
     archive: &mut Archive<impl Read>,
     limit: &HeaderLimit,
     tree: &Tree,
-) -> Result<BTreeMap<Vec<OsString>, Attributes>, BadArchive> {
+    max_unfinished: usize,
+) -> Result<Unfinished, BadArchive> {
     let mut directories = BTreeMap::from([(Vec::new(), ROOT)]);
     for entry in limit.entries(archive.entries()?) {
         let mut entry = entry?;
@@ -78,10 +87,12 @@ fn unpack_entries(
         let attributes = attributes(&mut entry)?;
         let link = entry.link_name()?.unwrap_or_default().into_owned();
         let made = match entry.header().entry_type() {
-            EntryType::Directory if directories.len() >= MAX_DIRECTORIES => {
-                return Err(hostile("is one directory too many"));
-            }
             EntryType::Directory => {
+                // Exports and `tar` list a directory's content in one piece, so only the parents get more entries.
+                if directories.len() >= max_unfinished {
+                    let complete = directories.extract_if(.., |path, _| !parts.starts_with(path));
+                    finish_all(tree, &complete.collect())?;
+                }
                 let made = tree.directory(&parts).map(drop);
                 directories.insert(parts, attributes);
                 made
