@@ -195,6 +195,7 @@ async fn deploy(args: &DeployArgs, context: &mut Context) -> Result<Exit, Failur
     let exit = status::report(&deployment.request, waited, context).await?;
     if !args.wait.detach && exit == Exit::Ok {
         super::volume::standby::report(&deployment.request, args.wait.timeout, context).await?;
+        status::report_data_risks(&deployment.request, context).await?;
     }
     Ok(match exit {
         Exit::Ok => removed,

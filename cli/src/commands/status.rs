@@ -197,6 +197,43 @@ pub(super) async fn report(
     })
 }
 
+/// Says what a backup of the deployed services would lack, and which of them would not start after the loss of a host.
+pub(super) async fn report_data_risks(
+    request: &DeployRequest,
+    context: &mut Context,
+) -> Result<(), Failure> {
+    // The deploy has succeeded, even if the node cannot say this.
+    let status = context
+        .client
+        .status(&query_of(request))
+        .await
+        .unwrap_or_default();
+    let is_own = |risk: &&Finding| {
+        let namespace = risk.name.split('/').nth(1);
+        ["no-backup", "unsaved-data", "no-failover"].contains(&risk.rule())
+            && request
+                .services
+                .iter()
+                .any(|one| Some(one.service.namespace()) == namespace)
+    };
+    for risk in status.risks.iter().filter(is_own) {
+        context.out.note(format!("risk: {risk}"))?;
+        details(risk).try_for_each(|line| context.out.note(line))?;
+    }
+    Ok(())
+}
+
+fn query_of(request: &DeployRequest) -> ConvergenceQuery {
+    let namespaces = || request.services.iter().map(|one| one.service.namespace());
+    let only = namespaces()
+        .next()
+        .filter(|first| namespaces().all(|other| other == *first));
+    ConvergenceQuery {
+        namespace: only.map(str::to_owned),
+        service: None,
+    }
+}
+
 /// Waits until these services, and those that fail because of them, serve again. Replicas on the nodes that the data has
 /// `left` do not count. Prints nothing on standard output.
 pub(super) async fn until_up(
@@ -283,15 +320,7 @@ async fn verdicts(
     context: &Context,
 ) -> Vec<ServiceVerdict> {
     let keys = || request.services.iter().map(|one| &one.service);
-    let namespace = keys().next().map(|first| first.namespace().to_owned());
-    let namespace = namespace.filter(|first| keys().all(|key| key.namespace() == first));
-    let (query, until) = (
-        ConvergenceQuery {
-            namespace,
-            service: None,
-        },
-        Instant::now() + RECHECK,
-    );
+    let (query, until) = (query_of(request), Instant::now() + RECHECK);
     loop {
         let mut verdicts = context
             .client

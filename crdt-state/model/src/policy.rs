@@ -62,6 +62,9 @@ pub struct Policy {
     /// Standby copies of the service's volumes on other nodes, by their names in the mounts.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub standby: BTreeMap<String, Standby>,
+    /// Paths in its replicas whose data need not be saved, with all below them. They raise no risk.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub disposable: BTreeSet<String>,
     /// Whether the service's data may be on a different node than the data of its project's other services.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub apart: bool,

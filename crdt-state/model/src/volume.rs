@@ -215,6 +215,13 @@ impl VolumeId {
         self.replica.is_some() && self.name.starts_with(ANONYMOUS)
     }
 
+    /// Whether the volume is anonymous, and mounted at this path or below it. Only its name records that.
+    pub fn is_anonymous_within(&self, path: &str) -> bool {
+        let rest = self.name.strip_prefix(&VolumeMount::anonymous(path).source);
+        self.is_anonymous()
+            && (path == "/" || rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('.')))
+    }
+
     /// The name with its slot but without the namespace. It is unique within the namespace and valid as a file name.
     pub fn local_name(&self) -> String {
         match &self.replica {

@@ -220,6 +220,7 @@ fn check_policy(policy: &Policy) -> Result<(), Escape> {
         co_writers: _,
         project: _,
         apart: _,
+        disposable: _,
         backup_before_update: _,
         starts_first: _,
         is_preview: _,

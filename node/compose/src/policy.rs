@@ -23,6 +23,13 @@ pub(super) fn read(report: &mut Report, name: &str, field: &View<'_>, policy: &m
         "preemptible" => policy.preemptible = report.flag(field) == Some(true),
         "rebalance" => policy.rebalance = report.flag(field),
         "together" => policy.apart = report.flag(field) == Some(false),
+        "disposable" => {
+            let items = report.list(field);
+            policy.disposable = items
+                .iter()
+                .filter_map(|item| report.parsed(item, inner_path))
+                .collect();
+        }
         "quorum" => policy.quorum = report.parsed(field, group),
         "peers" => policy.peers.extend(report.parsed(field, group)),
         "update" => update(report, field, policy),
@@ -31,6 +38,15 @@ pub(super) fn read(report: &mut Report, name: &str, field: &View<'_>, policy: &m
         _ => return false,
     }
     true
+}
+
+fn inner_path(text: &str) -> Result<String, String> {
+    match text.starts_with('/') {
+        true => Ok(text.to_owned()),
+        false => Err(format!(
+            "'{text}' is not an absolute path in the container, such as /var/cache"
+        )),
+    }
 }
 
 fn singleton(report: &mut Report, view: &View<'_>, policy: &mut Policy) {

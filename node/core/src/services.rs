@@ -11,6 +11,7 @@ pub(crate) mod git;
 pub(crate) mod instances;
 pub(crate) mod jobs;
 mod pins;
+pub(crate) mod places;
 pub(crate) mod rollout;
 mod turns;
 pub mod updates;

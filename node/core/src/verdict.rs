@@ -6,6 +6,8 @@
 
 mod causes;
 mod concurrent;
+mod data;
+mod failover;
 mod git;
 mod groups;
 mod hosts;
@@ -61,6 +63,9 @@ pub mod rule {
     pub const UNCHECKED: &str = "unchecked";
     pub const ONE_ADMIN: &str = "one-admin";
     pub const NO_BACKUP: &str = "no-backup";
+    pub const UNSAVED: &str = "unsaved-data";
+    pub const NO_FAILOVER: &str = "no-failover";
+    pub const STARTED_EMPTY: &str = "started-empty";
     pub const OLDER_COPY: &str = "older-copy";
     pub const SPLIT_DATA: &str = "split-data";
     pub const RECOVERY: &str = "recovery-unfinished";

@@ -10,9 +10,14 @@ use serde_json::{Value, json};
 use crate::{Context, PackedFiles, parse};
 
 const OF_VOLUMES: [&str; 2] = ["backup", "standby"];
-const OF_SERVICE: [&str; 2] = ["follow", "http"];
+const OF_SERVICE: [&str; 3] = ["disposable", "follow", "http"];
 /// Keys whose values are lists, with commas between their entries.
-const LISTS: [&str; 3] = ["http.allow", "http.users", "http.auth_headers"];
+const LISTS: [&str; 4] = [
+    "disposable",
+    "http.allow",
+    "http.users",
+    "http.auth_headers",
+];
 const MAX_DEPTH: usize = 4;
 
 /// A mistyped label would silently leave a volume without its backups.
@@ -92,6 +97,7 @@ pub fn apply_labels(
         }
     }
     policy.chooses_voters |= asked.policy.chooses_voters && policy.voters.is_empty();
+    policy.disposable.extend(asked.policy.disposable);
     if policy.follow_ms.is_none() {
         (policy.follow_ms, policy.follow_tag) = (asked.policy.follow_ms, asked.policy.follow_tag);
     }

@@ -98,6 +98,10 @@ pub const SERVICE_DUNLIN: Section = Section {
             "`false`: its data may be on [another node](../guides/placement.md#data-of-one-project) than that of the project's other services",
         ),
         yes(
+            "disposable",
+            "a list of paths in the container whose data [needs no backup](volumes.md#what-is-protected); `/` covers all",
+        ),
+        yes(
             "follow",
             "a time such as `5m`: [updates the service](../guides/images.md#automatic-updates) when its tag was pushed again; or a mapping",
         ),

@@ -186,6 +186,9 @@ volumes:
     let warnings = format!("{:?}", project.warnings);
     assert_eq!(project.warnings.len(), 3, "{warnings}");
     for key in ["x-Dunlin", "x-dunlim", "x-dulin"] {
-        assert!(warnings.contains(&format!("{key} was ignored")), "{warnings}");
+        assert!(
+            warnings.contains(&format!("{key} was ignored")),
+            "{warnings}"
+        );
     }
 }

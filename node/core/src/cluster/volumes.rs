@@ -176,10 +176,18 @@ impl Atlas {
         self.unnamed.get(slot).into_iter().flatten()
     }
 
+    /// The anonymous volumes of all slots of a service, on any node.
+    pub(crate) fn unnamed_of_service<'a>(
+        &'a self,
+        service: &'a ServiceKey,
+    ) -> impl Iterator<Item = &'a VolumeId> {
+        let later = self.unnamed.range(slot_id(service, Slot::Replica(0))..);
+        let own = later.take_while(move |(slot, _)| slot.service == *service);
+        own.flat_map(|(_, volumes)| volumes)
+    }
+
     pub(crate) fn has_unnamed(&self, service: &ServiceKey) -> bool {
-        let first = slot_id(service, Slot::Replica(0));
-        let next = self.unnamed.range(first..).next();
-        next.is_some_and(|(slot, _)| slot.service == *service)
+        self.unnamed_of_service(service).next().is_some()
     }
 
     /// The authoritative copy of a volume, and the node that holds it.

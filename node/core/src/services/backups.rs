@@ -6,10 +6,12 @@
 //! does not repeat one.
 
 use dunlin_state::desired::{Desired, Extent, Service};
+use dunlin_state::model::Mode;
 use dunlin_state::model::{BackupPolicy, HeldVolume, ServiceKey, ServiceSpec, VolumeId};
-use dunlin_state::model::{Mode, Slot, SlotId};
 use dunlin_state::timetable::Timetable;
 use thiserror::Error;
+
+use super::places::needed_volumes;
 
 /// The age at which new data gets its first backup by the cluster's policy, so that its first day is safe too.
 const FIRST_BACKUP_MS: u64 = 600_000;
@@ -26,33 +28,6 @@ pub struct DueBackup {
 /// A volume's backup policy, taken from the first service that uses the volume and sets one.
 pub(crate) fn policy_of<'a>(desired: &'a Desired, volume: &VolumeId) -> Option<&'a BackupPolicy> {
     among(&with_policies(desired), volume).or_else(|| default_of(desired, volume))
-}
-
-/// The named volumes without which the replicas of a service do not start.
-pub(crate) fn needed_volumes<'a>(
-    key: &'a ServiceKey,
-    service: &'a Service,
-) -> impl Iterator<Item = VolumeId> + 'a {
-    let has_any = !service.is_template()
-        && !service.spec.policy.is_preview
-        && service.spec.mode == Mode::Replicated
-        && service.jobs.run.is_none()
-        && !service.spec.volumes.is_empty();
-    let slots = (0..service.replicas.max(1))
-        .take_while(move |_| has_any)
-        .map(|index| SlotId {
-            service: key.clone(),
-            slot: Slot::Replica(index),
-        });
-    slots
-        .flat_map(|slot| {
-            service
-                .spec
-                .volumes
-                .iter()
-                .filter_map(move |mount| mount.pinning(&slot))
-        })
-        .filter(|volume| !volume.is_anonymous())
 }
 
 /// The cluster's policy. Caches, anonymous volumes and those of global services are left out.

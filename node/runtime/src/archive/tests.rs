@@ -260,7 +260,11 @@ fn more_directories_than_fit_in_memory_keep_their_attributes() {
     for folder in folders {
         let path = to.path().join(folder);
         let found = fs::metadata(&path).unwrap();
-        assert_eq!((found.mode() & 0o777, found.mtime()), (0o750, 0), "{folder}");
+        assert_eq!(
+            (found.mode() & 0o777, found.mtime()),
+            (0o750, 0),
+            "{folder}"
+        );
         assert_eq!(fs::read_to_string(path.join("z")).unwrap(), folder);
     }
 }

@@ -42,7 +42,11 @@ pub fn unpack(from: impl Read, root: &Path) -> Result<(), BadArchive> {
     unpack_within(from, root, MAX_UNFINISHED)
 }
 
-pub(super) fn unpack_within(from: impl Read, root: &Path, max_unfinished: usize) -> Result<(), BadArchive> {
+pub(super) fn unpack_within(
+    from: impl Read,
+    root: &Path,
+    max_unfinished: usize,
+) -> Result<(), BadArchive> {
     let limit = HeaderLimit::default();
     let mut archive = open(limit.reader(from))?;
     let tree = Tree::open(root)?;

@@ -4,7 +4,7 @@ use crate::cluster::liveness::NodeHealth;
 use crate::cluster::volumes::{Hosts, project_sets};
 use crate::data::is_per_node;
 use crate::data::node_name;
-use crate::services::backups::needed_volumes;
+use crate::services::places::needed_volumes;
 use dunlin_gossip::membership::Distance;
 use dunlin_state::desired::{Command, Desired, Service, revision_of};
 use dunlin_state::model::{Feature, ProjectKey, ServiceSpec};

@@ -1,0 +1,172 @@
+//! Open risks of data that no backup has, or that replicas have left behind. A namespace has at most one of each kind
+//! for a node.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
+
+use dunlin_state::model::{Mode, NodeId, VolumeId};
+
+use super::risks::risk_in;
+use super::{Fault, rule};
+use crate::cluster::ClusterView;
+use crate::cluster::liveness::NodeHealth;
+use crate::services::places::{Place, Protection, inventory};
+
+const TO_VOLUME: &str = "keep such data in a named volume";
+
+/// Places that the cluster's schedule would not save either, with the steps that protect them.
+#[derive(Default)]
+struct Unsaved {
+    places: BTreeSet<String>,
+    fixes: BTreeSet<&'static str>,
+}
+
+pub(super) fn risks(view: &ClusterView) -> Vec<Fault> {
+    let (desired, atlas) = (&view.desired, view.cluster.atlas());
+    let has_data = |volume: &VolumeId| atlas.home(volume).is_some_and(|(_, held)| held.used);
+    // Whether each volume is open. Of the services that share one, any may have its schedule.
+    let mut named: BTreeMap<VolumeId, bool> = BTreeMap::new();
+    let mut anonymous = BTreeSet::new();
+    let mut unsaved: BTreeMap<&str, Unsaved> = BTreeMap::new();
+    for (key, service) in desired
+        .services
+        .iter()
+        .filter(|(_, one)| view.is_concerned(one))
+    {
+        for (place, protection) in inventory(desired, atlas, (key, service)) {
+            if let Place::Anonymous(volume) = &place
+                && protection != Protection::Disposable
+                && service.spec.mode == Mode::Replicated
+            {
+                anonymous.insert(volume.clone());
+            }
+            let user = key.name();
+            let (shown, fix) = match place {
+                Place::Named(volume) => {
+                    *named.entry(volume).or_insert(true) &= protection == Protection::Open;
+                    continue;
+                }
+                Place::Cache => continue,
+                _ if protection != Protection::Open => continue,
+                Place::PerNode(volume) | Place::Anonymous(volume) if !has_data(&volume) => continue,
+                Place::PerNode(volume) => (
+                    volume.to_string(),
+                    "give the volume of a global service a 'backup' key",
+                ),
+                Place::Anonymous(volume) => (volume.to_string(), TO_VOLUME),
+                Place::Host(path) => (format!("{path} of {user}"), TO_VOLUME),
+                Place::Driver(source) | Place::Shared(source) => (
+                    format!("{source} of {user}"),
+                    "save shared storage with its own tools",
+                ),
+            };
+            let known = unsaved.entry(key.namespace()).or_default();
+            known.places.insert(shown);
+            known.fixes.insert(fix);
+        }
+    }
+    named.retain(|volume, _| has_data(volume));
+    let open = named.iter().filter(|(_, is_open)| **is_open);
+    let mut all = no_backup(open.map(|(volume, _)| volume));
+    all.extend(
+        unsaved
+            .into_iter()
+            .map(|(namespace, found)| found.risk(namespace)),
+    );
+    all.extend(left_behind(view, named.keys().chain(&anonymous)));
+    all
+}
+
+fn listed(all: &BTreeSet<impl Display>) -> String {
+    let first = Vec::from_iter(all.iter().take(3).map(ToString::to_string)).join(", ");
+    match all.len().saturating_sub(3) {
+        0 => first,
+        more => format!("{first} and {more} more"),
+    }
+}
+
+fn no_backup<'a>(volumes: impl Iterator<Item = &'a VolumeId>) -> Vec<Fault> {
+    let mut grouped: BTreeMap<&str, BTreeSet<&VolumeId>> = BTreeMap::new();
+    for volume in volumes {
+        grouped
+            .entry(volume.namespace())
+            .or_default()
+            .insert(volume);
+    }
+    let next = "`dunlin setup` saves all volumes every night; so does `dunlin backup schedule nightly` once there is a target";
+    let each = grouped.iter().map(|(namespace, volumes)| {
+        let title = format!("there is no backup of {}", listed(volumes));
+        risk_in(
+            namespace,
+            (rule::NO_BACKUP, namespace),
+            title,
+            next.to_owned(),
+        )
+    });
+    each.collect()
+}
+
+impl Unsaved {
+    fn risk(self, namespace: &str) -> Fault {
+        let title = format!(
+            "nightly backups of {namespace} leave out {}",
+            listed(&self.places)
+        );
+        let next = format!(
+            "{}. If Dunlin need not save it, list its path in the container under 'x-dunlin.disposable' of the service",
+            Vec::from_iter(self.fixes).join("; ")
+        );
+        risk_in(namespace, (rule::UNSAVED, namespace), title, next)
+    }
+}
+
+/// The risks of nodes that have other data of these volumes than the active copy.
+fn left_behind<'a>(view: &ClusterView, volumes: impl Iterator<Item = &'a VolumeId>) -> Vec<Fault> {
+    let atlas = view.cluster.atlas();
+    let mut grouped: BTreeMap<(&str, NodeId, bool), BTreeSet<&VolumeId>> = BTreeMap::new();
+    for volume in volumes {
+        let Some((home, held)) = atlas.home(volume) else {
+            continue;
+        };
+        // An anonymous volume gets a lineage only with data from another copy.
+        let began_empty = volume.is_anonymous() && held.lineage.is_none();
+        // The atlas remembers the copies of former members, which no command reaches.
+        let counts = |node: &NodeId| {
+            let health = view.cluster.health(*node);
+            view.cluster.register(*node).is_some()
+                && (health.holds_claims() || began_empty && health == NodeHealth::Gone)
+        };
+        for node in atlas
+            .kept_on(volume)
+            .filter(|node| *node != home)
+            .filter(counts)
+        {
+            grouped
+                .entry((volume.namespace(), node, began_empty))
+                .or_default()
+                .insert(volume);
+        }
+    }
+    let each = grouped.iter().map(|((namespace, node, began_empty), volumes)| {
+        let node = view.name(*node);
+        let first = Vec::from_iter(volumes.iter().take(3).map(ToString::to_string));
+        let remove = format!("`dunlin volume rm {} --node {node}`", first.join(" "));
+        let (all, first) = (listed(volumes), &first[0]);
+        let (rule, title, next) = match began_empty {
+            true => (
+                rule::STARTED_EMPTY,
+                format!("{all} began empty on another host, and the earlier data is on {node}"),
+                format!(
+                    "to go back to that data, stop the service and run `dunlin volume promote {first} --node {node} --force`; {remove} discards it"
+                ),
+            ),
+            false => (
+                rule::OLDER_COPY,
+                format!("{node} has older copies of {all}, which may have writes that the active data lacks"),
+                format!("save what you need with `dunlin volume export {first} --node {node}`, then {remove}"),
+            ),
+        };
+        risk_in(namespace, (rule, &format!("{namespace}/{node}")), title, next)
+    });
+    each.collect()
+}
