@@ -19,6 +19,7 @@ use dunlin_base::streams::{BackupRequest, StreamRequest, Streams};
 use dunlin_core::data::node_name;
 use dunlin_core::engine::Engine;
 use dunlin_core::liveness::NodeHealth;
+use dunlin_core::services::backups::first_target;
 use dunlin_gossip::membership::Distance;
 use dunlin_runtime::SecretVault;
 use dunlin_state::model::{BACKUP_TARGETS, BackupPolicy, ItemKey, NodeId, VolumeId};
@@ -304,6 +305,15 @@ impl Backups {
         }
     }
 
+    /// The target that is named, or the one that was added first.
+    pub(crate) async fn named_or_first(&self, name: Option<&str>) -> Result<String, ErrorBody> {
+        let first = self
+            .engine
+            .ask(|engine| first_target(engine.desired()).map(str::to_owned));
+        let first = first.await.map_err(unanswered)?;
+        self.choose(name.or(first.as_deref())).await
+    }
+
     pub(crate) async fn policy(
         &self,
         volume: &VolumeId,
@@ -315,14 +325,14 @@ impl Backups {
             .map_err(unanswered)
     }
 
-    /// The first target that the policies of these volumes name, or the only one.
+    /// The first target that the policies of these volumes name, or else the one that was added first.
     pub(crate) async fn target_of(&self, volumes: &[VolumeId]) -> Result<String, ErrorBody> {
         for volume in volumes {
             if let Some(name) = self.policy(volume).await?.and_then(|policy| policy.to) {
                 return Ok(name);
             }
         }
-        self.choose(None).await
+        self.named_or_first(None).await
     }
 
     pub(crate) async fn names(&self) -> Result<Vec<String>, ErrorBody> {

@@ -191,10 +191,17 @@ async fn add(args: &AddArgs, context: &mut Context) -> Result<Exit, Failure> {
         .map(passphrase)
         .transpose()?;
     let request = request(&args.address, passphrase);
+    let earlier = context.client.backup_targets().await?;
     let added = context
         .client
         .add_backup_target(&args.name, &request)
         .await?;
+    if !earlier.is_empty() && !context.json {
+        context.out.note(format!(
+            "note: all schedules keep their target; to save to {0}, run `dunlin backup schedule nightly --to {0}`, or name it with 'to' in a volume's 'backup' key",
+            added.name
+        ))?;
+    }
     if args.passphrase_file.is_some() && added.backups == 0 && !context.json {
         context.out.note(
             "warning: this repository is new or empty; if you expected backups, check the address",

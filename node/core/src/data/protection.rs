@@ -13,6 +13,7 @@ use crate::cluster::sites::is_metered;
 use crate::cluster::volumes::age;
 use crate::engine::Engine;
 use crate::planning::standby::{places, setting};
+use crate::services::backups::first_target;
 
 /// Milliseconds that a refresh may take on top of two intervals.
 const LATE_COPY_MS: u64 = 30_000;
@@ -213,7 +214,9 @@ impl Protection {
                 (None, 0) => {
                     Some("there is no target; `dunlin backup target add` adds one".to_owned())
                 }
-                (None, 2..) => Some("there are several targets; name one with 'to'".to_owned()),
+                (None, _) if first_target(engine.desired()).is_none() => {
+                    Some("there are several targets; name one with 'to'".to_owned())
+                }
                 _ => None,
             };
             self.lapses

@@ -6,7 +6,7 @@
 //! does not repeat one.
 
 use dunlin_state::desired::{Desired, Extent, Service};
-use dunlin_state::model::Mode;
+use dunlin_state::model::{BACKUP_TARGETS, Mode};
 use dunlin_state::model::{BackupPolicy, HeldVolume, ServiceKey, ServiceSpec, VolumeId};
 use dunlin_state::timetable::Timetable;
 use thiserror::Error;
@@ -15,6 +15,28 @@ use super::places::needed_volumes;
 
 /// The age at which new data gets its first backup by the cluster's policy, so that its first day is safe too.
 const FIRST_BACKUP_MS: u64 = 600_000;
+
+/// The label of a target's secret that says when it was added, in milliseconds since the Unix epoch.
+pub const ADDED_LABEL: &str = "added";
+
+/// The target of schedules that name none. It is the oldest, so that adding a target changes no schedule. `None` if there
+/// is none, or if earlier releases have added several.
+pub fn first_target(desired: &Desired) -> Option<&str> {
+    let secrets = desired.items.secrets.iter();
+    let targets = secrets.filter(|(key, _)| key.namespace() == BACKUP_TARGETS);
+    let mut targets = Vec::from_iter(targets.map(|(key, item)| {
+        let added = item
+            .labels
+            .get(ADDED_LABEL)
+            .and_then(|at| at.parse::<u64>().ok());
+        (added, key.name())
+    }));
+    targets.sort_unstable();
+    match targets[..] {
+        [] | [(None, _), (None, _), ..] => None,
+        [(_, first), ..] => Some(first),
+    }
+}
 
 /// A backup that has to be made.
 #[derive(Debug, Clone, PartialEq, Eq)]

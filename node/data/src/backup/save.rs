@@ -213,10 +213,10 @@ pub(super) async fn due(
         .ask(|engine| engine.due_backups(wall_millis()))
         .await
         .map_err(unanswered)?;
-    let only = server.backups.choose(None).await.ok();
+    let first = server.backups.named_or_first(None).await.ok();
     let own = all.into_iter().filter(|due| {
         volumes.contains(&due.volume)
-            && due.policy.to.as_deref().or(only.as_deref()) == Some(target)
+            && due.policy.to.as_deref().or(first.as_deref()) == Some(target)
     });
     Ok(own.map(|due| (due.volume, due.at)).collect())
 }

@@ -49,7 +49,7 @@ async fn back_up(server: &Data) {
         let due = retries.ready(due, clock.now().mono);
         for DueBackup { volume, policy, .. } in due {
             let text = format!("the schedule backs up volume {volume}");
-            let is_ok = match server.backups.choose(policy.to.as_deref()).await {
+            let is_ok = match server.backups.named_or_first(policy.to.as_deref()).await {
                 Ok(target) if waits_for_night(server, &target).await => continue,
                 Ok(target) => match make(server, &volume, &target).await {
                     Ok(set) if set.is_empty() => true,

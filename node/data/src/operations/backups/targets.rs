@@ -12,6 +12,7 @@ use dunlin_api::{
 use dunlin_backup::{Access, Address, Fault, Repository, new_passphrase};
 use dunlin_base::{Answer, Call, Caller, Failure, nodes};
 use dunlin_core::engine::Engine;
+use dunlin_core::services::backups::ADDED_LABEL;
 use dunlin_state::desired::Command;
 use dunlin_state::model::{BACKUP_TARGETS, Feature, ItemKind, NodeId};
 
@@ -294,10 +295,19 @@ async fn store(
         recovery_secret(&target.name).map_err(Failure)?,
     );
     let asked = shared.clone();
-    let members = context
-        .engine
-        .ask(move |engine| engine.secret_recipients(&asked))
-        .await?;
+    let known = context.engine.ask(move |engine| {
+        let labels = engine
+            .desired()
+            .items
+            .secrets
+            .get(&asked)
+            .map(|known| known.labels.clone());
+        (engine.secret_recipients(&asked), labels)
+    });
+    let (members, labels) = known.await?;
+    let mut labels = labels
+        .unwrap_or_else(|| BTreeMap::from([(ADDED_LABEL.to_owned(), wall_millis().to_string())]));
+    labels.insert(ADDRESS.to_owned(), target.address.clone());
     let recovery = RecoveryKey {
         passphrase: passphrase.to_owned(),
         salt: random().map_err(Failure)?,
@@ -312,10 +322,7 @@ async fn store(
             .vault
             .seal(&item, &value.map_err(|error| internal(&error))?, &nodes);
         let mut new = sealed.map_err(|error| internal(&error))?;
-        new.labels = Some(BTreeMap::from([(
-            ADDRESS.to_owned(),
-            target.address.clone(),
-        )]));
+        new.labels = Some(labels.clone());
         new.existing = existing;
         commands.push(Command::PutItem {
             kind: ItemKind::Secret,
