@@ -1,6 +1,7 @@
 //! Keeps removed and replaced data for a day, so that a rollback can bring it back, and deletes leftovers.
 
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind};
+use std::path::Path;
 use std::time::Duration;
 
 use dunlin_api::{ErrorBody, ErrorCode};
@@ -8,7 +9,7 @@ use dunlin_base::clock::wall_millis;
 use dunlin_core::data::leftovers::{self, KEEP_MS, is_remembered};
 use dunlin_core::data::rollback;
 use dunlin_core::io::VolumeEvent;
-use dunlin_runtime::archive::{delete_kept, kept, kept_path};
+use dunlin_runtime::archive::{delete_kept, kept, kept_path, put_in_place, record_kept};
 use dunlin_state::model::{KeptData, VolumeId};
 use tokio::time::sleep;
 
@@ -119,7 +120,54 @@ pub(crate) async fn follow(server: &Data) {
     tokio::join!(expiring, clearing);
 }
 
+/// Keeps the standby copies that are the last of their data, so that no refresh overwrites them.
+pub(crate) async fn keep_last_copies(server: &Data) -> Result<(), ErrorBody> {
+    let find = async || {
+        let found = server
+            .engine
+            .ask(|engine| leftovers::last_copies(engine, wall_millis()));
+        found.await.map_err(unanswered)
+    };
+    if find().await?.is_empty() {
+        return Ok(());
+    }
+    let _turn = server.switching.lock().await;
+    // Another task may have had the turn for the same copies.
+    for kept in find().await? {
+        let (copies, root) = (server.copies.clone(), server.volumes.root().to_owned());
+        let volume = kept.volume.clone();
+        if copies
+            .state(&volume)
+            .is_none_or(|state| state.lineage.as_ref() != Some(&kept.lineage))
+        {
+            continue;
+        }
+        blocking("the newest copy cannot be kept", move || {
+            let keep = |data: &Path| {
+                record_kept(&root, &kept)?;
+                put_in_place(&root, data, &kept_path(&root, &kept)).map(drop)
+            };
+            let moved = copies.take(&kept.volume, keep);
+            moved
+                .and_then(|()| copies.remove(&kept.volume))
+                .map_err(io::Error::other)
+        })
+        .await?;
+        let text = format!(
+            "the standby copy of volume {volume} on {} has writes that the active data lacks, and is kept for a day: \
+             `dunlin rollback {volume}` brings it back",
+            server.name
+        );
+        server.events.note(server.node, true, text);
+    }
+    report(server).await;
+    standby::report(&server.engine, &server.copies)
+        .await
+        .map_err(unanswered)
+}
+
 async fn clear(server: &Data) -> Result<(), ErrorBody> {
+    keep_last_copies(server).await?;
     let found = server
         .engine
         .ask(|engine| leftovers::find(engine, wall_millis()));

@@ -222,6 +222,7 @@ async fn list(
     if volume.is_files() {
         patiently(to, folders::receive(server, &volume, order.from)).await?;
     }
+    patiently(to, crate::removed::keep_last_copies(server)).await?;
     if has_given && place.is_symlink() {
         // A standby copy must not be written into the container engine's volume.
         std::fs::remove_file(&place).map_err(|error| failed(&error))?;

@@ -65,9 +65,7 @@ pub enum VolumeError {
         "volume {0} belongs to the same project, and would give up its writes of the last {1}; `dunlin volume promote` with --force takes all volumes back to one moment, and with --only the lost ones alone"
     )]
     LiveCompanion(VolumeId, String),
-    #[error(
-        "a standby copy of volume {0} is newer than backup {1}, and a restore would overwrite it"
-    )]
+    #[error("a standby copy of volume {0} is newer than backup {1}")]
     NewerStandby(VolumeId, String),
     #[error("the copies of volume {0} have different histories, so none is chosen: {all}", all = list(.1))]
     Diverged(VolumeId, Vec<DataCopy>),

@@ -79,6 +79,41 @@ pub fn find(engine: &Engine, wall: u64) -> Leftovers {
     }
 }
 
+/// This node's standby copies with writes that no other answering node has, now that other data has replaced that of a
+/// lost node. The next refresh would overwrite them, so they are kept like any replaced data.
+pub fn last_copies(engine: &Engine, wall: u64) -> Vec<KeptData> {
+    let (cluster, atlas) = (engine.cluster(), engine.cluster().atlas());
+    let answers = |node| cluster.health(node) == NodeHealth::Alive;
+    let own = cluster
+        .register(engine.me().node)
+        .into_iter()
+        .flat_map(|own| &own.report.copies);
+    let last = own.filter_map(|copy| {
+        let (volume, line) = (&copy.volume, copy.lineage.as_ref()?);
+        let active = history::active(engine, volume)?;
+        let is_replaced =
+            active.generation > line.generation && active.distance(line, copy.at).is_none();
+        let is_elsewhere = || {
+            let held = copies::held(cluster, volume, wall);
+            held.iter()
+                .any(|held| held.is_reachable && held.copy.lineage.line == line.line)
+                || atlas.removed().any(|(node, kept)| {
+                    answers(node) && kept.volume == *volume && kept.lineage.line == line.line
+                })
+        };
+        (is_replaced && !line.is_unknown() && !atlas.has_ended(volume, line) && !is_elsewhere())
+            .then(|| KeptData {
+                volume: volume.clone(),
+                generation: line.generation,
+                at: wall,
+                kind: CopyKind::Replaced,
+                lineage: line.clone(),
+                deleted: false,
+            })
+    });
+    last.collect()
+}
+
 /// Whether the record of kept data is needed after the data is deleted.
 pub fn is_remembered(engine: &Engine, kept: &KeptData, wall: u64) -> bool {
     let has_leftover = || {

@@ -297,8 +297,8 @@ pub fn orphan(engine: &Engine, volume: &VolumeId, id: &str) -> Result<Promotion,
     })
 }
 
-/// Refuses to restore a backup by default while a lost node's data has a newer standby copy, which the next refresh
-/// would overwrite.
+/// Refuses to restore a backup by default while a lost node's data has a newer standby copy, which is then kept
+/// for only a day.
 pub fn check_no_newer_standby(
     engine: &Engine,
     volume: &VolumeId,
