@@ -8,7 +8,7 @@ mod images;
 mod part;
 mod recover;
 mod relay;
-mod restore;
+pub(crate) mod restore;
 mod save;
 mod schedule;
 pub(crate) mod state;

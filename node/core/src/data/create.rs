@@ -4,7 +4,7 @@
 //! if that node has left or was removed, or with `force`. The empty volume has a later generation, so it permanently
 //! supersedes the old data on all nodes, even if that node returns.
 
-use dunlin_state::model::{NodeId, VolumeId};
+use dunlin_state::model::{NodeId, SlotId, VolumeId};
 use dunlin_trust::PublicKey;
 
 use super::VolumeError;
@@ -54,15 +54,22 @@ pub fn plan(
 
 /// Fails if a replica on a reachable node mounts the volume or may soon do so.
 pub fn check_unused(engine: &Engine, volume: &VolumeId) -> Result<(), VolumeError> {
-    let claims = engine.reachable().flat_map(|node| &node.report.claims);
-    for claim in claims.filter(|claim| claim.workload.is_some()) {
-        let service = engine.desired().services.get(&claim.slot.service);
-        let spec = service.and_then(|service| service.spec_of(&claim.revision));
-        let mut mounts = spec.iter().flat_map(|spec| &spec.volumes);
-        if mounts.any(|mount| mount.volume(&claim.slot).as_ref() == Some(volume)) {
-            let slot = Box::new(claim.slot.clone());
-            return Err(VolumeError::InUse(slot, volume.clone()));
-        }
+    match mounting(engine, volume).next() {
+        Some(slot) => Err(VolumeError::InUse(Box::new(slot.clone()), volume.clone())),
+        None => Ok(()),
     }
-    Ok(())
+}
+
+/// The slots on reachable nodes that mount the volume or may soon do so.
+pub fn mounting<'a>(engine: &'a Engine, volume: &'a VolumeId) -> impl Iterator<Item = &'a SlotId> {
+    let claims = engine.reachable().flat_map(|node| &node.report.claims);
+    let users = claims
+        .filter(|claim| claim.workload.is_some())
+        .filter(|claim| {
+            let service = engine.desired().services.get(&claim.slot.service);
+            let spec = service.and_then(|service| service.spec_of(&claim.revision));
+            let mut mounts = spec.iter().flat_map(|spec| &spec.volumes);
+            mounts.any(|mount| mount.volume(&claim.slot).as_ref() == Some(volume))
+        });
+    users.map(|claim| &claim.slot)
 }

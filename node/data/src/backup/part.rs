@@ -29,11 +29,38 @@ pub(super) fn graft(volume: &Path, path: &Path, new: &Path) -> io::Result<()> {
     moved
 }
 
-fn replace(volume: &Path, path: &Path, new: &Path) -> io::Result<()> {
-    let mut parents = path.components().filter_map(|part| match part {
+/// Whether the path is one file that is no part of an SQLite database, so that replicas may run while it is replaced.
+pub(super) fn is_single_file(volume: &Path, path: &Path, new: &Path) -> bool {
+    let Some(name) = names(path).next_back() else {
+        return false;
+    };
+    let parent = |root: &Path| {
+        let mut above = names(path);
+        above.next_back();
+        let root = openat(CWD, root, FOLDER, Mode::empty()).ok()?;
+        above
+            .try_fold(root, |folder, name| {
+                openat(&folder, name, FOLDER, Mode::empty())
+            })
+            .ok()
+    };
+    let is_plain = |folder: &OwnedFd| is_file(folder, name) && !is_database(folder, name);
+    let is_missing = |folder: &OwnedFd| statat(folder, name, AtFlags::SYMLINK_NOFOLLOW).is_err();
+    let is_log = |ending: &&str| name.as_encoded_bytes().ends_with(ending.as_bytes());
+    !SQLITE_LOGS.iter().any(is_log)
+        && parent(new).is_some_and(|folder| is_plain(&folder))
+        && parent(volume).is_none_or(|folder| is_plain(&folder) || is_missing(&folder))
+}
+
+fn names(path: &Path) -> impl DoubleEndedIterator<Item = &OsStr> {
+    path.components().filter_map(|part| match part {
         Component::Normal(name) => Some(name),
         _ => None,
-    });
+    })
+}
+
+fn replace(volume: &Path, path: &Path, new: &Path) -> io::Result<()> {
+    let mut parents = names(path);
     let name = parents.next_back().ok_or(io::ErrorKind::InvalidInput)?;
     let mut from = openat(CWD, new, FOLDER, Mode::empty())?;
     let mut to = openat(CWD, volume, FOLDER, Mode::empty())?;
@@ -139,6 +166,38 @@ mod tests {
         restore(&top, "/conf").unwrap();
         let found = ["conf/conf", "conf/extra", "other"].map(|path| is_new(&top, path));
         assert_eq!(found, [Some(true), None, Some(false)]);
+    }
+
+    #[test]
+    fn only_a_file_that_is_no_database_is_replaced_under_running_replicas() {
+        let top = files(
+            "",
+            &[
+                "old/a/same",
+                "old/folder/x",
+                "new/a/same",
+                "new/a/b/lost",
+                "new/folder",
+                "new/app.db",
+                "new/x-wal",
+            ],
+        );
+        fs::write(top.path().join("old/app.db"), "SQLite format 3\0").unwrap();
+        let [old, new] = ["old", "new"].map(|name| top.path().join(name));
+        for (path, expected) in [
+            ("a/same", true),
+            ("/a/b/lost", true),
+            ("a", false),
+            ("folder", false),
+            ("app.db", false),
+            ("x-wal", false),
+        ] {
+            assert_eq!(
+                is_single_file(&old, Path::new(path), &new),
+                expected,
+                "{path}"
+            );
+        }
     }
 
     #[test]

@@ -1,15 +1,16 @@
 //! Restores a set of volumes, or a part of one volume.
 
 use dunlin_base::streams::BackupReason;
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use dunlin_api::{Backup, ErrorBody, RestoredVolume};
+use dunlin_api::{Backup, ErrorBody, ErrorCode, RestoredVolume};
 use dunlin_backup::{Fault, Repository, Restored};
 use dunlin_base::Failure;
 use dunlin_base::streams::Restore;
 use dunlin_core::data::switch::{Content, plan};
 use dunlin_runtime::archive::{discard, exact, scratch, sync};
-use dunlin_state::model::{Cause, VolumeId};
+use dunlin_state::model::{Cause, SlotId, VolumeId};
 use tokio::io::AsyncWrite;
 use tokio::task::spawn_blocking;
 
@@ -48,11 +49,6 @@ pub(super) async fn restore(
         .into_iter()
         .chain(others)
         .collect();
-    check_free(
-        server,
-        all.iter().map(|(volume, _)| (*volume).clone()).collect(),
-    )
-    .await?;
     if order.backup.foreign {
         note(
             to,
@@ -65,6 +61,11 @@ pub(super) async fn restore(
     {
         return Ok(vec![graft(server, &order.backup, path, to).await?]);
     }
+    check_free(
+        server,
+        all.iter().map(|(volume, _)| (*volume).clone()).collect(),
+    )
+    .await?;
     let (mut fetched, mut restored) = (Vec::new(), Vec::new());
     for (volume, backup) in all {
         let path = order.path.as_deref().unwrap_or_default();
@@ -101,6 +102,13 @@ async fn graft(
     let only = [backup.volume.clone()];
     lines_here(server, &only).await?;
     let (new, written) = patiently(to, fetch(server, backup, path, true)).await?;
+    let (place, path) = (server.volumes.path(&backup.volume), PathBuf::from(path));
+    let asked = (place.clone(), path.clone(), new.0.clone());
+    let is_single = spawn_blocking(move || part::is_single_file(&asked.0, &asked.1, &asked.2));
+    let needs_stop = !is_single.await.map_err(|panic| failed(&panic))?;
+    if needs_stop {
+        check_stopped(server, &backup.volume).await?;
+    }
     let before = save(
         server,
         &[(server.node, only.clone().into())].into(),
@@ -110,9 +118,11 @@ async fn graft(
     )
     .await?
     .pop();
-    // A replica may have started meanwhile.
-    check_free(server, only.to_vec()).await?;
-    let (place, path) = (server.volumes.path(&backup.volume), PathBuf::from(path));
+    // The data may have moved, or a replica may have started meanwhile.
+    lines_here(server, &only).await?;
+    if needs_stop {
+        check_stopped(server, &backup.volume).await?;
+    }
     let put = patiently(
         to,
         spawn_blocking(move || part::graft(&place, &path, &new.0)),
@@ -124,6 +134,35 @@ async fn graft(
         before,
         ..result(server, &backup.volume, backup, written)
     })
+}
+
+async fn check_stopped(server: &Data, volume: &VolumeId) -> Result<(), ErrorBody> {
+    let asked = volume.clone();
+    let users = server.engine.ask(move |engine| engine.volume_users(&asked));
+    refuse_in_use(&users.await.map_err(unanswered)?, volume).map_err(|body| ErrorBody {
+        message: format!(
+            "{}, and only a single file that is no database can be restored meanwhile",
+            body.message
+        ),
+        ..body
+    })
+}
+
+/// Refuses a restore under these replicas, and names all their services at once.
+pub(crate) fn refuse_in_use(users: &[SlotId], volume: &VolumeId) -> Result<(), ErrorBody> {
+    let Some(first) = users.first() else {
+        return Ok(());
+    };
+    let services = BTreeSet::from_iter(users.iter().map(|slot| slot.service.to_string()));
+    let services = Vec::from_iter(services).join(" ");
+    let hint = format!(
+        "`dunlin stop {services}`, restore, and `dunlin start {services}`; or restore it beside this one with --as"
+    );
+    Err(ErrorBody::new(
+        ErrorCode::Refused,
+        format!("{first} runs with volume {volume}"),
+    )
+    .with_hint(hint))
 }
 
 /// Fails if this node could not take new data for these volumes now.

@@ -16,9 +16,8 @@ use dunlin_base::nodes::{self, place};
 use dunlin_base::streams::relay::converse;
 use dunlin_base::streams::{BackupRequest, Destination, Restore, StreamRequest, Verify};
 use dunlin_base::{Answer, ByteStream, Call, Caller, Failure, Upload};
-use dunlin_core::data::VolumeError;
 use dunlin_core::data::backups::saved_with;
-use dunlin_core::data::create::check_unused;
+use dunlin_core::data::create::mounting;
 use dunlin_core::data::moves::new_home;
 use dunlin_core::data::promote::check_no_newer_standby;
 use dunlin_core::engine::Engine;
@@ -31,6 +30,7 @@ pub use self::targets::{add, rekey, remove, schedule, targets, update};
 pub use self::updates::{before_undone_update, before_update, restore_all};
 use super::volumes::source;
 use crate::Data;
+use crate::backup::restore::refuse_in_use;
 use crate::backup::{Listing, state};
 
 /// How long a request waits for the desired state to be saved.
@@ -385,15 +385,10 @@ fn destination(
     if is_per_node(engine, volume) {
         return own_destination(engine, volume, order);
     }
-    if let Err(VolumeError::InUse(slot, _)) = check_unused(engine, volume) {
-        let text = format!("{slot} runs with volume {volume}");
-        let service = &slot.service;
-        let hint = format!(
-            "`dunlin stop {service}`, restore, and `dunlin start {service}`; or restore it beside this one with --as"
-        );
-        return Err(Failure(
-            ErrorBody::new(ErrorCode::Refused, text).with_hint(hint),
-        ));
+    // Only the node with the data can tell whether a path is a single file.
+    if order.path.is_none() {
+        let users = Vec::from_iter(mounting(engine, volume).cloned());
+        refuse_in_use(&users, volume).map_err(Failure)?;
     }
     let home = home.filter(|home| {
         home.health == NodeHealth::Alive
