@@ -421,7 +421,7 @@ fn is_swarms_name(text: &str, service: &ServiceSummary) -> bool {
 }
 
 /// Whether this is the volume's name in its project's file; the cluster knows it as `PROJECT_NAME`.
-fn is_of_file(volume: &VolumeId, name: &str) -> bool {
+pub(crate) fn is_of_file(volume: &VolumeId, name: &str) -> bool {
     let known = volume.local_name();
     let project = known.strip_suffix(name).and_then(|p| p.strip_suffix('_'));
     project.is_some_and(|project| namespace(project) == volume.namespace())

@@ -164,6 +164,8 @@ pub fn assess(
             if !old.1.volumes.is_empty() || !new.spec.volumes.is_empty() {
                 risks.extend(data::risks(&change, old, &stored));
             }
+        } else {
+            risks.extend(data::overlooked(&change, || &stored));
         }
         found.add(risks, &new.spec, consent);
     }

@@ -3,10 +3,11 @@
 use clap::Args;
 use dunlin_api::{Exit, RestoreOrder, RestoredVolume, VolumeQuery};
 use dunlin_api::{ReplicaQuery, Volume};
-use dunlin_state::model::{Phase, VolumeId};
+use dunlin_state::model::{Phase, ServiceKey, VolumeId};
 
 use super::{moment, saved, set, show_set};
 use crate::context::Context;
+use crate::context::names::is_of_file;
 use crate::failure::Failure;
 use crate::output::{counted, size, timestamp};
 
@@ -56,11 +57,10 @@ pub(super) async fn run(args: &RestoreArgs, context: &mut Context) -> Result<Exi
         if all.iter().any(|restored| restored.volume == *volume) {
             continue;
         }
-        // The new volume belongs to the same project unless its name says otherwise.
-        let to = args.new.as_ref().map(|name| match name.contains('/') {
-            true => name.clone(),
-            false => format!("{}/{name}", volume.namespace()),
-        });
+        let to = match &args.new {
+            Some(name) => Some(new_volume(volume, name, context).await?.to_string()),
+            None => None,
+        };
         let order = RestoreOrder {
             target: args.from.clone(),
             id: id.clone(),
@@ -90,6 +90,21 @@ pub(super) async fn run(args: &RestoreArgs, context: &mut Context) -> Result<Exi
     }
     show_set(all, volumes.len(), context)?;
     Ok(Exit::Ok)
+}
+
+/// The volume that `--as` means. It belongs to the same project unless its name says otherwise.
+async fn new_volume(saved: &VolumeId, name: &str, context: &Context) -> Result<VolumeId, Failure> {
+    let (project, name) = name.split_once('/').unwrap_or((saved.namespace(), name));
+    let named = context.volume(&format!("{project}/{name}")).await?;
+    // `blog/db` as `staging/db` is the volume that the same file gets in the project `staging`.
+    let is_of_same_file = named.namespace() != saved.namespace()
+        && named.namespace() != ServiceKey::DEFAULT_NAMESPACE
+        && named.local_name() == name
+        && is_of_file(saved, name);
+    match is_of_same_file {
+        true => context.exact_volume(&format!("{project}/{project}_{name}")),
+        false => Ok(named),
+    }
 }
 
 /// The node refuses each volume that is in use, but by then others of the project would be restored.

@@ -3,7 +3,7 @@
 use dunlin_state::desired::{Desired, mounted_items};
 use dunlin_state::model::{
     Cause, DockerRecord, HeldVolume, ItemKind, Keys, Policy, Risk, RiskKind, ServiceKey,
-    ServiceSpec, VolumeMount, VolumeScope,
+    ServiceSpec, VolumeId, VolumeMount, VolumeScope,
 };
 
 use super::{Change, Named};
@@ -162,6 +162,47 @@ pub(super) fn risks(change: &Change<'_>, old: Named<'_>, stored: &[HeldVolume]) 
     }
     risks.extend(passwords(change, old.1).filter(|_| has_data));
     risks
+}
+
+/// Volumes that a new service would get empty, while its namespace has unused data under a name that commands take for
+/// the same volume: an import or a restore has come before the first deploy.
+pub(super) fn overlooked<'a>(
+    change: &Change<'_>,
+    stored: impl Fn() -> &'a [HeldVolume],
+) -> Vec<Risk> {
+    let (key, spec) = (change.key, &*change.new.spec);
+    let project = spec.policy.project.as_deref().unwrap_or_default();
+    if spec.volumes.is_empty()
+        || project.is_empty()
+        || ServiceKey::namespace_of(project) != key.namespace()
+    {
+        return Vec::new();
+    }
+    let is_unused = |volume: &VolumeId| {
+        let mut services = change.after.services.iter();
+        !services.any(|(key, service)| volume.is_used_by(key, &service.spec.volumes))
+    };
+    let empty = Mounted::all((key, spec), stored())
+        .filter(|new| !new.mount.allow_empty && new.held().is_none());
+    let found = empty.filter_map(|new| {
+        let source = &new.mount.source;
+        let short = source.strip_prefix(project)?.strip_prefix('_')?;
+        let names = [short.to_owned(), format!("{}_{short}", key.namespace())];
+        let meant = stored().iter().map(|held| &held.volume).find(|volume| {
+            volume.namespace() == key.namespace()
+                && names.contains(&volume.local_name())
+                && is_unused(volume)
+        })?;
+        let message = format!(
+            "{key} gets the empty volume {source}, while no service uses the data in {meant}"
+        );
+        let fix = format!(
+            "to use that data, write 'name: {}' in the volume {short} of the file",
+            meant.name()
+        );
+        Some(Risk::warning(RiskKind::OtherData, source, message).needing_consent(fix))
+    });
+    found.collect()
 }
 
 fn users<'a>(state: &'a Desired, old: &'a Mounted<'a>) -> impl Iterator<Item = Mounted<'a>> {
