@@ -27,6 +27,7 @@ mod objects;
 mod people;
 mod placing;
 mod projects;
+mod protection;
 mod queues;
 mod recovery;
 mod remembering;
