@@ -1,5 +1,6 @@
 //! `dunlin down`
 
+use std::collections::BTreeSet;
 use std::io::{BufRead, IsTerminal as _, stdin};
 
 use clap::Args;
@@ -68,7 +69,10 @@ pub async fn run(args: &DownArgs, context: &mut Context) -> Result<Exit, Failure
     {
         report_kept(&parts, context)?;
         let existing = Vec::from_iter(listed.into_iter().map(|one| one.service));
-        let left = end::orphans(&namespaces[0], &existing, &context.client).await?;
+        let mut left = Vec::new();
+        for namespace in BTreeSet::from_iter(&namespaces) {
+            left.extend(end::orphans(namespace, &existing, &context.client).await?);
+        }
         return nothing(&name, &left, args, context);
     }
     if !args.yes && !parts.volumes.is_empty() {
