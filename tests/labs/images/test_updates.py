@@ -73,7 +73,8 @@ def bad_push(project: Project) -> None:
     project.push("bad")
     wait("failed and was rolled back", project.events)
     wait("<1>", project.container)
-    expect("| bad setting", project.dunlin("status", fails=True))
+    # While the earlier image starts again, the incident is that the service is down.
+    wait("| bad setting", lambda: project.dunlin("status", fails=True))
     expect("an automatic update that failed", project.dunlin("rollback", "web", fails=True))
     for _ in range(2):
         expect("was rolled back", project.dunlin("restart", "web"))
