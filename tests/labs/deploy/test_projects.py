@@ -6,6 +6,8 @@ from harness import engines
 from harness.scenarios import scenario
 
 
+# An auction for a service without preferences leaves out a host that bids 150 ms later than the others.
+@pytest.mark.alone
 def test_processes() -> None:
     """processes are placed on all hosts"""
     scenario("deploy")
