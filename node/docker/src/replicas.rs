@@ -1,5 +1,7 @@
 //! Requests about a replica. The node that the client asks checks the caller; the replica's node checks that node.
 
+use std::time::Duration;
+
 use dunlin_api::ErrorCode;
 use dunlin_api::Verb;
 use dunlin_base::{Answer, Failure, streams};
@@ -11,6 +13,7 @@ use futures::StreamExt;
 use hyper::Method;
 use hyper::header::HeaderValue;
 use serde_json::{Value, json};
+use tokio::time::{Instant, sleep};
 
 use crate::connection::Origin;
 use crate::engine::{encode, read};
@@ -18,6 +21,10 @@ use crate::exchange::{Exchange, Reply, empty, not_found, ok, reply, streamed};
 
 pub(crate) const ID_DIGITS: usize = 64;
 pub(crate) const SHORT_DIGITS: usize = 12;
+
+/// Longer than Dunlin pauses a container. After that, the engine says that a person has paused it.
+const THAW_LIMIT: Duration = Duration::from_secs(15);
+const THAW_POLL: Duration = Duration::from_millis(50);
 
 /// Headers with which a node describes its caller.
 const AUTHOR: &str = "dunlin-author";
@@ -263,6 +270,9 @@ async fn ask_engine(
             format!("{} {details}", rest.first().unwrap_or(&"rm")).trim_end(),
         );
     }
+    if rest == ["exec"] {
+        wait_until_thawed(exchange, task).await?;
+    }
     if !rest.is_empty() {
         return exchange.pass_unchecked().await;
     }
@@ -282,6 +292,16 @@ async fn ask_engine(
     }
 }
 
+/// Each backup and refresh of a standby copy pauses the container for a moment, in which the engine refuses commands.
+async fn wait_until_thawed(exchange: &mut Exchange, task: &Task<'_>) -> Answer<()> {
+    let path = format!("/containers/{}/json", task.container().unwrap_or_default());
+    let until = Instant::now() + THAW_LIMIT;
+    while exchange.front.get(&path).await?["State"]["Paused"] == true && Instant::now() < until {
+        sleep(THAW_POLL).await;
+    }
+    Ok(())
+}
+
 pub(crate) async fn exec(exchange: &mut Exchange, id: &str, verb: &str) -> Answer<Reply> {
     let unknown = || not_found(format!("No such exec instance: {id}"));
     let is_valid = id.bytes().all(|digit| digit.is_ascii_hexdigit())
@@ -296,6 +316,9 @@ pub(crate) async fn exec(exchange: &mut Exchange, id: &str, verb: &str) -> Answe
     check_entry(exchange, &task).await?;
     if let Some(answer) = pass_on(exchange, &cluster, &task).await? {
         return Ok(answer);
+    }
+    if verb == "start" {
+        wait_until_thawed(exchange, &task).await?;
     }
     let mut found = exchange.front.get(&format!("/exec/{command}/json")).await?;
     if found["ContainerID"].as_str() != task.container() {

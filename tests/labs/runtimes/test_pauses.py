@@ -1,12 +1,14 @@
 """Containers are paused and thawed."""
 
 import json
+import subprocess
 import time
 
 import pytest
 
-from harness.checks import report, run
-from harness.hosts import public
+from harness.checks import report, require, run
+from harness.docker_client import front
+from harness.hosts import Host, public
 from harness.images import IMAGE, form
 from harness.options import OPTIONS
 
@@ -28,3 +30,20 @@ def test_frozen_exec() -> None:
         pauses.append(time.monotonic() - begun)
         host.docker("exec", "busy", "sleep", "0")
     report("pauses, the longest", f"{len(pauses)}, {max(pauses):.1f} s")
+
+
+@pytest.mark.long
+@pytest.mark.docker
+@pytest.mark.also("data")
+def test_exec_in_pause(host: Host) -> None:
+    """a command waits for the end of a pause, from the command line and through Docker's API"""
+    host.compose(json.dumps({"services": {"db": {"image": IMAGE, "command": ["sleep", "999"]}}}))
+    name = host.docker("ps", "--quiet").strip()
+    for words in ["--host", host.api, "exec", "p/db", "--"], ["--host", front(host), "exec", name]:
+        host.docker("pause", name)
+        program = "docker" if name in words else OPTIONS.binary
+        client = subprocess.Popen([program, *words, "echo", "entered"], stdout=subprocess.PIPE, text=True)
+        with pytest.raises(subprocess.TimeoutExpired):
+            client.wait(2)
+        host.docker("unpause", name)
+        require(client.communicate(timeout=60)[0] == "entered\n", f"{program} has not run the command")

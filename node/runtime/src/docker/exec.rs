@@ -1,6 +1,7 @@
 //! Runs users' commands inside a container.
 
 use std::pin::Pin;
+use std::time::Duration;
 
 use bollard::container::LogOutput;
 use bollard::errors::Error;
@@ -12,9 +13,12 @@ use tokio::io::{AsyncWrite, AsyncWriteExt as _};
 use tokio::sync::mpsc;
 
 use super::super::exec::{CUT, ExecInput, ExecOrder, ExecOutput, ExecStdio, PIECE};
-use super::execute::{INSPECT_LIMIT, SILENT, exit_code, kill};
+use super::execute::{INSPECT_LIMIT, SILENT, exit_code, kill, when_thawed};
 use super::start::status;
 use super::{Engine, Inner, copy};
+
+/// The engine's time for an answer, after the longest pause for a snapshot.
+const ENTRY_LIMIT: Duration = INSPECT_LIMIT.saturating_add(crate::snapshot::PAUSE);
 
 type Output = Pin<Box<dyn Stream<Item = Result<LogOutput, Error>> + Send>>;
 type Input = Pin<Box<dyn AsyncWrite + Send>>;
@@ -31,21 +35,21 @@ impl Inner {
         if let Some(act) = &order.files {
             return copy::act(&engine, &name, act, stdio).await;
         }
-        let created = engine.client.create_exec(&name, options(order));
+        let created = when_thawed(|| engine.client.create_exec(&name, options(order)));
         let silent = || SILENT.to_owned();
-        let command = match tokio::time::timeout(INSPECT_LIMIT, created).await {
+        let command = match tokio::time::timeout(ENTRY_LIMIT, created).await {
             Ok(Ok(created)) => created.id,
             // The replica belongs to another runtime, or has just ended.
             Ok(Err(error)) if matches!(status(&error), Some(404 | 409)) => return None,
             Ok(Err(error)) => return Some(Err(error.to_string())),
             Err(_elapsed) => return Some(Err(silent())),
         };
-        let start = StartExecOptions {
+        let start = || StartExecOptions {
             tty: order.terminal.is_some(),
             ..StartExecOptions::default()
         };
-        let started = engine.client.start_exec(&command, Some(start));
-        let (output, input) = match tokio::time::timeout(INSPECT_LIMIT, started).await {
+        let started = when_thawed(|| engine.client.start_exec(&command, Some(start())));
+        let (output, input) = match tokio::time::timeout(ENTRY_LIMIT, started).await {
             Ok(Ok(StartExecResults::Attached { output, input })) => (output, input),
             Ok(Ok(StartExecResults::Detached)) => return Some(Err(silent())),
             Ok(Err(error)) => return Some(Err(error.to_string())),

@@ -22,6 +22,22 @@ pub(super) const INSPECT_LIMIT: Duration = Duration::from_secs(5);
 /// Polling interval for the process of a command that is starting.
 const START_PAUSE: Duration = Duration::from_millis(10);
 pub(super) const SILENT: &str = "the container engine does not answer";
+/// Polling interval for the end of a pause.
+const THAW_POLL: Duration = Duration::from_millis(100);
+
+/// Repeats a call while the container is paused, as it is for a moment in each backup and refresh of a standby copy.
+pub(super) async fn when_thawed<T, F: Future<Output = Result<T, Error>>>(
+    call: impl Fn() -> F,
+) -> Result<T, Error> {
+    loop {
+        match call().await {
+            Err(error)
+                if status(&error) == Some(409) && error.to_string().contains("is paused") => {}
+            answer => return answer,
+        }
+        tokio::time::sleep(THAW_POLL).await;
+    }
+}
 
 impl Inner {
     pub(super) async fn execute(
@@ -38,20 +54,7 @@ impl Inner {
             ..CreateExecOptions::default()
         };
         let name = self.owner.name(id);
-        // A snapshot for a backup or a standby copy pauses the container for a moment.
-        let created = async {
-            loop {
-                match engine.client.create_exec(&name, options.clone()).await {
-                    Err(error)
-                        if status(&error) == Some(409)
-                            && error.to_string().contains("is paused") =>
-                    {
-                        tokio::time::sleep(Duration::from_millis(100)).await
-                    }
-                    created => break created,
-                }
-            }
-        };
+        let created = when_thawed(|| engine.client.create_exec(&name, options.clone()));
         let command = match tokio::time::timeout(limit, created).await {
             Ok(Ok(created)) => created.id,
             // The replica belongs to another runtime, or has just ended.
