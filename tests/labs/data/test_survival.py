@@ -47,7 +47,12 @@ CMD busybox chown postgres /var/lib/postgresql/data; exec busybox start-stop-dae
 
 # Appends each number to its volume, and then passes it on through a pipe: the database is never ahead of the files.
 WRITER = """
-import os, sys, time
+import os, signal, sys, time
+def end(*_):
+    while os.path.exists(sys.argv[2] + ".held"):
+        time.sleep(0.05)
+    os._exit(0)
+signal.signal(signal.SIGTERM, end)
 role, pipe = sys.argv[1], os.open(sys.argv[2], os.O_RDWR | (os.O_NONBLOCK if sys.argv[1] == "web" else 0))
 folder = next(value for name, value in os.environ.items() if name.startswith("DUNLIN_VOLUME_"))
 with open(folder + "/lines", "ab", 0) as file:
@@ -195,9 +200,12 @@ def interrupt_rollback(one: Host, two: Host, three: Host) -> None:
 
     one.compose(project(4))
     until("the update has arrived", lambda: '"EDITION": "4"' in three.ask("inspect", "p/db", "--json"))
+    # The replicas do not end while this file exists. Otherwise the rollback may be over before the power cut.
+    (held := OPTIONS.work / "pipe.held").touch()
     three.spawn("commands", OPTIONS.binary, "--host", three.api, *words)
     until("the rollback stops the database", lambda: database_has('"running": false'))
     three.power_off()
+    held.unlink()
     two.refuses("another node is rolling p back", *words)
     three.start()
     until("the interruption is named", lambda: "rollback-unfinished" in risks(two) & risks(one))
