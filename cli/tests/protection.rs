@@ -83,6 +83,8 @@ volumes:
     let scheduled = "x-dunlin: {backup: {schedule: '0 3 * * *'}}";
     one.deploy(&file(["/var", scheduled]), &[]).expect(0, &[]);
     one.ask(&["status"]).expect(0, &["Nothing is wrong"]);
+    let saved = one.ask(&["backup", "run", "default"]).expect(0, &[]).text;
+    assert!(!saved.contains(&folder), "{saved}");
     one.deploy(&file(["cache", ""]), &[])
         .expect(2, &["not an absolute path"]);
 }

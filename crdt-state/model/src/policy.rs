@@ -3,10 +3,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
+use std::path::Path;
 
 use serde::{Deserialize, Deserializer, Serialize};
 
-use super::{BackupPolicy, NodeId, SlotId, Standby, is_volume_name};
+use super::{BackupPolicy, NodeId, SlotId, Standby, VolumeMount, is_volume_name};
 
 /// A service's priority and its behaviour in a partitioned cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -152,6 +153,12 @@ impl Policy {
 
     /// Maximum number of voters: more would be slower and hardly safer.
     pub const MAX_VOTERS: usize = 7;
+
+    /// Whether a mount's data need not be saved. A bind mount may also be named by its path on the host.
+    pub fn is_disposable(&self, mount: &VolumeMount) -> bool {
+        let mut paths = self.disposable.iter();
+        paths.any(|path| Path::new(&mount.target).starts_with(path) || *path == mount.source)
+    }
 
     pub fn defers_updates(&self) -> bool {
         self.update_window.is_some() || !self.update_when.is_empty()

@@ -32,7 +32,9 @@ pub(in crate::commands) async fn report(
             ))?;
         }
         let mounts = known.spec.volumes.iter();
-        for mount in mounts.filter(|mount| known.spec.is_left_to_driver(mount)) {
+        for mount in mounts.filter(|mount| {
+            known.spec.is_left_to_driver(mount) && !known.spec.policy.is_disposable(mount)
+        }) {
             context.out.note(format!(
                 "warning: {} mounts {} through a driver, so it is not saved; back it up in its storage",
                 known.service, mount.source
@@ -65,7 +67,9 @@ fn folders(known: &KnownService) -> impl Iterator<Item = &str> {
     let mut constraints = known.spec.placement.constraints.iter();
     let is_tied = constraints.any(|constraint| constraint.names_nodes());
     let mounts = known.spec.volumes.iter();
-    let written = mounts.filter(move |mount| is_tied && mount.is_bind() && !mount.read_only);
+    let written = mounts.filter(move |mount| {
+        is_tied && mount.is_bind() && !mount.read_only && !known.spec.policy.is_disposable(mount)
+    });
     let is_data = |source: &&str| {
         !OF_HOST
             .iter()

@@ -1,7 +1,5 @@
 //! Lists the places that keep what replicas write, and says whether each is protected.
 
-use std::path::Path;
-
 use dunlin_state::desired::{Desired, Service};
 use dunlin_state::model::{
     BACKUP_TARGETS, ItemKey, Mode, NodeId, ServiceKey, ServiceSpec, Slot, SlotId, VolumeId,
@@ -21,11 +19,11 @@ pub(crate) enum Place<'a> {
     /// A volume without a name, from the specification or the image.
     Anonymous(VolumeId),
     /// A volume that only its driver can read.
-    Driver(&'a str),
+    Driver(&'a VolumeMount),
     /// A folder or file of one host.
-    Host(&'a str),
+    Host(&'a VolumeMount),
     /// A folder or file that all hosts share.
-    Shared(&'a str),
+    Shared(&'a VolumeMount),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -39,7 +37,6 @@ pub(crate) enum Protection {
 
 /// The place of a mount; `None` if no data is written there, or only nodes know its volume.
 fn of_mount<'a>(spec: &ServiceSpec, mount: &'a VolumeMount, slot: &SlotId) -> Option<Place<'a>> {
-    let source = mount.source.as_str();
     if mount.is_anonymous() {
         return None;
     }
@@ -50,9 +47,9 @@ fn of_mount<'a>(spec: &ServiceSpec, mount: &'a VolumeMount, slot: &SlotId) -> Op
     Some(match (mount.is_bind(), mount.allow_empty) {
         _ if mount.read_only => return None,
         (true, _) if mount.is_of_every_host() => return None,
-        (true, true) => Place::Shared(source),
-        (true, false) => Place::Host(source),
-        _ if spec.driver_of(mount).is_some() => Place::Driver(source),
+        (true, true) => Place::Shared(mount),
+        (true, false) => Place::Host(mount),
+        _ if spec.driver_of(mount).is_some() => Place::Driver(mount),
         (false, true) => Place::Cache,
         (false, false) => Place::PerNode(mount.volume(slot)?),
     })
@@ -108,10 +105,7 @@ pub(crate) fn inventory<'a>(
     let (spec, paths) = (&*service.spec, &service.spec.policy.disposable);
     let of_mounts = mounted(key, service).map(move |(place, mount)| {
         let is_scheduled = spec.policy.backups.contains_key(&mount.source);
-        let is_disposable = paths
-            .iter()
-            .any(|path| Path::new(&mount.target).starts_with(path));
-        (place, is_scheduled, is_disposable)
+        (place, is_scheduled, spec.policy.is_disposable(mount))
     });
     // A job's anonymous volumes end with its containers, and Kubernetes promises no more for those of an image.
     let lasts = keeps_data(service) && spec.job.is_none() && !spec.is_of_kubernetes();

@@ -4,15 +4,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 
-use dunlin_state::model::{Mode, NodeId, VolumeId};
+use dunlin_state::model::{Mode, NodeId, VolumeId, VolumeMount};
 
 use super::risks::risk_in;
 use super::{Fault, rule};
 use crate::cluster::ClusterView;
 use crate::cluster::liveness::NodeHealth;
 use crate::services::places::{Place, Protection, inventory};
-
-const TO_VOLUME: &str = "keep such data in a named volume";
 
 /// Places that the cluster's schedule would not save either, with the steps that protect them.
 #[derive(Default)]
@@ -40,7 +38,9 @@ pub(super) fn risks(view: &ClusterView) -> Vec<Fault> {
             {
                 anonymous.insert(volume.clone());
             }
-            let user = key.name();
+            let shown = |mount: &VolumeMount| {
+                format!("{} ({} in {})", mount.source, mount.target, key.name())
+            };
             let (shown, fix) = match place {
                 Place::Named(volume) => {
                     *named.entry(volume).or_insert(true) &= protection == Protection::Open;
@@ -53,12 +53,17 @@ pub(super) fn risks(view: &ClusterView) -> Vec<Fault> {
                     volume.to_string(),
                     "give the volume of a global service a 'backup' key",
                 ),
-                Place::Anonymous(volume) => (volume.to_string(), TO_VOLUME),
-                Place::Host(path) => (format!("{path} of {user}"), TO_VOLUME),
-                Place::Driver(source) | Place::Shared(source) => (
-                    format!("{source} of {user}"),
-                    "save shared storage with its own tools",
+                Place::Anonymous(volume) => (
+                    volume.to_string(),
+                    "mount a named volume in place of an anonymous one",
                 ),
+                Place::Host(mount) => (
+                    shown(mount),
+                    "mount a named volume in place of a folder, and add ':ro' to what is only read",
+                ),
+                Place::Driver(mount) | Place::Shared(mount) => {
+                    (shown(mount), "save shared storage with its own tools")
+                }
             };
             let known = unsaved.entry(key.namespace()).or_default();
             known.places.insert(shown);
@@ -113,7 +118,7 @@ impl Unsaved {
             listed(&self.places)
         );
         let next = format!(
-            "{}. If Dunlin need not save it, list its path in the container under 'x-dunlin.disposable' of the service",
+            "{}. If the data needs no backup, give its service 'x-dunlin: {{disposable: [PATH]}}' with the path in the container",
             Vec::from_iter(self.fixes).join("; ")
         );
         risk_in(namespace, (rule::UNSAVED, namespace), title, next)
@@ -147,11 +152,11 @@ fn left_behind<'a>(view: &ClusterView, volumes: impl Iterator<Item = &'a VolumeI
                 .insert(volume);
         }
     }
-    let each = grouped.iter().map(|((namespace, node, began_empty), volumes)| {
+    let each = grouped.iter().filter_map(|((namespace, node, began_empty), volumes)| {
         let node = view.name(*node);
-        let first = Vec::from_iter(volumes.iter().take(3).map(ToString::to_string));
-        let remove = format!("`dunlin volume rm {} --node {node}`", first.join(" "));
-        let (all, first) = (listed(volumes), &first[0]);
+        // Both commands name the same volume, so that none is removed unseen. The risk then names the next one.
+        let (all, first) = (listed(volumes), volumes.first()?);
+        let remove = format!("`dunlin volume rm {first} --node {node}`");
         let (rule, title, next) = match began_empty {
             true => (
                 rule::STARTED_EMPTY,
@@ -166,7 +171,7 @@ fn left_behind<'a>(view: &ClusterView, volumes: impl Iterator<Item = &'a VolumeI
                 format!("save what you need with `dunlin volume export {first} --node {node}`, then {remove}"),
             ),
         };
-        risk_in(namespace, (rule, &format!("{namespace}/{node}")), title, next)
+        Some(risk_in(namespace, (rule, &format!("{namespace}/{node}")), title, next))
     });
     each.collect()
 }
