@@ -172,7 +172,7 @@ volumes:
 }
 
 #[test]
-fn the_standby_copy_of_a_lost_node_outlasts_a_forced_creation() {
+fn the_standby_copy_of_a_lost_node_outlasts_a_restore_and_a_forced_creation() {
     // The new data is on a third node, or on the one with the copy.
     for target in ["n3", "n2"] {
         let (mut one, two) = pair();
@@ -181,6 +181,9 @@ fn the_standby_copy_of_a_lost_node_outlasts_a_forced_creation() {
         );
         one.deploy(&file, &[]).expect(0, &[]);
         let rows = |daemon: &Daemon| daemon.directory.join("volumes/default/p_data/rows");
+        let place = tempfile::tempdir().expect("a folder");
+        add_target(&one, "disk", place.path());
+        one.ask(&["backup", "run", "p_data"]).expect(0, &[]);
         fs::write(rows(&one), "newest").expect("it is written");
         one.ask(&["uncordon", "n2"]).expect(0, &[]);
         until("a copy", || {
@@ -194,8 +197,16 @@ fn the_standby_copy_of_a_lost_node_outlasts_a_forced_creation() {
         one.end();
         until("n1 to be missed", || two.sees(2) && three.sees(2));
 
-        two.ask(&["volume", "create", "p_data", "--force", "--node", target])
-            .expect(0, &[]);
+        match target {
+            "n3" => two
+                .ask(&[
+                    "backup", "restore", "p_data", "--at", "0s", "--node", target,
+                ])
+                .expect(0, &["`dunlin rollback default/p_data` brings it back"]),
+            _ => two
+                .ask(&["volume", "create", "p_data", "--force", "--node", target])
+                .expect(0, &[]),
+        };
         until("the copy to be kept", || {
             two.ask(&["events"]).text.contains("is kept for a day")
         });
@@ -235,7 +246,13 @@ fn a_file_is_restored_while_its_services_run_and_a_folder_names_them_all() {
     let restore = |path| one.ask(&["backup", "restore", "blog/db", "--path", path]);
     restore("uploads").expect(6, &["dunlin stop blog/cron blog/php"]);
     assert_eq!(read(&photo), "defaced");
-    restore("uploads/photo").expect(0, &["the previous data is saved as backup"]);
+    restore("uploads/photo").expect(
+        0,
+        &[
+            "uploads/photo of blog/blog_db",
+            "the previous data is saved as backup",
+        ],
+    );
     assert_eq!(read(&photo), "first");
 }
 

@@ -52,6 +52,7 @@ pub(super) async fn run(args: &RestoreArgs, context: &mut Context) -> Result<Exi
     if volumes.len() > 1 {
         check_stopped(&args.volume, &volumes, context).await?;
     }
+    let before = context.client.volumes(&VolumeQuery::default()).await?;
     let mut all = Vec::<RestoredVolume>::new();
     for (volume, id) in &volumes {
         if all.iter().any(|restored| restored.volume == *volume) {
@@ -75,7 +76,8 @@ pub(super) async fn run(args: &RestoreArgs, context: &mut Context) -> Result<Exi
         let restored: Vec<RestoredVolume> = set(output, context).await?;
         let is_json = context.json;
         for one in restored.iter().filter(|_| !is_json) {
-            report(one, context)?;
+            report(one, args.path.as_deref(), context)?;
+            report_standby(one, &before, context)?;
         }
         // One rollback undoes the whole set; a second would go a step further.
         if let Some(RestoredVolume { volume, .. }) =
@@ -183,7 +185,38 @@ async fn warn_of_mixed_moments(
     Ok(())
 }
 
-fn report(restored: &RestoredVolume, context: &mut Context) -> Result<(), Failure> {
+/// Names the standby copy that has the last writes of a lost node, if the restored backup lacks them.
+fn report_standby(
+    restored: &RestoredVolume,
+    before: &[Volume],
+    context: &mut Context,
+) -> Result<(), Failure> {
+    let volume = &restored.volume;
+    let is_lost = |known: &&Volume| {
+        known.volume == *volume
+            && known
+                .copies
+                .iter()
+                .any(|copy| copy.counts && !copy.reachable)
+    };
+    let mut standbys = before
+        .iter()
+        .filter(is_lost)
+        .flat_map(|known| &known.standbys);
+    if let Some(newer) = standbys.find(|copy| copy.reachable && copy.at > restored.backup.at) {
+        context.out.note(format!(
+            "its standby copy on {} is newer, and is kept for a day: `dunlin rollback {volume}` brings it back",
+            newer.node_name
+        ))?;
+    }
+    Ok(())
+}
+
+fn report(
+    restored: &RestoredVolume,
+    path: Option<&str>,
+    context: &mut Context,
+) -> Result<(), Failure> {
     let RestoredVolume {
         volume,
         node_name,
@@ -195,8 +228,10 @@ fn report(restored: &RestoredVolume, context: &mut Context) -> Result<(), Failur
     } = restored;
     let (time, bytes) = (timestamp(backup.at), size(*bytes));
     let files = counted(*files, "file");
-    let text =
-        format!("{volume} on {node_name} is restored to its state at {time}: {files}, {bytes}");
+    let part = path.map(|path| format!("{path} of ")).unwrap_or_default();
+    let text = format!(
+        "{part}{volume} on {node_name} is restored to its state at {time}: {files}, {bytes}"
+    );
     context.out.line(text)?;
     if let Some(before) = before {
         let text = format!(

@@ -141,7 +141,7 @@ async fn check_stopped(server: &Data, volume: &VolumeId) -> Result<(), ErrorBody
     let users = server.engine.ask(move |engine| engine.volume_users(&asked));
     refuse_in_use(&users.await.map_err(unanswered)?, volume).map_err(|body| ErrorBody {
         message: format!(
-            "{}, and only a single file that is no database can be restored meanwhile",
+            "{}, so it must stop before a folder or an SQLite file is restored",
             body.message
         ),
         ..body
