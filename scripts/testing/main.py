@@ -36,7 +36,9 @@ def arguments() -> argparse.Namespace:
     parser.add_argument("--list", action="store_true", help="run nothing")
     # A lab mostly waits, but takes a core while its daemons and containers start.
     jobs = max(2, len(os.sched_getaffinity(0)) // 2)
-    parser.add_argument("--jobs", type=int, default=jobs, metavar="N", help="labs at once [one for two cores, at least 2]")
+    parser.add_argument(
+        "--jobs", type=int, default=jobs, metavar="N", help="labs at once [one for two cores, at least 2]"
+    )
     parser.add_argument("--no-lab", action="store_true", help="skip the labs, which create network namespaces")
     # Accepted for older callers: every run includes the tests of the benchmark program.
     parser.add_argument("--bench", action="store_true", help=argparse.SUPPRESS)

@@ -42,7 +42,7 @@ def test_exec_in_pause(host: Host) -> None:
     for words in ["--host", host.api, "exec", "p/db", "--"], ["--host", front(host), "exec", name]:
         host.docker("pause", name)
         program = "docker" if name in words else OPTIONS.binary
-        client = subprocess.Popen([program, *words, "echo", "entered"], stdout=subprocess.PIPE, text=True)
+        client = subprocess.Popen([program, *words, "sh", "-c", "echo entered"], stdout=subprocess.PIPE, text=True)
         with pytest.raises(subprocess.TimeoutExpired):
             client.wait(2)
         host.docker("unpause", name)
