@@ -34,7 +34,7 @@ use crate::archive::{discard, scratch};
 use crate::supervisor::freezer::Target;
 
 /// Maximum time for which replicas are frozen. Their clients wait meanwhile, and most give up after 30 s.
-pub(crate) const PAUSE: Duration = Duration::from_secs(10);
+const PAUSE: Duration = Duration::from_secs(10);
 /// Maximum number of freezes for one copy.
 const PAUSES: usize = 2;
 /// Attempts to freeze, and the time between them. An engine refuses while a container starts a process or ends.

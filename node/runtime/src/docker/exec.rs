@@ -18,7 +18,7 @@ use super::start::status;
 use super::{Engine, Inner, copy};
 
 /// The engine's time for an answer, after the longest pause for a snapshot.
-const ENTRY_LIMIT: Duration = INSPECT_LIMIT.saturating_add(crate::snapshot::PAUSE);
+const ENTRY_LIMIT: Duration = INSPECT_LIMIT.saturating_add(Duration::from_secs(10));
 
 type Output = Pin<Box<dyn Stream<Item = Result<LogOutput, Error>> + Send>>;
 type Input = Pin<Box<dyn AsyncWrite + Send>>;
