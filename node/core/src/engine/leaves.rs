@@ -123,8 +123,8 @@ impl Engine {
         Some(session)
     }
 
-    /// Ends a session that the leaf still counts on. Unless it is told, the leaf notices that only with its next
-    /// heartbeat, and has been declared gone by then.
+    /// Ends a leaf's session and notifies the leaf, now or when it reconnects. Otherwise the leaf would notice only with
+    /// its next heartbeat, after this node has declared it gone.
     pub(super) fn dismiss_leaf(&mut self, node: NodeId, out: &mut Vec<Effect>) {
         if let Some(session) = self.detach_leaf(node) {
             let noticed = self.now.mono + HEARTBEAT_MS;
