@@ -26,7 +26,6 @@ use self::devices::{Device, Kernel};
 use self::prober::Prober;
 use super::DockerRuntime;
 use super::flushes::Flushes;
-use super::interlock::{DIRECT_MARK, unmarked};
 
 /// Lets a burst of route changes cost one look.
 const PAUSE: Duration = Duration::from_millis(10);
@@ -225,11 +224,7 @@ impl DirectManager<'_> {
                 self.prober = Some(Prober::open()?);
             }
             let has_changed = self.rules.as_ref() != Some(&rules);
-            let is_missing = (has_changed || is_due) && !filter::is_loaded().await;
-            if is_missing {
-                filter::load(&unmarked(&rules, DIRECT_MARK)).await?;
-            }
-            if has_changed || is_missing {
+            if has_changed || (is_due && !filter::is_loaded().await) {
                 filter::load(&rules).await?;
                 filter::forbid_forwarding().await;
             }

@@ -31,7 +31,6 @@ use self::filter::Filter;
 use self::links::Port;
 use super::flushes::Flushes;
 use super::follow::is_alive;
-use super::interlock::{RULES_MARK, unmarked};
 use super::{DockerRuntime, Engine, Inner, segments};
 use crate::rules::{Digests, Routes};
 
@@ -424,7 +423,7 @@ impl Inner {
         }
         let present = filter::present().await?;
         match rules {
-            Some(rules) if rules == present.rules => return Ok(()),
+            Some(rules) if rules == present.rules() => return Ok(()),
             Some(_) => {
                 warn!("another program has removed the rules of containers; they are restored");
                 state.enforced.clear();
@@ -432,8 +431,8 @@ impl Inner {
             None => {}
         }
         let mut script = filter.script(&present);
-        if !filter.is_empty() && (rules.is_some() || present.rules == 0) {
-            tools::nft(&["-f", "-"], &unmarked(&script, RULES_MARK)).await?;
+        if !filter.is_empty() && (rules.is_some() || present.lacks_a_table()) {
+            tools::nft(&["-f", "-"], &filter.script_without_marks(&present)).await?;
             script = filter.script(&filter::present().await?);
         }
         tools::nft(&["-f", "-"], &script).await?;

@@ -12,14 +12,6 @@ pub(super) const RULES_MARK: u32 = 0x1000_0000;
 /// The bit that the table of the direct path sets. It stays on the packet inside the tunnel.
 pub(super) const DIRECT_MARK: u32 = 0x2000_0000;
 
-/// The script of `nft` with rules that set no mark. Load it first when the tables are missing: a packet that is under way
-/// during a load could otherwise pass the check's hook before the load, and get the mark after it.
-pub(super) fn unmarked(script: &str, mark: u32) -> String {
-    script
-        .replace(&format!("meta mark | {mark}"), "meta mark | 0")
-        .replace(&format!("meta mark set {mark}"), "meta mark set 0")
-}
-
 const FILTER: &str = "pref 1 handle 0xd093 protocol all bpf";
 
 // Classic BPF: operations, and the offsets of a packet's fields.

@@ -49,6 +49,8 @@ fn readdressing(macs: &BTreeMap<Ipv4Addr, String>) -> String {
 
 /// The rules for a plan that is not empty. Other hosts derive hardware addresses from IPv4 addresses, and `macs` has
 /// the true ones of the containers for which that is wrong.
+///
+/// One hook both checks a packet and marks it. With two, a load between them would mark a packet that had no check.
 pub(super) fn rules(own: Ipv4Addr, plan: &Plan, macs: &BTreeMap<Ipv4Addr, String>) -> String {
     let proxy = proxy_address(own);
     let (mut chains, mut of_peers) = (String::new(), BTreeMap::<Ipv4Addr, String>::new());
@@ -85,13 +87,12 @@ pub(super) fn rules(own: Ipv4Addr, plan: &Plan, macs: &BTreeMap<Ipv4Addr, String
   }}
   chain input {{
     type filter hook input priority -10
-    udp dport {DIRECT_PORT} goto tunnel
     ip daddr {proxy} tcp flags & (syn | ack) == syn drop comment "the proxy's address only takes answers"
     ip daddr {proxy} ip protocol != {{ tcp, icmp }} drop
   }}
   chain passed {{
     type filter hook input priority 400
-    udp dport {DIRECT_PORT} meta mark set meta mark | {DIRECT_MARK} comment "the devices drop packets without this mark"
+    udp dport {DIRECT_PORT} meta mark set meta mark | {DIRECT_MARK} goto tunnel comment "the devices drop packets without this mark"
   }}
   chain forward {{
     type filter hook forward priority -10

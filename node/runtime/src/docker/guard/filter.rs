@@ -40,10 +40,19 @@ pub(super) struct Filter {
 pub(super) struct Present {
     /// The table, kind and name of each chain and set.
     objects: Vec<(&'static str, String, String)>,
-    pub(super) rules: usize,
+    /// The number of rules in each table that has any.
+    rules: BTreeMap<&'static str, usize>,
 }
 
 impl Present {
+    pub(super) fn rules(&self) -> usize {
+        self.rules.values().sum()
+    }
+
+    pub(super) fn lacks_a_table(&self) -> bool {
+        self.rules.len() < [BRIDGE, INET].len()
+    }
+
     pub(super) fn sets(&self) -> BTreeSet<&str> {
         let sets = self.objects.iter().filter(|(_, kind, _)| kind == "set");
         sets.map(|(_, _, name)| name.as_str()).collect()
@@ -61,7 +70,7 @@ pub(super) async fn present() -> Result<Present, String> {
         let entries = listed["nftables"].as_array().into_iter().flatten();
         for (kind, entry) in entries.filter_map(|one| one.as_object()?.iter().next()) {
             match (kind.as_str(), entry["name"].as_str()) {
-                ("rule", _) => present.rules += 1,
+                ("rule", _) => *present.rules.entry(table).or_default() += 1,
                 ("chain" | "set", Some(name)) => {
                     present.objects.push((table, kind.clone(), name.to_owned()));
                 }
@@ -377,14 +386,26 @@ impl Filter {
         self.chains.values().map(|(_, rules)| rules.len()).sum()
     }
 
-    /// One transaction that turns the present tables into this filter.
+    /// One transaction that creates the tables with rules that set no mark. Load it first when they are missing: a packet
+    /// could otherwise pass the hook of a check before the load, and get its mark after it.
+    pub(super) fn script_without_marks(&self, present: &Present) -> String {
+        let script = self.script(present);
+        format!("add table {BRIDGE}\nadd table {INET}\n{script}")
+            .replace(&format!("meta mark | {RULES_MARK}"), "meta mark | 0")
+            .replace(&format!("meta mark set {RULES_MARK}"), "meta mark set 0")
+    }
+
+    /// One transaction that turns the present tables into this filter. It creates no table, so that it fails if a flush
+    /// has just removed the checks.
     pub(super) fn script(&self, present: &Present) -> String {
         let mut script = String::new();
         let mut line = |text: String| script.extend([&text, "\n"]);
         let is_used = |table| self.chains.keys().any(|(of, _)| *of == table);
         for table in [BRIDGE, INET] {
-            let verb = if is_used(table) { "flush" } else { "delete" };
-            line(format!("add table {table}\n{verb} table {table}"));
+            line(match is_used(table) {
+                true => format!("flush table {table}"),
+                false => format!("add table {table}\ndelete table {table}"),
+            });
         }
         for (table, kind, name) in present.objects.iter().filter(|one| is_used(one.0)) {
             let key = (*table, name.clone());

@@ -443,3 +443,18 @@ fn a_lost_caller_is_admitted_until_another_service_has_its_address() {
     table.replicas.get_mut(&all[2].key).unwrap().all[0].addresses[0].ip = packet.from;
     assert!(!passes(&table));
 }
+
+#[test]
+fn rules_that_set_marks_never_create_their_tables() {
+    let all = draw(&mut ChaCha8Rng::seed_from_u64(1));
+    let (table, guests) = host(&all, &desired(&all));
+    let (filter, nothing) = (Filter::of(&guests, &table), filter::Present::default());
+    let mark = crate::docker::interlock::RULES_MARK.to_string();
+    let sets_mark = |script: &str| script.contains(&format!("meta mark set {mark}"));
+    let (first, second) = (
+        filter.script_without_marks(&nothing),
+        filter.script(&nothing),
+    );
+    assert!(first.contains("add table") && !sets_mark(&first));
+    assert!(sets_mark(&second) && !second.contains("add table"));
+}
