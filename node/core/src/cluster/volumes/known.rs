@@ -60,7 +60,7 @@ fn is_outdated(atlas: &Atlas, volume: &VolumeId, node: NodeId) -> bool {
     own.is_some_and(|own| {
         let (others, this) = (
             atlas.generation_beside(volume, node),
-            super::standby_rank(own),
+            super::atlas::standby_rank(own),
         );
         this > 0 && (others > this || others == this && own.succeeds.is_some())
     })
