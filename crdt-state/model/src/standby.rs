@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Lineage, NodeId, VolumeId};
+use crate::{ContainerOptions, Lineage, NodeId, ServiceSpec, VolumeId};
 
 /// The number of standby copies of a volume, and how they are refreshed and used.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -73,6 +73,25 @@ impl Standby {
     pub fn rate(&self) -> u64 {
         let limit = self.limit.unwrap_or(Self::DEFAULT_LIMIT);
         limit.max(Self::LEAST_LIMIT)
+    }
+}
+
+impl ServiceSpec {
+    pub fn has_automatic_failover(&self) -> bool {
+        let mut standbys = self.policy.standby.values();
+        standbys.any(|standby| standby.failover == Failover::Auto)
+    }
+
+    /// Sets what an automatic failover needs. A service gets voters. A job runs with the votes of a service that shares
+    /// its data, so it must stay off nodes that do not know that rule.
+    pub fn prepare_failover(&mut self) {
+        if !self.has_automatic_failover() {
+            return;
+        }
+        self.policy.chooses_voters = self.job.is_none() && self.policy.voters.is_empty();
+        if self.job.is_some() {
+            self.require(ContainerOptions::constraint(7));
+        }
     }
 }
 

@@ -213,7 +213,7 @@ pub fn check_spec(spec: &ServiceSpec) -> Result<(), SpecFault> {
     check_ports(&spec.ports)?;
     check_limits(spec.reservation, spec.limit)?;
     placement::check_placement(&spec.placement)?;
-    placement::check_policy(&spec.policy)?;
+    placement::check_policy(&spec.policy, spec.job.is_some())?;
     let mut policies = spec.rollback.iter().chain([&spec.update]);
     if policies.any(|policy| policy.parallelism == 0) {
         return Err(SpecFault::Zero("update parallelism"));

@@ -228,4 +228,5 @@ struct Scope<'a> {
     apart: bool,
     backup_before_update: bool,
     per: Option<Per>,
+    standby: Option<dunlin_state::model::Standby>,
 }

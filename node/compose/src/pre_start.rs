@@ -111,6 +111,8 @@ pub(super) fn with_steps(
         spec.depends_on = waits_for;
         spec.traffic = service.spec.traffic.only_rules();
         spec.follow(&edition);
+        spec.policy.standby.clone_from(&service.spec.policy.standby);
+        spec.prepare_failover();
         if let Err(fault) = check_spec(&spec) {
             report.error(read.at, &path, fault.to_string());
         }

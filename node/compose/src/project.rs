@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use dunlin_state::model::Per;
 use dunlin_state::model::{ItemKind, ServiceKey, is_volume_name};
+use dunlin_state::model::{Per, Standby};
 
 use super::fault::{ComposeError, Position};
 use super::passed::{passed, rename_volumes};
@@ -13,7 +13,7 @@ use super::report::Report;
 use super::services::{active_profiles, services};
 use super::source::Source;
 use super::support::{TOP, TOP_DUNLIN};
-use super::volumes::{Declared, bound, declared, node_names};
+use super::volumes::{Declared, bound, declared, node_names, standby};
 use super::{Choice, Context, Project, Scope, Sources, build, items, layers, naming, networks};
 
 /// How the project's name and namespace were determined.
@@ -48,6 +48,8 @@ pub struct Origin {
     pub reapplied: BTreeSet<ServiceKey>,
     /// The state of the stored objects that were merged into the project. The deploy is refused if it has changed.
     pub basis: Option<String>,
+    /// The standby copies that the top of the file asks for.
+    pub standby: Option<Standby>,
 }
 
 /// Reads a Compose file, or finds all its faults.
@@ -127,6 +129,7 @@ struct Top<'n> {
     apart: bool,
     backup_before_update: bool,
     per: Option<Per>,
+    standby: Option<Standby>,
     services: Option<View<'n>>,
     volumes: Option<View<'n>>,
     networks: Option<View<'n>>,
@@ -167,6 +170,7 @@ impl<'n> Top<'n> {
                             self.backup_before_update = report.flag(&field) == Some(true)
                         }
                         "per" => self.per = report.parsed(&field, per),
+                        "standby" => self.standby = Some(standby(report, &field)),
                         "together" => self.apart = report.flag(&field) == Some(false),
                         _ => report.unhandled(&field),
                     }
@@ -205,6 +209,7 @@ impl<'n> Top<'n> {
         let namespace = self.namespace(report, context);
         let origin = Origin {
             has_namespace: namespace.is_some(),
+            standby: self.standby,
             ..Origin::of(context, &name, is_of_folder)
         };
         let namespace = namespace.unwrap_or_else(|| ServiceKey::namespace_of(&name));
@@ -241,6 +246,7 @@ impl<'n> Top<'n> {
             profiles: origin.active_profiles.clone(),
             apart: self.apart,
             per: self.per,
+            standby: self.standby,
             backup_before_update: self.backup_before_update,
         };
         let (services, profiles) = match &self.services {
@@ -284,6 +290,10 @@ pub(super) fn extend<'s>(
     if top.namespace.is_some() {
         let hint = "write metadata.namespace, or deploy with `-n`";
         report.fault_hint(&view, "the namespace cannot be set here", hint);
+    }
+    if top.standby.is_some() {
+        let hint = "write it into the annotation of each claim";
+        report.fault_hint(&view, "standby copies cannot be set here", hint);
     }
     for policy in services.map(|service| &mut service.spec.policy) {
         policy.per = top.per.or(policy.per);

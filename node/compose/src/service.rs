@@ -5,8 +5,8 @@ mod values;
 
 use dunlin_state::desired::{SpecFault, check_spec};
 use dunlin_state::model::{
-    ContainerOptions, Failover, ItemKind, Mode, PodMount, RestartCondition, RestartPolicy,
-    RuntimeKind, Schedule, ServiceKey, ServiceSpec, TagRange,
+    ContainerOptions, ItemKind, Mode, PodMount, RestartCondition, RestartPolicy, RuntimeKind,
+    Schedule, ServiceKey, ServiceSpec, TagRange,
 };
 
 use super::build::{Build, build};
@@ -95,7 +95,8 @@ pub(super) fn service(
     }
     let environment = reader.environment.clone().or(reader.env_file.clone());
     let autoscale = reader.autoscale.clone();
-    let read = reader.finish(report, scope, key, view);
+    let mut read = reader.finish(report, scope, key, view);
+    read.service.spec.prepare_failover();
     if report.faults() == faults
         && let Err(fault) = check_spec(&read.service.spec)
     {
@@ -201,12 +202,6 @@ impl<'n> Reader<'n> {
                 self.container.volume_drivers = drivers(scope, &spec.volumes);
                 self.driven = (!self.container.volume_drivers.is_empty()).then(|| field.clone());
                 spec.policy.standby = standbys(scope, &spec.volumes);
-                let is_auto = spec
-                    .policy
-                    .standby
-                    .values()
-                    .any(|standby| standby.failover == Failover::Auto);
-                spec.policy.chooses_voters = is_auto && spec.policy.voters.is_empty();
                 self.container.tmpfs_volumes = container::tmpfs_volumes(report, field);
                 self.container.mounts = mount_options::read(report, field);
             }

@@ -9,7 +9,7 @@ use super::ports::{PlacedPort, collide};
 use super::read::View;
 use super::report::Report;
 use super::service::{Read, service};
-use super::{ProjectService, Scope, clustered, depend, http, job, pre_start, together};
+use super::{ProjectService, Scope, clustered, depend, http, job, pre_start, together, volumes};
 
 const MAX_SERVICES: usize = 1_000;
 
@@ -86,13 +86,14 @@ pub(super) fn services(
         }
     }
     let keys: Vec<ServiceKey> = left_out.keys().cloned().collect();
-    super::volumes::assign_commands(report, scope, &mut found);
-    (linked(report, found, &keys), left_out)
+    volumes::assign_commands(report, scope, &mut found);
+    (linked(report, scope, found, &keys), left_out)
 }
 
 /// Resolves what the services say about each other.
 fn linked(
     report: &mut Report,
+    scope: &Scope<'_>,
     mut found: Vec<Read>,
     left_out: &[ServiceKey],
 ) -> Vec<ProjectService> {
@@ -103,6 +104,12 @@ fn linked(
     together::stay_near(report, &mut found);
     together::restart(&mut found);
     clustered::recognize(&mut found);
+    for Read { service, .. } in &mut found {
+        if let Some(standby) = scope.standby {
+            volumes::add_standbys(&mut service.spec, standby);
+        }
+        service.spec.prepare_failover();
+    }
     http::of_other_proxies(report, &mut found);
     super::pods::link(report, &mut found);
     let places = found

@@ -6,7 +6,8 @@ use std::collections::BTreeMap;
 use std::path::{Component, MAIN_SEPARATOR, Path, PathBuf};
 
 use dunlin_state::model::{
-    BackupPolicy, Failover, Standby, VolumeDriver, VolumeMount, VolumeScope, is_volume_name,
+    BackupPolicy, Failover, Mode, ServiceSpec, Standby, VolumeDriver, VolumeMount, VolumeScope,
+    is_volume_name,
 };
 
 pub(super) use self::backup::assign_commands;
@@ -255,7 +256,7 @@ const FAILOVERS: &[(&str, Failover)] = &[
     ("never", Failover::Never),
 ];
 
-fn standby(report: &mut Report, view: &View<'_>) -> Standby {
+pub(super) fn standby(report: &mut Report, view: &View<'_>) -> Standby {
     let mut standby = Standby::default();
     for (key, field) in report.section(view, &STANDBY) {
         match key {
@@ -313,6 +314,23 @@ pub(super) fn standbys(scope: &Scope<'_>, mounts: &[VolumeMount]) -> BTreeMap<St
     copied
         .filter_map(|volume| Some((volume.name.clone(), volume.standby?)))
         .collect()
+}
+
+/// Gives the project's setting to the volumes that have none. Members of a quorum copy their data themselves.
+pub(super) fn add_standbys(spec: &mut ServiceSpec, standby: Standby) {
+    if spec.mode == Mode::Global || spec.policy.quorum.is_some() {
+        return;
+    }
+    let needed = spec
+        .volumes
+        .iter()
+        .filter(|m| !m.is_bind() && !m.allow_empty);
+    for mount in needed {
+        spec.policy
+            .standby
+            .entry(mount.source.clone())
+            .or_insert(standby);
+    }
 }
 
 pub(super) fn mounts(report: &mut Report, scope: &Scope<'_>, view: &View<'_>) -> Vec<VolumeMount> {

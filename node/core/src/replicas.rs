@@ -318,6 +318,7 @@ impl Reconciler {
         changes.report = true;
         changes.durable = true;
         changes.held.insert(slot.service.clone());
+        self.shared.follow_takeover(slot, None);
         let others = self.commitments.claims.values();
         self.shared.volumes.unreserve(&gone, others);
         if let Some(id) = gone.residue {

@@ -84,6 +84,7 @@ fn alter(service: &mut ProjectService, once: &Once) -> Result<(), Refusal> {
         traffic: spec.traffic.only_rules(),
         policy: Policy {
             peers: spec.policy.peers.clone(),
+            standby: spec.policy.standby.clone(),
             ..Policy::default()
         },
         depends_on: Vec::new(),
@@ -94,6 +95,7 @@ fn alter(service: &mut ProjectService, once: &Once) -> Result<(), Refusal> {
         autoscale: None,
         ..std::mem::take(spec)
     };
+    spec.prepare_failover();
     Ok(())
 }
 

@@ -2,7 +2,7 @@
 
 use super::{MAX_COMPLETIONS, SpecFault};
 use crate::model::{
-    Failover, Job, MAX_ACTIVE_RUNS, Mode, ServiceSpec, Slot, SlotId, check_parameter_name,
+    ContainerOptions, Job, MAX_ACTIVE_RUNS, Mode, ServiceSpec, Slot, SlotId, check_parameter_name,
 };
 use crate::timetable::Timetable;
 
@@ -54,10 +54,10 @@ pub(super) fn check_job(spec: &ServiceSpec) -> Result<(), SpecFault> {
              and no mode for all nodes",
         ));
     }
-    let mut standbys = spec.policy.standby.values();
-    if standbys.any(|standby| standby.failover == Failover::Auto) {
+    let constraints = &spec.placement.constraints;
+    if spec.has_automatic_failover() && !constraints.contains(&ContainerOptions::constraint(7)) {
         return Err(SpecFault::BadJob(
-            "cannot mount a volume with 'failover: auto'; let the service that has the volume do this work, or give the volume 'failover: ask'",
+            "can mount a volume with 'failover: auto' only in a Compose file; let the service that has the volume do this work, or give the volume 'failover: ask'",
         ));
     }
     if let Some(schedule) = &job.schedule {

@@ -52,7 +52,7 @@ pub(super) fn check_placement(placement: &Placement) -> Result<(), SpecFault> {
     Ok(())
 }
 
-pub(super) fn check_policy(policy: &Policy) -> Result<(), SpecFault> {
+pub(super) fn check_policy(policy: &Policy, is_job: bool) -> Result<(), SpecFault> {
     let most = Policy::MAX_PRIORITY;
     if !(-most..=most).contains(&policy.priority) {
         return Err(SpecFault::BadPriority(policy.priority));
@@ -83,7 +83,8 @@ pub(super) fn check_policy(policy: &Policy) -> Result<(), SpecFault> {
             return Err(SpecFault::BadStandby);
         }
         let is_to_choose = policy.chooses_voters && count == 0;
-        if standby.failover == Failover::Auto && count < Standby::LEAST_VOTERS && !is_to_choose {
+        let needs_voters = standby.failover == Failover::Auto && !is_job;
+        if needs_voters && count < Standby::LEAST_VOTERS && !is_to_choose {
             return Err(SpecFault::FewVoters);
         }
     }

@@ -82,6 +82,10 @@ pub const TOP_DUNLIN: Section = Section {
         ),
         yes("together", "default for all services that do not set it"),
         yes(
+            "standby",
+            "[standby copies](standby.md#standby-copies) of all volumes and folders that do not set their own, with the keys of a volume's `standby`",
+        ),
+        yes(
             "backup_before_update",
             "`true`: each update [begins with a backup](../guides/backups.md#before-updates) of the project",
         ),

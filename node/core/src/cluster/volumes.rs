@@ -11,6 +11,7 @@
 
 mod atlas;
 pub(crate) mod copies;
+pub(crate) mod fences;
 pub(crate) mod files;
 mod known;
 mod standby;
@@ -276,10 +277,14 @@ pub(crate) fn inherited(
 /// The slot's volumes that are on lost nodes, each with its latest generation on any node other than this one.
 pub(crate) fn lost(cluster: &Cluster, spec: &ServiceSpec, slot: &SlotId) -> Vec<(VolumeId, u64)> {
     let pinning = spec.volumes.iter().filter_map(|mount| mount.pinning(slot));
-    let lost = pinning.filter(|volume| standby::is_lost(cluster, volume));
-    let latest = |volume: &VolumeId| cluster.atlas().generation_beside(volume, cluster.me());
-    lost.map(|volume| (volume.clone(), latest(&volume)))
+    let lost = pinning.filter_map(|volume| Some((lost_generation(cluster, &volume)?, volume)));
+    lost.map(|(generation, volume)| (volume, generation))
         .collect()
+}
+
+pub(crate) fn lost_generation(cluster: &Cluster, volume: &VolumeId) -> Option<u64> {
+    let latest = || cluster.atlas().generation_beside(volume, cluster.me());
+    standby::is_lost(cluster, volume).then(latest)
 }
 
 /// The nodes that have this slot's data. The slot can run only if that is a single node. Empty if it may run anywhere.

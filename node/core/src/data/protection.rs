@@ -7,10 +7,10 @@ use dunlin_state::model::{
 };
 use dunlin_state::timetable::Timetable;
 
-use super::{history, node_name, remove};
+use super::{history, node_name};
 use crate::cluster::liveness::NodeHealth;
 use crate::cluster::sites::is_metered;
-use crate::cluster::volumes::age;
+use crate::cluster::volumes::{age, fences};
 use crate::engine::Engine;
 use crate::planning::standby::{places, setting};
 use crate::services::backups::first_target;
@@ -163,12 +163,10 @@ impl Protection {
         if !is_auto {
             return;
         }
-        if remove::users(engine, volume).len() > 1
-            || service.replicas > 1 && volume.replica().is_none()
-        {
-            self.lapses.push(
-                "failover is not automatic, because several replicas use the volume".to_owned(),
-            );
+        if let Some(user) = fences::unfenced_user(engine.desired(), volume) {
+            self.lapses.push(format!(
+                "failover is not automatic, because {user} uses the volume without votes"
+            ));
         }
         for voter in policy
             .voters

@@ -11,7 +11,7 @@ use dunlin_state::observed::MAX_ENDPOINTS;
 use super::handovers::ForReplicas;
 use super::replica::{End, LocalReplica, cut_words, remove, stop_stray};
 use super::{Reconciler, Shared, Surroundings, votes};
-use crate::cluster::{ClusterView, volumes};
+use crate::cluster::ClusterView;
 use crate::commitments::lease::Message;
 use crate::handover::Change;
 use crate::io::{
@@ -330,24 +330,28 @@ impl Reconciler {
             ..
         } = &mut self.shared;
         takeovers.answered(&volume, generation);
-        let mut claims = self.commitments.claims.iter();
-        let heir = claims.find(|(_, replica)| replica.may_inherit(&volume, votes, view, now));
-        let heir = heir.and_then(|(slot, replica)| Some((slot, replica.spec.as_deref()?)));
-        let counts = heir.is_some_and(|(slot, spec)| {
-            let lost = volumes::lost(&view.cluster, spec, slot);
-            if !votes.know_data(slot, spec, view, now) {
-                return false;
+        let mut groups = takeovers.groups().iter();
+        let group = groups.find(|(slot, group)| {
+            let replica = self.commitments.claims.get(slot);
+            group
+                .lost
+                .get(&volume)
+                .is_some_and(|(lost, _)| *lost == generation)
+                && replica.is_some_and(|replica| replica.may_inherit(votes, view, now))
+        });
+        let counts = group.map(|(_, group)| group.clone()).is_some_and(|group| {
+            let is_allowed = group.is_lost(view)
+                && group.unleased(votes, now).is_none()
+                && group.is_recorded(votes, view, now);
+            if !is_allowed || !takeovers.has_all(&group) {
+                return is_allowed;
             }
-            let is_lost = lost.contains(&(volume.clone(), generation));
-            if !is_lost || !takeovers.has_all(&lost) {
-                return is_lost;
-            }
-            takeovers.forget(lost.iter().map(|(volume, _)| volume.clone()));
-            let mut all = lost.iter();
-            all.all(|(volume, generation)| own.inherit(slot, (volume, *generation), view))
+            takeovers.finish(&group);
+            let mut all = group.lost.iter();
+            all.all(|(volume, (generation, slot))| own.inherit(slot, (volume, *generation), view))
         });
         if !counts {
-            takeovers.forget([volume.clone()].into_iter());
+            takeovers.forget(&volume);
             let text = format!(
                 "the copy of volume {volume} is not used: its node is back, or votes are missing"
             );
@@ -411,7 +415,7 @@ impl Reconciler {
     pub(crate) fn review_votes(&mut self, view: &ClusterView, now: Now, out: &mut Outbox) {
         let votes = &mut self.shared.votes;
         let claims = || self.commitments.claims();
-        let effects = votes.review(claims, view, now);
+        let effects = votes.review(claims, &self.shared.takeovers, view, now);
         self.shared.changes.report |= votes.nominate(view, now);
         self.on_votes(effects, view, now, out);
         if let Some(memory) = self.shared.votes.parts.take_unwritten(now.mono) {
@@ -439,21 +443,23 @@ impl Reconciler {
         out: &mut Outbox,
     ) {
         for effect in effects {
-            let (slot, is_lease) = match effect {
+            let (slots, is_lease) = match effect {
                 votes::Effect::Send { to, message } => {
                     out.send(to, PeerMessage::Lease(message));
                     continue;
                 }
-                votes::Effect::Leased(slot) => (slot, true),
-                votes::Effect::Granted(slot) => (slot, false),
+                votes::Effect::Leased(slot) => (self.shared.votes.users_of(&slot), true),
+                votes::Effect::Granted(slot) => (BTreeSet::from([slot]), false),
             };
-            if let Some((replica, mut around)) = self.find(&slot, view, now, out) {
-                if is_lease {
-                    replica.extend(&mut around);
+            for slot in slots {
+                if let Some((replica, mut around)) = self.find(&slot, view, now, out) {
+                    if is_lease {
+                        replica.extend(&mut around);
+                    }
+                    replica.on_votes(&mut around);
                 }
-                replica.on_votes(&mut around);
+                self.shared.changes.voted.insert(slot.service);
             }
-            self.shared.changes.voted.insert(slot.service);
         }
     }
 }

@@ -11,10 +11,10 @@ use super::Changes;
 use super::handovers::Handovers;
 use super::keys::Keys;
 use super::refusals::Refusals;
-use super::takeovers::{self, Takeovers};
+use super::takeovers::{Group, Takeovers};
 use super::volumes::Volumes;
 use super::votes::Votes;
-use crate::cluster::{ClusterView, volumes};
+use crate::cluster::ClusterView;
 use crate::commitments::Evictions;
 use crate::io::{Outbox, RuntimeCommand};
 use crate::timers::Timers;
@@ -64,6 +64,12 @@ impl Shared {
 
     pub(super) fn random(&mut self) -> u64 {
         self.rng.next_u64()
+    }
+
+    /// Sets the takeover that a slot waits for, and withdraws what no slot waits for any more.
+    pub(super) fn follow_takeover(&mut self, slot: &SlotId, group: Option<Group>) {
+        let dropped = self.takeovers.follow(slot, group);
+        self.volumes.withdraw(dropped);
     }
 }
 
@@ -130,38 +136,34 @@ impl Surroundings<'_> {
 
     /// Advances the takeover of the slot's lost data with local copies by one step. Returns a description of what it
     /// waits for.
-    pub(super) fn take_over(
-        &mut self,
-        slot: &SlotId,
-        spec: &ServiceSpec,
-        lost: (&VolumeId, NodeId),
-    ) -> String {
-        let all = volumes::lost(&self.view.cluster, spec, slot);
-        let homes = all.iter().filter_map(|(volume, _)| {
-            let (home, _) = self.view.cluster.atlas().home(volume)?;
-            Some((volume, home))
-        });
-        let mut obstacles = homes.filter_map(|lost| {
-            takeovers::obstacle(&mut self.shared.takeovers, slot, lost, self.view)
-        });
-        if let Some(why) = obstacles.next() {
-            return why;
-        }
+    pub(super) fn take_over(&mut self, slot: &SlotId, lost: (&VolumeId, NodeId)) -> String {
+        let (view, now) = (self.view, self.now);
+        let found = Group::find(&mut self.shared.takeovers, slot, view);
+        self.shared.follow_takeover(slot, found.clone().ok());
+        let group = match found {
+            Ok(group) => group,
+            Err(why) => return why,
+        };
         let Shared {
             takeovers,
             volumes,
             votes,
             ..
         } = &mut *self.shared;
-        let is_known = volumes.announce(slot, spec, self.view, self.now);
-        let (volume, from) = (lost.0, self.view.name(lost.1));
-        if !is_known || !votes.know_data(slot, spec, self.view, self.now) {
+        let (volume, from) = (lost.0, view.name(lost.1));
+        if let Some(other) = group.unleased(votes, now) {
+            return format!(
+                "waits for the votes of {other}, which fails over with it, since {from} does not answer"
+            );
+        }
+        let is_known = volumes.announce(group.generations(), view, now);
+        if !is_known || !group.is_recorded(votes, view, now) {
             return format!(
                 "waits until a majority of its voters has recorded that it switches to a copy of volume {volume}, since \
                  {from} does not answer"
             );
         }
-        takeovers.ask(all, self.now, self.out);
+        takeovers.ask(&group, now, self.out);
         format!("takes the copy of volume {volume}, since {from} does not answer")
     }
 

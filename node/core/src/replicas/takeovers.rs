@@ -1,20 +1,23 @@
 //! Replaces data on a lost node with this node's copies, using the votes of a strict singleton.
 //!
-//! The slot is claimed here first, and waits for its votes like every strict singleton, so the previous holder has
-//! stopped by then. This node then announces the takeover and waits until a majority of the voters has it on disk. They
-//! no longer vote for the old data, even if its node returns just when this one is cut off. Only then does the copy
-//! replace the data, and it becomes authoritative only if the votes are still valid. The copies of all volumes of a
-//! slot become authoritative together; otherwise a crash in between would leave the slot's data inconsistent.
+//! A slot is claimed here first. This node then wins the votes of all slots that use the data ([`Group`]), so their
+//! previous holder has stopped by then. It announces the takeover and waits until a majority of each slot's voters has it
+//! on disk. They no longer vote for the old data, even if its node returns just when this one is cut off. Only then do the
+//! copies replace the data, and they become authoritative only if the votes are still valid. All copies of a group
+//! become authoritative together; otherwise a crash in between would leave its data inconsistent.
+
+mod group;
 
 use std::collections::BTreeMap;
 
 use dunlin_state::Now;
-use dunlin_state::model::{NodeId, ServiceKey, SlotId, VolumeId};
+use dunlin_state::model::{NodeId, SlotId, VolumeId};
 
 use crate::cluster::ClusterView;
 use crate::cluster::volumes::{age, copies, setting};
 use crate::handover::Task;
 use crate::io::{Effect, Outbox};
+pub(super) use group::Group;
 
 /// Milliseconds until an unanswered request to the shell for a copy is repeated.
 const AGAIN_MS: u64 = 30_000;
@@ -27,14 +30,48 @@ pub(crate) struct Takeovers {
     placed: BTreeMap<VolumeId, u64>,
     /// The times of copies that are known to lack the last writes before a shutdown.
     incomplete: BTreeMap<VolumeId, u64>,
+    /// The takeovers under way, by the claimed slots that wait for them.
+    groups: BTreeMap<SlotId, Group>,
 }
 
 impl Takeovers {
-    /// Asks the shell to put copies in place for these lost volumes and generations.
-    pub(super) fn ask(&mut self, lost: Vec<(VolumeId, u64)>, now: Now, out: &mut Outbox) {
+    pub(super) fn groups(&self) -> &BTreeMap<SlotId, Group> {
+        &self.groups
+    }
+
+    /// Sets the takeover that a slot waits for. Returns the volumes that no takeover has any more.
+    pub(super) fn follow(&mut self, slot: &SlotId, group: Option<Group>) -> Vec<VolumeId> {
+        let before = match group {
+            Some(group) => self.groups.insert(slot.clone(), group),
+            None => self.groups.remove(slot),
+        };
+        let mut dropped = Vec::from_iter(before.into_iter().flat_map(|old| old.lost.into_keys()));
+        dropped.retain(|volume| {
+            self.groups
+                .values()
+                .all(|one| !one.lost.contains_key(volume))
+        });
+        for volume in &dropped {
+            self.placed.remove(volume);
+        }
+        dropped
+    }
+
+    /// Ends all takeovers that have one of these volumes.
+    pub(super) fn finish(&mut self, done: &Group) {
+        let is_open = |volume: &VolumeId| !done.lost.contains_key(volume);
+        self.placed.retain(|volume, _| is_open(volume));
+        for group in self.groups.values_mut() {
+            group.lost.retain(|volume, _| is_open(volume));
+        }
+        self.groups.retain(|_, group| !group.lost.is_empty());
+    }
+
+    /// Asks the shell to put the group's copies in place.
+    pub(super) fn ask(&mut self, group: &Group, now: Now, out: &mut Outbox) {
         self.asked
             .retain(|_, at| now.mono.saturating_sub(*at) < AGAIN_MS);
-        for (volume, generation) in lost {
+        for (volume, generation) in group.generations() {
             let is_placed = self.placed.get(&volume) == Some(&generation);
             if is_placed || self.asked.contains_key(&volume) {
                 continue;
@@ -79,29 +116,29 @@ impl Takeovers {
         self.placed.insert(volume.clone(), generation);
     }
 
-    /// Whether the copies of all these volumes are in place.
-    pub(super) fn has_all(&self, lost: &[(VolumeId, u64)]) -> bool {
-        let mut lost = lost.iter();
-        lost.all(|(volume, generation)| self.placed.get(volume) == Some(generation))
+    pub(super) fn has_all(&self, group: &Group) -> bool {
+        let mut lost = group.generations();
+        lost.all(|(volume, generation)| self.placed.get(&volume) == Some(&generation))
     }
 
-    /// Forgets copies that have become authoritative or never will.
-    pub(super) fn forget(&mut self, volumes: impl Iterator<Item = VolumeId>) {
-        for volume in volumes {
-            self.placed.remove(&volume);
-        }
+    /// Forgets a copy that will not become authoritative.
+    pub(super) fn forget(&mut self, volume: &VolumeId) {
+        self.placed.remove(volume);
     }
 }
 
+fn by_hand(volume: &VolumeId) -> String {
+    format!("`dunlin volume promote {volume}` switches to the copy here")
+}
+
 /// Why a slot does not fail over automatically to the copy of a volume on the lost node `from`.
-pub(super) fn obstacle(
+fn obstacle(
     takeovers: &mut Takeovers,
     slot: &SlotId,
     (volume, from): (&VolumeId, NodeId),
     view: &ClusterView,
 ) -> Option<String> {
-    let name = view.name(from);
-    let by_hand = format!("`dunlin volume promote {volume}` switches to the copy here");
+    let (name, by_hand) = (view.name(from), by_hand(volume));
     // After a blackout, the other node may just be slower to start.
     if view.cluster.silent_since(from).is_none() {
         return Some(format!(
@@ -114,44 +151,10 @@ pub(super) fn obstacle(
             "waits for {name}, which was shut down before it could hand over the last writes to volume {volume}; {by_hand}"
         ));
     }
-    if let Some(age) = too_old(slot, (volume, from), view) {
-        return Some(format!(
-            "the copy of volume {volume} was {age} old when {name} stopped answering, more than its max_age; {by_hand}"
-        ));
-    }
-    let other = other_user(view, (volume, from), &slot.service)?;
+    let age = too_old(slot, (volume, from), view)?;
     Some(format!(
-        "{other} uses volume {volume} too, and may still write to it on {name}; {by_hand}"
+        "the copy of volume {volume} was {age} old when {name} stopped answering, more than its max_age; {by_hand}"
     ))
-}
-
-/// The service of another slot that may write to the volume. That slot has its own votes, which may be valid for
-/// longer.
-fn other_user<'a>(
-    view: &'a ClusterView,
-    (volume, from): (&VolumeId, NodeId),
-    service: &ServiceKey,
-) -> Option<&'a ServiceKey> {
-    let claims = view
-        .cluster
-        .register(from)
-        .map(|register| &register.report.claims);
-    // A run that was cancelled has ended before its replica has.
-    let may_run = |key: &ServiceKey| {
-        claims.is_none_or(|claims| {
-            claims
-                .iter()
-                .any(|claim| claim.slot.service == *key && !claim.phase.has_ended())
-        })
-    };
-    let services = view.desired.services.iter();
-    let mut users = services
-        .filter(|(key, other)| !other.is_ended_run() || may_run(key))
-        .filter(|(key, other)| {
-            let is_shared = *key != service || other.replicas > 1 && volume.replica().is_none();
-            is_shared && volume.is_used_by(key, &other.spec.volumes)
-        });
-    users.next().map(|(key, _)| key)
 }
 
 fn too_old(

@@ -397,10 +397,11 @@ impl Volumes {
         gone: &LocalReplica,
         others: impl Iterator<Item = &'r LocalReplica>,
     ) {
-        self.withdraw(gone.volumes());
         self.writers.forget(&gone.claim.slot);
         let mut unused: BTreeSet<VolumeId> = gone.volumes().collect();
-        unused.retain(|volume| self.own.get(volume).is_some_and(|o| !o.held.used));
+        // Another slot may wait for an announced takeover.
+        let is_reserved = |own: &Own| !own.held.used && own.held.succeeds.is_none();
+        unused.retain(|volume| self.own.get(volume).is_some_and(is_reserved));
         if unused.is_empty() {
             return;
         }

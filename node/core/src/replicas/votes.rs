@@ -1,12 +1,13 @@
 //! Leases for strict singletons, and grants for job parts that must never start twice.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use dunlin_state::Now;
 use dunlin_state::model::{Claim, NodeId, Phase, ServiceKey, ServiceSpec, Slot, SlotId};
 
+use super::takeovers::Takeovers;
 use crate::cluster::liveness::NodeHealth;
-use crate::cluster::volumes::{self, KnownData};
+use crate::cluster::volumes::{self, KnownData, fences};
 use crate::cluster::{ClusterView, voters};
 use crate::commitments::lease::parts::{self, Grants, Wanted};
 use crate::commitments::lease::{self, Leases, Memory, Message, Part};
@@ -19,6 +20,8 @@ pub(crate) struct Votes {
     pub(super) parts: Grants,
     /// Whether any service is a strict singleton.
     any_strict: bool,
+    /// For each lease, the claimed slots that run with it or wait for it.
+    users: BTreeMap<SlotId, BTreeSet<SlotId>>,
     pub(super) nominees: BTreeMap<ServiceKey, (NodeId, NodeId)>,
 }
 
@@ -52,6 +55,7 @@ impl Votes {
             leases: Leases::new(me, seed ^ 3, now),
             parts: Grants::new(seed ^ 5, parts),
             any_strict: false,
+            users: BTreeMap::new(),
             nominees: BTreeMap::new(),
         }
     }
@@ -76,6 +80,10 @@ impl Votes {
     /// Until when the runtime may let a replica run, in milliseconds of the monotonic clock.
     pub(super) fn until(&self, slot: &SlotId) -> u64 {
         self.leases.until(slot)
+    }
+
+    pub(super) fn users_of(&self, lease: &SlotId) -> BTreeSet<SlotId> {
+        self.users.get(lease).cloned().unwrap_or_default()
     }
 
     /// Updates `any_strict` after desired state has changed.
@@ -116,24 +124,30 @@ impl Votes {
         effects
     }
 
-    /// Requests votes for the slots that this node holds, and releases those for slots that it no longer holds.
+    /// Requests the votes that this node's claims and takeovers need, and releases the others.
     pub(super) fn review<'c, I: Iterator<Item = &'c Claim>>(
         &mut self,
         claims: impl Fn() -> I,
+        takeovers: &Takeovers,
         view: &ClusterView,
         now: Now,
     ) -> Vec<Effect> {
         let mut effects = Vec::new();
         if self.any_strict || !self.leases.is_idle() {
-            let wanted = claims().filter_map(|claim| {
-                let service = view.desired.services.get(&claim.slot.service)?;
-                let voters = || {
-                    (
-                        claim.slot.clone(),
-                        voters::counted(&service.spec.policy, &view.desired),
-                    )
-                };
-                service.is_single().then(voters)
+            let of_claims = claims().filter_map(|claim| {
+                let lease = fences::lease_of(&view.desired, &claim.slot)?;
+                (lease == claim.slot || !claim.phase.has_ended()).then_some((lease, &claim.slot))
+            });
+            let of_takeovers = takeovers.groups().iter().flat_map(|(slot, group)| {
+                group.leases.iter().map(move |lease| (lease.clone(), slot))
+            });
+            self.users.clear();
+            for (lease, user) in of_claims.chain(of_takeovers) {
+                self.users.entry(lease).or_default().insert(user.clone());
+            }
+            let wanted = self.users.keys().filter_map(|lease| {
+                let policy = &view.desired.services.get(&lease.service)?.spec.policy;
+                Some((lease.clone(), voters::counted(policy, &view.desired)))
             });
             let wanted: BTreeMap<SlotId, Vec<NodeId>> = wanted.collect();
             let slots: Vec<SlotId> = wanted.keys().cloned().collect();

@@ -8,7 +8,7 @@ use dunlin_state::model::{Failover, Mode, NodeId, ProjectKey, ServiceKey, Standb
 use super::risks::risk_in;
 use super::{Fault, rule};
 use crate::cluster::ClusterView;
-use crate::cluster::volumes::{copies, setting};
+use crate::cluster::volumes::{copies, fences, setting};
 use crate::placement::{NodeView, Reason, Verdict, judge};
 use crate::services::places::needed_volumes;
 
@@ -164,6 +164,19 @@ impl Rehearsal<'_> {
                 format!("its volume {volume} has no standby copy"),
                 "give that volume a 'standby' key, or 'allow_empty: true' if it is a cache",
             ));
+        }
+        let is_automatic = |volume: &&VolumeId| {
+            setting(volume, key, spec).is_some_and(|one| one.failover == Failover::Auto)
+        };
+        for volume in volumes.iter().filter(is_automatic) {
+            if let Some(user) = fences::unfenced_user(&view.desired, volume) {
+                return Err((
+                    format!(
+                        "no votes keep {user} from writing to {volume}, so the failover waits for a person"
+                    ),
+                    "a service gets votes with 'failover: auto', and a job by sharing a volume with such a service",
+                ));
+            }
         }
         let claims = |node: NodeId| {
             let all = view

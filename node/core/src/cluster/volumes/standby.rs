@@ -95,7 +95,8 @@ pub(super) fn left(cluster: &Cluster, volume: &VolumeId) -> Option<Spare> {
 /// first win the votes of the strict singleton. A copy of data that has since been replaced, or may have been, can only
 /// be promoted manually.
 pub(super) fn heir(cluster: &Cluster, spec: &ServiceSpec, slot: &SlotId) -> Option<NodeId> {
-    if spec.policy.voters.len() < Standby::LEAST_VOTERS || spec.policy.standby.is_empty() {
+    let lacks_voters = spec.job.is_none() && spec.policy.voters.len() < Standby::LEAST_VOTERS;
+    if lacks_voters || spec.policy.standby.is_empty() {
         return None;
     }
     let pinning = spec.volumes.iter().filter_map(|mount| mount.pinning(slot));

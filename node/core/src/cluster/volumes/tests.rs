@@ -1,3 +1,5 @@
+use dunlin_state::model::{HeldVolume, Version};
+
 use super::*;
 
 fn id(n: u8) -> NodeId {

@@ -7,6 +7,7 @@ use dunlin_state::model::{NodeId, Phase, ServiceSpec, Trial};
 use super::update::Successor;
 use super::{LocalReplica, Stage, Surroundings};
 use crate::cluster::addresses;
+use crate::cluster::volumes::fences;
 use crate::io::{Running, RuntimeCommand, RuntimeEvent, Workload, WorkloadId};
 use crate::replicas::{outputs, volumes};
 use crate::services::rollout::Rollout;
@@ -143,14 +144,16 @@ impl LocalReplica {
         let Some(spec) = &self.spec else {
             return;
         };
-        let slot = &self.claim.slot;
-        let service = around.view.desired.services.get(&slot.service);
-        let until = around.shared.votes.until(slot);
         let mut workload = self.workload(self.id(), (&self.claim.revision, spec), around);
-        if service.is_some_and(|service| service.is_single()) {
-            workload.lease_ms = Some(until.saturating_sub(around.now.mono));
-        }
+        workload.lease_ms = self.lease_ms(around);
         around.order(RuntimeCommand::Start(Box::new(workload)));
+    }
+
+    /// The remaining time of its lease, if it needs one.
+    fn lease_ms(&self, around: &Surroundings<'_>) -> Option<u64> {
+        let lease = fences::lease_of(&around.view.desired, &self.claim.slot)?;
+        let until = around.shared.votes.until(&lease);
+        Some(until.saturating_sub(around.now.mono))
     }
 
     /// Builds the workload for an attempt of this slot with this specification.
@@ -271,9 +274,7 @@ impl LocalReplica {
 
     /// Sends the runtime the replica's remaining lease time.
     pub(crate) fn extend(&self, around: &mut Surroundings<'_>) {
-        if self.may_run() {
-            let until = around.shared.votes.until(&self.claim.slot);
-            let lease_ms = until.saturating_sub(around.now.mono);
+        if let Some(lease_ms) = self.lease_ms(around).filter(|_| self.may_run()) {
             let id = self.id();
             around.order(RuntimeCommand::Extend { id, lease_ms });
         }

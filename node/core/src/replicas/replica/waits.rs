@@ -6,7 +6,7 @@
 
 use dunlin_state::Now;
 use dunlin_state::desired::Service;
-use dunlin_state::model::{NodeId, Phase, RuntimeKind, SlotId, VolumeId};
+use dunlin_state::model::{NodeId, Phase, RuntimeKind, SlotId};
 
 use super::{LocalReplica, Stage, Surroundings};
 use crate::admission::image_refusal;
@@ -186,7 +186,7 @@ impl LocalReplica {
             Some(Lack::Lost(volume, from)) => {
                 // Each vote carries the stamp that its voter has recorded.
                 self.waits_for_votes = true;
-                (around.take_over(slot, &spec, (&volume, from)), again)
+                (around.take_over(slot, (&volume, from)), again)
             }
         };
         self.wait(&why, at);
@@ -200,8 +200,7 @@ impl LocalReplica {
         };
         let (slot, view) = (&self.claim.slot, around.view);
         if volumes::inherited(&view.cluster, spec, slot, view.me()).is_none() {
-            around.shared.volumes.withdraw(self.volumes());
-            around.shared.takeovers.forget(self.volumes());
+            around.shared.follow_takeover(slot, None);
         }
     }
 
@@ -229,22 +228,15 @@ impl LocalReplica {
         true
     }
 
-    /// Whether a local copy of the volume may replace the lost data for this replica: no other node has the votes to
-    /// write to that data.
-    pub(crate) fn may_inherit(
-        &self,
-        volume: &VolumeId,
-        votes: &Votes,
-        view: &ClusterView,
-        now: Now,
-    ) -> bool {
-        let slot = &self.claim.slot;
-        let inherits = self.spec.iter().any(|spec| {
-            let lacks = volumes::lacks(&view.cluster, &slot.service, spec, slot.slot, view.me());
-            let mut named = spec.volumes.iter().filter_map(|mount| mount.pinning(slot));
-            lacks.is_empty() && named.any(|named| named == *volume)
-        });
-        inherits && self.awaits_volume() && self.bar(votes, view, now).is_none()
+    /// Whether it still waits for local copies to replace its lost data, and may run with them.
+    pub(crate) fn may_inherit(&self, votes: &Votes, view: &ClusterView, now: Now) -> bool {
+        let SlotId { service, slot } = &self.claim.slot;
+        let lacks = |spec| volumes::lacks(&view.cluster, service, spec, *slot, view.me());
+        self.spec
+            .as_deref()
+            .is_some_and(|spec| lacks(spec).is_empty())
+            && self.awaits_volume()
+            && self.bar(votes, view, now).is_none()
     }
 
     fn waits_for_engine(&mut self, around: &mut Surroundings<'_>) -> bool {
@@ -298,19 +290,24 @@ impl LocalReplica {
         self.say(NO_ENGINE);
     }
 
-    /// The reason why it may not run now, if any: its node is cut off, it is a strict singleton without enough votes,
+    /// The reason why it may not run now, if any: its node is cut off, it needs a lease and lacks the votes,
     /// or it is an at-most-once part of a job without a grant.
     pub(super) fn bar(&self, votes: &Votes, view: &ClusterView, now: Now) -> Option<Bar> {
         let slot = &self.claim.slot;
         let service = view.desired.services.get(&slot.service)?;
         let (policy, runs) = (&service.spec.policy, self.may_run());
-        let why = if service.is_single() {
-            votes.leases.bars(slot, runs, now.mono)
-        } else if service.is_once() && !runs {
-            waits_for_confirmation(slot, policy.voters.len(), votes, view)
-        } else {
-            None
-        };
+        let lease = volumes::fences::lease_of(&view.desired, slot);
+        let why = lease.and_then(|lease| {
+            let why = votes.leases.bars(&lease, runs, now.mono)?;
+            Some(match lease == *slot {
+                true => why,
+                false => format!("it shares data with {}, and {why}", lease.service),
+            })
+        });
+        let why = why.or_else(|| match service.is_once() && !runs {
+            true => waits_for_confirmation(slot, policy.voters.len(), votes, view),
+            false => None,
+        });
         if let Some(why) = why {
             return Some(Bar { why, urgent: true });
         }

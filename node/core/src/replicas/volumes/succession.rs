@@ -12,16 +12,15 @@ use crate::cluster::volumes::{self, copies};
 use crate::io::{Effect, Event, Outbox};
 
 impl Volumes {
-    /// Announces that local copies will replace the slot's lost data. Returns whether that was already announced.
+    /// Announces that local copies will replace the lost data of these generations. Returns whether that was already announced.
     pub(in crate::replicas) fn announce(
         &mut self,
-        slot: &SlotId,
-        spec: &ServiceSpec,
+        lost: impl Iterator<Item = (VolumeId, u64)>,
         view: &ClusterView,
         now: Now,
     ) -> bool {
         let mut is_known = true;
-        for (volume, generation) in volumes::lost(&view.cluster, spec, slot) {
+        for (volume, generation) in lost {
             let known = self.own.get(&volume);
             let announced = known.and_then(|own| own.held.succeeds);
             let full = known.is_none() && self.own.len() >= most(view);
@@ -53,7 +52,7 @@ impl Volumes {
     }
 
     /// Withdraws the announced takeover of these volumes.
-    pub(in crate::replicas) fn withdraw(&mut self, volumes: impl Iterator<Item = VolumeId>) {
+    pub(in crate::replicas) fn withdraw(&mut self, volumes: Vec<VolumeId>) {
         for volume in volumes {
             let Some(own) = self.own.get_mut(&volume) else {
                 continue;
