@@ -11,6 +11,7 @@ mod logins;
 pub(super) mod objects;
 pub(super) mod once;
 
+mod seeds;
 mod send;
 mod snapshot;
 pub(super) mod takeover;

@@ -35,11 +35,13 @@ pub enum Feature {
     /// Projects that keep their manifests' objects, revisions that name their configuration, and containers of a pod
     /// that restart alone.
     Objects,
+    /// Folders and files of hosts as volumes.
+    HostVolumes,
 }
 
 impl Feature {
     /// The level that this release reports.
-    pub const LEVEL: u32 = 7;
+    pub const LEVEL: u32 = 8;
 
     /// The first level that has the feature.
     fn level(self) -> u32 {
@@ -57,6 +59,7 @@ impl Feature {
             Self::ProjectData | Self::GitRuns => 5,
             Self::Sites => 6,
             Self::Traffic | Self::Objects => 7,
+            Self::HostVolumes => 8,
         }
     }
 }
@@ -92,6 +95,7 @@ impl Facts {
         let (mark, least) = match feature {
             Feature::ManyVolumes => (ContainerOptions::FACT, 1),
             Feature::Pods => (ContainerOptions::FACT, 5),
+            Feature::HostVolumes => (ContainerOptions::FACT, 7),
             Feature::SharedImages => (ImageRef::FACT, 1),
             Feature::ImagesByContent => (ImageRef::FACT, 2),
             _ => return false,

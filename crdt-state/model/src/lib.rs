@@ -172,8 +172,8 @@ pub use upgrade::{Upgrade, UpgradeFile, UpgradePhase, UpgradeReport};
 pub use verdict::{ClusterStatus, Finding, Level, ServiceVerdict, SiteCounts};
 pub use vip::{Vip, VipIndex, VipRange};
 pub use volume::{
-    BadVolumeName, Given, HeldVolume, MAX_VOLUME_NAME, MAX_VOLUMES, Succession, VolumeId,
-    VolumeMount, VolumeScope, is_system_path, is_volume_name, overlap,
+    BadVolumeName, Given, HeldVolume, HostVolume, MAX_VOLUME_NAME, MAX_VOLUMES, Succession,
+    VolumeId, VolumeMount, VolumeScope, is_system_path, is_volume_name, overlap,
 };
 pub use waiting::WaitingHost;
 pub use window::{Opens, Window};

@@ -4,6 +4,7 @@
 //! derives the authoritative copy from these reports alone ([`HeldVolume::precedence`]), with the same result.
 
 mod files;
+mod of_host;
 
 use std::cmp::{Ordering, Reverse};
 use std::fmt;
@@ -14,6 +15,7 @@ use thiserror::Error;
 
 use super::{BackupMark, Cause, Lineage, NodeId, RunId, ServiceKey, Slot, SlotId, check_label};
 pub use files::{is_system_path, overlap};
+pub use of_host::HostVolume;
 
 /// Maximum number of volumes on a node. It equals the limit for claims, because images declare volumes of their own.
 /// Each volume lengthens the node's register, which every node stores.
@@ -57,6 +59,9 @@ pub struct VolumeMount {
     /// Whether a replica may start with an empty volume although another node has the data.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub allow_empty: bool,
+    /// For a bind mount: the volume that its data belongs to. Without one, the cluster makes no copies of that data.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub part_of: Option<Box<HostVolume>>,
 }
 
 /// The default scope is not serialized, so that it does not change a specification's hash, which is its revision.
@@ -76,6 +81,7 @@ impl VolumeMount {
             read_only: false,
             scope: VolumeScope::Replica,
             allow_empty: true,
+            part_of: None,
         }
     }
 
@@ -83,9 +89,21 @@ impl VolumeMount {
         self.scope == VolumeScope::Replica && self.source.starts_with(ANONYMOUS)
     }
 
-    /// Whether this is a bind mount of a host directory, which the cluster does not manage.
+    /// Whether the source is a path of the host.
     pub fn is_bind(&self) -> bool {
         self.source.starts_with('/')
+    }
+
+    /// Whether this is a bind mount whose data is no volume of the cluster.
+    pub fn is_plain_bind(&self) -> bool {
+        self.is_bind() && self.part_of.is_none()
+    }
+
+    /// The name of its volume, as policies have it. A plain bind mount has only its path.
+    pub fn name(&self) -> &str {
+        self.part_of
+            .as_ref()
+            .map_or(&self.source, |whole| &whole.name)
     }
 
     /// The volume of another service's replica, if the source names one: `claim.data@db.0`.
@@ -96,9 +114,9 @@ impl VolumeMount {
         is_named.then(|| format!("{namespace}/{}", self.source).parse().ok())?
     }
 
-    /// The volume that this slot gets; `None` for a bind mount or an invalid name.
+    /// The volume that this slot gets; `None` for a plain bind mount or an invalid name.
     pub fn volume(&self, slot: &SlotId) -> Option<VolumeId> {
-        if self.is_bind() {
+        if self.is_plain_bind() {
             return None;
         }
         let service = &slot.service;
@@ -119,7 +137,7 @@ impl VolumeMount {
             // A node has one replica of a daemon service.
             (VolumeScope::Replica, Slot::Node(_)) | (VolumeScope::Node, _) => None,
         };
-        let (namespace, name) = ServiceKey::place_of(service.namespace(), &self.source);
+        let (namespace, name) = ServiceKey::place_of(service.namespace(), self.name());
         VolumeId::new(namespace, name, own).ok()
     }
 
@@ -244,7 +262,7 @@ impl VolumeId {
             && ((self.is_anonymous() && namespace == self.namespace)
                 || mounts.any(|mount| {
                     let own = mount.scope == VolumeScope::Replica;
-                    ServiceKey::place_of(namespace, &mount.source) == (&self.namespace, &self.name)
+                    ServiceKey::place_of(namespace, mount.name()) == (&self.namespace, &self.name)
                         && (own || owner.is_none())
                 }))
     }

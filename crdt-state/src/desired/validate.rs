@@ -496,7 +496,9 @@ fn check_volumes(spec: &ServiceSpec) -> Result<(), SpecFault> {
         let named = volume.is_bind()
             || is_volume_name(name)
             || volume.borrowed(ServiceKey::DEFAULT_NAMESPACE).is_some();
-        let fine = named && volume.target.starts_with('/') && targets.insert(&volume.target);
+        let fits = volume.part_of.iter().all(|whole| whole.fits(volume));
+        let fine =
+            named && fits && volume.target.starts_with('/') && targets.insert(&volume.target);
         if !fine {
             return Err(SpecFault::BadVolume {
                 source_name: volume.source.clone(),

@@ -203,6 +203,8 @@ pub struct Written {
     pub has_update: bool,
     /// `deploy.restart_policy.condition`.
     pub condition: Option<String>,
+    /// Paths in the container whose folders become volumes, also if they are large or were deployed before.
+    pub protected: BTreeSet<String>,
     /// Constraints on Swarm roles, which every node meets.
     pub roles: Vec<String>,
     /// Dependencies that restart this service when they change.

@@ -2,6 +2,8 @@
 
 mod plugin;
 
+use std::collections::BTreeSet;
+
 use dunlin_state::model::{NodeId, Opens, Policy, TagRange, Window, check_label, is_volume_name};
 
 use super::read::View;
@@ -23,13 +25,7 @@ pub(super) fn read(report: &mut Report, name: &str, field: &View<'_>, policy: &m
         "preemptible" => policy.preemptible = report.flag(field) == Some(true),
         "rebalance" => policy.rebalance = report.flag(field),
         "together" => policy.apart = report.flag(field) == Some(false),
-        "disposable" => {
-            let items = report.list(field);
-            policy.disposable = items
-                .iter()
-                .filter_map(|item| report.parsed(item, inner_path))
-                .collect();
-        }
+        "disposable" => policy.disposable = inner_paths(report, field),
         "quorum" => policy.quorum = report.parsed(field, group),
         "peers" => policy.peers.extend(report.parsed(field, group)),
         "update" => update(report, field, policy),
@@ -38,6 +34,14 @@ pub(super) fn read(report: &mut Report, name: &str, field: &View<'_>, policy: &m
         _ => return false,
     }
     true
+}
+
+pub(super) fn inner_paths(report: &mut Report, view: &View<'_>) -> BTreeSet<String> {
+    let items = report.list(view);
+    let paths = items
+        .iter()
+        .filter_map(|item| report.parsed(item, inner_path));
+    paths.collect()
 }
 
 fn inner_path(text: &str) -> Result<String, String> {

@@ -202,10 +202,7 @@ impl<'n> Top<'n> {
         mut passed: serde_json::Value,
     ) -> Project {
         let naming::Named { name, is_of_folder } = named;
-        if !is_volume_name(&name) {
-            let text = format!("'{name}' is not a project name: use a-z, 0-9, '_' and '-'");
-            report.error(Position::default(), "", text);
-        }
+        check_name(report, &name);
         let namespace = self.namespace(report, context);
         let origin = Origin {
             has_namespace: namespace.is_some(),
@@ -257,12 +254,11 @@ impl<'n> Top<'n> {
                 (Vec::new(), BTreeMap::new())
             }
         };
-        let left_out = profiles.keys().cloned().collect();
         Project {
             name,
             namespace,
             origin: Origin {
-                left_out,
+                left_out: profiles.keys().cloned().collect(),
                 profiles,
                 ..origin
             },
@@ -299,6 +295,13 @@ pub(super) fn extend<'s>(
         policy.per = top.per.or(policy.per);
         policy.backup_before_update |= top.backup_before_update;
         policy.apart &= top.apart;
+    }
+}
+
+fn check_name(report: &mut Report, name: &str) {
+    if !is_volume_name(name) {
+        let text = format!("'{name}' is not a project name: use a-z, 0-9, '_' and '-'");
+        report.error(Position::default(), "", text);
     }
 }
 

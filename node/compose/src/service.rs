@@ -346,6 +346,7 @@ impl<'n> Reader<'n> {
                     self.spec.reservation.disk = report.parsed(&field, bytes).unwrap_or_default();
                 }
                 "sidecar_of" => self.written.part = pods::sidecar(report, key, &field),
+                "protect" => self.written.protected = policy::inner_paths(report, &field),
                 "scratch" => self.scratch = pods::scratch(report, &field),
                 "identity" => self.spec.identity = super::identity::identity(report, &field),
                 "secret_signal" => self.spec.secret_signal = report.parsed(&field, signal),

@@ -487,6 +487,7 @@ impl Volume {
             read_only,
             scope: self.scope,
             allow_empty: self.allow_empty,
+            part_of: None,
         }
     }
 }

@@ -48,6 +48,10 @@ pub fn node_name(engine: &Engine, node: NodeId) -> String {
         .map_or_else(|| node.short(), str::to_owned)
 }
 
+pub fn has_standby(engine: &Engine, volume: &VolumeId) -> bool {
+    standby::setting(engine.desired(), volume).is_some_and(|(_, set)| set.copies > 0)
+}
+
 /// A volume of a node that is alive or was shut down, which would fail over to an older copy if the node were removed.
 pub fn failing_over_from(engine: &Engine, node: NodeId) -> Option<VolumeId> {
     let mut volumes = active_on(engine, node).into_iter();

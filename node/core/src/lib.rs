@@ -31,6 +31,6 @@ pub mod verdict;
 pub mod wire;
 
 pub use cluster::liveness;
-pub use cluster::volumes::{Together, path_of_files};
+pub use cluster::volumes::{Together, path_of_files, path_of_volume};
 pub use commitments::lease;
 pub use planning::{explain, plan, rebalance};

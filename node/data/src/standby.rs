@@ -158,6 +158,7 @@ async fn prepare(
 ) -> Result<(), ErrorBody> {
     let (asked, from) = (order.volume.clone(), order.from);
     folders::check_read(server, &asked, from).await?;
+    folders::check_volumes(server, &asked, from).await?;
     let slots = server
         .engine
         .ask(move |engine| users(engine, &asked, from))
@@ -224,7 +225,7 @@ async fn list(
     }
     patiently(to, crate::removed::keep_last_copies(server)).await?;
     if has_given && place.is_symlink() {
-        // A standby copy must not be written into the container engine's volume.
+        // A standby copy must not be written into the container engine's volume, or into a folder of the host.
         std::fs::remove_file(&place).map_err(|error| failed(&error))?;
     }
     if has_given {
@@ -372,10 +373,16 @@ async fn put_all(
         })?;
     }
     for (volume, generation) in missing {
-        let taken = VolumeEvent::Taken;
         let put = match copied.contains(&volume) {
-            true => put(server, &volume, generation, taken).await,
-            false => record(server, &volume, taken(volume.clone(), generation)).await,
+            true => patiently(to, put_moved(server, &volume, generation)).await,
+            false => {
+                record(
+                    server,
+                    &volume,
+                    VolumeEvent::Taken(volume.clone(), generation),
+                )
+                .await
+            }
         };
         put.map_err(|mut body| {
             body.code = ErrorCode::Unavailable;
@@ -476,11 +483,17 @@ pub(crate) async fn remove(server: &Data, volume: &VolumeId) -> Result<(), Error
 /// Makes this node's copy active in place of the data on a lost node, if the engine still wants that.
 pub(crate) async fn take_over(server: &Data, volume: &VolumeId, generation: u64) {
     // The node may have been lost in the middle of a refresh.
-    let put = match claim(server, volume).await.map(drop) {
-        Ok(()) => put(server, volume, generation, VolumeEvent::TakenOver).await,
-        failed => failed,
+    let put = async {
+        drop(claim(server, volume).await?);
+        put_volume(server, volume).await?;
+        record(
+            server,
+            volume,
+            VolumeEvent::TakenOver(volume.clone(), generation),
+        )
+        .await
     };
-    if let Err(body) = put {
+    if let Err(body) = put.await {
         tracing::warn!("the copy of volume {volume} is not used: {}", body.message);
     }
     if let Err(error) = report(&server.engine, &server.copies).await {
@@ -488,18 +501,22 @@ pub(crate) async fn take_over(server: &Data, volume: &VolumeId, generation: u64)
     }
 }
 
-/// Makes a copy the volume's active data, in place of an original of this generation.
-async fn put(
-    server: &Data,
-    volume: &VolumeId,
-    generation: u64,
-    event: fn(VolumeId, u64) -> VolumeEvent,
-) -> Result<(), ErrorBody> {
+/// Makes the copy of a move the volume's active data, in place of an original of this generation.
+async fn put_moved(server: &Data, volume: &VolumeId, generation: u64) -> Result<(), ErrorBody> {
     match volume.is_files() {
         true => folders::put(server, volume).await?,
         false => put_volume(server, volume).await?,
     }
-    record(server, volume, event(volume.clone(), generation)).await
+    // The sender has given the data up, so the move must end. The next start tries again, and reports the reason.
+    if let Err(body) = folders::publish(server, volume, "move-").await {
+        tracing::warn!("{}", body.message);
+    }
+    record(
+        server,
+        volume,
+        VolumeEvent::Taken(volume.clone(), generation),
+    )
+    .await
 }
 
 async fn put_volume(server: &Data, volume: &VolumeId) -> Result<(), ErrorBody> {

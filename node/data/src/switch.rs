@@ -17,6 +17,7 @@ use dunlin_runtime::archive::{Exchange, kept_path, record_kept};
 use dunlin_state::model::{Cause, CopyKind, KeptData, Lineage, VolumeId};
 use tokio::time::{Instant, sleep};
 
+use crate::standby::folders;
 use crate::volume::{blocking, delete, failed, unanswered};
 use crate::{Data, removed};
 
@@ -67,7 +68,21 @@ pub(crate) async fn perform(server: &Data, changes: Vec<Change>) -> Result<bool,
         let _turn = server.switching.lock().await;
         let volumes = changes.iter().map(|change| change.volume.clone());
         tell(&server, VolumeEvent::Locked(volumes.collect())).await?;
-        let done = exchange(&server, changes).await;
+        let active = changes
+            .iter()
+            .filter(|one| matches!(one.content, Content::Active(..)));
+        let active = Vec::from_iter(active.map(|change| change.volume.clone()));
+        let done = async {
+            let keeps = exchange(&server, changes).await?;
+            for volume in &active {
+                let hint = "the service does not start until that is mended; `dunlin rollback` of the volume goes back";
+                folders::publish(&server, volume, "")
+                    .await
+                    .map_err(|body| body.with_hint(hint))?;
+            }
+            Ok(keeps)
+        };
+        let done = done.await;
         tell(&server, VolumeEvent::Locked(BTreeSet::new())).await?;
         done
     });
@@ -141,8 +156,13 @@ fn renames(
         .is_some_and(|data| data.is_symlink() && !data.exists())
     {
         return Err(io::Error::other(format!(
-            "the data of {} was in a volume of Docker, which has been deleted",
-            switch.volume
+            "the data of {} was in {}, which has been deleted",
+            switch.volume,
+            if switch.volume.is_of_host() {
+                "a path of the host"
+            } else {
+                "a volume of Docker"
+            }
         )));
     }
     let mut renames = Vec::new();

@@ -17,7 +17,7 @@ use dunlin_runtime::archive::{
     PIECE, Piece, PieceReader, PieceWriter, discard, pack_as, pieces, scratch, set_aside, sync,
     unpack,
 };
-use dunlin_state::model::{Cause, MAX_VOLUMES, VolumeId};
+use dunlin_state::model::{Cause, HostVolume, MAX_VOLUMES, VolumeId};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
@@ -151,9 +151,11 @@ async fn export(
     to: &mut (impl AsyncWrite + Unpin),
 ) -> Result<(), ErrorBody> {
     let path = server.volumes.path(volume);
-    if copies::writers(&server.engine, from_ref(volume))
-        .await?
-        .is_empty()
+    // Only its snapshot gives a single file a folder of its own.
+    if !volume.is_host_file()
+        && copies::writers(&server.engine, from_ref(volume))
+            .await?
+            .is_empty()
     {
         send(Path::new(""), path, to).await?;
         // The volume was read in place, so check that no writer has started.
@@ -260,13 +262,18 @@ pub(crate) async fn delete(data: PathBuf, volume: &VolumeId) {
     }
 }
 
-/// Creates an empty volume directory, which becomes the current copy.
+/// Creates an empty volume directory, which becomes the current copy. A folder or file of the host keeps what it has.
 async fn create(server: &Data, volume: &VolumeId) -> Result<(), ErrorBody> {
-    let root = server.volumes.root().to_owned();
+    let (root, id) = (server.volumes.root().to_owned(), volume.clone());
     let made = spawn_blocking(move || {
         use std::os::unix::fs::PermissionsExt as _;
         let new = scratch(&root)?;
         std::fs::set_permissions(&new, std::fs::Permissions::from_mode(0o755))?;
+        if id.is_host_file() {
+            std::fs::write(new.join(HostVolume::SEED), "")?;
+        } else if id.is_of_host() {
+            std::fs::create_dir(new.join(HostVolume::SEED))?;
+        }
         sync(&new)?;
         Ok::<_, io::Error>(new)
     });

@@ -1,9 +1,10 @@
 //! Places services with bind mounts on the host that has their files.
 //!
 //! The files of a bind mount are on one node. On another node the engine would create an empty directory, and a
-//! database would start without its data. So a service that writes to its files, or reads a folder of its project, gets
-//! a placement constraint that pins it to that node ([`home`]). A small read-only file is uploaded to the cluster
-//! instead ([`carry`]), and paths that every host has pin no service ([`paths`]).
+//! database would start without its data. So the folders and files that a service writes to, or reads in its project,
+//! become volumes that begin on that node ([`volumes`]). For those that do not, the service gets a placement constraint
+//! that pins it there ([`home`]). A small read-only file is uploaded to the cluster instead ([`carry`]), and paths that
+//! every host has pin no service ([`paths`]).
 //!
 //! A global service has its own files on each node, and so does a service that may not have all its replicas on one
 //! node.
@@ -13,18 +14,20 @@ mod home;
 mod paths;
 #[cfg(test)]
 mod tests;
+mod volumes;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use dunlin_api::{ServiceDetail, Snapshot};
 use dunlin_compose::{Project, ProjectService};
-use dunlin_state::model::{Mode, ServiceKey, ServiceSpec, VolumeMount};
+use dunlin_state::model::{Constraint, Mode, ServiceKey, ServiceSpec, VolumeMount};
 
-use crate::{Facts, OnDisk, Refusal};
+use crate::{Facts, Kind, OnDisk, Options, Refusal};
 use home::Home;
 pub(crate) use home::holds;
 use paths::{Tie, is_meant_as_file, tie};
+pub use volumes::Seed;
 
 /// A message that says where the files of a service's bind mounts are, and how to move them.
 pub fn files_of(service: &ServiceDetail) -> Option<String> {
@@ -32,7 +35,13 @@ pub fn files_of(service: &ServiceDetail) -> Option<String> {
     let binds = spec.volumes.iter().filter(|mount| mount.is_bind());
     let tied = binds.filter(|mount| tie(mount, &[]) != Tie::None);
     let paths: Vec<&str> = tied.map(|mount| mount.source.as_str()).collect();
-    let said = home::naming(spec)?.value();
+    let Some(said) = home::naming(spec).map(Constraint::value) else {
+        let node = &spec.host_volumes().next().and(replicas.first())?.node_name;
+        let paths = paths.join(", ");
+        return Some(format!(
+            "{paths} on {node} (to move the service, use `dunlin volume move`)"
+        ));
+    };
     // The host may have been renamed since the constraint was written.
     let by_id = replicas.iter().find(|r| r.node.to_string() == said);
     let node = by_id
@@ -47,34 +56,48 @@ pub fn files_of(service: &ServiceDetail) -> Option<String> {
     })
 }
 
-/// Pins each service to the node with its files, and turns small files into configs and secrets. Returns the folders
-/// that are missing on the caller's machine.
+/// Turns the files of each service into volumes, configs and secrets, and pins it to the node with the others. Returns the
+/// folders that are missing on the caller's machine, and the files that it has to send.
 pub(crate) fn place(
     project: &mut Project,
-    facts: &Facts,
+    (options, facts): (&Options, &Facts),
     snapshot: &Snapshot,
     notes: &mut Vec<String>,
-) -> Result<Vec<PathBuf>, Refusal> {
+) -> Result<(Vec<PathBuf>, Vec<Seed>), Refusal> {
     let is_bound = |service: &ProjectService| service.spec.volumes.iter().any(VolumeMount::is_bind);
     if !project.services.iter().any(is_bound) {
-        return Ok(Vec::new());
+        return Ok(Default::default());
     }
     let directory = project.origin.directory.clone();
     let own = facts.own(directory.as_deref());
+    let is_own = |mount: &VolumeMount| {
+        own.iter()
+            .any(|own| Path::new(&mount.source).starts_with(own))
+    };
+    let places = volumes::Places::new(project, (facts, &own), snapshot);
+    places.recognize(project, notes);
     let homes = homes(project, (facts, &own), snapshot)?;
     let mut found = Found::default();
+    if matches!(options.kind, Kind::Project) {
+        found.seeds = places.adopt(project, &homes, notes);
+    }
     for service in project.services.iter_mut().filter(|s| is_bound(s)) {
-        let home = homes.get(&service.key);
+        found.note_home(service, homes.get(&service.key), (facts, &own));
+        let home = homes
+            .get(&service.key)
+            .filter(|_| is_tied(service, (facts, &own)));
         let stays = facts.is_node && home.is_some_and(|home| home.here);
+        let has_volumes = service.spec.host_volumes().next().is_some();
         for mount in service.spec.volumes.clone() {
-            if !mount.is_bind() || tie(&mount, &own) == Tie::None {
+            if mount.part_of.is_some() {
+                places.check(service, &mount, home, &mut found)?;
+            }
+            if !mount.is_plain_bind() || tie(&mount, &own) == Tie::None {
                 continue;
             }
-            // With a remote daemon, an absolute path refers to the daemon's host.
-            let mut own_folders = own.iter();
-            let readable = facts.is_node
-                || facts.is_kept
-                || own_folders.any(|own| Path::new(&mount.source).starts_with(own));
+            // With a remote daemon, an absolute path refers to the daemon's host. Beside folders of that host it is
+            // often a file that another program renews, such as a certificate.
+            let readable = is_own(&mount) || !has_volumes && (facts.is_node || facts.is_kept);
             let file = carry::file(&service.spec, &mount, facts).filter(|_| readable && !stays);
             match file {
                 Some(file) => {
@@ -87,10 +110,11 @@ pub(crate) fn place(
                     }
                     None if home.is_some_and(|home| home.new && !home.here)
                         && facts.is_node
-                        && facts.at(&mount.source) == Some(&OnDisk::Other)
-                        && own
-                            .iter()
-                            .any(|own| Path::new(&mount.source).starts_with(own)) =>
+                        && matches!(
+                            facts.at(&mount.source),
+                            Some(OnDisk::Folder | OnDisk::LargeFile | OnDisk::Other)
+                        )
+                        && is_own(&mount) =>
                     {
                         return Err(only_here(&service.key, &mount.source));
                     }
@@ -98,7 +122,6 @@ pub(crate) fn place(
                 },
             }
         }
-        found.note_home(service, home, (facts, &own));
         if let Some(home) = home {
             home.keep(&mut service.spec);
         }
@@ -120,17 +143,24 @@ fn only_here(service: &ServiceKey, path: &str) -> Refusal {
     .hint("`dunlin doctor` says whether its container engine answers; or copy the files, and deploy where they are")
 }
 
-/// Whether the service has to stay on one node.
-fn is_tied(service: &ProjectService, (facts, own): (&Facts, &[&Path])) -> bool {
+/// Whether all replicas of the service mount the same files, and not those of their own nodes.
+fn has_one_host(service: &ProjectService) -> bool {
     let (spec, replicas) = (&service.spec, service.replicas);
     let most = spec.placement.max_per_node;
     let spread = most.is_some_and(|most| replicas.unwrap_or(1) > most);
-    let binds = spec.volumes.iter().filter(|mount| mount.is_bind());
+    spec.mode != Mode::Global && !spread && spec.policy.per.is_none()
+}
+
+/// Whether a constraint has to keep the service on one node. Volumes need none, unless the file has one anyway.
+fn is_tied(service: &ProjectService, (facts, own): (&Facts, &[&Path])) -> bool {
+    let spec = &service.spec;
+    let is_named = home::naming(spec).is_some();
+    let binds = spec
+        .volumes
+        .iter()
+        .filter(|mount| mount.is_plain_bind() || is_named && mount.is_bind());
     let mut ties = binds.filter(|mount| tie(mount, own) == Tie::Host);
-    spec.mode != Mode::Global
-        && !spread
-        && spec.policy.per.is_none()
-        && ties.any(|mount| carry::file(spec, mount, facts).is_none())
+    has_one_host(service) && ties.any(|mount| carry::file(spec, mount, facts).is_none())
 }
 
 /// The node of each service that has to stay on one.
@@ -237,6 +267,7 @@ fn share_files(one: &ServiceSpec, other: &ServiceSpec) -> bool {
 #[derive(Default)]
 struct Found {
     folders: Vec<PathBuf>,
+    seeds: Vec<Seed>,
     missing: Vec<String>,
     notes: Vec<String>,
 }
@@ -286,7 +317,10 @@ impl Found {
         };
         let binds = service.spec.volumes.iter().filter(|mount| mount.is_bind());
         let tied = binds.filter(|mount| tie(mount, own) == Tie::Host);
-        let paths: Vec<&str> = tied.map(|mount| mount.source.as_str()).collect();
+        let kept = tied.filter(|mount| {
+            mount.part_of.is_some() || carry::file(&service.spec, mount, facts).is_none()
+        });
+        let paths: Vec<&str> = kept.map(|mount| mount.source.as_str()).collect();
         let (name, node) = (service.key.name(), &home.names);
         let paths = paths.join(", ");
         let has = if facts.is_detached {
@@ -298,7 +332,7 @@ impl Found {
         self.notes.push(text);
     }
 
-    fn finish(self, notes: &mut Vec<String>) -> Result<Vec<PathBuf>, Refusal> {
+    fn finish(self, notes: &mut Vec<String>) -> Result<(Vec<PathBuf>, Vec<Seed>), Refusal> {
         if !self.missing.is_empty() {
             let missing = self.missing.join(", ");
             let text = format!("missing files of bind mounts: {missing}; nothing was changed");
@@ -306,6 +340,6 @@ impl Found {
                 .hint("create them, or make a folder of that name if one is meant"));
         }
         notes.extend(self.notes);
-        Ok(self.folders)
+        Ok((self.folders, self.seeds))
     }
 }

@@ -10,8 +10,9 @@ use dunlin_state::model::{ItemKey, ServiceKey};
 use crate::contents::{Contents, PROJECT_LABEL};
 use crate::orphans::Orphans;
 use crate::{
-    EarlyHooks, Facts, Kind, Options, Refusal, binds, builds, choice, clustered, earlier, external,
-    images, kept, links, manifests, middlewares, networks, once, orphans, ownership, pods, stack,
+    EarlyHooks, Facts, Kind, Options, Refusal, Seed, binds, builds, choice, clustered, earlier,
+    external, images, kept, links, manifests, middlewares, networks, once, orphans, ownership,
+    pods, stack,
 };
 
 /// The plan of a deploy. The fields are in the order in which the caller carries them out.
@@ -23,6 +24,8 @@ pub struct Deployment {
     pub hooks: Option<EarlyHooks>,
     /// Folders of bind mounts to create on the caller's machine.
     pub folders: Vec<PathBuf>,
+    /// Files of the caller's machine with which new volumes begin.
+    pub seeds: Vec<Seed>,
     /// Registries for which nodes need logins.
     pub registries: BTreeSet<String>,
     /// Configs with earlier contents of files, which nothing needs any more.
@@ -111,7 +114,7 @@ pub fn decide(
     if !builds::find(&mut project, (facts, options.is_look), snapshot) {
         return Err(Undecided::Builds(Box::new(project)));
     }
-    let folders = binds::place(&mut project, facts, snapshot, &mut notes)?;
+    let (folders, seeds) = binds::place(&mut project, (options, facts), snapshot, &mut notes)?;
     let registries = images::registries(&project);
     let questions = images::settle(&mut project, (facts, options.pull), snapshot, &mut notes)?;
     if !questions.is_empty() {
@@ -123,7 +126,7 @@ pub fn decide(
         }));
     }
     let mut deployment = plan(read, project, (options, facts), (orphans, snapshot), notes)?;
-    (deployment.folders, deployment.registries) = (folders, registries);
+    (deployment.folders, deployment.seeds, deployment.registries) = (folders, seeds, registries);
     manifests::early::split(&mut deployment, facts, snapshot)?;
     Ok(deployment)
 }
@@ -169,6 +172,7 @@ fn plan(
         notes,
         hooks: None,
         folders: Vec::new(),
+        seeds: Vec::new(),
         registries: BTreeSet::new(),
         outdated: binds::carry::outdated(&project.items, snapshot),
         stops: orphans.with_data(),

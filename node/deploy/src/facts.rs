@@ -16,6 +16,8 @@ pub struct Facts {
     pub is_kept: bool,
     /// Whether no host has the files, because they were typed in the panel or come from git.
     pub is_detached: bool,
+    /// Whether the caller sends [seeds](crate::Seed).
+    pub can_seed: bool,
     pub adaptation: crate::Adaptation,
     /// Removed services and earlier revisions of the namespace, newest first. Their folders are still on their nodes.
     pub former: Vec<dunlin_api::KnownService>,
@@ -42,8 +44,19 @@ pub enum OnDisk {
     EmptyFolder,
     /// A regular file of at most [`MAX_ITEM_BYTES`](dunlin_state::model::MAX_ITEM_BYTES), which can be read.
     File(RegularFile),
-    /// Anything else, such as a folder with files or a socket.
+    /// A regular file that is larger, or cannot be read.
+    LargeFile,
+    /// A folder with files.
+    Folder,
+    /// Anything else, such as a socket, a mount point, or a folder beyond [`OnDisk::LARGE_BYTES`] or
+    /// [`OnDisk::MANY_FILES`].
     Other,
+}
+
+impl OnDisk {
+    /// A larger folder may be a media library, which no deploy uploads unasked.
+    pub const LARGE_BYTES: u64 = 10 << 30;
+    pub const MANY_FILES: usize = 200_000;
 }
 
 /// The result of building an image.

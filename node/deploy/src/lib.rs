@@ -37,7 +37,7 @@ mod stopping;
 mod tests;
 
 pub use adaptation::Adaptation;
-pub use binds::files_of;
+pub use binds::{Seed, files_of};
 pub use choice::choose;
 pub use contents::PROJECT_LABEL;
 pub use decide::{Deployment, Lookup, Undecided, decide, services_of};

@@ -68,7 +68,9 @@ impl ProjectParts {
             configs,
             ..Self::default()
         };
-        for volume in volumes.iter().filter(|v| is_here(v.volume.namespace())) {
+        // As under Compose, the folders of hosts outlive their project.
+        let volumes = volumes.iter().filter(|v| !v.volume.is_of_host());
+        for volume in volumes.filter(|v| is_here(v.volume.namespace())) {
             sort(
                 name,
                 &own,

@@ -28,3 +28,11 @@ pub fn of(metadata: &Metadata) -> Option<(u32, u32, u32)> {
     #[cfg(not(unix))]
     None
 }
+
+/// The number of the file system that has a file.
+pub fn device(metadata: &Metadata) -> Option<u64> {
+    #[cfg(unix)]
+    return Some(metadata.dev());
+    #[cfg(not(unix))]
+    None
+}

@@ -189,7 +189,7 @@ impl<'a> Mount<'_, 'a> {
             target: self.target,
             read_only: self.read_only,
             scope,
-            allow_empty: false,
+            ..VolumeMount::default()
         });
     }
 

@@ -10,6 +10,7 @@ use futures::stream::{self, BoxStream, StreamExt as _};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
+use super::VolumeRoot;
 use super::deadline::Deadline;
 use super::logs::LogQuery;
 use super::prepare::prepared;
@@ -363,8 +364,9 @@ impl Shared {
         choice: Choice,
     ) -> Result<(), StartError> {
         let (files, outputs) = (self.files.clone(), self.outputs.clone());
-        let workload = workload.clone();
+        let (workload, volumes) = (workload.clone(), VolumeRoot::below(&self.config.data_dir));
         let prepare = move || {
+            volumes.open_host_volumes(&workload)?;
             files.prepare(&workload, choice)?;
             outputs.prepare(&workload, choice)
         };

@@ -180,6 +180,15 @@ pub(crate) async fn take(
     Ok(taken.collect())
 }
 
+/// Copies a directory that nothing writes to into the empty directory `to`; blocking.
+pub(crate) fn copy_idle(from: &Path, to: &Path) -> io::Result<()> {
+    let limit = Limit {
+        until: None,
+        cuts: Vec::new(),
+    };
+    LiveCopy::new(from, to, &FreeSpace::find(from, to)?)?.update(true, &limit)
+}
+
 /// Copies that share one pause.
 pub(crate) struct Set<F> {
     pub(crate) copies: Vec<F>,

@@ -1,6 +1,8 @@
 //! The location of named volumes on this host. Each has one directory that both runtimes use, so a service that changes
 //! its runtime keeps its data.
 
+mod of_host;
+
 use std::fs::{self, DirBuilder};
 use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
@@ -41,9 +43,13 @@ impl VolumeRoot {
         }
     }
 
-    /// The path of a volume's data, which need not exist.
+    /// The path of a volume's data, which need not exist. It is a regular file for a mounted file of the host.
     pub fn path(&self, volume: &VolumeId) -> PathBuf {
-        self.in_engine(volume).unwrap_or_else(|| self.place(volume))
+        let linked = match volume.is_of_host() {
+            true => fs::canonicalize(self.place(volume)).ok(),
+            false => self.in_engine(volume),
+        };
+        linked.unwrap_or_else(|| self.place(volume))
     }
 
     /// The container engine's folder, for a volume that was taken over from it. Its place is a link to that folder.

@@ -8,7 +8,7 @@ use dunlin_deploy::{Deployment, EarlyHooks, Facts, Kind, Options, Undecided, add
 use dunlin_state::model::{ContentId, ItemKind};
 
 use super::file::{self, FileArgs};
-use super::{build, files, images, items, logins, objects, snapshot};
+use super::{build, files, images, items, logins, objects, seeds, snapshot};
 use crate::context::Context;
 use crate::failure::Failure;
 
@@ -195,8 +195,8 @@ impl Decider {
         context: &mut Context,
     ) -> Result<Deployment, Failure> {
         let mut new = deployment.project.items.iter();
-        if new.any(|item| items::may_change(item, &self.snapshot)) {
-            // Plan first, so that a refused deploy stores no secret or config.
+        if new.any(|item| items::may_change(item, &self.snapshot)) || !deployment.seeds.is_empty() {
+            // Plan first, so that a refused deploy stores no secret, config or file.
             if self.options.canary.is_some() || self.snapshot.roaming().next().is_some() {
                 deployment = self.foresee(deployment, context).await?;
             }
@@ -208,6 +208,9 @@ impl Decider {
         for folder in &deployment.folders {
             // If the user may not create the folder, the engine does; it runs as root.
             let _not_permitted = std::fs::create_dir_all(folder);
+        }
+        for seed in &deployment.seeds {
+            seeds::send(seed, context).await?;
         }
         let namespace = &deployment.project.namespace;
         self.bring_logins(namespace, &deployment.registries, context)

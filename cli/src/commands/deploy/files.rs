@@ -5,7 +5,7 @@ use std::path::Path;
 
 use dunlin_compose::{Disk, Files as _, Project, RegularFile};
 use dunlin_deploy::{Facts, OnDisk};
-use dunlin_state::model::MAX_ITEM_BYTES;
+use dunlin_state::model::{MAX_ITEM_BYTES, is_system_path};
 
 use crate::context::Context;
 use crate::environment::compose_home;
@@ -17,6 +17,7 @@ pub(super) fn facts(project: &Project, context: &Context) -> Facts {
         // A Unix socket means that the daemon runs on this host.
         is_node: context.client.host().socket().is_some(),
         home: compose_home(),
+        can_seed: true,
         paths: binds
             .map(|mount| (mount.source.clone(), on_disk(Path::new(&mount.source))))
             .collect(),
@@ -31,12 +32,7 @@ fn on_disk(path: &Path) -> OnDisk {
         Err(_) => return OnDisk::Other,
     };
     if metadata.is_dir() {
-        let is_empty = std::fs::read_dir(path).is_ok_and(|mut entries| entries.next().is_none());
-        return if is_empty {
-            OnDisk::EmptyFolder
-        } else {
-            OnDisk::Other
-        };
+        return folder(path);
     }
     let is_small = metadata.is_file() && metadata.len() <= MAX_ITEM_BYTES as u64;
     let bytes = is_small.then(|| Disk.read_bytes(path).ok()).flatten();
@@ -51,6 +47,41 @@ fn on_disk(path: &Path) -> OnDisk {
             uid,
             gid,
         }),
+        Some(_) | None if metadata.is_file() => OnDisk::LargeFile,
         Some(_) | None => OnDisk::Other,
     }
+}
+
+/// Counts only what this user may read: the folders of a database belong to its own user.
+fn folder(path: &Path) -> OnDisk {
+    let is_empty = std::fs::read_dir(path).is_ok_and(|mut entries| entries.next().is_none());
+    if is_empty && !is_mount_point(path) {
+        return OnDisk::EmptyFolder;
+    }
+    if is_system_path(path) || is_mount_point(path) {
+        return OnDisk::Other;
+    }
+    let (mut open, mut files, mut bytes) = (vec![path.to_owned()], 0, 0);
+    while let Some(folder) = open.pop() {
+        for entry in std::fs::read_dir(folder).into_iter().flatten().flatten() {
+            match entry.metadata() {
+                Ok(found) if found.is_dir() => open.push(entry.path()),
+                Ok(found) => bytes += found.len(),
+                Err(_unreadable) => {}
+            }
+            files += 1;
+            if bytes > OnDisk::LARGE_BYTES || files > OnDisk::MANY_FILES {
+                return OnDisk::Other;
+            }
+        }
+    }
+    OnDisk::Folder
+}
+
+/// A restore could not rename it.
+fn is_mount_point(path: &Path) -> bool {
+    let device = |path: &Path| dunlin_files::modes::device(&std::fs::metadata(path).ok()?);
+    device(path)
+        .zip(device(&path.join("..")))
+        .is_some_and(|(own, outer)| own != outer)
 }

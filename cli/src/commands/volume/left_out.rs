@@ -26,8 +26,8 @@ pub(in crate::commands) async fn report(
         for folder in folders(known) {
             has_folders = true;
             context.out.note(format!(
-                "warning: {} keeps data in the folder {folder}, which is not saved; name a volume in its place in the \
-                 Compose file, and the next deploy copies the files",
+                "warning: {} keeps data in the folder {folder}, which is not saved; list its path in the container under \
+                 'x-dunlin.protect', and deploy the file",
                 known.service
             ))?;
         }
@@ -68,7 +68,10 @@ fn folders(known: &KnownService) -> impl Iterator<Item = &str> {
     let is_tied = constraints.any(|constraint| constraint.names_nodes());
     let mounts = known.spec.volumes.iter();
     let written = mounts.filter(move |mount| {
-        is_tied && mount.is_bind() && !mount.read_only && !known.spec.policy.is_disposable(mount)
+        is_tied
+            && mount.is_plain_bind()
+            && !mount.read_only
+            && !known.spec.policy.is_disposable(mount)
     });
     let is_data = |source: &&str| {
         !OF_HOST

@@ -32,7 +32,9 @@ pub(super) async fn run(args: &MoveArgs, context: &mut Context) -> Result<Exit, 
         |all: &[VolumeMoved], volume| all.iter().any(|moved| moved.volumes.contains(volume));
     for (volume, is_there) in &chosen {
         // For a single volume that is already there, the daemon reports that itself.
-        if came_along(&all, volume) || *is_there && (chosen.len() > 1 || volume.is_files()) {
+        if came_along(&all, volume)
+            || *is_there && (chosen.len() > 1 || volume.is_files() || volume.is_of_host())
+        {
             continue;
         }
         let moved = relocate(volume, args, context).await?;
@@ -139,6 +141,17 @@ fn files(
             service: known.service.clone(),
             slot: Slot::Replica(0),
         };
+        let mounts = known
+            .spec
+            .volumes
+            .iter()
+            .filter(|mount| mount.part_of.is_some());
+        for volume in mounts.filter_map(|mount| mount.volume(&slot)) {
+            let mut all = snapshot.volumes.iter();
+            let is_there = all
+                .any(|one| one.volume == volume && node.is_some_and(|node| is_on(one, &node.name)));
+            found.push((volume, is_there));
+        }
         let mut constraints = known.spec.placement.constraints.iter();
         if constraints.any(Constraint::names_nodes) {
             let is_there = node.is_some_and(|node| {
@@ -186,7 +199,10 @@ async fn relocate(
 
 fn report(moved: &VolumeMoved, context: &mut Context) -> Result<(), Failure> {
     let node = &moved.node_name;
-    let volumes = moved.volumes.iter().filter(|volume| !volume.is_files());
+    let volumes = moved
+        .volumes
+        .iter()
+        .filter(|volume| !volume.is_files() && !volume.is_of_host());
     let mut volumes: Vec<String> = volumes.map(ToString::to_string).collect();
     volumes.extend_from_slice(&moved.paths);
     context

@@ -5,7 +5,7 @@
 
 use std::path::{Component, Path};
 
-use super::{VolumeId, VolumeMount, name_of_place};
+use super::{HostVolume, VolumeId, VolumeMount, name_of_place};
 use crate::{Constraint, ConstraintOp, NodeId, RunId, ServiceSpec, Slot, SlotId};
 
 /// Name prefix of such reports. No volume of a Compose file has this prefix.
@@ -123,8 +123,19 @@ impl ServiceSpec {
             || self.hooks.iter().any(|hooks| hooks.pre_deploy.is_some())
     }
 
-    /// The bind mounts of files that only one host may have.
+    /// The bind mounts of files that only one host may have, and that are no volumes.
     pub fn host_files(&self) -> impl Iterator<Item = &VolumeMount> {
+        self.own_binds().filter(|mount| mount.is_plain_bind())
+    }
+
+    /// The folders and files that it mounts as volumes, once for each mount.
+    pub fn host_volumes(&self) -> impl Iterator<Item = &HostVolume> {
+        self.volumes
+            .iter()
+            .filter_map(|mount| mount.part_of.as_deref())
+    }
+
+    fn own_binds(&self) -> impl Iterator<Item = &VolumeMount> {
         let binds = self.volumes.iter().filter(|mount| mount.is_bind());
         binds.filter(|mount| !mount.allow_empty && !mount.is_of_every_host())
     }
@@ -132,7 +143,7 @@ impl ServiceSpec {
     /// Whether the service mounts this path, a part of it, or a folder around it. Programs that only read the whole
     /// system, such as monitors, do not count.
     pub fn mounts_part_of(&self, path: &str) -> bool {
-        self.host_files().any(|mount| {
+        self.own_binds().any(|mount| {
             let is_monitor = mount.read_only && is_system_path(Path::new(&mount.source));
             !is_monitor && overlap(&mount.source, path)
         })
@@ -152,7 +163,7 @@ impl VolumeMount {
         let Slot::Replica(index) = slot.slot else {
             return None;
         };
-        if !self.is_bind() || self.read_only || self.allow_empty || self.is_of_every_host() {
+        if !self.is_plain_bind() || self.read_only || self.allow_empty || self.is_of_every_host() {
             return None;
         }
         let job = RunId::of_service(&slot.service).map(|(job, _)| job);

@@ -38,7 +38,7 @@ pub(crate) fn ages(engine: &Engine, key: &ServiceKey, service: &Service) -> Vec<
     });
     let mounts = service.spec.volumes.iter();
     let copied: Vec<_> = mounts
-        .filter(|mount| standby.contains_key(&mount.source))
+        .filter(|mount| standby.contains_key(mount.name()))
         .collect();
     let volumes = slots.flat_map(|slot| {
         let named = copied.iter().map(move |mount| mount.volume(&slot));

@@ -102,6 +102,10 @@ pub const SERVICE_DUNLIN: Section = Section {
             "a list of paths in the container whose data [needs no backup](volumes.md#what-is-protected); `/` covers all",
         ),
         yes(
+            "protect",
+            "a list of paths in the container whose [folders are saved and copied](volumes.md#folders-and-files-as-volumes), also if they are large or an earlier release has deployed them",
+        ),
+        yes(
             "follow",
             "a time such as `5m`: [updates the service](../guides/images.md#automatic-updates) when its tag was pushed again; or a mapping",
         ),

@@ -31,7 +31,7 @@ use serde::{Deserialize, Serialize};
 use crate::cluster::Cluster;
 use crate::cluster::liveness::NodeHealth;
 pub(crate) use atlas::Atlas;
-pub use files::path_of_files;
+pub use files::{path_of_files, path_of_volume};
 pub(crate) use known::{KnownData, known_data, needs_confirmation, stamp, successor};
 pub use standby::Spare;
 pub(crate) use standby::{age, setting};
@@ -91,9 +91,11 @@ impl DataNode {
 
 impl Elsewhere {
     fn of(cluster: &Cluster, volume: VolumeId, node: NodeId) -> Self {
+        let name = cluster.register(node).map(|of| of.report.name.as_str());
+        let name = cluster.atlas().name(node).or(name);
         Self {
             backup: cluster.atlas().newest_backup(&volume),
-            name: cluster.atlas().name(node).unwrap_or_default().to_owned(),
+            name: name.map_or_else(|| node.short(), str::to_owned),
             data_node: DataNode::of(cluster, node),
             node,
             volume,
@@ -103,8 +105,12 @@ impl Elsewhere {
         }
     }
 
-    /// Adds the standby copy that may replace the data, if there is one.
-    fn with_spare(mut self, cluster: &Cluster, service: &ServiceKey, spec: &ServiceSpec) -> Self {
+    /// Adds the data's path, and the standby copy that may replace it, if there are any.
+    fn of_service(mut self, cluster: &Cluster, service: &ServiceKey, spec: &ServiceSpec) -> Self {
+        let whole = spec
+            .host_volumes()
+            .find(|one| one.name == self.volume.name());
+        self.path = whole.map(|whole| whole.path.clone());
         if matches!(self.data_node, DataNode::Silent { .. } | DataNode::Left) {
             self.spare = standby::spare(cluster, &self.volume, (service, spec));
             self.left = standby::left(cluster, &self.volume).map(Box::new);
@@ -136,7 +142,7 @@ impl Elsewhere {
 
     fn usual_fix(&self) -> String {
         let Self { volume, name, .. } = self;
-        if self.path.is_some() {
+        if volume.is_files() {
             return files::fix(self);
         }
         if let Some(spare) = &self.spare {
@@ -160,6 +166,10 @@ impl Elsewhere {
                 "make room on {name}, or move the data with `dunlin volume move {volume} --node`"
             ),
             DataNode::Begins => format!("make room on {name} for all that share the volume"),
+            DataNode::Silent { .. } | DataNode::Left if self.path.is_some() => format!(
+                "start {name}, restore a backup with `dunlin backup restore {volume}`, or go on with the files that \
+                 another node has at that path: `dunlin volume create --force {volume} --node NODE`"
+            ),
             DataNode::Silent { .. } => format!(
                 "wait for {name}, restore a backup with `dunlin backup restore {volume}`, bring the data \
                  with `dunlin volume import --node`, or begin with an empty one: \
@@ -213,20 +223,18 @@ pub(crate) fn is_unnamed_of(volume: &VolumeId, slot: &SlotId) -> bool {
         && volume.replica() == Some((slot.service.name(), index))
 }
 
-/// The existing volumes that bind a slot, each with the node that has its data or that takes over from that node.
+/// The existing volumes and the folders that bind a slot, each with the node that has its data or that takes over from that node.
 fn binding<'a>(
     cluster: &'a Cluster,
     spec: &'a ServiceSpec,
     slot: &'a SlotId,
 ) -> impl Iterator<Item = (VolumeId, NodeId)> + 'a {
     let atlas = cluster.atlas();
-    let named = spec
-        .volumes
-        .iter()
-        .filter_map(move |mount| mount.pinning(slot));
     let heir = standby::heir(cluster, spec, slot);
-    let named = named.filter_map(move |volume| {
-        let (home, _) = atlas.home(&volume)?;
+    let named = spec.volumes.iter().filter_map(move |mount| {
+        let volume = mount.pinning(slot)?;
+        let origin = mount.part_of.as_ref().map(|whole| whole.origin);
+        let home = atlas.home(&volume).map(|(home, _)| home).or(origin)?;
         let heir = heir.filter(|_| standby::is_lost(cluster, &volume));
         Some((volume, heir.unwrap_or(home)))
     });
@@ -253,7 +261,7 @@ pub(crate) fn lacks(
     let elsewhere = binding(cluster, spec, &id).filter(|(_, home)| *home != node);
     elsewhere
         .map(|(volume, home)| Elsewhere::of(cluster, volume, home))
-        .map(|elsewhere| elsewhere.with_spare(cluster, service, spec))
+        .map(|elsewhere| elsewhere.of_service(cluster, service, spec))
         .chain(files::kept_elsewhere(cluster, spec, &id, node))
         .collect()
 }

@@ -9,8 +9,9 @@ use dunlin_state::model::{
 };
 
 use super::{VolumeError, active_on, node_name};
-use crate::cluster::volumes::{Together, path_of_files};
+use crate::cluster::volumes::{Together, path_of_files, path_of_volume};
 use crate::engine::Engine;
+use crate::placement::together::named_node;
 use crate::placement::{Reason, Verdict};
 
 type Result<T = ()> = std::result::Result<T, VolumeError>;
@@ -36,6 +37,13 @@ pub fn plan(engine: &Engine, volume: &VolumeId, to: NodeId) -> Result<Together> 
     let moving: BTreeSet<&ServiceKey> = plan.slots.iter().map(|slot| &slot.service).collect();
     for (key, service) in services.iter().filter(|(key, _)| moving.contains(key)) {
         check_pin(engine, key, &service.spec)?;
+        if let Some(whole) = service.spec.host_volumes().next()
+            && service.running
+            && service.spec.policy.keeps_node
+            && named_node(&service.spec).is_some_and(|named| named != to)
+        {
+            return Err(VolumeError::NodeConstraint(key.clone(), whole.path.clone()));
+        }
         if service.spec.files_node().is_some() {
             check_files(key, service, &plan)?;
         }
@@ -45,6 +53,15 @@ pub fn plan(engine: &Engine, volume: &VolumeId, to: NodeId) -> Result<Together> 
     }
     for files in plan.volumes.iter().filter(|volume| volume.is_files()) {
         check_users(engine, files, &moving)?;
+    }
+    for path in plan
+        .volumes
+        .iter()
+        .filter_map(|one| path_of_volume(engine.desired(), one))
+    {
+        if let Some(other) = other_user(engine, path, |key| moving.contains(key)) {
+            return Err(VolumeError::SharedPath(other.clone(), path.to_owned()));
+        }
     }
     Ok(plan)
 }

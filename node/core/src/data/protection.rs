@@ -150,7 +150,7 @@ impl Protection {
             .iter()
             .filter(|mount| mount.pinning(&slot).is_some())
         {
-            let lacks = match policy.standby.get(&mount.source) {
+            let lacks = match policy.standby.get(mount.name()) {
                 None => "standby copy",
                 Some(other) if is_auto && other.failover != Failover::Auto => "'failover: auto'",
                 Some(_) => continue,

@@ -185,7 +185,8 @@ pub(crate) fn leaders<'a>(
         let placement = &service.spec.placement;
         let mut constraints = placement.constraints.iter();
         // Constraints on release features hold on nearly every node.
-        let is_tied = constraints.any(|c| !c.key().starts_with(Constraint::DEVICE_PREFIX));
+        let is_tied = constraints.any(|c| !c.key().starts_with(Constraint::DEVICE_PREFIX))
+            || service.spec.host_volumes().next().is_some();
         (!is_tied, placement.preferences.is_empty())
     };
     let own = (rank(service), key);

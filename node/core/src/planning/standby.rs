@@ -12,8 +12,9 @@ use dunlin_state::model::{Availability, HeldVolume, NodeId, ServiceKey, Standby,
 use crate::cluster::Cluster;
 use crate::cluster::liveness::NodeHealth;
 use crate::cluster::sites::is_metered;
-use crate::cluster::volumes::{copies, sets};
+use crate::cluster::volumes::{copies, path_of_volume, sets};
 use crate::hashing::{mix, node_hash, text_hash};
+use crate::placement::together::nodes_of;
 use crate::placement::{NodeView, matches_constraints};
 
 /// Volumes of this node that are copied together.
@@ -185,10 +186,21 @@ pub(crate) fn places(
             .is_some_and(|of| is_metered(desired, of))
     };
     // Skip nodes with other data of the volume, which must not be overwritten.
-    let taken: BTreeSet<NodeId> = volumes
+    let mut taken: BTreeSet<NodeId> = volumes
         .iter()
         .flat_map(|volume| cluster.atlas().kept_on(volume))
         .collect();
+    // A takeover would replace the files of other services that mount the same path there.
+    let paths = Vec::from_iter(
+        volumes
+            .iter()
+            .filter_map(|one| path_of_volume(desired, one)),
+    );
+    let strangers = desired.services.iter().filter(|(key, other)| {
+        let shares = |volume: &VolumeId| volume.is_used_by(key, &other.spec.volumes);
+        paths.iter().any(|path| other.spec.mounts_part_of(path)) && !volumes.iter().any(shares)
+    });
+    taken.extend(strangers.flat_map(|(key, other)| nodes_of(cluster, key, &other.spec)));
     // Hash the service, so that all its volumes are copied to the same node and it can fail over there.
     let hash = text_hash(&service.to_string());
     let mut places: Vec<_> = cluster

@@ -157,7 +157,8 @@ pub(super) fn risks(change: &Change<'_>, old: Named<'_>, stored: &[HeldVolume]) 
                 || old.mount.is_anonymous());
         if old.has_data() || may_have_data {
             has_data |= new.iter().any(|new| new.is_same(&old));
-            risks.extend(left_behind(change, &old, &new));
+            risks
+                .extend(no_volume_any_more(&old, &new).or_else(|| left_behind(change, &old, &new)));
         }
     }
     risks.extend(passwords(change, old.1).filter(|_| has_data));
@@ -211,6 +212,21 @@ fn users<'a>(state: &'a Desired, old: &'a Mounted<'a>) -> impl Iterator<Item = M
         .iter()
         .flat_map(|(key, known)| Mounted::all((key, &known.spec), old.stored));
     all.filter(|other| other.place() == old.place())
+}
+
+/// A folder that stops being a volume, as in a rollback. The files at its path may be outdated, or on another node.
+fn no_volume_any_more(old: &Mounted<'_>, new: &[Mounted<'_>]) -> Option<Risk> {
+    let whole = old.mount.part_of.as_ref()?;
+    let new = new
+        .iter()
+        .find(|new| new.is_same(old) && new.mount.is_plain_bind())?;
+    let (key, path) = (new.service, &old.mount.source);
+    let message = format!(
+        "{key} gets whatever its node has at {path}, and no longer the volume {}",
+        whole.name
+    );
+    let risk = Risk::warning(RiskKind::OtherData, path, message);
+    Some(risk.needing_consent("deploy its Compose file with this release of Dunlin".to_owned()))
 }
 
 fn left_behind(change: &Change<'_>, old: &Mounted<'_>, new: &[Mounted<'_>]) -> Option<Risk> {
@@ -297,7 +313,7 @@ fn fewer_copies(change: &Change<'_>, old: &Mounted<'_>, new: &[Mounted<'_>]) -> 
     ];
     let source = &old.mount.source;
     let ended = kinds.into_iter().filter(|(_, asks)| {
-        let asks = |one: &Mounted<'_>| asks(&one.spec.policy, &one.mount.source);
+        let asks = |one: &Mounted<'_>| asks(&one.spec.policy, one.mount.name());
         asks(old)
             && !new
                 .iter()

@@ -73,6 +73,7 @@ fn database(mounts: &str) -> ServiceSpec {
             target: parts[1].to_owned(),
             read_only: parts.contains(&"ro"),
             allow_empty: parts.contains(&"cache"),
+            part_of: None,
             scope: if parts.contains(&"replica") {
                 VolumeScope::Replica
             } else {

@@ -10,7 +10,7 @@ use crate::cluster::volumes::Atlas;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Place<'a> {
-    /// A named volume without which the replica does not start.
+    /// A volume without which the replica does not start: a named one, or a folder or file of a host.
     Named(VolumeId),
     /// A named volume with `allow_empty`.
     Cache,
@@ -20,7 +20,7 @@ pub(crate) enum Place<'a> {
     Anonymous(VolumeId),
     /// A volume that only its driver can read.
     Driver(&'a VolumeMount),
-    /// A folder or file of one host.
+    /// A folder or file of one host that is no volume.
     Host(&'a VolumeMount),
     /// A folder or file that all hosts share.
     Shared(&'a VolumeMount),

@@ -59,7 +59,7 @@ pub(super) fn risks(view: &ClusterView) -> Vec<Fault> {
                 ),
                 Place::Host(mount) => (
                     shown(mount),
-                    "mount a named volume in place of a folder, and add ':ro' to what is only read",
+                    "'x-dunlin: {protect: [PATH]}' in its service adds a folder or file to the backups",
                 ),
                 Place::Driver(mount) | Place::Shared(mount) => {
                     (shown(mount), "save shared storage with its own tools")

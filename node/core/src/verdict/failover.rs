@@ -149,35 +149,7 @@ impl Rehearsal<'_> {
         {
             return Ok(());
         }
-        if let Some(mount) = spec
-            .host_files()
-            .next()
-            .filter(|_| spec.files_node() == Some(lost))
-        {
-            return Err((
-                format!("it mounts {}, which has no standby copy", mount.source),
-                "mount a small file with ':ro', and keep other data in a named volume",
-            ));
-        }
-        if let Some(volume) = volumes.iter().find(|volume| !self.copied.contains(volume)) {
-            return Err((
-                format!("its volume {volume} has no standby copy"),
-                "give that volume a 'standby' key, or 'allow_empty: true' if it is a cache",
-            ));
-        }
-        let is_automatic = |volume: &&VolumeId| {
-            setting(volume, key, spec).is_some_and(|one| one.failover == Failover::Auto)
-        };
-        for volume in volumes.iter().filter(is_automatic) {
-            if let Some(user) = fences::unfenced_user(&view.desired, volume) {
-                return Err((
-                    format!(
-                        "no votes keep {user} from writing to {volume}, so the failover waits for a person"
-                    ),
-                    "a service gets votes with 'failover: auto', and a job by sharing a volume with such a service",
-                ));
-            }
-        }
+        self.check_data((key, service), &volumes)?;
         let claims = |node: NodeId| {
             let all = view
                 .cluster
@@ -214,6 +186,41 @@ impl Rehearsal<'_> {
                 "`dunlin explain` of the service shows what each node lacks",
             ))
         })
+    }
+
+    /// Checks that a service's data on the lost host would be elsewhere, and usable there.
+    fn check_data(&self, (key, service): Member<'_>, volumes: &[VolumeId]) -> Result<(), Obstacle> {
+        let (view, lost, spec) = (self.view, self.lost, &service.spec);
+        if let Some(mount) = spec
+            .host_files()
+            .next()
+            .filter(|_| spec.files_node() == Some(lost))
+        {
+            return Err((
+                format!("it mounts {}, which has no standby copy", mount.source),
+                "write 'x-dunlin: {standby: {}}' at the top of the file; a large folder also needs 'x-dunlin: {protect: [PATH]}' in its service",
+            ));
+        }
+        if let Some(volume) = volumes.iter().find(|volume| !self.copied.contains(volume)) {
+            return Err((
+                format!("its volume {volume} has no standby copy"),
+                "write 'x-dunlin: {standby: {}}' at the top of the file, or give that volume 'allow_empty: true' if it is a cache",
+            ));
+        }
+        let is_automatic = |volume: &&VolumeId| {
+            setting(volume, key, spec).is_some_and(|one| one.failover == Failover::Auto)
+        };
+        for volume in volumes.iter().filter(is_automatic) {
+            if let Some(user) = fences::unfenced_user(&view.desired, volume) {
+                return Err((
+                    format!(
+                        "no votes keep {user} from writing to {volume}, so the failover waits for a person"
+                    ),
+                    "a service gets votes with 'failover: auto', and a job by sharing a volume with such a service",
+                ));
+            }
+        }
+        Ok(())
     }
 
     fn try_on(&mut self, node: NodeId, (key, service): Member<'_>) -> Result<(), Box<Reason>> {

@@ -564,7 +564,7 @@ async fn absent(server: &Data, saved: &SavedService) -> Vec<String> {
     });
     let describe = |path: &PathBuf| {
         format!(
-            "{service} mounts {}, which is missing or empty on {}; backups hold no files of hosts, so copy them there",
+            "{service} mounts {}, which is missing or empty on {}; no backup has these files, so copy them there",
             path.display(),
             server.name
         )

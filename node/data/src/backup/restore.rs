@@ -10,6 +10,7 @@ use dunlin_base::Failure;
 use dunlin_base::streams::Restore;
 use dunlin_core::data::switch::{Content, plan};
 use dunlin_runtime::archive::{discard, exact, scratch, sync};
+use dunlin_runtime::transfer::folder::copy_beside;
 use dunlin_state::model::{Cause, SlotId, VolumeId};
 use tokio::io::AsyncWrite;
 use tokio::task::spawn_blocking;
@@ -99,6 +100,10 @@ async fn graft(
     path: &str,
     to: &mut (impl AsyncWrite + Unpin),
 ) -> Result<RestoredVolume, ErrorBody> {
+    if backup.volume.is_host_file() {
+        let text = format!("volume {} is a single file", backup.volume);
+        return Err(ErrorBody::new(ErrorCode::Refused, text).with_hint("restore it without --path"));
+    }
     let only = [backup.volume.clone()];
     lines_here(server, &only).await?;
     let (new, written) = patiently(to, fetch(server, backup, path, true)).await?;
@@ -123,11 +128,13 @@ async fn graft(
     if needs_stop {
         check_stopped(server, &backup.volume).await?;
     }
-    let put = patiently(
-        to,
-        spawn_blocking(move || part::graft(&place, &path, &new.0)),
-    )
-    .await;
+    let is_of_host = backup.volume.is_of_host();
+    let put = spawn_blocking(move || match is_of_host {
+        // The folder may be on another disk than the data directory.
+        true => part::graft(&place, &path, &copy_beside(&new.0, &place)?),
+        false => part::graft(&place, &path, &new.0),
+    });
+    let put = patiently(to, put).await;
     put.map_err(|panic| failed(&panic))?
         .map_err(|error| failed(&format!("nothing was changed: {error}")))?;
     Ok(RestoredVolume {

@@ -283,9 +283,11 @@ async fn attempt(
         .map(|volume| server.volumes.path(volume))
         .collect();
     let settled = patiently(to, settled(paths.clone())).await?;
-    let is_idle = patiently(to, copies::writers(&server.engine, set))
-        .await?
-        .is_empty();
+    // Only its snapshot gives a single file a folder of its own.
+    let is_idle = !set.iter().any(VolumeId::is_host_file)
+        && patiently(to, copies::writers(&server.engine, set))
+            .await?
+            .is_empty();
     let snapshots = match is_idle {
         true => patiently(to, wait_out_pause(pause.barrier()))
             .await

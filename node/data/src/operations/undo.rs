@@ -350,7 +350,7 @@ fn has_used(RemovedService { service, spec, .. }: &RemovedService, volume: &Volu
     match volume.replica() {
         Some((owner, _)) => owner == service.name() && namespace == service.namespace(),
         None => spec.volumes.iter().any(|mount| {
-            ServiceKey::place_of(service.namespace(), &mount.source) == (namespace, volume.name())
+            ServiceKey::place_of(service.namespace(), mount.name()) == (namespace, volume.name())
         }),
     }
 }

@@ -9,10 +9,10 @@ use std::path::Path;
 
 use dunlin_api::{ErrorBody, ErrorCode};
 use dunlin_base::handle::EngineHandle;
-use dunlin_core::data::active_on;
 use dunlin_core::data::moves::other_user;
+use dunlin_core::data::{active_on, has_standby};
 use dunlin_core::engine::Engine;
-use dunlin_core::{Together, path_of_files};
+use dunlin_core::{Together, path_of_files, path_of_volume};
 use dunlin_runtime::VolumeRoot;
 use dunlin_runtime::transfer::folder::Folder;
 use dunlin_state::model::{NodeId, ServiceKey, VolumeId};
@@ -50,7 +50,8 @@ pub(super) async fn find(
 }
 
 pub(crate) fn path<'a>(engine: &'a Engine, files: &VolumeId) -> Option<&'a str> {
-    path_of_files(engine.desired(), files).map(|(path, _)| path)
+    let of_service = path_of_files(engine.desired(), files).map(|(path, _)| path);
+    of_service.or_else(|| path_of_volume(engine.desired(), files))
 }
 
 /// The data of a move that is copied: all but the files that are part of other files.
@@ -123,6 +124,66 @@ pub(super) async fn check_read(
             Err(ErrorBody::new(ErrorCode::Refused, text).with_hint(hint))
         }
     }
+}
+
+/// Checks that the folders and files among the volumes of a move may take their paths on this host. Those with standby
+/// copies may, because a failover would take them too.
+pub(super) async fn check_volumes(
+    server: &Data,
+    volume: &VolumeId,
+    from: NodeId,
+) -> Result<(), ErrorBody> {
+    let volume = volume.clone();
+    let found = server.engine.ask(move |engine| {
+        let plan = moving(engine, &volume, from);
+        let is_moving = |key: &ServiceKey| plan.slots.iter().any(|slot| slot.service == *key);
+        let mut paths = plan
+            .volumes
+            .iter()
+            .filter_map(|one| path_of_volume(engine.desired(), one));
+        let used = paths.find_map(|path| {
+            Some(format!(
+                "{} uses {path} already",
+                other_user(engine, path, is_moving)?
+            ))
+        });
+        let mut volumes = plan.volumes.clone();
+        volumes.retain(|one| one.is_of_host() && !has_standby(engine, one));
+        used.map_or(Ok(volumes), Err)
+    });
+    let refused = |why| on_node(&server.name, ErrorBody::new(ErrorCode::Refused, why));
+    for volume in found.await.map_err(unanswered)?.map_err(refused)? {
+        check_free(server, &volume).await?;
+    }
+    Ok(())
+}
+
+/// Brings the new data of a folder or file to its path. If no service mounts it yet, the first start does that.
+pub(crate) async fn publish(
+    server: &Data,
+    volume: &VolumeId,
+    reason: &'static str,
+) -> Result<(), ErrorBody> {
+    let asked = volume.clone();
+    let path = server
+        .engine
+        .ask(move |engine| path_of_volume(engine.desired(), &asked).map(str::to_owned));
+    let Some(path) = path.await.map_err(unanswered)? else {
+        return Ok(());
+    };
+    let (volumes, volume) = (server.volumes.clone(), volume.clone());
+    if let Some(aside) = on_disk(move || volumes.publish(&volume, &path, reason)).await? {
+        note_aside(server, &aside);
+    }
+    Ok(())
+}
+
+fn note_aside(server: &Data, aside: &Path) {
+    let (name, aside) = (&server.name, aside.display());
+    let text = format!(
+        "the files that were replaced are now in {aside} on {name}; delete them to free the space"
+    );
+    server.events.note(server.node, false, text);
 }
 
 /// When this node gave these files away.
@@ -217,11 +278,7 @@ pub(super) async fn put(server: &Data, files: &VolumeId) -> Result<(), ErrorBody
     });
     let put = put.await.map_err(|panic| failed(&panic))?;
     if let Some(aside) = put.map_err(|error| refusal(&error))? {
-        let (name, aside) = (&server.name, aside.display());
-        let text = format!(
-            "outdated files from an earlier move are now in {aside} on {name}; delete them to free the space"
-        );
-        server.events.note(server.node, false, text);
+        note_aside(server, &aside);
     }
     Ok(())
 }

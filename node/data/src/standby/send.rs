@@ -238,7 +238,12 @@ impl Sender {
                 let folder = folders::find(&self.engine, &self.volumes, volume).await?;
                 Source::of_entry(folder.path()).map_err(|error| failed(&error))?
             }
-            false => Source::new(&self.volumes.path(volume)),
+            false => match self.volumes.path(volume) {
+                file if file.is_file() => {
+                    Source::of_entry(&file).map_err(|error| failed(&error))?
+                }
+                folder => Source::new(&folder),
+            },
         };
         let (_input, mut frames) = self.open(to, volume, CopyAct::List(named)).await?;
         let (sender, list) = pieces();

@@ -25,6 +25,8 @@ pub(super) struct Home {
     pub(super) written: Option<Constraint>,
     /// Whether no node has the name that the file gives.
     pub(super) renamed: bool,
+    /// The matching node, if there is exactly one.
+    pub(super) node: Option<NodeId>,
     /// The names of the matching nodes.
     pub(super) names: String,
     /// The node that has the files, if the file names another one now.
@@ -182,6 +184,10 @@ impl Cluster<'_> {
         let nodes = self.0.nodes.iter().filter(|node| holds(&constraint, node));
         Home {
             here: self.this().is_some_and(|node| holds(&constraint, node)),
+            node: match self.meeting(&constraint)[..] {
+                [only] => Some(only.id),
+                _ => None,
+            },
             names: names(nodes),
             constraint: Some(constraint),
             written: None,

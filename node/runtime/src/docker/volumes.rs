@@ -32,6 +32,18 @@ impl Inner {
         if workload.spec.volumes.is_empty() {
             return Ok(Vec::new());
         }
+        if let Some(whole) = workload
+            .spec
+            .host_volumes()
+            .next()
+            .filter(|_| engine.remote)
+        {
+            return Err(StartError::permanent(format!(
+                "its container engine is on another host, so no backup would have {}; list the mount under \
+                 'x-dunlin.disposable', remove the service, and deploy it again",
+                whole.path
+            )));
+        }
         let (root, wanted) = (self.volumes.clone(), workload.clone());
         let creates_sources = engine.is_podman && !engine.remote;
         let open = move || -> Result<Vec<_>, StartError> {

@@ -69,6 +69,8 @@ struct Known {
 
 pub(super) struct LiveCopy {
     from: PathBuf,
+    /// The only entry of the directory that is copied.
+    only: Option<CString>,
     to: PathBuf,
     evidence: Evidence,
     /// Keyed by a hash of the path, because there may be millions of files.
@@ -104,8 +106,16 @@ struct Round<'a> {
 }
 
 impl LiveCopy {
+    /// If `from` is a file, it becomes the only entry of the copy.
     pub(super) fn new(from: &Path, to: &Path, room: &FreeSpace) -> io::Result<Self> {
+        let (from, only) = match from.parent().zip(from.file_name()) {
+            Some((parent, name)) if from.is_file() => {
+                (parent, Some(CString::new(name.as_bytes())?))
+            }
+            _ => (from, None),
+        };
         Ok(Self {
+            only,
             evidence: Evidence::of(&File::open(from)?)?,
             from: from.to_owned(),
             to: to.to_owned(),
@@ -133,7 +143,10 @@ impl LiveCopy {
             return Err(io::Error::other(text));
         }
         let to = self.to.join(path);
-        let there = names(from)?;
+        let there = match &self.only {
+            Some(name) => [name.clone()].into(),
+            None => names(from)?,
+        };
         for old in fs::read_dir(&to)? {
             let old = old?;
             let name = CString::new(old.file_name().as_bytes())?;
@@ -154,7 +167,7 @@ impl LiveCopy {
                 copied => copied?,
             }
         }
-        if round.is_live {
+        if round.is_live || self.only.is_some() {
             // Do not apply the attributes yet, because later rounds could not copy into a read-only directory.
             return Ok(());
         }

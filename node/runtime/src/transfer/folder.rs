@@ -1,4 +1,4 @@
-//! The files and folders of bind mounts, on both nodes of a move.
+//! The files and folders of bind mounts, when other data takes their place.
 //!
 //! They belong to the host, so nothing here deletes or overwrites them. The copy is built in a directory of its own next
 //! to its place, and renamed into the place once that is free.
@@ -6,16 +6,19 @@
 #[cfg(test)]
 mod tests;
 
-use std::fs::{self, File, Metadata};
+use std::ffi::OsString;
+use std::fs::{self, DirBuilder, File, Metadata};
 use std::io;
-use std::os::unix::fs::MetadataExt as _;
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
+use std::time::UNIX_EPOCH;
 
 use dunlin_state::model::{is_system_path, overlap};
 use rustix::fs::{CWD, RenameFlags, renameat_with, statfs};
 use rustix::io::Errno;
 
-use crate::archive::MAX_DEPTH;
+use crate::archive::{MAX_DEPTH, discard, sync};
+use crate::snapshot::copy_idle;
 
 /// The magic numbers of NFS, CIFS, SMB2 and Ceph.
 const NETWORK: [i128; 4] = [0x6969, 0xff53_4d42, 0xfe53_4d42, 0x00c3_6400];
@@ -60,13 +63,61 @@ impl Folder {
             Some(found) if !is_data(&found) => {
                 Err(refusal(&self.0, "is not a folder or a regular file"))
             }
-            Some(_) if NETWORK.contains(&(i128::from(statfs(&self.0)?.f_type) & 0xffff_ffff)) => {
-                let why =
-                    "is on a network file system; mark the mount with `x-dunlin: {shared: true}`";
-                Err(refusal(&self.0, why))
-            }
-            Some(_) => Ok(()),
+            Some(_) => self.check_unshared(),
         }
+    }
+
+    /// Fails if other hosts may have the same files.
+    pub(crate) fn check_unshared(&self) -> io::Result<()> {
+        if about(&self.0)?.is_some()
+            && NETWORK.contains(&(i128::from(statfs(&self.0)?.f_type) & 0xffff_ffff))
+        {
+            let why = "is on a network file system; mark the mount with `x-dunlin: {shared: true}`";
+            return Err(refusal(&self.0, why));
+        }
+        Ok(())
+    }
+
+    /// A name beside the path for its present files.
+    pub(crate) fn free_name(&self, reason: &str) -> io::Result<PathBuf> {
+        let mut seconds = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
+        loop {
+            let mut name = self.0.clone().into_os_string();
+            name.push(format!(".before-{reason}{seconds}"));
+            if about(name.as_ref())?.is_none() {
+                return Ok(name.into());
+            }
+            seconds += 1;
+        }
+    }
+
+    /// Frees the path. Returns whether files were renamed to `aside`.
+    pub(crate) fn clear(&self, aside: &Path, keeps_empty: bool) -> io::Result<bool> {
+        match about(&self.0)? {
+            None => Ok(false),
+            Some(_) if !keeps_empty && is_vacant(&self.0)? => {
+                fs::remove_dir(&self.0).map(|()| false)
+            }
+            Some(_) => rename_to_free(&self.0, aside).map(|()| true),
+        }
+    }
+
+    /// Moves a folder or file to the free path. From another file system it is copied.
+    pub(crate) fn receive(&self, data: &Path) -> io::Result<()> {
+        let parent = self.0.parent().unwrap_or(&self.0);
+        fs::create_dir_all(parent)?;
+        match rename_to_free(data, &self.0) {
+            Err(error) if error.kind() == io::ErrorKind::CrossesDevices => {
+                let copy = copy_beside(data, &self.0)?;
+                match data.file_name().filter(|_| data.is_file()) {
+                    Some(name) => rename_to_free(&copy.join(name), &self.0)?,
+                    None => rename_to_free(&copy, &self.0)?,
+                }
+                discard(&copy)?;
+            }
+            renamed => renamed?,
+        }
+        File::open(parent)?.sync_all()
     }
 
     /// Checks that a copy may be put here: the path is missing, is an empty folder, or is unchanged since its files
@@ -114,6 +165,23 @@ impl Folder {
             File::open(directory)?.sync_all()?;
         }
         Ok(aside)
+    }
+}
+
+/// Copies a folder to a new one beside `path`, so that it can be renamed there. A file is copied into that folder.
+///
+/// # Errors
+/// When the disk has no room, or an entry cannot be copied. No copy is left then.
+pub fn copy_beside(data: &Path, path: &Path) -> io::Result<PathBuf> {
+    let mut name = OsString::from(".dunlin-new-");
+    name.push(path.file_name().unwrap_or_default());
+    let copy = path.with_file_name(name);
+    // A crash may have left one.
+    discard(&copy)?;
+    DirBuilder::new().mode(0o700).create(&copy)?;
+    match copy_idle(data, &copy).and_then(|()| sync(&copy)) {
+        Ok(()) => Ok(copy),
+        Err(error) => discard(&copy).and(Err(error)),
     }
 }
 

@@ -245,7 +245,9 @@ impl Sent {
         };
         Some(match packed {
             Packed::File(file) if file.bytes.len() <= MAX_ITEM_BYTES => OnDisk::File(file.clone()),
-            Packed::File(_) | Packed::TooLarge | Packed::Folder | Packed::Other => OnDisk::Other,
+            Packed::File(_) | Packed::TooLarge => OnDisk::LargeFile,
+            Packed::Folder => OnDisk::Folder,
+            Packed::Other => OnDisk::Other,
         })
     }
 

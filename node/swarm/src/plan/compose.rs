@@ -135,6 +135,7 @@ fn mounts(spec: &mut ServiceSpec, present: &ServiceSpec) -> Vec<String> {
         if let Some(known) = present.volumes.iter().find(is_same) {
             options.volume_drivers.remove(&mount.source);
             (mount.source, mount.allow_empty) = (known.source.clone(), known.allow_empty);
+            mount.part_of.clone_from(&known.part_of);
             let before = present
                 .container
                 .as_ref()
@@ -171,6 +172,14 @@ fn mounts(spec: &mut ServiceSpec, present: &ServiceSpec) -> Vec<String> {
         .mounts
         .retain(|_, options| *options != Default::default());
     spec.container = Some(options);
+    keep_with_files(spec, present);
+    warnings
+}
+
+fn keep_with_files(spec: &mut ServiceSpec, present: &ServiceSpec) {
+    if spec.host_volumes().next().is_some() {
+        spec.require(dunlin_state::model::ContainerOptions::constraint(7));
+    }
     if present.files_node().is_some()
         && spec.host_files().next().is_some()
         && !spec
@@ -188,5 +197,4 @@ fn mounts(spec: &mut ServiceSpec, present: &ServiceSpec) -> Vec<String> {
                 .cloned(),
         );
     }
-    warnings
 }

@@ -84,7 +84,13 @@ fn is_on(service: &KnownService, snapshot: &Snapshot) -> bool {
     this.is_some_and(|this| {
         let id = this.id.to_string();
         let mut constraints = service.spec.placement.constraints.iter();
+        let mut copies = snapshot
+            .volumes
+            .iter()
+            .filter(|one| one.volume.is_of_host() && one.used_by.contains(&service.service))
+            .flat_map(|one| &one.copies);
         service.nodes.contains(&this.id)
+            || copies.any(|copy| copy.counts && copy.node == this.id)
             || constraints.any(|c| c.key().eq_ignore_ascii_case("node.id") && c.value() == id)
     })
 }

@@ -15,7 +15,7 @@ pub(crate) struct Atlas {
     pub(super) nodes: BTreeMap<NodeId, Entry>,
     pub(super) copies: BTreeMap<VolumeId, BTreeMap<NodeId, HeldVolume>>,
     /// Anonymous volumes, by the slot that uses them.
-    unnamed: BTreeMap<SlotId, BTreeSet<VolumeId>>,
+    pub(super) unnamed: BTreeMap<SlotId, BTreeSet<VolumeId>>,
     /// Removed and replaced data, of the nodes that have any.
     removed: BTreeMap<NodeId, Vec<KeptData>>,
 }

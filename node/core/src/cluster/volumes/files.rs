@@ -53,6 +53,14 @@ pub fn path_of_files<'a>(
     Some((&mount.source, spec))
 }
 
+/// The path of a folder or file that is a volume, if a service mounts it.
+pub fn path_of_volume<'a>(desired: &'a Desired, volume: &VolumeId) -> Option<&'a str> {
+    let services = desired.services.iter().take_while(|_| volume.is_of_host());
+    let near = services.filter(|(key, _)| key.namespace() == volume.namespace());
+    let mut all = near.flat_map(|(_, service)| service.spec.host_volumes());
+    Some(&all.find(|whole| whole.name == volume.name())?.path)
+}
+
 /// A node's record that it has handed data over.
 fn given(cluster: &Cluster, volume: &VolumeId, node: NodeId) -> Option<Given> {
     cluster.atlas().copies.get(volume)?.get(&node)?.given

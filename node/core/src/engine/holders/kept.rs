@@ -185,8 +185,13 @@ impl Named {
     fn by(desired: &Desired) -> Self {
         let mut named = Self::default();
         for (service, known) in &desired.services {
-            for mount in known.spec.volumes.iter().filter(|mount| !mount.is_bind()) {
-                let (namespace, name) = ServiceKey::place_of(service.namespace(), &mount.source);
+            for mount in known
+                .spec
+                .volumes
+                .iter()
+                .filter(|mount| !mount.is_plain_bind())
+            {
+                let (namespace, name) = ServiceKey::place_of(service.namespace(), mount.name());
                 let names = named.0.entry(namespace.to_owned()).or_default();
                 names.insert(name.to_owned());
             }

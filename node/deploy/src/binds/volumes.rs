@@ -1,0 +1,393 @@
+//! Decides which folders and files of bind mounts are volumes of the cluster.
+//!
+//! Mounts that overlap belong to one volume, the outermost of them. A path that has become a volume stays one. A new one
+//! does if all its users can follow it, and if its upload is no surprise: it is not large, and no earlier deploy has
+//! mounted it. `x-dunlin.protect` lifts these two conditions, and the project's `standby` the second.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+
+use dunlin_api::{KnownService, Snapshot, VolumeCopy};
+use dunlin_compose::{Project, ProjectService};
+use dunlin_state::model::{
+    ContainerOptions, Feature, HostVolume, NodeId, ServiceKey, Standby, VolumeId, VolumeMount,
+    VolumeScope, is_system_path, overlap,
+};
+
+use super::home::Home;
+use super::paths::{Tie, is_meant_as_file, tie};
+use super::{Found, carry, has_one_host, must_exist};
+use crate::{Facts, OnDisk, Refusal};
+
+/// A file of the caller's machine with which a new volume begins. The volume's node may have its own file at that path.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Seed {
+    pub volume: VolumeId,
+    pub node: NodeId,
+    pub path: PathBuf,
+}
+
+type User<'a> = (&'a ProjectService, &'a VolumeMount);
+
+/// What is known about the paths that a project mounts.
+pub(super) struct Places<'a> {
+    facts: &'a Facts,
+    own: &'a [&'a Path],
+    snapshot: &'a Snapshot,
+    namespace: String,
+    directory: Option<PathBuf>,
+    standby: Option<Standby>,
+}
+
+impl<'a> Places<'a> {
+    pub(super) fn new(
+        project: &Project,
+        (facts, own): (&'a Facts, &'a [&'a Path]),
+        snapshot: &'a Snapshot,
+    ) -> Self {
+        Self {
+            facts,
+            own,
+            snapshot,
+            namespace: project.namespace.clone(),
+            directory: project.origin.directory.clone(),
+            standby: project.origin.standby,
+        }
+    }
+
+    /// Marks the mounts of the volumes that the cluster has.
+    pub(super) fn recognize(&self, project: &mut Project, notes: &mut Vec<String>) {
+        for service in project.services.iter_mut().filter(|one| can_follow(one)) {
+            for index in 0..service.spec.volumes.len() {
+                if let Some(source) =
+                    self.earlier_source(service, &service.spec.volumes[index], notes)
+                {
+                    service.spec.volumes[index].source = source;
+                }
+            }
+        }
+        let sources = self.users(project).filter(|user| !self.is_carried(*user));
+        let sources = BTreeSet::from_iter(sources.map(|(_, mount)| mount.source.clone()));
+        for whole in sources.iter().filter_map(|source| self.known(source)) {
+            self.mark(project, &whole);
+        }
+    }
+
+    /// The path under which the cluster has the data of `./data`, if the file now lies in another directory that lacks it.
+    fn earlier_source(
+        &self,
+        service: &ProjectService,
+        mount: &VolumeMount,
+        notes: &mut Vec<String>,
+    ) -> Option<String> {
+        let relative = Path::new(&mount.source)
+            .strip_prefix(self.directory.as_ref()?)
+            .ok()?;
+        let mut before = self.snapshot.service(&service.key)?.spec.volumes.iter();
+        let old = before.find(|old| {
+            old.part_of.is_some()
+                && old.target == mount.target
+                && Path::new(&old.source).ends_with(relative)
+        })?;
+        let has_files = self.facts.has_files(&mount.source);
+        if self.facts.is_detached
+            || self.facts.is_node && has_files
+            || self.is_carried((service, mount))
+        {
+            return None;
+        }
+        let name = service.key.name();
+        match self.facts.at(&mount.source) {
+            Some(OnDisk::File(_) | OnDisk::LargeFile) if !mount.read_only => notes.push(format!(
+                "warning: {} is not sent, because {name} may have changed its own; with ':ro', each deploy sends it",
+                mount.source
+            )),
+            Some(_) if has_files => notes.push(format!("warning: {} is not sent; {name} keeps its own files", mount.source)),
+            _ if old.source != mount.source => notes.push(format!("{name} keeps its files in {}", old.source)),
+            _ => {}
+        }
+        Some(old.source.clone())
+    }
+
+    /// The volume of a deployed service that has this path, or the one that a removed service has left there.
+    fn known(&self, source: &str) -> Option<HostVolume> {
+        let near = self
+            .snapshot
+            .services
+            .iter()
+            .filter(|one| one.service.namespace() == self.namespace);
+        let mut mounted = near.flat_map(|one| one.spec.host_volumes());
+        let mounted = mounted.find(|whole| Path::new(source).starts_with(&whole.path));
+        mounted.cloned().or_else(|| {
+            [false, true].into_iter().find_map(|is_file| {
+                let name = HostVolume::name_of(source, is_file);
+                Some(HostVolume {
+                    origin: self.active_copy(&name)?.node,
+                    path: source.to_owned(),
+                    name,
+                })
+            })
+        })
+    }
+
+    fn active_copy(&self, name: &str) -> Option<&VolumeCopy> {
+        let mut volumes = self.snapshot.volumes.iter();
+        let found = volumes.find(|one| {
+            one.volume.namespace() == self.namespace && one.volume.local_name() == name
+        })?;
+        found.copies.iter().find(|copy| copy.counts)
+    }
+
+    /// Makes volumes of the paths that are none yet.
+    pub(super) fn adopt(
+        &self,
+        project: &mut Project,
+        homes: &BTreeMap<ServiceKey, Home>,
+        notes: &mut Vec<String>,
+    ) -> Vec<Seed> {
+        let plain = self
+            .users(project)
+            .filter(|user| user.1.is_plain_bind() && !self.is_carried(*user));
+        let sources = BTreeSet::from_iter(plain.map(|(_, mount)| PathBuf::from(&mount.source)));
+        let outermost = sources.iter().filter(|path| {
+            !path
+                .ancestors()
+                .skip(1)
+                .any(|outer| sources.contains(outer))
+        });
+        let mut seeds = Vec::new();
+        for path in outermost.filter_map(|path| path.to_str()) {
+            let users = self
+                .users(project)
+                .filter(|(_, mount)| overlap(&mount.source, path));
+            let users = Vec::from_iter(users.filter(|user| !self.is_carried(*user)));
+            let is_asked = users.iter().any(|(service, mount)| {
+                let mut paths = service.written.protected.iter();
+                paths.any(|inner| Path::new(&mount.target).starts_with(inner))
+            });
+            let found = self.home_of(path, &users, homes).and_then(|home| {
+                let is_file = self
+                    .kind(path, &users, home.here, is_asked)
+                    .ok_or("the node may lack it")?;
+                Ok((home, is_file))
+            });
+            let (home, is_file) = match found {
+                Ok(found) if is_asked || self.is_expected(path, &users) => found,
+                Err(why) if is_asked => {
+                    notes.push(format!("warning: {path} is not protected, because {why}"));
+                    continue;
+                }
+                Ok(_) | Err(_) => continue,
+            };
+            let (Some(origin), name) = (home.node, HostVolume::name_of(path, is_file)) else {
+                continue;
+            };
+            if !(self.facts.is_node && home.here) && self.is_of_project(path) {
+                match (self.facts.at(path), VolumeId::new(&self.namespace, &name, None)) {
+                    (Some(OnDisk::File(_) | OnDisk::LargeFile), Ok(volume)) if self.facts.can_seed => seeds.push(Seed {
+                        volume,
+                        node: origin,
+                        path: path.into(),
+                    }),
+                    (Some(OnDisk::Folder), _) if self.facts.can_seed => notes.push(format!(
+                        "warning: the files in {path} are not sent; the folder has what {} has at that path",
+                        home.names
+                    )),
+                    _ => {}
+                }
+            }
+            let path = path.to_owned();
+            self.mark(project, &HostVolume { name, path, origin });
+        }
+        seeds
+    }
+
+    /// The node on which a new volume begins, or the reason why the path cannot be one.
+    fn home_of<'h>(
+        &self,
+        path: &str,
+        users: &[User<'_>],
+        homes: &'h BTreeMap<ServiceKey, Home>,
+    ) -> Result<&'h Home, &'static str> {
+        let is_user = |known: &KnownService| {
+            users
+                .iter()
+                .any(|(service, _)| service.key == known.service)
+        };
+        let mut others = self
+            .snapshot
+            .services
+            .iter()
+            .filter(|known| !is_user(known));
+        let is_left = |known: &KnownService| {
+            // The file may have renamed it.
+            let is_orphan = known.service.namespace() == self.namespace && !known.running;
+            known.spec.mounts_part_of(path) && !is_orphan
+        };
+        let own = Vec::from_iter(
+            users
+                .iter()
+                .filter_map(|(service, _)| homes.get(&service.key)),
+        );
+        if is_system_path(Path::new(path)) || path.starts_with("/tmp/.X11-unix") {
+            Err("it belongs to the system")
+        } else if !self
+            .snapshot
+            .nodes
+            .iter()
+            .all(|node| node.facts.show(Feature::HostVolumes))
+        {
+            Err("a node runs an earlier release")
+        } else if users.iter().any(|(_, mount)| mount.part_of.is_some()) {
+            Err("a part of it is a volume already")
+        } else if others.any(is_left)
+            || !users
+                .iter()
+                .all(|(service, mount)| can_follow(service) && is_single(mount))
+        {
+            Err("a service mounts it that could not follow it to another node")
+        } else {
+            let agree = |first: &&Home| {
+                first.node.is_some() && own.iter().all(|home| home.node == first.node)
+            };
+            own.first()
+                .copied()
+                .filter(agree)
+                .ok_or("its files are not on exactly one node")
+        }
+    }
+
+    /// Whether the path is a file; `None` if it does not become a volume. `is_here` is whether its node is the caller's.
+    fn kind(&self, path: &str, users: &[User<'_>], is_here: bool, is_asked: bool) -> Option<bool> {
+        let is_local = self.facts.is_node && is_here;
+        let exact = || users.iter().filter(|(_, mount)| mount.source == path);
+        let is_file = exact().any(|(_, mount)| is_meant_as_file(path, &mount.target));
+        if !is_local && !self.is_of_project(path) {
+            return is_asked.then_some(is_file);
+        }
+        let is_written = users.iter().any(|(_, mount)| !mount.read_only);
+        match self.facts.at(path) {
+            Some(OnDisk::File(_) | OnDisk::LargeFile) => Some(true),
+            // The deploy is refused for these.
+            Some(OnDisk::Missing)
+                if is_file || exact().any(|(one, mount)| must_exist(&one.spec, mount)) =>
+            {
+                None
+            }
+            Some(OnDisk::Folder | OnDisk::Other) if self.facts.is_node && !is_here => None,
+            Some(OnDisk::Missing | OnDisk::EmptyFolder | OnDisk::Folder) => {
+                (is_local || is_written).then_some(false)
+            }
+            None if self.is_of_project(path) && is_written => Some(is_file),
+            Some(OnDisk::Other) | None => is_asked.then_some(is_file),
+        }
+    }
+
+    /// Whether a user who has not named the path would expect copies of it.
+    fn is_expected(&self, path: &str, users: &[User<'_>]) -> bool {
+        let mut earlier = self.snapshot.services.iter().chain(&self.facts.former);
+        let is_disposable = |(service, mount): &User<'_>| service.spec.policy.is_disposable(mount);
+        self.standby.is_some()
+            || !users.iter().all(is_disposable)
+                && !earlier.any(|known| known.spec.host_files().any(|mount| mount.source == path))
+    }
+
+    fn is_of_project(&self, path: &str) -> bool {
+        let mut directory = self.directory.iter();
+        directory
+            .any(|directory| directory.parent().is_some() && Path::new(path).starts_with(directory))
+    }
+
+    /// The bind mounts of paths that not every host has. A monitor that reads the whole system is left out.
+    fn users<'p>(&self, project: &'p Project) -> impl Iterator<Item = User<'p>> {
+        let all = project
+            .services
+            .iter()
+            .flat_map(|one| one.spec.volumes.iter().map(move |mount| (one, mount)));
+        all.filter(|(_, mount)| {
+            mount.is_bind()
+                && !mount.is_of_every_host()
+                && !(mount.read_only && is_system_path(Path::new(&mount.source)))
+        })
+    }
+
+    fn is_carried(&self, (service, mount): User<'_>) -> bool {
+        carry::file(&service.spec, mount, self.facts).is_some()
+    }
+
+    fn mark(&self, project: &mut Project, whole: &HostVolume) {
+        let is_part = |mount: &VolumeMount| mount.is_plain_bind() && whole.fits(mount);
+        for service in project.services.iter_mut().filter(|one| can_follow(one)) {
+            // A small file alone travels as a config, and leaves its service free.
+            let mut parts = service.spec.volumes.iter().filter(|mount| is_part(mount));
+            if parts.all(|mount| self.is_carried((service, mount))) {
+                continue;
+            }
+            let spec = &mut service.spec;
+            for mount in spec.volumes.iter_mut().filter(|mount| is_part(mount)) {
+                mount.part_of = Some(Box::new(whole.clone()));
+            }
+            spec.require(ContainerOptions::constraint(7));
+            if let Some(standby) = self.standby.filter(|_| spec.policy.quorum.is_none()) {
+                spec.policy.standby.insert(whole.name.clone(), standby);
+                spec.prepare_failover();
+            }
+        }
+    }
+
+    /// Checks a mount of a volume against the node that has its data.
+    pub(super) fn check(
+        &self,
+        service: &ProjectService,
+        mount: &VolumeMount,
+        home: Option<&Home>,
+        found: &mut Found,
+    ) -> Result<(), Refusal> {
+        let Some(whole) = &mount.part_of else {
+            return Ok(());
+        };
+        let (key, path, copy) = (&service.key, &mount.source, self.active_copy(&whole.name));
+        let is_new = self.snapshot.service(key).is_none();
+        if let Some(copy) = copy {
+            let from = &copy.node_name;
+            if home.is_some_and(|home| home.moved_from.is_some() && home.node != Some(copy.node)) {
+                let volume = format!("{}/{}", self.namespace, whole.name);
+                let text = format!(
+                    "the files of {key} are on {from} ({path}), which its file excludes; nothing was changed"
+                );
+                return Err(Refusal::new(text).hint(format!(
+                    "stop the service, and bring them there with `dunlin volume move {volume} --node NODE`; if you have \
+                     copied them yourself, run `dunlin volume create --force {volume} --node NODE`"
+                )));
+            }
+            if is_new && tie(mount, self.own) == Tie::Host {
+                found.notes.push(format!(
+                    "{} stays on {from}, which has its files: {path}",
+                    key.name()
+                ));
+            }
+        }
+        let node = copy.map_or(whole.origin, |copy| copy.node);
+        let is_local = self.facts.is_node
+            && self
+                .snapshot
+                .nodes
+                .iter()
+                .any(|one| one.this && one.id == node);
+        // The folder of a running project may be on a disk that is not mounted.
+        if is_local && (is_new || copy.is_none()) {
+            found.look_at(service, mount, true, (self.facts, self.own));
+        }
+        Ok(())
+    }
+}
+
+/// Whether the service can run wherever its data goes.
+fn can_follow(service: &ProjectService) -> bool {
+    let spec = &service.spec;
+    has_one_host(service) && !spec.policy.is_preview && !spec.is_of_kubernetes()
+}
+
+fn is_single(mount: &VolumeMount) -> bool {
+    !mount.allow_empty && mount.scope == VolumeScope::Node
+}
