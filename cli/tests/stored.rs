@@ -167,8 +167,8 @@ async fn a_typed_project_is_edited_and_rolled_back_as_a_whole() {
         "which is a secret",
     );
     refused(
-        change(&node, &[("app.sh", &"x".repeat(40_000))]).await,
-        "at most 32 KiB",
+        change(&node, &[("app.sh", &"x".repeat(520_000))]).await,
+        "at most 500 KiB",
     );
 
     let more = COMPOSE.replace("  other:", "  added:");

@@ -29,6 +29,7 @@ mod keys;
 mod missing;
 mod pending;
 mod permit;
+mod pieces;
 mod pools;
 mod published;
 mod quotas;
@@ -73,7 +74,9 @@ pub use hooks::Tries;
 pub use import::{Signed, import_parts};
 pub use in_place::is_resize;
 pub use instances::InstanceState;
-pub use items::{Item, Items, MAX_ITEMS, MAX_SECRET_BOXES, NewItem, items_of, mounted_items};
+pub use items::{
+    Item, Items, MAX_ITEMS, MAX_SECRET_BOXES, NewItem, is_large, items_of, mounted_items,
+};
 pub use jobs::{Collected, Gang, JobOutputs, Jobs, MAX_RUNS, Run, RunRecord, RunResult, RunState};
 pub use keys::Aspect;
 pub use missing::Missing;

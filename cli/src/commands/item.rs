@@ -8,7 +8,7 @@ use clap::{Args, Subcommand, ValueEnum};
 use dunlin_api::{Exit, ItemQuery, ItemRequest, SecretChoice};
 use dunlin_deploy::PROJECT_LABEL;
 use dunlin_state::model::{
-    GitRecord, ItemKey, ItemKind, Keys, MAX_ITEM_BYTES, ProjectFiles, Receiver, RegistryLogin,
+    GitRecord, ItemKey, ItemKind, Keys, MAX_LARGE_ITEM_BYTES, ProjectFiles, Receiver, RegistryLogin,
 };
 
 use crate::context::Context;
@@ -191,15 +191,15 @@ fn read(kind: ItemKind, path: &Path) -> Result<Vec<u8>, Failure> {
     };
     let mut value = Vec::new();
     // Read one byte more than allowed, to detect content that is too large.
-    let most = MAX_ITEM_BYTES as u64 + 1;
+    let most = MAX_LARGE_ITEM_BYTES as u64 + 1;
     if path == Path::new("-") {
         std::io::stdin().lock().take(most).read_to_end(&mut value)
     } else {
         std::fs::File::open(path).and_then(|file| file.take(most).read_to_end(&mut value))
     }
     .map_err(failed)?;
-    if value.len() > MAX_ITEM_BYTES {
-        let limit = MAX_ITEM_BYTES / 1024;
+    if value.len() > MAX_LARGE_ITEM_BYTES {
+        let limit = MAX_LARGE_ITEM_BYTES / 1024;
         return Err(Failure::usage(format!(
             "{} has more than {limit} KiB; larger content belongs into an image or a volume",
             path.display()
@@ -326,7 +326,7 @@ fn keys(kind: ItemKind, args: &WriteArgs) -> Result<Vec<u8>, Failure> {
     keys.pack().ok_or_else(|| {
         Failure::usage(format!(
             "the keys take more than {} KiB, even compressed",
-            MAX_ITEM_BYTES >> 10
+            MAX_LARGE_ITEM_BYTES >> 10
         ))
     })
 }

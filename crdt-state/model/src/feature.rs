@@ -37,6 +37,8 @@ pub enum Feature {
     Objects,
     /// Folders and files of hosts as volumes.
     HostVolumes,
+    /// Secrets and configs of more than [`super::MAX_ITEM_BYTES`].
+    LargeItems,
 }
 
 impl Feature {
@@ -59,7 +61,7 @@ impl Feature {
             Self::ProjectData | Self::GitRuns => 5,
             Self::Sites => 6,
             Self::Traffic | Self::Objects => 7,
-            Self::HostVolumes => 8,
+            Self::HostVolumes | Self::LargeItems => 8,
         }
     }
 }
@@ -95,7 +97,7 @@ impl Facts {
         let (mark, least) = match feature {
             Feature::ManyVolumes => (ContainerOptions::FACT, 1),
             Feature::Pods => (ContainerOptions::FACT, 5),
-            Feature::HostVolumes => (ContainerOptions::FACT, 7),
+            Feature::HostVolumes | Feature::LargeItems => (ContainerOptions::FACT, 7),
             Feature::SharedImages => (ImageRef::FACT, 1),
             Feature::ImagesByContent => (ImageRef::FACT, 2),
             _ => return false,

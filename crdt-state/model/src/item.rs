@@ -7,9 +7,12 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::ids::{BadName, ServiceKey, check_label};
 
-/// Largest value of a secret or config, in bytes. It must fit into one register (64 KiB) in base 64, sealed to many
-/// nodes.
+/// Largest value of a secret or config that fits into one register (64 KiB) in base 64, sealed to many nodes. Dunlin's
+/// own records keep to it, since earlier releases read no larger ones.
 pub const MAX_ITEM_BYTES: usize = 32 * 1024;
+
+/// Largest value of a user's secret or config, in bytes; the same limit as Swarm's.
+pub const MAX_LARGE_ITEM_BYTES: usize = 500 * 1024;
 
 /// In characters; the same limit as Docker's.
 const MAX_NAME: usize = 64;

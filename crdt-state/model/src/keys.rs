@@ -9,7 +9,7 @@ use flate2::read::GzDecoder;
 use flate2::write::GzEncoder;
 use serde::{Deserialize, Serialize};
 
-use super::{ItemKind, MAX_ITEM_BYTES};
+use super::{ItemKind, MAX_ITEM_BYTES, MAX_LARGE_ITEM_BYTES};
 
 /// Limit for the JSON text of one item. Kubernetes allows 1 MiB of values.
 const MAX_UNPACKED: usize = 2 << 20;
@@ -144,7 +144,7 @@ impl Keys {
         encoder
             .finish()
             .ok()
-            .filter(|packed| packed.len() <= MAX_ITEM_BYTES)
+            .filter(|packed| packed.len() <= MAX_LARGE_ITEM_BYTES)
     }
 
     /// `None` if the content has another form.

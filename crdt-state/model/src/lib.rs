@@ -105,7 +105,8 @@ pub use image::{
     DEFAULT_REGISTRY, ImagePolicy, ImageRef, RegistryLogin, TagRange, UncheckedTag, pin, registry,
 };
 pub use item::{
-    BadItemName, ContentId, FileMount, ItemKey, ItemKind, MAX_ITEM_BYTES, is_file_name,
+    BadItemName, ContentId, FileMount, ItemKey, ItemKind, MAX_ITEM_BYTES, MAX_LARGE_ITEM_BYTES,
+    is_file_name,
 };
 pub use job::{
     BadRunId, CatchUp, Hook, Hooks, Job, MAX_ACTIVE_RUNS, MAX_HOOKED_NAME, MAX_JOB_NAME, MAX_TRIES,

@@ -21,6 +21,7 @@ use crate::model::{
 fn most_writers(key: &Key) -> Option<usize> {
     match key {
         Key::Service(_, Aspect::Spec) => Some(8),
+        Key::Item(_, item) if super::pieces::is_piece(item) => None,
         Key::Item(ItemKind::Secret, item) if ProjectFiles::project(item).is_some() => Some(64),
         Key::Item(ItemKind::Secret, item) if !VariableKeys::is_key(item) => Some(8),
         _ => None,

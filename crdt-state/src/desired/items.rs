@@ -10,6 +10,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::engine::Registers;
+use super::pieces::{MAX_PIECES, Pieces};
+use super::rules::Voids;
 use super::validate::check_labels;
 use super::value::Value;
 use crate::model::{
@@ -115,8 +118,11 @@ impl std::fmt::Debug for NewItem {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct StoredItem {
     version: u64,
-    /// Base 64.
-    content: String,
+    /// Base 64. A large item has `pieces` instead.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    content: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) pieces: Option<Pieces>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     boxes: BTreeMap<String, String>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -132,25 +138,48 @@ impl StoredItem {
     ) -> Self {
         let encode = |bytes: &[u8]| data_encoding::BASE64.encode(bytes);
         let boxes = boxes.iter();
+        let is_large = is_large(stored);
         Self {
             version,
-            content: encode(stored),
+            content: (!is_large).then(|| encode(stored)),
+            pieces: is_large.then(|| Pieces::of(stored)),
             boxes: boxes.map(|(n, b)| (n.to_string(), encode(b))).collect(),
             labels,
         }
     }
 }
 
+/// Whether stored content needs more than one register, which earlier releases cannot read.
+pub fn is_large(stored: &[u8]) -> bool {
+    stored.len() > MAX_ITEM_BYTES + MAX_SEAL_BYTES
+}
+
 /// A secret's or config's register, read and checked.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct ItemValue(pub(super) Arc<Item>);
+pub(super) struct ItemValue {
+    /// Without its stored bytes, if it has pieces.
+    pub(super) item: Arc<Item>,
+    pieces: Option<Pieces>,
+}
 
 impl ItemValue {
-    /// Sets the time of the item's last update.
-    pub(super) fn at(self, updated: u64) -> Arc<Item> {
-        let mut item = self.0;
-        Arc::make_mut(&mut item).updated = updated;
-        item
+    pub(super) fn is_large(&self) -> bool {
+        self.pieces.is_some()
+    }
+
+    /// The whole item, with the time of its last update; `None` while a piece is missing.
+    pub(super) fn item(
+        self,
+        all: &impl Registers,
+        voids: &Voids,
+        key: (ItemKind, &ItemKey),
+        updated: u64,
+    ) -> Option<Arc<Item>> {
+        let mut item = Arc::unwrap_or_clone(self.item);
+        if let Some(pieces) = self.pieces {
+            item.stored = pieces.join(all, voids, key)?;
+        }
+        Some(Arc::new(Item { updated, ..item }))
     }
 }
 
@@ -164,8 +193,16 @@ impl Value for ItemValue {
                 .map(Bytes::from)
                 .map_err(|e| format!("it is no base 64: {e}"))
         };
-        let content = decode(&stored.content)?;
-        if content.len() > MAX_ITEM_BYTES + MAX_SEAL_BYTES {
+        let content = match (&stored.content, stored.pieces) {
+            (Some(content), None) => decode(content)?,
+            (None, Some(pieces)) if pieces.count <= MAX_PIECES => Bytes::new(),
+            _ => {
+                return Err(format!(
+                    "it needs either content or up to {MAX_PIECES} pieces"
+                ));
+            }
+        };
+        if is_large(&content) {
             return Err(format!("its content takes {} bytes", content.len()));
         }
         if stored.boxes.len() > MAX_SECRET_BOXES {
@@ -181,13 +218,17 @@ impl Value for ItemValue {
             boxes.insert(node, sealed);
         }
         check_labels(stored.labels.iter()).map_err(|fault| fault.to_string())?;
-        Ok(Self(Arc::new(Item {
+        let item = Arc::new(Item {
             version: stored.version,
-            content: ContentId::of(&content),
+            content: stored
+                .pieces
+                .map_or_else(|| ContentId::of(&content), |all| all.content),
             stored: content,
             boxes,
             labels: stored.labels,
             updated: 0,
-        })))
+        });
+        let pieces = stored.pieces;
+        Ok(Self { item, pieces })
     }
 }

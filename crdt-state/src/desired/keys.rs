@@ -10,9 +10,10 @@
 //! | `noderev/<id>/<aspect>/<counter>-<actor>` | an immutable version of that aspect |
 //! | `secret/<namespace>/<name>` | a secret, sealed |
 //! | `config/<namespace>/<name>` | a config |
+//! | either with the name `dunlin.piece.<hash>.<number>` | [a piece](super::pieces) of a large one |
 //! | `quota/<namespace>` | the limit on the total reservations of a namespace |
 //! | `rebalancing` | whether replicas are moved to balance the nodes |
-//! | these four with `/<counter>-<actor>` | an immutable version |
+//! | each of these with `/<counter>-<actor>` | an immutable version |
 //! | `trust/revoked/<key>` | an admin's order: this key was removed |
 //! | `trust/lowered/<key>/<counter>-<actor>` | an admin's order: the role of this key has ended |
 //! | `trust/kept/<key>/<counter>-<actor>/<part>` | that key's earlier writes and grants, by the order's stamp |
@@ -31,6 +32,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::pieces::is_piece;
 use super::register::{Actor, Stamp};
 use crate::model::{ItemKey, ItemKind, NodeId, RunId, ServiceKey, check_label};
 use dunlin_trust::{KeyringOrder, PublicKey, Role};
@@ -250,6 +252,7 @@ impl Key {
             Self::Node(node, aspect) | Self::NodeRevision(node, aspect, _) => {
                 Some(Self::NodeRevision(*node, *aspect, stamp))
             }
+            Self::Item(_, item) if is_piece(item) => None,
             Self::Item(kind, item) | Self::ItemRevision(kind, item, _) => {
                 Some(Self::ItemRevision(*kind, item.clone(), stamp))
             }

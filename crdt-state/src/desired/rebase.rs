@@ -14,6 +14,7 @@ use super::concurrent;
 use super::document::{Document, DocumentId, MAX_CHANGE_BYTES, MAX_REVISIONS};
 use super::engine::{Engine, Limits, Registers};
 use super::keys::{Aspect, FORMAT_KEY, Key, TrustKey};
+use super::pieces::{self, COMPACT_AT_PIECES};
 use super::refused::Refused;
 use super::register::{Register, Stamp, newest};
 use super::remote::MAX_COUNTER_LEAP;
@@ -72,8 +73,8 @@ pub struct Adopted {
 
 impl Document {
     /// Whether [`Self::compact`] is due. It is due at `at` changes, or later if there are so many registers that the
-    /// whole document is expensive to send. It is also due when there are many void records, which only a compaction
-    /// drops.
+    /// whole document is expensive to send. It is also due when there are many void records or pieces of large items,
+    /// which only a compaction drops.
     pub fn should_compact(&self, at: usize) -> bool {
         let changes = self.change_count();
         let is_long = changes >= at && changes >= self.engine.len() / REGISTERS_A_CHANGE;
@@ -82,7 +83,10 @@ impl Document {
         let new_keyrings = keyrings
             .filter(|order| Some(**order) > self.compacted_keyring)
             .count();
-        is_long || self.table.void_records() >= MAX_VOID_RECORDS || new_keyrings > 2 * KEPT_KEYRINGS
+        is_long
+            || self.table.written_pieces() > COMPACT_AT_PIECES
+            || self.table.void_records() >= MAX_VOID_RECORDS
+            || new_keyrings > 2 * KEPT_KEYRINGS
     }
 
     /// Replaces the document by one of the next epoch that holds only the newest registers.
@@ -257,6 +261,7 @@ fn without_old(mut registers: BTreeMap<String, Chosen>, voids: &Voids) -> BTreeM
     );
     removals.sort_by_key(|(_, chosen)| chosen.stamp());
     let mut registers = without_surplus(registers, newest_time);
+    pieces::drop_unused(&mut registers);
     registers.extend(removals.into_iter().rev().take(MAX_OLD_REMOVALS));
     registers
 }

@@ -222,6 +222,15 @@ pub enum Rejection {
     /// The cluster has too many secrets or configs.
     #[error("the cluster would have more than {max} {kind}s; remove some first")]
     TooManyItems { kind: ItemKind, max: usize },
+    /// The cluster's large secrets and configs would take too many bytes.
+    #[error(
+        "there is no room for {kind} '{item}': all secrets and configs above 32 KiB may take {} MiB together; remove some, or put the content into an image", max >> 20
+    )]
+    NoRoomForItem {
+        kind: ItemKind,
+        item: ItemKey,
+        max: usize,
+    },
     /// The node's disk refused the change.
     #[error(
         "this node's disk refused the change ({reason}); nothing has changed: free some space, or ask another node"

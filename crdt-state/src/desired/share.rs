@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use super::keys::{Key, TrustKey};
+use super::pieces;
 use super::rebase::registers;
 use super::register::{Register, Stamp};
 use super::rules::author;
@@ -273,6 +274,10 @@ fn audience(key: Key, register: &Register, desired: &Desired) -> Option<Audience
         Key::Item(_, item) if item.namespace().contains(INSTANCE_MARK) => {
             Audience::Namespace(item.namespace().to_owned())
         }
+        Key::Item(kind, item) if pieces::is_piece(&item) => Audience::Item(
+            kind,
+            pieces::owner(&desired.items, (kind, &item), register)?,
+        ),
         Key::Item(kind, item) => {
             let is_log_target = LogTarget::is(&item, &desired.items.of(kind).get(&item)?.labels);
             let is_rule = kind == ItemKind::Config && item.name().starts_with(ALERT_RULE_PREFIX);

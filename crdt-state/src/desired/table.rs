@@ -18,6 +18,7 @@ use super::document::MAX_REVISIONS;
 use super::engine::Registers;
 use super::items::ItemValue;
 use super::keys::{Aspect, FORMAT_KEY, Key, NodeAspect};
+use super::pieces::is_piece;
 use super::rebase::differences;
 use super::register::{Register, Stamp, newest};
 use super::rules::Voids;
@@ -49,6 +50,8 @@ pub(super) struct Table {
     voids: Voids,
     /// Number of void trust records that are still in the document.
     void_records: usize,
+    /// Pieces of large items that have been written since the document was read.
+    written_pieces: usize,
     /// Registers that are not used, with the reason.
     invalid: BTreeMap<String, String>,
     /// The greatest stamp counter anywhere in the document, losers and revisions included.
@@ -65,6 +68,7 @@ impl Table {
             ..Self::default()
         };
         table.refresh_keys(all, all.keys());
+        table.written_pieces = 0;
         let (trust, void) = TrustRecords::read(all, &table.voids);
         table.void_records = void;
         Arc::make_mut(&mut table.desired).trust = Arc::new(trust);
@@ -118,6 +122,10 @@ impl Table {
     /// Number of membership records that are ignored.
     pub(super) fn void_records(&self) -> usize {
         self.void_records
+    }
+
+    pub(super) fn written_pieces(&self) -> usize {
+        self.written_pieces
     }
 
     pub(super) fn next_counter(&self) -> u64 {
@@ -184,6 +192,9 @@ impl Table {
         for text in keys {
             match Key::parse(&text) {
                 Some(Key::Trust(_)) | None => self.refresh_foreign(all, text),
+                Some(Key::Item(_, item) | Key::ItemRevision(_, item, _)) if is_piece(&item) => {
+                    items.extend(self.refresh_piece(all, text, &item));
+                }
                 Some(key) => {
                     // A stored version may be newer than the current register, or replace an invalid one.
                     if let Some(stamp) = key.stamp() {
@@ -242,6 +253,22 @@ impl Table {
             self.derive_vips(&numbered, &mut changes);
         }
         changes
+    }
+
+    /// Returns the items that may have waited for the piece: a leaf gets its registers one by one.
+    fn refresh_piece(
+        &mut self,
+        all: &impl Registers,
+        text: String,
+        piece: &ItemKey,
+    ) -> Vec<(ItemKind, ItemKey)> {
+        self.refresh_foreign(all, text);
+        self.written_pieces += 1;
+        let waiting = self.items.iter().filter(|((_, item), cell)| {
+            item.namespace() == piece.namespace()
+                && cell.value.as_ref().is_some_and(ItemValue::is_large)
+        });
+        waiting.map(|(key, _)| key.clone()).collect()
     }
 
     /// Reads only the stamps of keys from newer releases, so that local stamps stay greater.

@@ -82,12 +82,15 @@ impl Document {
 
     fn removed_item(&self, kind: ItemKind, item: &ItemKey) -> Option<RemovedItem> {
         let cell: Cell<ItemValue> = self.last(&Key::Item(kind, item.clone()))?;
+        let whole = cell
+            .value?
+            .item(&self.engine, self.table.voids(), (kind, item), cell.time)?;
         let Item {
             stored,
             boxes,
             labels,
             ..
-        } = Item::clone(&cell.value?.0);
+        } = Item::clone(&whole);
         Some(RemovedItem {
             kind,
             item: item.clone(),

@@ -107,7 +107,9 @@ fn rejection_code(rejection: &Rejection) -> ErrorCode {
         Rejection::OverQuota { .. } | Rejection::VotersInUse(_) => ErrorCode::Refused,
         Rejection::OverShare { .. } => ErrorCode::Refused,
         Rejection::BadNamespace(_) | Rejection::BadWindow { .. } => ErrorCode::BadRequest,
-        Rejection::ItemInUse { .. } | Rejection::TooManyItems { .. } => ErrorCode::Refused,
+        Rejection::ItemInUse { .. }
+        | Rejection::TooManyItems { .. }
+        | Rejection::NoRoomForItem { .. } => ErrorCode::Refused,
         Rejection::TooManyServices { .. }
         | Rejection::GlobalHasNoScale(_)
         | Rejection::BadGroup { .. }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use dunlin_state::model::{FileMount, ItemKey, ItemKind, MAX_ITEM_BYTES, is_file_name};
+use dunlin_state::model::{FileMount, ItemKey, ItemKind, MAX_LARGE_ITEM_BYTES, is_file_name};
 
 use super::layers::get;
 use super::read::View;
@@ -139,9 +139,9 @@ fn one(
     if read
         .value
         .as_ref()
-        .is_some_and(|v| v.len() > MAX_ITEM_BYTES)
+        .is_some_and(|v| v.len() > MAX_LARGE_ITEM_BYTES)
     {
-        let limit = MAX_ITEM_BYTES / 1024;
+        let limit = MAX_LARGE_ITEM_BYTES / 1024;
         let text = format!("the {kind} '{key}' has more than {limit} KiB");
         report.error(view.key_at, &view.path, text);
         read.value = None;

@@ -9,7 +9,9 @@ use dunlin_base::handle::EngineHandle;
 use dunlin_core::admission::forbidden_by;
 use dunlin_core::engine::Engine;
 use dunlin_runtime::SecretVault;
-use dunlin_state::desired::{Command, Desired, MAX_COMMANDS, NewItem, Setting, TrustCommand};
+use dunlin_state::desired::{
+    Command, Desired, MAX_CHANGE_BYTES, MAX_COMMANDS, NewItem, Setting, TrustCommand,
+};
 use dunlin_state::model::{
     BACKUP_TARGETS, Failover, ImagePolicy, ItemKey, ItemKind, Plugin, Rebalancing, ServiceSpec,
     Standby,
@@ -256,7 +258,15 @@ pub(crate) async fn propose(
     caller: &Caller,
 ) -> Result<(), ErrorBody> {
     while !commands.is_empty() {
-        let rest = commands.split_off(commands.len().min(MAX_COMMANDS));
+        // A small item is written twice, and a large one fills a change.
+        let mut bytes = 0;
+        let fitting = commands.iter().take(MAX_COMMANDS).take_while(|command| {
+            if let Command::PutItem { new, .. } = command {
+                bytes += new.stored.len();
+            }
+            bytes <= MAX_CHANGE_BYTES / 8
+        });
+        let rest = commands.split_off(fitting.count().max(1));
         let proposed = engine.propose(caller, commands).await;
         proposed.map_err(|error| dunlin_base::Failure::from(error).0)?;
         commands = rest;

@@ -68,7 +68,10 @@ pub(crate) fn place(
     if !project.services.iter().any(is_bound) {
         return Ok(Default::default());
     }
-    let directory = project.origin.directory.clone();
+    let (directory, facts) = (
+        project.origin.directory.clone(),
+        &carry::within_limits(facts, snapshot),
+    );
     let own = facts.own(directory.as_deref());
     let is_own = |mount: &VolumeMount| {
         own.iter()

@@ -42,7 +42,7 @@ pub struct Facts {
 pub enum OnDisk {
     Missing,
     EmptyFolder,
-    /// A regular file of at most [`MAX_ITEM_BYTES`](dunlin_state::model::MAX_ITEM_BYTES), which can be read.
+    /// A regular file of at most [`MAX_LARGE_ITEM_BYTES`](dunlin_state::model::MAX_LARGE_ITEM_BYTES), which can be read.
     File(RegularFile),
     /// A regular file that is larger, or cannot be read.
     LargeFile,

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use data_encoding::BASE64;
 use dunlin_compose::ProjectItem;
 use dunlin_state::model::{
-    EntryValue, ItemKey, ItemKind, ItemRef, Keys, MAX_ITEM_BYTES, RegistryLogin, VolumeScope,
+    EntryValue, ItemKey, ItemKind, ItemRef, Keys, MAX_LARGE_ITEM_BYTES, RegistryLogin, VolumeScope,
     registry,
 };
 
@@ -62,7 +62,7 @@ pub(crate) fn read_all(
                 format!(
                     "{} takes more than {} KiB, even compressed",
                     object.root.path,
-                    MAX_ITEM_BYTES >> 10
+                    MAX_LARGE_ITEM_BYTES >> 10
                 ),
                 "split it, or put its files into an image",
             ),

@@ -13,7 +13,7 @@ use dunlin_core::git;
 use dunlin_deploy::PROJECT_LABEL;
 use dunlin_state::desired::{Command, Item, NewItem, Rejection, items_of, mounted_items};
 use dunlin_state::model::{
-    ItemKey, ItemKind, Keys, MAX_ITEM_BYTES, NodeId, ProjectFiles, ProjectKey, ServiceKey,
+    ItemKey, ItemKind, Keys, MAX_LARGE_ITEM_BYTES, NodeId, ProjectFiles, ProjectKey, ServiceKey,
 };
 use tokio::time::{Instant, sleep};
 
@@ -310,7 +310,7 @@ pub(crate) fn value_of(
     })?;
     let most = match (kind, ProjectFiles::project(item)) {
         (ItemKind::Secret, Some(_)) => dunlin_deploy::Kept::MAX_PACKED,
-        _ => MAX_ITEM_BYTES,
+        _ => MAX_LARGE_ITEM_BYTES,
     };
     if value.len() > most {
         let text = format!(

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use dunlin_compose::{Disk, Files as _, Project, RegularFile};
 use dunlin_deploy::{Facts, OnDisk};
-use dunlin_state::model::{MAX_ITEM_BYTES, is_system_path};
+use dunlin_state::model::{MAX_LARGE_ITEM_BYTES, is_system_path};
 
 use crate::context::Context;
 use crate::environment::compose_home;
@@ -34,14 +34,14 @@ fn on_disk(path: &Path) -> OnDisk {
     if metadata.is_dir() {
         return folder(path);
     }
-    let is_small = metadata.is_file() && metadata.len() <= MAX_ITEM_BYTES as u64;
+    let is_small = metadata.is_file() && metadata.len() <= MAX_LARGE_ITEM_BYTES as u64;
     let bytes = is_small.then(|| Disk.read_bytes(path).ok()).flatten();
     // Windows does not mark programs, and a mounted script must be able to run.
     let is_script = bytes.as_ref().is_some_and(|bytes| bytes.starts_with(b"#!"));
     let guess = if is_script { 0o755 } else { 0o644 };
     let (mode, uid, gid) = dunlin_files::modes::of(&metadata).unwrap_or((guess, 0, 0));
     match bytes {
-        Some(bytes) if bytes.len() <= MAX_ITEM_BYTES => OnDisk::File(RegularFile {
+        Some(bytes) if bytes.len() <= MAX_LARGE_ITEM_BYTES => OnDisk::File(RegularFile {
             bytes,
             mode: mode & 0o777,
             uid,

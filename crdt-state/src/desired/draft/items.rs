@@ -5,15 +5,16 @@ use std::sync::Arc;
 
 use super::{Draft, json};
 use crate::desired::items::{
-    Item, MAX_ITEMS, MAX_SECRET_BOXES, NewItem, StoredItem, mounted_items,
+    Item, MAX_ITEMS, MAX_SECRET_BOXES, NewItem, StoredItem, is_large, mounted_items,
 };
 use crate::desired::keys::Key;
+use crate::desired::pieces::{MAX_TOTAL_BYTES, is_piece};
 use crate::desired::rejection::Rejection;
 use crate::desired::snapshot::Service;
 use crate::desired::validate::check_labels;
 use crate::desired::variables::VariableKeys;
 use crate::model::INSTANCE_MARK;
-use crate::model::{ContentId, ItemKey, ItemKind, MAX_ITEM_BYTES, ServiceKey};
+use crate::model::{ContentId, ItemKey, ItemKind, MAX_LARGE_ITEM_BYTES, ServiceKey};
 
 /// Secrets, and configs, that sites have for themselves: a few for each of a thousand sites.
 const MAX_SITE_ITEMS: usize = 4_000;
@@ -40,7 +41,7 @@ impl Draft {
         }
         // The user-visible size excludes the overhead of sealing a secret.
         let bytes = new.stored.len().saturating_sub(seal_bytes(kind));
-        let max = MAX_ITEM_BYTES;
+        let max = MAX_LARGE_ITEM_BYTES;
         if bytes > max {
             let item = item();
             return Err(Rejection::ItemTooLarge {
@@ -76,6 +77,7 @@ impl Draft {
             .take(MAX_SECRET_BOXES)
             .collect();
         let stored = StoredItem::new(version, &new.stored, &boxes, labels.clone());
+        self.put_pieces((kind, key), &stored, &new.stored)?;
         self.writes.insert(Key::Item(kind, item()), json(&stored));
         let item = Item {
             version,
@@ -87,6 +89,37 @@ impl Draft {
         };
         let items = Arc::make_mut(&mut self.desired.items).of_mut(kind);
         items.insert(key.clone(), Arc::new(item));
+        Ok(())
+    }
+
+    fn put_pieces(
+        &mut self,
+        (kind, key): (ItemKind, &ItemKey),
+        register: &StoredItem,
+        stored: &[u8],
+    ) -> Result<(), Rejection> {
+        if is_piece(key) {
+            return Err(Rejection::Forbidden(format!(
+                "the name of {kind} '{key}' is reserved; choose another"
+            )));
+        }
+        let Some(pieces) = register.pieces else {
+            return Ok(());
+        };
+        let all = ItemKind::ALL.into_iter().flat_map(|of| {
+            let items = self.desired.items.of(of).iter();
+            items.filter(move |(other, item)| (of, *other) != (kind, key) && is_large(&item.stored))
+        });
+        if all.map(|(_, item)| item.stored.len()).sum::<usize>() + stored.len() > MAX_TOTAL_BYTES {
+            return Err(Rejection::NoRoomForItem {
+                kind,
+                item: key.clone(),
+                max: MAX_TOTAL_BYTES,
+            });
+        }
+        for (key, piece) in pieces.cut(kind, key, stored) {
+            self.writes.insert(key, json(&piece));
+        }
         Ok(())
     }
 

@@ -88,14 +88,15 @@ impl Table {
             .get(&(kind, item.clone()))
             .and_then(|cell| cell.value.as_ref());
         let is_files = ProjectFiles::project(item).is_some();
-        if is_files && current.is_some_and(|current| !has_objects(&current.0)) {
+        if is_files && current.is_some_and(|current| !has_objects(&current.item)) {
             return Vec::new();
         }
         let cells = self.concurrent_cells::<ItemValue>(all, &Key::Item(kind, item.clone()));
         let items = cells
             .into_iter()
-            .filter_map(|cell| Some(cell.value?.at(cell.time)));
-        let differs = |other: &Arc<Item>| current.is_some_and(|own| own.0.content != other.content);
+            .filter_map(|cell| cell.value?.item(all, &self.voids, (kind, item), cell.time));
+        let differs =
+            |other: &Arc<Item>| current.is_some_and(|own| own.item.content != other.content);
         match is_files {
             true => items.filter(has_objects).collect(),
             false => items.filter(differs).collect(),

@@ -95,7 +95,11 @@ impl Table {
         changes: &mut Vec<DesiredChange>,
     ) {
         let cell = self.items.get(&(kind, key.clone()));
-        let new = cell.and_then(|cell| Some(cell.value.clone()?.at(cell.time)));
+        let new = cell.and_then(|cell| {
+            cell.value
+                .clone()?
+                .item(all, &self.voids, (kind, &key), cell.time)
+        });
         let others = Some(self.concurrent_items(all, kind, &key)).filter(|all| !all.is_empty());
         // A removal does not take objects that its writer has not seen.
         let new = new.or_else(|| others.as_ref()?.first().cloned());

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::*;
 use crate::desired::engine::Engine;
-use crate::model::{FileMount, ItemKey, ItemKind, MAX_ITEM_BYTES};
+use crate::model::{FileMount, ItemKey, ItemKind, MAX_LARGE_ITEM_BYTES};
 
 fn item(name: &str) -> ItemKey {
     name.parse().unwrap()
@@ -94,13 +94,13 @@ fn what_makes_no_sense_is_refused_with_the_reason() {
     let mut document = Document::new(actor(1));
     write(&mut document, put(ItemKind::Secret, "pw", b"one"), 1);
     write(&mut document, deploy("web", mounting("pw", "")), 2);
-    let large = vec![7; MAX_ITEM_BYTES + dunlin_trust::SECRET_OVERHEAD + 1];
+    let large = vec![7; MAX_LARGE_ITEM_BYTES + dunlin_trust::SECRET_OVERHEAD + 1];
     let table = [
         (put_if(false, "pw", b"two"), "exists already"),
         (put_if(true, "other", b"two"), "no secret is named"),
         (drop_item("other"), "no secret is named"),
         (drop_item("pw"), "is used by service 'default/web'"),
-        (put(ItemKind::Secret, "pw", &large), "takes 32769 bytes"),
+        (put(ItemKind::Secret, "pw", &large), "takes 512001 bytes"),
     ];
     for (command, expected) in table {
         let refused = document.propose(&[command], "ada", at(9)).unwrap_err();
@@ -250,4 +250,86 @@ fn the_losing_value_of_a_secret_outlives_compactions_until_a_write_has_seen_it()
     assert_eq!(values(&a), [b"one"]);
     write(&mut b, drop_item("shop/pw"), 4);
     assert!(values(&b).is_empty());
+}
+
+/// Content that no compression shortens.
+fn noise(seed: u8, bytes: usize) -> Vec<u8> {
+    let mut content = vec![0; bytes];
+    blake3::Hasher::new()
+        .update(&[seed])
+        .finalize_xof()
+        .fill(&mut content);
+    content
+}
+
+fn stored(document: &Document, name: &str) -> Option<Bytes> {
+    let items = &document.snapshot().items;
+    Some(items.configs.get(&item(name))?.stored.clone())
+}
+
+#[test]
+fn a_large_item_fits_one_change_and_outlives_compactions_and_its_removal() {
+    let (mut a, mut b) = (Document::new(actor(1)), Document::new(actor(2)));
+    for seed in 0..12 {
+        let content = noise(seed, MAX_LARGE_ITEM_BYTES);
+        let change = write(&mut a, put(ItemKind::Config, "ini", &content), seed.into());
+        assert!(change.len() <= MAX_CHANGE_BYTES);
+        if a.should_compact(COMPACT_AT) {
+            a.compact().unwrap();
+        }
+        assert!(a.save().len() < 3 << 20, "replaced content stays");
+        sync(&mut a, &mut b);
+        assert!(stored(&b, "ini").unwrap() == content);
+        assert_eq!(b.snapshot().items.configs.len(), 1, "pieces are no items");
+    }
+    assert_reads_the_same_from_disk(&b);
+    let (kind, item) = (ItemKind::Config, item("ini"));
+    write(&mut a, Command::RemoveItem { kind, item }, 20);
+    a.compact().unwrap();
+    assert!(a.removed().items[0].new.stored == noise(11, MAX_LARGE_ITEM_BYTES));
+}
+
+#[test]
+fn large_items_never_outgrow_the_document_that_a_node_can_receive() {
+    let mut document = Document::new(actor(1));
+    let large = |seed| {
+        put(
+            ItemKind::Config,
+            &format!("c{seed}"),
+            &noise(seed, MAX_LARGE_ITEM_BYTES),
+        )
+    };
+    for seed in 0..20 {
+        write(&mut document, large(seed), seed.into());
+        if seed < 14 {
+            let (kind, item) = (ItemKind::Config, item(&format!("c{seed}")));
+            write(
+                &mut document,
+                Command::RemoveItem { kind, item },
+                seed.into(),
+            );
+        }
+        if document.should_compact(COMPACT_AT) {
+            document.compact().unwrap();
+        }
+        assert!(document.save().len() < 7 << 20, "{seed}");
+    }
+    let refusal = check_commands(&document.snapshot(), &[large(20)]).unwrap_err();
+    assert!(refusal.to_string().contains("3 MiB together"), "{refusal}");
+}
+
+#[test]
+fn a_leaf_gets_a_large_item_once_it_has_all_pieces() {
+    let (mut hub, mut leaf) = (Document::new(actor(1)), Document::new(actor(2)));
+    let content = noise(0, 100_000);
+    write(&mut hub, put(ItemKind::Config, "ca", &content), 1);
+    let mut keys = hub.engine.keys();
+    keys.retain(|key| key == "config/default/ca" || key.contains("piece"));
+    for key in keys {
+        assert_eq!(stored(&leaf, "ca"), None);
+        let register = Signed::from([(key.clone(), hub.engine.values(&key).remove(0))]);
+        let change = leaf.prepare_import(&register, 2).unwrap().unwrap();
+        feed(&mut leaf, &[change]);
+    }
+    assert!(stored(&leaf, "ca").unwrap() == content);
 }

@@ -42,7 +42,7 @@ pub const INCLUDE: Section = Section {
 pub const TOP_SECRET: Section = Section {
     path: "secrets.<name>",
     keys: &[
-        yes("file", "at most 32 KiB, text or not"),
+        yes("file", "at most 500 KiB, text or not"),
         yes("environment", ""),
         yes(
             "external",
@@ -59,7 +59,7 @@ pub const TOP_SECRET: Section = Section {
 pub const TOP_CONFIG: Section = Section {
     path: "configs.<name>",
     keys: &[
-        yes("file", "at most 32 KiB, text or not"),
+        yes("file", "at most 500 KiB, text or not"),
         yes("environment", ""),
         yes("content", ""),
         yes(

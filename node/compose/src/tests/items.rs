@@ -1,6 +1,6 @@
 //! `secrets` and `configs`.
 
-use dunlin_state::model::{FileMount, ItemKind, MAX_ITEM_BYTES};
+use dunlin_state::model::{FileMount, ItemKind, MAX_LARGE_ITEM_BYTES};
 
 use super::{good, parse_with, shown};
 
@@ -92,7 +92,7 @@ configs: {cfg: {external: true}}
 // docs/operate/security.md: path traversal
 #[test]
 fn reports_faults_without_any_content() {
-    let large = "x".repeat(MAX_ITEM_BYTES + 1);
+    let large = "x".repeat(MAX_LARGE_ITEM_BYTES + 1);
     let files = [("/srv/shop/large", large.as_str())];
     let secret = |lines: &str| format!("services: {{web: {{image: a}}}}\nsecrets: {{{lines}}}\n");
     let service = |lines: &str| {
@@ -107,7 +107,7 @@ fn reports_faults_without_any_content() {
             secret("pw: {file: missing}"),
             "cannot read /srv/shop/missing",
         ),
-        (secret("pw: {file: large}"), "has more than 32 KiB"),
+        (secret("pw: {file: large}"), "has more than 500 KiB"),
         (secret("pw: {environment: NOT_SET}"), "NOT_SET is not set"),
         (
             secret("pw: {external: true, file: large}"),

@@ -1,7 +1,7 @@
 //! Checks and completes a user's commands with what only the engine knows, before they are written.
 
 use dunlin_gossip::replication;
-use dunlin_state::desired::{Command, MAX_COMMANDS, Rejection, RolloutChange};
+use dunlin_state::desired::{Command, MAX_COMMANDS, Rejection, RolloutChange, is_large};
 use dunlin_state::model::Feature;
 
 use super::Engine;
@@ -20,6 +20,15 @@ impl Engine {
         if let Some(what) = commands.iter().find_map(queues::needs_release)
             && let Some(node) = self.node_without(Feature::Queues)
         {
+            let result = Err(Rejection::EarlierRelease { node, what });
+            return out.push(Effect::Proposed { id, result });
+        }
+        if commands
+            .iter()
+            .any(|one| matches!(one, Command::PutItem { new, .. } if is_large(&new.stored)))
+            && let Some(node) = self.node_without(Feature::LargeItems)
+        {
+            let what = "secrets and configs of more than 32 KiB";
             let result = Err(Rejection::EarlierRelease { node, what });
             return out.push(Effect::Proposed { id, result });
         }

@@ -10,8 +10,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use dunlin_api::Snapshot;
 use dunlin_compose::{ProjectItem, RegularFile, is_named_like_secret};
 use dunlin_state::model::{
-    ContainerOptions, ContentId, FileMount, ItemKey, ItemKind, MountOptions, RuntimeKind,
-    ServiceKey, ServiceSpec, VolumeMount, is_file_name,
+    ContainerOptions, ContentId, Feature, FileMount, ItemKey, ItemKind, MAX_ITEM_BYTES,
+    MountOptions, RuntimeKind, ServiceKey, ServiceSpec, VolumeMount, is_file_name,
 };
 
 use crate::{Facts, OnDisk, Refusal};
@@ -34,6 +34,28 @@ pub(super) fn file<'f>(
         return None;
     };
     (container && mount.read_only && has_room(spec, &mount.target)).then_some(file)
+}
+
+/// The facts without the content of files that earlier releases did not upload, if a node has such a release. A deployed
+/// service keeps the mount of such a file too, because a config would restart it.
+pub(super) fn within_limits(facts: &Facts, snapshot: &Snapshot) -> Facts {
+    let is_supported = snapshot
+        .nodes
+        .iter()
+        .all(|node| node.facts.show(Feature::LargeItems));
+    let mut facts = facts.clone();
+    for (path, found) in &mut facts.paths {
+        let mut mounts = snapshot
+            .services
+            .iter()
+            .flat_map(|known| &known.spec.volumes);
+        if matches!(found, OnDisk::File(file) if file.bytes.len() > MAX_ITEM_BYTES)
+            && (!is_supported || mounts.any(|mount| mount.source == *path && mount.read_only))
+        {
+            *found = OnDisk::LargeFile;
+        }
+    }
+    facts
 }
 
 /// Whether `target` is valid for a config and does not collide with the service's other configs and secrets.

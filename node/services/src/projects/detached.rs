@@ -9,7 +9,7 @@ use dunlin_compose::{
 };
 use dunlin_deploy::{Editable, Facts, Kept, OnDisk};
 use dunlin_kubernetes::are_manifests;
-use dunlin_state::model::{MAX_ITEM_BYTES, ProjectKey, VolumeMount, is_file_name};
+use dunlin_state::model::{MAX_LARGE_ITEM_BYTES, ProjectKey, VolumeMount, is_file_name};
 
 use super::sent::{self, NOWHERE};
 
@@ -261,8 +261,8 @@ pub(super) fn check_mounts(
             let name = kept.name_of(Path::new(&mount.source));
             if let Some(Packed::File(file)) = files.get(Path::new(&mount.source)) {
                 let rule = match mount.target.rsplit('/').next().unwrap_or_default() {
-                    _ if file.bytes.len() > MAX_ITEM_BYTES => {
-                        "a container's file has at most 32 KiB"
+                    _ if file.bytes.len() > MAX_LARGE_ITEM_BYTES => {
+                        "a container's file has at most 500 KiB"
                     }
                     name if !is_file_name(name) => {
                         "its name must begin with a letter or digit, and have only those, '_', '.' and '-'"

@@ -12,7 +12,7 @@ use dunlin_compose::{
 use dunlin_deploy::{Editable, Facts, Kept, OnDisk};
 use dunlin_kubernetes::{Given, Stored};
 use dunlin_runtime::archive::{explain, finish, open};
-use dunlin_state::model::MAX_ITEM_BYTES;
+use dunlin_state::model::MAX_LARGE_ITEM_BYTES;
 use tar::{Entry, EntryType};
 
 use super::detached;
@@ -244,7 +244,9 @@ impl Sent {
             return (is_missing || is_own).then_some(OnDisk::Missing);
         };
         Some(match packed {
-            Packed::File(file) if file.bytes.len() <= MAX_ITEM_BYTES => OnDisk::File(file.clone()),
+            Packed::File(file) if file.bytes.len() <= MAX_LARGE_ITEM_BYTES => {
+                OnDisk::File(file.clone())
+            }
             Packed::File(_) | Packed::TooLarge => OnDisk::LargeFile,
             Packed::Folder => OnDisk::Folder,
             Packed::Other => OnDisk::Other,
