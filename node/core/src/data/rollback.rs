@@ -1,6 +1,7 @@
 //! Chooses the removed or replaced data that `rollback` brings back.
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 
 use dunlin_state::model::{Cause, Choice, CopyKind, KeptData, NodeId, VolumeId, Wanted};
 
@@ -223,6 +224,29 @@ pub fn locally(asked: &KeptData, own: &[KeptData]) -> Vec<(KeptData, Content)> {
         )
     })
     .collect()
+}
+
+/// The data that a restore has replaced in other volumes of the namespace, on any node, when it brought this volume back
+/// to the same moment.
+pub fn restored_with(
+    engine: &Engine,
+    volume: &VolumeId,
+    kept: &[Kept],
+) -> Result<Vec<Kept>, VolumeError> {
+    let moment = |volume: &VolumeId| {
+        let line = history::active(engine, volume).filter(|line| line.cause == Cause::Restore)?;
+        line.ancestors.first()?.at
+    };
+    let Some(own) = moment(volume) else {
+        return Ok(Vec::new());
+    };
+    let others = BTreeSet::from_iter(kept.iter().map(|(_, data)| &data.volume));
+    let others = others.into_iter().filter(|other| {
+        *other != volume && other.namespace() == volume.namespace() && moment(other) == Some(own)
+    });
+    others
+        .filter_map(|other| for_volume(engine, other, None, kept).transpose())
+        .collect()
 }
 
 /// The other volumes of a service that were removed together with the chosen data, one after the other.

@@ -328,7 +328,11 @@ impl Found {
             }
         }
         if let Some(named) = shared.first().filter(|_| self.volume.is_some()) {
-            shared.extend(rollback::removed_with(engine, named, known));
+            let mut others = rollback::removed_with(engine, named, known);
+            if id.is_none() && named.1.kind != CopyKind::Discarded {
+                others.extend(rollback::restored_with(engine, &named.1.volume, known)?);
+            }
+            shared.extend(others);
         }
         Ok([own, shared])
     }
