@@ -254,6 +254,8 @@ fn a_file_is_restored_while_its_services_run_and_a_folder_names_them_all() {
         ],
     );
     assert_eq!(read(&photo), "first");
+    fs::write(one.directory.join("volumes/blog/blog_db/PG_VERSION"), "17").expect("it is written");
+    restore("uploads/photo").expect(6, &["the file of a database"]);
 }
 
 #[test]

@@ -29,7 +29,19 @@ pub(super) fn graft(volume: &Path, path: &Path, new: &Path) -> io::Result<()> {
     moved
 }
 
-/// Whether the path is one file that is no part of an SQLite database, so that replicas may run while it is replaced.
+/// Files that mark the folder of a database server: PostgreSQL, MySQL and MariaDB, MongoDB, Redis, LevelDB and its kin.
+const OF_SERVERS: [&str; 8] = [
+    "PG_VERSION",
+    "ibdata1",
+    "aria_log_control",
+    "WiredTiger",
+    "dump.rdb",
+    "appendonlydir",
+    "appendonly.aof",
+    "CURRENT",
+];
+
+/// Whether the path is one file that is no part of a database, so that replicas may run while it is replaced.
 pub(super) fn is_single_file(volume: &Path, path: &Path, new: &Path) -> bool {
     let Some(name) = names(path).next_back() else {
         return false;
@@ -37,19 +49,34 @@ pub(super) fn is_single_file(volume: &Path, path: &Path, new: &Path) -> bool {
     let parent = |root: &Path| {
         let mut above = names(path);
         above.next_back();
-        let root = openat(CWD, root, FOLDER, Mode::empty()).ok()?;
-        above
-            .try_fold(root, |folder, name| {
-                openat(&folder, name, FOLDER, Mode::empty())
-            })
-            .ok()
+        let mut folders = Vec::from_iter(openat(CWD, root, FOLDER, Mode::empty()).ok());
+        for name in above {
+            let inner = folders
+                .last()
+                .and_then(|outer| openat(outer, name, FOLDER, Mode::empty()).ok());
+            match inner {
+                Some(inner) => folders.push(inner),
+                None => return (None, is_of_server(&folders)),
+            }
+        }
+        let is_of_server = is_of_server(&folders);
+        (folders.pop(), is_of_server)
     };
+    let ((present, is_used), (saved, was_used)) = (parent(volume), parent(new));
     let is_plain = |folder: &OwnedFd| is_file(folder, name) && !is_database(folder, name);
     let is_missing = |folder: &OwnedFd| statat(folder, name, AtFlags::SYMLINK_NOFOLLOW).is_err();
     let is_log = |ending: &&str| name.as_encoded_bytes().ends_with(ending.as_bytes());
     !SQLITE_LOGS.iter().any(is_log)
-        && parent(new).is_some_and(|folder| is_plain(&folder))
-        && parent(volume).is_none_or(|folder| is_plain(&folder) || is_missing(&folder))
+        && !(is_used || was_used)
+        && saved.is_some_and(|folder| is_plain(&folder))
+        && present.is_none_or(|folder| is_plain(&folder) || is_missing(&folder))
+}
+
+fn is_of_server(folders: &[OwnedFd]) -> bool {
+    let has = |folder, name| statat(folder, name, AtFlags::SYMLINK_NOFOLLOW).is_ok();
+    folders
+        .iter()
+        .any(|folder| OF_SERVERS.into_iter().any(|name| has(folder, name)))
 }
 
 fn names(path: &Path) -> impl DoubleEndedIterator<Item = &OsStr> {
