@@ -32,6 +32,9 @@ pub(crate) const MAX_DEPTH: usize = 128;
 /// Prefix of extended attribute names in archives, as written by GNU tar, bsdtar and Docker.
 const EXTENDED: &str = "SCHILY.xattr.";
 
+/// bsdtar's prefix for the same attributes in base 64. The `tar` crate cannot read a plain value with a line break.
+const ENCODED: &str = "LIBARCHIVE.xattr.";
+
 /// Whether an extended attribute is archived with its file: user attributes, ACLs and file capabilities. All others
 /// belong to the host.
 pub(crate) fn is_kept(name: &str) -> bool {

@@ -9,12 +9,13 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
+use data_encoding::BASE64_NOPAD;
 use rustix::fs::{AtFlags, Dir, FileType, Mode, OFlags, openat, readlinkat, statat};
 use rustix::io::Errno;
 use tar::{Builder, EntryType, Header};
 
 use super::tree::extended;
-use super::{EXTENDED, MAX_DEPTH, build};
+use super::{ENCODED, EXTENDED, MAX_DEPTH, build};
 
 /// Writes everything below `root` as an archive. Returns the number of skipped entries: those that are not files,
 /// directories or symbolic links, such as sockets and devices.
@@ -129,7 +130,16 @@ fn pack_file(builder: &mut Builder<impl Write>, file: &File, path: PathBuf) -> i
 fn pack_extended(builder: &mut Builder<impl Write>, file: &File) -> io::Result<()> {
     let extended = extended(file)?.into_iter();
     let extended: Vec<(String, Vec<u8>)> = extended
-        .map(|(name, value)| (format!("{EXTENDED}{name}"), value))
+        .flat_map(|(name, value)| match value.contains(&b'\n') {
+            true => vec![
+                (
+                    format!("{ENCODED}{name}"),
+                    BASE64_NOPAD.encode(&value).into_bytes(),
+                ),
+                (format!("{EXTENDED}{name}"), value),
+            ],
+            false => vec![(format!("{EXTENDED}{name}"), value)],
+        })
         .collect();
     match extended.is_empty() {
         true => Ok(()),

@@ -268,3 +268,17 @@ fn more_directories_than_fit_in_memory_keep_their_attributes() {
         assert_eq!(fs::read_to_string(path.join("z")).unwrap(), folder);
     }
 }
+
+#[test]
+fn an_attribute_with_a_line_break_comes_back() {
+    let [from, to] = [(); 2].map(|()| tempfile::tempdir_in(env!("CARGO_MANIFEST_DIR")).unwrap());
+    let (file, flags) = (from.path().join("file"), rustix::fs::XattrFlags::empty());
+    std::fs::write(&file, "").unwrap();
+    rustix::fs::setxattr(&file, "user.note", b"one\ntwo", flags).unwrap();
+    let mut archive = Vec::new();
+    pack(from.path(), &mut archive).unwrap();
+    unpack(&archive[..], to.path()).unwrap();
+    let mut value = [0; 7];
+    rustix::fs::getxattr(to.path().join("file"), "user.note", &mut value).unwrap();
+    assert_eq!(&value, b"one\ntwo");
+}

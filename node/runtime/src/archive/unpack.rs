@@ -5,13 +5,14 @@ use std::ffi::OsString;
 use std::io::{self, Read};
 use std::path::{Component, Path};
 
+use data_encoding::BASE64_NOPAD;
 use dunlin_files::archive::HeaderLimit;
 use rustix::fs::Timespec;
 use tar::{Archive, Entry, EntryType};
 use thiserror::Error;
 
 use super::tree::{Attributes, Tree};
-use super::{EXTENDED, MAX_DEPTH, explain, finish, is_kept, open};
+use super::{ENCODED, EXTENDED, MAX_DEPTH, explain, finish, is_kept, open};
 
 /// The reason why an archive is rejected. The caller must discard anything already unpacked.
 #[derive(Debug, Error)]
@@ -139,13 +140,17 @@ const fn seconds(tv_sec: i64) -> Timespec {
 
 fn attributes(entry: &mut Entry<'_, impl Read>) -> io::Result<Attributes> {
     let mut extended = Vec::new();
-    // The library cannot parse an attribute with a line break in its value, so such attributes are skipped.
     let extensions = entry.pax_extensions()?.into_iter().flatten();
     for extension in extensions.filter_map(Result::ok) {
-        let name = extension.key().ok().and_then(|k| k.strip_prefix(EXTENDED));
-        if let Some(name) = name.filter(|name| is_kept(name)) {
-            extended.push((name.to_owned(), extension.value_bytes().to_vec()));
-        }
+        let (key, value) = (extension.key().unwrap_or_default(), extension.value_bytes());
+        let found = match key.strip_prefix(ENCODED).filter(|name| !name.contains('%')) {
+            Some(name) => Some(name).zip(BASE64_NOPAD.decode(value).ok()),
+            None => key
+                .strip_prefix(EXTENDED)
+                .map(|name| (name, value.to_vec())),
+        };
+        let kept = found.filter(|(name, _)| is_kept(name));
+        extended.extend(kept.map(|(name, value)| (name.to_owned(), value)));
     }
     let header = entry.header();
     let number = |id: u64| {
