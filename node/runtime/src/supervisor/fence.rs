@@ -11,6 +11,7 @@ use std::process::ExitCode;
 use std::thread::sleep;
 use std::time::Duration;
 
+use rustix::process::{Pid, Signal, kill_process};
 use serde::{Deserialize, Serialize};
 
 use super::freezer::ask;
@@ -70,7 +71,26 @@ pub(super) fn main() -> ExitCode {
     ExitCode::SUCCESS
 }
 
+/// A container outlives an engine that has died or hangs. Engines name its cgroup after its id.
+fn kill_processes(container: &str) {
+    const ID_DIGITS: usize = 64;
+    let all = std::fs::read_dir("/proc").into_iter().flatten().flatten();
+    for entry in all.take_while(|_| container.len() == ID_DIGITS) {
+        let pid = entry
+            .file_name()
+            .to_str()
+            .and_then(|name| Pid::from_raw(name.parse().ok()?));
+        let groups = std::fs::read_to_string(entry.path().join("cgroup")).unwrap_or_default();
+        // Podman's monitor of the container has the id too, and must live to report its end.
+        if let Some(pid) = pid.filter(|_| groups.contains(container) && !groups.contains("conmon"))
+        {
+            let _ended = kill_process(pid, Signal::KILL);
+        }
+    }
+}
+
 fn guard(path: &Path) {
+    let mut is_killed = false;
     while let Ok(record) = read_json::<Record>(path) {
         let left = record.dead_by.left();
         if record.boot != boot_id() {
@@ -78,7 +98,12 @@ fn guard(path: &Path) {
         }
         if !left.is_zero() {
             sleep(left);
-        } else if ask(&record.engine, &record.container, "kill").is_ok() {
+            continue;
+        }
+        if !std::mem::replace(&mut is_killed, true) {
+            kill_processes(&record.container);
+        }
+        if ask(&record.engine, &record.container, "kill").is_ok() {
             break;
         } else {
             sleep(AGAIN);
