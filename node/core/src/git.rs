@@ -14,7 +14,7 @@ use crate::images::rendezvous;
 
 pub use crate::cluster::majority::Majority;
 pub use crate::services::git::{source, sources, state};
-pub use trial::{Trial, goes_back, trial};
+pub use trial::{Trial, goes_back, may_have_migrated, trial};
 
 const MAX_RUNS: usize = 10;
 

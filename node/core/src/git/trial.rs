@@ -1,5 +1,7 @@
 //! Judges a service that a commit has changed.
 
+use std::collections::BTreeSet;
+
 use dunlin_state::desired::Service;
 use dunlin_state::model::{self, Claim, FailureAction, Phase, ServiceKey};
 
@@ -54,6 +56,25 @@ fn keeps_crashing(claim: &Claim) -> bool {
         || restarts >= MAX_RESTARTS
             && claim.phase == Phase::BackOff
             && claim.trial != model::Trial::Proven
+}
+
+/// A service among those that a commit has changed whose data it may have migrated. The earlier version could damage
+/// that data, unless a backup has come before the commit or the file asks for the rollback.
+pub fn may_have_migrated<'a>(
+    engine: &Engine,
+    changed: &'a BTreeSet<ServiceKey>,
+) -> Option<&'a ServiceKey> {
+    changed.iter().find(|key| {
+        engine.desired().services.get(key).is_some_and(|service| {
+            let spec = &service.spec;
+            let has_data = spec.may_migrate_data() || engine.cluster().atlas().has_unnamed(key);
+            has_data
+                && service.rollout.previous.is_some()
+                && !service.rollout.is_rollback
+                && !spec.policy.backup_before_update
+                && spec.update.failure_action != FailureAction::Rollback
+        })
+    })
 }
 
 /// Whether the failure of this service takes its project back.

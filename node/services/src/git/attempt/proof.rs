@@ -227,7 +227,18 @@ impl Attempt<'_> {
                 self.explain(key, &why).await?,
             ),
         };
-        if goes_back {
+        let changed = BTreeSet::from_iter(
+            written
+                .into_keys()
+                .filter(|_| goes_back && phase == GitPhase::Failed),
+        );
+        let migrated = move |engine: &Engine| git::may_have_migrated(engine, &changed).cloned();
+        if let Some(key) = self.context.engine.ask(migrated).await? {
+            let project = &self.source.project;
+            text += &format!(
+                "; it is not rolled back, because {key} may have migrated its data: push a fix, or run `dunlin project rollback {project}`"
+            );
+        } else if goes_back {
             text += &match self.go_back(state).await {
                 Ok(()) => format!(
                     "; the project is rolled back{}",
