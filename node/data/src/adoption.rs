@@ -172,7 +172,7 @@ pub async fn perform(context: &Data, caller: &Caller, order: &Adoption) -> Answe
     .await
 }
 
-/// Protects this node's adopted volumes from a prune of the engine, for as long as services mount them.
+/// Protects this node's adopted volumes from a prune of the engine, until they are removed here.
 pub(crate) async fn protect(server: &Data) {
     let (records, mut last) = (server.volumes.adoption_record(""), None);
     loop {
@@ -181,10 +181,10 @@ pub(crate) async fn protect(server: &Data) {
         if !has_adopted {
             continue;
         }
-        let Ok(mounted) = server.engine.ask(adoption::mounted).await else {
+        let Ok(adopted) = server.engine.ask(adoption::adopted).await else {
             continue;
         };
-        let in_engine = mounted
+        let in_engine = adopted
             .iter()
             .filter(|volume| server.volumes.in_engine(volume).is_some());
         let names = BTreeSet::from_iter(in_engine.map(|volume| volume.name().to_owned()));

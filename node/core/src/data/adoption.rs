@@ -109,7 +109,7 @@ pub fn is_adopted(engine: &Engine, volume: &VolumeId, node: NodeId) -> bool {
 }
 
 /// The volumes that this node has taken over, and that a service mounts.
-pub fn mounted(engine: &Engine) -> Vec<VolumeId> {
+pub fn adopted(engine: &Engine) -> Vec<VolumeId> {
     let own = engine.report().volumes.into_iter();
     own.filter(|held| {
         held.lineage
@@ -117,10 +117,6 @@ pub fn mounted(engine: &Engine) -> Vec<VolumeId> {
             .is_some_and(|line| line.cause == Cause::Adopt)
     })
     .map(|held| held.volume)
-    .filter(|volume| {
-        let mut services = engine.desired().services.iter();
-        services.any(|(key, service)| volume.is_used_by(key, &service.spec.volumes))
-    })
     .collect()
 }
 
