@@ -56,7 +56,13 @@ fn list<'a>(names: impl Iterator<Item = &'a str>) -> String {
 fn of_quorum(members: &[&ProjectService], nodes: &[&Node], snapshot: &Snapshot) -> String {
     let names = list(members.iter().map(|member| member.key.name()));
     let is_on = |member: &ProjectService, node: &Node| {
+        let is_new = snapshot.service(&member.key).is_none();
         member.spec.files_node() == Some(node.id)
+            || is_new
+                && member
+                    .spec
+                    .host_volumes()
+                    .any(|whole| whole.origin == node.id)
             || snapshot
                 .service(&member.key)
                 .is_some_and(|known| known.nodes.contains(&node.id))

@@ -20,6 +20,8 @@ pub enum VolumeError {
     AllowsEmpty(ServiceKey, VolumeId),
     #[error("the rollout of {0} is not complete")]
     IncompleteRollout(ServiceKey),
+    #[error("the quorum of {0} cannot spare it now, since another member is not ready")]
+    Quorum(ServiceKey),
     #[error("{0} has not run with {1} on this node yet")]
     UnreportedFiles(ServiceKey, HostPath),
     #[error("{0} uses {1}, and its file names its node")]
@@ -155,6 +157,7 @@ impl VolumeError {
             Self::NotLocal(_) => "try again",
             Self::AllowsEmpty(..) => "`dunlin drain` or constraints move them without it",
             Self::IncompleteRollout(_) => "finish it or roll it back first",
+            Self::Quorum(_) => "try again when all members are ready, or stop the service first",
             Self::UnreportedFiles(..) => "start it once, and try again",
             Self::NodeConstraint(..) => "remove that constraint, deploy the file, and try again",
             Self::UnmountedFiles(_) => "deploy it again",

@@ -51,6 +51,9 @@ pub fn plan(engine: &Engine, volume: &VolumeId, to: NodeId) -> Result<Together> 
             check_placement(engine, key, service, to)?;
         }
     }
+    if let Some(slot) = plan.slots.iter().find(|slot| engine.awaits_quorum(slot)) {
+        return Err(VolumeError::Quorum(slot.service.clone()));
+    }
     for files in plan.volumes.iter().filter(|volume| volume.is_files()) {
         check_users(engine, files, &moving)?;
     }

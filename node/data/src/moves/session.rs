@@ -8,6 +8,7 @@ use dunlin_api::{ErrorBody, ErrorCode, ExecFrame, PING_EVERY, VolumeMoved};
 use dunlin_base::Failure;
 use dunlin_base::streams::{Stream, frames};
 use dunlin_core::Together;
+use dunlin_core::data::VolumeError;
 use dunlin_core::data::moves::plan;
 use dunlin_core::engine::Engine;
 use dunlin_core::handover::{Change, Order, Round};
@@ -19,11 +20,14 @@ use tokio_util::sync::CancellationToken;
 
 use super::{Progress, REPORTS, Waiting};
 use crate::Data;
+use crate::backup::patiently;
 use crate::standby::{destination, folders};
 use crate::volume::{failed, unanswered};
 
 /// Time for the replicas to become ready on the destination, which already has their images.
 const READY: Duration = Duration::from_secs(120);
+/// How long a move waits for the other members of a quorum.
+const QUORUM: Duration = Duration::from_secs(20);
 const LOOK_AGAIN: Duration = Duration::from_millis(50);
 
 /// A move request and its author.
@@ -87,6 +91,7 @@ async fn carry_out(
     request: &Request,
     stream: &mut (impl AsyncWrite + Unpin),
 ) -> Result<(), ErrorBody> {
+    patiently(stream, wait_for_quorum(server, request)).await?;
     let (volume, to) = (request.volume.clone(), request.to);
     let planned = server.engine.ask(move |engine| {
         let name = destination(engine, to).name;
@@ -152,6 +157,20 @@ async fn carry_out(
     };
     let text = serde_json::to_vec(&moved).map_err(|error| failed(&error))?;
     write(stream, &ExecFrame::Output(text.into())).await
+}
+
+/// A member that has just moved needs a moment to prove itself.
+async fn wait_for_quorum(server: &Data, request: &Request) -> Result<(), ErrorBody> {
+    let until = Instant::now() + QUORUM;
+    loop {
+        let (volume, to) = (request.volume.clone(), request.to);
+        let waits =
+            move |engine: &Engine| matches!(plan(engine, &volume, to), Err(VolumeError::Quorum(_)));
+        if !server.engine.ask(waits).await.map_err(unanswered)? || until <= Instant::now() {
+            return Ok(());
+        }
+        sleep(LOOK_AGAIN).await;
+    }
 }
 
 /// The name of the data in messages.
