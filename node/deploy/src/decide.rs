@@ -11,8 +11,8 @@ use crate::contents::{Contents, PROJECT_LABEL};
 use crate::orphans::Orphans;
 use crate::{
     EarlyHooks, Facts, Kind, Options, Refusal, Seed, binds, builds, choice, clustered, earlier,
-    external, images, kept, links, manifests, middlewares, networks, once, orphans, ownership,
-    pods, stack,
+    external, images, kept, limits, links, manifests, middlewares, networks, once, orphans,
+    ownership, pods, stack,
 };
 
 /// The plan of a deploy. The fields are in the order in which the caller carries them out.
@@ -143,6 +143,7 @@ fn plan(
     notes.extend(project.warnings.iter().map(ToString::to_string));
     if !matches!(options.kind, Kind::Once(_)) {
         notes.extend(clustered::notes(&project, snapshot));
+        limits::note(&project, snapshot, &mut notes);
     }
     orphans.report(options.remove_orphans, &mut notes);
     manifests::claims::record(&mut project, snapshot);

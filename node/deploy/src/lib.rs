@@ -20,6 +20,7 @@ mod external;
 mod facts;
 mod images;
 mod kept;
+mod limits;
 mod links;
 mod manifests;
 mod middlewares;
