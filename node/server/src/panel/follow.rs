@@ -1,4 +1,4 @@
-//! Streaming responses for open pages. Each ends when its connection closes.
+//! Streaming responses for open pages. Each ends when its connection closes; an operation behind it goes on.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -24,6 +24,9 @@ const LOOK: Duration = Duration::from_millis(200);
 
 /// Keep-alive interval, to detect a browser that has disconnected.
 const QUIET: Duration = Duration::from_secs(15);
+
+/// Messages of an operation that wait for a slow page. Further ones are dropped.
+const MAX_NOTES: usize = 256;
 
 /// Maximum bytes buffered for an incomplete log line. Real lines are shorter.
 const MAX_LINE: usize = 1 << 20;
@@ -130,13 +133,22 @@ pub(super) async fn progress(
     let response = sent.await.map_err(|error| reader.trouble(error))?;
     let api = reader.api.clone();
     let (before, after) = reader.frame.progress(title, back);
-    let notes = unfold(Some((api, Notes::new(response))), |going| async move {
-        let (api, mut notes) = going?;
-        let (text, is_over) = notes.next().await;
-        if is_over {
-            api.forget(op::Backups::PATH);
+    let (sender, receiver) = tokio::sync::mpsc::channel(MAX_NOTES);
+    // The operation ends when nothing reads its response any more.
+    tokio::spawn(async move {
+        let mut notes = Notes::new(response);
+        loop {
+            let (text, is_over) = notes.next().await;
+            if is_over {
+                api.forget(op::Backups::PATH);
+                let _page_is_closed = sender.send(text).await;
+                return;
+            }
+            let _page_is_closed_or_slow = sender.try_send(text);
         }
-        Some((text, (!is_over).then_some((api, notes))))
+    });
+    let notes = unfold(receiver, |mut receiver| async move {
+        Some((receiver.recv().await?, receiver))
     });
     let page = once(std::future::ready(before))
         .chain(notes)
