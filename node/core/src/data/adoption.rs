@@ -108,7 +108,7 @@ pub fn is_adopted(engine: &Engine, volume: &VolumeId, node: NodeId) -> bool {
         .all(|line| line.as_ref().is_some_and(|line| line.cause == Cause::Adopt))
 }
 
-/// The volumes that this node has taken over, and that a service mounts.
+/// The volumes that this node has taken over.
 pub fn adopted(engine: &Engine) -> Vec<VolumeId> {
     let own = engine.report().volumes.into_iter();
     own.filter(|held| {

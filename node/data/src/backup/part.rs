@@ -66,8 +66,7 @@ pub(super) fn is_single_file(volume: &Path, path: &Path, new: &Path) -> bool {
     let is_plain = |folder: &OwnedFd| is_file(folder, name) && !is_database(folder, name);
     let is_missing = |folder: &OwnedFd| statat(folder, name, AtFlags::SYMLINK_NOFOLLOW).is_err();
     let is_log = |ending: &&str| name.as_encoded_bytes().ends_with(ending.as_bytes());
-    !SQLITE_LOGS.iter().any(is_log)
-        && !(is_used || was_used)
+    !(SQLITE_LOGS.iter().any(is_log) || is_used || was_used)
         && saved.is_some_and(|folder| is_plain(&folder))
         && present.is_none_or(|folder| is_plain(&folder) || is_missing(&folder))
 }

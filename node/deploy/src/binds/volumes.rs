@@ -98,12 +98,12 @@ impl<'a> Places<'a> {
         }
         let name = service.key.name();
         match self.facts.at(&mount.source) {
-            Some(OnDisk::File(_) | OnDisk::LargeFile) if !mount.read_only => notes.push(format!(
-                "warning: {} is not sent, because {name} may have changed its own; with ':ro', each deploy sends it",
-                mount.source
-            )),
-            Some(_) if has_files => notes.push(format!("warning: {} is not sent; {name} keeps its own files", mount.source)),
-            _ if old.source != mount.source => notes.push(format!("{name} keeps its files in {}", old.source)),
+            // `check` says that of a file with the same path.
+            Some(OnDisk::File(_) | OnDisk::LargeFile) if old.source == mount.source => {}
+            Some(_) if has_files => notes.push(not_sent(&service.key, mount)),
+            _ if old.source != mount.source => {
+                notes.push(format!("{name} keeps its files in {}", old.source))
+            }
             _ => {}
         }
         Some(old.source.clone())
@@ -374,12 +374,26 @@ impl<'a> Places<'a> {
                 .nodes
                 .iter()
                 .any(|one| one.this && one.id == node);
+        let is_file = matches!(
+            self.facts.at(path),
+            Some(OnDisk::File(_) | OnDisk::LargeFile)
+        );
+        if is_file && !is_local && copy.is_some() && self.is_of_project(path) {
+            found.notes.push(not_sent(key, mount));
+        }
         // The folder of a running project may be on a disk that is not mounted.
         if is_local && (is_new || copy.is_none()) {
             found.look_at(service, mount, true, (self.facts, self.own));
         }
         Ok(())
     }
+}
+
+fn not_sent(service: &ServiceKey, mount: &VolumeMount) -> String {
+    let (path, name) = (&mount.source, service.name());
+    format!(
+        "warning: {path} is not sent, and {name} keeps its own; each deploy sends a file of up to 500 KiB that is mounted with ':ro'"
+    )
 }
 
 /// Whether the service can run wherever its data goes.

@@ -122,7 +122,7 @@ pub(super) fn pings() -> Body {
     Body::from_stream(stream)
 }
 
-/// Starts a long-running API operation and streams its progress messages. Closing the page cancels the operation.
+/// Starts a long-running API operation and streams its progress messages.
 pub(super) async fn progress(
     reader: Reader,
     title: &str,

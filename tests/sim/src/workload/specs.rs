@@ -130,7 +130,8 @@ fn inherit(spec: &mut ServiceSpec, number: usize) {
     });
 }
 
-/// Adds one or two volumes with standby copies. Failover is automatic, manual or disabled.
+/// Adds one or two volumes with standby copies. Failover is automatic, manual or disabled. The replicas of every fourth
+/// service share one volume, and have different voters.
 fn stand_by(spec: &mut ServiceSpec, number: usize) {
     let failover = match number % 4 {
         0 | 1 => Failover::Auto,
@@ -138,7 +139,10 @@ fn stand_by(spec: &mut ServiceSpec, number: usize) {
         _ => Failover::Never,
     };
     for volume in 0..1 + number % 2 {
-        let source = format!("v{number}-{volume}");
+        let (source, scope) = match number % 4 {
+            0 => ("shared".to_owned(), VolumeScope::Node),
+            _ => (format!("v{number}-{volume}"), VolumeScope::Replica),
+        };
         let standby = Standby {
             copies: 2,
             failover,
@@ -148,7 +152,7 @@ fn stand_by(spec: &mut ServiceSpec, number: usize) {
         spec.volumes.push(VolumeMount {
             target: format!("/{source}"),
             source,
-            scope: VolumeScope::Replica,
+            scope,
             ..VolumeMount::default()
         });
     }

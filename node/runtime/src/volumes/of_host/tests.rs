@@ -12,9 +12,9 @@ struct Host {
 }
 
 impl Host {
-    /// `disk` has the folder or file, and may be another file system than that of the data directory.
+    /// `disk` has the data directory, and may be another file system than that of the folder or file.
     fn new(is_file: bool, disk: &Path) -> Self {
-        let disks = [TempDir::new().unwrap(), TempDir::new_in(disk).unwrap()];
+        let disks = [TempDir::new_in(disk).unwrap(), TempDir::new().unwrap()];
         let path = disks[1].path().join("app/data").display().to_string();
         let name = HostVolume::name_of(&path, is_file);
         Self {
@@ -69,7 +69,7 @@ impl Host {
 }
 
 fn hosts() -> Vec<Host> {
-    let disks = [std::env::temp_dir(), env!("CARGO_MANIFEST_DIR").into()];
+    let disks = [std::env::temp_dir(), "/dev/shm".into()];
     let all = disks
         .iter()
         .flat_map(|disk| [false, true].map(|is_file| Host::new(is_file, disk)));
