@@ -8,7 +8,7 @@ use std::process::Command;
 use dunlin_api::client::Client;
 use dunlin_api::{Backup, BackupTargetAdded};
 
-use crate::daemon::{Daemon, until};
+use crate::daemon::{Daemon, make_library, until};
 
 const COMPOSE: &str = "
 services:
@@ -156,6 +156,7 @@ fn a_backup_of_a_project_names_the_folders_that_it_leaves_out() {
     let file = "name: shop\nservices: {db: {command: [sleep, '1000'], volumes: ['./photos:/photos'], x-dunlin: {runtime: process}}, \
                 web: {command: [sleep, '1000'], volumes: ['data:/data'], x-dunlin: {runtime: process}}}\nvolumes: {data: {}}";
     fs::write(at("compose.yaml"), file).expect("it is written");
+    make_library(&place.path().join("photos"));
     one.ask(&["deploy", "--detach", "-f", &at("compose.yaml")])
         .expect(0, &[]);
     until("the volume", || {

@@ -408,3 +408,10 @@ fn daemon(directory: &Path, name: &str, address: &str, more: &[&str]) -> Command
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
     base(&[&words[..], more].concat())
 }
+
+/// Makes a folder that is too large to be protected unasked, and takes no space.
+pub(crate) fn make_library(folder: &Path) {
+    fs::create_dir_all(folder).expect("a folder");
+    let film = File::create(folder.join("film")).expect("a file");
+    film.set_len(11 << 30).expect("a sparse file");
+}

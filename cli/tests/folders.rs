@@ -38,7 +38,24 @@ services:
     x-dunlin: {runtime: process}
 ";
 
+/// What a deploy makes of the bind mounts.
+#[derive(Clone, Copy, PartialEq)]
+enum Kind {
+    Volumes,
+    /// As a release before folders were volumes has deployed them. Disposable paths stay so.
+    Plain,
+}
+
+fn with_each_kind(test: fn(Hosts)) {
+    for kind in [Kind::Volumes, Kind::Plain] {
+        if let Some(hosts) = Hosts::new(kind) {
+            test(hosts);
+        }
+    }
+}
+
 struct Hosts {
+    kind: Kind,
     // The daemon that may remove services ends first.
     one: Daemon,
     two: Daemon,
@@ -46,7 +63,7 @@ struct Hosts {
 }
 
 impl Hosts {
-    fn new() -> Option<Self> {
+    fn new(kind: Kind) -> Option<Self> {
         if !can_set_apart() {
             eprintln!("skipped: needs mount namespaces");
             return None;
@@ -61,7 +78,12 @@ impl Hosts {
         let (own, shared) = (disk.path().join("n2"), disk.path().join("n1"));
         let two = Daemon::start_apart("n2", &["--join", &ticket], &own, &shared);
         until("a cluster of two", || one.sees(2) && two.sees(2));
-        let hosts = Self { one, two, disk };
+        let hosts = Self {
+            kind,
+            one,
+            two,
+            disk,
+        };
         hosts.write("n1/data/inner/rows", "rows");
         Some(hosts)
     }
@@ -80,7 +102,11 @@ impl Hosts {
 
     fn deploy(&self, text: &str) -> Said {
         let place = self.at("n1").display().to_string();
-        self.write("n1/compose.yaml", &text.replace("PLACE", &place));
+        let mut text = text.replace("PLACE", &place);
+        if self.kind == Kind::Plain {
+            text = text.replace("runtime: process", "runtime: process, disposable: [/]");
+        }
+        self.write("n1/compose.yaml", &text);
         let file = format!("{place}/compose.yaml");
         self.one
             .ask(&["deploy", "--yes", "--timeout", "60s", &file])
@@ -107,117 +133,122 @@ impl Hosts {
 
 #[test]
 fn services_move_with_their_folders_and_back() {
-    let Some(hosts) = Hosts::new() else { return };
-    hosts.write("n1/state.json", "state");
-    hosts.deploy(COMPOSE).expect(0, &[]);
-    until("the first words", || {
-        hosts.read("n1/data/log").contains("n1")
-    });
-    hosts
-        .relocate("shop", "n2")
-        .expect(6, &["shop/reader reads", "conf, which n2 does not have"]);
-    fs::create_dir(hosts.at("n2/conf")).expect("a folder");
-    fs::create_dir(hosts.at("n2/data")).expect("a folder");
-    hosts.write("n2/data/own", "own");
-    hosts
-        .relocate("shop", "n2")
-        .expect(6, &["on n2", "data exists and is not empty"]);
-    assert_eq!(hosts.read("n2/data/own"), "own");
-    assert_eq!(hosts.ready_on("n1"), 3);
-    fs::remove_file(hosts.at("n2/data/own")).expect("it is removed");
-
-    hosts.relocate("shop/side", "n2").expect(
-        0,
-        &["shop/shop_named", "state.json moved to n2", "run on n2"],
-    );
-    assert_eq!(hosts.ready_on("n2"), 3);
-    assert_eq!(hosts.names("n2"), ["conf", "data", "state.json"]);
-    assert_eq!(hosts.read("n2/data/inner/rows"), "rows");
-    assert_eq!(hosts.read("n2/state.json"), "state");
-    let left = hosts.read("n1/data/log");
-    until("words on the other node", || {
-        hosts.read("n2/data/log").starts_with(&format!("{left}n2"))
-    });
-    hosts.deploy(COMPOSE).expect(0, &[]);
-    assert_eq!(hosts.ready_on("n2"), 3, "a deploy leaves them there");
-    hosts
-        .relocate("shop", "n2")
-        .expect(0, &["all data of shop is on n2"]);
-
-    hosts
-        .one
-        .ask(&["drain", "n2", "--timeout", "50s"])
-        .expect(0, &["n2 is empty"]);
-    until("their return", || hosts.ready_on("n1") == 3);
-    assert!(
+    with_each_kind(|hosts| {
+        hosts.write("n1/state.json", "state");
+        hosts.deploy(COMPOSE).expect(0, &[]);
+        until("the first words", || {
+            hosts.read("n1/data/log").contains("n1")
+        });
+        if hosts.kind == Kind::Plain {
+            hosts
+                .relocate("shop", "n2")
+                .expect(6, &["shop/reader reads", "conf, which n2 does not have"]);
+        }
+        fs::create_dir(hosts.at("n2/conf")).expect("a folder");
+        fs::create_dir(hosts.at("n2/data")).expect("a folder");
+        hosts.write("n2/data/own", "own");
         hosts
-            .read("n1/data/log")
-            .starts_with(&hosts.read("n2/data/log"))
-    );
-    let names = hosts.names("n1");
-    let old = names
-        .iter()
-        .find(|name| name.starts_with("data.before-move-"));
-    assert_eq!(
-        hosts.read(&format!("n1/{}/log", old.expect("the old folder"))),
-        left
-    );
+            .relocate("shop", "n2")
+            .expect(6, &["on n2", "data exists and is not empty"]);
+        assert_eq!(hosts.read("n2/data/own"), "own");
+        assert_eq!(hosts.ready_on("n1"), 3);
+        fs::remove_file(hosts.at("n2/data/own")).expect("it is removed");
 
-    hosts.one.ask(&["uncordon", "n2"]).expect(0, &[]);
-    hosts.write("n2/data/own", "own");
-    until("n2 is active", || {
-        !hosts.one.ask(&["nodes"]).text.contains("drained")
+        hosts.relocate("shop/side", "n2").expect(
+            0,
+            &["shop/shop_named", "state.json", "moved to n2", "run on n2"],
+        );
+        assert_eq!(hosts.ready_on("n2"), 3);
+        assert_eq!(hosts.names("n2"), ["conf", "data", "state.json"]);
+        assert_eq!(hosts.read("n2/data/inner/rows"), "rows");
+        assert_eq!(hosts.read("n2/state.json"), "state");
+        let left = hosts.read("n1/data/log");
+        until("words on the other node", || {
+            hosts.read("n2/data/log").starts_with(&format!("{left}n2"))
+        });
+        hosts.deploy(COMPOSE).expect(0, &[]);
+        assert_eq!(hosts.ready_on("n2"), 3, "a deploy leaves them there");
+        hosts
+            .relocate("shop", "n2")
+            .expect(0, &["all data of shop is on n2"]);
+
+        hosts
+            .one
+            .ask(&["drain", "n2", "--timeout", "50s"])
+            .expect(0, &["n2 is empty"]);
+        until("their return", || hosts.ready_on("n1") == 3);
+        assert!(
+            hosts
+                .read("n1/data/log")
+                .starts_with(&hosts.read("n2/data/log"))
+        );
+        let names = hosts.names("n1");
+        let old = names
+            .iter()
+            .find(|name| name.starts_with("data.before-move-"));
+        assert_eq!(
+            hosts.read(&format!("n1/{}/log", old.expect("the old folder"))),
+            left
+        );
+
+        hosts.one.ask(&["uncordon", "n2"]).expect(0, &[]);
+        hosts.write("n2/data/own", "own");
+        until("n2 is active", || {
+            !hosts.one.ask(&["nodes"]).text.contains("drained")
+        });
+        hosts
+            .relocate("shop", "n2")
+            .expect(6, &["was changed after its files moved away"]);
+        assert!(hosts.two.sees(2));
     });
-    hosts
-        .relocate("shop", "n2")
-        .expect(6, &["was changed after its files moved away"]);
-    assert!(hosts.two.sees(2));
 }
 
 #[test]
 fn a_service_stays_if_its_file_names_the_node_or_others_use_its_files() {
-    let Some(hosts) = Hosts::new() else { return };
-    let named =
-        format!("{ALONE}    deploy: {{placement: {{constraints: [node.hostname == n1]}}}}\n");
-    hosts.deploy(&named).expect(0, &[]);
-    hosts
-        .relocate("db", "n2")
-        .expect(6, &["its file names its node"]);
-    hosts.deploy(ALONE).expect(0, &[]);
-    hosts
-        .deploy(&ALONE.replace("name: shop", "name: other"))
-        .expect(0, &[]);
-    hosts
-        .relocate("shop", "n2")
-        .expect(6, &["other/db also uses"]);
-    hosts.one.ask(&["down", "other", "-y"]).expect(0, &[]);
-    hosts.relocate("db", "n2").expect(0, &["runs on n2"]);
+    with_each_kind(|hosts| {
+        let named =
+            format!("{ALONE}    deploy: {{placement: {{constraints: [node.hostname == n1]}}}}\n");
+        hosts.deploy(&named).expect(0, &[]);
+        hosts
+            .relocate("db", "n2")
+            .expect(6, &["its file names its node"]);
+        hosts.deploy(ALONE).expect(0, &[]);
+        hosts
+            .deploy(&ALONE.replace("name: shop", "name: other"))
+            .expect(0, &[]);
+        hosts
+            .relocate("shop", "n2")
+            .expect(6, &["other/db also uses"]);
+        hosts.one.ask(&["down", "other", "-y"]).expect(0, &[]);
+        hosts.relocate("db", "n2").expect(0, &["runs on n2"]);
+    });
 }
 
 #[test]
 fn rebalancing_brings_folders_along() {
-    let Some(hosts) = Hosts::new() else { return };
-    let service = |name: &str| {
-        format!(
-            "  {name}:\n    command: [sleep, '1000']\n    volumes: ['./{name}:/data']\n    \
+    with_each_kind(|hosts| {
+        let service = |name: &str| {
+            format!(
+                "  {name}:\n    command: [sleep, '1000']\n    volumes: ['./{name}:/data']\n    \
              deploy: {{resources: {{reservations: {{cpus: '0.3'}}}}, update_config: {{monitor: 1s}}}}\n    \
              x-dunlin: {{runtime: process, rebalance: true}}\n"
-        )
-    };
-    hosts
-        .deploy(&format!(
-            "name: shop\nservices:\n{}{}",
-            service("a"),
-            service("b")
-        ))
-        .expect(0, &[]);
-    hosts.write("n1/a/rows", "rows");
-    hosts.write("n1/b/rows", "rows");
-    until("a move", || {
-        hosts.one.ask(&["rebalance"]);
-        hosts.ready_on("n2") == 1
+            )
+        };
+        hosts
+            .deploy(&format!(
+                "name: shop\nservices:\n{}{}",
+                service("a"),
+                service("b")
+            ))
+            .expect(0, &[]);
+        hosts.write("n1/a/rows", "rows");
+        hosts.write("n1/b/rows", "rows");
+        until("a move", || {
+            hosts.one.ask(&["rebalance"]);
+            hosts.ready_on("n2") == 1
+        });
+        assert_eq!(hosts.read("n2/a/rows") + &hosts.read("n2/b/rows"), "rows");
     });
-    assert_eq!(hosts.read("n2/a/rows") + &hosts.read("n2/b/rows"), "rows");
 }
 
 /// Each row goes to the folder, then to the volume, and then to a file that both hosts see.
@@ -279,21 +310,21 @@ impl Hosts {
 
 #[test]
 fn a_crash_of_either_daemon_in_a_move_loses_no_row() {
-    let Some(mut hosts) = Hosts::new() else {
-        return;
-    };
-    hosts.deploy(WRITER).expect(0, &[]);
-    for (kills_sender, is_late) in [(true, false), (false, false), (true, true), (false, true)] {
-        let from = hosts.writer();
-        let to = if from == "n1" { "n2" } else { "n1" };
-        let victim = if kills_sender { &from } else { to };
-        let log = format!("{to}/data/log");
-        let before = hosts.read(&log);
-        let is_copying = |name: &String| name.starts_with(".dunlin-move-");
-        hosts.crash((victim, to), |hosts| match is_late {
-            true => hosts.read(&log) != before,
-            false => hosts.names(to).iter().any(is_copying),
-        });
-    }
-    hosts.writer();
+    with_each_kind(|mut hosts| {
+        hosts.deploy(WRITER).expect(0, &[]);
+        for (kills_sender, is_late) in [(true, false), (false, false), (true, true), (false, true)]
+        {
+            let from = hosts.writer();
+            let to = if from == "n1" { "n2" } else { "n1" };
+            let victim = if kills_sender { &from } else { to };
+            let log = format!("{to}/data/log");
+            let before = hosts.read(&log);
+            let is_copying = |name: &String| name.starts_with(".dunlin-move-");
+            hosts.crash((victim, to), |hosts| match is_late {
+                true => hosts.read(&log) != before,
+                false => hosts.names(to).iter().any(is_copying),
+            });
+        }
+        hosts.writer();
+    });
 }

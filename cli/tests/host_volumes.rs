@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use tempfile::TempDir;
 
-use crate::daemon::{Daemon, Said, can_set_apart, until};
+use crate::daemon::{Daemon, Said, can_set_apart, make_library, until};
 
 const IDLE: &str = "command: [sleep, '1000'], x-dunlin: {runtime: process}";
 
@@ -171,13 +171,12 @@ fn a_missing_folder_never_starts_empty() {
 fn a_large_folder_stays_a_risk_until_its_file_protects_it() {
     let Some(disks) = Disks::new() else { return };
     let one = Daemon::start("n1", &[]);
-    let film = fs::File::create(disks.at("n1/shop/rows/film")).expect("a file");
-    film.set_len(11 << 30).expect("a sparse file");
+    make_library(&disks.at("n1/shop/rows"));
     disks
         .deploy(&one, "n1/shop", &shop())
         .expect(0, &["nightly backups of shop leave out", "protect"]);
     // Once deployed, it is not uploaded because it has shrunk either.
-    film.set_len(0).expect("it shrinks");
+    fs::remove_file(disks.at("n1/shop/rows/film")).expect("it is removed");
     disks
         .deploy(&one, "n1/shop", &shop())
         .expect(0, &["leave out"]);

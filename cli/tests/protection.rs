@@ -5,7 +5,7 @@ use std::path::Path;
 
 use dunlin_state::model::ClusterStatus;
 
-use crate::daemon::{Daemon, until};
+use crate::daemon::{Daemon, make_library, until};
 
 const IDLE: &str = "command: [sleep, '1000'], x-dunlin: {runtime: process}";
 
@@ -44,6 +44,7 @@ fn each_place_that_nightly_backups_leave_out_is_a_risk_until_it_is_disposable() 
     );
     add_target(&one, "disk", place.path());
     one.ask(&["backup", "schedule", "nightly"]).expect(0, &[]);
+    make_library(&place.path().join("postgres"));
     let folder = place.path().join("postgres").display().to_string();
     let file = |[db, agent]: [&str; 2]| {
         format!(

@@ -366,7 +366,9 @@ impl Shared {
         let (files, outputs) = (self.files.clone(), self.outputs.clone());
         let (workload, volumes) = (workload.clone(), VolumeRoot::below(&self.config.data_dir));
         let prepare = move || {
-            volumes.open_host_volumes(&workload)?;
+            volumes
+                .open_host_volumes(&workload)
+                .map_err(|error| StartError::transient(error.to_string()))?;
             files.prepare(&workload, choice)?;
             outputs.prepare(&workload, choice)
         };

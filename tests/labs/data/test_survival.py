@@ -7,7 +7,6 @@ import os
 import random
 import re
 import shlex
-import signal
 import statistics
 import sys
 import threading
@@ -20,8 +19,9 @@ import pytest
 
 from harness.checks import Failure, report, require, run, until
 from harness.forge import ADDRESS, TOKEN, URL, Forge
-from harness.hosts import POWER_OFF, Host, all_alive, beside, found, home, public, speed_up
+from harness.hosts import Host, all_alive, beside, found, home, public, speed_up
 from harness.images import form, load_postgres
+from harness.losses import copied_since, cut_power, homes, risks
 from harness.network import internet
 from harness.options import OPTIONS, TOP
 
@@ -70,21 +70,6 @@ with open(folder + "/lines", "ab", 0) as file:
 HELPER = """#!/bin/sh
 echo '{"Username": "cloud", "Secret": "expiring"}'
 """
-
-
-def risks(host: Host) -> set[str]:
-    said = host.sh(f"{OPTIONS.binary} --host {host.api} status --json || true")
-    return {risk["name"].split("/")[0] for risk in json.loads(said)["risks"]}
-
-
-def homes(host: Host) -> set[str]:
-    volumes = json.loads(host.ask("volume", "ls", "--json"))
-    return {copy["node_name"] for volume in volumes for copy in volume["copies"] if copy["counts"]}
-
-
-def copied_since(host: Host, moment: float) -> bool:
-    volumes = json.loads(host.ask("volume", "ls", "--json"))
-    return all(any(copy["at"] > moment * 1000 for copy in volume.get("standbys", [])) for volume in volumes)
 
 
 def pause_of_backup(host: Host, project: str) -> str:
@@ -290,21 +275,6 @@ def test_renewal(forge: Forge) -> None:
     until("the login is renewed", lambda: "docker-credential-cloud" in host.ask("audit"))
     # Ten minutes have become ten seconds.
     require(time.monotonic() - begun > 10, "a fresh login is renewed")
-
-
-def cut_power(host: Host) -> None:
-    """Also ends the host's containers, which have networks of their own."""
-    containers = host.docker("ps", "--quiet", "--no-trunc").split()
-    pids = host.docker("inspect", "--format", "{{.State.Pid}}", *containers).split() if containers else []
-    host.nft(POWER_OFF)
-    for pid in set(pids) - {"0"}:
-        with contextlib.suppress(ProcessLookupError):
-            os.kill(int(pid), signal.SIGKILL)
-    host.power_off()
-    for container in containers:
-        # With cgroups of version 1, a paused container outlives even that signal.
-        with contextlib.suppress(OSError):
-            Path(f"/sys/fs/cgroup/freezer/docker/{container}/freezer.state").write_text("THAWED")
 
 
 def ask_shop(host: Host, query: object) -> set[int]:

@@ -240,3 +240,15 @@ def with_own_folders(name: str) -> Host:
     # Without a working folder of its own, nsenter would change to the root.
     host.inside += [f"--mount=/proc/{holder.pid}/ns/mnt", f"--wdns={OPTIONS.work}/page"]
     return host
+
+
+def with_empty(name: str, folder: Path) -> Host:
+    """A host that has a folder of its own at this path, and sees none of the files that the lab has there."""
+    host = public(name)
+    (own := OPTIONS.work / f"{name}-{folder.name}").mkdir()
+    script = f"mount --make-rshared /; mount --bind {own} {folder}; exec sleep infinity"
+    # Outside the host's network, so that it outlasts a power cut.
+    holder = subprocess.Popen(["unshare", "--mount", "sh", "-ec", script])
+    until("the folder is mounted", lambda: Path(f"/proc/{holder.pid}/comm").read_text() == "sleep\n")
+    host.inside.append(f"--mount=/proc/{holder.pid}/ns/mnt")
+    return host

@@ -26,6 +26,8 @@ pub(crate) struct Replica {
     pub(crate) image: String,
     /// Where this process finds the replica's `/data`.
     pub(crate) data: Option<PathBuf>,
+    /// The same for `/shared`, where the application reads the database's data.
+    pub(crate) shared: Option<PathBuf>,
 }
 
 pub(crate) trait Cluster {
@@ -64,6 +66,10 @@ pub(crate) trait Cluster {
     async fn wait(&self);
     fn image(&self) -> &str;
     fn has_processes(&self) -> bool;
+    /// A folder of the first node for bind mounts, if the cluster can keep it from the others.
+    fn disk(&self) -> Option<PathBuf> {
+        None
+    }
 }
 
 pub(crate) fn text_of(error: impl Into<dunlin_base::Failure>) -> String {

@@ -242,6 +242,7 @@ impl Cluster for Lab {
                 version: version.to_owned(),
                 image: text(&found["Image"]).to_owned(),
                 data: has_data.then(|| format!("/proc/{}/root/data", found["State"]["Pid"]).into()),
+                shared: None,
             }));
         }
         replicas

@@ -1,5 +1,7 @@
 //! The user's project: a database and an application, as a Compose file or as manifests.
 
+use std::path::PathBuf;
+
 use serde_json::{Value, json};
 
 pub(crate) const APP: &str = "app";
@@ -18,13 +20,29 @@ pub(crate) enum Kind {
     Pod,
 }
 
+/// Where the database keeps its rows.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Place {
+    Volume,
+    /// A folder, or the one file in it. Without `protect`, only the command line makes a volume of it.
+    Host {
+        disk: PathBuf,
+        is_file: bool,
+        is_protected: bool,
+    },
+}
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct File {
     pub(crate) project: String,
     pub(crate) image: String,
     pub(crate) kind: Kind,
     pub(crate) database: &'static str,
+    /// The name of the volume, or of the folder.
     pub(crate) volume: &'static str,
+    pub(crate) place: Place,
+    /// Whether the application reads the database's data.
+    pub(crate) is_shared: bool,
     pub(crate) writers: u32,
     pub(crate) version: u32,
     pub(crate) starts_first: bool,
@@ -40,8 +58,10 @@ pub(crate) struct File {
 
 impl File {
     pub(crate) fn is_stack(&self) -> bool {
-        // A stack cannot have rules.
-        self.rules.is_none() && matches!(self.kind, Kind::Replicated | Kind::Spread | Kind::Global)
+        // A stack cannot have rules, and leaves it to the user to keep a service with its folders.
+        self.rules.is_none()
+            && self.place == Place::Volume
+            && matches!(self.kind, Kind::Replicated | Kind::Spread | Kind::Global)
     }
 
     pub(crate) fn key(&self, service: &str) -> String {
@@ -82,7 +102,7 @@ impl File {
         let (mut database, mut app) = (self.service(), self.service());
         let mut file = json!({"version": "3.8", "volumes": {self.volume: {}}});
         database["command"] = json!(["sleep", "8888"]);
-        database["volumes"] = json!([format!("{}:/data", self.volume)]);
+        database["volumes"] = json!([self.mount("/data")]);
         database["deploy"]["replicas"] = json!(self.writers);
         if self.has_backup {
             database["deploy"]["labels"]["dunlin.backup.schedule"] = json!("0 3 1 1 *");
@@ -91,6 +111,12 @@ impl File {
             Some(1) => database["x-dunlin"] = json!({"callers": [APP], "egress": ["public"]}),
             Some(2) => database["x-dunlin"] = json!({"callers": [], "egress": []}),
             _ => {}
+        }
+        if let Place::Host {
+            is_protected: true, ..
+        } = self.place
+        {
+            database["x-dunlin"]["protect"] = json!(["/data"]);
         }
         if self.backs_up_updates {
             file["x-dunlin"] = json!({"backup_before_update": true});
@@ -119,8 +145,21 @@ impl File {
                 app = json!({"command": COMMAND, "environment": app["environment"], "x-dunlin": {"runtime": "process"}})
             }
         }
+        if self.is_shared {
+            app["volumes"] = json!([self.mount("/shared") + ":ro"]);
+        }
         file["services"] = json!({self.database: database, APP: app});
         file
+    }
+
+    fn mount(&self, target: &str) -> String {
+        match &self.place {
+            Place::Volume => format!("{}:{target}", self.volume),
+            Place::Host { disk, is_file, .. } => {
+                let file = if *is_file { "/rows" } else { "" };
+                format!("{}{file}:{target}{file}", disk.join(self.volume).display())
+            }
+        }
     }
 
     fn publish(&self, labels: &mut Value) {

@@ -241,4 +241,8 @@ impl Cluster for Memory {
     fn has_processes(&self) -> bool {
         true
     }
+
+    fn disk(&self) -> Option<PathBuf> {
+        Some(self.folder.join("disk"))
+    }
 }

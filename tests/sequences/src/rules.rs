@@ -122,6 +122,7 @@ impl Outcome<'_> {
         } = *self;
         let writers = Vec::from_iter(after.replicas.iter().filter(|one| one.data.is_some()));
         require("a database has one writer", writers.len() <= 1, &writers)?;
+        self.check_sharing()?;
         for (name, known) in &before.services {
             let is_started =
                 !known.running && after.services.get(name).is_some_and(|now| now.running);
@@ -158,6 +159,22 @@ impl Outcome<'_> {
             Ok(notes) => self.check_success(notes),
             Err(error) => self.check_refusal(error),
         }
+    }
+
+    fn check_sharing(&self) -> Verdict {
+        let (services, replicas) = (&self.after.services, &self.after.replicas);
+        let source = |service: &str| Some(&services.get(service)?.spec.volumes.first()?.source);
+        for writer in replicas.iter().filter(|one| one.data.is_some()) {
+            let readers = replicas.iter().filter(|one| one.shared.is_some());
+            for reader in readers.filter(|_| source(APP) == source(&writer.service)) {
+                require(
+                    "services that share data see the same files",
+                    reader.shared == writer.data || !self.after.lagging.is_empty(),
+                    (reader, writer),
+                )?;
+            }
+        }
+        Ok(())
     }
 
     /// Only a file may widen a list, and only the user's consent removes one.

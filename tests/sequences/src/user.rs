@@ -12,7 +12,7 @@ use rand_chacha::ChaCha8Rng;
 use serde_json::json;
 
 use crate::cluster::{Cluster, NODES, Said, archive};
-use crate::file::{APP, File, Kind};
+use crate::file::{APP, File, Kind, Place};
 use crate::rules::{Outcome, Programs, Seen, Verdict, Violation, require};
 use crate::steps::{self, Act, Edit, Front, Step, Subject, pick};
 use crate::{fronts, stack};
@@ -74,6 +74,8 @@ pub(crate) async fn run(
         ),
         database: "db",
         volume: "data",
+        place: Place::Volume,
+        is_shared: false,
         writers: 1,
         version: 1,
         starts_first: rng.random_bool(0.3),
@@ -87,6 +89,7 @@ pub(crate) async fn run(
     if seed.is_multiple_of(5) && !matches!(file.kind, Kind::Pod | Kind::Process) {
         file.rules = Some(rng.random_range(0..3));
     }
+    choose_place(cluster, seed, &mut file);
     story.push(format!("{file:?}"));
     let mut user = User {
         cluster,
@@ -114,6 +117,27 @@ pub(crate) async fn run(
         step: violation.step + origin,
         ..violation
     })
+}
+
+/// Takes no random number, so that the seeds that have found a fault keep their sequences.
+fn choose_place(cluster: &impl Cluster, seed: u64, file: &mut File) {
+    let Some(disk) = cluster.disk().filter(|_| file.kind != Kind::Pod) else {
+        return;
+    };
+    let shape = seed % 14;
+    let has_one_node = !matches!(file.kind, Kind::Spread | Kind::Global);
+    file.is_shared = has_one_node && matches!(shape, 0 | 6);
+    if matches!(shape, 1 | 3 | 6) {
+        for name in ["data", "rows"] {
+            fs::create_dir_all(disk.join(name)).expect("the folder is made");
+            fs::write(disk.join(name).join("rows"), "").expect("the file is written");
+        }
+        file.place = Place::Host {
+            disk,
+            is_file: shape == 3,
+            is_protected: (seed / 14).is_multiple_of(2),
+        };
+    }
 }
 
 impl<C: Cluster> User<'_, C> {
@@ -275,16 +299,13 @@ impl<C: Cluster> User<'_, C> {
             .services
             .get(self.file.database)
             .filter(|_| self.seen.databases().count() == 1)?;
-        Some(
-            self.file.key(
-                known
-                    .spec
-                    .volumes
-                    .first()?
-                    .source
-                    .trim_start_matches("docker-volume."),
-            ),
-        )
+        let mount = known.spec.volumes.first()?;
+        let name = match &mount.part_of {
+            Some(whole) => &whole.name,
+            None if mount.is_bind() => return None,
+            None => mount.source.trim_start_matches("docker-volume."),
+        };
+        Some(self.file.key(name))
     }
 
     async fn perform(&mut self, step: Step, accept: &[&str]) -> Said {
@@ -351,13 +372,17 @@ impl<C: Cluster> User<'_, C> {
         Err("the cluster does not notice".to_owned())
     }
 
-    /// Stops the database around an import, a backup or a restore.
+    /// Stops the users of the volume around an import, a backup or a restore.
     async fn handle_data(&mut self, step: Step, volume: String) -> Said {
         let (cluster, name) = (self.cluster, self.file.database);
         if let Step::Move(node) = step {
             return cluster.relocate(&volume, node).await;
         }
-        fronts::act(cluster, &self.file, name, Act::Stop, &[]).await?;
+        let mut users = vec![name];
+        users.extend((self.file.is_shared && self.seen.services.contains_key(APP)).then_some(APP));
+        for user in &users {
+            fronts::act(cluster, &self.file, user, Act::Stop, &[]).await?;
+        }
         self.rest().await;
         let said = match (step, self.saved.clone().filter(|(of, _)| *of == volume)) {
             (Step::Import { force }, _) => cluster
@@ -372,8 +397,11 @@ impl<C: Cluster> User<'_, C> {
                 .await
                 .inspect(|_| self.saved = Some((volume, self.rows.clone()))),
         };
-        if self.seen.services[name].running {
-            fronts::act(cluster, &self.file, name, Act::Start, &[]).await?;
+        for user in users
+            .into_iter()
+            .filter(|user| self.seen.services[*user].running)
+        {
+            fronts::act(cluster, &self.file, user, Act::Start, &[]).await?;
         }
         said
     }

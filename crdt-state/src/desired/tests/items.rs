@@ -278,7 +278,11 @@ fn a_large_item_fits_one_change_and_outlives_compactions_and_its_removal() {
             a.compact().unwrap();
         }
         assert!(a.save().len() < 3 << 20, "replaced content stays");
-        sync(&mut a, &mut b);
+        if a.id() == b.id() {
+            sync(&mut a, &mut b);
+        } else {
+            drop(b.adopt(&a.save(), a.id()).unwrap());
+        }
         assert!(stored(&b, "ini").unwrap() == content);
         assert_eq!(b.snapshot().items.configs.len(), 1, "pieces are no items");
     }
@@ -314,7 +318,7 @@ fn large_items_never_outgrow_the_document_that_a_node_can_receive() {
         }
         assert!(document.save().len() < 7 << 20, "{seed}");
     }
-    let refusal = check_commands(&document.snapshot(), &[large(20)]).unwrap_err();
+    let refusal = document.propose(&[large(20)], "ada", at(20)).unwrap_err();
     assert!(refusal.to_string().contains("3 MiB together"), "{refusal}");
 }
 

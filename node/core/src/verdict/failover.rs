@@ -202,8 +202,13 @@ impl Rehearsal<'_> {
             ));
         }
         if let Some(volume) = volumes.iter().find(|volume| !self.copied.contains(volume)) {
+            let mut wholes = spec.host_volumes();
+            let why = match wholes.find(|whole| whole.name == volume.name()) {
+                Some(whole) => format!("it mounts {}, which has no standby copy", whole.path),
+                None => format!("its volume {volume} has no standby copy"),
+            };
             return Err((
-                format!("its volume {volume} has no standby copy"),
+                why,
                 "write 'x-dunlin: {standby: {}}' at the top of the file, or give that volume 'allow_empty: true' if it is a cache",
             ));
         }

@@ -15,7 +15,7 @@ use std::sync::{Mutex, PoisonError};
 use dunlin_core::io::Workload;
 use dunlin_state::model::{HostVolume, VolumeId};
 
-use super::{StartError, VolumeRoot, make};
+use super::{VolumeRoot, make};
 use crate::archive::{discard, kept, kept_path, put_in_place, scratch};
 use crate::transfer::folder::Folder;
 
@@ -27,15 +27,17 @@ static TURN: Mutex<()> = Mutex::new(());
 
 impl VolumeRoot {
     /// Makes sure that each of a replica's host volumes has its active data at its path; blocking.
-    pub(crate) fn open_host_volumes(&self, workload: &Workload) -> Result<(), StartError> {
+    ///
+    /// # Errors
+    /// When the data is missing, or cannot be put there.
+    pub fn open_host_volumes(&self, workload: &Workload) -> io::Result<()> {
         for mount in &workload.spec.volumes {
             if let Some((whole, volume)) = mount
                 .part_of
                 .as_deref()
                 .zip(mount.volume(&workload.replica().slot))
             {
-                self.open_at_path(&volume, &whole.path, workload.volumes.contains(&volume))
-                    .map_err(|error| StartError::transient(error.to_string()))?;
+                self.open_at_path(&volume, &whole.path, workload.volumes.contains(&volume))?;
             }
         }
         Ok(())

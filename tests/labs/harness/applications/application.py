@@ -126,6 +126,14 @@ class Application(ABC):
         require(response.status == status, f"{method} {path} at {host.name}: {response.status} {content[-600:]!r}")
         return Answer(response.headers, content)
 
+    def find(self, host: Host, path: str) -> dict[str, Any]:
+        """The document at this path, which is empty if the application has none."""
+        try:
+            return self.request(host, path).json()
+        except Failure:
+            self.request(host, path, status=404)
+            return {}
+
     def write(self, host: Host, size: int = UPLOAD_BYTES) -> Record:
         """Writes to the database and uploads `size` bytes, without a retry. Threads may call it at the same time."""
         title, upload = f"note-{secrets.token_hex(6)}", secrets.token_hex(size // 2 + 1)[:size].encode()
@@ -160,6 +168,10 @@ class Application(ABC):
     @abstractmethod
     def probe(self, host: Host) -> Answer:
         """Makes a cheap request that needs the database."""
+
+    @abstractmethod
+    def is_listed(self, host: Host, record: Record) -> bool:
+        """Whether the database has the last row of this write. Its files must then be there too."""
 
     @abstractmethod
     def store(self, host: Host, title: str, upload: bytes) -> str:

@@ -52,6 +52,9 @@ class Gitea(Application):
     def version(self, host: Host) -> str:
         return str(self.request(host, "/api/v1/version").json()["version"])
 
+    def is_listed(self, host: Host, record: Record) -> bool:
+        return bool(self.find(host, f"/api/v1/repos/{USER}/{record.title}/issues/1").get("assets"))
+
     def store(self, host: Host, title: str, upload: bytes) -> str:
         def create(path: str, body: Body) -> Answer:
             return self.request(host, f"/api/v1{path}", body, LOGIN, 201)

@@ -20,6 +20,9 @@ class Shop(Application):
     def probe(self, host: Host) -> Answer:
         return self.request(host, "/")
 
+    def is_listed(self, host: Host, record: Record) -> bool:
+        return bool(self.find(host, f"/orders/{record.key}"))
+
     def store(self, host: Host, title: str, upload: bytes) -> str:
         order = self.request(host, f"/orders?title={title}", attachment("artwork", f"{title}.txt", upload), status=201)
         return str(order.json()["id"])

@@ -33,6 +33,9 @@ class WordPress(Application):
         nonce = self.request(host, "/wp-admin/admin-ajax.php?action=rest-nonce", headers=cookies)
         return cookies | {"X-WP-Nonce": nonce.content.decode()}
 
+    def is_listed(self, host: Host, record: Record) -> bool:
+        return bool(self.find(host, f"{API}/posts/{record.key}"))
+
     def store(self, host: Host, title: str, upload: bytes) -> str:
         session = self.log_in(host)
         file = self.request(host, f"{API}/media", attachment("file", f"{title}.txt", upload), session, 201).json()

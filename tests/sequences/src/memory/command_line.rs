@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use dunlin_api::op;
 use dunlin_compose::{Asked, Packed, PackedFiles, Project, ProjectItem, RegularFile};
-use dunlin_deploy::{Facts, Options, Undecided, decide};
+use dunlin_deploy::{Facts, OnDisk, Options, Undecided, decide};
 use dunlin_images::operations::look_up_all;
 use dunlin_services::{items, replace};
 use serde_json::json;
@@ -42,6 +42,22 @@ fn read(file: &File) -> Said<Project> {
     project.map_err(|faults| faults[0].to_string())
 }
 
+fn facts(project: &Project) -> Facts {
+    let mounts = project.services.iter().flat_map(|one| &one.spec.volumes);
+    let paths = mounts.filter(|mount| mount.is_bind()).map(|mount| {
+        let found = match Path::new(&mount.source).is_dir() {
+            true => OnDisk::Folder,
+            false => OnDisk::LargeFile,
+        };
+        (mount.source.clone(), found)
+    });
+    Facts {
+        is_node: true,
+        paths: paths.collect(),
+        ..Facts::default()
+    }
+}
+
 async fn put(cluster: &Memory, secret: &ProjectItem) -> Said {
     let request =
         json!({"value": data_encoding::BASE64.encode(&secret.value), "labels": secret.labels});
@@ -66,7 +82,8 @@ async fn put(cluster: &Memory, secret: &ProjectItem) -> Said {
 }
 
 pub(super) async fn deploy(cluster: &Memory, file: &File, accept: &[&str]) -> Said {
-    let (project, snapshot, mut facts) = (read(file)?, look(cluster).await, Facts::default());
+    let (project, snapshot) = (read(file)?, look(cluster).await);
+    let mut facts = facts(&project);
     let options = Options {
         is_named: true,
         remove_orphans: true,

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use dunlin_base::Context;
@@ -25,7 +25,7 @@ use futures::future::BoxFuture;
 use tokio::sync::{mpsc, oneshot};
 
 use super::docker_engine;
-use crate::cluster::Replica;
+use crate::cluster::{NODES, Replica};
 
 #[derive(Clone)]
 pub(super) struct World(Arc<Mutex<State>>);
@@ -321,7 +321,17 @@ impl Node {
                 revision: workload.revision,
                 result: Ok(()),
             },
-            RuntimeCommand::Start(workload) => RuntimeEvent::Started(self.start(&workload)),
+            RuntimeCommand::Start(workload) => {
+                match VolumeRoot::below(&self.folder).open_host_volumes(&workload) {
+                    Ok(()) => RuntimeEvent::Started(self.start(&workload)),
+                    Err(error) => RuntimeEvent::StartFailed {
+                        id: workload.id,
+                        reason: error.to_string(),
+                        permanent: false,
+                        of_program: false,
+                    },
+                }
+            }
             RuntimeCommand::Stop { id, .. } => {
                 self.replicas.remove(&id);
                 RuntimeEvent::Exited {
@@ -340,18 +350,29 @@ impl Node {
         })
     }
 
-    fn start(&mut self, Workload { id, spec, .. }: &Workload) -> Running {
-        let data = spec.volumes.first().and_then(|mount| {
-            let driver = spec
-                .container
-                .as_ref()
-                .and_then(|options| options.volume_drivers.get(&mount.source));
-            let folder = match driver {
-                Some(driver) => docker_engine::volume(&self.folder, driver.options.get("name")?),
-                None => VolumeRoot::below(&self.folder).path(&mount.volume(&id.slot)?),
-            };
-            std::fs::create_dir_all(&folder).ok().map(|()| folder)
-        });
+    /// The folder that a replica sees at `target`.
+    fn mounted(&self, Workload { id, spec, .. }: &Workload, target: &str) -> Option<PathBuf> {
+        let mount = spec
+            .volumes
+            .iter()
+            .find(|mount| mount.target.starts_with(target))?;
+        let driver = spec
+            .container
+            .as_ref()
+            .and_then(|options| options.volume_drivers.get(&mount.source));
+        let folder = match driver {
+            Some(driver) => docker_engine::volume(&self.folder, driver.options.get("name")?),
+            // All nodes see the first one's disk, so a replica that has left it gets an empty folder.
+            None if mount.is_bind() && !self.folder.ends_with(NODES[0]) => self.folder.join("disk"),
+            None if mount.is_bind() && mount.target == target => PathBuf::from(&mount.source),
+            None if mount.is_bind() => Path::new(&mount.source).parent()?.to_owned(),
+            None => VolumeRoot::below(&self.folder).path(&mount.volume(&id.slot)?),
+        };
+        std::fs::create_dir_all(&folder).ok().map(|()| folder)
+    }
+
+    fn start(&mut self, workload: &Workload) -> Running {
+        let Workload { id, spec, .. } = workload;
         let of_pod = spec
             .pod
             .iter()
@@ -370,7 +391,8 @@ impl Node {
                 .cloned()
                 .unwrap_or_default(),
             image: spec.image.clone(),
-            data,
+            data: self.mounted(workload, "/data"),
+            shared: self.mounted(workload, "/shared"),
         };
         if replica.data.is_some()
             && self
