@@ -214,6 +214,31 @@ fn a_file_of_another_host_seeds_its_volume_once() {
     assert_eq!(disks.read("n2/shop/app.db"), "changed by the program");
 }
 
+#[test]
+fn a_file_that_was_taken_for_a_folder_does_not_start_until_its_host_deploys_it() {
+    let Some(disks) = Disks::new() else { return };
+    let one = Daemon::start("n1", &[]);
+    let two = disks.start_apart("n2", &["--join", &one.ticket()]);
+    until("a cluster of two", || one.sees(2) && two.sees(2));
+    disks.write("state", "rows");
+    let file = format!(
+        "name: shop\nservices: {{db: {{command: [sleep, '1000'], volumes: ['{}:/state'], x-dunlin: {{runtime: process, protect: [/state]}}, \
+         deploy: {{placement: {{constraints: [node.hostname == n2]}}}}}}}}",
+        disks.at("state").display()
+    );
+    disks.write("compose.yaml", &file);
+    let deploy = format!("deploy {}", disks.at("compose.yaml").display());
+    run(&one, &format!("{deploy} --detach")).expect(0, &[]);
+    until("the reason", || {
+        run(&one, "ps").text.contains("is no folder")
+    });
+    run(&two, &deploy).expect(0, &[]);
+    run(&two, "stop shop").expect(0, &[]);
+    disks.add_target(&two);
+    run(&two, "backup run shop").expect(0, &["host-file."]);
+    assert_eq!(disks.read("state"), "rows");
+}
+
 /// Each writer adds its node to the shared folder, and then to a file that all hosts see.
 const TOGETHER: &str = "
 name: shop

@@ -118,16 +118,34 @@ impl<'a> Places<'a> {
             .filter(|one| one.service.namespace() == self.namespace);
         let mut mounted = near.flat_map(|one| one.spec.host_volumes());
         let mounted = mounted.find(|whole| Path::new(source).starts_with(&whole.path));
-        mounted.cloned().or_else(|| {
-            [false, true].into_iter().find_map(|is_file| {
-                let name = HostVolume::name_of(source, is_file);
-                Some(HostVolume {
-                    origin: self.active_copy(&name)?.node,
-                    path: source.to_owned(),
-                    name,
-                })
+        let left = [false, true].into_iter().filter_map(|is_file| {
+            let name = HostVolume::name_of(source, is_file);
+            Some(HostVolume {
+                origin: self.active_copy(&name)?.node,
+                path: source.to_owned(),
+                name,
             })
-        })
+        });
+        let mut all = mounted.cloned().into_iter().chain(left);
+        all.find(|whole| !self.is_mistaken(whole))
+    }
+
+    /// Whether a deploy that could not see the path has taken a file for a folder, or a folder for a file.
+    fn is_mistaken(&self, whole: &HostVolume) -> bool {
+        let other = match self.facts.at(&whole.path) {
+            Some(OnDisk::File(_) | OnDisk::LargeFile) => !whole.is_file(),
+            Some(OnDisk::Folder | OnDisk::EmptyFolder) => whole.is_file(),
+            Some(OnDisk::Missing | OnDisk::Other) | None => false,
+        };
+        other && self.is_on_this_host(whole)
+    }
+
+    fn is_on_this_host(&self, whole: &HostVolume) -> bool {
+        let node = self
+            .active_copy(&whole.name)
+            .map_or(whole.origin, |copy| copy.node);
+        let mut nodes = self.snapshot.nodes.iter();
+        self.facts.is_node && nodes.any(|one| one.this && one.id == node)
     }
 
     fn active_copy(&self, name: &str) -> Option<&VolumeCopy> {
@@ -367,13 +385,7 @@ impl<'a> Places<'a> {
                 ));
             }
         }
-        let node = copy.map_or(whole.origin, |copy| copy.node);
-        let is_local = self.facts.is_node
-            && self
-                .snapshot
-                .nodes
-                .iter()
-                .any(|one| one.this && one.id == node);
+        let is_local = self.is_on_this_host(whole);
         let is_file = matches!(
             self.facts.at(path),
             Some(OnDisk::File(_) | OnDisk::LargeFile)

@@ -54,7 +54,12 @@ impl VolumeRoot {
         let place = self.place(volume);
         // A file system that is not mounted must not look like a folder that is empty.
         let fault = match (fs::exists(path)?, volume.is_host_file()) {
-            (true, true) if Path::new(path).is_dir() => "is a folder, and a file is meant",
+            (true, true) if Path::new(path).is_dir() => {
+                "is a folder, but was deployed as a file: run `dunlin deploy` on this host"
+            }
+            (true, false) if !Path::new(path).is_dir() => {
+                "is no folder, but was deployed as one: run `dunlin deploy` on this host"
+            }
             (false, true) => "is missing: create it, or restore it",
             (false, false) if has_data => {
                 "is missing: mount it again, restore it, or make the folder to start empty"
