@@ -5,6 +5,8 @@ use std::path::PathBuf;
 use serde_json::{Value, json};
 
 pub(crate) const APP: &str = "app";
+/// The file in which the database has its rows.
+pub(crate) const ROWS: &str = "rows.db";
 const COMMAND: [&str; 2] = ["sleep", "9999"];
 
 /// The kind of the application.
@@ -104,7 +106,8 @@ impl File {
         database["command"] = json!(["sleep", "8888"]);
         database["volumes"] = json!([self.mount("/data")]);
         database["deploy"]["replicas"] = json!(self.writers);
-        if self.has_backup {
+        // The label is for named volumes.
+        if self.has_backup && self.place == Place::Volume {
             database["deploy"]["labels"]["dunlin.backup.schedule"] = json!("0 3 1 1 *");
         }
         match self.rules {
@@ -156,7 +159,11 @@ impl File {
         match &self.place {
             Place::Volume => format!("{}:{target}", self.volume),
             Place::Host { disk, is_file, .. } => {
-                let file = if *is_file { "/rows" } else { "" };
+                let file = if *is_file {
+                    format!("/{ROWS}")
+                } else {
+                    String::new()
+                };
                 format!("{}{file}:{target}{file}", disk.join(self.volume).display())
             }
         }

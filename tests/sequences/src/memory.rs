@@ -37,6 +37,8 @@ pub(crate) struct Memory {
     services: Services,
     docker: Docker,
     folder: PathBuf,
+    /// Not in `folder`, which may be below `/dev`, where every host has files of its own.
+    disk: tempfile::TempDir,
     /// An export stands for a backup, whose keys take a second to derive.
     saved: RefCell<Vec<u8>>,
 }
@@ -58,6 +60,7 @@ impl Memory {
             services,
             docker,
             folder: folder.to_owned(),
+            disk: tempfile::tempdir().expect("a folder is made"),
             saved: RefCell::default(),
         }
     }
@@ -243,6 +246,6 @@ impl Cluster for Memory {
     }
 
     fn disk(&self) -> Option<PathBuf> {
-        Some(self.folder.join("disk"))
+        Some(self.disk.path().to_owned())
     }
 }

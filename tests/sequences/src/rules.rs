@@ -163,10 +163,16 @@ impl Outcome<'_> {
 
     fn check_sharing(&self) -> Verdict {
         let (services, replicas) = (&self.after.services, &self.after.replicas);
-        let source = |service: &str| Some(&services.get(service)?.spec.volumes.first()?.source);
+        // The deploy warns that a folder that is no volume does not keep its readers on its node.
+        let source = |service: &str| {
+            let mount = services.get(service)?.spec.volumes.first()?;
+            (!mount.is_plain_bind()).then_some(&mount.source)
+        };
         for writer in replicas.iter().filter(|one| one.data.is_some()) {
             let readers = replicas.iter().filter(|one| one.shared.is_some());
-            for reader in readers.filter(|_| source(APP) == source(&writer.service)) {
+            for reader in
+                readers.filter(|_| source(APP).is_some() && source(APP) == source(&writer.service))
+            {
                 require(
                     "services that share data see the same files",
                     reader.shared == writer.data || !self.after.lagging.is_empty(),

@@ -125,7 +125,8 @@ fn specification(file: &File, name: &str, service: &Value) -> Value {
         .iter()
         .filter_map(|mount| text(mount).split_once(':'));
     let mounts: Value = mounts.map(|(source, target)| {
-        json!({"Type": "volume", "Source": file.prefixed(source), "Target": target, "VolumeOptions": {"Labels": own}})
+        let (target, is_read_only) = (target.trim_end_matches(":ro"), target.ends_with(":ro"));
+        json!({"Type": "volume", "Source": file.prefixed(source), "Target": target, "ReadOnly": is_read_only, "VolumeOptions": {"Labels": own}})
     }).collect();
     let secrets: Value = items(&service["secrets"]).iter().map(|secret| {
         json!({"SecretName": file.prefixed(text(secret)), "File": {"Name": secret, "UID": "0", "GID": "0", "Mode": 0o444}})

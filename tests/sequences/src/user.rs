@@ -12,7 +12,7 @@ use rand_chacha::ChaCha8Rng;
 use serde_json::json;
 
 use crate::cluster::{Cluster, NODES, Said, archive};
-use crate::file::{APP, File, Kind, Place};
+use crate::file::{APP, File, Kind, Place, ROWS};
 use crate::rules::{Outcome, Programs, Seen, Verdict, Violation, require};
 use crate::steps::{self, Act, Edit, Front, Step, Subject, pick};
 use crate::{fronts, stack};
@@ -130,7 +130,7 @@ fn choose_place(cluster: &impl Cluster, seed: u64, file: &mut File) {
     if matches!(shape, 1 | 3 | 6) {
         for name in ["data", "rows"] {
             fs::create_dir_all(disk.join(name)).expect("the folder is made");
-            fs::write(disk.join(name).join("rows"), "").expect("the file is written");
+            fs::write(disk.join(name).join(ROWS), "").expect("the file is written");
         }
         file.place = Place::Host {
             disk,
@@ -155,7 +155,7 @@ impl<C: Cluster> User<'_, C> {
                     &self.file.prefixed(self.file.volume),
                 )
                 .await;
-            fs::write(folder.join("rows"), self.rows.insert("swarm".to_owned()))
+            fs::write(folder.join(ROWS), self.rows.insert("swarm".to_owned()))
                 .expect("the engine's volume is writable");
             self.story
                 .push(format!("Swarm has left the volume on {}", NODES[node]));
@@ -273,7 +273,12 @@ impl<C: Cluster> User<'_, C> {
         ));
         let after = self.rest().await;
         let before = std::mem::replace(&mut self.seen, after);
-        if accepted.contains(&"other-data") {
+        // Another folder of a host gets only a warning, since the user may have moved the files there.
+        let has_other_folder = self.file.place != Place::Volume
+            && said
+                .as_ref()
+                .is_ok_and(|notes| notes.contains("stays behind"));
+        if accepted.contains(&"other-data") || has_other_folder {
             (self.rows, self.has_left_data) = (None, true);
         }
         self.has_pushed |= matches!(step, Step::Service(Act::Push(_), _));
@@ -386,7 +391,7 @@ impl<C: Cluster> User<'_, C> {
         self.rest().await;
         let said = match (step, self.saved.clone().filter(|(of, _)| *of == volume)) {
             (Step::Import { force }, _) => cluster
-                .import(&volume, archive(&[("rows", "import".to_owned())]), force)
+                .import(&volume, archive(&[(ROWS, "import".to_owned())]), force)
                 .await
                 .inspect(|_| self.rows = Some("import".to_owned())),
             (Step::Restore, Some((_, rows))) => {
@@ -480,7 +485,7 @@ impl<C: Cluster> User<'_, C> {
             .seen
             .replicas
             .iter()
-            .filter_map(|one| Some(one.data.as_ref()?.join("rows")))
+            .filter_map(|one| Some(one.data.as_ref()?.join(ROWS)))
         {
             let read = fs::read_to_string(&file).unwrap_or_default();
             require(

@@ -171,13 +171,16 @@ fn engine(
     .expect("an empty state is valid")
 }
 
+/// A stopped service's file is saved in a snapshot too, which has nothing to freeze.
+const FREEZER: &str = r#"read order; echo '"frozen"'; cat; echo '{"thawed": 0}'"#;
+
 fn runtimes(node: NodeId, folder: &Path) -> RuntimesConfig {
     RuntimesConfig {
         node,
         cluster: "model".to_owned(),
         data_dir: folder.to_owned(),
         advertise: Ipv4Addr::LOCALHOST.into(),
-        supervisor_command: vec!["false".into()],
+        supervisor_command: ["sh", "-c", FREEZER].map(Into::into).to_vec(),
         allowed: RuntimeKind::Docker,
         resolver: None,
         names: None,
