@@ -3,6 +3,7 @@
 So no packet leaves a lab, no process or mount outlives it, and several labs can run at once.
 """
 
+import contextlib
 import ctypes
 import os
 import re
@@ -66,7 +67,20 @@ def supervise(action: Callable[[], int]) -> int:
     lab = fork(action)
     while (ended := os.wait())[0] != lab:
         pass
+    end_paused_containers()
     return ended[1] != 0
+
+
+def end_paused_containers() -> None:
+    """With cgroups of version 1, a paused container outlives SIGKILL, and process 1 would wait for it without end."""
+    assert os.getpid() == 1
+    with contextlib.suppress(ProcessLookupError):
+        os.kill(-1, signal.SIGKILL)
+    for group in Path("/sys/fs/cgroup/freezer/docker").glob("*/"):
+        with contextlib.suppress(OSError):
+            # The list has only the processes of this lab.
+            if set((group / "cgroup.procs").read_text().split()) - {"0"}:
+                (group / "freezer.state").write_text("THAWED")
 
 
 def isolated(action: Callable[[], int]) -> bool:
