@@ -226,8 +226,8 @@ fn a_file_that_was_taken_for_a_folder_does_not_start_until_its_host_deploys_it()
          deploy: {{placement: {{constraints: [node.hostname == n2]}}}}}}}}",
         disks.at("state").display()
     );
-    disks.write("compose.yaml", &file);
-    let deploy = format!("deploy {}", disks.at("compose.yaml").display());
+    disks.write("n1/shop/compose.yaml", &file);
+    let deploy = format!("deploy {}", disks.at("n1/shop/compose.yaml").display());
     run(&one, &format!("{deploy} --detach")).expect(0, &[]);
     until("the reason", || {
         run(&one, "ps").text.contains("is no folder")

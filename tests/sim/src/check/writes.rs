@@ -118,7 +118,12 @@ pub(super) fn writers(world: &mut Simulation) {
             !knows || host.runtime.uses(volume)
         });
         for volume in written {
-            writers.entry(volume).or_default().push(host.index);
+            // The replicas of one host may share a volume that is no slot's own.
+            let is_shared = volume.replica().is_none();
+            let hosts = writers.entry(volume).or_default();
+            if !(is_shared && hosts.contains(&host.index)) {
+                hosts.push(host.index);
+            }
         }
     }
     let mut broken = Vec::new();
