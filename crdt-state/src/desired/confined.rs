@@ -22,7 +22,9 @@ use super::rejection::Rejection;
 use super::settings::Settings;
 use super::snapshot::Desired;
 use crate::model::ItemKey;
-use crate::model::{ItemKind, PodVolume, Policy, RuntimeKind, ServiceKey, ServiceSpec};
+use crate::model::{
+    HostVolume, ItemKind, PodVolume, Policy, RuntimeKind, ServiceKey, ServiceSpec, VolumeMount,
+};
 
 /// Files of the host that any container may read.
 const TIME_ZONE: [&str; 2] = ["/etc/localtime", "/etc/timezone"];
@@ -187,7 +189,10 @@ fn check_one(spec: &ServiceSpec, extent: Extent) -> Result<(), Escape> {
     let volumes = volumes
         .iter()
         .filter(|volume| !(volume.read_only && TIME_ZONE.contains(&volume.source.as_str())));
-    if let Some(volume) = volumes.clone().find(|volume| volume.is_bind()) {
+    let is_of_host = |volume: &&VolumeMount| {
+        volume.is_bind() || volume.source.split('/').any(HostVolume::is_name)
+    };
+    if let Some(volume) = volumes.clone().find(is_of_host) {
         return Err(Escape::HostPath(volume.source.clone()));
     }
     let files = secrets.iter().chain(configs).map(|mount| &mount.source);

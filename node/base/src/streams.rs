@@ -131,6 +131,7 @@ impl Streams {
     ) -> Result<Stream, Failure> {
         // The other node sees only this node's rights, which may exceed the caller's.
         request.right().check(caller, false)?;
+        admission::check_host_access(&self.engine, caller, &request).await?;
         let credential = admission::credential(&self.engine, request.right()).await?;
         if credential.is_none() && matches!(request.right(), request::PeerRight::Always(..)) {
             return Err(self.engine.not_allowed("volume".to_owned()).await.into());

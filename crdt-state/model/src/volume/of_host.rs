@@ -33,6 +33,11 @@ impl HostVolume {
         format!("{kind}{}", name_of_place(path))
     }
 
+    /// Whether a named volume of this name would show a folder or file of the host.
+    pub fn is_name(name: &str) -> bool {
+        name.starts_with(FILE) || name.starts_with(FOLDER)
+    }
+
     pub fn is_file(&self) -> bool {
         self.name.starts_with(FILE)
     }
@@ -50,7 +55,7 @@ impl HostVolume {
 impl VolumeId {
     /// Whether this is a [`HostVolume`].
     pub fn is_of_host(&self) -> bool {
-        self.is_host_file() || self.replica.is_none() && self.name.starts_with(FOLDER)
+        self.replica.is_none() && HostVolume::is_name(&self.name)
     }
 
     pub fn is_host_file(&self) -> bool {

@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use data_encoding::BASE64;
 use dunlin_api::tls::{Presented, Proof};
-use dunlin_api::{ErrorCode, ExecFrame, Right};
+use dunlin_api::{ErrorBody, ErrorCode, ExecFrame, Right};
 use dunlin_core::engine::Engine;
+use dunlin_state::desired::Extent;
 use dunlin_state::model::{ItemKey, NodeId, PanelSite, Phrase, ServiceKey};
 use dunlin_trust::{Chain, Credential, PublicKey, Role};
 use tokio::io::AsyncWriteExt as _;
@@ -78,7 +79,31 @@ async fn check(context: &Context, from: Option<NodeId>, opening: &Opening) -> An
             .map_or_else(Caller::member, |own| holder(&own)),
     };
     right.check(&sender, from.is_none())?;
+    check_host_access(&context.engine, &sender, &opening.purpose).await?;
     Ok(sender.named(author))
+}
+
+/// Whoever chooses the files at a host's path needs the same right as for mounting it.
+pub(super) async fn check_host_access(
+    engine: &EngineHandle,
+    caller: &Caller,
+    request: &StreamRequest,
+) -> Answer<()> {
+    let Some((volume, bounds)) = request.host_volume().zip(caller.bounds()) else {
+        return Ok(());
+    };
+    let namespace = volume.namespace().to_owned();
+    let extent = move |engine: &Engine| bounds.extent(&engine.desired().trust.settings, &namespace);
+    if engine.ask(extent).await? == Extent::Host {
+        return Ok(());
+    }
+    let text = format!(
+        "volume {volume} is a path of a host, and you have no access to hosts; nothing was changed"
+    );
+    let hint = "ask an admin to do this";
+    Err(Failure(
+        ErrorBody::new(ErrorCode::Forbidden, text).with_hint(hint),
+    ))
 }
 
 /// Every node serves webhooks, so any member can pretend that one was called, but not that a person acted.

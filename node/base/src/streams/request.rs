@@ -331,6 +331,25 @@ impl StreamRequest {
     }
 }
 
+impl StreamRequest {
+    /// The volume with which the request takes over or replaces a path of the node's host.
+    pub(super) fn host_volume(&self) -> Option<&VolumeId> {
+        match self {
+            Self::Volume {
+                volume,
+                act: VolumeAct::Import { .. } | VolumeAct::Create,
+            } => Some(volume).filter(|volume| volume.is_of_host()),
+            Self::Backup(BackupRequest::Restore(restore)) => {
+                let others = restore.with.iter().map(|backup| &backup.volume);
+                others
+                    .chain([&restore.volume])
+                    .find(|volume| volume.is_of_host())
+            }
+            _ => None,
+        }
+    }
+}
+
 impl PeerRight<'_> {
     /// Whether the sender's role makes a difference.
     pub(super) fn has_role(self) -> bool {
