@@ -51,7 +51,16 @@ pub(crate) async fn activate(
         content: Content::Active(cause, new.parent.clone()),
         data: Some(new.data.clone()),
     });
-    let done = perform(server, changes.collect()).await;
+    let files = all.iter().filter(|new| new.volume.is_host_file());
+    let files = Vec::from_iter(files.map(|new| (new.data.clone(), new.volume.clone())));
+    let check = move || {
+        let mut files = files.iter();
+        files.try_for_each(|(data, volume)| VolumeRoot::check_incoming(data, volume))
+    };
+    let done = match blocking("nothing was changed", check).await {
+        Ok(()) => perform(server, changes.collect()).await,
+        Err(body) => Err(body),
+    };
     if done.is_err() {
         for new in all {
             delete(new.data, &new.volume).await;

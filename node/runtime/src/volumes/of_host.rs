@@ -125,6 +125,16 @@ impl VolumeRoot {
         })
     }
 
+    /// Checks that [`Self::publish`] could put the data in this directory at the volume's path; blocking.
+    ///
+    /// # Errors
+    /// When the volume is a file, and the directory has something else.
+    pub fn check_incoming(data: &Path, volume: &VolumeId) -> io::Result<()> {
+        data_in(data, volume)
+            .map(drop)
+            .map_err(|error| io::Error::other(format!("volume {volume} is a file, so {error}")))
+    }
+
     /// Renames the files at the path. The data that is kept for a rollback is a link, which has to follow them.
     fn clear(
         &self,
@@ -178,7 +188,7 @@ fn data_in(place: &Path, volume: &VolumeId) -> io::Result<Option<PathBuf>> {
         ([], true) => Ok(None),
         // A link could give the service any path of this host.
         ([only], true) if only.file_type()?.is_file() => Ok(Some(only.path())),
-        (_, true) => Err(io::Error::other("it must hold one regular file")),
+        (_, true) => Err(io::Error::other("its data must be one regular file")),
         ([only], false) if only.file_name() == HostVolume::SEED && only.file_type()?.is_dir() => {
             Ok(Some(only.path()))
         }
