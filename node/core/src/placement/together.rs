@@ -240,7 +240,7 @@ fn seeks_company(key: &ServiceKey, service: &Service) -> bool {
 }
 
 fn keeps_data(key: &ServiceKey, service: &Service) -> bool {
-    !quorum::is_member(service) && has_one_replica(service) && writes(key, &service.spec)
+    !quorum::is_member(service) && has_one_replica(service) && has_data(key, &service.spec)
 }
 
 /// Excludes services with several replicas, which are meant to survive the loss of a node, and jobs, which end.
@@ -250,10 +250,13 @@ fn has_one_replica(service: &Service) -> bool {
     service.spec.mode == Mode::Replicated && !is_run && !service.is_job() && most == 1
 }
 
-fn writes(key: &ServiceKey, spec: &ServiceSpec) -> bool {
+fn has_data(key: &ServiceKey, spec: &ServiceSpec) -> bool {
     let slot = first_slot(key);
     let mut volumes = spec.volumes.iter();
-    let named = volumes.any(|mount| !mount.read_only && mount.pinning(&slot).is_some());
+    // A folder that is only read is copied with the rest of its project too.
+    let named = volumes.any(|mount| {
+        (!mount.read_only || mount.part_of.is_some()) && mount.pinning(&slot).is_some()
+    });
     named || files::of_slot(spec, &slot).next().is_some()
 }
 
