@@ -90,7 +90,7 @@ pub async fn run(args: &DownArgs, context: &mut Context) -> Result<Exit, Failure
     report_removed("secret", &removed.secrets, context)?;
     report_removed("config", &removed.configs, context)?;
     report_removed("volume", &removed.volumes, context)?;
-    for note in [removed.notes, data.left_to_drivers(&parts.services)].concat() {
+    for note in [removed.notes, data.left_alone(&parts.services)].concat() {
         context.out.note(note)?;
     }
     let mut exit = end::report(&left, context)?;

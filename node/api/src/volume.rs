@@ -25,17 +25,27 @@ pub struct VolumeList {
 }
 
 impl VolumeList {
-    /// Notes on the volumes of drivers that a removal of these services with their data leaves alone.
-    pub fn left_to_drivers(&self, removed: &[ServiceKey]) -> Vec<String> {
+    /// Notes on the volumes of drivers and the files of hosts that a removal of these services with their data leaves alone.
+    pub fn left_alone(&self, removed: &[ServiceKey]) -> Vec<String> {
         let is_removed = |user: &ServiceKey| removed.contains(&user.template());
         let left = self
             .driven
             .iter()
             .filter(|one| one.used_by.iter().any(is_removed));
-        left.map(|DrivenVolume { volume, driver, .. }| {
+        let driven = left.map(|DrivenVolume { volume, driver, .. }| {
             format!("the data of volume {volume} is kept, since a driver ({driver}) has it; delete it in its storage")
-        })
-        .collect()
+        });
+        let own = self
+            .volumes
+            .iter()
+            .filter(|one| one.volume.is_of_host() && one.used_by.iter().any(is_removed));
+        let of_hosts = own.filter_map(|Volume { volume, copies, .. }| {
+            let node = &copies.iter().find(|copy| copy.counts)?.node_name;
+            Some(format!(
+                "the files of {volume} stay on {node}, since Dunlin never deletes those of a host"
+            ))
+        });
+        driven.chain(of_hosts).collect()
     }
 }
 

@@ -53,6 +53,7 @@ pub(super) async fn run(args: &RestoreArgs, context: &mut Context) -> Result<Exi
         check_stopped(&args.volume, &volumes, context).await?;
     }
     let before = context.client.volumes(&VolumeQuery::default()).await?;
+    warn_of_steps(&volumes, &before, context)?;
     let mut all = Vec::<RestoredVolume>::new();
     for (volume, id) in &volumes {
         if all.iter().any(|restored| restored.volume == *volume) {
@@ -92,6 +93,28 @@ pub(super) async fn run(args: &RestoreArgs, context: &mut Context) -> Result<Exi
     }
     show_set(all, volumes.len(), context)?;
     Ok(Exit::Ok)
+}
+
+/// Each node restores its part in one step, and nothing finishes the other parts if this command ends early.
+fn warn_of_steps(
+    volumes: &[(VolumeId, Option<String>)],
+    known: &[Volume],
+    context: &mut Context,
+) -> Result<(), Failure> {
+    let own = known
+        .iter()
+        .filter(|known| volumes.iter().any(|(volume, _)| *volume == known.volume));
+    let active = own
+        .flat_map(|known| &known.copies)
+        .filter(|copy| copy.counts);
+    let nodes = std::collections::BTreeSet::from_iter(active.map(|copy| copy.node));
+    if volumes.len() > 1 && nodes.len() > 1 && !context.json {
+        context.out.note(format!(
+            "{} nodes restore their parts in turn; if this command is interrupted, repeat it before you start the services",
+            nodes.len()
+        ))?;
+    }
+    Ok(())
 }
 
 /// The volume that `--as` means. It belongs to the same project unless its name says otherwise.

@@ -404,7 +404,7 @@ impl<'a> Places<'a> {
 fn not_sent(service: &ServiceKey, mount: &VolumeMount) -> String {
     let (path, name) = (&mount.source, service.name());
     format!(
-        "warning: {path} is not sent, and {name} keeps its own; each deploy sends a file of up to 500 KiB that is mounted with ':ro'"
+        "warning: {path} is not sent: {name} keeps the data that its node has. Only files of up to 500 KiB with ':ro' are sent by each deploy"
     )
 }
 

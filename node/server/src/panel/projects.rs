@@ -329,7 +329,7 @@ async fn remove(
     };
     let mut notes = tear_down(api, &request).await?;
     if with_data {
-        notes.extend(list.left_to_drivers(&request.services));
+        notes.extend(list.left_alone(&request.services));
     }
     notes.extend(
         kept.iter()
