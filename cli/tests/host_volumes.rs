@@ -131,7 +131,7 @@ fn folders_and_files_are_restored_rolled_back_and_recovered() {
     assert_eq!(disks.data("n1"), ["first", "second"]);
 
     run(&one, "backup run shop").expect(0, &[]);
-    run(&one, "down shop --volumes").expect(0, &[]);
+    run(&one, "down shop --volumes").expect(0, &["stay on n1"]);
     assert_eq!(disks.data("n1"), ["first", "second"]);
     disks.deploy(&one, "n1/shop", &shop()).expect(0, &[]);
     run(&one, "backup run shop").expect(0, &[]);
@@ -237,6 +237,81 @@ fn a_file_that_was_taken_for_a_folder_does_not_start_until_its_host_deploys_it()
     disks.add_target(&two);
     run(&two, "backup run shop").expect(0, &["host-file."]);
     assert_eq!(disks.read("state"), "rows");
+}
+
+#[test]
+fn only_a_user_with_access_to_hosts_chooses_the_files_at_a_path() {
+    let Some(disks) = Disks::new() else { return };
+    let one = Daemon::start("n1", &[]);
+    let two = disks.start_apart("n2", &["--join", &one.ticket_for("operator:shop")]);
+    until("a cluster of two", || one.sees(2) && two.sees(2));
+    disks.add_target(&one);
+    disks.deploy(&one, "n1/shop", &shop()).expect(0, &[]);
+    run(&one, "backup run shop").expect(0, &[]);
+    run(&one, "stop shop").expect(0, &[]);
+    let listed = run(&one, "volume ls").text;
+    let [folder, file] = ["host-folder.", "host-file."].map(|kind| {
+        let mut words = listed.split_whitespace();
+        words.find(|word| word.contains(kind)).expect("a volume")
+    });
+    let archive = disks.at("rows.tar").display().to_string();
+    disks.set_data("n1", "second");
+    disks.write("n1/shop/rows/other", "");
+    run(&one, &format!("volume export {folder} -o {archive}")).expect(0, &[]);
+    until("n2 to know that the service has stopped", || {
+        run(&two, "volume ls").text.contains(folder) && !run(&two, "ps").text.contains("db.0")
+    });
+
+    for command in [
+        format!("volume import {folder} --force -i {archive}"),
+        format!("volume import shop/host-folder.srv.later -i {archive}"),
+        format!("volume create {folder} --force --node n2"),
+        "backup restore shop".to_owned(),
+    ] {
+        let said = run(&two, &command);
+        assert!(
+            said.code != Some(0) && said.text.contains("no access to hosts"),
+            "{command}: {}",
+            said.text
+        );
+    }
+    let name = folder.trim_start_matches("shop/");
+    let thief = format!(
+        "name: shop\nservices: {{thief: {{image: localhost:1/none, volumes: ['v:/v']}}}}\nvolumes: {{v: {{name: {name}}}}}"
+    );
+    let said = disks.deploy(&two, "thief", &thief);
+    assert!(
+        said.code != Some(0) && said.text.contains("of the host"),
+        "{}",
+        said.text
+    );
+
+    let said = run(&one, &format!("volume import {file} --force -i {archive}"));
+    assert!(
+        said.code != Some(0) && said.text.contains("nothing was changed"),
+        "{}",
+        said.text
+    );
+    run(&one, "start shop").expect(0, &[]);
+    assert_eq!(disks.data("n1"), ["second", "second"]);
+}
+
+#[test]
+fn named_volumes_go_to_the_node_of_a_folder_that_is_only_read() {
+    let Some(disks) = Disks::new() else { return };
+    let one = Daemon::start("n1", &[]);
+    let two = disks.start_apart("n2", &["--join", &one.ticket()]);
+    until("a cluster of two", || one.sees(2) && two.sees(2));
+    // Without the folder, the database would go to the idle node.
+    let load = format!(
+        "name: load\nservices: {{a: {{{IDLE}, deploy: {{replicas: 3, placement: {{constraints: [node.hostname == n1]}}}}}}}}"
+    );
+    disks.deploy(&one, "load", &load).expect(0, &[]);
+    let file = format!(
+        "name: shop\nservices: {{db: {{{IDLE}, volumes: ['db:/db']}}, web: {{{IDLE}, volumes: ['./rows:/rows:ro']}}}}\nvolumes: {{db: {{}}}}"
+    );
+    disks.deploy(&one, "n1/shop", &file).expect(0, &[]);
+    run(&one, "ps --node n1").expect(0, &["db.0", "web.0"]);
 }
 
 /// Each writer adds its node to the shared folder, and then to a file that all hosts see.
