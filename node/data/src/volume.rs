@@ -262,7 +262,8 @@ pub(crate) async fn delete(data: PathBuf, volume: &VolumeId) {
     }
 }
 
-/// Creates an empty volume directory, which becomes the current copy. A folder or file of the host keeps what it has.
+/// Creates an empty volume directory, which becomes the current copy. If the volume is a folder or file of the host and
+/// its path exists, the files at that path become the volume's data.
 async fn create(server: &Data, volume: &VolumeId) -> Result<(), ErrorBody> {
     let (root, id) = (server.volumes.root().to_owned(), volume.clone());
     let made = spawn_blocking(move || {

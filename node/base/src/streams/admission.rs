@@ -83,7 +83,7 @@ async fn check(context: &Context, from: Option<NodeId>, opening: &Opening) -> An
     Ok(sender.named(author))
 }
 
-/// Whoever chooses the files at a host's path needs the same right as for mounting it.
+/// Refuses to create, import or restore the volume of a host's folder or file, unless the caller may mount host paths.
 pub(super) async fn check_host_access(
     engine: &EngineHandle,
     caller: &Caller,
