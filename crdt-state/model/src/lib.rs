@@ -63,6 +63,7 @@ mod standby;
 mod template;
 mod text;
 mod traffic;
+mod unfinished;
 mod upgrade;
 mod verdict;
 mod vip;
@@ -169,6 +170,7 @@ pub use text::BadWord;
 pub use traffic::{
     BadCidr, Balance, Cidr, EndpointMode, Locality, ProxyProtocol, RateLimit, Split, TrafficPolicy,
 };
+pub use unfinished::{ListedOperation, UnfinishedOperation};
 pub use upgrade::{Upgrade, UpgradeFile, UpgradePhase, UpgradeReport};
 pub use verdict::{ClusterStatus, Finding, Level, ServiceVerdict, SiteCounts};
 pub use vip::{Vip, VipIndex, VipRange};

@@ -150,13 +150,18 @@ impl ServiceSpec {
     pub fn prepare_rollback(&mut self, present: &Self) {
         self.policy.project.clone_from(&present.policy.project);
         self.skip_hook();
-        self.traffic.callers.clone_from(&present.traffic.callers);
-        self.traffic.egress.clone_from(&present.traffic.egress);
-        self.traffic.bandwidth = present.traffic.bandwidth;
-        self.require_features();
+        self.take_rules(present);
         if self.is_of_kubernetes() && present.is_of_kubernetes() && self.job.is_none() {
             self.take_endpoints(present);
         }
+    }
+
+    /// Takes `callers`, `egress` and `bandwidth` from another specification, since only a file may change them.
+    pub fn take_rules(&mut self, other: &Self) {
+        self.traffic.callers.clone_from(&other.traffic.callers);
+        self.traffic.egress.clone_from(&other.traffic.egress);
+        self.traffic.bandwidth = other.traffic.bandwidth;
+        self.require_features();
     }
 
     fn take_endpoints(&mut self, present: &Self) {

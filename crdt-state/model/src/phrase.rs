@@ -37,6 +37,10 @@ pub enum Phrase<'a> {
     Webhook,
     /// The summary of an empty image in a service's history.
     NoImage,
+    /// Begins the reason of a pause or rollback that no failure has caused.
+    Asked,
+    /// In the reason of a rollout that has halted only because another service's has.
+    SameItemFailed,
 }
 
 impl Phrase<'_> {
@@ -56,6 +60,8 @@ impl Phrase<'_> {
             Self::NodeEvent => "node ",
             Self::Webhook => "webhook of ",
             Self::NoImage => "no image",
+            Self::Asked => "by ",
+            Self::SameItemFailed => " has failed with the same new ",
         })
     }
 
@@ -69,12 +75,14 @@ impl Phrase<'_> {
             | Self::Exited
             | Self::EnableHttps
             | Self::NodeEvent
+            | Self::Asked
             | Self::Webhook => message.starts_with(words),
             Self::ExitCode(_)
             | Self::PullFailed
             | Self::Container(_)
             | Self::NeverStarts
             | Self::LogEnds
+            | Self::SameItemFailed
             | Self::AuthorityUnreachable
             | Self::NodeLost => message.contains(words),
         }
@@ -117,6 +125,8 @@ mod tests {
             (NodeEvent, "node ", false),
             (Webhook, "webhook of ", false),
             (NoImage, "no image", false),
+            (Asked, "by ", false),
+            (SameItemFailed, " has failed with the same new ", true),
         ] {
             assert_eq!(phrase.to_string(), words);
             assert!(phrase.is_in(words) && !phrase.is_in("other"), "{words}");

@@ -85,6 +85,8 @@ pub struct NodeReport {
     /// Followed tags that this node polls without success: at most [`super::UncheckedTag::MAX`].
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub unchecked_tags: Vec<super::UncheckedTag>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub operations: Vec<super::UnfinishedOperation>,
     /// Data that was removed or replaced here: at most [`super::MAX_KEPT`].
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub kept: Vec<super::KeptData>,

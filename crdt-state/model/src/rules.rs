@@ -280,6 +280,11 @@ impl ServiceKey {
         .ok()
     }
 
+    /// Whether this is the job of a `dunlin compose run`.
+    pub fn is_one_off(&self) -> bool {
+        self.served_by_job().is_some() && self.name().rsplit('-').nth(1) == Some("run")
+    }
+
     /// A network that only this service is in. The proxy treats a port with rules as a member of its callers' networks.
     pub fn own_network(&self) -> String {
         format!("@{}.{}", self.name(), self.namespace())

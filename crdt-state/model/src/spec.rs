@@ -154,6 +154,15 @@ impl ServiceSpec {
         self.edition = Some(edition.to_string());
     }
 
+    /// Recreates the containers. Later deploys do not treat this as a change.
+    pub fn force(&mut self, reason: &str) {
+        self.follow(reason);
+        self.edition = self
+            .edition
+            .take()
+            .map(|edition| format!("{}{edition:.16}", crate::DockerRecord::FORCED));
+    }
+
     /// Host ports that a replica reserves exclusively on its node.
     pub fn host_ports(&self) -> impl Iterator<Item = HostPort> + '_ {
         self.ports

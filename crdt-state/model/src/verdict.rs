@@ -174,6 +174,9 @@ pub struct ClusterStatus {
     /// Absent unless the cluster has leaves, or a project for each site.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sites: Option<SiteCounts>,
+    /// The operations of several steps that have not ended.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub operations: Vec<crate::ListedOperation>,
 }
 
 /// The sites of a fleet, by whether any of their nodes answers.

@@ -79,9 +79,6 @@ impl Rollout {
     /// A tag rarely returns to an image from before so many rollbacks.
     pub(super) const MAX_REJECTED: usize = 8;
 
-    /// The prefix of the reason if a user paused or rolled back. Other reasons describe a failure.
-    pub const BY: &str = "by ";
-
     /// Whether the slot must not have the new specification yet.
     fn excludes(&self, slot: Slot) -> bool {
         match (self.canary, slot) {
@@ -95,7 +92,7 @@ impl Rollout {
     /// The failure that paused this rollout or caused this rollback.
     pub fn failure(&self) -> Option<&str> {
         let reason = self.reason.as_deref();
-        reason.filter(|reason| !reason.starts_with(Self::BY))
+        reason.filter(|reason| !crate::model::Phrase::Asked.is_in(reason))
     }
 }
 

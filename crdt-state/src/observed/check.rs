@@ -9,7 +9,7 @@ use crate::model::{
     MAX_FAILED_STARTS, MAX_FAILURE_BYTES, MAX_HISTORY, MAX_KEPT, MAX_LAST_WORDS,
     MAX_LAST_WORDS_BYTES, MAX_NOTICES, MAX_PORT_ENTRIES, MAX_PORTS, MAX_PREEMPTED, MAX_PROBLEMS,
     MAX_SCALED, MAX_VOLUMES, NodeRegister, NodeReport, OwnAddress, PacketFacts, PrivateReport,
-    ScaleDecision, ScaleStamp, Season, UncheckedTag, VolumeId, WaitingHost,
+    ScaleDecision, ScaleStamp, Season, UncheckedTag, UnfinishedOperation, VolumeId, WaitingHost,
 };
 
 /// Maximum number of claims in one register: ten times as many as a host can sensibly run.
@@ -167,8 +167,33 @@ fn check_alerts(report: &NodeReport) -> Result<(), BadRegister> {
     namespaces.try_for_each(|namespace| text("a namespace", namespace, MAX_TEXT))
 }
 
+fn check_operations(operations: &[UnfinishedOperation]) -> Result<(), BadRegister> {
+    list(
+        "the list of operations",
+        operations.len(),
+        UnfinishedOperation::MAX,
+    )?;
+    for one in operations {
+        list(
+            "the volumes of an operation",
+            one.restores.len(),
+            UnfinishedOperation::MAX,
+        )?;
+    }
+    let mut texts = operations
+        .iter()
+        .flat_map(|one| [&one.title, &one.by_hand].into_iter().chain(&one.namespace));
+    texts.try_for_each(|said| text("the text of an operation", said, MAX_ALERT_TEXT))
+}
+
+fn operations_size(operations: &[UnfinishedOperation]) -> usize {
+    let texts = operations.iter().map(|one| 3 + one.restores.len());
+    MAX_ALERT_TEXT * texts.sum::<usize>()
+}
+
 fn check_host_tasks(report: &NodeReport) -> Result<(), BadRegister> {
     check_tags(&report.unchecked_tags)?;
+    check_operations(&report.operations)?;
     list(
         "the list of waiting hosts",
         report.waiting.len(),
@@ -318,6 +343,7 @@ pub(super) fn host_of(report: &NodeReport) -> NodeReport {
         notices: report.notices.clone(),
         copies: report.copies.clone(),
         unchecked_tags: report.unchecked_tags.clone(),
+        operations: report.operations.clone(),
         kept: report.kept.clone(),
         nominees: report.nominees.clone(),
         waiting: report.waiting.clone(),
@@ -486,6 +512,7 @@ pub fn size(register: &NodeRegister) -> usize {
         + MAX_TEXT
             * (report.waiting.len() + report.floating.len() + 2 * report.upgrade.iter().len())
         + (CLOSED_PORT + MAX_ALERT_TEXT) * report.unchecked_tags.len()
+        + operations_size(&report.operations)
         + runtimes.sum::<usize>()
         + claims.sum::<usize>()
 }

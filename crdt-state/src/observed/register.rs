@@ -421,6 +421,7 @@ fn same_host(a: &NodeReport, b: &NodeReport) -> bool {
         notices,
         copies,
         unchecked_tags,
+        operations,
         kept,
         nominees,
         waiting,
@@ -446,7 +447,7 @@ fn same_host(a: &NodeReport, b: &NodeReport) -> bool {
         && *preempted == b.preempted
         && *volumes == b.volumes
         && *unchecked_tags == b.unchecked_tags
-        && *kept == b.kept
+        && (kept, operations) == (&b.kept, &b.operations)
         && *nominees == b.nominees
         && *waiting == b.waiting
         && *floating == b.floating

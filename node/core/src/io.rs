@@ -450,6 +450,7 @@ impl IntoIterator for Outbox {
 pub enum ReportPart {
     /// The followed tags that this node polls without success.
     UncheckedTags(Vec<UncheckedTag>),
+    Operations(Vec<dunlin_state::model::UnfinishedOperation>),
     Waiting(Vec<WaitingHost>),
     Floating(Vec<FloatingReport>),
     Private(Option<dunlin_state::model::PrivateReport>),

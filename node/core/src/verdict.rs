@@ -11,6 +11,7 @@ mod failover;
 mod git;
 mod groups;
 mod hosts;
+mod operations;
 pub(crate) mod ports;
 mod replicas;
 pub mod requests;
@@ -70,6 +71,7 @@ pub mod rule {
     pub const SPLIT_DATA: &str = "split-data";
     pub const RECOVERY: &str = "recovery-unfinished";
     pub const ROLLBACK: &str = "rollback-unfinished";
+    pub const OPERATION: &str = "operation-unfinished";
     pub const CONCURRENT: &str = "concurrent-change";
 
     /// A service has at most one finding of these rules, and passes from one to another within one incident.
@@ -242,7 +244,7 @@ pub(crate) fn status(view: &ClusterView, scope: Scope<'_>, now: Now) -> ClusterS
     let best = if risks.iter().any(|risk| {
         matches!(
             risk.rule(),
-            rule::RECOVERY | rule::ROLLBACK | rule::CONCURRENT
+            rule::RECOVERY | rule::ROLLBACK | rule::OPERATION | rule::CONCURRENT
         )
     }) {
         Level::Warning
@@ -283,6 +285,7 @@ pub(crate) fn status(view: &ClusterView, scope: Scope<'_>, now: Now) -> ClusterS
     ClusterStatus {
         level: findings.first().map_or(best, |worst| worst.level.min(best)),
         sites: sites::counts(view),
+        operations: operations::list(view, scope),
         risks,
         nodes: count(
             members.count()

@@ -149,7 +149,10 @@ impl Draft {
             }
             RolloutChange::Withdrawn if rollout.is_rollback && !rollout.paused => {
                 rollout.unattended = false;
-                rollout.reason = Some(format!("{}a push of the running image", Rollout::BY));
+                rollout.reason = Some(format!(
+                    "{}a push of the running image",
+                    crate::model::Phrase::Asked
+                ));
             }
             RolloutChange::Reject(_) | RolloutChange::Withdrawn => {}
             RolloutChange::Finish => return self.finish(key),

@@ -14,6 +14,7 @@ pub(super) fn faults(view: &ClusterView) -> impl Iterator<Item = Fault> {
     recovery(view)
         .into_iter()
         .chain(rollbacks(view))
+        .chain(super::operations::risks(view))
         .chain(admins(view).into_iter().filter(|_| !view.is_leaf()))
         .chain(data::risks(view))
         .chain(failover::risks(view))

@@ -326,6 +326,7 @@ impl Controller {
                 tags.truncate(UncheckedTag::MAX);
                 host.unchecked_tags = tags;
             }
+            ReportPart::Operations(operations) => host.operations = operations,
             ReportPart::Waiting(hosts) => host.waiting = hosts,
             ReportPart::Floating(addresses) => host.floating = addresses,
             ReportPart::Private(private) => host.private = private,

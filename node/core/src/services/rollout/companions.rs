@@ -4,11 +4,8 @@
 
 use std::collections::BTreeSet;
 
-use dunlin_state::desired::{Desired, Rollout, Service};
-use dunlin_state::model::{ItemKind, ServiceKey};
-
-/// Marks the reason of an update that has not failed itself.
-const FOLLOWS: &str = " has failed with the same new ";
+use dunlin_state::desired::{Desired, Service};
+use dunlin_state::model::{ItemKind, Phrase, ServiceKey};
 
 type Item<'a> = (ItemKind, &'a str);
 
@@ -22,7 +19,7 @@ pub(super) struct Companion<'a> {
 impl Companion<'_> {
     pub(super) fn describe_failure(&self) -> String {
         let (kind, name) = self.item;
-        format!("{}{FOLLOWS}{kind} {name}", self.key)
+        format!("{}{}{kind} {name}", self.key, Phrase::SameItemFailed)
     }
 }
 
@@ -57,9 +54,8 @@ pub(super) fn of<'a>(
         let rollout = &other.rollout;
         let has_halted = (rollout.paused || rollout.is_rollback)
             && rollout
-                .reason
-                .as_ref()
-                .is_some_and(|why| !why.starts_with(Rollout::BY) && !why.contains(FOLLOWS));
+                .failure()
+                .is_some_and(|why| !Phrase::SameItemFailed.is_in(why));
         (has_halted || !rollout.is_rollback).then_some(Companion {
             key,
             has_halted,
