@@ -289,6 +289,10 @@ pub struct RestoreOrder {
     /// Further volumes of the namespace to restore on the same node, separated by commas.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub also: Option<String>,
+    /// Further volumes to restore afterwards with their sets, as `NAMESPACE/NAME` or `NAMESPACE/NAME=ID`, separated by
+    /// commas. The node then finishes all of them without the client, and sends one result for each set.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub then: Option<String>,
 }
 
 /// The result of a restore.

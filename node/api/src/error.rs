@@ -24,6 +24,25 @@ pub struct ErrorBody {
     /// The individual errors in a Compose file.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub faults: Vec<FileFault>,
+    #[serde(skip)]
+    pub cause: Option<Cause>,
+}
+
+/// Tells apart errors of one code, for code that acts on them. It does not leave the process.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Cause {
+    /// Another change came first, so the request may pass if it is decided again.
+    Outdated,
+    /// A service asks for access to hosts that the caller may not give.
+    HostAccess,
+    /// The node runs a release that lacks the operation.
+    EarlierRelease,
+    /// A git repository lacks the branch.
+    NoBranch,
+    /// A person has cancelled a deploy from git.
+    Cancelled,
+    /// A newer commit or request has ended a deploy from git.
+    NewerCommit,
 }
 
 impl ErrorBody {
@@ -51,7 +70,14 @@ impl ErrorBody {
             hint: None,
             choices: Vec::new(),
             faults: Vec::new(),
+            cause: None,
         }
+    }
+
+    #[must_use]
+    pub fn because(mut self, cause: Cause) -> Self {
+        self.cause = Some(cause);
+        self
     }
 
     #[must_use]

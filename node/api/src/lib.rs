@@ -59,6 +59,7 @@ mod state;
 mod stats;
 mod stored;
 mod stream;
+mod submission;
 mod table;
 #[cfg(test)]
 mod tests;
@@ -96,7 +97,7 @@ pub use dunlin_model::{
 };
 pub use dunlin_model::{GitPhase, GitRun, ProjectKey};
 pub use dunlin_model::{NamespaceRights, Verb};
-pub use error::{ErrorBody, ErrorCode, Exit};
+pub use error::{Cause, ErrorBody, ErrorCode, Exit};
 pub use exec::{
     BadFrame, EXEC_TYPE, ExecFrame, ExecStart, ExecStarted, FileAct, FrameReader, MAX_FRAME,
     PING_EVERY, SILENCE, TerminalSize,
@@ -153,7 +154,7 @@ pub use plugin_call::{
 pub use private::{PrivateNetworkRequest, PrivateNetworks, PrivateNode, PrivatePath};
 pub use project::{
     ARCHIVE_TYPE, AnswerChoice, ChangedSecrets, DeployedItem, DeployedProject, FileFault,
-    ProjectQuery, PullWhen,
+    FileWarning, ProjectQuery, PullWhen,
 };
 pub use rebalance::{NodeUse, PlannedMove, RebalancePlan, RebalanceRequest, StayingService};
 pub use rights::{
@@ -175,6 +176,9 @@ pub use stored::{
     RollbackQuery, StoredFile, StoredFiles, StoredObjects, VersionQuery,
 };
 pub use stream::{EventQuery, EventRecord, LINES_TYPE, LogQuery, LogRecord, LogStream};
+pub use submission::{
+    Decision, HaltedHook, OneOff, Seed, SubmissionAnswer, SubmissionQuery, SubmissionStep,
+};
 pub use traffic::{
     PortRoute, ReplicaRoute, RouteEnd, RouteList, RouteListener, RouteQuery, RouteUsage,
     ServiceRoutes,

@@ -131,6 +131,8 @@ pub enum ServiceChange {
         /// Take the newest image of the tag, if its registry answers.
         pull: bool,
     },
+    /// Replace the containers with new ones, in a rollout.
+    Recreate,
     /// Restart with the newest image of the tag; refused if that is unknown.
     NewestImage,
     /// Run this image.

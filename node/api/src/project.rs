@@ -118,6 +118,23 @@ pub struct DeployedProject {
     /// The result of a dry run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub plan: Option<DeployPlan>,
+    /// The parts of those notes that are warnings about a line of a file.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<FileWarning>,
+}
+
+/// A setting of a file that is deployed, but not exactly as written.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct FileWarning {
+    /// The position of its whole text in `notes`, from 0.
+    pub note: usize,
+    /// The file's name.
+    pub file: String,
+    /// The line, from 1; 0 if the warning concerns the whole file.
+    pub line: u32,
+    /// The warning, without its place and excerpt.
+    pub text: String,
 }
 
 /// A secret or config after a deploy.
@@ -130,6 +147,9 @@ pub struct DeployedItem {
     pub name: ItemKey,
     /// Whether the item is new or its content changed.
     pub changed: bool,
+    /// Whether the item is new.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_new: bool,
 }
 
 /// One answer to a question: a parameter to add when repeating the request.

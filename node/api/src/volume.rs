@@ -212,6 +212,10 @@ pub struct VolumeMove {
     /// Rate limit in bytes per second while services run with the volume.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub limit: Option<u64>,
+    /// Further volumes to move afterwards, as `NAMESPACE/NAME`, separated by commas. The node then finishes all moves
+    /// without the client, and sends one result for each.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub then: Option<String>,
 }
 
 /// The copies that were promoted to replace lost data.

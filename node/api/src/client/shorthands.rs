@@ -47,6 +47,17 @@ impl Client {
         serde_json::from_slice(&answer).map_err(|error| self.garbled(&error))
     }
 
+    pub async fn submit(
+        &self,
+        query: &SubmissionQuery,
+        files: Vec<u8>,
+    ) -> Result<SubmissionAnswer, ClientError> {
+        let path = op::Submit::path(&(), query);
+        let call = connection::upload(self, &path, FILE_TYPE, files);
+        let answer = self.within(self.timeout, call).await?;
+        serde_json::from_slice(&answer).map_err(|error| self.garbled(&error))
+    }
+
     pub async fn upload_program(&self, file: Vec<u8>) -> Result<UpgradeFile, ClientError> {
         let call = connection::upload(self, op::UploadProgram::PATH, FILE_TYPE, file);
         let answer = self.within(self.timeout, call).await?;

@@ -66,6 +66,17 @@ macro_rules! service_rows { ($($before:tt)*) => { $crate::operations! { $($befor
         tar(query ProjectQuery) -> DeployedProject,
         by dunlin_services::projects::take;
 
+    /// Decides or deploys what `dunlin deploy` has read. The body's format belongs to the command line; other clients
+    /// use `POST /v1/projects`.
+    Submit: POST "/v1/submissions" in "services" needs Write,
+        file(query SubmissionQuery) -> SubmissionAnswer,
+        by dunlin_services::projects::submit::submit;
+
+    /// Runs a command once, as a job that is derived from a deployed service. The project's version stays as it is.
+    RunOneOff: POST "/v1/services/{namespace}/{name}/one-off" in "services" needs WriteIn to Variables,
+        json(target ServiceKey body OneOff) -> DeployedService,
+        by dunlin_services::one_off::run, client run_one_off;
+
     /// Lists services.
     Services: GET "/v1/services" in "services" needs Read,
         json(query ServiceQuery) -> ServiceList,
