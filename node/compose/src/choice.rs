@@ -3,13 +3,13 @@
 
 use std::collections::BTreeSet;
 
-use dunlin_state::model::ServiceKey;
+use dunlin_state::model::{ServiceKey, ServiceSpec};
 
 use super::tree::join;
 use super::{Project, ProjectService, names};
 
 /// A selection of services by name, either as written in the file or as the cluster names them.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, serde::Serialize, serde::Deserialize)]
 pub struct Choice {
     pub names: Vec<String>,
     /// Whether the selection includes the dependencies of the named services.
@@ -36,7 +36,14 @@ impl Choice {
             );
         }
         if self.with_needed {
-            add_needed(project, &mut chosen);
+            let spec = |key: &ServiceKey| {
+                project
+                    .services
+                    .iter()
+                    .find(|one| one.key == *key)
+                    .map(|one| &one.spec)
+            };
+            add_needed(&mut chosen, spec);
         } else {
             // The steps of a chosen service are part of that service.
             let is_part = |service: &&ProjectService| {
@@ -94,15 +101,17 @@ impl Choice {
 }
 
 /// Adds the services that the chosen ones depend on or must share a node with, transitively.
-fn add_needed(project: &Project, chosen: &mut BTreeSet<ServiceKey>) {
+pub fn add_needed<'a>(
+    chosen: &mut BTreeSet<ServiceKey>,
+    spec_of: impl Fn(&ServiceKey) -> Option<&'a ServiceSpec>,
+) {
     let mut open: Vec<ServiceKey> = chosen.iter().cloned().collect();
     while let Some(key) = open.pop() {
-        let service = project.services.iter().find(|service| service.key == key);
-        let Some(service) = service else {
+        let Some(spec) = spec_of(&key) else {
             continue;
         };
-        let awaited = service.spec.depends_on.iter().map(|needs| &needs.service);
-        let near = &service.spec.placement.affinity;
+        let awaited = spec.depends_on.iter().map(|needs| &needs.service);
+        let near = &spec.placement.affinity;
         let needed = awaited.chain(near).cloned();
         open.extend(needed.filter(|key| chosen.insert(key.clone())));
     }

@@ -53,9 +53,15 @@ impl Files for Disk {
 }
 
 /// Like `Disk`, for commands that only inspect a project and do not need the content of its secrets and configs.
-pub(super) struct Look;
+pub(super) struct Look {
+    pub(super) needs_variables: bool,
+}
 
 impl Files for Look {
+    fn may_lack_variables(&self) -> bool {
+        !self.needs_variables
+    }
+
     fn read_bytes(&self, path: &Path) -> std::io::Result<Vec<u8>> {
         Disk.read_bytes(path)
     }

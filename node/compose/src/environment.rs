@@ -127,7 +127,7 @@ fn env_file(
         Ok(text) => text,
         Err(error) => {
             let missing = error.kind() == std::io::ErrorKind::NotFound;
-            if wanted.required || !missing {
+            if wanted.required && !scope.files.may_lack_variables() || !missing {
                 report.unreadable(view.at(), &view.path, &full, &error);
             }
             return;

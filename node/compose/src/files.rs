@@ -45,6 +45,16 @@ pub trait Files {
 
     fn absolute(&self, path: &Path) -> std::io::Result<PathBuf>;
 
+    /// Whether the environment files of services may be missing.
+    fn may_lack_variables(&self) -> bool {
+        false
+    }
+
+    /// Whether the user can give flags. Otherwise hints name none.
+    fn has_command_line(&self) -> bool {
+        true
+    }
+
     /// Whether the content of secrets and configs may be missing, as when a file is only inspected.
     fn may_lack(&self) -> bool {
         false

@@ -2,6 +2,10 @@
 
 use std::collections::BTreeMap;
 
+/// The hint for a variable without a value.
+pub(super) const SET_IT: &str =
+    "set it among the project's variables, such as those of a .env file next to this one";
+
 /// Maximum nesting of defaults, as in `${A:-${B:-${C}}}`. Real files need two levels.
 const MAX_DEPTH: usize = 8;
 
@@ -168,12 +172,15 @@ impl<'a> Run<'a> {
             Operator::Alternative { .. } => (false, None),
             Operator::Required { also_empty } if set(also_empty) => (false, value.cloned()),
             Operator::Required { .. } if rest.is_empty() => {
-                return Err(fault(format!("the variable {name} is required"), None));
+                return Err(fault(
+                    format!("the variable {name} is required"),
+                    Some(SET_IT),
+                ));
             }
             Operator::Required { .. } => {
                 return Err(fault(
                     format!("the variable {name} is required: {rest}"),
-                    Some("set it in the environment or in a .env file next to this one"),
+                    Some(SET_IT),
                 ));
             }
         };

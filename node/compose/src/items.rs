@@ -179,7 +179,7 @@ fn file(
         }
         Err(error) => {
             let text = format!("cannot read {}: {error}", path.display());
-            lacking(report, context, view, text)
+            Some(lacking(report, view, &text))
         }
     }
 }
@@ -193,28 +193,27 @@ fn variable(
     let name = report.line(view)?;
     let confidential = context.files.confidential_variable(name);
     let confidential = confidential.filter(|_| kind == ItemKind::Secret);
-    match confidential.or(context.variables.get(name).map(String::as_str)) {
+    let known = context
+        .variables
+        .get(name)
+        .or(report.included.get(&view.at()));
+    match confidential.or(known.map(String::as_str)) {
         Some(value) => Some(value.as_bytes().to_vec()),
         None => {
             let text = format!("the variable {name} is not set here");
-            lacking(report, context, view, text)
+            if context.files.may_lack() {
+                return Some(lacking(report, view, &text));
+            }
+            report.fault_hint(view, text, crate::interpolate::SET_IT);
+            None
         }
     }
 }
 
-/// Reports missing content: as a fault when deploying, and as a warning when only inspecting the project.
-fn lacking(
-    report: &mut Report,
-    context: &Context<'_>,
-    view: &View<'_>,
-    text: String,
-) -> Option<Vec<u8>> {
-    if context.files.may_lack() {
-        report.warn(view.at(), &view.path, format!("{text}; a deploy needs it"));
-        return Some(Vec::new());
-    }
-    report.fault(view, text);
-    None
+/// The content that stands for a missing one when a command only inspects the project.
+fn lacking(report: &mut Report, view: &View<'_>, text: &str) -> Vec<u8> {
+    report.warn(view.at(), &view.path, format!("{text}; a deploy needs it"));
+    Vec::new()
 }
 
 pub(super) fn mounts(

@@ -110,8 +110,27 @@ pub fn load(
     asked: &Asked<'_>,
     environment: &BTreeMap<String, String>,
 ) -> Result<Project, Vec<ComposeError>> {
-    let files: &dyn Files = if asked.is_look { &Look } else { &Disk };
+    let look = Look {
+        needs_variables: true,
+    };
+    let files: &dyn Files = if asked.is_look { &look } else { &Disk };
     load_from(files, paths, asked, environment)
+}
+
+/// Like [`load`], for a command that needs only names. The environment files of services may be missing.
+pub fn load_for_names(
+    paths: &[PathBuf],
+    asked: &Asked<'_>,
+    environment: &BTreeMap<String, String>,
+) -> Result<Project, Vec<ComposeError>> {
+    load_from(
+        &Look {
+            needs_variables: false,
+        },
+        paths,
+        asked,
+        environment,
+    )
 }
 
 /// Like [`load`], but reads from `files`.
@@ -173,7 +192,7 @@ fn read(
 }
 
 /// The variables from `env_files`, or else from the directory's `.env`, overridden by those of the environment.
-pub(super) fn all_variables(
+pub fn all_variables(
     files: &dyn Files,
     directory: Option<&Path>,
     env_files: &[PathBuf],

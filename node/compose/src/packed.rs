@@ -21,8 +21,9 @@ pub enum Packed {
 }
 
 /// A regular file. Its content is never printed.
-#[derive(Clone, PartialEq, Eq, Default)]
+#[derive(Clone, PartialEq, Eq, Default, serde::Serialize, serde::Deserialize)]
 pub struct RegularFile {
+    #[serde(with = "crate::recording::base64")]
     pub bytes: Vec<u8>,
     /// The permission bits.
     pub mode: u32,
@@ -49,15 +50,22 @@ pub struct PackedFiles {
     /// Base directory for relative paths.
     directory: PathBuf,
     entries: BTreeMap<PathBuf, Packed>,
+    /// Whether these are a project's stored files, which users edit in the panel or a repository, and no archive.
+    is_stored: bool,
 }
 
 impl PackedFiles {
-    pub const MISSING: &str = "the archive has no such file";
+    pub fn stored() -> Self {
+        Self {
+            is_stored: true,
+            ..Self::new("/")
+        }
+    }
 
     pub fn new(directory: impl Into<PathBuf>) -> Self {
         Self {
             directory: directory.into(),
-            entries: BTreeMap::new(),
+            ..Self::default()
         }
     }
 
@@ -115,7 +123,14 @@ impl Files for PackedFiles {
                 let text = "it is not a regular file; `tar --dereference` packs what links lead to";
                 Err(Error::new(ErrorKind::InvalidInput, text))
             }
-            None => Err(Error::new(ErrorKind::NotFound, Self::MISSING)),
+            None if self.is_stored => Err(Error::new(
+                ErrorKind::NotFound,
+                "the project has no such file",
+            )),
+            None => Err(Error::new(
+                ErrorKind::NotFound,
+                "the archive has no such file",
+            )),
         }
     }
 
@@ -139,6 +154,10 @@ impl Files for PackedFiles {
 
     fn absolute(&self, path: &Path) -> std::io::Result<PathBuf> {
         Ok(self.normal(path))
+    }
+
+    fn has_command_line(&self) -> bool {
+        !self.is_stored
     }
 }
 

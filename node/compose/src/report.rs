@@ -23,6 +23,8 @@ pub(super) struct Report<'s> {
     focus: Option<Focus>,
     /// Knows the variables that only secrets may use.
     pub(super) guard: Option<&'s dyn Files>,
+    /// The values of the variables that included files name for their secrets and configs, by the place of the name.
+    pub(super) included: std::collections::BTreeMap<Position, String>,
 }
 
 impl<'s> Report<'s> {
@@ -34,6 +36,7 @@ impl<'s> Report<'s> {
             dropped: 0,
             focus: None,
             guard: None,
+            included: Default::default(),
         }
     }
 

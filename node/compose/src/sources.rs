@@ -100,6 +100,10 @@ impl<'f> Recorder<'f> {
 }
 
 impl Files for Recorder<'_> {
+    fn has_command_line(&self) -> bool {
+        self.files.has_command_line()
+    }
+
     fn read_bytes(&self, path: &Path) -> std::io::Result<Vec<u8>> {
         self.record(path, || self.files.read_bytes(path))
     }
@@ -122,6 +126,10 @@ impl Files for Recorder<'_> {
 
     fn absolute(&self, path: &Path) -> std::io::Result<PathBuf> {
         self.files.absolute(path)
+    }
+
+    fn may_lack_variables(&self) -> bool {
+        self.files.may_lack_variables()
     }
 
     fn may_lack(&self) -> bool {

@@ -509,7 +509,11 @@ fn bind(report: &mut Report, scope: &Scope<'_>, view: &View<'_>, path: &str) -> 
     let full = match path.strip_prefix('~') {
         Some(rest) if rest.is_empty() || rest.starts_with('/') => {
             let Some(home) = scope.variables.get("HOME") else {
-                report.fault(view, "HOME is not set, so '~' cannot be expanded");
+                report.fault_hint(
+                    view,
+                    "HOME is not set, so '~' cannot be expanded",
+                    crate::interpolate::SET_IT,
+                );
                 return None;
             };
             PathBuf::from(format!("{home}{rest}"))

@@ -187,6 +187,10 @@ fn holds(bytes: &[u8], secret: &[u8]) -> bool {
 struct Guarded<'a>(&'a Withheld, &'a PackedFiles);
 
 impl Files for Guarded<'_> {
+    fn has_command_line(&self) -> bool {
+        self.1.has_command_line()
+    }
+
     fn read_bytes(&self, path: &Path) -> std::io::Result<Vec<u8>> {
         match self.0.files.contains(&self.absolute(path)?) {
             true => Err(Error::new(

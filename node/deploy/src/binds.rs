@@ -24,10 +24,10 @@ use dunlin_compose::{Project, ProjectService};
 use dunlin_state::model::{Constraint, Mode, ServiceKey, ServiceSpec, VolumeMount};
 
 use crate::{Facts, Kind, OnDisk, Options, Refusal};
+use dunlin_api::Seed;
 use home::Home;
 pub(crate) use home::holds;
 use paths::{Tie, is_meant_as_file, tie};
-pub use volumes::Seed;
 
 /// A message that says where the files of a service's bind mounts are, and how to move them.
 pub fn files_of(service: &ServiceDetail) -> Option<String> {
@@ -271,7 +271,7 @@ fn share_files(one: &ServiceSpec, other: &ServiceSpec) -> bool {
 struct Found {
     folders: Vec<PathBuf>,
     seeds: Vec<Seed>,
-    missing: Vec<String>,
+    missing: Vec<(String, String)>,
     notes: Vec<String>,
 }
 
@@ -290,7 +290,7 @@ impl Found {
         let absent = facts.at(path) == Some(&OnDisk::Missing) && !is_created;
         let is_needed = is_meant_as_file(path, &mount.target) || must_exist(&service.spec, mount);
         if absent && is_needed && (here || belongs_here) {
-            self.missing.push(format!("{path} (of {name})"));
+            self.missing.push((path.clone(), name.to_owned()));
         } else if absent && here {
             self.folders.push(PathBuf::from(path));
         } else if mount.read_only && !here {
@@ -337,10 +337,7 @@ impl Found {
 
     fn finish(self, notes: &mut Vec<String>) -> Result<(Vec<PathBuf>, Vec<Seed>), Refusal> {
         if !self.missing.is_empty() {
-            let missing = self.missing.join(", ");
-            let text = format!("missing files of bind mounts: {missing}; nothing was changed");
-            return Err(Refusal::of_request(text)
-                .hint("create them, or make a folder of that name if one is meant"));
+            return Err(Refusal::of_missing(self.missing));
         }
         notes.extend(self.notes);
         Ok((self.folders, self.seeds))

@@ -6,8 +6,9 @@ mod tests;
 
 use std::collections::BTreeSet;
 
+use dunlin_api::Snapshot;
 use dunlin_compose::{Choice, Project, ProjectService};
-use dunlin_state::model::ItemKind;
+use dunlin_state::model::{ItemKind, ServiceKey};
 
 use crate::Refusal;
 
@@ -27,6 +28,22 @@ pub fn choose(project: &mut Project, choice: &Choice) -> Result<(), Refusal> {
     project.services = kept;
     keep_used_items(project);
     Ok(())
+}
+
+/// With `--no-deps` a service starts although the services that it depends on do not run.
+pub(crate) fn ignore_idle_dependencies(project: &mut Project, snapshot: &Snapshot) {
+    let chosen = BTreeSet::from_iter(project.services.iter().map(|one| one.key.clone()));
+    let runs = |key: &ServiceKey| {
+        chosen.contains(key) || snapshot.service(key).is_some_and(|known| known.running)
+    };
+    for service in &mut project.services {
+        let awaited = service
+            .spec
+            .depends_on
+            .iter()
+            .filter(|needs| runs(&needs.service));
+        service.spec.depends_on = awaited.cloned().collect();
+    }
 }
 
 /// Keeps only the secrets and configs of selected services, so that other services see no changed content.

@@ -3,16 +3,16 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use dunlin_api::{DeployRequest, DeployService, ImageQuestion, Snapshot, VolumeInheritance};
+use dunlin_api::{DeployRequest, DeployService, ImageQuestion, Seed, Snapshot, VolumeInheritance};
 use dunlin_compose::{Project, ProjectItem, folded};
-use dunlin_state::model::{ItemKey, ServiceKey};
+use dunlin_state::model::{ItemKey, Risk, RiskKind, ServiceKey, ServiceSpec};
 
 use crate::contents::{Contents, PROJECT_LABEL};
 use crate::orphans::Orphans;
 use crate::{
-    EarlyHooks, Facts, Kind, Options, Refusal, Seed, binds, builds, choice, clustered, earlier,
-    external, images, kept, limits, links, manifests, middlewares, networks, once, orphans,
-    ownership, pods, stack,
+    EarlyHooks, Facts, Kind, Options, Refusal, binds, builds, choice, clustered, earlier, external,
+    images, kept, limits, links, manifests, mark, middlewares, networks, once, orphans, ownership,
+    pods, stack,
 };
 
 /// The plan of a deploy. The fields are in the order in which the caller carries them out.
@@ -92,11 +92,12 @@ pub fn decide(
     }
     if let Some(choice) = &options.choice {
         choice::choose(&mut project, choice)?;
+        choice::ignore_idle_dependencies(&mut project, snapshot);
     }
     manifests::stored::narrow(&mut project, snapshot, &mut notes);
     let orphans = orphans_of(&project, options, snapshot);
     if let Kind::Once(once) = &options.kind {
-        once::prepare(&mut project, once)?;
+        once::prepare(&mut project, (once, options.number), snapshot)?;
     }
     let snapshot = &*pods::with_parts(&project, snapshot)?;
     if project.origin.is_manifests {
@@ -231,6 +232,7 @@ fn request(
     }
     let contents = Contents::after(project, facts, snapshot);
     contents.follow(&mut services, snapshot);
+    follow_steps(&mut services, project, snapshot);
     manifests::hooks::keep_finished(&mut services, project, snapshot);
     manifests::hooks::keep_restored(&mut services, snapshot);
     manifests::hooks::schedule(&mut services, project, snapshot, notes);
@@ -254,9 +256,47 @@ fn request(
         decided_on: services.iter().map(revision).collect(),
         services,
         share_data: options.share_data,
-        accept: options.accept.clone(),
+        accept: consent(project, options, snapshot),
         project: matches!(options.kind, Kind::Project).then(|| orphans.with(project)),
     }
+}
+
+/// Replaces the replicas of an unchanged service whose `pre_start` step has changed, as Docker Compose does.
+fn follow_steps(services: &mut [DeployService], project: &Project, snapshot: &Snapshot) {
+    for step in project
+        .services
+        .iter()
+        .filter(|one| one.written.step_of.is_some())
+    {
+        let program = |spec: &ServiceSpec| (spec.command.clone(), spec.environment.clone());
+        let is_same = snapshot
+            .service(&step.key)
+            .is_some_and(|known| program(&known.spec) == program(&step.spec));
+        let own = services
+            .iter_mut()
+            .find(|one| step.written.step_of.as_ref() == Some(&one.service));
+        if let Some(own) = own.filter(|_| !is_same)
+            && snapshot
+                .service(&own.service)
+                .is_some_and(|known| mark(&known.spec) == mark(&own.spec))
+        {
+            own.spec.force(&mark(&step.spec));
+        }
+    }
+}
+
+/// With `--fresh` an empty volume may replace a folder, but not another volume.
+fn consent(project: &Project, options: &Options, snapshot: &Snapshot) -> String {
+    let known = project
+        .services
+        .iter()
+        .filter_map(|own| snapshot.service(&own.key));
+    let folders = known
+        .flat_map(|known| &known.spec.volumes)
+        .filter(|mount| options.is_fresh && mount.is_bind());
+    let risks = folders
+        .map(|mount| Risk::warning(RiskKind::OtherData, &mount.source, String::new()).name());
+    risks.fold(options.accept.clone(), |all, risk| format!("{all},{risk}"))
 }
 
 /// Keeps the deployed order of constraints: order has no meaning, but another order would be another revision.

@@ -16,7 +16,7 @@ pub struct Facts {
     pub is_kept: bool,
     /// Whether no host has the files, because they were typed in the panel or come from git.
     pub is_detached: bool,
-    /// Whether the caller sends [seeds](crate::Seed).
+    /// Whether the caller sends [seeds](dunlin_api::Seed).
     pub can_seed: bool,
     pub adaptation: crate::Adaptation,
     /// Removed services and earlier revisions of the namespace, newest first. Their folders are still on their nodes.
@@ -38,7 +38,7 @@ pub struct Facts {
 }
 
 /// The kind of object at a path.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum OnDisk {
     Missing,
     EmptyFolder,

@@ -33,6 +33,7 @@ pub(crate) fn settle(
     notes: &mut Vec<String>,
 ) -> Result<Vec<ImageQuestion>, Refusal> {
     for service in &mut project.services {
+        name_id(&mut service.spec);
         keep_version(service, snapshot);
     }
     let mut wanted: BTreeMap<String, Wanted> = BTreeMap::new();
@@ -44,7 +45,7 @@ pub(crate) fn settle(
         one.newest |= want.newest;
         one.known = one.known.take().or(want.known);
     }
-    let mut contents = BTreeMap::new();
+    let (mut contents, mut replaced) = (BTreeMap::new(), BTreeSet::new());
     let (mut open, mut unknown, mut stale) = (Vec::new(), Vec::new(), Vec::new());
     for (image, want) in &wanted {
         let question = question(image, want, when);
@@ -56,6 +57,7 @@ pub(crate) fn settle(
             continue;
         };
         stale.extend(unchecked(want, answer, when)?);
+        replaced.extend(replacement(want, answer, facts.is_kept).map(|_| image));
         match choose(want, answer, facts.is_kept) {
             Some(digest) => drop(contents.insert(image.clone(), (digest, &answer.archs))),
             None => unknown.push(answer),
@@ -80,10 +82,14 @@ pub(crate) fn settle(
     report(&unknown, when, notes)?;
     notes.extend(stale);
     for service in &mut project.services {
-        if want(service, when, snapshot).is_some()
+        if let Some(own) = want(service, when, snapshot)
             && let Some((digest, archs)) = contents.get(&service.spec.image)
         {
-            pin(&mut service.spec, digest, archs);
+            // Services with one tag may run different contents, and must not get each other's.
+            let own = own
+                .known
+                .filter(|_| !replaced.contains(&service.spec.image));
+            pin(&mut service.spec, own.as_ref().unwrap_or(digest), archs);
         }
         let is_plain = stays_plain(service, when, snapshot);
         keep_tag(service, facts, snapshot);
@@ -93,6 +99,15 @@ pub(crate) fn settle(
         suit(service, snapshot, notes);
     }
     Ok(open)
+}
+
+/// Docker takes the id of an image in place of its name. No registry has such an image, so nodes lend it to each other.
+fn name_id(spec: &mut dunlin_state::model::ServiceSpec) {
+    let id = spec.image.trim_start_matches("sha256:").to_owned();
+    if id.len() == 64 && id.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+        spec.image = format!("{id:.12}");
+        pin(spec, &format!("{}sha256:{id}", ImageRef::LOCAL), &[]);
+    }
 }
 
 /// Copies the architecture constraint of an image that the service already has. If no node has a matching architecture,
@@ -218,7 +233,7 @@ fn keep_tag(service: &mut ProjectService, facts: &Facts, snapshot: &Snapshot) {
 }
 
 /// The registries from which nodes fetch images of the project.
-pub(crate) fn registries(project: &Project) -> BTreeSet<String> {
+pub fn registries(project: &Project) -> BTreeSet<String> {
     let specs = project.services.iter().map(|service| &service.spec);
     let fetched = specs.filter(|spec| {
         let is_here = ImageRef::new(&spec.image).local_id().is_some();
@@ -303,14 +318,19 @@ fn unchecked(
 
 /// Chooses the digest to pin for an image.
 fn choose(want: &Wanted, answer: &ImageContent, is_kept: bool) -> Option<String> {
-    let known = want.known.clone();
-    match (&answer.digest, want.newest) {
-        // An image built on this node replaces the one that the service used, but not when stored files are deployed again:
-        // a rollback has just returned the service to its earlier image.
-        (Some(digest), false) if answer.local && !is_kept => Some(digest.clone()),
-        (digest, false) => known.or_else(|| digest.clone()),
-        (digest, true) => digest.clone().or(known),
-    }
+    replacement(want, answer, is_kept)
+        .or(want.known.as_ref())
+        .or(answer.digest.as_ref())
+        .cloned()
+}
+
+/// The digest that takes the place of the deployed ones. An image built on this node does, but not when stored files are
+/// deployed again: a rollback has just returned the service to its earlier image.
+fn replacement<'a>(want: &Wanted, answer: &'a ImageContent, is_kept: bool) -> Option<&'a String> {
+    answer
+        .digest
+        .as_ref()
+        .filter(|_| want.newest || answer.local && !is_kept)
 }
 
 /// Reports the tags that could not be resolved, or refuses the deploy.

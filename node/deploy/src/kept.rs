@@ -230,7 +230,7 @@ impl Kept {
 
     /// The files at their original paths.
     pub fn files(&self) -> PackedFiles {
-        let mut files = PackedFiles::new("/");
+        let mut files = PackedFiles::stored();
         for (path, File { content, access }) in &self.files {
             let (mode, uid, gid) = access.unwrap_or((MODE, 0, 0));
             let bytes = match content {

@@ -104,7 +104,7 @@ fn note_other_users(
     }
 }
 
-fn stored(snapshot: &Snapshot, kind: ItemKind) -> &[ItemSummary] {
+pub(crate) fn stored(snapshot: &Snapshot, kind: ItemKind) -> &[ItemSummary] {
     match kind {
         ItemKind::Secret => &snapshot.secrets,
         ItemKind::Config => &snapshot.configs,

@@ -1,9 +1,10 @@
-//! Runs a command once in a new replica of one of the file's services, alongside the existing replicas.
+//! Runs a command once in a new replica of a service, alongside the existing replicas.
 //!
 //! The command is a separate job with the service's image, variables, files and networks, but without the settings for
 //! long-running replicas: ports, aliases, health checks.
 
-use dunlin_compose::{Project, ProjectService};
+use dunlin_api::{DeployService, OneOff, Snapshot};
+use dunlin_compose::Project;
 use dunlin_state::model::{
     ContainerOptions, Job, Mode, Policy, RestartCondition, RestartPolicy, ServiceKey, ServiceSpec,
 };
@@ -16,41 +17,68 @@ const KEPT_MS: u64 = 600_000;
 /// Maximum number of characters from the service's name, so that the job's name leaves room for its runs.
 const MAX_NAME: usize = 30;
 
-#[derive(Debug, Clone, Default)]
-pub struct Once {
-    /// Replaces the service's own command, unless empty.
-    pub command: Vec<String>,
-    pub entrypoint: Option<Vec<String>>,
-    pub environment: Vec<(String, String)>,
-    pub user: Option<String>,
-    pub working_dir: Option<String>,
-    /// Whether the job also publishes the service's ports.
-    pub with_ports: bool,
-    /// Makes the names of one service's jobs unique.
-    pub number: u64,
-}
-
 /// Turns the chosen service into the job. The service's pre-start steps do not run.
-pub(crate) fn prepare(project: &mut Project, once: &Once) -> Result<(), Refusal> {
-    let services = &mut project.services;
-    services.retain(|service| service.written.step_of.is_none() && service.written.part.is_none());
-    services
-        .iter_mut()
-        .try_for_each(|service| alter(service, once))
+pub(crate) fn prepare(
+    project: &mut Project,
+    (once, number): (&OneOff, u64),
+    snapshot: &Snapshot,
+) -> Result<(), Refusal> {
+    project
+        .services
+        .retain(|service| service.written.step_of.is_none() && service.written.part.is_none());
+    for service in &mut project.services {
+        service.key = alter(&service.key, &mut service.spec, once, number)?;
+        service.replicas = None;
+        service.written.hook = None;
+    }
+    // Only a deploy changes what other services read.
+    project.items.retain(|item| {
+        let mut known = crate::manifests::stored(snapshot, item.kind).iter();
+        !known.any(|known| known.name == item.key && !known.used_by.is_empty())
+    });
+    Ok(())
 }
 
-fn alter(service: &mut ProjectService, once: &Once) -> Result<(), Refusal> {
-    let stem: String = service.key.name().chars().take(MAX_NAME).collect();
+/// The job that runs a command like a deployed service. `number` makes its name unique.
+///
+/// # Errors
+/// If no name can be made for it.
+pub fn one_off(
+    service: &ServiceKey,
+    mut spec: ServiceSpec,
+    once: &OneOff,
+    number: u64,
+) -> Result<DeployService, Refusal> {
+    let (project, pod) = (
+        spec.policy.project.take(),
+        std::mem::take(&mut spec.policy.pod),
+    );
+    spec.pod.iter_mut().for_each(|pod| pod.companions.clear());
+    let service = alter(service, &mut spec, once, number)?;
+    (spec.policy.project, spec.policy.pod) = (project, pod);
+    Ok(DeployService {
+        service,
+        spec,
+        replicas: None,
+        canary: None,
+        stopped: false,
+        runs_on: false,
+    })
+}
+
+/// Returns the job's name.
+fn alter(
+    service: &ServiceKey,
+    spec: &mut ServiceSpec,
+    once: &OneOff,
+    number: u64,
+) -> Result<ServiceKey, Refusal> {
+    let stem: String = service.name().chars().take(MAX_NAME).collect();
     let name = format!(
         "{}-run-{:06x}",
         stem.trim_end_matches('-'),
-        once.number & 0xff_ffff
+        number & 0xff_ffff
     );
-    let key = ServiceKey::new(service.key.namespace(), &name);
-    service.key = key.map_err(|bad| Refusal::of_request(bad.to_string()))?;
-    service.replicas = None;
-    service.written.hook = None;
-    let spec = &mut service.spec;
     if let Some(entrypoint) = &once.entrypoint {
         entrypoint.clone_into(&mut spec.entrypoint);
         // As in Docker, a new entry point discards the command meant for the old one.
@@ -59,7 +87,7 @@ fn alter(service: &mut ProjectService, once: &Once) -> Result<(), Refusal> {
     if !once.command.is_empty() {
         once.command.clone_into(&mut spec.command);
     }
-    spec.environment.extend(once.environment.iter().cloned());
+    spec.environment.extend(once.environment.clone());
     spec.user = once.user.clone().or(spec.user.take());
     spec.working_dir = once.working_dir.clone().or(spec.working_dir.take());
     spec.pod.iter_mut().for_each(|pod| pod.startup = None);
@@ -96,7 +124,7 @@ fn alter(service: &mut ProjectService, once: &Once) -> Result<(), Refusal> {
         ..std::mem::take(spec)
     };
     spec.prepare_failover();
-    Ok(())
+    ServiceKey::new(service.namespace(), &name).map_err(|bad| Refusal::of_request(bad.to_string()))
 }
 
 /// Removes fixed addresses, which the running service holds, and the terminal: the job gets no input.
@@ -132,15 +160,14 @@ services:
     depends_on: [db]
   db: {image: b}
 ";
-        let mut web = read(text, "/srv/shop", None, None).services.remove(0);
-        let once = Once {
+        let web = read(text, "/srv/shop", None, None).services.remove(0);
+        let once = OneOff {
             command: vec!["migrate".to_owned()],
-            environment: vec![("B".to_owned(), "3".to_owned())],
-            number: 0x1234_5678,
-            ..Once::default()
+            environment: [("B".to_owned(), "3".to_owned())].into(),
+            ..OneOff::default()
         };
-        alter(&mut web, &once).unwrap();
-        assert_eq!(web.key.to_string(), "shop/web-run-345678");
+        let web = one_off(&web.key, web.spec, &once, 0x1234_5678).unwrap();
+        assert_eq!(web.service.to_string(), "shop/web-run-345678");
         let spec = &web.spec;
         assert_eq!(spec.command, ["migrate"]);
         assert_eq!(
@@ -152,6 +179,6 @@ services:
         assert!(!spec.container.as_ref().unwrap().tty);
         assert_eq!(spec.job.as_ref().unwrap().retries, 0);
         assert!(spec.traffic.callers.is_some() && spec.traffic.egress == Some(Vec::new()));
-        assert_eq!(web.key.served_by_job().unwrap().name(), "web");
+        assert_eq!(web.service.served_by_job().unwrap().name(), "web");
     }
 }

@@ -2,9 +2,10 @@
 
 use dunlin_compose::Choice;
 
-use crate::Once;
+use serde::{Deserialize, Serialize};
 
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct Options {
     pub kind: Kind,
     /// Whether the caller names the project, and not only the file or its folder.
@@ -26,22 +27,26 @@ pub struct Options {
     pub secrets: Option<dunlin_api::ChangedSecrets>,
     /// Whether this is a dry run: no image is built, and services keep their current images.
     pub is_look: bool,
+    /// Whether an empty volume may replace a folder.
+    pub is_fresh: bool,
+    /// Makes the name of a one-off job unique.
+    pub number: u64,
 }
 
 /// The kind of deploy.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub enum Kind {
     /// The services of a project.
     #[default]
     Project,
     /// A command that runs once alongside the replicas of a service.
-    Once(Once),
+    Once(dunlin_api::OneOff),
     /// One service that belongs to no project.
     Single,
 }
 
 /// When registries are asked to resolve tags.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Pull {
     /// Even for tags that are already deployed.
     Always,

@@ -15,6 +15,8 @@ pub struct Refusal {
     pub hint: Option<String>,
     /// Settings that would each let the same deploy proceed.
     pub choices: Vec<Choice>,
+    /// The files that bind mounts lack, each with its service.
+    pub missing: Vec<(String, String)>,
 }
 
 /// One way to resolve a [`Refusal`].
@@ -54,7 +56,25 @@ impl Refusal {
             message: message.into(),
             hint: None,
             choices: Vec::new(),
+            missing: Vec::new(),
         }
+    }
+
+    pub fn of_missing(missing: Vec<(String, String)>) -> Self {
+        let named = Vec::from_iter(
+            missing
+                .iter()
+                .map(|(path, service)| format!("{path} (of {service})")),
+        );
+        let text = format!(
+            "missing files of bind mounts: {}; nothing was changed",
+            named.join(", ")
+        );
+        Self {
+            missing,
+            ..Self::of_request(text)
+        }
+        .hint("create them, or make a folder of that name if one is meant")
     }
 
     /// The file, or the request, is at fault.

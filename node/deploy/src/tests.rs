@@ -7,6 +7,7 @@ use dunlin_api::{KnownService, Node, NodeState, Volume, VolumeCopy};
 use dunlin_compose::{self as compose, Context, Disk, Project};
 use dunlin_state::model::{Facts, NodeId, Resources, ServiceSpec};
 
+mod hosts;
 mod whole;
 
 /// Parses a Compose file in `folder`, with the given project name and namespace.

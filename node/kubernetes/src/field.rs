@@ -14,6 +14,8 @@ pub(crate) struct Findings {
     pub(crate) is_partial: bool,
     /// Whether all objects come from earlier deploys, as when one is deleted.
     pub(crate) is_stored_only: bool,
+    /// See [`dunlin_compose::Files::has_command_line`].
+    pub(crate) has_command_line: bool,
     read: RefCell<BTreeSet<Position>>,
     warned: RefCell<BTreeSet<String>>,
 }
@@ -24,8 +26,18 @@ impl Findings {
             documents: documents.into(),
             is_partial: false,
             is_stored_only: false,
+            has_command_line: true,
             read: RefCell::default(),
             warned: RefCell::default(),
+        }
+    }
+
+    /// Chooses between a hint that names a command or flag, and one for the panel and repositories.
+    pub(crate) fn hint<T>(&self, with_command: T, without: T) -> T {
+        if self.has_command_line {
+            with_command
+        } else {
+            without
         }
     }
 
@@ -40,7 +52,7 @@ impl Findings {
 /// A value, or the place of one that is absent.
 #[derive(Clone)]
 pub(crate) struct Field<'a> {
-    findings: &'a Findings,
+    pub(crate) findings: &'a Findings,
     pub(crate) node: Option<&'a Node>,
     /// That of the key, or of the nearest parent that exists.
     at: Position,

@@ -78,6 +78,7 @@ fn load_with(
     let first = paths.first().map_or(Path::new("."), PathBuf::as_path);
     let mut findings = Findings::new(Documents::new(&sources::shown(first)));
     (findings.is_partial, findings.is_stored_only) = (is_partial, paths.is_empty());
+    findings.has_command_line = files.has_command_line();
     let mut texts = sources::read(files, paths, &findings);
     let folder = texts
         .first()

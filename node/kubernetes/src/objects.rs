@@ -54,7 +54,10 @@ impl<'a> Object<'a> {
     }
 
     pub(crate) fn skip_hint(&self) -> String {
-        format!("`--skip {}` deploys without it", self.root.path)
+        let flag = format!("`--skip {}` deploys without it", self.root.path);
+        self.root
+            .findings
+            .hint(flag, "remove it from the manifests".to_owned())
     }
 }
 

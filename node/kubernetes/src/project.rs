@@ -42,7 +42,7 @@ pub(crate) fn namespace(
             );
             field.refuse(
                 text,
-                "a deploy has one namespace; `helm template -n NAMESPACE` chooses that of a chart",
+                findings.hint("a deploy has one namespace; `helm template -n NAMESPACE` chooses that of a chart", "give the project that namespace, or remove it from the manifests"),
             );
             break;
         }
@@ -121,7 +121,10 @@ pub(crate) fn read(
     } else if is_idle && items.is_empty() {
         findings.refuse(
             "these manifests have nothing to run".to_owned(),
-            "deploy all files of the application together: `dunlin deploy -f FOLDER`",
+            findings.hint(
+                "deploy all files of the application together: `dunlin deploy -f FOLDER`",
+                "deploy all files of the application together",
+            ),
         );
     }
     let mut services = Vec::new();

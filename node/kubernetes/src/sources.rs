@@ -132,10 +132,14 @@ fn list(files: &dyn Files, paths: &[PathBuf], findings: &Findings) -> Vec<PathBu
     while let Some(path) = open.pop() {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         let tool = match &*name {
-            "Chart.yaml" => "render the chart: `helm template NAME CHART | dunlin deploy -f -`",
-            "kustomization.yaml" | "kustomization.yml" => {
-                "render it: `kubectl kustomize FOLDER | dunlin deploy -f -`"
-            }
+            "Chart.yaml" => findings.hint(
+                "render the chart: `helm template NAME CHART | dunlin deploy -f -`",
+                "render the chart: `helm template NAME CHART`, and take its output",
+            ),
+            "kustomization.yaml" | "kustomization.yml" => findings.hint(
+                "render it: `kubectl kustomize FOLDER | dunlin deploy -f -`",
+                "render it: `kubectl kustomize FOLDER`, and take its output",
+            ),
             "compose.yaml" | "compose.yml" | "docker-compose.yml" | "docker-compose.yaml"
                 if !paths.contains(&path) =>
             {

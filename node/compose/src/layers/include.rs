@@ -106,6 +106,7 @@ impl Loading<'_> {
             report.error(at, "include", format!("{} is empty", main.display()));
             return None;
         };
+        note_variables(&whole, &variables, report);
         Some(paths::resolved(&whole, &directory))
     }
 
@@ -145,6 +146,31 @@ impl Loading<'_> {
         }
         found.extend(known.clone());
         Some(found)
+    }
+}
+
+/// Secrets and configs are read after all files are merged, but take their variables from their own file's.
+fn note_variables(document: &Node, variables: &Variables, report: &mut Report) {
+    for section in ["secrets", "configs"]
+        .into_iter()
+        .filter_map(|section| get(document, section))
+    {
+        let Value::Map(items) = &section.value.value else {
+            continue;
+        };
+        for field in items
+            .iter()
+            .filter_map(|item| get(&item.value, "environment"))
+        {
+            if let Value::Text(name) = &field.value.value
+                && let Some(value) = variables.get(name)
+            {
+                report
+                    .included
+                    .entry(field.value.at)
+                    .or_insert_with(|| value.clone());
+            }
+        }
     }
 }
 

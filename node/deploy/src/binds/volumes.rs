@@ -7,25 +7,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
+use dunlin_api::Seed;
 use dunlin_api::{KnownService, Snapshot, VolumeCopy};
 use dunlin_compose::{Project, ProjectService};
 use dunlin_state::model::{
-    ContainerOptions, Feature, HostVolume, NodeId, ServiceKey, Standby, VolumeId, VolumeMount,
-    VolumeScope, is_system_path, overlap,
+    ContainerOptions, Feature, HostVolume, ServiceKey, Standby, VolumeId, VolumeMount, VolumeScope,
+    is_system_path, overlap,
 };
 
 use super::home::Home;
 use super::paths::{Tie, is_meant_as_file, tie};
 use super::{Found, carry, has_one_host, must_exist};
 use crate::{Facts, OnDisk, Refusal};
-
-/// A file of the caller's machine with which a new volume begins. The volume's node may have its own file at that path.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Seed {
-    pub volume: VolumeId,
-    pub node: NodeId,
-    pub path: PathBuf,
-}
 
 type User<'a> = (&'a ProjectService, &'a VolumeMount);
 

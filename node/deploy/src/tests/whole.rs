@@ -6,8 +6,7 @@ use dunlin_state::model::{ContentId, ServiceKey, ServiceSpec};
 
 use super::{id, known_service, node, read, volume};
 use crate::{
-    Built, Deployment, Facts, Kind, OnDisk, Once, Options, Pull, Refusal, Setting, Undecided,
-    decide,
+    Built, Deployment, Facts, Kind, OnDisk, Options, Pull, Refusal, Setting, Undecided, decide,
 };
 
 const SHOP: &str = "
@@ -408,11 +407,11 @@ fn a_deployed_service_keeps_its_tag_until_the_newest_is_requested() {
 fn a_command_is_a_job_beside_its_service() {
     let then = after(&deploy(SHOP, &cluster()), cluster());
     let options = Options {
-        kind: Kind::Once(Once {
+        kind: Kind::Once(dunlin_api::OneOff {
             command: vec!["migrate".to_owned()],
-            number: 1,
-            ..Once::default()
+            ..Default::default()
         }),
+        number: 1,
         choice: Some(Choice {
             names: vec!["db".to_owned()],
             with_needed: false,
