@@ -62,6 +62,7 @@ pub struct Context {
     pub vault: Arc<SecretVault>,
     pub authority: Arc<GateAuthority>,
     pub tasks: Tasks,
+    pub operations: crate::operations::Journal,
     /// The backup targets to which this node cannot save the desired state, each with the reason.
     pub unsaved: watch::Sender<BTreeMap<String, String>>,
 }

@@ -1,6 +1,6 @@
 //! Converts internal errors to API errors.
 
-use dunlin_api::{ErrorBody, ErrorCode};
+use dunlin_api::{Cause, ErrorBody, ErrorCode};
 use dunlin_core::data::VolumeError;
 use dunlin_state::desired::Rejection;
 use dunlin_state::model::{BadName, ServiceKey};
@@ -37,7 +37,16 @@ impl From<Unanswered> for Failure {
                 return Self(body.with_hint(refusal.hint));
             }
             Unanswered::Outdated(_) => {
-                return Self(ErrorBody::new(ErrorCode::Conflict, message).with_hint("try again"));
+                return Self(
+                    ErrorBody::new(ErrorCode::Conflict, message)
+                        .with_hint("try again")
+                        .because(Cause::Outdated),
+                );
+            }
+            Unanswered::Rejected(Rejection::Escapes { .. }) => {
+                return Self(
+                    ErrorBody::new(ErrorCode::Forbidden, message).because(Cause::HostAccess),
+                );
             }
             Unanswered::Forbidden(body) | Unanswered::NotAdmitted(body) => return Self(body),
             Unanswered::Closing => ErrorCode::Unavailable,

@@ -16,6 +16,7 @@ pub mod identity;
 pub mod journal;
 pub mod json;
 pub mod nodes;
+pub mod operations;
 pub mod owner;
 pub mod questions;
 pub mod rights;

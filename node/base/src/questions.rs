@@ -98,7 +98,7 @@ impl Streams {
         limit: Duration,
     ) -> Result<T, PeerError> {
         let unknown = || PeerError::Unreachable("its address is not known".to_owned());
-        let asked = self.control.rpc(
+        let asked = self.opener.ask(
             node,
             address.ok_or_else(unknown)?,
             question.encode(query),

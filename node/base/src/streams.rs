@@ -22,6 +22,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use dunlin_api::ErrorCode;
 use dunlin_gossip::net::{Control, RpcError};
 use dunlin_state::model::{NodeId, NodeRegister};
@@ -73,9 +74,17 @@ pub struct IncomingStream {
     pub stream: Stream,
 }
 
-/// Opens streams to other nodes. A cluster within one process needs no sockets for that.
+/// Reaches other nodes. A cluster within one process needs no sockets for that.
 pub trait Opener: Send + Sync {
     fn open(&self, node: NodeId, address: SocketAddr) -> BoxFuture<'_, Result<Stream, RpcError>>;
+
+    fn ask(
+        &self,
+        node: NodeId,
+        address: SocketAddr,
+        request: Bytes,
+        limit: Duration,
+    ) -> BoxFuture<'_, Result<Bytes, RpcError>>;
 }
 
 impl Opener for Control {
@@ -83,6 +92,16 @@ impl Opener for Control {
         Box::pin(
             async move { Ok(Box::new(self.open_stream(node, address, OPEN).await?) as Stream) },
         )
+    }
+
+    fn ask(
+        &self,
+        node: NodeId,
+        address: SocketAddr,
+        request: Bytes,
+        limit: Duration,
+    ) -> BoxFuture<'_, Result<Bytes, RpcError>> {
+        Box::pin(self.rpc(node, address, request, limit))
     }
 }
 

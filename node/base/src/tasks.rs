@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use dunlin_api::ErrorCode;
+use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
@@ -51,6 +52,16 @@ impl Tasks {
                 format!("the operation failed: {panic}"),
             )),
         }
+    }
+
+    /// Like [`Self::finish`], for work that nobody waits for. The work reports its own failures.
+    pub fn detach(&self, work: BoxFuture<'static, ()>) {
+        let tasks = self.clone();
+        tokio::spawn(async move {
+            if let Err(Failure(error)) = tasks.finish(Box::pin(work.map(Ok))).await {
+                tracing::warn!(%error, "an operation has not ended");
+            }
+        });
     }
 
     /// Ends the operations that still run, because the daemon stops.

@@ -1,13 +1,15 @@
 //! Relays concurrent streams of frames between a client and the node that does the work.
 //!
-//! This module spawns no tasks. Polling the response drives both directions, so closing the connection stops
-//! everything behind it.
+//! Polling the response drives both directions, so closing the connection stops everything behind it. Only [`detached`]
+//! work goes on.
 
 use std::time::Duration;
 
 use dunlin_api::{ErrorBody, ErrorCode, ExecFrame, FrameReader, SILENCE};
+use futures::future::BoxFuture;
 use futures::stream::{self, StreamExt as _};
 use tokio::io::{ReadHalf, WriteHalf};
+use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use super::frames::{Frames, write};
@@ -34,6 +36,44 @@ pub async fn converse(
     let mut frames = Frames::new(from);
     let first = frames.reply(&to, BEGIN).await?;
     Ok(answer(input.into(), into, frames, first, to))
+}
+
+/// The channel from [`detached`] work to its client, which may have disconnected.
+pub struct Client(mpsc::Sender<ExecFrame>);
+
+impl Client {
+    /// A client that has stopped reading does not hold the work up for long.
+    pub async fn send(&self, frame: ExecFrame) {
+        let _gone = match frame {
+            ExecFrame::Ping | ExecFrame::Error(_) => self.0.try_send(frame).is_err(),
+            _ => self.0.send_timeout(frame, SILENCE).await.is_err(),
+        };
+    }
+}
+
+/// Runs work to its end even if the client leaves. Returns its frames, and last its result.
+pub fn detached(
+    context: &Context,
+    input: ByteStream,
+    work: impl FnOnce(Client) -> BoxFuture<'static, Answer<()>>,
+) -> ByteStream {
+    let (to, frames) = mpsc::channel(64);
+    let (work, client, tasks) = (work(Client(to.clone())), Client(to), context.tasks.clone());
+    tokio::spawn(async move {
+        client.send(ExecFrame::Ping).await;
+        let result = tasks.finish(work).await;
+        client
+            .send(result.map_or_else(
+                |failure| ExecFrame::Failed(failure.0),
+                |()| ExecFrame::Exit(0),
+            ))
+            .await;
+    });
+    let frames = stream::unfold(frames, async |mut frames| {
+        Some((Ok(frames.recv().await?.encode()), frames))
+    });
+    let linger = stream::once(tokio::time::sleep(LINGER)).filter_map(|()| std::future::ready(None));
+    Box::pin(frames.chain(linger).take_until(input.count()))
 }
 
 /// The response body; polling it also forwards the client's input.

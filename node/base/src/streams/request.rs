@@ -205,7 +205,7 @@ pub enum BackupRequest {
     Forget(VolumeId),
 }
 
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Restore {
     /// The volume that gets the data.
     pub volume: VolumeId,

@@ -1,9 +1,9 @@
 //! Why a rollout is paused or rolled back.
 
-use dunlin_state::desired::{Rollout, Service};
+use dunlin_state::desired::Service;
 
 /// The prefix of the pause reason if a user paused the rollout. Other reasons describe a failure.
-pub const BY: &str = Rollout::BY;
+pub const BY: dunlin_state::model::Phrase<'_> = dunlin_state::model::Phrase::Asked;
 
 pub(crate) fn halted(service: &Service) -> Option<String> {
     let held = service.rollout.paused;
