@@ -247,12 +247,22 @@ pub async fn apply(context: &Data, call: Upload<op::ApplyBundle>) -> Answer<Byte
     }))
 }
 
-/// Images come first and the record last, so an interrupted run starts no update, and the same file completes it.
+/// Once the file has arrived, the node goes on without the client.
 async fn take(context: &Data, body: ByteStream) -> Answer<()> {
     let folder = Scratch(scratch(context.volumes.root()).map_err(rejected)?);
-    let mut parts = file::spool(file::uploaded(body), &folder.0)
+    let parts = file::spool(file::uploaded(body), &folder.0)
         .await
         .map_err(rejected)?;
+    let shared = context.clone();
+    let work = async move {
+        let _kept = folder;
+        unpack(&shared, parts).await
+    };
+    context.tasks.finish(Box::pin(work)).await
+}
+
+/// Images come first and the record last, so a restart of the daemon starts no update, and the same file completes it.
+async fn unpack(context: &Data, mut parts: Vec<file::Part>) -> Answer<()> {
     let (key, record): (String, String) = file::read_json(parts.pop().as_ref())
         .await
         .map_err(rejected)?;

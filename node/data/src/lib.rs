@@ -66,6 +66,11 @@ impl Data {
         }
     }
 
+    /// See [`dunlin_base::operations::resume`].
+    pub fn resume(&self) -> futures::future::BoxFuture<'static, ()> {
+        dunlin_base::operations::resume::<operations::series::Series>(self)
+    }
+
     /// Performs the engine's moves, and keeps standby copies and backups current.
     pub async fn run(&self, tasks: mpsc::Receiver<Task>, stop: CancellationToken) {
         if let Err(error) = standby::report(&self.engine, &self.copies).await {

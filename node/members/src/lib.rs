@@ -5,6 +5,7 @@ pub mod addresses;
 pub mod clones;
 pub mod cluster;
 mod clustered;
+mod departure;
 mod incidents;
 pub mod join;
 pub mod lan;
@@ -110,10 +111,16 @@ impl Members {
         }
     }
 
+    /// See [`dunlin_base::operations::resume`].
+    pub fn resume(&self) -> futures::future::BoxFuture<'static, ()> {
+        dunlin_base::operations::resume::<departure::Departure>(self)
+    }
+
     /// Runs the background tasks until `stop`. A removed node holds no address and takes no upgrade.
     pub async fn run(&self, stop: CancellationToken) {
         let tasks = async {
             tokio::join!(
+                self.resume(),
                 rights::derive(self),
                 lan::run(self),
                 clones::run(self),

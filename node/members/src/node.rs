@@ -1,7 +1,6 @@
 //! Routes for this node: identity, health checks, tickets and leaving the cluster.
 
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
 
 use dunlin_api::{
     ChangeResponse, Check, CheckStatus, Counts, DoctorReport, DocumentStatus, ErrorCode, NodeState,
@@ -20,9 +19,6 @@ use dunlin_trust::{Credential, Role, SKEW_SECONDS, Seconds, Verified};
 
 use crate::{Members, roles, trust};
 
-/// Time for replicas to stop when their node leaves. Replicas that still run after that are not killed.
-const LEAVE_DEADLINE: Duration = Duration::from_secs(20);
-const LEAVE_POLL: Duration = Duration::from_millis(50);
 /// With fewer free bytes, the state of a large cluster or a few replica logs no longer fit.
 const LOW_SPACE: u64 = 64 << 20;
 /// With fewer free file descriptors, connections soon use up the rest.
@@ -102,13 +98,7 @@ pub async fn leave(context: &Members, call: Call<op::Leave>) -> Answer<ChangeRes
     {
         return Err(refusal);
     }
-    context.engine.leave()?;
-    let deadline = Instant::now() + LEAVE_DEADLINE;
-    while Instant::now() < deadline && !context.engine.ask(|e| e.report().claims.is_empty()).await?
-    {
-        tokio::time::sleep(LEAVE_POLL).await;
-    }
-    context.left.cancel();
+    crate::departure::begin(context, &call.caller).await?;
     Ok(ChangeResponse { changed: true })
 }
 
@@ -449,7 +439,7 @@ mod tests {
         assert_eq!(routing(&RoutingRules::default()).status, CheckStatus::Ok);
         let rules = RoutingRules {
             missing: vec!["the internal network shop/back is open".to_owned()],
-            lost: Some(Duration::from_secs(600)),
+            lost: Some(std::time::Duration::from_secs(600)),
         };
         let check = routing(&rules);
         assert_eq!(check.status, CheckStatus::Warn);

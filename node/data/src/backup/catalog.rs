@@ -96,7 +96,7 @@ pub(super) fn active_lines(engine: &Engine) -> BTreeMap<VolumeId, Lineage> {
 }
 
 /// What targets hold.
-#[derive(Default)]
+#[derive(Default, Clone)]
 pub(crate) struct Listing {
     /// The oldest first.
     pub(crate) backups: Vec<Backup>,

@@ -1,31 +1,42 @@
 //! Runs the `before` and `after` commands of backups.
 //!
-//! A file records each `after` that is owed, so that the next daemon runs it. The file names no command: the rights of
+//! The journal records each `after` that is owed, so that the next daemon runs it. The record names no command: the rights of
 //! its author are checked against the replica that runs then.
 
 use std::fs;
-use std::path::PathBuf;
 use std::time::Duration;
 
 use dunlin_api::ErrorBody;
+use dunlin_base::Caller;
+use dunlin_base::operations::{Entry, Left, Recorded, left};
 use dunlin_core::engine::Engine;
 use dunlin_core::io::WorkloadId;
 use dunlin_core::services::backups::commands_in;
 use dunlin_runtime::Snapshot;
-use dunlin_runtime::durable::write_durably;
-use dunlin_state::model::{SlotId, VolumeId};
+use dunlin_state::model::{SlotId, UnfinishedOperation, VolumeId};
 use futures::future::join_all;
+use serde::{Deserialize, Serialize};
 use tokio::io::AsyncWrite;
-use tokio::task::spawn_blocking;
 
 use super::{COMMAND, patiently, record};
 use crate::volume::{failed, unanswered};
 use crate::{Data, copies};
 
-/// The folder of the records, in the data directory.
-const OWED: &str = "backup-commands";
+/// The folder in which release 0.3 has kept these records.
+const FORMER: &str = "backup-commands";
 /// Interval between looks for the replica that an earlier daemon owes a command.
 const LOOK: Duration = Duration::from_secs(1);
+
+#[derive(Serialize, Deserialize)]
+struct Owed(VolumeId, SlotId);
+
+impl Recorded for Owed {
+    const KIND: &'static str = "after-backup";
+
+    fn summary(&self) -> Option<UnfinishedOperation> {
+        None
+    }
+}
 
 #[derive(PartialEq)]
 struct Commands {
@@ -81,9 +92,16 @@ pub(super) async fn take_between(
     }
     let (mut begun, mut taken) = (Vec::new(), Ok(()));
     for (volume, commands) in &all {
-        taken = owe(server, volume, &commands.replica.slot).await;
+        let (mut entry, owed) = (
+            Entry::new(server),
+            Owed((*volume).clone(), commands.replica.slot.clone()),
+        );
+        taken = entry
+            .save(&Caller::member(), &owed)
+            .await
+            .map_err(|failure| failure.0);
         if taken.is_ok() {
-            begun.push((volume, commands));
+            begun.push((entry, commands));
             taken = patiently(to, run(server, &commands.replica, &commands.before)).await;
         }
         if taken.is_err() {
@@ -94,9 +112,9 @@ pub(super) async fn take_between(
         Ok(()) => copies::take(server, set, others, to).await,
         Err(body) => Err(body),
     };
-    for (volume, commands) in begun.into_iter().rev() {
+    for (mut entry, commands) in begun.into_iter().rev() {
         let after = patiently(to, run(server, &commands.replica, &commands.after)).await;
-        settle(server, volume).await;
+        entry.close().await;
         taken = taken.and_then(|snapshots| after.map(|()| snapshots));
     }
     taken
@@ -110,35 +128,14 @@ async fn run(server: &Data, beside: &WorkloadId, command: &[String]) -> Result<(
     ran.map_err(|why| failed(&format!("'{program}' has failed in {}: {why}", beside.slot)))
 }
 
-fn file(server: &Data, volume: &VolumeId) -> PathBuf {
-    let name = blake3::hash(volume.to_string().as_bytes()).to_hex();
-    server.info.data_dir.join(OWED).join(&name[..32])
-}
-
-fn read(file: PathBuf) -> Option<(VolumeId, SlotId)> {
-    serde_json::from_slice(&fs::read(file).ok()?).ok()
-}
-
-async fn owe(server: &Data, volume: &VolumeId, slot: &SlotId) -> Result<(), ErrorBody> {
-    let text = serde_json::to_vec(&(volume, slot)).map_err(|error| failed(&error))?;
-    let (folder, file) = (server.info.data_dir.join(OWED), file(server, volume));
-    let written = spawn_blocking(move || {
-        fs::create_dir_all(folder).map_err(|error| failed(&error))?;
-        write_durably(&file, &text).map_err(|error| failed(&error))
-    });
-    written.await.map_err(|panic| failed(&panic))?
-}
-
-async fn settle(server: &Data, volume: &VolumeId) {
-    let file = file(server, volume);
-    // A record that stays only repeats the command.
-    let _left = spawn_blocking(move || fs::remove_file(file)).await;
-}
-
 /// Runs the `after` that an interrupted backup owes. Returns false while its replica does not run.
 async fn catch_up(server: &Data, volume: &VolumeId) -> bool {
-    let file = file(server, volume);
-    let Ok(Some((asked, slot))) = spawn_blocking(move || read(file)).await else {
+    let Some(Left {
+        mut entry,
+        work: Owed(asked, slot),
+        ..
+    }) = left(server, |owed: &Owed| owed.0 == *volume).pop()
+    else {
         return true;
     };
     let found = server
@@ -158,35 +155,47 @@ async fn catch_up(server: &Data, volume: &VolumeId) -> bool {
             &done,
         );
     }
-    settle(server, volume).await;
+    entry.close().await;
     true
 }
 
 /// Runs the commands that an earlier daemon owes, each as soon as its replica runs.
 pub(super) async fn resume(server: &Data) {
-    let folder = server.info.data_dir.join(OWED);
-    let owed = spawn_blocking(move || {
-        let files = fs::read_dir(folder).into_iter().flatten().flatten();
-        files
-            .filter_map(|file| read(file.path()))
-            .collect::<Vec<_>>()
-    });
-    let each = owed
-        .await
-        .unwrap_or_default()
+    for file in fs::read_dir(server.info.data_dir.join(FORMER))
         .into_iter()
-        .map(|(volume, _)| async move {
-            loop {
-                tokio::time::sleep(LOOK).await;
-                let _turn = server
-                    .backups
-                    .turns
-                    .wait(std::slice::from_ref(&volume))
-                    .await;
-                if catch_up(server, &volume).await {
-                    return;
-                }
+        .flatten()
+        .flatten()
+    {
+        let owed = fs::read(file.path())
+            .ok()
+            .and_then(|bytes| serde_json::from_slice::<Owed>(&bytes).ok());
+        if let Some(owed) = owed
+            && Entry::new(server)
+                .save(&Caller::member(), &owed)
+                .await
+                .is_ok()
+        {
+            // A record that stays only repeats the command.
+            let _left = fs::remove_file(file.path());
+        }
+    }
+    let volumes = Vec::from_iter(
+        left(server, |_: &Owed| true)
+            .into_iter()
+            .map(|owed| owed.work.0),
+    );
+    let each = volumes.into_iter().map(|volume| async move {
+        loop {
+            tokio::time::sleep(LOOK).await;
+            let _turn = server
+                .backups
+                .turns
+                .wait(std::slice::from_ref(&volume))
+                .await;
+            if catch_up(server, &volume).await {
+                return;
             }
-        });
+        }
+    });
     join_all(each).await;
 }

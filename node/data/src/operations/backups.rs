@@ -27,7 +27,8 @@ use tokio::time::timeout;
 
 pub use self::guard::{check_deploy, check_start};
 pub use self::targets::{add, rekey, remove, schedule, targets, update};
-pub use self::updates::{before_undone_update, before_update, restore_all};
+pub use self::updates::{Lines, before_undone_update, before_update, restore_first};
+use super::series::Series;
 use super::volumes::source;
 use crate::Data;
 use crate::backup::restore::refuse_in_use;
@@ -161,6 +162,9 @@ pub async fn check(context: &Data, call: Upload<op::CheckBackupTarget>) -> Answe
 }
 
 pub async fn recover(context: &Data, call: Upload<op::RecoverCluster>) -> Answer<ByteStream> {
+    if !call.query.dry_run {
+        return Ok(Series::of_recovery(call.query).begin(context, call.caller, call.body));
+    }
     let request = BackupRequest::RecoverCluster(call.query);
     here(context, &call.caller, call.body, request).await
 }
@@ -223,35 +227,98 @@ pub async fn save(context: &Data, call: Upload<op::BackUpVolume>) -> Answer<Byte
 
 /// Restores a volume, its set or a part of it, on the node that has it or on another one.
 pub async fn restore(context: &Data, call: Upload<op::RestoreVolume>) -> Answer<ByteStream> {
-    let (caller, volume, order) = (call.caller, call.target, call.query);
-    if (order.set || order.also.is_some()) && (order.to.is_some() || order.path.is_some()) {
+    let (caller, order) = (call.caller, call.query);
+    let is_of_several = order.set || order.also.is_some() || order.then.is_some();
+    if is_of_several && (order.to.is_some() || order.path.is_some()) {
         return Err(bad("a path or a new name is for one volume, not for a set"));
     }
-    let into: VolumeId = order
-        .to
-        .as_deref()
-        .map_or(Ok(volume.clone()), str::parse)
-        .map_err(bad)?;
-    caller.may_write(into.namespace())?;
-    let (asked, wanted) = (into.clone(), order.clone());
-    // Refuse an impossible restore before the slow read of a remote repository.
-    let (to, is_own) = context
-        .engine
-        .ask(move |engine| {
-            destination(engine, &asked, &wanted).map(|to| (to, is_per_node(engine, &asked)))
-        })
-        .await??;
+    let orders = orders(call.target, &order)?;
+    // Refuse an impossible restore before the slow read of a remote repository, and before any other is performed.
+    let mut places = Vec::new();
+    for (volume, order) in &orders {
+        let into: VolumeId = order
+            .to
+            .as_deref()
+            .map_or(Ok(volume.clone()), str::parse)
+            .map_err(bad)?;
+        caller
+            .may_write(volume.namespace())
+            .and_then(|()| caller.may_write(into.namespace()))?;
+        let order = order.clone();
+        let find = move |engine: &Engine| {
+            destination(engine, &into, &order).map(|to| (to, is_per_node(engine, &into), into))
+        };
+        places.push(context.engine.ask(find).await??);
+    }
     let listing = Listing::read(context, order.target.as_deref())
         .await
         .map_err(Failure)?;
-    let listing = narrowed(listing, &volume, &order, (&to.name, is_own))?;
-    let mut set = listing.choose(context, &volume, &order).await?;
+    let mut parts: Vec<(Destination, Restore)> = Vec::new();
+    for ((volume, order), (to, is_own, into)) in orders.into_iter().zip(places) {
+        let has_it = |part: &Restore| {
+            part.with
+                .iter()
+                .chain([&part.backup])
+                .any(|backup| backup.volume == volume)
+        };
+        if !parts.iter().any(|(_, part)| has_it(part)) {
+            let listing = narrowed(listing.clone(), &volume, &order, (&to.name, is_own))?;
+            let (backup, with) = split(choose(context, &listing, (&volume, &order), &to).await?);
+            parts.push((
+                to,
+                Restore {
+                    volume: into,
+                    backup,
+                    path: order.path,
+                    with,
+                },
+            ));
+        }
+    }
+    if parts.len() > 1 {
+        return Ok(Series::of_restores(context, parts)
+            .await?
+            .begin(context, caller, call.body));
+    }
+    let (to, restore) = parts.remove(0);
+    let work = StreamRequest::Backup(BackupRequest::Restore(Box::new(restore)));
+    converse(context, &caller, call.body, to, work).await
+}
+
+/// The order for `first`, and one for each volume that is restored after it.
+fn orders(first: VolumeId, order: &RestoreOrder) -> Answer<Vec<(VolumeId, RestoreOrder)>> {
+    let mut orders = vec![(first, order.clone())];
+    for part in order.then.iter().flat_map(|parts| parts.split(',')) {
+        let (volume, id) = part
+            .split_once('=')
+            .map_or((part, None), |(volume, id)| (volume, Some(id.to_owned())));
+        orders.push((
+            volume.parse().map_err(bad)?,
+            RestoreOrder {
+                id,
+                also: None,
+                then: None,
+                ..order.clone()
+            },
+        ));
+    }
+    Ok(orders)
+}
+
+/// The backups that a node restores in one step.
+async fn choose(
+    context: &Data,
+    listing: &Listing,
+    (volume, order): (&VolumeId, &RestoreOrder),
+    to: &Destination,
+) -> Answer<Vec<Backup>> {
+    let mut set = listing.choose(context, volume, order).await?;
     for name in order.also.iter().flat_map(|names| names.split(',')) {
         let other: VolumeId = format!("{}/{name}", volume.namespace())
             .parse()
             .map_err(bad)?;
         if set.iter().all(|backup| backup.volume != other) {
-            set.extend(listing.choose(context, &other, &order).await?);
+            set.extend(listing.choose(context, &other, order).await?);
         }
     }
     if order.id.is_none() && order.at.is_none() && order.to.is_none() {
@@ -266,17 +333,9 @@ pub async fn restore(context: &Data, call: Upload<op::RestoreVolume>) -> Answer<
             .await??;
     }
     if set.len() > 1 {
-        check_upgraded(context, &to, "restore several volumes in one step").await?;
+        check_upgraded(context, to, "restore several volumes in one step").await?;
     }
-    let (backup, with) = split(set);
-    let restore = Restore {
-        volume: into,
-        backup,
-        path: order.path,
-        with,
-    };
-    let work = StreamRequest::Backup(BackupRequest::Restore(Box::new(restore)));
-    converse(context, &caller, call.body, to, work).await
+    Ok(set)
 }
 
 /// Verifies a set on the node that has its volume, or else on this one.

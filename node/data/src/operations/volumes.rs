@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use dunlin_api::{
     DrivenVolume, ErrorBody, ErrorCode, ExecFrame, SILENCE, Volume, VolumeCopy, VolumeCreated,
-    VolumeList, VolumePromoted, VolumeProtection, VolumeRemoval, VolumeTarget, op,
+    VolumeList, VolumeMove, VolumePromoted, VolumeProtection, VolumeRemoval, VolumeTarget, op,
 };
 use dunlin_base::clock::wall_millis;
 use dunlin_base::nodes::{self, place};
@@ -24,6 +24,7 @@ use dunlin_state::model::{NodeId, VolumeId};
 use tokio::time::{Instant, sleep};
 
 use super::kept;
+use super::series::Series;
 use crate::Data;
 
 /// Timeout for a node to create an empty volume or delete a volume's data. It sends pings in the meantime.
@@ -291,9 +292,8 @@ pub async fn promote(context: &Data, call: Call<op::PromoteVolume>) -> Answer<Vo
     let (companions, mut superseded): (Vec<_>, BTreeSet<_>) = companions?.into_iter().unzip();
     superseded.remove(&lost);
     // Each request promotes all volumes of a service, except on a node with release 0.1.0.
-    for volume in companions.iter().chain(&plan.volumes) {
-        act_there(context, &caller, &to, act_on(volume, VolumeAct::Promote)).await?;
-    }
+    let all = Vec::from_iter(companions.iter().chain(&plan.volumes).cloned());
+    Box::pin(Series::of_promotions(&all, plan.to).run(context, &caller)).await?;
     plan.volumes.extend(companions);
     let (volumes, node) = (plan.volumes.clone(), plan.to);
     heard(context, move |engine| {
@@ -317,32 +317,52 @@ pub async fn promote(context: &Data, call: Call<op::PromoteVolume>) -> Answer<Vo
 
 /// Moves a volume to another node, together with the replicas that use it.
 pub async fn relocate(context: &Data, call: Upload<op::MoveVolume>) -> Answer<ByteStream> {
-    let (caller, volume, target, request) = (call.caller, call.target, call.query, call.body);
-    let (asked, node, force) = (volume.clone(), target.node, false);
+    let (caller, volume, VolumeMove { node, limit, then }) = (call.caller, call.target, call.query);
+    let Some(then) = then else {
+        let (from, to) = ends_of_move(context, volume.clone(), node).await?;
+        return converse(
+            context,
+            &caller,
+            call.body,
+            from,
+            StreamRequest::Move { volume, to, limit },
+        )
+        .await;
+    };
+    let mut volumes = vec![volume];
+    for name in then.split(',') {
+        volumes.push(
+            name.parse()
+                .map_err(|bad| Failure::new(ErrorCode::BadRequest, format!("{bad}")))?,
+        );
+    }
+    for volume in &volumes {
+        caller.may_write(volume.namespace())?;
+        ends_of_move(context, volume.clone(), node.clone()).await?;
+    }
+    Ok(Series::of_moves(volumes, &node, limit).begin(context, caller, call.body))
+}
+
+/// The node that has the data, and the one that is to get it.
+pub(super) async fn ends_of_move(
+    context: &Data,
+    volume: VolumeId,
+    node: String,
+) -> Answer<(Destination, NodeId)> {
     let found = context.engine.ask(move |engine| {
         let to = nodes::resolve(engine, &node)?;
         // A leaf does not know the nodes of other sites.
-        promote::check_not_survived(engine, &asked, to)?;
-        if engine.desired().is_of_other_site(to, asked.namespace()) {
-            return Err(VolumeError::OtherSite(asked.namespace().to_owned(), node).into());
+        promote::check_not_survived(engine, &volume, to)?;
+        if engine.desired().is_of_other_site(to, volume.namespace()) {
+            return Err(VolumeError::OtherSite(volume.namespace().to_owned(), node).into());
         }
-        let home = VolumeTarget {
-            force,
-            ..VolumeTarget::default()
+        let from = match volume.is_files() {
+            true => source_of_files(engine, &volume)?,
+            false => source(engine, &volume, &VolumeTarget::default())?,
         };
-        let from = match asked.is_files() {
-            true => source_of_files(engine, &asked)?,
-            false => source(engine, &asked, &home)?,
-        };
-        Ok::<_, Failure>((to, from))
+        Ok((from, to))
     });
-    let (to, from) = found.await??;
-    let opening = StreamRequest::Move {
-        volume,
-        to,
-        limit: target.limit,
-    };
-    converse(context, &caller, request, from, opening).await
+    found.await?
 }
 
 pub fn all(engine: &Engine) -> Vec<Volume> {

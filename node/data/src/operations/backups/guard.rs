@@ -3,13 +3,15 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use dunlin_api::{ErrorBody, ErrorCode};
 use dunlin_base::Failure;
 use dunlin_core::data::adoption::Adoption;
 use dunlin_core::data::backups::{check_no_backup, new_volumes};
+use dunlin_core::data::history;
 use dunlin_core::engine::Engine;
 use dunlin_state::desired::Command;
 use dunlin_state::model::ServiceKey;
-use dunlin_state::model::{INSTANCE_MARK, VolumeId};
+use dunlin_state::model::{INSTANCE_MARK, UnfinishedOperation, VolumeId};
 use tokio::time::timeout;
 
 use super::find;
@@ -24,6 +26,7 @@ pub async fn check_deploy(
     commands: &[Command],
     adoptions: &[Adoption],
 ) -> Result<(), Failure> {
+    check_no_restore(context, commands).await?;
     let names = context.backups.names().await.map_err(Failure)?;
     let existing = match names.is_empty() {
         true => Vec::new(),
@@ -63,6 +66,54 @@ pub async fn check_deploy(
         .filter(|backup| would_be_empty(&backup.volume))
         .map(|backup| (backup.volume, backup.target, backup.at));
     Ok(check_no_backup(created, backups, &found.faults)?)
+}
+
+/// The services would start on data of two moments, and the rest of the restore would be refused.
+async fn check_no_restore(context: &Data, commands: &[Command]) -> Result<(), Failure> {
+    let restores = context.engine.ask(|engine| {
+        let mut found = Vec::new();
+        for register in engine.observed().filter(|register| !register.report.left) {
+            let all = register
+                .report
+                .operations
+                .iter()
+                .filter(|one| !one.restores.is_empty());
+            let is_alive = engine.health(register.node).holds_claims();
+            found.extend(
+                all.filter(|one| is_alive || is_half_done(engine, one))
+                    .map(|one| (one.clone(), is_alive)),
+            );
+        }
+        found
+    });
+    let deploys = |namespace: &str| {
+        commands.iter().any(|command| matches!(command, Command::Deploy { service, .. } if service.namespace() == namespace))
+    };
+    match restores
+        .await?
+        .into_iter()
+        .find(|(one, _)| one.namespace.as_deref().is_some_and(deploys))
+    {
+        Some((restore, is_alive)) => {
+            let text = format!("{} has not ended; nothing was changed", restore.title);
+            let hint = if is_alive {
+                "try again when `dunlin status` no longer lists it"
+            } else {
+                &restore.by_hand
+            };
+            Err(Failure(
+                ErrorBody::new(ErrorCode::Refused, text).with_hint(hint),
+            ))
+        }
+        None => Ok(()),
+    }
+}
+
+fn is_half_done(engine: &Engine, restore: &UnfinishedOperation) -> bool {
+    let is_restored = |(volume, line): &&(VolumeId, Option<u32>)| {
+        history::active(engine, volume).map(|now| now.line) != *line
+    };
+    (1..restore.restores.len()).contains(&restore.restores.iter().filter(is_restored).count())
 }
 
 /// Refuses to start a stopped service on an empty volume although a backup exists, as after an incomplete recovery.

@@ -1,6 +1,6 @@
 //! Backs a project up before an update, and finds and restores that backup for a rollback.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use dunlin_api::{Backup, ErrorBody, ErrorCode, RestoreOrder, VolumeTarget, WithSet};
@@ -10,8 +10,10 @@ use dunlin_base::streams::{BackupReason, BackupRequest, Destination, Restore, St
 use dunlin_base::{Answer, Caller, Failure};
 use dunlin_core::data::backups::volumes_of;
 use dunlin_core::data::history;
-use dunlin_state::model::{Feature, ProjectKey};
+use dunlin_core::engine::Engine;
+use dunlin_state::model::{Feature, ProjectKey, VolumeId};
 use futures::future::BoxFuture;
+use serde::{Deserialize, Serialize};
 
 use super::{bad, destination, split};
 use crate::Data;
@@ -129,11 +131,7 @@ pub async fn before_undone_update(
     let fits = |backup: &Backup| had(backup, present) && backup.before_update.len() <= services;
     let (found, earlier) = newest(context, project, fits).await?;
     let left = context.engine.ask(move |engine| {
-        let is_restored = found.iter().all(|backup| {
-            let line = history::active(engine, &backup.volume);
-            let mut forks = line.iter().flat_map(|line| &line.ancestors);
-            forks.any(|fork| (fork.line, fork.at) == (backup.lineage.line, Some(backup.at)))
-        });
+        let is_restored = found.iter().all(|backup| descends_from(engine, backup));
         if is_restored && !is_interrupted {
             Vec::new()
         } else {
@@ -200,32 +198,69 @@ async fn newest(
     Ok((newest, earlier))
 }
 
-/// Restores backups whose services are stopped. Those that are done leave the list.
-pub async fn restore_all(context: &Data, caller: &Caller, left: &mut Vec<Backup>) -> Answer<()> {
-    while let Some(first) = left.first() {
-        let (set, rest): (Vec<_>, _) = left
-            .iter()
-            .cloned()
-            .partition(|other| other == first || first.with.contains(&other.volume));
-        let (volume, (backup, with)) = (first.volume.clone(), split(set));
-        let to = context
-            .engine
-            .ask(move |engine| destination(engine, &volume, &RestoreOrder::default()))
-            .await??;
-        let restore = Restore {
-            volume: backup.volume.clone(),
-            backup,
-            path: None,
-            with,
-        };
-        perform(
-            context,
-            caller,
-            &to,
-            BackupRequest::Restore(Box::new(restore)),
-        )
-        .await?;
-        *left = rest;
-    }
+/// Restores the first set of backups, whose services are stopped, and takes it off the list.
+pub async fn restore_first(context: &Data, caller: &Caller, left: &mut Vec<Backup>) -> Answer<()> {
+    let Some(first) = left.first() else {
+        return Ok(());
+    };
+    let (set, rest): (Vec<_>, _) = left
+        .iter()
+        .cloned()
+        .partition(|other| other == first || first.with.contains(&other.volume));
+    let (volume, (backup, with)) = (first.volume.clone(), split(set));
+    let to = context
+        .engine
+        .ask(move |engine| destination(engine, &volume, &RestoreOrder::default()))
+        .await??;
+    let restore = Restore {
+        volume: backup.volume.clone(),
+        backup,
+        path: None,
+        with,
+    };
+    perform(
+        context,
+        caller,
+        &to,
+        BackupRequest::Restore(Box::new(restore)),
+    )
+    .await?;
+    *left = rest;
     Ok(())
+}
+
+/// The lineage of each volume before an operation. It tells the next daemon which volumes are done: a second restore
+/// would keep the restored data as the previous one.
+#[derive(Default, Serialize, Deserialize)]
+pub struct Lines(BTreeMap<VolumeId, u32>);
+
+impl Lines {
+    pub async fn of(context: &Data, volumes: Vec<VolumeId>) -> Answer<Self> {
+        let lines = move |engine: &Engine| {
+            let known = volumes
+                .into_iter()
+                .filter_map(|volume| Some((history::active(engine, &volume)?.line, volume)));
+            Self(known.map(|(line, volume)| (volume, line)).collect())
+        };
+        Ok(context.engine.ask(lines).await?)
+    }
+
+    pub fn has_restored(&self, engine: &Engine, backup: &Backup) -> bool {
+        self.has_changed(engine, &backup.volume) && descends_from(engine, backup)
+    }
+
+    /// Whether a restore, an import or a promotion has replaced the volume's data since.
+    pub(crate) fn has_changed(&self, engine: &Engine, volume: &VolumeId) -> bool {
+        history::active(engine, volume).map(|active| active.line) != self.line(volume)
+    }
+
+    pub(crate) fn line(&self, volume: &VolumeId) -> Option<u32> {
+        self.0.get(volume).copied()
+    }
+}
+
+fn descends_from(engine: &Engine, backup: &Backup) -> bool {
+    let line = history::active(engine, &backup.volume);
+    let mut forks = line.iter().flat_map(|line| &line.ancestors);
+    forks.any(|fork| (fork.line, fork.at) == (backup.lineage.line, Some(backup.at)))
 }
