@@ -420,7 +420,7 @@ fn run_subjects(
     queues: setup::Queues,
     stop: CancellationToken,
 ) -> impl Future<Output = Part> {
-    let resumed = dunlin_services::resume::resume(subjects.services.clone());
+    let resumed = subjects.services.resume();
     async move {
         let services = &subjects.services;
         tokio::join!(

@@ -198,9 +198,7 @@ fn inherit_rules(engine: &Engine, new: &mut DeployService) -> Option<String> {
     }
     let mut removed = engine.removed().services.into_iter();
     let old = removed.find(|old| old.service == *service && old.spec.traffic.has_rules())?;
-    let (old, own) = (old.spec.traffic.only_rules(), &mut spec.traffic);
-    (own.callers, own.egress, own.bandwidth) = (old.callers, old.egress, old.bandwidth);
-    spec.require_features();
+    spec.take_rules(&old.spec);
     Some(format!(
         "{service} keeps the callers, egress and bandwidth from before its removal; `dunlin deploy` changes them"
     ))

@@ -55,6 +55,7 @@ impl Plan {
         let DeployedProject {
             plan,
             notes,
+            warnings,
             orphans,
             ..
         } = &self.project;
@@ -65,7 +66,7 @@ impl Plan {
             @if !notes.is_empty() {
                 div.empty.gap {
                     h3 { "To know" }
-                    @for text in notes { (note(text)) }
+                    @for (index, text) in notes.iter().enumerate() { (note(text, warnings.iter().find(|one| one.note == index))) }
                 }
             }
             @if !orphans.is_empty() {
@@ -89,14 +90,12 @@ impl Plan {
     }
 }
 
-/// A warning about a file goes on with its place, and with an excerpt for terminals.
-fn note(text: &str) -> Markup {
-    let (text, rest) = text.split_once("--> ").unwrap_or((text, ""));
-    let mut place = rest.lines().next().unwrap_or_default().split(':');
+/// The note of a warning about a file has an excerpt for terminals, which the page leaves out.
+fn note(text: &str, warning: Option<&dunlin_api::FileWarning>) -> Markup {
     html! {
         p {
-            @if let (Some(file), Some(line)) = (place.next(), place.next()) { b { (words::plain(file)) ", line " (line) ": " } }
-            (prose(text.trim_start_matches("warning: ")))
+            @if let Some(one) = warning.filter(|one| one.line > 0) { b { (words::plain(&one.file)) ", line " (one.line) ": " } }
+            (prose(warning.map_or(text, |one| &one.text)))
         }
     }
 }

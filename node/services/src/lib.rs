@@ -8,12 +8,11 @@ pub mod helpers;
 pub mod items;
 pub mod jobs;
 pub mod namespaces;
-mod pending;
+pub mod one_off;
 pub mod plan;
 pub mod projects;
 pub mod queues;
 pub mod replace;
-pub mod resume;
 pub mod rollouts;
 pub mod runs;
 pub mod services;
@@ -26,6 +25,7 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use dunlin_base::Context;
+use dunlin_base::operations::resume;
 use dunlin_base::turns::Turns;
 use dunlin_data::Data;
 use dunlin_images::Images;
@@ -41,7 +41,6 @@ pub struct Services {
     /// Held during a rollback with data, so that a repeated command waits for the first one.
     rolling_back: Arc<tokio::sync::Mutex<()>>,
     git: Arc<git::Shared>,
-    pending: Arc<pending::Pending>,
     /// The next unused number of a run. Its holder checks and writes requests without others in between.
     run_numbers: Arc<tokio::sync::Mutex<u64>>,
 }
@@ -67,11 +66,18 @@ impl Services {
             rolling_back: Arc::default(),
             hook_waits: Arc::new(tokio::sync::Semaphore::new(projects::hooks::AT_ONCE)),
             deploys: Arc::new(Turns::new(projects::AT_ONCE)),
-            pending: pending::Pending::new(
-                &context.info.data_dir,
-                context.info.cluster.to_string(),
-            ),
             context,
         }
+    }
+
+    /// Registers the operations that an earlier daemon has left, and returns the work that finishes or undoes them.
+    pub fn resume(&self) -> impl Future<Output = ()> + use<> {
+        let all = futures::future::join_all([
+            resume::<replace::Replacement>(self),
+            resume::<teardown::Teardown>(self),
+            resume::<projects::rollback::Rollback>(self),
+            self.data.resume(),
+        ]);
+        async { drop(all.await) }
     }
 }

@@ -1,7 +1,7 @@
 //! Deploys a Compose project on this node.
 //!
-//! Its files are an uploaded archive, the [`stored`] files of an earlier deploy with a user's changes, or a commit. All
-//! three pass through [`settle`]: a deploy is decided on a snapshot of the engine's state ([`decide`]), and its changes
+//! Its files come from the command line, an archive, the [`stored`] files with a user's changes, or a commit. All
+//! of them pass through [`settle`]: a deploy is decided on a snapshot of the engine's state ([`decide`]), and its changes
 //! are written only if that snapshot is still current ([`write`]).
 
 pub(crate) mod approvals;
@@ -19,6 +19,8 @@ mod process;
 pub mod rollback;
 mod sent;
 pub mod stored;
+pub mod submit;
+mod submitted;
 #[cfg(test)]
 mod tests;
 pub(crate) mod unfetched;
@@ -29,7 +31,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dunlin_api::{DeployedProject, ErrorBody, ErrorCode, op};
+use dunlin_api::{
+    Cause, DeployedProject, ErrorBody, ErrorCode, SubmissionAnswer, SubmissionQuery, op,
+};
 use dunlin_base::turns::Turn;
 use dunlin_base::{Answer, ByteStream, Caller, Failure, Upload};
 use dunlin_state::model::{ContentId, ItemKey, ItemKind, ServiceKey};
@@ -52,17 +56,16 @@ pub(crate) const AT_ONCE: usize = 3;
 
 /// Maximum attempts to decide a deploy while the cluster's state keeps changing. Of the deploys of one project that
 /// run at the same time, one succeeds in each round.
-const ATTEMPTS: usize = 20;
+const ATTEMPTS: usize = 64;
+
+/// The same for another conflict, which another deploy may have caused as well.
+const OTHER_ATTEMPTS: usize = 3;
 
 pub async fn take(context: &Services, call: Upload<op::DeployProject>) -> Answer<DeployedProject> {
     let (caller, query, request) = (call.caller, call.query, call.body);
 
     let turn = context.deploys.take(&caller).await;
-    let archive = timeout(TRANSFER, collect(request)).await;
-    let archive = archive.map_err(|_elapsed| {
-        let text = format!("the archive has not come within {} s", TRANSFER.as_secs());
-        Failure::new(ErrorCode::BadRequest, text)
-    })??;
+    let archive = receive(request, MAX_ARCHIVE).await?;
     let files = Files::Archive {
         length: archive.len(),
         is_local: caller.is_local(),
@@ -94,19 +97,24 @@ pub(crate) struct Terms {
     pub(crate) repository: Option<dunlin_state::model::ProjectKey>,
     /// For a rollback: the version that is deployed again, and its services, which stay even if its file lacks them.
     pub(crate) restores: Option<(usize, BTreeSet<ServiceKey>)>,
+    /// The options of the command line.
+    pub(crate) submitted: Option<SubmissionQuery>,
 }
 
 pub(crate) enum Settled<T> {
     Done(Box<T>),
     /// Nothing has changed, because a commit has images to build first.
     Unbuilt(Vec<BuildOrder>),
+    /// A question for the command line, or the hook at which the deploy has ended.
+    Reply(SubmissionAnswer),
 }
 
-impl Settled<DeployedProject> {
-    pub(crate) fn deployed(self) -> Answer<DeployedProject> {
+impl<T> Settled<T> {
+    pub(crate) fn deployed(self) -> Answer<T> {
         match self {
             Self::Done(project) => Ok(*project),
-            Self::Unbuilt(_) => Err(planner::broken("it asks for a build")),
+            Self::Reply(SubmissionAnswer::Halted(halted)) => Err(hooks::failed(&halted)),
+            Self::Unbuilt(_) | Self::Reply(_) => Err(planner::broken("it asks a question")),
         }
     }
 }
@@ -159,58 +167,82 @@ async fn settle(
     let caller = &caller.accepting(&job.query.accept, job.query.yes);
     let mut turn = Arc::new(turn);
     let (mut attempts, mut hooks_run) = (1, hooks::Revisions::new());
+    let manner = terms.submitted.clone().unwrap_or_else(|| SubmissionQuery {
+        remove_orphans: job.query.remove_orphans,
+        ..SubmissionQuery::default()
+    });
+    let mut lost_rename = None;
     loop {
         let mut decided =
             match decide::decide(context, caller, (job, archive), terms, &hooks_run).await? {
                 Settled::Done(decided) => *decided,
                 Settled::Unbuilt(orders) => return Ok(Settled::Unbuilt(orders)),
+                Settled::Reply(reply) => return Ok(Settled::Reply(reply)),
             };
-        if let Some(early) = decided
-            .deployment
-            .hooks
-            .take()
-            .filter(|_| !job.query.dry_run)
-        {
+        if job.query.dry_run {
+            let planned = write::plan(context, caller, decided, manner.remove_orphans).await?;
+            return Ok(Settled::Done(Box::new(planned)));
+        }
+        if let Some(early) = decided.deployment.hooks.take() {
             if !hooks_run.is_empty() {
                 return Err(Failure(early.overtaken().body()));
             }
-            let running = Box::pin(hooks::run(
-                context,
-                caller,
-                (decided, early),
-                job.query.remove_orphans,
-                turn,
-            ));
-            hooks_run = tokio::select! {
-                run = running => run?,
+            let running = Box::pin(hooks::run(context, caller, (decided, early), &manner, turn));
+            let ended = tokio::select! {
+                ended = running => ended?,
                 failure = &mut interruption => return Err(failure),
             };
+            match ended {
+                Ok(run) => hooks_run = run,
+                Err(halted) => return Ok(Settled::Reply(SubmissionAnswer::Halted(halted))),
+            }
             turn = Arc::new(context.deploys.take(caller).await);
             continue;
         }
-        let written = match job.query.dry_run {
-            true => write::plan(context, caller, decided, job.query.remove_orphans).await,
-            false => {
-                // Writing continues if the caller disconnects, because services that it has stopped must start again.
-                let (shared, caller, turn) = (context.clone(), caller.clone(), Arc::clone(&turn));
-                let removes = job.query.remove_orphans;
-                let writing = Box::pin(async move {
-                    let _turn = turn;
-                    write::write(&shared, &caller, decided, removes).await
-                });
-                context.tasks.finish(writing).await
-            }
-        };
-        match written {
-            Err(Failure(body)) if body.code == ErrorCode::Conflict && attempts < ATTEMPTS => {
-                attempts += 1
+        let renames = terms.submitted.is_some() && !decided.deployment.stops.is_empty();
+        // The other deploy has renamed the service differently, and the user must see what would be stopped now.
+        if let Some(conflict) = lost_rename.take().filter(|_| renames) {
+            return Err(conflict);
+        }
+        // Writing continues if the caller disconnects, because services that it has stopped must start again.
+        let (shared, caller, turn, manner) = (
+            context.clone(),
+            caller.clone(),
+            Arc::clone(&turn),
+            manner.clone(),
+        );
+        let writing = Box::pin(async move {
+            let _turn = turn;
+            write::write(&shared, &caller, decided, &manner).await
+        });
+        match context.tasks.finish(writing).await {
+            Err(Failure(body)) if attempts < most_attempts(&body) => {
+                attempts += 1;
+                lost_rename = renames.then_some(Failure(body));
             }
             ended => return ended.map(|project| Settled::Done(Box::new(project))),
         }
     }
 }
 
-async fn collect(mut upload: ByteStream) -> Result<Vec<u8>, Failure> {
+fn most_attempts(error: &ErrorBody) -> usize {
+    match (error.code, error.cause) {
+        (_, Some(Cause::Outdated)) => ATTEMPTS,
+        (ErrorCode::Conflict, _) => OTHER_ATTEMPTS,
+        _ => 1,
+    }
+}
+
+async fn receive(upload: ByteStream, most: usize) -> Answer<Vec<u8>> {
+    timeout(TRANSFER, collect(upload, most))
+        .await
+        .map_err(|_elapsed| {
+            let text = format!("the files have not come within {} s", TRANSFER.as_secs());
+            Failure::new(ErrorCode::BadRequest, text)
+        })?
+}
+
+async fn collect(mut upload: ByteStream, most: usize) -> Result<Vec<u8>, Failure> {
     let mut archive = Vec::new();
     while let Some(piece) = upload.next().await {
         let cut = |error| {
@@ -220,8 +252,8 @@ async fn collect(mut upload: ByteStream) -> Result<Vec<u8>, Failure> {
             )
         };
         archive.extend_from_slice(&piece.map_err(cut)?);
-        if archive.len() > MAX_ARCHIVE {
-            let text = format!("the archive has more than {} MiB", MAX_ARCHIVE >> 20);
+        if archive.len() > most {
+            let text = format!("the archive has more than {} MiB", most >> 20);
             let hint = "pack only the Compose file and the files that it names";
             return Err(Failure(
                 ErrorBody::new(ErrorCode::TooLarge, text).with_hint(hint),

@@ -1,43 +1,27 @@
 //! Performs a decided deploy. Every front ends here: the command line, archives, the panel, restarts.
 
+mod renames;
+mod steps;
+
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use dunlin_api::{
-    DeployReport, DeployedService, Empty, ErrorBody, ErrorCode, ReplaceRequest, TeardownRequest,
-    VolumeInheritance, VolumeTarget, op,
+    DeployReport, DeployedService, ErrorBody, ErrorCode, ReplaceRequest, VolumeInheritance, op,
 };
 use dunlin_base::handle::{Admission, Assumed, Unanswered, risks};
-use dunlin_base::views::{self, rollouts};
+use dunlin_base::operations::{Entry, QUEUE_TIME, take_turn};
+use dunlin_base::views::rollouts;
 use dunlin_base::{Answer, Call, Caller, Failure};
 use dunlin_core::engine::Engine;
-use dunlin_data::operations::{backups, volumes};
-use dunlin_deploy::not_replaced;
+use dunlin_data::operations::backups;
 use dunlin_state::desired::{Command, RemovedService, RolloutChange};
 use dunlin_state::model::{ServiceKey, VolumeId, both_write};
-use serde::{Deserialize, Serialize};
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
-use crate::pending::{Entry, POLL, QUEUE_TIME};
+pub(crate) use self::steps::Replacement;
 use crate::projects::objects;
-use crate::teardown::{Stage, Teardown, away_notes, set_running, stages, still_runs};
-use crate::{Services, changes, plan, snapshot};
-
-/// How long orphans keep running while the deployed services are not yet up to date.
-const REPLACED_WITHIN: Duration = Duration::from_secs(20);
-
-/// How long a deploy whose copy has failed waits for the same deploy of another node.
-const RIVAL: Duration = Duration::from_secs(5);
-
-/// Services that stay stopped until the deploy has written their successors.
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Pause {
-    pub(crate) stops: Vec<ServiceKey>,
-    /// Copies that this deploy makes. They would be outdated once the stopped services run again.
-    copies: Vec<VolumeId>,
-    /// The services that ran before.
-    known: BTreeSet<ServiceKey>,
-}
+use crate::teardown::{Stage, away_notes, set_running};
+use crate::{Services, changes};
 
 pub async fn replace(context: &Services, call: Call<op::Replace>) -> Answer<DeployReport> {
     let mut units = changes::units(&call.body.deploy, &call.caller)?;
@@ -45,32 +29,38 @@ pub async fn replace(context: &Services, call: Call<op::Replace>) -> Answer<Depl
         let project = call.body.deploy.project.as_ref();
         units.push(objects::sent(context, &call.caller, project, files).await?);
     }
-    let report = write(context, &call.caller, &call.body, &units).await?;
-    remove_orphans(context, &call.caller, &call.body).await?;
-    Ok(report)
+    write(context, &call.caller, &call.body, &units).await
 }
 
-/// Writes `units`, the commands of the request's services and of their secrets and configs.
+/// Writes `units`, the commands of the request's services and of their secrets and configs. Then removes its orphans.
 pub(crate) async fn write(
     context: &Services,
     caller: &Caller,
     request: &ReplaceRequest,
     units: &[Vec<Command>],
 ) -> Answer<DeployReport> {
+    let caller = &caller.accepting(&request.deploy.accept, request.deploy.share_data);
     let written = Box::pin(attempt(context, caller, request, units)).await;
     if matches!(&written, Err(Failure(body)) if !matches!(body.code, ErrorCode::Forbidden | ErrorCode::Conflict))
     {
         objects::check_basis(context, &request.deploy).await?;
     }
-    written
+    let (mut report, rest) = written?;
+    if let Some((work, entry)) = rest {
+        report
+            .notes
+            .extend(Box::pin(work.finish(context, caller, entry)).await?);
+    }
+    Ok(report)
 }
 
+/// Returns the replacement as well, if steps follow the write.
 async fn attempt(
     context: &Services,
     caller: &Caller,
     request: &ReplaceRequest,
     units: &[Vec<Command>],
-) -> Answer<DeployReport> {
+) -> Answer<(DeployReport, Option<(Replacement, Entry)>)> {
     let replaced = request
         .stops
         .iter()
@@ -96,24 +86,26 @@ async fn attempt(
         .map(|one| one.service.clone());
     let keys: Vec<ServiceKey> = all.collect();
     let commands = units.concat();
-    let caller = &caller.accepting(&request.deploy.accept, request.deploy.share_data);
     let Admission { caller, notes } = &context.engine.admit(caller, &commands, false).await?;
-    let entry = context.pending.take_turn(&keys, &request.stops).await?;
+    let mut entry = take_turn(context, &keys, &request.stops).await?;
     wait_for_removed_writers(context, request).await?;
 
     let warnings = prepare_data(context, caller, request, &commands).await?;
-    let changed = if request.stops.is_empty() && request.copies.is_empty() {
-        changes::write(context, caller, units, Assumed::by(&request.deploy)).await?
-    } else {
-        // A deploy that would be refused must not stop a running service.
-        plan::plan_of(context, caller, commands).await?;
-        in_place_of_others(context, caller, request, units, entry).await?
+    let (changed, rest) = match Replacement::plan(context, caller, request, units).await? {
+        Some(mut work) => (
+            work.write(context, caller, &mut entry).await?,
+            Some((work, entry)),
+        ),
+        None => (
+            changes::write(context, caller, units, Assumed::by(&request.deploy)).await?,
+            None,
+        ),
     };
-    context.pending.supersede(&running(request));
+    context.operations.supersede(&running(request));
     let away = away_notes(context, &request.stops).await?;
     let copied =
         |VolumeInheritance { from, to, node }: &_| format!("copied {from} to {to} on {node}");
-    Ok(DeployReport {
+    let report = DeployReport {
         changed,
         services: after_deploy(context, caller, keys).await?,
         notes: request
@@ -124,7 +116,8 @@ async fn attempt(
             .chain(warnings)
             .chain(away)
             .collect(),
-    })
+    };
+    Ok((report, rest))
 }
 
 /// Refuses the deploy before any of its steps, or takes its volumes over from engines. Returns notes for the user.
@@ -174,112 +167,6 @@ pub(crate) fn running(request: &ReplaceRequest) -> Vec<ServiceKey> {
     running.map(|one| one.service.clone()).collect()
 }
 
-async fn in_place_of_others(
-    context: &Services,
-    caller: &Caller,
-    request: &ReplaceRequest,
-    units: &[Vec<Command>],
-    entry: Entry,
-) -> Answer<bool> {
-    let assumed = Assumed::by(&request.deploy);
-    let known = move |engine: &Engine| match assumed.broken_by(engine.desired()) {
-        Some(service) => Err(Unanswered::Outdated(service)),
-        None => {
-            let all = engine.desired().services.iter();
-            Ok(all
-                .filter(|(_, known)| known.running)
-                .map(|(key, _)| key.clone())
-                .collect())
-        }
-    };
-    let mut pause = Pause {
-        stops: request.stops.clone(),
-        copies: Vec::new(),
-        known: context.engine.ask(known).await??,
-    };
-    entry.save(caller, &pause).await?;
-    let steps = async {
-        let began = Instant::now();
-        for stage in stages(context, &request.stops).await? {
-            run(context, caller, &stage.services, false).await?;
-            if let Some(writer) = stage.wait(context, began, request.timeout_ms).await? {
-                return Err(still_runs(
-                    &writer,
-                    "its data is needed, so nothing was deployed",
-                ));
-            }
-        }
-        for VolumeInheritance { from, to, node } in &request.copies {
-            pause.copies.push(to.clone());
-            entry.save(caller, &pause).await?;
-            let copied = volumes::copy(&context.data, caller, (from, to), node).await;
-            // If the copy failed, a volume of that name is not this deploy's to remove.
-            if let Err(failure) = copied {
-                pause.copies.pop();
-                return Err(overtaken(context, request).await.unwrap_or(failure));
-            }
-        }
-        let stops = request.stops.clone();
-        let started = move |engine: &Engine| {
-            stops.into_iter().find(|key| {
-                engine
-                    .desired()
-                    .services
-                    .get(key)
-                    .is_some_and(|service| service.running)
-            })
-        };
-        if let Some(service) = context.engine.ask(started).await? {
-            return Err(Unanswered::Outdated(service).into());
-        }
-        // Stopping a service does not change its revision, so the precondition still holds.
-        changes::write(context, caller, units, Assumed::by(&request.deploy)).await
-    };
-    let written = steps.await;
-    match &written {
-        Ok(_) => entry.close().await,
-        Err(_) => pause.undo(context, caller, entry).await?,
-    }
-    written
-}
-
-impl Pause {
-    /// Starts the services again, unless another deploy has given their data away.
-    pub(crate) async fn undo(
-        &self,
-        context: &Services,
-        caller: &Caller,
-        entry: Entry,
-    ) -> Answer<()> {
-        for volume in &self.copies {
-            let call = Call::new(
-                caller.clone(),
-                volume.clone(),
-                VolumeTarget::default(),
-                Empty {},
-            )?;
-            if let Err(Failure(error)) = volumes::remove(&context.data, call).await
-                && error.code != ErrorCode::NoSuchItem
-            {
-                tracing::warn!(%volume, %error, "the copy of an undone deploy stays");
-            }
-        }
-        let now = snapshot::take(context, caller, None).await?;
-        let started = run(
-            context,
-            caller,
-            &not_replaced(&self.stops, &self.known, &now),
-            true,
-        )
-        .await;
-        // The next daemon tries again if this one is stopping.
-        if !matches!(&started, Err(Failure(body)) if body.code == ErrorCode::Unavailable) {
-            entry.close().await;
-        }
-        started
-    }
-}
-
 pub(crate) async fn run(
     context: &Services,
     caller: &Caller,
@@ -293,47 +180,6 @@ pub(crate) async fn run(
     changes::write(context, caller, &units, Assumed::default())
         .await
         .map(drop)
-}
-
-/// Removes the orphans once the deployed services are up to date, or after a timeout. Until then those services may
-/// still depend on the orphans; afterwards they may need the orphans' capacity.
-pub(crate) async fn remove_orphans(
-    context: &Services,
-    caller: &Caller,
-    request: &ReplaceRequest,
-) -> Answer<()> {
-    let mut services = request.orphans.clone();
-    // An earlier deploy of the same file may have removed them meanwhile.
-    let present = move |engine: &Engine| {
-        services.retain(|key| engine.desired().services.contains_key(key));
-        services
-    };
-    let services = context.engine.ask(present).await?;
-    if services.is_empty() {
-        return Ok(());
-    }
-    let removal = TeardownRequest {
-        services,
-        remove: true,
-        at_once: request.at_once,
-        timeout_ms: request.timeout_ms,
-        ..TeardownRequest::default()
-    };
-    let (work, entry) = Teardown::begin(context, caller, removal).await?;
-    let began = Instant::now();
-    while !request.at_once && began.elapsed() < REPLACED_WITHIN {
-        let wanted = running(request);
-        let is_reached = move |engine: &Engine| {
-            views::progress(engine, |key| wanted.contains(key))
-                .iter()
-                .all(|service| service.settled)
-        };
-        if context.engine.ask(is_reached).await? {
-            break;
-        }
-        sleep(POLL).await;
-    }
-    work.run(context, caller, entry).await.map(drop)
 }
 
 /// Resumes failed rollouts of these services, and returns their revisions.
@@ -378,22 +224,6 @@ async fn retry(
         context.engine.propose(caller, resume).await?;
     }
     Ok(())
-}
-
-/// Another node may be making the same copies. Gives its deploy time to arrive, so that this one does not undo it.
-async fn overtaken(context: &Services, request: &ReplaceRequest) -> Option<Failure> {
-    let began = Instant::now();
-    while began.elapsed() < RIVAL {
-        let assumed = Assumed::by(&request.deploy);
-        let changed = context
-            .engine
-            .ask(move |engine| assumed.broken_by(engine.desired()));
-        if let Some(service) = changed.await.ok()? {
-            return Some(Unanswered::Outdated(service).into());
-        }
-        sleep(POLL).await;
-    }
-    None
 }
 
 /// A removed service may still be writing to a volume that a service of another name is about to use.

@@ -97,7 +97,7 @@ pub async fn start(context: &Services, call: Call<op::Start>) -> Answer<ChangeRe
         .engine
         .warnings(&caller, vec![command.clone()])
         .await?;
-    context.pending.supersede(&[service]);
+    context.operations.supersede(&[service]);
     context.change(&caller, command).await
 }
 

@@ -7,6 +7,9 @@ use dunlin_api::{
     Empty, ErrorBody, ErrorCode, TeardownReport, TeardownRequest, Volume, VolumeTarget, op,
 };
 use dunlin_base::handle::Assumed;
+use dunlin_base::operations::{
+    Absence, Entry, Hold, POLL, Procedure, Recorded, Resumed, names, superseded, take_turn,
+};
 use dunlin_base::{Answer, Call, Caller, Context, Failure, views};
 use dunlin_core::data::ending::{self, Remains};
 use dunlin_core::engine::Engine;
@@ -14,12 +17,11 @@ use dunlin_data::operations::volumes;
 use dunlin_deploy::stop_order;
 use dunlin_state::desired::Command;
 use dunlin_state::model::{
-    DockerRecord, ItemKey, ItemKind, Keys, Network, ServiceKey, Verb, VolumeId,
+    DockerRecord, ItemKey, ItemKind, Keys, Network, ServiceKey, UnfinishedOperation, Verb, VolumeId,
 };
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
-use crate::pending::{Entry, Kind, POLL};
 use crate::{Services, changes};
 
 const CUT_OFF: &str = "this node reaches fewer than half of the nodes; the others get the change when they are in \
@@ -40,12 +42,26 @@ pub(crate) struct Teardown {
     written: usize,
     /// The revisions that the caller meant.
     revisions: BTreeMap<ServiceKey, String>,
+    /// The number of stages whose replicas this daemon has waited for.
+    #[serde(skip)]
+    awaited: usize,
+    #[serde(skip)]
+    began: Option<Instant>,
+    /// Set by the last step.
+    #[serde(skip)]
+    report: Option<TeardownReport>,
+}
+
+pub(crate) enum Step {
+    /// Stops or removes the services of a stage.
+    End(Stage),
+    Await(Stage),
+    /// Removes the secrets, configs and volumes.
+    Clean,
 }
 
 pub async fn teardown(context: &Services, call: Call<op::Teardown>) -> Answer<TeardownReport> {
-    if context
-        .pending
-        .take_turn(&call.body.services, &[])
+    if take_turn(context, &call.body.services, &[])
         .await?
         .has_waited
     {
@@ -58,8 +74,95 @@ pub async fn teardown(context: &Services, call: Call<op::Teardown>) -> Answer<Te
             body.with_hint("it has ended: run the command again"),
         ));
     }
-    let (work, entry) = Teardown::begin(context, &call.caller, call.body).await?;
-    work.run(context, &call.caller, entry).await
+    let mut work = Teardown::plan(context, &call.caller, call.body).await?;
+    match Entry::new(context)
+        .run(&mut work, context, &call.caller)
+        .await
+    {
+        Ok(()) => Ok(work.report.unwrap_or_default()),
+        Err(Failure(mut body)) => {
+            if work.written > 0 {
+                let ended = Vec::from_iter(work.ended().map(ToString::to_string));
+                let verb = if work.request.remove {
+                    "removed"
+                } else {
+                    "stopped"
+                };
+                body.message += &format!("; {verb} before that: {}", ended.join(", "));
+            }
+            Err(Failure(body))
+        }
+    }
+}
+
+impl Recorded for Teardown {
+    const KIND: &'static str = "teardown";
+    // A full disk must not prevent the removal that frees it.
+    const NEEDS_RECORD: bool = false;
+
+    fn summary(&self) -> Option<UnfinishedOperation> {
+        let services = &self.request.services;
+        Some(UnfinishedOperation {
+            namespace: Some(services.first()?.namespace().to_owned()),
+            title: format!("the teardown of {}", names(services)),
+            by_hand: "run the command again".to_owned(),
+            restores: Vec::new(),
+        })
+    }
+
+    fn hold(&self) -> Hold {
+        Hold::Yielding(self.request.services.clone())
+    }
+}
+
+impl Procedure for Teardown {
+    type Context = Services;
+    type Step = Step;
+
+    fn next(&self) -> Option<Step> {
+        let waits = !self.request.at_once || !self.request.volumes.is_empty();
+        if waits && self.awaited < self.written {
+            return self.stages.get(self.awaited).cloned().map(Step::Await);
+        }
+        let end = self.stages.get(self.written).cloned().map(Step::End);
+        end.or(self.report.is_none().then_some(Step::Clean))
+    }
+
+    async fn perform(&mut self, context: &Services, caller: &Caller, step: Step) -> Answer<()> {
+        let (caller, began) = (
+            &caller.to(verb(&self.request)),
+            *self.began.get_or_insert_with(Instant::now),
+        );
+        match step {
+            Step::End(stage) => {
+                self.end(context, caller, &stage).await?;
+                self.written += 1;
+            }
+            Step::Await(stage) => {
+                // A replica that does not stop in time must not keep later services from stopping.
+                tokio::select! {
+                    late = stage.wait(context, began, self.request.timeout_ms) => drop(late?),
+                    failure = self.until_superseded(context) => return Err(failure),
+                }
+                self.awaited += 1;
+            }
+            Step::Clean => self.report = Some(self.clean(context, caller).await?),
+        }
+        Ok(())
+    }
+
+    fn resume(&mut self, _: &Engine, absence: Absence) -> Resumed {
+        if !absence.is_short {
+            return Resumed::TOO_OLD;
+        }
+        // Another node may have deployed the project, written to the volumes, and removed the services again.
+        if absence.has_peers && !std::mem::take(&mut self.request.volumes).is_empty() {
+            return Resumed::Continues(
+                "it is finished, but the volumes are kept; run the command again to remove them",
+            );
+        }
+        Resumed::FINISHES
+    }
 }
 
 /// The network that a config records, and a service that is still in it.
@@ -95,11 +198,11 @@ fn verb(request: &TeardownRequest) -> Verb {
 }
 
 impl Teardown {
-    pub(crate) async fn begin(
+    pub(crate) async fn plan(
         context: &Services,
         caller: &Caller,
         request: TeardownRequest,
-    ) -> Answer<(Self, Entry)> {
+    ) -> Answer<Self> {
         let caller = &caller.to(verb(&request));
         let items = request
             .secrets
@@ -145,56 +248,19 @@ impl Teardown {
                     .collect(),
             }];
         }
-        let entry = context.pending.begin(Kind::Teardown, &request.services);
-        let work = Self {
+        Ok(Self {
             request,
             stages,
             written: 0,
             revisions,
-        };
-        work.save(caller, &entry).await;
-        Ok((work, entry))
+            awaited: 0,
+            began: None,
+            report: None,
+        })
     }
 
-    pub(crate) fn services(&self) -> &[ServiceKey] {
+    fn services(&self) -> &[ServiceKey] {
         &self.request.services
-    }
-
-    /// A full disk must not prevent the removal that frees it.
-    async fn save(&self, caller: &Caller, entry: &Entry) {
-        if let Err(Failure(error)) = entry.save(caller, self).await {
-            tracing::warn!(%error, "a teardown would not survive a restart");
-        }
-    }
-
-    pub(crate) async fn run(
-        mut self,
-        context: &Services,
-        caller: &Caller,
-        entry: Entry,
-    ) -> Answer<TeardownReport> {
-        let caller = &caller.to(verb(&self.request));
-        let steps = entry
-            .superseded
-            .run_until_cancelled(self.steps(context, caller, &entry))
-            .await;
-        let mut result = steps.unwrap_or_else(|| Err(superseded()));
-        if let Err(Failure(body)) = &mut result
-            && self.written > 0
-        {
-            let ended: Vec<String> = self.ended().map(ToString::to_string).collect();
-            let verb = if self.request.remove {
-                "removed"
-            } else {
-                "stopped"
-            };
-            body.message += &format!("; {verb} before that: {}", ended.join(", "));
-        }
-        // The next daemon continues where this one had to stop.
-        if !matches!(&result, Err(Failure(body)) if body.code == ErrorCode::Unavailable) {
-            entry.close().await;
-        }
-        result
     }
 
     fn ended(&self) -> impl Iterator<Item = &ServiceKey> {
@@ -204,28 +270,7 @@ impl Teardown {
             .flat_map(|stage| &stage.services)
     }
 
-    async fn steps(
-        &mut self,
-        context: &Services,
-        caller: &Caller,
-        entry: &Entry,
-    ) -> Answer<TeardownReport> {
-        let began = Instant::now();
-        let waits = !self.request.at_once || !self.request.volumes.is_empty();
-        for (index, stage) in self.stages.clone().into_iter().enumerate() {
-            if index == self.written {
-                self.end(context, caller, &stage).await?;
-                self.written += 1;
-                self.save(caller, entry).await;
-            }
-            // A replica that does not stop in time must not keep later services from stopping.
-            if waits {
-                tokio::select! {
-                    late = stage.wait(context, began, self.request.timeout_ms) => drop(late?),
-                    failure = self.until_superseded(context) => return Err(failure),
-                }
-            }
-        }
+    async fn clean(&self, context: &Services, caller: &Caller) -> Answer<TeardownReport> {
         self.check(context).await?;
         let mut report = TeardownReport::default();
         self.remove_items(context, caller, &mut report).await?;
@@ -267,11 +312,6 @@ impl Teardown {
             }
             sleep(POLL).await;
         }
-    }
-
-    /// Returns whether there were volumes to remove.
-    pub(crate) fn keep_volumes(&mut self) -> bool {
-        !std::mem::take(&mut self.request.volumes).is_empty()
     }
 
     async fn end(&self, context: &Services, caller: &Caller, stage: &Stage) -> Answer<()> {
@@ -405,14 +445,6 @@ pub(crate) async fn listed_by(
         Some(all)
     });
     Ok(found.await?.unwrap_or_default())
-}
-
-/// Not a conflict: a client that tried again would undo the later command.
-fn superseded() -> Failure {
-    Failure::new(
-        ErrorCode::Refused,
-        "one of the services was deployed or started again, so the rest stay as they are",
-    )
 }
 
 pub(crate) fn still_runs(service: &ServiceKey, consequence: &str) -> Failure {

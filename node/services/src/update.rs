@@ -182,7 +182,7 @@ pub async fn write(
         Box::pin(async move { replace::write(context, caller, request, &all).await })
     };
     let (mut report, notes) = restoration.write_by(write).await?;
-    report.notes.extend(notes);
+    report.notes.extend(notes.into_iter().map(String::from));
     Ok(report)
 }
 
@@ -213,6 +213,10 @@ async fn derive(
                 ServiceChange::Restart { .. } if builds::is_built(&spec.image) => Ok(None),
                 _ => renew(context, key, spec, *change == ServiceChange::NewestImage).await,
             }
+        }
+        ServiceChange::Recreate => {
+            spec.force(&dunlin_base::clock::wall_millis().to_string());
+            Ok(None)
         }
         ServiceChange::Image(_) if spec.image.is_empty() => Err(refused(
             format!("{key} is a host process and has no image"),

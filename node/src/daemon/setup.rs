@@ -329,6 +329,7 @@ fn assemble(
         vault,
         authority: built.authority,
         tasks: Default::default(),
+        operations: Default::default(),
     };
     let certificates = listeners.certificates;
     certificates.connect(context.streams.clone());

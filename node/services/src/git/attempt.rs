@@ -4,13 +4,13 @@
 mod proof;
 
 use self::proof::Interruption;
-use super::{log::Log, overlay::Overlay, previews, repository::NO_BRANCH};
+use super::{log::Log, overlay::Overlay, previews};
 use dunlin_state::model::Feature;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use tokio::sync::Notify;
 
-use dunlin_api::{ChangedSecrets, DeployedProject, ErrorBody, ErrorCode, ProjectQuery};
+use dunlin_api::{Cause, ChangedSecrets, DeployedProject, ErrorBody, ErrorCode, ProjectQuery};
 use dunlin_base::clock::wall_millis;
 use dunlin_base::{Answer, Caller, Failure, owner};
 use dunlin_core::engine::Engine;
@@ -79,7 +79,7 @@ pub(super) async fn poll(
     };
     let attempt = match fetched {
         Ok(attempt) => attempt,
-        Err(failure) if source.preview_of.is_some() && failure.0.message.starts_with(NO_BRANCH) => {
+        Err(failure) if source.preview_of.is_some() && failure.0.cause == Some(Cause::NoBranch) => {
             return previews::remove(context, project).await;
         }
         Err(failure) => {
@@ -204,7 +204,7 @@ impl<'a> Attempt<'a> {
         let copy = LocalCopy::open(&folder, (source, secrets), &state.known_hosts, reach)
             .await
             .map_err(refused)?;
-        let head = copy.fetch().await.map_err(refused)?;
+        let head = copy.fetch().await?;
         state.known_hosts = copy.known_hosts().await;
         Ok(Self {
             context,
@@ -251,6 +251,8 @@ impl<'a> Attempt<'a> {
             (Ok(()), Some((question, why))) => (Err(refused(why)), Some(question)),
             (Ok(()), None) => (self.deploy(&terms, &state).await, None),
         };
+        let is_overtaken =
+            matches!(&result, Err(Failure(error)) if error.cause == Some(Cause::NewerCommit));
         self.conclude(&mut state, &running, result, question);
         if state.runs[0].phase == GitPhase::Running
             || is_cancelled
@@ -284,7 +286,7 @@ impl<'a> Attempt<'a> {
         if phase.has_result() {
             Ok(())
         } else {
-            if state.runs[0].reason == proof::NEWER {
+            if is_overtaken {
                 self.wake.notify_one();
             }
             Err(refused("the deploy was interrupted"))
@@ -381,7 +383,7 @@ impl<'a> Attempt<'a> {
                 }
                 run.phase = match error.code {
                     _ if run.question.is_some() => GitPhase::Waiting,
-                    _ if error.message == proof::CANCELLED => GitPhase::Cancelled,
+                    _ if error.cause == Some(Cause::Cancelled) => GitPhase::Cancelled,
                     ErrorCode::Busy | ErrorCode::Unavailable | ErrorCode::NotDurable => {
                         GitPhase::Interrupted
                     }
@@ -444,8 +446,8 @@ impl<'a> Attempt<'a> {
                 || self.caller.bounds().is_some_and(|bounds| !bounds.host),
         };
         let orders = match self.settle(&checkout, terms).await? {
-            Settled::Done(deployed) => return Ok(*deployed),
             Settled::Unbuilt(orders) => orders,
+            other => return other.deployed(),
         };
         checkout.built = tokio::select! {
             built = build::all(self.context, &self.caller, (source, &orders), self.log) => built?,
@@ -460,7 +462,7 @@ impl<'a> Attempt<'a> {
                 ErrorCode::Busy,
                 format!("commit {} came during the build", head.short()),
             )),
-            Err(why) => Err(Failure::new(ErrorCode::Busy, why)),
+            Err(Failure(error)) => Err(Failure::new(ErrorCode::Busy, error.message)),
         }
     }
 
@@ -497,12 +499,12 @@ impl<'a> Attempt<'a> {
             interruption,
         )
         .await
-        .map_err(|Failure(error)| {
-            match error.code == ErrorCode::Forbidden && error.message.ends_with("--host-access`") {
+        .map_err(
+            |Failure(error)| match error.cause == Some(Cause::HostAccess) {
                 true => ask_for_hosts(&error.message),
                 false => Failure(error),
-            }
-        })
+            },
+        )
     }
 }
 

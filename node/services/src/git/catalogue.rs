@@ -160,8 +160,12 @@ async fn fetch(context: &Services, url: &str) -> Answer<Catalogue> {
             None,
         )
         .await?;
-        copy.check_out(&copy.fetch().await?, &reach, &Default::default())
-            .await
+        copy.check_out(
+            &copy.fetch().await.map_err(|failure| failure.0.message)?,
+            &reach,
+            &Default::default(),
+        )
+        .await
     });
     let (tree, unfetched) = fetched
         .await

@@ -112,7 +112,7 @@ fn assigned(engine: &Engine) -> Vec<Assignment> {
 pub async fn follow(context: Services, stop: CancellationToken) {
     let following = async {
         // A node that has just started does not know yet that others are alive, nor what they have deployed.
-        crate::resume::catch_up(&context, true).await;
+        dunlin_base::operations::catch_up(&context, true).await;
         let (mut quick_until, mut kept) = (Instant::now(), None);
         loop {
             if let Ok(assigned) = context.engine.ask(assigned).await {

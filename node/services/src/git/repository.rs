@@ -6,6 +6,9 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use super::refused;
+use dunlin_api::Cause;
+use dunlin_base::{Answer, Failure};
 use dunlin_core::git::Ancestry;
 use dunlin_outbound::{Error, Reach};
 use dunlin_state::model::{GitCommit, GitRemote, GitSource};
@@ -19,7 +22,6 @@ use super::records::Secrets;
 use crate::projects::unfetched::Unfetched;
 
 const TRANSFER: Duration = Duration::from_secs(600);
-pub(super) const NO_BRANCH: &str = "the repository has no branch";
 const FETCHED: &str = "refs/heads/fetched";
 const KNOWN_HOSTS: &str = "known_hosts";
 
@@ -178,11 +180,11 @@ impl<'a> LocalCopy<'a> {
     }
 
     /// Fetches the branch and returns its newest commit.
-    pub(super) async fn fetch(&self) -> Result<GitCommit, String> {
+    pub(super) async fn fetch(&self) -> Answer<GitCommit> {
         // A killed `git` leaves locks and half a pack behind, so only a copy that was left in order is used again.
         let in_order = self.folder.join("in-order");
         if fs::remove_file(&in_order).await.is_err() {
-            self.init("sha1").await?;
+            self.init("sha1").await.map_err(refused)?;
         }
         let wanted = format!("+{}:{FETCHED}", self.reference());
         let mut fetched = download(self.connected(), &self.source.url, &wanted).await;
@@ -194,24 +196,27 @@ impl<'a> LocalCopy<'a> {
             } else {
                 "sha1"
             })
-            .await?;
+            .await
+            .map_err(refused)?;
             fetched = download(self.connected(), &self.source.url, &wanted).await;
         }
         if let Err(said) = fetched {
-            let why = self.explain(&said);
+            let Failure(mut error) = refused(self.explain(&said));
             // Git takes some maintenance pages for an empty repository, and a preview would end with its branch.
-            if self.source.preview_of.is_some() && why.starts_with(NO_BRANCH) {
-                let branches = self.heads().await?.commits;
+            if self.source.preview_of.is_some()
+                && !self.source.branch.is_empty()
+                && said.contains("find remote ref")
+            {
+                let branches = self.heads().await.map_err(refused)?.commits;
                 if branches.is_empty() || branches.contains_key(&self.source.branch) {
-                    return Err("the server gives no reliable list of its branches".to_owned());
+                    return Err(refused("the server gives no reliable list of its branches"));
                 }
+                error = error.because(Cause::NoBranch);
             }
-            return Err(why);
+            return Err(Failure(error));
         }
-        let head = self.describe(FETCHED).await?;
-        fs::write(in_order, "")
-            .await
-            .map_err(|error| error.to_string())?;
+        let head = self.describe(FETCHED).await.map_err(refused)?;
+        fs::write(in_order, "").await.map_err(refused)?;
         Ok(head)
     }
 
@@ -326,7 +331,7 @@ impl<'a> LocalCopy<'a> {
                     .to_owned()
             }
             branch if said.contains("find remote ref") => {
-                format!("{NO_BRANCH} '{branch}'")
+                format!("the repository has no branch '{branch}'")
             }
             _ => Vec::from_iter(
                 said.lines()

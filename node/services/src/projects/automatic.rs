@@ -8,7 +8,7 @@ use dunlin_core::engine::Engine;
 use dunlin_state::desired::Command;
 use tokio::time::sleep;
 
-use super::configs::Restoration;
+use super::configs::{Note, Restoration};
 use crate::Services;
 
 const LOOK: Duration = Duration::from_secs(1);
@@ -53,16 +53,10 @@ async fn write(context: &Services, command: &Command) -> Answer<()> {
             .await
             .map_err(Failure::from)
     };
-    let (_, notes) = Restoration::plan(context, caller, service, None)
-        .await?
-        .write_by(propose)
-        .await?;
-    for note in notes {
-        let warning = note.strip_prefix("warning: ");
-        context.record(
-            warning.is_some(),
-            format!("in the rollback of {service}, {}", warning.unwrap_or(&note)),
-        );
+    let restoration = Restoration::plan(context, caller, service, None).await?;
+    let (_, notes) = restoration.write_by(propose).await?;
+    for Note { is_warning, text } in notes {
+        context.record(is_warning, format!("in the rollback of {service}, {text}"));
     }
     Ok(())
 }

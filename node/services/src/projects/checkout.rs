@@ -427,6 +427,10 @@ impl Reading<'_> {
 }
 
 impl Files for Reading<'_> {
+    fn has_command_line(&self) -> bool {
+        false
+    }
+
     fn read_bytes(&self, path: &Path) -> io::Result<Vec<u8>> {
         let (mut bytes, mode) = match self.checkout.real(path) {
             _ if self.is_of_commit(path) => (

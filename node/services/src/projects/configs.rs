@@ -23,7 +23,29 @@ use crate::Services;
 #[derive(Default)]
 pub(crate) struct Restoration {
     items: Vec<(ItemKind, ItemKey, NewItem)>,
-    notes: Vec<String>,
+    notes: Vec<Note>,
+}
+
+pub(crate) struct Note {
+    pub(crate) is_warning: bool,
+    pub(crate) text: String,
+}
+
+fn warning(text: String) -> Note {
+    Note {
+        is_warning: true,
+        text,
+    }
+}
+
+impl From<Note> for String {
+    fn from(Note { is_warning, text }: Note) -> Self {
+        if is_warning {
+            format!("warning: {text}")
+        } else {
+            text
+        }
+    }
 }
 
 fn uses(service: &ServiceKey, spec: &ServiceSpec, item: &ProjectItem) -> bool {
@@ -110,7 +132,7 @@ impl Restoration {
             None => None,
         };
         let Some((items, version)) = items.zip(version) else {
-            plan.notes.push(format!("warning: the configs and secrets of {key} keep their present content, since the cluster lacks the files of that revision"));
+            plan.notes.push(warning(format!("the configs and secrets of {key} keep their present content, since the cluster lacks the files of that revision")));
             return Ok(plan);
         };
         let whole = format!("`dunlin project rollback {project}` restores it");
@@ -164,15 +186,17 @@ impl Restoration {
                 && !version.had(other, &mark(&service.spec))
         });
         match newer.filter(|_| present.content != ContentId::of(&item.value)) {
-            Some((other, _)) => self.notes.push(format!("warning: config {name} keeps its present content, since {other} uses it too; {whole}")),
+            Some((other, _)) => self.notes.push(warning(format!(
+                "config {name} keeps its present content, since {other} uses it too; {whole}"
+            ))),
             None => self.add_config(item, present),
         }
     }
 
     fn keep_secret(&mut self, name: &ItemKey, rest: &str) {
-        self.notes.push(format!(
-            "warning: secret {name} keeps its present value{rest}"
-        ));
+        self.notes.push(warning(format!(
+            "secret {name} keeps its present value{rest}"
+        )));
     }
 
     fn add_config(
@@ -232,7 +256,7 @@ impl Restoration {
     pub(crate) async fn write_by<T, F: Future<Output = Answer<T>>>(
         self,
         write: impl Fn(Vec<Command>) -> F,
-    ) -> Answer<(T, Vec<String>)> {
+    ) -> Answer<(T, Vec<Note>)> {
         let mut notes = self.notes;
         let names = Vec::from_iter(
             self.items
@@ -246,18 +270,19 @@ impl Restoration {
         );
         match write(puts).await {
             Ok(written) => {
-                notes.extend(
-                    names
-                        .iter()
-                        .map(|name| format!("{name} has its earlier content again")),
-                );
+                notes.extend(names.iter().map(|name| Note {
+                    is_warning: false,
+                    text: format!("{name} has its earlier content again"),
+                }));
                 return Ok((written, notes));
             }
             Err(Failure(body)) if body.code == ErrorCode::Forbidden && !names.is_empty() => {}
             Err(failure) => return Err(failure),
         }
         notes.extend(names.iter().map(|name| {
-            format!("warning: {name} keeps its present content, since you may not change it")
+            warning(format!(
+                "{name} keeps its present content, since you may not change it"
+            ))
         }));
         Ok((write(Vec::new()).await?, notes))
     }
@@ -282,7 +307,7 @@ impl Restoration {
             }
         };
         let (mut report, notes) = self.write_by(write).await?;
-        report.notes.extend(notes);
+        report.notes.extend(notes.into_iter().map(String::from));
         Ok(report)
     }
 

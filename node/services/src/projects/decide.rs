@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dunlin_api::{ErrorCode, Snapshot};
+use dunlin_api::{DeployedItem, ErrorCode, Snapshot};
 use dunlin_base::{Caller, Failure};
 use dunlin_images::operations as images;
 use dunlin_state::desired::{Command, NewItem};
@@ -18,8 +18,8 @@ use crate::{Services, items, snapshot};
 pub(super) struct Decided {
     pub(super) deployment: Outcome,
     pub(super) items: Vec<(ItemKind, ItemKey, NewItem)>,
-    /// For each item, whether it is new or gets new content.
-    pub(super) is_changed: BTreeMap<(ItemKind, ItemKey), bool>,
+    /// What happens to each item.
+    pub(super) changes: Vec<DeployedItem>,
     /// The commands that store the project's files in the cluster.
     pub(super) files: Vec<Command>,
     pub(super) is_unattended: bool,
@@ -58,6 +58,7 @@ async fn attempt(
     (hooks_run, read): (&Revisions, &mut Vec<(ItemKey, String)>),
 ) -> Result<Settled<Decided>, Failure> {
     let mut planner = Planner::start(job, archive).await?;
+    planner.is_trusted = terms.submitted.is_some() && caller.confined().is_none();
     let (mut snapshot, mut sealed) = (Snapshot::default(), BTreeMap::new());
     loop {
         match planner.receive().await? {
@@ -67,11 +68,8 @@ async fn attempt(
             }
             Message::Former(namespace) => {
                 caller.may_write(&namespace)?;
-                let former = context
-                    .engine
-                    .ask(move |engine| snapshot::former(engine, &namespace))
-                    .await?;
-                planner.send(&former).await?;
+                let former = move |engine: &_| snapshot::former(engine, &namespace);
+                planner.send(&context.engine.ask(former).await?).await?;
             }
             Message::Images(namespace, questions) => {
                 // The lookup uses the namespace's registry credentials.
@@ -121,6 +119,7 @@ async fn attempt(
                 })));
             }
             Message::Unbuilt(orders) => return Ok(Settled::Unbuilt(orders)),
+            Message::Reply(reply) => return Ok(Settled::Reply(reply)),
             Message::Failed(error) => return Err(Failure(error)),
             _ => return Err(broken("it shows files instead of deciding")),
         }
@@ -168,7 +167,9 @@ async fn kept(
 ) -> Result<Vec<Command>, Failure> {
     let Some(files) = &deployment.files else {
         return match ProjectFiles::key(&deployment.namespace, &deployment.project) {
-            Some(key) if terms.is_merge => objects::remove(context, &key).await,
+            Some(key) if terms.is_merge || deployment.is_merge => {
+                objects::remove(context, &key).await
+            }
             _ => Ok(Vec::new()),
         };
     };
@@ -204,7 +205,7 @@ fn decided(
         .map(|(kind, item)| ((kind, &item.name), item.content))
         .collect();
     let mut items = Vec::new();
-    let mut is_changed = BTreeMap::new();
+    let mut changes = Vec::new();
     for item in &deployment.items {
         let new = match item.kind {
             ItemKind::Config => NewItem {
@@ -221,13 +222,18 @@ fn decided(
         };
         let before = known.get(&(item.kind, &item.key));
         let changed = before != Some(&ContentId::of(&new.stored));
-        is_changed.insert((item.kind, item.key.clone()), changed);
+        changes.push(DeployedItem {
+            kind: item.kind,
+            name: item.key.clone(),
+            changed,
+            is_new: before.is_none(),
+        });
         let labels = Some(item.labels.clone());
         items.push((item.kind, item.key.clone(), NewItem { labels, ..new }));
     }
     Decided {
         items,
-        is_changed,
+        changes,
         deployment,
         files: Vec::new(),
         is_unattended: false,
@@ -241,6 +247,7 @@ fn as_rollback(deployment: &mut Outcome, services: &BTreeSet<ServiceKey>, snapsh
         .retain(|orphan| !services.contains(orphan));
     // The first deploy of these files has shown their notes.
     deployment.notes.clear();
+    deployment.warnings.clear();
     deployment.hooks = None;
     let services = &mut deployment.request.services;
     dunlin_deploy::skip_hooks(services, snapshot);
@@ -255,10 +262,10 @@ fn as_rollback(deployment: &mut Outcome, services: &BTreeSet<ServiceKey>, snapsh
 fn keep_rules(deployment: &mut Outcome, snapshot: &Snapshot) {
     for one in &mut deployment.request.services {
         let (key, spec) = (&one.service, &mut one.spec);
-        let known = snapshot
-            .service(key)
-            .map(|known| known.spec.traffic.only_rules());
-        let Some(now) = known.filter(|now| *now != spec.traffic.only_rules()) else {
+        let known = snapshot.service(key).map(|known| &known.spec);
+        let Some(present) =
+            known.filter(|present| present.traffic.only_rules() != spec.traffic.only_rules())
+        else {
             continue;
         };
         if spec.is_of_kubernetes() {
@@ -268,9 +275,7 @@ fn keep_rules(deployment: &mut Outcome, snapshot: &Snapshot) {
             deployment.notes.push(note);
             continue;
         }
-        let own = &mut spec.traffic;
-        (own.callers, own.egress, own.bandwidth) = (now.callers, now.egress, now.bandwidth);
-        spec.require_features();
+        spec.take_rules(present);
         deployment.notes.push(format!(
             "{key} keeps its present callers, egress and bandwidth; a deploy changes them"
         ));

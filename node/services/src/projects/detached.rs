@@ -1,5 +1,6 @@
 //! Projects whose files are on no host, because they were typed in the panel or come from git.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use dunlin_api::{AnswerChoice, DeployRequest, ErrorBody, ErrorCode, ProjectEdit, Snapshot};
@@ -7,7 +8,7 @@ use dunlin_base::{Answer, Failure};
 use dunlin_compose::{
     Asked, ComposeError, Files as _, Packed, PackedFiles, Position, Project, Warning, name_in,
 };
-use dunlin_deploy::{Editable, Facts, Kept, OnDisk};
+use dunlin_deploy::{Editable, Kept, Refusal};
 use dunlin_kubernetes::are_manifests;
 use dunlin_state::model::{MAX_LARGE_ITEM_BYTES, ProjectKey, VolumeMount, is_file_name};
 
@@ -91,18 +92,6 @@ fn add_manifests(kept: &mut Kept, edit: &ProjectEdit) -> Answer<()> {
     Ok(())
 }
 
-/// The hints for manifests name flags and pipes, which the panel and a repository do not have.
-fn without_commands(hint: String) -> String {
-    if let Some((before, _)) = hint.split_once("`--skip ") {
-        format!("{before}remove it from the manifests")
-    } else if hint.starts_with("a deploy has one namespace") {
-        "give the project that namespace, or remove it from the manifests".to_owned()
-    } else {
-        hint.replace(" | dunlin deploy -f -`", "`, and take its output")
-            .replace(": `dunlin deploy -f FOLDER`", "")
-    }
-}
-
 fn offer(name: String) -> AnswerChoice {
     AnswerChoice {
         parameter: ProjectEdit::ADD_FILE.to_owned(),
@@ -116,7 +105,6 @@ pub(super) fn refused(mut faults: Vec<ComposeError>, kept: &Kept) -> Failure {
     let (folder, mut choices) = (format!("{}/", kept.folder().display()), Vec::new());
     for fault in &mut faults {
         fault.file = kept.name_of(Path::new(&fault.file));
-        fault.hint = fault.hint.take().map(without_commands);
         if let Some(path) = &fault.missing {
             let name = kept.name_of(
                 &PackedFiles::new(kept.folder())
@@ -125,15 +113,7 @@ pub(super) fn refused(mut faults: Vec<ComposeError>, kept: &Kept) -> Failure {
             );
             (fault.message, fault.hint) = (format!("the project has no file {name}"), None);
             choices.extend(Some(offer(name)).filter(|new| !choices.contains(new)));
-        } else if ["the variable ", "HOME is not set"]
-            .iter()
-            .any(|start| fault.message.starts_with(start))
-        {
-            fault.hint = Some("set it among the project's variables".to_owned());
         }
-        fault.message = fault
-            .message
-            .replace(PackedFiles::MISSING, "the project has no such file");
         if folder.len() > 2 {
             fault.message = fault.message.replace(&folder, "");
         }
@@ -144,23 +124,19 @@ pub(super) fn refused(mut faults: Vec<ComposeError>, kept: &Kept) -> Failure {
     })
 }
 
-/// Offers to add the missing files that a refusal names.
-pub(super) fn explain(Failure(mut error): Failure, kept: &Kept, facts: &Facts) -> Failure {
-    for (path, _) in facts
-        .paths
-        .iter()
-        .filter(|(_, found)| **found == OnDisk::Missing)
-    {
-        let (named, name) = (format!("{path} ("), kept.name_of(Path::new(path)));
-        if error.message.contains(&named) {
-            error.message = error.message.replace(&named, &format!("{name} ("));
-            error.hint = Some(
-                "add them to the project; if a folder is meant, take a named volume".to_owned(),
-            );
-            error.choices.push(offer(name));
-        }
-    }
-    Failure(error)
+/// Offers to add the files that bind mounts lack.
+pub(super) fn lacking(missing: &[(String, String)], kept: &Kept) -> Failure {
+    let named = Vec::from_iter(
+        missing
+            .iter()
+            .map(|(path, user)| (kept.name_of(Path::new(path)), user.clone())),
+    );
+    let mut body = Refusal::of_missing(named.clone())
+        .body()
+        .with_hint("add them to the project; if a folder is meant, take a named volume");
+    let names = BTreeSet::from_iter(named.into_iter().map(|(name, _)| name));
+    body.choices = names.into_iter().map(offer).collect();
+    Failure(body)
 }
 
 fn name_warnings(project: &mut Project, kept: &Kept) {

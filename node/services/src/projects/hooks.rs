@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use dunlin_api::{ErrorBody, ErrorCode};
+use dunlin_api::{ErrorBody, ErrorCode, HaltedHook, SubmissionQuery};
 use dunlin_base::turns::Turn;
 use dunlin_base::{Answer, Caller, Failure, views};
 use dunlin_core::engine::Engine;
@@ -29,58 +29,73 @@ pub(super) async fn run(
     context: &Services,
     caller: &Caller,
     (decided, hooks): (Decided, EarlyHooks),
-    removes: bool,
+    manner: &SubmissionQuery,
     turn: std::sync::Arc<Turn>,
-) -> Answer<Revisions> {
+) -> Answer<Result<Revisions, HaltedHook>> {
     let _place = context.hook_waits.try_acquire().map_err(|_full| {
         let text =
             format!("{AT_ONCE} deploys wait for their hooks on this node; nothing was changed");
         Failure::new(ErrorCode::Busy, text)
     })?;
-    let (shared, caller) = (context.clone(), caller.clone());
+    let patience = manner
+        .timeout_ms
+        .map_or(PATIENCE, Duration::from_millis)
+        .min(PATIENCE);
+    let (shared, caller, manner) = (context.clone(), caller.clone(), manner.clone());
     let writing = Box::pin(async move {
         let _turn = turn;
-        write::hooks(&shared, &caller, decided, hooks, removes).await
+        write::hooks(&shared, &caller, decided, hooks, &manner).await
     });
     let (written, until) = (
         context.tasks.finish(writing).await?,
-        Instant::now() + PATIENCE,
+        Instant::now() + patience,
     );
     loop {
         let asked = written.clone();
         match context
             .engine
             .ask(move |engine| awaited(engine, &asked))
-            .await??
+            .await?
         {
-            None => return Ok(written),
-            Some(hook) if Instant::now() > until => {
-                return Err(failed(&hook, "it has not ended within a day"));
+            Ok(None) => return Ok(Ok(written)),
+            Ok(Some(hook)) if Instant::now() > until => {
+                let why = format!("it has not ended within {} s", patience.as_secs());
+                return Ok(Err(HaltedHook {
+                    hook,
+                    why,
+                    is_late: true,
+                }));
             }
-            Some(_) => sleep(LOOK).await,
+            Ok(Some(_)) => sleep(LOOK).await,
+            Err(halted) => return Ok(Err(halted)),
         }
     }
 }
 
 /// A hook that has not ended yet.
-fn awaited(engine: &Engine, hooks: &Revisions) -> Answer<Option<ServiceKey>> {
+fn awaited(engine: &Engine, hooks: &Revisions) -> Result<Option<ServiceKey>, HaltedHook> {
+    let halted = |hook: &ServiceKey, why: &str| HaltedHook {
+        hook: hook.clone(),
+        why: why.to_owned(),
+        is_late: false,
+    };
     for (key, revision) in hooks {
         let now = engine.desired().services.get(key);
         if now.is_none_or(|now| now.revision != *revision || !now.running) {
-            return Err(failed(key, "another command has stopped or changed it"));
+            return Err(halted(key, "another command has stopped or changed it"));
         }
     }
     let mut open = None;
     for one in views::progress(engine, |key| hooks.contains_key(key)) {
         if let Some(why) = &one.halted {
-            return Err(failed(&one.service, why));
+            return Err(halted(&one.service, why));
         }
         open = open.or((!one.converged).then_some(one.service));
     }
     Ok(open)
 }
 
-fn failed(hook: &ServiceKey, why: &str) -> Failure {
+pub(super) fn failed(HaltedHook { hook, why, .. }: &HaltedHook) -> Failure {
     let text = format!("the deploy ends at the hook {hook}: {why}; nothing else was changed");
     Failure(
         ErrorBody::new(ErrorCode::Refused, text)

@@ -8,8 +8,9 @@ use std::io::{self, Read as _, Write as _};
 use std::process::ExitCode;
 
 use dunlin_api::{
-    AnswerChoice, DeployRequest, ErrorBody, ErrorCode, ImageContent, ImageQuestion, ProjectEdit,
-    ProjectQuery, PullWhen, Snapshot, StoredFile, StoredObjects, VolumeInheritance,
+    AnswerChoice, DeployRequest, ErrorBody, ErrorCode, FileWarning, ImageContent, ImageQuestion,
+    ProjectEdit, ProjectQuery, PullWhen, Seed, Snapshot, StoredFile, StoredObjects,
+    SubmissionAnswer, VolumeInheritance,
 };
 use dunlin_base::Failure;
 use dunlin_compose::{Project, ProjectItem};
@@ -34,10 +35,34 @@ use super::{approvals, detached};
 /// The hidden argument that makes the program a planner.
 pub const SUBCOMMAND: &str = "__plan";
 
-pub(super) const MAX_MEMORY: u64 = 128 << 20;
+/// What a planner may take.
+#[derive(Clone, Copy)]
+pub(super) struct Limits {
+    pub(super) memory: u64,
+    /// Processor time, so that a busy host refuses no more than an idle one.
+    pub(super) seconds: u64,
+    /// Bytes of all its messages.
+    pub(super) output: u64,
+}
 
-/// Processor time, so that a busy host refuses no more than an idle one.
-pub(super) const MAX_SECONDS: u64 = 10;
+impl Job {
+    pub(super) fn limits(&self) -> Limits {
+        match self.files {
+            // The command line has read these files within the parser's own limits, and may send a thousand services.
+            Files::Submitted { .. } => Limits {
+                memory: 1 << 30,
+                seconds: 120,
+                output: 64 << 20,
+            },
+            // The output is twice the desired state of a whole cluster.
+            _ => Limits {
+                memory: 128 << 20,
+                seconds: 10,
+                output: 16 << 20,
+            },
+        }
+    }
+}
 
 /// Maximum lookup rounds. The namespace, the images and the contents of secrets each need one; images need another if
 /// their service's namespace was not yet known.
@@ -56,6 +81,10 @@ pub(crate) enum Files {
     Archive {
         length: usize,
         is_local: bool,
+    },
+    /// A [`Submission`](dunlin_deploy::Submission) follows the message.
+    Submitted {
+        length: usize,
     },
     /// The stored files, if there are any, and a user's changes.
     Edited(Option<Box<Kept>>, Box<ProjectEdit>),
@@ -93,6 +122,8 @@ pub(super) enum Message {
     Objects(Texts, BTreeMap<String, bool>),
     Decided(Box<Outcome>),
     Unbuilt(Vec<BuildOrder>),
+    /// What the command line gets in place of a decision.
+    Reply(SubmissionAnswer),
     /// The files, and the names of the secret variables.
     Shown(Vec<StoredFile>, Vec<String>),
     Failed(ErrorBody),
@@ -112,11 +143,35 @@ pub(super) struct Outcome {
     pub(super) orphans: Vec<ServiceKey>,
     pub(super) outdated: Vec<ItemKey>,
     pub(super) notes: Vec<String>,
+    pub(super) warnings: Vec<FileWarning>,
+    /// See [`Terms::is_merge`](super::Terms::is_merge).
+    pub(super) is_merge: bool,
+    pub(super) folders: Vec<String>,
+    pub(super) seeds: Vec<Seed>,
+    pub(super) images: Vec<(ImageQuestion, Option<ImageContent>)>,
 }
 
 impl From<Deployment> for Outcome {
     fn from(deployment: Deployment) -> Self {
+        let notes = BTreeMap::from_iter(deployment.notes.iter().zip(0..));
+        let warnings = deployment.project.warnings.into_iter().filter_map(|one| {
+            Some(FileWarning {
+                note: *notes.get(&one.to_string())?,
+                file: one.file,
+                line: one.at.line,
+                text: one.text,
+            })
+        });
         Self {
+            warnings: warnings.collect(),
+            folders: deployment
+                .folders
+                .iter()
+                .map(|path| path.display().to_string())
+                .collect(),
+            seeds: deployment.seeds,
+            images: Vec::new(),
+            is_merge: false,
             project: deployment.project.name,
             namespace: deployment.project.namespace,
             hooks: deployment.hooks,
@@ -133,13 +188,17 @@ impl From<Deployment> for Outcome {
 }
 
 pub fn main() -> ExitCode {
-    let result = limit().map_err(broken).and_then(|()| work());
-    let result = result.unwrap_or_else(|Failure(error)| Message::Failed(error));
+    let result = work().unwrap_or_else(|Failure(error)| Message::Failed(error));
     send(&result).map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
 }
 
-fn limit() -> rustix::io::Result<()> {
-    for (resource, most) in [(Resource::Data, MAX_MEMORY), (Resource::Cpu, MAX_SECONDS)] {
+fn limit(limits: Limits) -> rustix::io::Result<()> {
+    // If the host runs out of memory first, the kernel kills only this process.
+    let _no_proc = std::fs::write("/proc/self/oom_score_adj", "1000");
+    for (resource, most) in [
+        (Resource::Data, limits.memory),
+        (Resource::Cpu, limits.seconds),
+    ] {
         let known = getrlimit(resource);
         let current = Some(known.current.map_or(most, |current| current.min(most)));
         setrlimit(resource, Rlimit { current, ..known })?;
@@ -149,13 +208,14 @@ fn limit() -> rustix::io::Result<()> {
 }
 
 fn work() -> Result<Message, Failure> {
-    let Job { files, query } = receive()?;
+    let job: Job = receive()?;
+    limit(job.limits()).map_err(broken)?;
+    let Job { files, query } = job;
     let deployment = match files {
         Files::Archive { length, is_local } => {
-            let mut archive = vec![0; length];
-            io::stdin().read_exact(&mut archive).map_err(broken)?;
-            plan(&Sent::unpack(&archive, &query, is_local)?)?.0
+            plan(&Sent::unpack(&upload(length)?, &query, is_local)?)?.0
         }
+        Files::Submitted { length } => return super::submitted::plan(&upload(length)?),
         Files::Edited(stored, edit) => {
             let files = detached::edited(stored.map(|kept| *kept), &edit)?;
             let sent = match edit.files.is_empty() {
@@ -198,6 +258,12 @@ fn work() -> Result<Message, Failure> {
     Ok(Message::Decided(Box::new(deployment.into())))
 }
 
+fn upload(length: usize) -> Result<Vec<u8>, Failure> {
+    let mut bytes = vec![0; length];
+    io::stdin().read_exact(&mut bytes).map_err(broken)?;
+    Ok(bytes)
+}
+
 fn present(past: Past) -> Message {
     let history = History {
         newest: past.newest,
@@ -224,26 +290,48 @@ fn merge(project: &ProjectKey, query: &ProjectQuery) -> Result<Deployment, Failu
 }
 
 fn plan(sent: &Sent) -> Result<(Deployment, Snapshot), Failure> {
-    let readable = |given: &Given| {
-        let found = stored(given)?;
-        if found.is_none() {
-            let snapshot = ask(&Message::Snapshot(given.namespace.clone()))?;
-            let project = (given.project.as_str(), given.namespace.as_str());
-            Holdings::check_unread(project, &options(sent), &snapshot)
-                .map_err(|refusal| refused(&refusal))?;
-        }
-        Ok(found)
-    };
-    let project = match sent.merged(readable)? {
+    let project = match sent.merged(|given| readable(given, &options(sent)))? {
         Some(project) => project,
         None => sent.read(sent.asked().namespace.as_deref())?,
     };
     plan_project(sent, project)
 }
 
-fn plan_project(sent: &Sent, mut project: Project) -> Result<(Deployment, Snapshot), Failure> {
-    let mut options = options(sent);
+/// Like [`stored`], but fails if the deploy would replace objects that the node cannot read.
+pub(super) fn readable(given: &Given, options: &Options) -> Result<Option<Stored>, Failure> {
+    let found = stored(given)?;
+    if found.is_none() {
+        let snapshot = ask(&Message::Snapshot(given.namespace.clone()))?;
+        Holdings::check_unread((&given.project, &given.namespace), options, &snapshot)
+            .map_err(|refusal| refused(&refusal))?;
+    }
+    Ok(found)
+}
+
+fn plan_project(sent: &Sent, project: Project) -> Result<(Deployment, Snapshot), Failure> {
     let mut facts = sent.facts(&project);
+    let read = |namespace: &str| sent.read(Some(namespace));
+    match gather(project, (options(sent), &mut facts), &read, true)? {
+        Ok((deployment, snapshot)) => {
+            sent.check_paths(&deployment.request, &snapshot)?;
+            Ok((deployment, snapshot))
+        }
+        Err(Undecided::Builds(project)) => Err(not_built(&project, &facts)),
+        Err(Undecided::Refused(refusal)) => Err(sent.explain(&refusal)),
+        Err(Undecided::Elsewhere(_) | Undecided::Images(_)) => {
+            Err(broken("it has not asked the daemon"))
+        }
+    }
+}
+
+/// Asks the daemon for facts until the deploy is decided, or needs something that the daemon cannot give. `read` reads
+/// the project again for another namespace.
+pub(super) fn gather(
+    mut project: Project,
+    (mut options, facts): (Options, &mut Facts),
+    read: &dyn Fn(&str) -> Result<Project, Failure>,
+    may_look_up: bool,
+) -> Result<Result<(Deployment, Snapshot), Undecided>, Failure> {
     let mut mounts = project.services.iter().flat_map(|one| &one.spec.volumes);
     if facts.is_kept && mounts.any(|mount| mount.is_bind() && !mount.read_only) {
         facts.former = ask(&Message::Former(project.namespace.clone()))?;
@@ -253,28 +341,27 @@ fn plan_project(sent: &Sent, mut project: Project) -> Result<(Deployment, Snapsh
     }
     for _ in 0..MAX_ROUNDS {
         let snapshot = ask(&Message::Snapshot(project.namespace.clone()))?;
-        match decide(&project, &options, &facts, &snapshot) {
+        match decide(&project, &options, facts, &snapshot) {
             Ok(deployment) => {
-                if !seal(&deployment.project.items, &options, &snapshot, &mut facts)? {
-                    sent.check_paths(&deployment.request, &snapshot)?;
-                    return Ok((deployment, snapshot));
+                if !seal(&deployment.project.items, &options, &snapshot, facts)? {
+                    return Ok(Ok((deployment, snapshot)));
                 }
             }
             Err(Undecided::Elsewhere(place)) => {
                 options.is_moved = true;
-                project = sent.read(Some(&place))?;
-                facts.paths = sent.facts(&project).paths;
+                project = read(&place)?;
             }
-            Err(Undecided::Images(lookup)) => {
+            Err(Undecided::Images(lookup)) if may_look_up => {
                 let answers: Vec<ImageContent> =
                     ask(&Message::Images(lookup.namespace, lookup.questions.clone()))?;
-                let answers = answers.into_iter().map(Some);
-                facts
-                    .images
-                    .extend(lookup.questions.into_iter().zip(answers));
+                facts.images.extend(
+                    lookup
+                        .questions
+                        .into_iter()
+                        .zip(answers.into_iter().map(Some)),
+                );
             }
-            Err(Undecided::Builds(project)) => return Err(not_built(&project, &facts)),
-            Err(Undecided::Refused(refusal)) => return Err(sent.explain(refused(&refusal), &facts)),
+            Err(open) => return Ok(Err(open)),
         }
     }
     let text = "the cluster kept changing while the deploy was planned";
@@ -282,7 +369,7 @@ fn plan_project(sent: &Sent, mut project: Project) -> Result<(Deployment, Snapsh
 }
 
 /// The stored objects of the project; `None` if the node cannot read them.
-fn stored(given: &Given) -> Result<Option<Stored>, Failure> {
+pub(super) fn stored(given: &Given) -> Result<Option<Stored>, Failure> {
     let holdings = || {
         let snapshot = ask(&Message::Snapshot(given.namespace.clone()))?;
         Ok::<_, Failure>(Holdings::of(&given.project, &given.namespace, &snapshot))
@@ -397,7 +484,7 @@ fn not_built(project: &Project, facts: &Facts) -> Failure {
 }
 
 /// Converts a refusal to an API error. Its choices become parameters for a repeat of the request.
-fn refused(refusal: &Refusal) -> Failure {
+pub(super) fn refused(refusal: &Refusal) -> Failure {
     let choices = refusal.choices.iter().map(|choice| {
         let (parameter, value) = match &choice.setting {
             Setting::Project(name) => ("project_name", name),

@@ -10,16 +10,16 @@ use serde::Serialize;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader, Take};
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 
-use super::planner::{Job, MAX_MEMORY, MAX_SECONDS, Message, SUBCOMMAND, broken};
-
-/// Maximum bytes of all messages of a planner: twice the desired state of a whole cluster.
-const MAX_OUTPUT: u64 = 16 << 20;
+use super::planner::{Job, Limits, Message, SUBCOMMAND, broken};
 
 /// Dropping it kills the process.
 pub(super) struct Planner {
     child: Child,
     input: ChildStdin,
     output: Take<BufReader<ChildStdout>>,
+    limits: Limits,
+    /// Whether its messages may have more objects than the request of a namespace's operator.
+    pub(super) is_trusted: bool,
 }
 
 impl Planner {
@@ -37,11 +37,14 @@ impl Planner {
             .map_err(broken)?;
         let pipes = child.stdin.take().zip(child.stdout.take());
         let (input, output) = pipes.ok_or_else(|| broken("it has no pipes"))?;
-        let output = BufReader::new(output).take(MAX_OUTPUT);
+        let limits = job.limits();
+        let output = BufReader::new(output).take(limits.output);
         let mut planner = Self {
             child,
             input,
             output,
+            limits,
+            is_trusted: false,
         };
         planner.send(job).await?;
         planner.write(archive).await;
@@ -67,25 +70,29 @@ impl Planner {
             .await
             .map_err(broken)?;
         if line.ends_with(b"\n") {
-            json::check_size(&line)?;
+            if !self.is_trusted {
+                json::check_size(&line)?;
+            }
             return serde_json::from_slice(&line).map_err(broken);
         }
         let excess = match self.output.limit() {
             0 => format!(
                 "{} MiB for its services, secrets and configs",
-                MAX_OUTPUT >> 20
+                self.limits.output >> 20
             ),
             _ => {
                 let status = self.child.wait().await.map_err(broken)?;
                 match status.signal().and_then(Signal::from_named_raw) {
-                    Some(Signal::ABORT) => format!("{} MiB of memory to be read", MAX_MEMORY >> 20),
-                    Some(Signal::XCPU) => format!("{MAX_SECONDS} s to be read"),
+                    Some(Signal::ABORT) => {
+                        format!("{} MiB of memory to be read", self.limits.memory >> 20)
+                    }
+                    Some(Signal::XCPU) => format!("{} s to be read", self.limits.seconds),
                     _ => return Err(broken(status)),
                 }
             }
         };
         let text = format!("the project needs more than {excess}; nothing was changed");
-        let hint = "split it, or use `dunlin deploy`, which reads it on your machine";
+        let hint = "split it; `dunlin deploy` has higher limits than the other ways to deploy";
         Err(Failure(
             ErrorBody::new(ErrorCode::TooLarge, text).with_hint(hint),
         ))

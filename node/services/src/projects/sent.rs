@@ -9,7 +9,7 @@ use dunlin_compose as compose;
 use dunlin_compose::{
     Asked, Choice, ComposeError, Packed, PackedFiles, Project, RegularFile, Withheld,
 };
-use dunlin_deploy::{Editable, Facts, Kept, OnDisk};
+use dunlin_deploy::{Editable, Facts, Kept, OnDisk, Refusal};
 use dunlin_kubernetes::{Given, Stored};
 use dunlin_runtime::archive::{explain, finish, open};
 use dunlin_state::model::MAX_LARGE_ITEM_BYTES;
@@ -254,10 +254,10 @@ impl Sent {
     }
 
     /// Words a refusal for a user who sees the project's files, but no folder and no command line.
-    pub(super) fn explain(&self, failure: Failure, facts: &Facts) -> Failure {
+    pub(super) fn explain(&self, refusal: &Refusal) -> Failure {
         match &self.kept {
-            Some(kept) => detached::explain(failure, kept, facts),
-            None => failure,
+            Some(kept) if !refusal.missing.is_empty() => detached::lacking(&refusal.missing, kept),
+            _ => super::planner::refused(refusal),
         }
     }
 

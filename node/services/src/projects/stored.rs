@@ -185,10 +185,8 @@ impl Stored {
 }
 
 pub(super) fn outdated() -> Failure {
-    Failure::new(
-        ErrorCode::Conflict,
-        "the project was deployed or rolled back in the meantime; nothing was changed",
-    )
+    let text = "the project was deployed or rolled back in the meantime; nothing was changed";
+    Failure::new(ErrorCode::Conflict, text)
 }
 
 /// Adds the stored versions to the packed files of a deploy.

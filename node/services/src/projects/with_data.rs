@@ -2,37 +2,20 @@
 
 use std::collections::BTreeMap;
 
-use dunlin_api::{Backup, DataRollback, DeployReport, DeployedService, ErrorCode, Verb, op};
+use dunlin_api::{Backup, DataRollback, DeployedService, ErrorCode, Verb, op};
 use dunlin_base::{Answer, Call, Caller, Failure};
 use dunlin_core::data::backups::{RollbackRecord, RollbackState, open_rollback};
-use dunlin_data::operations::backups::{before_undone_update, before_update, restore_all};
+use dunlin_data::operations::backups::{Lines, before_undone_update, before_update};
 use dunlin_state::desired::Command;
 use dunlin_state::model::{ItemKind, ProjectKey, ServiceKey};
 use tokio::time::Instant;
 
 use super::planner::broken;
-use super::{rollback, stored};
+use super::rollback::{self, Rollback, WithData};
+use super::stored;
 use crate::items::config;
 use crate::teardown::{away_notes, stages, still_runs};
 use crate::{Services, replace};
-
-pub async fn roll_back(context: &Services, call: Call<op::RollBackData>) -> Answer<DataRollback> {
-    let (context, turn) = (
-        context.clone(),
-        context.rolling_back.clone().lock_owned().await,
-    );
-    // A task of its own, so that a client that disconnects does not leave the project stopped.
-    let task = tokio::spawn(async move {
-        let _turn = turn;
-        Box::pin(perform(&context, call)).await
-    });
-    task.await.map_err(|error| {
-        Failure::new(
-            ErrorCode::Internal,
-            format!("the rollback has not finished: {error}"),
-        )
-    })?
-}
 
 /// The services that an interrupted rollback has stopped. Fails if another rollback must not begin now.
 async fn left_stopped(
@@ -63,20 +46,27 @@ fn overlaps(project: &ProjectKey) -> Failure {
     Failure::new(ErrorCode::Conflict, text)
 }
 
-/// Replaces or removes the record, unless another node has begun at the same moment and its record has won.
-async fn write(
+/// Fails if another node has begun at the same moment, and its record has won.
+async fn check_own(context: &Services, project: &ProjectKey) -> Answer<()> {
+    let asked = project.clone();
+    match context
+        .engine
+        .ask(move |engine| open_rollback(engine, &asked))
+        .await?
+    {
+        Some((_, RollbackState::Running(node))) if node != context.node => Err(overlaps(project)),
+        _ => Ok(()),
+    }
+}
+
+/// Replaces or removes the record.
+pub(super) async fn write(
     context: &Services,
     caller: &Caller,
     project: &ProjectKey,
     record: Option<&RollbackRecord>,
 ) -> Answer<()> {
-    let asked = project.clone();
-    let open = context
-        .engine
-        .ask(move |engine| open_rollback(engine, &asked));
-    if matches!(open.await?, Some((_, RollbackState::Running(node))) if node != context.node) {
-        return Err(overlaps(project));
-    }
+    check_own(context, project).await?;
     let item = RollbackRecord::key(project).ok_or_else(|| broken("the record has no name"))?;
     let command = match record {
         Some(record) => config(item, serde_json::to_vec(record).map_err(broken)?),
@@ -136,107 +126,71 @@ async fn plan(context: &Services, caller: &Caller, project: &ProjectKey) -> Answ
     })
 }
 
-async fn perform(context: &Services, call: Call<op::RollBackData>) -> Answer<DataRollback> {
-    let (caller, project) = (call.caller.accepting(&call.body.accept, false), call.target);
+pub async fn roll_back(context: &Services, call: Call<op::RollBackData>) -> Answer<DataRollback> {
+    let turn = context.rolling_back.clone().lock_owned().await;
+    let (caller, project) = (call.caller, call.target);
     caller.require(Verb::Data)?;
-    let stopped = left_stopped(context, &project).await?;
+    let mut stopped = left_stopped(context, &project).await?;
     let plan = Box::pin(plan(context, &caller, &project)).await?;
     let mut answer = DataRollback {
         backups: plan.backups.clone(),
         only_data: plan.basis.is_none(),
         report: None,
     };
-    match call.body.backup {
-        None => {}
-        Some(id) if id != plan.backups[0].id => return Err(stored::outdated()),
-        Some(_) => {
-            answer.report =
-                Some(Box::pin(carry_out(context, caller, project, plan, stopped)).await?)
-        }
+    let Some(id) = call.body.backup else {
+        return Ok(answer);
+    };
+    if id != plan.backups[0].id {
+        return Err(stored::outdated());
     }
+    let is_touched = !stopped.is_empty();
+    let running = services(context, &project, true).await?;
+    stopped.extend(running.into_iter().map(|one| (one.service, one.revision)));
+    let data = WithData {
+        record: RollbackRecord {
+            project: project.clone(),
+            daemon: None,
+            stopped,
+            earlier: plan.earlier.into_iter().collect(),
+            is_restored: false,
+        },
+        lines: Lines::of(
+            &context.data,
+            plan.backups
+                .iter()
+                .map(|backup| backup.volume.clone())
+                .collect(),
+        )
+        .await?,
+        left: plan.backups,
+        is_touched,
+        turn: Some(turn),
+    };
+    let work = match plan.basis {
+        Some(_) => {
+            Box::pin(Rollback::plan(
+                context,
+                &caller,
+                project,
+                plan.basis,
+                call.body.accept,
+            ))
+            .await?
+        }
+        None => Rollback::of_data_alone(project, call.body.accept),
+    };
+    answer.report = Some(work.with(data).run(context, &caller).await?);
     Ok(answer)
 }
 
-async fn carry_out(
-    context: &Services,
-    caller: Caller,
-    project: ProjectKey,
-    Plan {
-        backups,
-        earlier,
-        basis,
-    }: Plan,
-    mut stopped: BTreeMap<ServiceKey, String>,
-) -> Answer<DeployReport> {
-    let was_interrupted = !stopped.is_empty();
-    let running = services(context, &project, true).await?;
-    stopped.extend(running.into_iter().map(|one| (one.service, one.revision)));
-    let started_at = context
-        .engine
-        .ask(|engine| engine.report().started_at)
-        .await?;
-    let mut record = RollbackRecord {
-        project: project.clone(),
-        daemon: Some((context.node, started_at)),
-        stopped,
-        earlier: earlier.into_iter().collect(),
-        is_restored: false,
-    };
-    write(context, &caller, &project, Some(&record)).await?;
-    let mut left = backups.clone();
-    let restoring = Box::pin(restore(context, &caller, &mut record, &mut left));
-    let done = match basis {
-        Some(_) => {
-            Box::pin(rollback::go_back(
-                context,
-                caller.clone(),
-                project.clone(),
-                basis,
-                restoring,
-            ))
-            .await
-        }
-        None => restoring.await.map(|()| DeployReport {
-            changed: true,
-            ..DeployReport::default()
-        }),
-    };
-    // Whatever fails from here on leaves an interrupted rollback.
-    record.daemon = None;
-    let done = match done {
-        Err(Failure(body)) if was_interrupted || left.len() < backups.len() => {
-            let text = format!(
-                "{project} stays stopped, because its data may not fit its services: {}; `dunlin status` says how to go on",
-                body.message.replace("; nothing was changed", "")
-            );
-            write(context, &caller, &project, Some(&record)).await?;
-            return Err(Failure::new(ErrorCode::Refused, text));
-        }
-        done => done,
-    };
-    left_stopped(context, &project).await?;
-    let away = away_notes(context, &Vec::from_iter(record.stopped.keys().cloned())).await?;
-    let notes = start(context, &caller, &record).await;
-    write(
-        context,
-        &caller,
-        &project,
-        notes.is_err().then_some(&record),
-    )
-    .await?;
-    let mut report = done?;
-    report.notes.extend(notes?);
-    report.notes.extend(away);
-    report.services = services(context, &project, true).await?;
-    Ok(report)
-}
-
 /// Starts what the rollback has stopped. Returns notes on the other services.
-async fn start(
+pub(super) async fn start(
     context: &Services,
     caller: &Caller,
     record: &RollbackRecord,
 ) -> Answer<Vec<String>> {
+    check_own(context, &record.project).await?;
+    let away = away_notes(context, &Vec::from_iter(record.stopped.keys().cloned())).await?;
     let all = services(context, &record.project, false).await?.into_iter();
     let (paused, others): (Vec<_>, _) = all
         .map(|one| one.service)
@@ -244,14 +198,13 @@ async fn start(
     replace::run(context, caller, &paused, true).await?;
     let note =
         |key| format!("{key} was stopped before, and stays so: `dunlin start {key}` starts it");
-    Ok(others.into_iter().map(note).collect())
+    Ok(others.into_iter().map(note).chain(away).collect())
 }
 
-async fn restore(
+pub(super) async fn stop(
     context: &Services,
     caller: &Caller,
-    record: &mut RollbackRecord,
-    left: &mut Vec<Backup>,
+    record: &RollbackRecord,
 ) -> Answer<()> {
     let began = Instant::now();
     let running = Vec::from_iter(record.stopped.keys().cloned());
@@ -262,13 +215,10 @@ async fn restore(
         }
     }
     // The record of a node that began at the same moment has had time to arrive.
-    left_stopped(context, &record.project).await?;
-    restore_all(&context.data, caller, left).await?;
-    record.is_restored = true;
-    write(context, caller, &record.project, Some(record)).await
+    check_own(context, &record.project).await
 }
 
-async fn services(
+pub(super) async fn services(
     context: &Services,
     project: &ProjectKey,
     running: bool,

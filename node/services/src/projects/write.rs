@@ -1,8 +1,10 @@
 //! Turns a project's decided deploy into a replacement, and its result into the answer.
 
 use dunlin_api::{
-    DeployReport, DeployedItem, DeployedProject, DeployedService, PlannedChange, ReplaceRequest,
+    DeployRequest, DeployedProject, DeployedService, PlannedChange, ReplaceRequest,
+    SubmissionQuery, VolumeInheritance,
 };
+use dunlin_base::handle::Unanswered;
 use dunlin_base::{Caller, Failure};
 use dunlin_deploy::EarlyHooks;
 use dunlin_state::desired::RolloutChange;
@@ -52,53 +54,98 @@ pub(super) async fn write(
     context: &Services,
     caller: &Caller,
     decided: Decided,
-    removes: bool,
+    manner: &SubmissionQuery,
 ) -> Result<DeployedProject, Failure> {
     let mut units = units(&decided, caller)?;
     let deployment = &decided.deployment;
-    // Objects that are in force but not stored would be undone by the next deploy.
-    let mut project = deployment.request.project.iter();
-    let has_objects = project.any(|project| project.basis.is_some());
-    units.extend(has_objects.then(|| decided.files.clone()));
     let request = ReplaceRequest {
-        deploy: deployment.request.clone(),
         stops: deployment.stops.clone(),
-        copies: deployment.copies.clone(),
-        orphans: deployment
-            .orphans
-            .iter()
-            .filter(|_| removes)
-            .cloned()
-            .collect(),
-        ..ReplaceRequest::default()
+        orphans: Vec::from_iter(
+            deployment
+                .orphans
+                .iter()
+                .filter(|_| manner.remove_orphans)
+                .cloned(),
+        ),
+        ..request(
+            deployment.request.clone(),
+            deployment.copies.clone(),
+            manner,
+        )
     };
-    if units.len() > changes::MAX_PART {
+    if units.len() >= changes::MAX_PART {
         // A refusal must come before the first part is written.
         plan::plan_of(context, caller, units.concat()).await?;
     }
-    let written = replace::write(context, caller, &request, &units).await;
-    let DeployReport {
-        changed,
-        mut services,
-        mut notes,
-    } = written?;
-    let running = replace::running(&request);
-    services.retain(|one| running.contains(&one.service));
-    sweep(context, caller, &deployment.outdated).await;
-    if !has_objects && !decided.files.is_empty() {
-        // The deploy has succeeded even if its files cannot be stored.
-        let kept = context.engine.propose(caller, decided.files.clone());
-        if let Err(error) = kept.await {
-            tracing::warn!(%error, "the files of a project are not kept");
-            notes.push(format!("warning: the project's files are not stored, so the next deploy must bring them all: {error}"));
-        }
+    // Objects that are in force but not stored would be undone by the next deploy. Other files may be left out.
+    let needs_files = request
+        .deploy
+        .project
+        .iter()
+        .any(|project| project.basis.is_some());
+    let mut notes = Vec::new();
+    if !needs_files && let Err(error) = fit(context, caller, &decided.files).await {
+        notes.push(format!("warning: the project's files are not stored, so the panel and rollbacks know only earlier ones: {}", error.0));
+    } else if !decided.files.is_empty() {
+        units.push(decided.files.clone());
     }
-    replace::remove_orphans(context, caller, &request).await?;
-    let mut answer = answer(decided, services);
-    answer.changed |= changed;
-    answer.notes.extend(notes);
+    let before = services(context, &request).await?;
+    let mut report = replace::write(context, caller, &request, &units).await?;
+    // A new comment in a Compose file is stored, but does not count as a change.
+    report.changed &=
+        needs_files || decided.files.is_empty() || before != services(context, &request).await?;
+    let running = replace::running(&request);
+    report.services.retain(|one| running.contains(&one.service));
+    sweep(context, caller, &deployment.outdated).await;
+    let mut answer = answer(decided, report.services);
+    answer.changed |= report.changed;
+    answer.notes.extend(report.notes.into_iter().chain(notes));
     answer.removes_orphans = !request.orphans.is_empty();
     Ok(answer)
+}
+
+async fn services(
+    context: &Services,
+    request: &ReplaceRequest,
+) -> Result<Vec<Option<impl PartialEq + use<>>>, Failure> {
+    let keys = Vec::from_iter(
+        request
+            .deploy
+            .services
+            .iter()
+            .map(|one| one.service.clone()),
+    );
+    let known = context.engine.ask(move |engine| {
+        keys.iter()
+            .map(|key| engine.desired().services.get(key).cloned())
+            .collect()
+    });
+    Ok(known.await?)
+}
+
+/// Fails if the cluster has no room for the project's files, or the caller may not store them.
+async fn fit(context: &Services, caller: &Caller, files: &[Command]) -> Result<(), Failure> {
+    let (bounds, files) = (caller.bounds(), files.to_vec());
+    let checked = context.engine.ask(move |engine| {
+        bounds.map_or(Ok(()), |bounds| bounds.check(engine.desired(), &files))?;
+        engine.plan(&files).map(drop)
+    });
+    Ok(checked.await?.map_err(Unanswered::Rejected)?)
+}
+
+fn request(
+    deploy: DeployRequest,
+    copies: Vec<VolumeInheritance>,
+    manner: &SubmissionQuery,
+) -> ReplaceRequest {
+    ReplaceRequest {
+        deploy,
+        copies,
+        fresh: manner.fresh,
+        at_once: manner.at_once,
+        timeout_ms: manner.timeout_ms,
+        ..ReplaceRequest::default()
+    }
 }
 
 /// Writes only the hooks that come first, or nothing if the whole deploy would be refused. Returns their revisions.
@@ -107,14 +154,14 @@ pub(super) async fn hooks(
     caller: &Caller,
     mut decided: Decided,
     hooks: EarlyHooks,
-    removes: bool,
+    manner: &SubmissionQuery,
 ) -> Result<Revisions, Failure> {
     let orphans = Vec::from_iter(
         decided
             .deployment
             .orphans
             .iter()
-            .filter(|_| removes)
+            .filter(|_| manner.remove_orphans)
             .cloned(),
     );
     let plan = plan::ask(context, caller, units(&decided, caller)?.concat(), &orphans).await?;
@@ -131,11 +178,7 @@ pub(super) async fn hooks(
             .any(|item| item.kind == *kind && item.key == *key)
     });
     decided.deployment.request = hooks.request.clone();
-    let request = ReplaceRequest {
-        deploy: hooks.request,
-        copies: hooks.copies,
-        ..ReplaceRequest::default()
-    };
+    let request = request(hooks.request, hooks.copies, manner);
     let report = replace::write(context, caller, &request, &units(&decided, caller)?).await?;
     Ok(report
         .services
@@ -144,19 +187,8 @@ pub(super) async fn hooks(
         .collect())
 }
 
-fn answer(decided: Decided, services: Vec<DeployedService>) -> DeployedProject {
-    let Decided {
-        deployment,
-        is_changed,
-        ..
-    } = decided;
-    let items = is_changed.into_iter();
-    let items = items.map(|((kind, name), changed)| DeployedItem {
-        kind,
-        name,
-        changed,
-    });
-    let items: Vec<DeployedItem> = items.collect();
+pub(super) fn answer(decided: Decided, services: Vec<DeployedService>) -> DeployedProject {
+    let (deployment, items) = (decided.deployment, decided.changes);
     DeployedProject {
         project: deployment.project,
         namespace: deployment.namespace,
@@ -167,6 +199,7 @@ fn answer(decided: Decided, services: Vec<DeployedService>) -> DeployedProject {
         removes_orphans: false,
         notes: deployment.notes,
         plan: None,
+        warnings: deployment.warnings,
     }
 }
 

@@ -89,10 +89,7 @@ impl Images {
         let answer = timeout(ASK, Box::pin(asked)).await;
         let answer = answer.unwrap_or_else(|_elapsed| Err("it does not answer".into()));
         answer.map_err(|error| TagError {
-            reason: match error.reason.strip_prefix("it ") {
-                Some(deed) => format!("{} {deed}", parts.registry()),
-                None => format!("{}: {}", parts.registry(), error.reason),
-            },
+            reason: format!("{}: {}", parts.registry(), error.reason),
             ..error
         })
     }

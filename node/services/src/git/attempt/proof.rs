@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use dunlin_api::ErrorCode;
+use dunlin_api::{Cause, ErrorCode};
 use dunlin_base::{Answer, Failure, enforcement, views};
 use dunlin_core::engine::Engine;
 use dunlin_core::git::{self, Trial};
@@ -21,8 +21,8 @@ const JOB_PATIENCE: Duration = Duration::from_secs(24 * 3_600);
 /// How long no node may be able to start a service. Images and keys take a moment to spread.
 const STUCK: Duration = Duration::from_secs(20);
 
-pub(super) const CANCELLED: &str = "a person has cancelled the deploy";
-pub(super) const NEWER: &str = "a newer commit or request came";
+const CANCELLED: &str = "a person has cancelled the deploy";
+const NEWER: &str = "a newer commit or request came";
 
 pub(super) enum Interruption {
     Cancelled,
@@ -32,8 +32,16 @@ pub(super) enum Interruption {
 impl From<Interruption> for Failure {
     fn from(interruption: Interruption) -> Self {
         match interruption {
-            Interruption::Cancelled => Self::new(ErrorCode::Refused, CANCELLED),
-            Interruption::Newer => Self::new(ErrorCode::Busy, NEWER),
+            Interruption::Cancelled => Self(
+                Self::new(ErrorCode::Refused, CANCELLED)
+                    .0
+                    .because(Cause::Cancelled),
+            ),
+            Interruption::Newer => Self(
+                Self::new(ErrorCode::Busy, NEWER)
+                    .0
+                    .because(Cause::NewerCommit),
+            ),
         }
     }
 }
@@ -310,15 +318,16 @@ impl Attempt<'_> {
     async fn go_back(&self, state: &mut GitState) -> Answer<()> {
         let (context, project) = (self.context, &self.source.project);
         let caller = deployer(context, self.source)?.named(format!("git on {}", context.name));
-        let confirm = Box::pin(crate::git::majority::confirm(context, project));
-        let report = Box::pin(rollback::go_back(
+        let work = Box::pin(rollback::Rollback::plan(
             context,
-            caller,
+            &caller,
             project.clone(),
             None,
-            confirm,
+            String::new(),
         ))
         .await?;
+        crate::git::majority::confirm(context, project).await?;
+        let report = work.run(context, &caller).await?;
         report.notes.iter().for_each(|note| self.log.line(note));
         state.on_trial.clear();
         state.deployed = state.proven.take();
