@@ -23,6 +23,8 @@ pub struct Context {
     pub named: Vec<(ServiceKey, String)>,
     /// The namespaces that this command leaves out when it prints service names.
     pub plain: BTreeSet<String>,
+    /// Whether the command is one of `dunlin compose`, which ends a wait where Docker Compose does.
+    pub is_compose: bool,
     /// Standard output and standard error.
     pub out: Output,
     /// When the command began.

@@ -189,6 +189,7 @@ fn context(global: &Global, out: Output) -> Result<Context, Failure> {
     Ok(Context {
         named: Vec::new(),
         plain: BTreeSet::new(),
+        is_compose: false,
         client: client(global, &Contexts::of_user())?,
         json: global.json,
         namespace: global.namespace().map(names::namespace),

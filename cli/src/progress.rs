@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use clap::Args;
 use dunlin_api::client::{Client, ClientError};
-use dunlin_api::{ConvergenceQuery, Exit, ServiceProgress, Snapshot};
+use dunlin_api::{ConvergenceQuery, Exit, ServiceProgress};
 use dunlin_state::model::ServiceKey;
 use serde::Serialize;
 use tokio::time::Instant;
@@ -58,6 +58,15 @@ pub struct WaitArgs {
     /// Give up waiting after this time, with exit code 4; 0 waits forever
     #[arg(long, default_value = "10m", value_parser = words::duration, value_name = "DURATION")]
     pub timeout: Duration,
+}
+
+impl Default for WaitArgs {
+    fn default() -> Self {
+        Self {
+            detach: false,
+            timeout: Duration::from_secs(600),
+        }
+    }
 }
 
 #[derive(Debug, Clone)]
@@ -112,9 +121,11 @@ impl Target {
 
     /// Marks the service as new unless the cluster had it before the change.
     #[must_use]
-    pub(crate) fn new_unless_in(mut self, before: &Snapshot) -> Self {
-        let mut known = before.services.iter();
-        self.is_new = !known.any(|known| known.service == self.service);
+    pub(crate) fn new_unless_in(mut self, request: &dunlin_api::DeployRequest) -> Self {
+        self.is_new = request
+            .decided_on
+            .get(&self.service)
+            .is_none_or(Option::is_none);
         self
     }
 
@@ -176,32 +187,13 @@ pub(crate) async fn wait(
     if args.detach {
         return detached(targets, context);
     }
-    follow(targets, args.timeout, true, context).await
-}
-
-/// Waits for a step after which the command goes on. With `--json` it prints only a failure, so that there is one result.
-pub(crate) async fn wait_for_step(
-    targets: &[Target],
-    timeout: Duration,
-    context: &mut Context,
-) -> Result<Exit, Failure> {
-    follow(targets, timeout, !context.json, context).await
-}
-
-async fn follow(
-    targets: &[Target],
-    timeout: Duration,
-    reports_success: bool,
-    context: &mut Context,
-) -> Result<Exit, Failure> {
     let mut watch = Watch::new(targets, context);
     let waited = tokio::select! {
-        waited = watch.run(timeout, context) => Some(waited?),
+        waited = watch.run(args.timeout, context) => Some(waited?),
         _ = tokio::signal::ctrl_c() => None,
     };
     watch.display.clear();
     match waited {
-        Some(Exit::Ok) if !reports_success => Ok(Exit::Ok),
         Some(exit) => {
             watch.report_end(exit, context)?;
             Ok(exit)
@@ -404,7 +396,7 @@ impl<'t> Watch<'t> {
         }
         let missing = self.targets.iter().filter(|t| !self.is_reached(t));
         let missing: Vec<&ServiceKey> = missing.map(|target| &target.service).collect();
-        let crashes = self.crashes.look(&missing, &context.client).await;
+        let crashes = self.crashes.look(&missing, context).await;
         for (service, crash) in &crashes {
             let name = context.display(service);
             context
@@ -555,7 +547,7 @@ impl<'t> Watch<'t> {
 }
 
 /// Replaces control characters, since nodes may send any text.
-fn printable(text: &str) -> String {
+pub(crate) fn printable(text: &str) -> String {
     text.replace(char::is_control, " ")
 }
 

@@ -76,6 +76,7 @@ pub(crate) async fn dunlin_with(
     let mut context = Context {
         named: Vec::new(),
         plain: Default::default(),
+        is_compose: false,
         client: daemon.client(),
         json,
         namespace: cli.global.namespace().map(str::to_owned),

@@ -1,5 +1,6 @@
 //! `dunlin backup`
 
+mod answers;
 mod recover;
 pub(super) mod recovery_file;
 mod restore;
@@ -10,7 +11,7 @@ mod verify;
 use std::collections::BTreeSet;
 
 use clap::{Args, Subcommand};
-use dunlin_api::client::{ExecOutput, ExecReply};
+use dunlin_api::client::ExecOutput;
 use dunlin_api::{
     Backup, BackupCheck, BackupChecked, BackupOrder, BackupQuery, BackupRemoval, Exit, NodeState,
     Volume, VolumeCopy, VolumeQuery, WithSet,
@@ -19,6 +20,8 @@ use dunlin_state::model::{INSTANCE_MARK, VolumeId};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use self::answers::answer;
+pub(super) use self::answers::each_answer;
 use crate::context::{Context, names};
 use crate::failure::Failure;
 use crate::output::{Cell, Table, counted, size, timestamp};
@@ -115,30 +118,6 @@ pub async fn run(args: &BackupArgs, context: &mut Context) -> Result<Exit, Failu
         BackupCommand::Verify(args) => verify::run(args, context).await,
         BackupCommand::Rm(args) => remove(args, context).await,
         BackupCommand::Recover(args) => recover::run(args, context).await,
-    }
-}
-
-/// Prints progress notes until the result arrives.
-async fn answer<T: DeserializeOwned>(
-    mut output: ExecOutput,
-    context: &mut Context,
-) -> Result<T, Failure> {
-    let mut bytes = Vec::new();
-    loop {
-        match output.reply().await? {
-            ExecReply::Output(piece) => bytes.extend_from_slice(&piece),
-            ExecReply::Error(note) => {
-                let note = String::from_utf8_lossy(&note);
-                context.out.note(note.trim_end())?;
-            }
-            ExecReply::Alive => {}
-            ExecReply::Exit(_) => {
-                let read = serde_json::from_slice(&bytes);
-                return read.map_err(|error| {
-                    Failure::Ended(format!("the node's answer cannot be read: {error}"))
-                });
-            }
-        }
     }
 }
 

@@ -1,50 +1,40 @@
 //! `dunlin deploy`
 
 mod build;
-mod decider;
+mod draft;
 mod file;
 mod files;
-mod hooks;
+mod former;
 pub(super) mod images;
-mod items;
 mod logins;
 pub(super) mod objects;
-pub(super) mod once;
-
+mod report;
 mod seeds;
 mod send;
-mod snapshot;
 pub(super) mod takeover;
-#[cfg(test)]
-mod tests;
 mod transfer;
-
-use std::ops::ControlFlow;
 
 use clap::{Args, ValueEnum};
 use dunlin_api::client::{Client, ClientError};
 use dunlin_api::{
-    ChangedSecrets, DeployReport, DeployRequest, DeployedService, ErrorCode, Exit, ReplaceRequest,
-    ServiceChange, UpdateRequest,
+    ChangedSecrets, Decision, DeployedService, ErrorCode, Exit, ServiceChange, SubmissionAnswer,
+    UpdateRequest,
 };
 use dunlin_compose as compose;
-use dunlin_deploy::{Deployment, Options, services_of};
+use dunlin_deploy::{Options, services_of};
 use dunlin_state::model::ServiceKey;
 
-use super::sharing::Accepted;
-use super::sharing::{self, ShareArgs};
-use super::{end, operation, status};
+use super::operation;
+use super::sharing::{self, Accepted, ShareArgs};
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::progress::{self, Target, WaitArgs};
 
 pub(super) use build::LocalImage;
-pub(super) use decider::Decider;
+pub(super) use draft::Draft;
 pub(crate) use file::namespace_here;
-pub(super) use file::{FileArgs, FileOptions, look};
-
-/// The most services in one request: few enough for one change of the document, unless they are very large.
-const MAX_PART: usize = 100;
+pub(super) use file::{FileArgs, FileOptions, look, look_at_names, project_variables};
+pub(super) use report::wait;
 
 /// What to deploy. `plan` takes the same arguments as `deploy`.
 #[derive(Debug, Args)]
@@ -81,11 +71,7 @@ impl ScopeArgs {
         self.file.only(&self.only, !self.no_deps)
     }
 
-    pub(super) async fn decider(
-        &self,
-        options: Options,
-        context: &mut Context,
-    ) -> Result<Decider, Failure> {
+    pub(super) fn draft(&self, options: Options, context: &mut Context) -> Result<Draft, Failure> {
         let options = Options {
             remove_orphans: self.remove_orphans,
             canary: self.canary.clone(),
@@ -96,7 +82,7 @@ impl ScopeArgs {
                 .or(self.replace_secrets.then_some(ChangedSecrets::Replace)),
             ..options
         };
-        Decider::of_file(self.chosen(), options, context).await
+        Draft::of_file(self.chosen(), options, context)
     }
 }
 
@@ -154,167 +140,78 @@ async fn deploy(args: &DeployArgs, context: &mut Context) -> Result<Exit, Failur
     let options = Options {
         share_data: args.share.yes,
         accept: args.share.risks.list(),
+        is_fresh: args.takeover.fresh,
         ..Options::default()
     };
-    let mut decider = args.scope.decider(options, context).await?;
-    let deployment = decider.decide(context).await?;
-    let deployment = match Box::pin(hooks::run(deployment, &mut decider, args, context)).await? {
-        ControlFlow::Continue(rest) => rest,
-        ControlFlow::Break(exit) => return Ok(exit),
+    let mut draft = args.scope.draft(options, context)?;
+    let decision = match draft.decide(context).await {
+        Err(failure) if former::is_needed(&failure) => {
+            return Box::pin(former::deploy(&draft, args, context)).await;
+        }
+        decided => decided?,
     };
-    let known = (&args.takeover, &decider.snapshot);
-    let docker = takeover::offer(&deployment.project, known, context).await?;
-    decider.brings_data = docker.is_any();
-    let (deployment, deployed) =
-        Box::pin(write(&mut decider, deployment, docker, args, context)).await?;
-    let is_wanted = |deployed: &DeployedService| {
-        let mut services = deployment.request.services.iter();
-        services.any(|one| !one.stopped && one.service == deployed.service)
+    let docker = match draft.as_decided(&decision) {
+        Some(project) if !args.takeover.fresh => {
+            takeover::offer(&project, &args.takeover, context).await?
+        }
+        _ => takeover::Takeover::default(),
     };
-    let targets = targets(deployed.into_iter().filter(is_wanted)).into_iter();
-    let targets: Vec<Target> = targets
-        .map(|one| one.new_unless_in(&decider.snapshot))
-        .collect();
-    let client = context.client.clone();
-    let unstored = deployment
-        .files
-        .as_ref()
-        .filter(|_| deployment.project.origin.basis.is_none());
-    let (exit, kept) = tokio::join!(
-        progress::wait(&targets, &args.wait, context),
-        items::keep(unstored, &client)
-    );
-    match targets.is_empty() {
-        true => items::report_stored(&deployment.project, kept, context)?,
-        false => items::report_kept(kept, context)?,
+    if !decision.hooks.is_empty() {
+        let names = Vec::from_iter(decision.hooks.iter().map(ServiceKey::name)).join(", ");
+        context.out.note(format!(
+            "the deploy waits for the hook {names} before it changes anything else"
+        ))?;
     }
-    let removed = report_orphans(&deployment, args, context).await?;
-    if matches!(exit, Ok(Exit::Failed)) {
-        items::report_new_secrets(&deployment.project, &decider, context)?;
-    }
-    let waited = Some(exit?).filter(|_| !args.wait.detach);
-    let exit = status::report(&deployment.request, waited, context).await?;
-    if !args.wait.detach && exit == Exit::Ok {
-        super::volume::standby::report(&deployment.request, args.wait.timeout, context).await?;
-        status::report_data_risks(&deployment.request, context).await?;
-    }
-    Ok(match exit {
-        Exit::Ok => removed,
-        exit => exit,
-    })
-}
-
-async fn report_orphans(
-    deployment: &Deployment,
-    args: &DeployArgs,
-    context: &mut Context,
-) -> Result<Exit, Failure> {
-    if !args.scope.remove_orphans || deployment.orphans.is_empty() {
-        return Ok(Exit::Ok);
-    }
-    let names: Vec<&str> = deployment.orphans.iter().map(ServiceKey::name).collect();
-    context.out.note(format!(
-        "removed, since the file does not name them: {}",
-        names.join(", ")
-    ))?;
-    match args.wait.detach {
-        true => Ok(Exit::Ok),
-        false => end::report(
-            &end::listed(&deployment.orphans, &context.client).await?,
-            context,
-        ),
-    }
-}
-
-/// Prepares and writes the deploy, and decides it again if another one has changed the cluster in the meantime.
-async fn write(
-    decider: &mut Decider,
-    mut deployment: Deployment,
-    mut docker: takeover::Takeover,
-    args: &DeployArgs,
-    context: &mut Context,
-) -> Result<(Deployment, Vec<DeployedService>), Failure> {
-    let attempts = match deployment.project.origin.basis {
-        _ if docker.is_any() => 1,
-        Some(_) => objects::ATTEMPTS,
-        None => 2,
+    let answer = tokio::select! {
+        answer = Box::pin(write(&mut draft, &decision, docker, args, context)) => Some(answer?),
+        _ = tokio::signal::ctrl_c(), if !decision.hooks.is_empty() => None,
     };
-    let mut attempt = 1;
-    loop {
-        let written = async {
-            deployment = decider.prepare(deployment.clone(), context).await?;
-            replace(&deployment, std::mem::take(&mut docker), args, context).await
-        };
-        let written = written.await;
-        match written {
-            Err(Failure::Client(ClientError::Answered(body)))
-                if body.code == ErrorCode::Conflict && attempt < attempts =>
-            {
-                objects::give_way(attempt - 1).await;
-                attempt += 1;
-                let renames = !deployment.stops.is_empty();
-                deployment = decider.renew(context).await?;
-                // If that was not the same rename, the user must see what would be stopped now.
-                if renames && !deployment.stops.is_empty() {
-                    return Err(ClientError::Answered(body).into());
-                }
-            }
-            deployed => return Ok((deployment, deployed?)),
+    let Some(answer) = answer else {
+        context.out.note("the node continues the deploy once the hooks have succeeded; `dunlin stop HOOK` ends it")?;
+        return Ok(Exit::Interrupted);
+    };
+    match answer {
+        SubmissionAnswer::Halted(halted) => report::halted(&halted, &decision, context).await,
+        answer => {
+            report::deployed(&draft::written(answer)?, &decision.request, args, context).await
         }
     }
 }
 
-/// Deploys in place of the services that have left the file and of the project's Docker Compose containers. The daemon
-/// handles the former; the containers are on this machine. Both are started again if the deploy fails.
-async fn replace(
-    deployment: &Deployment,
+/// Deploys in place of the project's Docker Compose containers, which are on this machine. They start again if the deploy
+/// fails.
+async fn write(
+    draft: &mut Draft,
+    decision: &Decision,
     docker: takeover::Takeover,
     args: &DeployArgs,
     context: &mut Context,
-) -> Result<Vec<DeployedService>, Failure> {
-    let orphans = deployment
-        .orphans
-        .iter()
-        .filter(|_| args.scope.remove_orphans);
-    let mut request = ReplaceRequest {
-        fresh: args.takeover.fresh,
-        files: objects::files_of(deployment),
-        deploy: deployment.request.clone(),
-        stops: deployment.stops.clone(),
-        copies: deployment.copies.clone(),
-        orphans: orphans.cloned().collect(),
-        at_once: args.wait.detach,
-        timeout_ms: Some(operation::millis(args.wait.timeout)),
-    };
-    if request.fresh {
-        request.deploy.accept += &takeover::leaving_folders(&deployment.project, context).await?;
-    }
-    if docker.is_any() {
-        // Plan first, so that nothing is stopped for a deploy that would be refused.
-        match context.client.plan(&request.deploy).await {
-            Err(error) if may_lack_data(&error) => {}
-            planned => drop(planned?),
-        }
-    }
+) -> Result<SubmissionAnswer, Failure> {
+    draft.prepare(decision, docker.is_any(), context).await?;
     let mut writers = docker.services().to_vec();
     let taken = docker.begin(args.wait.timeout, context).await?;
-    match submit(&request, context).await {
-        Ok(deployed) => {
-            writers.retain(|key| {
-                !request.stops.contains(key)
-                    && !request.orphans.contains(key)
-                    && deployed.iter().all(|one| one.service != *key)
-            });
+    match draft.write(&args.wait, context).await {
+        Ok(answer) => {
+            let orphans = decision
+                .project
+                .orphans
+                .iter()
+                .filter(|_| args.scope.remove_orphans);
+            let named = Vec::from_iter(
+                decision
+                    .request
+                    .services
+                    .iter()
+                    .map(|one| &one.service)
+                    .chain(orphans),
+            );
+            writers.retain(|key| !named.contains(&key));
             for key in &writers {
                 context.client.start(key).await?;
             }
-            taken.keep(context)?;
-            Ok(deployed)
+            taken.keep(context).map(|()| answer)
         }
-        Err(failure) => {
-            taken.give_back(context).await?;
-            Err(failure)
-        }
+        Err(failure) => taken.give_back(context).await.and(Err(failure)),
     }
 }
 
@@ -341,101 +238,11 @@ fn dry_run(args: &DeployArgs, context: &mut Context) -> Result<Exit, Failure> {
     Ok(Exit::Ok)
 }
 
-/// Deploys the services and waits until they are ready.
-pub(super) async fn send(
-    request: &DeployRequest,
-    wait: &WaitArgs,
-    context: &mut Context,
-) -> Result<Exit, Failure> {
-    let deployed = send_all(request, context).await?;
-    let ended = progress::wait(&targets(deployed), wait, context).await?;
-    status::report(request, (!wait.detach).then_some(ended), context).await
-}
-
 fn targets(deployed: impl IntoIterator<Item = DeployedService>) -> Vec<Target> {
     let deployed = deployed.into_iter();
     deployed
         .map(|s| Target::new(s.service).of_revision(s.revision))
         .collect()
-}
-
-/// Fails if the daemon would refuse the request, and returns the risks that the user has accepted. Only
-/// the first change of a large deploy is checked, because the daemon limits the size of a request.
-async fn check(
-    request: &DeployRequest,
-    brings_data: bool,
-    context: &mut Context,
-) -> Result<Accepted, Failure> {
-    let accepted = Accepted::new(request.share_data, request.accept.clone());
-    if request.services.is_empty() {
-        return Ok(accepted);
-    }
-    let mut first = request.clone();
-    first.services.truncate(MAX_PART);
-    let question = match context.client.plan(&first).await {
-        Err(ClientError::Answered(body)) if body.code == ErrorCode::TooLarge => None,
-        Err(error) if brings_data && may_lack_data(&error) => None,
-        planned => planned?.question,
-    };
-    match question.filter(|body| !accepted.covers(body)) {
-        Some(body) => accepted.confirm(body, context),
-        None => Ok(accepted),
-    }
-}
-
-/// A volume that has a backup and no data yet is a conflict, which a takeover ends. If the conflict is another one, the
-/// deploy itself is refused, and the takeover is undone.
-fn may_lack_data(error: &ClientError) -> bool {
-    matches!(error, ClientError::Answered(body) if body.code == ErrorCode::Conflict)
-}
-
-pub(super) async fn send_all(
-    request: &DeployRequest,
-    context: &mut Context,
-) -> Result<Vec<DeployedService>, Failure> {
-    let request = ReplaceRequest {
-        deploy: request.clone(),
-        ..ReplaceRequest::default()
-    };
-    submit(&request, context).await
-}
-
-async fn submit(
-    request: &ReplaceRequest,
-    context: &mut Context,
-) -> Result<Vec<DeployedService>, Failure> {
-    let count = request.deploy.services.len();
-    let is_one_step = (1..=MAX_PART).contains(&count)
-        && !request.fresh
-        && request.files.is_none()
-        && request.stops.is_empty()
-        && request.copies.is_empty()
-        && request.orphans.is_empty();
-    let send = async |client: &Client, accepted: Accepted| {
-        let mut request = request.clone();
-        (request.deploy.share_data, request.deploy.accept) = (accepted.share_data, accepted.risks);
-        // Nodes of all versions have this route.
-        if is_one_step {
-            match client.deploy(&request.deploy).await {
-                Err(ClientError::Answered(body))
-                    if body.code == ErrorCode::TooLarge && count > 1 => {}
-                answer => {
-                    return answer.map(|answer| DeployReport {
-                        services: answer.services,
-                        notes: answer.notes,
-                        ..DeployReport::default()
-                    });
-                }
-            }
-        }
-        operation::perform(client, async |client| client.replace(&request).await).await
-    };
-    let accepted = Accepted::new(request.deploy.share_data, request.deploy.accept.clone());
-    let report = sharing::send(accepted, context, send).await?;
-    for note in report.notes {
-        context.out.note(note)?;
-    }
-    Ok(report.services)
 }
 
 /// Has the daemon change the services' present specifications, and waits until they are ready.

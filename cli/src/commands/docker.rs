@@ -8,12 +8,14 @@ pub mod compose;
 pub mod images;
 pub mod once;
 pub mod port;
+mod selection;
 pub mod serve;
 pub mod service;
 pub mod stack;
 pub mod swarm;
 #[cfg(test)]
 mod tests;
+mod up;
 
 use clap::Parser as _;
 use dunlin_api::{Exit, ServiceQuery, ServiceSummary};
@@ -62,12 +64,6 @@ pub(super) async fn enter(
     context.namespace = Some(namespace.clone());
     let query = ServiceQuery::within(Some(namespace));
     Ok(context.client.services(&query).await?)
-}
-
-/// The names of the services; jobs are left out unless `with_jobs` is set.
-pub(super) fn names(services: &[ServiceSummary], with_jobs: bool) -> Vec<String> {
-    let chosen = services.iter().filter(|service| with_jobs || !service.job);
-    chosen.map(|s| s.service.name().to_owned()).collect()
 }
 
 /// Like [`enter`], but fails if the project has no services.

@@ -11,7 +11,7 @@ use dunlin_api::{
 use dunlin_deploy::ProjectParts;
 use dunlin_state::model::{ItemKind, ServiceKey, VolumeId};
 
-use super::deploy::{self, FileArgs, FileOptions};
+use super::deploy::{self, FileOptions};
 use super::end;
 use crate::context::Context;
 use crate::failure::Failure;
@@ -133,11 +133,7 @@ fn project(args: &DownArgs, context: &mut Context) -> Result<(String, Vec<String
     let (name, own) = match &args.project {
         Some(name) => (name.clone(), given.clone()),
         None => {
-            let file = FileArgs {
-                options: args.file.clone(),
-                ..FileArgs::default()
-            };
-            let project = deploy::look(&file, context)?;
+            let project = deploy::look_at_names(&args.file, context)?;
             let own = project.origin.has_namespace.then_some(project.namespace);
             (project.name, own)
         }

@@ -272,6 +272,7 @@ async fn show_logs(args: &LogsArgs, context: &mut Context) -> Result<Exit, Failu
         selector: None,
         previous: false,
         timestamps: args.timestamps,
+        keeps_streams: false,
         services: vec![service.to_string()],
     };
     logs::run(&words, context).await

@@ -46,6 +46,9 @@ pub struct LogsArgs {
     /// Begin each line with its time
     #[arg(short, long)]
     pub timestamps: bool,
+    /// Whether lines of standard error go to standard error.
+    #[arg(skip)]
+    pub keeps_streams: bool,
     /// The sidecar or init container of a pod; by default its main container
     #[arg(short, long, value_name = "NAME")]
     pub container: Option<String>,
@@ -137,7 +140,7 @@ pub async fn run(args: &LogsArgs, context: &mut Context) -> Result<Exit, Failure
         if context.json {
             context.out.json_line(&record)?;
         } else {
-            print(&record, &name, prefixed, args.timestamps, context)?;
+            print(&record, &name, prefixed, args, context)?;
         }
     }
     Ok(exit)
@@ -220,11 +223,21 @@ fn print(
     record: &LogRecord,
     name: &str,
     prefixed: bool,
-    timestamps: bool,
+    &LogsArgs {
+        timestamps,
+        keeps_streams,
+        ..
+    }: &LogsArgs,
     context: &mut Context,
 ) -> Result<(), Failure> {
     match record {
-        LogRecord::Line { slot, at, text, .. } => {
+        LogRecord::Line {
+            slot,
+            at,
+            text,
+            stream,
+            ..
+        } => {
             let mut line = String::new();
             if prefixed {
                 line.push_str(&show::slot_name(name, *slot));
@@ -235,7 +248,10 @@ fn print(
                 line.push(' ');
             }
             line.push_str(text);
-            context.out.line(line)?;
+            match keeps_streams && *stream == dunlin_api::LogStream::Stderr {
+                true => context.out.note(line)?,
+                false => context.out.line(line)?,
+            }
         }
         LogRecord::Unreachable {
             node_name, reason, ..

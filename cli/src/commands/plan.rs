@@ -2,11 +2,9 @@
 
 use clap::Args;
 use dunlin_api::{DeployPlan, Exit, PlannedChange, PlannedService, PlannedSlot, PlannedStep};
-use dunlin_compose::ProjectItem;
 use dunlin_deploy::Options;
-use dunlin_state::model::ItemKind;
 
-use super::deploy::{Decider, ScopeArgs};
+use super::deploy::ScopeArgs;
 use super::{diff, show};
 use crate::context::Context;
 use crate::failure::Failure;
@@ -26,25 +24,28 @@ pub async fn run(args: &PlanArgs, context: &mut Context) -> Result<Exit, Failure
         is_look: true,
         ..Options::default()
     };
-    let mut decider = args.scope.decider(options, context).await?;
-    let deployment = decider.decide(context).await?;
-    let deployment = decider.foresee(deployment, context).await?;
-    let mut plan = match deployment.request.services.is_empty() {
-        true => DeployPlan {
-            notes: Vec::new(),
-            services: Vec::new(),
-            question: None,
-        },
-        false => context.client.plan(&deployment.request).await?,
-    };
+    let mut project = args
+        .scope
+        .draft(options, context)?
+        .decide(context)
+        .await?
+        .project;
+    let mut plan = project
+        .plan
+        .take()
+        .ok_or_else(|| Failure::Ended("the node's answer has no plan".to_owned()))?;
     if context.json {
         context.out.json(&plan)?;
         return Ok(Exit::Ok);
     }
     plan.services.iter_mut().for_each(pass_over_project);
-    for item in &deployment.project.items {
-        let change = change_of(item, &decider);
-        let line = format!("{} {}: {change}", item.kind, item.key);
+    for item in &project.items {
+        let change = match (item.is_new, item.changed) {
+            (true, _) => "would be created",
+            (false, true) => "would change",
+            (false, false) => "unchanged",
+        };
+        let line = format!("{} {}: {change}", item.kind, item.name);
         context.out.line(line)?;
     }
     for (index, service) in plan.services.iter().enumerate() {
@@ -53,11 +54,7 @@ pub async fn run(args: &PlanArgs, context: &mut Context) -> Result<Exit, Failure
         }
         print(service, context)?;
     }
-    for orphan in deployment
-        .orphans
-        .iter()
-        .filter(|_| args.scope.remove_orphans)
-    {
+    for orphan in project.orphans.iter().filter(|_| args.scope.remove_orphans) {
         let name = context.display(orphan);
         context.out.line(format!("{name}: would be removed"))?;
     }
@@ -71,23 +68,6 @@ pub async fn run(args: &PlanArgs, context: &mut Context) -> Result<Exit, Failure
             .line(format!("the deploy would ask first: {question}"))?;
     }
     Ok(Exit::Ok)
-}
-
-fn change_of(item: &ProjectItem, decider: &Decider) -> &'static str {
-    let known = match item.kind {
-        ItemKind::Secret => &decider.snapshot.secrets,
-        ItemKind::Config => &decider.snapshot.configs,
-    };
-    let known = known.iter().find(|known| known.name == item.key);
-    match (known, decider.content_of(item)) {
-        (None, _) => "would be created",
-        // A node of an earlier release does not compare secrets.
-        (Some(_), None) => {
-            "would change if its content differs, and so would services that read it at startup"
-        }
-        (Some(known), Some(content)) if known.content == content => "unchanged",
-        (Some(_), Some(_)) => "would change",
-    }
 }
 
 /// Shows a service as unchanged if only its project name changes.

@@ -8,12 +8,12 @@ use std::path::Path;
 
 use clap::{Args, ValueEnum};
 use dunlin_api::{Exit, ServiceQuery};
-use dunlin_compose::{self as compose, ComposeError, Disk, Files as _, Project};
-use dunlin_deploy::{Kind, Options};
+use dunlin_compose::{ComposeError, Disk, Files as _, Project};
+use dunlin_deploy::{Kind, Options, Source, Submission};
 use dunlin_state::model::ServiceKey;
 use serde_json::{Value, json};
 
-use super::deploy::{self, Decider, images::PullArgs};
+use super::deploy::{self, Draft, images::PullArgs};
 use super::sharing::{self, ShareArgs};
 use crate::context::Context;
 use crate::failure::Failure;
@@ -118,16 +118,22 @@ pub async fn run(args: &RunArgs, context: &mut Context) -> Result<Exit, Failure>
         pull: args.pull.when(),
         ..Options::default()
     };
-    let project = read(args, &key, context)?;
-    let mut decider = Decider::of(project, options, context).await?;
-    let deployment = decider.decide(context).await?;
+    let (source, project) = read(args, &key, context)?;
+    let mut draft = Draft::new(source, options, Some(project), context);
+    let decision = draft.decide(context).await?;
     if !args.share.accepted().share_data {
-        for service in &deployment.request.services {
+        for service in &decision.request.services {
             sharing::check_new(service, context)?;
         }
     }
-    let deployment = decider.prepare(deployment, context).await?;
-    deploy::send(&deployment.request, &args.wait, context).await
+    let project = draft.finish(&decision, &args.wait, context).await?;
+    let ended = deploy::wait(&project, &decision.request, &args.wait, context).await?;
+    super::status::report(
+        &decision.request,
+        (!args.wait.detach).then_some(ended),
+        context,
+    )
+    .await
 }
 
 impl RunArgs {
@@ -211,38 +217,40 @@ fn base_name(runs: &str) -> String {
     }
 }
 
-fn read(args: &RunArgs, key: &ServiceKey, context: &mut Context) -> Result<Project, Failure> {
+fn read(
+    args: &RunArgs,
+    key: &ServiceKey,
+    context: &mut Context,
+) -> Result<(Source, Project), Failure> {
     let here = Disk
         .absolute(Path::new("."))
         .map_err(|source| Failure::System {
             message: "cannot find the working directory".to_owned(),
             source,
         })?;
-    let mut project = parse(args, key, &here).map_err(|faults| refuse(&faults, key))?;
+    let (document, namespace) = (
+        document(args, key.name()).to_string(),
+        key.namespace().to_owned(),
+    );
+    let project = Submission::read_arguments(
+        &document,
+        (&here, &namespace),
+        &crate::environment::variables(),
+    );
+    let mut project = project.map_err(|faults| refuse(&faults, key))?;
     // There is no file, so the warnings are printed without line numbers.
     for warning in std::mem::take(&mut project.warnings) {
         context.out.note(format!("warning: {}", warning.text))?;
     }
-    Ok(project)
-}
-
-fn parse(args: &RunArgs, key: &ServiceKey, here: &Path) -> Result<Project, Vec<ComposeError>> {
-    // Only `-e KEY` reads the environment; `$` is literal.
-    let variables = crate::environment::variables();
-    compose::parse(
-        &document(args, key.name()).to_string(),
-        &compose::Context {
-            file: COMMAND_LINE,
-            directory: Some(here),
-            project: None,
-            namespace: Some(key.namespace()),
-            variables: &variables,
-            files: &Disk,
+    Ok((
+        Source::Arguments {
+            document,
+            directory: here,
+            namespace,
         },
-    )
+        project,
+    ))
 }
-
-const COMMAND_LINE: &str = "command line";
 
 /// The options as a Compose document in JSON, which is valid YAML.
 fn document(args: &RunArgs, name: &str) -> Value {

@@ -108,6 +108,10 @@ fn print(status: &ClusterStatus, all: bool, out: &mut Output) -> Result<(), Fail
             sites.up, sites.roaming, sites.away
         ))?;
     }
+    status
+        .operations
+        .iter()
+        .try_for_each(|one| out.line(unfinished(one)))?;
     for incident in status.incidents.iter().take(incidents) {
         out.line(format!("\n{incident}"))?;
         details(incident).try_for_each(|line| out.line(line))?;
@@ -140,6 +144,15 @@ fn print(status: &ClusterStatus, all: bool, out: &mut Output) -> Result<(), Fail
         out.line("`dunlin status --all` lists the rest")?;
     }
     Ok(())
+}
+
+fn unfinished(one: &dunlin_state::model::ListedOperation) -> String {
+    let state = if one.is_waiting {
+        "waits for"
+    } else {
+        "under way on"
+    };
+    format!("Unfinished: {}, {state} {}.", one.title, one.node_name)
 }
 
 /// The program's last lines and the next step, indented.

@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
-use dunlin_api::client::Client;
 use dunlin_api::{Replica, ReplicaQuery};
-use dunlin_state::model::{Phase, Phrase, ServiceKey};
+use dunlin_state::model::{Health, Phase, Phrase, ServiceKey};
 use tokio::time::Instant;
+
+use crate::context::Context;
 
 /// The interval of polling replicas; progress is polled more often.
 const LOOK_EVERY: Duration = Duration::from_secs(2);
@@ -39,6 +40,8 @@ pub(super) enum Next {
     Leave,
     /// The old version keeps running, and the new one starts once its requirements are available.
     Update,
+    /// The program runs on, and the services that depend on it wait for its health check.
+    Check,
 }
 
 impl Next {
@@ -50,6 +53,9 @@ impl Next {
             }
             Self::Leave => format!(
                 "its restart policy does not restart it; `dunlin logs {name}` shows all that it wrote"
+            ),
+            Self::Check => format!(
+                "the services that depend on it start once its check passes; see `dunlin logs {name}`"
             ),
             Self::Update => {
                 format!("nothing was stopped; `dunlin rollback {whole}` ends the attempts")
@@ -63,13 +69,13 @@ impl Crashes {
     pub(super) async fn look(
         &mut self,
         services: &[&ServiceKey],
-        client: &Client,
+        context: &Context,
     ) -> Vec<(ServiceKey, Crash)> {
         if self.looked.is_some_and(|at| at.elapsed() < LOOK_EVERY) {
             return Vec::new();
         }
         self.looked = Some(Instant::now());
-        let mut found = Vec::new();
+        let (client, mut found, mut awaited) = (&context.client, Vec::new(), Vec::new());
         for service in services {
             let query = ReplicaQuery {
                 service: Some((*service).clone()),
@@ -79,11 +85,37 @@ impl Crashes {
             let Ok(list) = client.replicas(&query).await else {
                 return Vec::new();
             };
-            let Some(crash) = crash(&list.replicas) else {
+            if let Some(crash) = crash(&list.replicas)
+                .or_else(|| unhealthy(&list.replicas).filter(|_| context.is_compose))
+            {
+                found.push(((*service).clone(), crash));
+                continue;
+            }
+            // A service that waits for one of the others fails with it.
+            let known = client
+                .inspect(service)
+                .await
+                .map(|detail| detail.spec.depends_on)
+                .unwrap_or_default();
+            let before = awaited.len();
+            awaited.extend(
+                known
+                    .into_iter()
+                    .filter(|needs| needs.required && services.contains(&&needs.service))
+                    .map(|needs| needs.service),
+            );
+            if awaited.len() == before {
                 self.since = None;
                 return Vec::new();
-            };
-            found.push(((*service).clone(), crash));
+            }
+        }
+        if found.is_empty()
+            || found
+                .iter()
+                .any(|(service, crash)| crash.next == Next::Check && !awaited.contains(service))
+        {
+            self.since = None;
+            return Vec::new();
         }
         if found.iter().all(|(_, crash)| crash.next == Next::Leave) {
             return found;
@@ -94,6 +126,16 @@ impl Crashes {
             false => Vec::new(),
         }
     }
+}
+
+/// Docker Compose gives up on a dependency once its health check has used up its retries.
+fn unhealthy(replicas: &[Replica]) -> Option<Crash> {
+    let is_unhealthy =
+        |replica: &Replica| !replica.ready && replica.health == Some(Health::Unhealthy);
+    (!replicas.is_empty() && replicas.iter().all(is_unhealthy)).then(|| Crash {
+        why: "it is unhealthy".to_owned(),
+        next: Next::Check,
+    })
 }
 
 /// A replica's last failure, if all unready replicas are in a crash loop or will not be restarted; or, if all are

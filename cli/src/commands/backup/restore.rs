@@ -2,10 +2,10 @@
 
 use clap::Args;
 use dunlin_api::{Exit, RestoreOrder, RestoredVolume, VolumeQuery};
-use dunlin_api::{ReplicaQuery, Volume};
+use dunlin_api::{ReplicaQuery, Volume, WithSet};
 use dunlin_state::model::{Phase, ServiceKey, VolumeId};
 
-use super::{moment, saved, set, show_set};
+use super::{each_answer, moment, saved, show_set};
 use crate::context::Context;
 use crate::context::names::is_of_file;
 use crate::failure::Failure;
@@ -53,9 +53,9 @@ pub(super) async fn run(args: &RestoreArgs, context: &mut Context) -> Result<Exi
         check_stopped(&args.volume, &volumes, context).await?;
     }
     let before = context.client.volumes(&VolumeQuery::default()).await?;
-    warn_of_steps(&volumes, &before, context)?;
     let mut all = Vec::<RestoredVolume>::new();
-    for (volume, id) in &volumes {
+    // A node of an earlier release restores only the first set of each request.
+    for (index, (volume, id)) in volumes.iter().enumerate() {
         if all.iter().any(|restored| restored.volume == *volume) {
             continue;
         }
@@ -63,7 +63,12 @@ pub(super) async fn run(args: &RestoreArgs, context: &mut Context) -> Result<Exi
             Some(name) => Some(new_volume(volume, name, context).await?.to_string()),
             None => None,
         };
+        let rest = volumes[index + 1..].iter().map(|(volume, id)| match id {
+            Some(id) => format!("{volume}={id}"),
+            None => volume.to_string(),
+        });
         let order = RestoreOrder {
+            then: rest.reduce(|all, next| format!("{all},{next}")),
             target: args.from.clone(),
             id: id.clone(),
             at,
@@ -74,19 +79,17 @@ pub(super) async fn run(args: &RestoreArgs, context: &mut Context) -> Result<Exi
             also: None,
         };
         let (_input, output) = context.client.restore(volume, &order).await?;
-        let restored: Vec<RestoredVolume> = set(output, context).await?;
-        let is_json = context.json;
-        for one in restored.iter().filter(|_| !is_json) {
-            report(one, args.path.as_deref(), context)?;
-            report_standby(one, &before, context)?;
-        }
-        // One rollback undoes the whole set; a second would go a step further.
-        if let Some(RestoredVolume { volume, .. }) =
-            restored.iter().find(|one| one.kept && !is_json)
-        {
-            context.out.note(format!("the previous data is kept for a day: `dunlin rollback {volume}` brings all of it back"))?;
-        }
-        all.extend(restored);
+        let show = |WithSet { named, others }, context: &mut Context| {
+            let restored: Vec<RestoredVolume> = [vec![named], others].concat();
+            let shown = if context.json {
+                Ok(())
+            } else {
+                report_set(&restored, args, &before, context)
+            };
+            all.extend(restored);
+            shown
+        };
+        each_answer(output, true, context, show).await?;
     }
     if is_whole && !context.json {
         warn_of_mixed_moments(&all, context).await?;
@@ -95,23 +98,20 @@ pub(super) async fn run(args: &RestoreArgs, context: &mut Context) -> Result<Exi
     Ok(Exit::Ok)
 }
 
-/// Each node restores its part in one step, and nothing finishes the other parts if this command ends early.
-fn warn_of_steps(
-    volumes: &[(VolumeId, Option<String>)],
-    known: &[Volume],
+fn report_set(
+    restored: &[RestoredVolume],
+    args: &RestoreArgs,
+    before: &[Volume],
     context: &mut Context,
 ) -> Result<(), Failure> {
-    let own = known
-        .iter()
-        .filter(|known| volumes.iter().any(|(volume, _)| *volume == known.volume));
-    let active = own
-        .flat_map(|known| &known.copies)
-        .filter(|copy| copy.counts);
-    let nodes = std::collections::BTreeSet::from_iter(active.map(|copy| copy.node));
-    if volumes.len() > 1 && nodes.len() > 1 && !context.json {
+    for one in restored {
+        report(one, args.path.as_deref(), context)?;
+        report_standby(one, before, context)?;
+    }
+    // One rollback undoes the whole set; a second would go a step further.
+    if let Some(RestoredVolume { volume, .. }) = restored.iter().find(|one| one.kept) {
         context.out.note(format!(
-            "{} nodes restore their parts in turn; if this command is interrupted, repeat it before you start the services",
-            nodes.len()
+            "the previous data is kept for a day: `dunlin rollback {volume}` brings all of it back"
         ))?;
     }
     Ok(())

@@ -4,14 +4,14 @@
 //! receives the image unless it uses the same engine, and passes it on to the nodes that need it. The tag identifies
 //! the image's content: a deploy replaces the replicas only if a file has changed.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::process::Stdio;
 
-use dunlin_api::{ImageLook, ImageQuestion, Snapshot};
-use dunlin_compose::{Build, Project, ProjectService};
+use dunlin_api::{ImageLook, ImageQuestion};
+use dunlin_compose::{Build, CONTEXT_OF_SERVICE, Project, ProjectService};
 use dunlin_deploy::Built;
 use dunlin_deploy::builds::{name_contexts, name_of, order, tagged, words};
-use dunlin_state::model::{ImageRef, NodeId, ServiceKey};
+use dunlin_state::model::{ImageRef, ServiceKey};
 use serde_json::Value;
 use tokio::io::AsyncWriteExt as _;
 use tokio::process::Command;
@@ -23,42 +23,54 @@ use crate::failure::Failure;
 /// Builds the images that no registry has, and sends them to the cluster.
 pub(super) async fn images(
     project: &Project,
-    snapshot: &Snapshot,
+    wanted: BTreeMap<String, ServiceKey>,
     context: &mut Context,
 ) -> Result<BTreeMap<ServiceKey, Built>, Failure> {
-    let mut images = BTreeMap::new();
-    for index in order(project) {
-        let service = &project.services[index];
-        let Some(mut build) = service.build.clone() else {
+    let (mut images, order) = (BTreeMap::new(), order(project));
+    // An image may be built on that of a service which is not deployed.
+    let mut needed = BTreeSet::from_iter(wanted.keys().map(String::as_str));
+    for service in order.iter().rev().map(|index| &project.services[*index]) {
+        let contexts = service
+            .build
+            .iter()
+            .flat_map(|build| build.additional_contexts.values());
+        if needed.contains(&*service.written.name) {
+            needed.extend(contexts.filter_map(|text| text.strip_prefix(CONTEXT_OF_SERVICE)));
+        }
+    }
+    for service in order.iter().map(|index| &project.services[*index]) {
+        let Some(mut build) = service
+            .build
+            .clone()
+            .filter(|_| needed.contains(&*service.written.name))
+        else {
             continue;
         };
+        let key = wanted.get(&service.written.name).cloned();
         name_contexts(&mut build, project);
         let name = name_of(project, service);
         if service.written.has_image && !builds_always(service) && is_fetched(&name).await? {
-            images.insert(service.key.clone(), Built::Fetched);
+            images.extend(key.map(|key| (key, Built::Fetched)));
             continue;
         }
         context.out.note(format!("building {name}"))?;
         run(&build, &name).await?;
+        let Some(key) = key else {
+            continue;
+        };
         let local = LocalImage::inspect(&name).await?;
         let image = tagged(&name, &local.content);
         ask(&["tag", &name, &image]).await?;
-        let known = snapshot.service(&service.key);
-        let is_known = known.is_some_and(|known| known.spec.image == image);
-        let (mut digest, mut node) = (None, None);
-        if !is_known {
-            digest = give(&image, &local, &project.namespace, context).await?;
-            if digest.is_none() {
-                node = Some(this_node(&name, snapshot, context)?);
-            }
-        }
-        let built = Built::Image {
-            image,
-            digest,
-            node,
-            arch: local.arch,
-        };
-        images.insert(service.key.clone(), built);
+        let digest = give(&image, &local, &project.namespace, context).await?;
+        images.insert(
+            key,
+            Built::Image {
+                image,
+                digest,
+                node: None,
+                arch: local.arch,
+            },
+        );
     }
     Ok(images)
 }
@@ -147,20 +159,6 @@ async fn give(
 /// Whether the file asks to build the image even if a registry has it.
 fn builds_always(service: &ProjectService) -> bool {
     service.written.pull.as_deref() == Some("build")
-}
-
-/// This machine's node, the only one that has the image.
-fn this_node(image: &str, snapshot: &Snapshot, context: &Context) -> Result<NodeId, Failure> {
-    let local = context.client.host().socket().is_some();
-    let this = snapshot.nodes.iter().find(|node| node.this && local);
-    this.map(|node| node.id).ok_or_else(|| Failure::Refused {
-        message: format!("the image {image} has to be built on a node, and this machine is not a node"),
-        hint: Some(
-            "run this on a node; or build the image, push it where the nodes can pull it, and name it \
-             with 'image:'"
-                .to_owned(),
-        ),
-    })
 }
 
 /// Tries to pull the image. Like Docker Compose, a deploy prefers a registry's image to a build.

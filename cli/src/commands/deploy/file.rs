@@ -4,7 +4,13 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use dunlin_compose::{self as compose, Choice, ComposeError, Project};
+use dunlin_api::ErrorCode;
+use dunlin_api::client::ClientError;
+use dunlin_compose::{
+    self as compose, Asked, Choice, ComposeError, Disk, DiskRecorder, Files, Project, Recording,
+};
+use dunlin_deploy::{NamedFiles, Source, Submission};
+use dunlin_kubernetes::{Given, are_manifests};
 
 use crate::context::Context;
 use crate::environment::variables;
@@ -48,7 +54,7 @@ pub struct FileOptions {
 
 impl FileArgs {
     /// Selects some services of the file, optionally with their dependencies. An empty list selects all.
-    pub(super) fn only(&self, names: &[String], with_needed: bool) -> Self {
+    pub(in crate::commands) fn only(&self, names: &[String], with_needed: bool) -> Self {
         let choice = Choice {
             names: names.to_vec(),
             with_needed,
@@ -75,63 +81,172 @@ pub(in crate::commands) fn look(
 /// Like [`look`], with sidecars as entries of their own.
 pub(super) fn look_as_written(args: &FileArgs, context: &mut Context) -> Result<Project, Failure> {
     let namespace = context.namespace.clone();
-    let mut project = load(args, (namespace.as_deref(), true), context)?;
+    let mut project = load(args, (namespace.as_deref(), Purpose::Look), context)?;
     if let Some(choice) = &args.choice {
         dunlin_deploy::choose(&mut project, choice)?;
     }
     Ok(project)
 }
 
-/// Reads the files, or prints all their errors. Unqualified names belong to `namespace`, or else to the project's
-/// namespace.
-pub(super) fn read(
-    args: &FileArgs,
-    namespace: Option<&str>,
+/// Like [`look`], for a command that needs only the names of the project and its services.
+pub(in crate::commands) fn look_at_names(
+    options: &FileOptions,
     context: &mut Context,
 ) -> Result<Project, Failure> {
-    load(args, (namespace, false), context)
+    let (args, namespace) = (
+        FileArgs {
+            options: options.clone(),
+            ..FileArgs::default()
+        },
+        context.namespace.clone(),
+    );
+    load(&args, (namespace.as_deref(), Purpose::Names), context)
 }
 
-fn load(
+/// Reads all services of the files, also those that are not selected, into this namespace.
+pub(super) fn read_all(
     args: &FileArgs,
-    (namespace, is_look): (Option<&str>, bool),
+    namespace: &str,
     context: &mut Context,
 ) -> Result<Project, Failure> {
-    let mut variables = variables();
-    let options = &args.options;
-    let env_files = env_files(&options.env_file, &variables);
-    if !options.profile.is_empty() {
-        let active = options.profile.join(",");
-        variables.insert("COMPOSE_PROFILES".to_owned(), active);
-    }
-    let named: Vec<PathBuf> = args.path.iter().chain(&options.file).cloned().collect();
-    let files = match named.is_empty() {
-        true => compose::find_files(Path::new("."), &env_files, &variables),
-        false => named,
+    load(args, (Some(namespace), Purpose::Deploy(&Disk)), context)
+}
+
+/// Reads the files for a deploy, or prints all their errors. Returns the project too, unless they are manifests.
+pub(super) fn record(
+    args: &FileArgs,
+    context: &mut Context,
+) -> Result<(NamedFiles, Recording, Option<Project>), Failure> {
+    let (mut named, disk) = (
+        find(args, context.namespace.as_deref())?,
+        DiskRecorder::default(),
+    );
+    let is_manifests = are_manifests(&disk, &named.paths);
+    // Manifests may refer to stored objects, so only the daemon can tell all their faults.
+    let project = match is_manifests
+        && Given::read(&disk, &named.paths, &asked(&named), &named.skip).is_some()
+    {
+        true => None,
+        false => Some(load(
+            args,
+            (named.namespace.as_deref(), Purpose::Deploy(&disk)),
+            context,
+        )?),
     };
-    let Some(first) = files.first() else {
+    for path in named.paths.iter_mut().chain(&mut named.env_files) {
+        *path = Recording::spelled(path).into();
+    }
+    Ok((named, disk.finish(), project.filter(|_| !is_manifests)))
+}
+
+/// The objects of the submitted manifests.
+pub(super) fn given(sent: &Submission) -> Option<Given> {
+    match &sent.source {
+        Source::Files(named) => Given::read(&sent.disk, &named.paths, &asked(named), &named.skip),
+        Source::Arguments { .. } | Source::Without { .. } => None,
+    }
+}
+
+/// The variables of the shell, and those of the project's `.env` if there is a project.
+pub(in crate::commands) fn project_variables(options: &FileOptions) -> BTreeMap<String, String> {
+    let named = find(
+        &FileArgs {
+            options: options.clone(),
+            ..FileArgs::default()
+        },
+        None,
+    )
+    .unwrap_or_default();
+    let first = named
+        .paths
+        .first()
+        .and_then(|path| Disk.absolute(path).ok());
+    compose::all_variables(
+        &Disk,
+        first.as_deref().and_then(Path::parent),
+        &named.env_files,
+        &variables(),
+    )
+    .unwrap_or_else(|_| variables())
+}
+
+impl FileArgs {
+    /// Whether there is a file to read.
+    pub(in crate::commands) fn exist(&self) -> bool {
+        find(self, None).is_ok()
+    }
+
+    /// The shell's variables, with the profiles of the command line.
+    pub(super) fn variables(&self) -> BTreeMap<String, String> {
+        let (mut variables, profiles) = (variables(), self.options.profile.join(","));
+        variables.extend((!profiles.is_empty()).then(|| ("COMPOSE_PROFILES".to_owned(), profiles)));
+        variables
+    }
+}
+
+#[derive(Clone, Copy)]
+enum Purpose<'a> {
+    Deploy(&'a dyn Files),
+    Look,
+    Names,
+}
+
+fn find(args: &FileArgs, namespace: Option<&str>) -> Result<NamedFiles, Failure> {
+    let (variables, options) = (args.variables(), &args.options);
+    let env_files = env_files(&options.env_file, &variables);
+    let mut paths = Vec::from_iter(args.path.iter().chain(&options.file).cloned());
+    if paths.is_empty() {
+        paths = compose::find_files(Path::new("."), &env_files, &variables);
+    }
+    if paths.is_empty() {
         return Err(Failure::Usage {
             message: "there is no Compose file here".to_owned(),
             hint: Some("name one with `-f FILE`".to_owned()),
         });
-    };
-    let asked = compose::Asked {
-        project: options.project_name.as_deref(),
-        namespace,
-        env_files: &env_files,
+    }
+    Ok(NamedFiles {
+        paths,
+        env_files,
+        project: options.project_name.clone(),
+        namespace: namespace.map(str::to_owned),
+        skip: options.skip.clone(),
+    })
+}
+
+fn asked(named: &NamedFiles) -> Asked<'_> {
+    Asked {
+        project: named.project.as_deref(),
+        namespace: named.namespace.as_deref(),
+        env_files: &named.env_files,
+        ..Asked::default()
+    }
+}
+
+/// Unqualified names belong to `namespace`, or else to the project's namespace.
+fn load(
+    args: &FileArgs,
+    (namespace, purpose): (Option<&str>, Purpose<'_>),
+    context: &mut Context,
+) -> Result<Project, Failure> {
+    let (named, variables) = (find(args, namespace)?, args.variables());
+    let asked = Asked {
         choice: args.choice.as_ref(),
-        is_look,
+        is_look: !matches!(purpose, Purpose::Deploy(_)),
+        ..asked(&named)
     };
-    let project = match dunlin_kubernetes::are_manifests(&compose::Disk, &files) {
-        true => dunlin_kubernetes::load(&compose::Disk, &files, &asked, &options.skip),
-        false if !options.skip.is_empty() => {
+    let (paths, skip) = (&named.paths, &named.skip);
+    let project = match purpose {
+        _ if are_manifests(&Disk, paths) => dunlin_kubernetes::load(&Disk, paths, &asked, skip),
+        _ if !skip.is_empty() => {
             return Err(Failure::usage(
                 "--skip is for Kubernetes' manifests; --only chooses services of a Compose file",
             ));
         }
-        false => compose::load(&files, &asked, &variables),
+        Purpose::Deploy(files) => compose::load_from(files, paths, &asked, &variables),
+        Purpose::Look => compose::load(paths, &asked, &variables),
+        Purpose::Names => compose::load_for_names(paths, &asked, &variables),
     };
-    project.map_err(|faults| refuse(first, &faults, context))
+    project.map_err(|faults| refuse(&paths[0], &faults, context))
 }
 
 /// The namespace of the project in the current folder, if there is one and its files can be read.
@@ -140,10 +255,10 @@ pub(crate) fn namespace_here() -> Option<String> {
     let env_files = env_files(&[], &variables);
     let files = compose::find_files(Path::new("."), &env_files, &variables);
     files.first()?;
-    let asked = compose::Asked {
+    let asked = Asked {
         env_files: &env_files,
         is_look: true,
-        ..compose::Asked::default()
+        ..Asked::default()
     };
     let project = compose::load(&files, &asked, &variables).ok()?;
     Some(project.namespace)
@@ -163,16 +278,32 @@ fn env_files(given: &[PathBuf], variables: &BTreeMap<String, String>) -> Vec<Pat
 }
 
 pub(super) fn refuse(path: &Path, faults: &[ComposeError], context: &mut Context) -> Failure {
-    let each: Vec<String> = faults.iter().map(ToString::to_string).collect();
-    if context.json {
-        return Failure::usage(each.join("\n"));
-    }
-    for fault in each {
-        if let Err(error) = context.out.note(fault + "\n") {
-            return error.into();
+    let each = Vec::from_iter(faults.iter().map(ToString::to_string));
+    refuse_with(path, each.join("\n\n"), each.len(), context)
+}
+
+/// What the daemon finds wrong with the files is a usage error, like what this machine finds.
+pub(super) fn refused(error: ClientError, source: &Source, context: &mut Context) -> Failure {
+    match (error, source) {
+        (ClientError::Answered(body), Source::Files(named)) if !body.faults.is_empty() => {
+            refuse_with(&named.paths[0], body.message, body.faults.len(), context)
         }
+        (ClientError::Answered(body), _) if body.code == ErrorCode::BadRequest => Failure::Usage {
+            message: body.message,
+            hint: body.hint,
+        },
+        (other, _) => other.into(),
     }
-    let count = match faults.len() {
+}
+
+fn refuse_with(path: &Path, faults: String, count: usize, context: &mut Context) -> Failure {
+    if context.json {
+        return Failure::usage(faults);
+    }
+    if let Err(error) = context.out.note(faults + "\n") {
+        return error.into();
+    }
+    let count = match count {
         1 => "a fault".to_owned(),
         more => format!("{more} faults"),
     };

@@ -1,28 +1,18 @@
 //! Collects the facts of a deploy that only this machine knows: the files of its bind mounts.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 use std::path::Path;
 
-use dunlin_compose::{Disk, Files as _, Project, RegularFile};
-use dunlin_deploy::{Facts, OnDisk};
+use dunlin_compose::{Disk, Files as _, RegularFile};
+use dunlin_deploy::OnDisk;
 use dunlin_state::model::{MAX_LARGE_ITEM_BYTES, is_system_path};
 
-use crate::context::Context;
-use crate::environment::compose_home;
-
-pub(super) fn facts(project: &Project, context: &Context) -> Facts {
-    let mounts = project.services.iter().flat_map(|s| &s.spec.volumes);
-    let binds = mounts.filter(|mount| mount.is_bind());
-    Facts {
-        // A Unix socket means that the daemon runs on this host.
-        is_node: context.client.host().socket().is_some(),
-        home: compose_home(),
-        can_seed: true,
-        paths: binds
-            .map(|mount| (mount.source.clone(), on_disk(Path::new(&mount.source))))
-            .collect(),
-        ..Facts::default()
-    }
+pub(super) fn look_at(paths: impl IntoIterator<Item = String>) -> BTreeMap<String, OnDisk> {
+    let distinct = BTreeSet::from_iter(paths).into_iter();
+    distinct
+        .map(|path| (path.clone(), on_disk(Path::new(&path))))
+        .collect()
 }
 
 fn on_disk(path: &Path) -> OnDisk {

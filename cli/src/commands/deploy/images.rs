@@ -39,18 +39,6 @@ impl PullArgs {
     }
 }
 
-/// Pairs each question with its answer. A daemon of an earlier release gives no answers.
-pub(super) async fn answers(
-    namespace: &str,
-    questions: Vec<ImageQuestion>,
-    context: &Context,
-) -> Result<Vec<(ImageQuestion, Option<ImageContent>)>, Failure> {
-    let found = ask(namespace, questions.clone(), context).await?;
-    let mut found = found.into_iter();
-    let pairs = questions.into_iter().map(|one| (one, found.next()));
-    Ok(pairs.collect())
-}
-
 /// Asks the node for digests. An error or a timeout does not stop the deploy.
 pub(in crate::commands) async fn ask(
     namespace: &str,
@@ -75,6 +63,3 @@ pub(in crate::commands) async fn ask(
     }
     Ok(answers)
 }
-
-#[cfg(test)]
-mod tests;

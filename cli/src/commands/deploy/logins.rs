@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dunlin_api::{ItemSummary, Snapshot};
+use dunlin_api::ItemSummary;
 use dunlin_deploy::PROJECT_LABEL;
 use dunlin_state::model::{ItemKind, RegistryLogin};
 
@@ -15,12 +15,16 @@ use crate::context::Context;
 use crate::failure::Failure;
 use crate::registries::DockerLogins;
 
+/// Whether [`bring`] may have something to store or to say.
+pub(super) fn are_any() -> bool {
+    !DockerLogins::read().is_ok_and(|logins| logins.are_none())
+}
+
 /// Stores the logins for registries in the project's namespace, labelled with `owner`. A login that cannot be read or
 /// stored does not stop the deploy.
 pub(super) async fn bring(
     registries: &BTreeSet<String>,
     (namespace, owner): (&str, &str),
-    snapshot: &Snapshot,
     context: &mut Context,
 ) -> Result<(), Failure> {
     let logins = match DockerLogins::read() {
@@ -31,7 +35,10 @@ pub(super) async fn bring(
             return Ok(());
         }
     };
-    let known = &snapshot.secrets;
+    let known = context
+        .client
+        .items(ItemKind::Secret, &Default::default())
+        .await?;
     let mut brought = Vec::new();
     for registry in registries {
         if known.iter().any(|item| is_given(item, registry, namespace)) {

@@ -18,9 +18,9 @@ mod tests;
 use std::io::IsTerminal as _;
 
 use clap::Args;
-use dunlin_api::{ProjectSummary, Snapshot, VolumeTarget};
+use dunlin_api::{ProjectSummary, VolumeTarget};
 use dunlin_compose::Project;
-use dunlin_state::model::{ProjectKey, Risk, RiskKind, ServiceKey, VolumeId};
+use dunlin_state::model::{ProjectKey, ServiceKey, VolumeId};
 
 use crate::context::Context;
 use crate::failure::Failure;
@@ -59,12 +59,10 @@ struct Holding {
 /// Finds the project's Docker Compose containers and volumes, and asks the user what to do with them. Changes nothing.
 pub(super) async fn offer(
     project: &Project,
-    (args, snapshot): (&TakeoverArgs, &Snapshot),
+    args: &TakeoverArgs,
     context: &mut Context,
 ) -> Result<Takeover, Failure> {
-    if args.fresh || project.origin.is_manifests {
-        return Ok(Takeover::default());
-    }
+    let snapshot = &context.client.snapshot(&Default::default()).await?;
     let mut services = project.services.iter();
     let exists = services.any(|own| snapshot.service(&own.key).is_some());
     let mut found = match exists {
@@ -172,24 +170,6 @@ pub(in crate::commands) async fn check_none_runs(
                 .to_owned(),
         ),
     })
-}
-
-/// The risks that `--fresh` accepts: an empty volume may replace a folder, but not another volume.
-pub(super) async fn leaving_folders(
-    project: &Project,
-    context: &Context,
-) -> Result<String, Failure> {
-    let snapshot = context.client.snapshot(&Default::default()).await?;
-    let known = project
-        .services
-        .iter()
-        .filter_map(|own| snapshot.service(&own.key));
-    let folders = known
-        .flat_map(|known| &known.spec.volumes)
-        .filter(|mount| mount.is_bind());
-    let names = folders
-        .map(|mount| Risk::warning(RiskKind::OtherData, &mount.source, String::new()).name());
-    Ok(names.flat_map(|name| [",".to_owned(), name]).collect())
 }
 
 /// Asks the user; without a terminal the answer is no.

@@ -4,11 +4,12 @@ use std::collections::BTreeSet;
 use std::io::{IsTerminal as _, stdin, stdout};
 
 use clap::{Args, Subcommand};
-use dunlin_api::Exit;
+use dunlin_api::{Exit, KnownService};
 use dunlin_compose::Project;
 use dunlin_state::model::ImageRef;
 
-use super::{Words, enter, enter_existing, names, run_as, words};
+use super::selection::{self, With};
+use super::{Words, enter, enter_existing, run_as, words};
 use crate::commands::cp::CpArgs;
 use crate::commands::deploy::{self, FileArgs, FileOptions};
 use crate::commands::sharing::ShareArgs;
@@ -89,7 +90,7 @@ pub struct UpArgs {
     /// Leave out the dependencies of the named services
     #[arg(long, requires = "services")]
     pub no_deps: bool,
-    /// Also restart services that have not changed
+    /// Also replace the containers of services that have not changed, and run their `pre_start` again
     #[arg(long)]
     pub force_recreate: bool,
     /// Confirmation of shared volumes.
@@ -165,8 +166,8 @@ pub struct ExecArgs {
     /// Give the command no terminal
     #[arg(short = 'T', long = "no-tty")]
     pub no_tty: bool,
-    /// Set a variable for the command
-    #[arg(short, long, value_name = "KEY=VALUE")]
+    /// Set a variable for the command; without a value, it is taken from the current environment
+    #[arg(short, long, value_name = "KEY[=VALUE]")]
     pub env: Vec<String>,
     /// Run as this user
     #[arg(short, long)]
@@ -198,8 +199,8 @@ pub struct RmArgs {
     /// Has no effect: services are stopped before they are removed
     #[arg(short, long)]
     pub stop: bool,
-    /// The services
-    #[arg(value_name = "SERVICE", required = true)]
+    /// The services; by default all of the project, which needs --stop
+    #[arg(value_name = "SERVICE", required_unless_present = "stop")]
     pub services: Vec<String>,
 }
 
@@ -222,8 +223,9 @@ pub struct ConfigArgs {
 
 pub async fn run(args: &ComposeArgs, context: &mut Context) -> Result<Exit, Failure> {
     let file = of_file(&args.file);
+    context.is_compose = true;
     match &args.command {
-        ComposeCommand::Up(up) => bring_up(up, args, file, context).await,
+        ComposeCommand::Up(up) => super::up::run(up, &args.file, context).await,
         ComposeCommand::Down(down) => {
             let volumes = if down.volumes { "--volumes" } else { "" };
             // Docker never asks for confirmation and scripts rely on that, so only a user at a terminal is asked.
@@ -248,24 +250,20 @@ pub async fn run(args: &ComposeArgs, context: &mut Context) -> Result<Exit, Fail
         ComposeCommand::Ls => run_as(vec![words(["stack", "ls"], &[])], context).await,
         ComposeCommand::Version => run_as(vec![words(["version"], &[])], context).await,
         other => {
-            let name = project(args, context)?;
+            let name = project(&args.file, context)?;
             let all = enter(&name, context).await?;
             if all.is_empty() && !matches!(other, ComposeCommand::Ps(_)) {
                 enter_existing(&name, context).await?;
             }
-            // `restart` applies to long-running services only: a finished job stays finished.
-            let with_jobs = !matches!(other, ComposeCommand::Restart(_));
-            run_as(vec![inside(other, names(&all, with_jobs))], context).await
+            let all = selection::deployed(context).await?;
+            run_as(vec![inside(other, &all)], context).await
         }
     }
 }
 
 /// Translates a `docker compose` command to a Dunlin command.
-fn inside(command: &ComposeCommand, all: Vec<String>) -> Words {
-    let chosen = |some: &[String]| match some {
-        [] => all.clone(),
-        some => some.to_vec(),
-    };
+fn inside(command: &ComposeCommand, all: &[KnownService]) -> Words {
+    let chosen = |some: &[String]| selection::names(all, some, With::Nothing, true);
     match command {
         ComposeCommand::Ps(ps) => {
             let service = ps.service.iter().cloned().collect::<Vec<_>>();
@@ -295,9 +293,19 @@ fn inside(command: &ComposeCommand, all: Vec<String>) -> Words {
         ComposeCommand::Exec(exec) => exec.words(stdin().is_terminal() && stdout().is_terminal()),
         ComposeCommand::Cp(cp) => words(["cp"], &[cp.source.clone(), cp.target.clone()]),
         ComposeCommand::Stop(some) => words(["stop"], &chosen(&some.services)),
-        ComposeCommand::Start(some) => words(["start"], &chosen(&some.services)),
-        ComposeCommand::Restart(some) => words(["restart", "--no-pull"], &chosen(&some.services)),
-        ComposeCommand::Rm(rm) => words(["rm"], &rm.services),
+        ComposeCommand::Start(some) => words(
+            ["start"],
+            &selection::names(all, &some.services, With::Dependencies, true),
+        ),
+        // A finished job stays finished.
+        ComposeCommand::Restart(some) => words(
+            ["restart", "--no-pull"],
+            &selection::names(all, &some.services, With::Nothing, false),
+        ),
+        ComposeCommand::Rm(rm) => words(
+            ["rm"],
+            &selection::names(all, &rm.services, With::Steps, true),
+        ),
         ComposeCommand::Images => words(["images"], &[]),
         ComposeCommand::Port(port) => port.words(),
         ComposeCommand::Stats => words(["stats"], &[]),
@@ -337,7 +345,7 @@ impl ConfigArgs {
 }
 
 impl UpArgs {
-    fn deploy(&self, file: &[String]) -> Words {
+    pub(super) fn deploy(&self, file: &[String]) -> Words {
         let orphans = if self.remove_orphans {
             "--remove-orphans"
         } else {
@@ -373,51 +381,18 @@ impl ExecArgs {
             ""
         };
         let mut line = words(["exec", "--interactive", tty], &[]);
-        line.extend(self.env.iter().map(|pair| format!("--env={pair}")));
+        let given = super::once::variables(&self.env, &crate::environment::variables());
+        line.extend(
+            given
+                .iter()
+                .map(|(name, value)| format!("--env={name}={value}")),
+        );
         line.extend(self.user.iter().map(|user| format!("--user={user}")));
         line.extend(self.workdir.iter().map(|dir| format!("--workdir={dir}")));
         line.push(self.service.clone());
         line.extend(self.command.iter().cloned());
         line
     }
-}
-
-async fn bring_up(
-    up: &UpArgs,
-    args: &ComposeArgs,
-    file: Words,
-    context: &mut Context,
-) -> Result<Exit, Failure> {
-    let exit = run_as(vec![up.deploy(&file)], context).await?;
-    if exit != Exit::Ok {
-        return Ok(exit);
-    }
-    let all = enter(&project(args, context)?, context).await?;
-    let chosen = |with_jobs| match up.services.is_empty() {
-        true => names(&all, with_jobs),
-        false => up.services.clone(),
-    };
-    let mut rest = Vec::new();
-    if !up.scale.is_empty() {
-        let mut line = words(["scale"], &up.scale);
-        line.extend(up.share.words());
-        rest.push(line);
-    }
-    if up.force_recreate {
-        rest.push(words(["restart", "--no-pull"], &chosen(false)));
-    }
-    let exit = run_as(rest, context).await?;
-    if exit != Exit::Ok || up.detach || context.json {
-        return Ok(exit);
-    }
-    context.out.note(
-        "Ctrl-C ends the logs and not the services; `dunlin compose down` removes them. With -d no logs are shown.",
-    )?;
-    run_as(
-        vec![words(["logs", "--follow", "--tail=10"], &chosen(true))],
-        context,
-    )
-    .await
 }
 
 pub(super) fn of_file(options: &FileOptions) -> Words {
@@ -434,11 +409,11 @@ pub(super) fn of_file(options: &FileOptions) -> Words {
 }
 
 /// The project's name: from the command line, else from the file or its folder.
-fn project(args: &ComposeArgs, context: &mut Context) -> Result<String, Failure> {
-    if let Some(name) = &args.file.project_name {
-        return Ok(name.clone());
+pub(super) fn project(file: &FileOptions, context: &mut Context) -> Result<String, Failure> {
+    match &file.project_name {
+        Some(name) => Ok(name.clone()),
+        None => Ok(deploy::look_at_names(file, context)?.name),
     }
-    Ok(read(args, context)?.name)
 }
 
 fn read(args: &ComposeArgs, context: &mut Context) -> Result<Project, Failure> {
@@ -452,17 +427,27 @@ fn read(args: &ComposeArgs, context: &mut Context) -> Result<Project, Failure> {
 #[cfg(test)]
 mod tests {
     use clap::Parser as _;
+    use serde_json::json;
 
     use super::*;
     use crate::args::{Cli, Command};
 
-    /// The translation of a command line, for a project with the services `web` and `db`.
+    /// The translation of a command line, for a project in which `web` needs `db`, with a one-off run.
     fn stands_for(line: &str) -> String {
         let cli = Cli::try_parse_from(line.split(' ')).unwrap_or_else(|e| panic!("{line}: {e}"));
         let Command::Compose(args) = cli.command else {
             panic!("{line}")
         };
-        let all = vec!["web".to_owned(), "db".to_owned()];
+        let known = |name: &str, needs: &[&str]| {
+            let needs = Vec::from_iter(needs.iter().map(|name| json!({"service": format!("shop/{name}"), "condition": "service_started", "required": true})));
+            let known = json!({"service": format!("shop/{name}"), "spec": {"depends_on": needs}, "revision": "r", "running": true, "nodes": []});
+            serde_json::from_value::<KnownService>(known).unwrap()
+        };
+        let all = &[
+            known("web", &["db"]),
+            known("db", &[]),
+            known("web-run-00abcd", &[]),
+        ];
         let file = of_file(&args.file);
         let line = match &args.command {
             ComposeCommand::Up(up) => up.deploy(&file),
@@ -497,6 +482,10 @@ mod tests {
             ("dunlin compose logs", "logs web db"),
             ("dunlin compose stop", "stop web db"),
             ("dunlin compose restart web", "restart --no-pull web"),
+            ("dunlin compose stop web", "stop web"),
+            ("dunlin compose start web", "start web db"),
+            ("dunlin compose start db", "start db"),
+            ("dunlin compose rm -fs", "rm web db"),
             ("dunlin compose rm -fs web", "rm web"),
             (
                 "dunlin compose exec -T db psql -U me",

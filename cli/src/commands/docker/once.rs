@@ -1,20 +1,20 @@
 //! `dunlin compose run`
 
+mod begin;
+
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use clap::Args;
-use dunlin_api::{Exit, JobQuery, JobRun, LogQuery, LogRecord, ReplicaQuery};
-use dunlin_deploy::Once;
+use dunlin_api::{Exit, JobQuery, JobRun, LogQuery, LogRecord, OneOff, ReplicaQuery};
 use dunlin_state::desired::Outcome;
 use dunlin_state::model::{RunId, ServiceKey};
 
-use super::compose::of_file;
-use super::{run_as, words};
-use crate::commands::deploy::{FileArgs, FileOptions, once};
+use crate::commands::deploy::{self, FileOptions};
 use crate::commands::end;
 use crate::context::Context;
 use crate::failure::Failure;
-use crate::words::pair;
+use crate::progress::WaitArgs;
 
 /// The interval of polling for the command's end; a user would not notice a shorter one.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
@@ -33,15 +33,15 @@ pub struct RunArgs {
     /// Has no effect: the command gets no terminal
     #[arg(short = 'T', long = "no-tty", visible_alias = "no-TTY")]
     pub no_tty: bool,
-    /// Has no effect: images of `build:` are always built
+    /// Take the service from the Compose file and build its image, even if it is deployed
     #[arg(long)]
     pub build: bool,
-    /// Do not deploy the service's dependencies first
+    /// Do not start the service's dependencies first
     #[arg(long)]
     pub no_deps: bool,
-    /// Set a variable for the command
-    #[arg(short, long, value_name = "KEY=VALUE", value_parser = pair)]
-    pub env: Vec<(String, String)>,
+    /// Set a variable for the command; without a value, it is taken from the current environment or the project's .env
+    #[arg(short, long, value_name = "KEY[=VALUE]")]
+    pub env: Vec<String>,
     /// Replace the image's entry point
     #[arg(long, value_name = "PROGRAM")]
     pub entrypoint: Option<String>,
@@ -67,32 +67,19 @@ pub async fn run(
     options: &FileOptions,
     context: &mut Context,
 ) -> Result<Exit, Failure> {
-    let file = FileArgs {
-        options: options.clone(),
-        ..FileArgs::default()
-    };
-    if !args.no_deps {
-        let needed = once::needed(&file, &args.service, context)?;
-        if !needed.is_empty() {
-            let mut line = words(["deploy"], &of_file(options));
-            line.extend(needed.iter().map(|name| format!("--only={name}")));
-            let exit = run_as(vec![line], context).await?;
-            if exit != Exit::Ok {
-                return Ok(exit);
-            }
-        }
-    }
     let entrypoint = args.entrypoint.as_ref();
-    let once = Once {
+    let once = OneOff {
         command: args.command.clone(),
         entrypoint: entrypoint.map(|text| text.split_whitespace().map(str::to_owned).collect()),
-        environment: args.env.clone(),
+        environment: variables(&args.env, &deploy::project_variables(options)),
         user: args.user.clone(),
         working_dir: args.workdir.clone(),
         with_ports: args.service_ports,
-        ..Once::default()
     };
-    let job = once::begin(&args.service, once, &file, context).await?;
+    let job = match Box::pin(begin::run(args, once, options, context)).await? {
+        Ok(job) => job,
+        Err(exit) => return Ok(exit),
+    };
     if args.detach {
         context.out.line(job.to_string())?;
         return Ok(Exit::Ok);
@@ -108,11 +95,33 @@ pub async fn run(
     ended.unwrap_or(Ok(Exit::Interrupted))
 }
 
+/// Reads `KEY=VALUE`, or `KEY` for its value among `known`. A key without any value is left out.
+pub(super) fn variables(
+    given: &[String],
+    known: &BTreeMap<String, String>,
+) -> BTreeMap<String, String> {
+    let read = |text: &String| match text.split_once('=') {
+        Some((name, value)) => Some((name.to_owned(), value.to_owned())),
+        None => Some((text.clone(), known.get(text)?.clone())),
+    };
+    given.iter().filter_map(read).collect()
+}
+
 /// Prints the command's output until it has ended.
 async fn attend(job: &ServiceKey, context: &mut Context) -> Result<Exit, Failure> {
+    let began = tokio::time::Instant::now();
     let begun = loop {
         match newest(job, context).await? {
             Some(run) if run.active > 0 || run.outcome.is_some() => break run,
+            waiting if began.elapsed() > WaitArgs::default().timeout => {
+                let why = waiting
+                    .and_then(|run| run.reason)
+                    .unwrap_or_else(|| "no node takes it".to_owned());
+                context
+                    .out
+                    .note(format!("the command has not started: {why}"))?;
+                return Ok(Exit::TimedOut);
+            }
             Some(_) | None => tokio::time::sleep(LOOK_EVERY).await,
         }
     };

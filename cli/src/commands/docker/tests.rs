@@ -16,6 +16,13 @@ fn shop() -> FakeDaemon {
         let path = asked.line.split(['?', ' ']).nth(1).unwrap_or_default();
         match path {
             "/v1/services" => Answer::raw(200, SERVICES.to_owned()),
+            "/v1/snapshot" => {
+                let mut snapshot = serde_json::json!(dunlin_api::Snapshot::default());
+                let spec = dunlin_state::model::ServiceSpec::default();
+                let known = |key| serde_json::json!({"service": key, "spec": spec, "revision": "a", "running": true});
+                snapshot["services"] = ["shop/web", "shop/db"].map(known).to_vec().into();
+                Answer::json(&snapshot)
+            }
             _ if asked.line.starts_with("GET /v1/services/") => {
                 Answer::error(&ErrorBody::new(ErrorCode::NoSuchService, "no such service"))
             }

@@ -2,6 +2,9 @@
 
 use std::sync::atomic::{AtomicU32, Ordering};
 
+use dunlin_api::fake::Asked;
+use dunlin_deploy::{Source, Submission};
+
 use super::*;
 
 fn progress(name: &str, ready: u32, wanted: u32) -> ServiceProgress {
@@ -26,25 +29,63 @@ fn progress(name: &str, ready: u32, wanted: u32) -> ServiceProgress {
     }
 }
 
+/// The services of a submission, as its source has them.
+fn submitted(request: &Asked) -> Vec<DeployService> {
+    let sent: Submission = serde_json::from_str(&request.body).unwrap();
+    let project = match &sent.source {
+        Source::Files(named) => dunlin_compose::load_from(
+            &sent.disk,
+            &named.paths,
+            &Default::default(),
+            &sent.variables,
+        ),
+        Source::Arguments {
+            document,
+            directory,
+            namespace,
+        } => Submission::read_arguments(document, (directory, namespace), &sent.variables),
+        Source::Without { .. } => panic!("no test deletes objects"),
+    };
+    dunlin_deploy::services_of(&project.unwrap())
+}
+
+fn written(daemon: &FakeDaemon) -> Asked {
+    daemon
+        .asked()
+        .into_iter()
+        .rfind(|asked| asked.line.contains("step=write"))
+        .unwrap()
+}
+
+fn accept(request: &Asked) -> Answer {
+    let services = submitted(request);
+    let deployed = Vec::from_iter(
+        services
+            .iter()
+            .map(|one| serde_json::json!({"service": one.service, "revision": "r1"})),
+    );
+    let project = serde_json::json!({"project": "shop", "namespace": services[0].service.namespace(), "changed": true, "services": deployed, "items": []});
+    Answer::json(&match request.line.contains("step=write") {
+        true => serde_json::json!({"written": project}),
+        false => {
+            serde_json::json!({"decided": {"project": project, "request": {"services": services}, "hooks": [], "folders": [], "seeds": [], "images": []}})
+        }
+    })
+}
+
 /// A daemon that accepts every change; its services gain one replica with each poll.
 fn growing(wanted: u32) -> FakeDaemon {
     let asked = AtomicU32::new(0);
     FakeDaemon::start(move |request| {
         let changed = ChangeResponse { changed: true };
-        if looks_up(&request.line) {
+        if looks_up(&request.line) && !request.line.contains("/snapshot") {
             return unknown();
         }
-        if request.line.starts_with("POST /v1/deploy") {
-            let deploy: DeployRequest = serde_json::from_str(&request.body).unwrap();
-            let services = deploy.services.into_iter().map(|s| DeployedService {
-                service: s.service,
-                revision: "r1".into(),
-            });
-            return Answer::json(&DeployResponse {
-                notes: Vec::new(),
-                changed: true,
-                services: services.collect(),
-            });
+        if request.line.starts_with("POST /v1/submissions") {
+            return accept(request);
+        }
+        if request.line.starts_with("GET /v1/snapshot") {
+            return Answer::json(&Snapshot::default());
         }
         if request.line.starts_with("GET /v1/convergence") {
             let ready = asked.fetch_add(1, Ordering::Relaxed).min(wanted);
@@ -87,11 +128,17 @@ async fn deploy_sends_the_file_and_waits() {
         ran.out
     );
     assert_eq!(ran.err, "web: 0/2 ready\nweb: 1/2 ready\nweb: 2/2 ready\n");
-    let asked = asked(&daemon);
-    let deploy: DeployRequest = serde_json::from_str(&asked[0].body).unwrap();
-    assert_eq!(deploy.services[0].spec.image, "nginx");
-    assert_eq!(deploy.services[0].replicas, Some(2));
-    assert_eq!(asked[1].line, "GET /v1/convergence?service=shop%2Fweb");
+    let sent = submitted(&written(&daemon)).remove(0);
+    assert_eq!(
+        (sent.spec.image.as_str(), sent.replicas),
+        ("nginx", Some(2))
+    );
+    assert!(
+        daemon
+            .asked()
+            .iter()
+            .any(|asked| asked.line == "GET /v1/convergence?service=shop%2Fweb")
+    );
 }
 
 #[tokio::test]
@@ -100,10 +147,7 @@ async fn deploy_can_be_left_alone_or_tried_dry() {
     let daemon = growing(1);
     let ran = dunlin(&daemon, &["deploy", &path, "--detach"]).await;
     assert_eq!((ran.exit, ran.out.as_str()), (Exit::Ok, "web\n"));
-    let lines: Vec<String> = asked(&daemon).into_iter().map(|a| a.line).collect();
-    // The cluster also keeps the file.
-    let expected = ["POST /v1/deploy", "PUT /v1/secrets/shop/compose.shop"];
-    assert_eq!(lines, expected);
+    assert_eq!(daemon.asked().pop(), Some(written(&daemon)));
 
     let daemon = growing(1);
     let ran = dunlin(&daemon, &["deploy", &path, "--dry-run", "-n", "shop"]).await;
@@ -162,11 +206,6 @@ async fn run_means_what_a_compose_file_means() {
     ];
     let ran = dunlin(&daemon, &words).await;
     assert_eq!(ran.exit, Exit::Ok, "{}", ran.err);
-    let asked = daemon.asked();
-    let mut asked = asked.iter();
-    let request = asked.find(|a| a.line.starts_with("POST /v1/deploy"));
-    let request = request.unwrap();
-    let deploy: DeployRequest = serde_json::from_str(&request.body).unwrap();
     let DeployService {
         canary: _,
         stopped: _,
@@ -174,7 +213,7 @@ async fn run_means_what_a_compose_file_means() {
         service,
         spec,
         replicas,
-    } = &deploy.services[0];
+    } = &submitted(&written(&daemon))[0];
     assert_eq!(service.to_string(), "default/web");
     assert_eq!(*replicas, Some(2));
     assert_eq!(spec.image, "ghcr.io/x/Web:1.2");
@@ -208,9 +247,7 @@ async fn run_of_a_host_process() {
         "{}",
         ran.err
     );
-    let asked = asked(&daemon);
-    let deploy: DeployRequest = serde_json::from_str(&asked[0].body).unwrap();
-    let spec = &deploy.services[0].spec;
+    let spec = &submitted(&written(&daemon))[0].spec;
     assert_eq!(spec.runtime, dunlin_state::model::RuntimeKind::Process);
     assert_eq!(spec.command, ["/bin/sh", "-c", "echo 'a $HOME'"]);
 }
@@ -243,23 +280,16 @@ async fn run_does_not_overwrite() {
         "ready": 1, "image": "nginx", "command": [], "runtime": "auto", "ports": [],
         "revision": "r"
     }]});
-    let deployed = DeployResponse {
-        notes: Vec::new(),
-        changed: true,
-        services: vec![],
-    };
-    let daemon = fake(move |line| match line {
-        _ if line.starts_with("POST") => Answer::json(&deployed),
-        _ if line.contains("/snapshot") => unknown(),
-        _ => Answer::json(&listed),
-    });
+    let daemon = FakeDaemon::start(move |request| match request.line.starts_with("POST") {
+        true => accept(request),
+        false => Answer::json(&listed),
+    })
+    .unwrap();
     let ran = dunlin(&daemon, &["run", "--name", "nginx", "nginx"]).await;
     assert_eq!(ran.exit, Exit::Refused);
     assert!(ran.err.contains("`dunlin rm nginx`"), "{}", ran.err);
     dunlin(&daemon, &["run", "-d", "nginx"]).await;
-    let body = daemon.asked().pop().unwrap().body;
-    let deploy: DeployRequest = serde_json::from_str(&body).unwrap();
-    assert_eq!(deploy.services[0].service.name(), "nginx-2");
+    assert_eq!(submitted(&written(&daemon))[0].service.name(), "nginx-2");
 }
 
 #[tokio::test]
@@ -289,8 +319,7 @@ async fn replicas_share_data_only_when_that_is_said() {
     assert_eq!(body, r#"{"replicas":2,"share_data":true}"#);
     let daemon = growing(1);
     dunlin(&daemon, &["deploy", "--yes", "-d", &path]).await;
-    let deploy: DeployRequest = serde_json::from_str(&asked(&daemon)[0].body).unwrap();
-    assert!(deploy.share_data);
+    assert!(written(&daemon).line.contains("yes=true"));
     let words = ["run", "-d", "--replicas", "2", "-v", "data:/data", "nginx"];
     let ran = dunlin(&growing(2), &words).await;
     assert_eq!(ran.exit, Exit::Refused, "{}", ran.err);

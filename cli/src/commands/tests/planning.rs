@@ -85,13 +85,18 @@ fn example_plan() -> DeployPlan {
     }
 }
 
+fn decided(plan: &DeployPlan) -> serde_json::Value {
+    let project = serde_json::json!({"project": "p", "namespace": "default", "changed": true, "services": [], "items": [], "plan": plan});
+    serde_json::json!({"decided": {"project": project, "request": {"services": []}, "hooks": [], "folders": [], "seeds": [], "images": []}})
+}
+
 #[tokio::test]
 async fn plan() {
     let plan = example_plan();
     let mut file = tempfile::Builder::new().suffix(".yaml").tempfile().unwrap();
     writeln!(file, "services: {{web: {{image: 'nginx:2'}}}}").unwrap();
     let path = file.path().to_str().unwrap();
-    let ran = answered(&plan, &["plan", path]).await;
+    let ran = answered(&decided(&plan), &["plan", path]).await;
     assert_eq!(
         ran.out,
         "\
@@ -114,12 +119,15 @@ db: unchanged
 0 services to create, 1 to change, 1 unchanged; replicas: 1 to start, 1 to update, 0 to move, 0 to stop; 1 would find no node
 "
     );
-    let answer = Answer::json(&plan);
+    let answer = Answer::json(&decided(&plan));
     let daemon = nameless(move |_| answer.clone());
     let ran = dunlin(&daemon, &["plan", path, "--json"]).await;
     assert_eq!(serde_json::from_str::<DeployPlan>(&ran.out).unwrap(), plan);
-    let lines: Vec<String> = asked(&daemon).into_iter().map(|a| a.line).collect();
-    assert_eq!(lines, ["POST /v1/plan"]);
+    let lines: Vec<String> = asked(&daemon)
+        .into_iter()
+        .map(|a| a.line.split('?').take(1).collect())
+        .collect();
+    assert_eq!(lines, ["POST /v1/submissions"]);
 }
 
 #[tokio::test]
@@ -132,7 +140,7 @@ async fn a_plan_says_when_the_parts_of_a_job_get_their_nodes() {
         service.after.job = Some(Box::new(job));
         let mut file = tempfile::Builder::new().suffix(".yaml").tempfile().unwrap();
         writeln!(file, "services: {{web: {{image: 'nginx:2'}}}}").unwrap();
-        answered(&plan, &["plan", file.path().to_str().unwrap()])
+        answered(&decided(&plan), &["plan", file.path().to_str().unwrap()])
             .await
             .out
     };

@@ -1,7 +1,6 @@
 //! `dunlin volume move`
 
 use clap::Args;
-use dunlin_api::client::ExecReply;
 use dunlin_api::{Exit, Snapshot, SnapshotQuery, Volume, VolumeMove, VolumeMoved, VolumeQuery};
 use dunlin_compose::units;
 use dunlin_state::model::{Constraint, ServiceKey, Slot, SlotId, VolumeId};
@@ -30,18 +29,35 @@ pub(super) async fn run(args: &MoveArgs, context: &mut Context) -> Result<Exit, 
     let mut all: Vec<VolumeMoved> = Vec::new();
     let came_along =
         |all: &[VolumeMoved], volume| all.iter().any(|moved| moved.volumes.contains(volume));
-    for (volume, is_there) in &chosen {
-        // For a single volume that is already there, the daemon reports that itself.
-        if came_along(&all, volume)
-            || *is_there && (chosen.len() > 1 || volume.is_files() || volume.is_of_host())
-        {
+    // For a single volume that is already there, the daemon reports that itself.
+    let stays = |volume: &VolumeId| chosen.len() > 1 || volume.is_files() || volume.is_of_host();
+    let left = chosen
+        .iter()
+        .filter(|(volume, is_there)| !(*is_there && stays(volume)));
+    let left = Vec::from_iter(left.map(|(volume, _)| volume));
+    // A node of an earlier release performs only the first move of each request.
+    for (index, volume) in left.iter().copied().enumerate() {
+        if came_along(&all, volume) {
             continue;
         }
-        let moved = relocate(volume, args, context).await?;
-        if !context.json {
-            report(&moved, context)?;
-        }
-        all.push(moved);
+        let rest = left[index + 1..].iter().map(ToString::to_string);
+        let target = VolumeMove {
+            node: args.node.clone(),
+            limit: args.limit,
+            then: rest.reduce(|all, next| format!("{all},{next}")),
+        };
+        // The request stream must stay open: closing it aborts a single move.
+        let (_input, output) = context.client.move_volume(volume, &target).await?;
+        let show = |moved: VolumeMoved, context: &mut Context| {
+            let shown = if context.json {
+                Ok(())
+            } else {
+                report(&moved, context)
+            };
+            all.push(moved);
+            shown
+        };
+        backup::each_answer(output, !context.json, context, show).await?;
     }
     if is_bare(&args.volume, context) {
         let left = known.iter().filter(|known| !is_on(known, &args.node));
@@ -166,35 +182,6 @@ fn files(
         }
     }
     found
-}
-
-async fn relocate(
-    volume: &VolumeId,
-    args: &MoveArgs,
-    context: &mut Context,
-) -> Result<VolumeMoved, Failure> {
-    let target = VolumeMove {
-        node: args.node.clone(),
-        limit: args.limit,
-    };
-    // The request stream must stay open: closing it aborts the move.
-    let (_input, mut output) = context.client.move_volume(volume, &target).await?;
-    let mut moved = Vec::new();
-    loop {
-        match output.reply().await? {
-            ExecReply::Output(bytes) => moved.extend_from_slice(&bytes),
-            ExecReply::Error(note) if !context.json => {
-                let note = String::from_utf8_lossy(&note);
-                context.out.note(note.trim_end())?;
-            }
-            ExecReply::Error(_) | ExecReply::Alive => {}
-            ExecReply::Exit(_) => break,
-        }
-    }
-    serde_json::from_slice(&moved).map_err(|source| Failure::System {
-        message: "the node's answer cannot be read".to_owned(),
-        source: source.into(),
-    })
 }
 
 fn report(moved: &VolumeMoved, context: &mut Context) -> Result<(), Failure> {
