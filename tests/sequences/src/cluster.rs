@@ -13,12 +13,15 @@ use serde_json::Value;
 use crate::file::File;
 
 pub(crate) const NODES: [&str; 3] = ["a", "b", "c"];
+/// The index of a fourth node, which some sequences add.
+pub(crate) const LEAF: usize = NODES.len();
 
 /// The error is the text that the user reads.
 pub(crate) type Said<T = String> = Result<T, String>;
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Replica {
+    pub(crate) namespace: String,
     pub(crate) service: String,
     /// Differs after each start.
     pub(crate) id: String,
@@ -66,6 +69,10 @@ pub(crate) trait Cluster {
     async fn wait(&self);
     fn image(&self) -> &str;
     fn has_processes(&self) -> bool;
+    /// The cluster, if a sequence can stop its daemons.
+    fn in_memory(&self) -> Option<&crate::memory::Memory> {
+        None
+    }
     /// A folder of the first node for bind mounts, if the cluster can keep it from the others.
     fn disk(&self) -> Option<PathBuf> {
         None

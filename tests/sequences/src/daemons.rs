@@ -127,6 +127,8 @@ impl Cluster for Lab {
             ),
         )
         .await
+        // What the client has sent before its refused request is not known.
+        .map_err(|error| error + crate::stack::CHANGED)
     }
 
     async fn post_project(&self, query: ProjectQuery, archive: Vec<u8>) -> Said {
@@ -237,6 +239,7 @@ impl Cluster for Lab {
                 .iter()
                 .any(|mount| mount["Destination"] == "/data");
             replicas.extend(version.map(|version| Replica {
+                namespace: project.to_owned(),
                 service: service.to_owned(),
                 id: format!("{id} {}", found["State"]["StartedAt"]),
                 version: version.to_owned(),

@@ -46,6 +46,8 @@ pub(crate) struct File {
     /// Whether the application reads the database's data.
     pub(crate) is_shared: bool,
     pub(crate) writers: u32,
+    /// The replicas of a replicated application.
+    pub(crate) scale: usize,
     pub(crate) version: u32,
     pub(crate) starts_first: bool,
     pub(crate) has_backup: bool,
@@ -132,7 +134,7 @@ impl File {
             self.publish(&mut app["deploy"]["labels"]);
         }
         match self.kind {
-            Kind::Replicated | Kind::Pod => {}
+            Kind::Replicated | Kind::Pod => app["deploy"]["replicas"] = json!(self.scale),
             Kind::Spread => {
                 app["deploy"]["replicas"] = json!(3);
                 app["deploy"]["placement"] = json!({"max_replicas_per_node": 1});

@@ -21,11 +21,30 @@ pub(crate) async fn call<O: Operation>(
     target: &str,
     input: Value,
 ) -> Said<O::Response> {
-    let (first, second) = target.split_once('/').unwrap_or((target, ""));
-    let target = O::Target::parse([first, second, ""]).expect("the target is valid");
     cluster
-        .call(function, target, typed(input.clone()), typed(input))
+        .call(
+            function,
+            self::target::<O>(target),
+            typed(input.clone()),
+            typed(input),
+        )
         .await
+}
+
+pub(crate) fn target<O: Operation>(path: &str) -> O::Target {
+    let (first, second) = path.split_once('/').unwrap_or((path, ""));
+    O::Target::parse([first, second, ""]).expect("the target is valid")
+}
+
+/// The operations that `dunlin status` lists as unfinished.
+pub(crate) async fn unfinished(cluster: &impl Cluster) -> Vec<String> {
+    let status = call::<op::Status>(cluster, services::status, "", json!({})).await;
+    status
+        .expect("the node answers")
+        .operations
+        .into_iter()
+        .map(|one| one.title)
+        .collect()
 }
 
 pub(crate) fn notes(answer: impl serde::Serialize) -> String {

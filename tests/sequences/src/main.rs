@@ -6,7 +6,9 @@ mod cluster;
 mod daemons;
 mod file;
 mod fronts;
+mod interruption;
 mod memory;
+mod neighbour;
 mod rules;
 mod stack;
 mod steps;
@@ -14,6 +16,7 @@ mod user;
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;
+use std::rc::Rc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use clap::Parser;
@@ -32,6 +35,9 @@ struct Args {
     /// The steps of each sequence
     #[arg(long, default_value_t = 8)]
     steps: usize,
+    /// End each sequence with this interrupted operation, instead of a drawn one
+    #[arg(long, value_enum)]
+    ending: Option<user::Ending>,
     /// Sequences at a time; operations spend much of their time waiting
     #[arg(long, default_value_t = 6)]
     jobs: usize,
@@ -92,7 +98,7 @@ fn runtime() -> tokio::runtime::Runtime {
 
 fn work(args: &Args, next: &AtomicU64) -> Vec<(u64, Violation, Vec<String>)> {
     let idle = runtime();
-    let unused = idle.block_on(async { memory::Unused::new() });
+    let unused = idle.block_on(async { Rc::new(memory::Unused::new(0)) });
     let seeds = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
     let failed = seeds
         .take_while(|seed| *seed < args.seed + args.count)
@@ -104,12 +110,12 @@ fn work(args: &Args, next: &AtomicU64) -> Vec<(u64, Violation, Vec<String>)> {
             // The tasks of a cluster end with its runtime.
             let result = runtime().block_on(async {
                 match &args.lab {
-                    Some(lab) => user::run(lab, seed, args.steps, &mut story).await,
+                    Some(lab) => user::run(lab, seed, (args.steps, args.ending), &mut story).await,
                     None => {
                         user::run(
-                            &memory::Memory::start(seed, folder.path(), &unused).await,
+                            &memory::Memory::start(seed, folder.path(), Rc::clone(&unused)).await,
                             seed,
-                            args.steps,
+                            (args.steps, args.ending),
                             &mut story,
                         )
                         .await

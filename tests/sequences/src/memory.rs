@@ -3,11 +3,14 @@
 
 mod command_line;
 mod docker_engine;
+mod host;
+mod interruptions;
 mod node;
 mod world;
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::path::{Path, PathBuf};
+use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -17,15 +20,19 @@ use dunlin_base::streams::frames::Frames;
 use dunlin_base::{Answer, ByteStream, Call, Caller, Upload};
 use dunlin_data::Data;
 use dunlin_data::operations::volumes;
-use dunlin_docker::{Access, Docker, Origin};
+use dunlin_docker::{Access, Origin};
 use dunlin_services::{Services, items, projects, tags};
-use dunlin_state::model::{ImageRef, VolumeId};
+use dunlin_state::model::ImageRef;
 use futures::{StreamExt as _, stream};
 use serde_json::{Value, json};
+use tokio_util::io::StreamReader;
+use tokio_util::sync::CancellationToken;
 
+use self::node::Daemon;
 pub(crate) use self::node::Unused;
+pub(crate) use self::world::MOMENTS;
 use self::world::World;
-use crate::cluster::{Cluster, NODES, Replica, Said, text_of, typed};
+use crate::cluster::{Cluster, LEAF, NODES, Replica, Said, text_of, typed};
 use crate::file::File;
 use crate::{fronts, stack};
 
@@ -34,9 +41,14 @@ const TICK: Duration = Duration::from_millis(20);
 
 pub(crate) struct Memory {
     world: World,
-    services: Services,
-    docker: Docker,
-    folder: PathBuf,
+    seed: u64,
+    unused: Rc<Unused>,
+    daemons: RefCell<Vec<Daemon>>,
+    /// The node that gets the commands.
+    pub(crate) front: Cell<usize>,
+    /// Whether the daemons look for repositories.
+    follows_git: Cell<bool>,
+    pub(crate) folder: PathBuf,
     /// Not in `folder`, which may be below `/dev`, where every host has files of its own.
     disk: tempfile::TempDir,
     /// An export stands for a backup, whose keys take a second to derive.
@@ -48,21 +60,87 @@ fn caller() -> Caller {
 }
 
 impl Memory {
-    pub(crate) async fn start(seed: u64, folder: &Path, unused: &Unused) -> Self {
-        let (world, mut fronts) = (World::new(), Vec::new());
-        for (index, name) in NODES.iter().enumerate() {
-            fronts.push(node::start(&world, (seed, index), &folder.join(name), unused).await);
+    pub(crate) async fn start(seed: u64, folder: &Path, unused: Rc<Unused>) -> Self {
+        let (world, mut daemons) = (World::new(), Vec::new());
+        for index in 0..NODES.len() {
+            daemons.push(node::start(&world, (seed, index), folder, &unused, false).await);
         }
         world.lock().form();
-        let (services, docker) = fronts.swap_remove(0);
         Self {
             world,
-            services,
-            docker,
+            seed,
+            unused,
+            daemons: daemons.into(),
+            front: Cell::new(0),
+            follows_git: Cell::new(false),
             folder: folder.to_owned(),
             disk: tempfile::tempdir().expect("a folder is made"),
             saved: RefCell::default(),
         }
+    }
+
+    fn daemon(&self) -> Daemon {
+        self.daemons.borrow()[self.front.get()].clone()
+    }
+
+    fn services(&self) -> Services {
+        self.daemon().services
+    }
+
+    pub(crate) fn members(&self) -> dunlin_members::Members {
+        self.daemon().members
+    }
+
+    pub(crate) fn size(&self) -> usize {
+        self.daemons.borrow().len()
+    }
+
+    /// Adds a leaf, which is the site `shop`.
+    pub(crate) async fn add_leaf(&self) {
+        self.record_roles().await;
+        let leaf = node::start(
+            &self.world,
+            (self.seed, LEAF),
+            &self.folder,
+            &self.unused,
+            false,
+        )
+        .await;
+        self.daemons.borrow_mut().push(leaf);
+        self.world.lock().dial(LEAF, 0);
+    }
+
+    /// Also tells the nodes which of them may fetch.
+    pub(crate) async fn follow_git(&self) {
+        self.record_roles().await;
+        self.follows_git.set(true);
+        self.daemons
+            .borrow()
+            .iter()
+            .for_each(|daemon| self.run_git(daemon));
+    }
+
+    fn run_git(&self, daemon: &Daemon) {
+        if self.follows_git.get() {
+            daemon.spawn(dunlin_services::git::follow(
+                daemon.services.clone(),
+                CancellationToken::new(),
+            ));
+        }
+    }
+
+    async fn record_roles(&self) {
+        let written = self
+            .services()
+            .engine
+            .propose(&caller(), self.unused.roles.clone())
+            .await;
+        written.expect("an admin records roles");
+    }
+
+    /// Lets both the cluster's time and real time pass.
+    pub(crate) async fn pause(&self) {
+        self.ticking(tokio::time::sleep(5 * TICK)).await;
     }
 
     async fn ticking<T>(&self, work: impl Future<Output = T>) -> T {
@@ -75,29 +153,34 @@ impl Memory {
         }
     }
 
-    /// Performs an operation on a volume that exchanges frames, and returns its output.
-    async fn transfer<O: Operation<Target = VolumeId>>(
+    /// Performs an operation that exchanges frames, and returns its output.
+    pub(crate) async fn transfer<O: Operation>(
         &self,
         function: impl AsyncFn(&Data, Upload<O>) -> Answer<ByteStream>,
-        volume: &str,
+        target: &str,
         query: Value,
         input: Vec<ExecFrame>,
     ) -> Said<Vec<u8>> {
         let input = stream::iter(input)
             .map(|frame| Ok(frame.encode()))
             .chain(stream::pending());
-        let call = Call::new(caller(), typed(json!(volume)), typed(query), input.boxed())
-            .map_err(text_of)?;
+        let call = Call::new(
+            caller(),
+            fronts::target::<O>(target),
+            typed(query),
+            input.boxed(),
+        )
+        .map_err(text_of)?;
         self.ticking(async {
-            let (mut pieces, mut output) = (
-                function(&self.services.data, call).await.map_err(text_of)?,
-                Vec::new(),
-            );
-            while let Some(Ok(piece)) = pieces.next().await {
-                match Frames::new(&piece[..]).next().await {
-                    Ok(Some(ExecFrame::Output(bytes))) => output.extend(bytes),
-                    Ok(Some(ExecFrame::Exit(_))) => return Ok(output),
-                    Ok(Some(ExecFrame::Failed(error))) => return Err(text_of(error)),
+            let pieces = function(&self.services().data, call)
+                .await
+                .map_err(text_of)?;
+            let (mut frames, mut output) = (Frames::new(StreamReader::new(pieces)), Vec::new());
+            while let Ok(Some(frame)) = frames.next().await {
+                match frame {
+                    ExecFrame::Output(bytes) => output.extend(bytes),
+                    ExecFrame::Exit(_) => return Ok(output),
+                    ExecFrame::Failed(error) => return Err(text_of(error)),
                     _ => {}
                 }
             }
@@ -116,7 +199,7 @@ impl Cluster for Memory {
         query: O::Query,
     ) -> Said<O::Response> {
         let call = Call::new(caller(), target, query, body).map_err(text_of)?;
-        self.ticking(function(&self.services, call))
+        self.ticking(function(&self.services(), call))
             .await
             .map_err(text_of)
     }
@@ -128,8 +211,8 @@ impl Cluster for Memory {
             origin: Origin::Client,
             has_engine: true,
         };
-        tokio::spawn(dunlin_docker::serve(
-            self.docker.clone(),
+        self.daemon().spawn(dunlin_docker::serve(
+            self.daemon().docker,
             access,
             Box::new(far),
         ));
@@ -152,7 +235,7 @@ impl Cluster for Memory {
             stream::iter([Ok(Bytes::from(archive))]).boxed(),
         )
         .map_err(text_of)?;
-        self.ticking(projects::take(&self.services, call))
+        self.ticking(projects::take(&self.services(), call))
             .await
             .map(fronts::notes)
             .map_err(text_of)
@@ -200,7 +283,7 @@ impl Cluster for Memory {
     async fn poll(&self, service: &str) -> Said {
         let (near, far) = tokio::io::duplex(1 << 16);
         self.ticking(tags::look_at_tag(
-            &self.services,
+            &self.services(),
             Box::new(far),
             typed(json!(service)),
             Default::default(),
@@ -223,15 +306,16 @@ impl Cluster for Memory {
         self.world.lock().set_away(node, is_away);
     }
 
-    async fn replicas(&self, _project: &str, node: usize) -> Vec<Replica> {
-        self.world.lock().replicas(node)
+    async fn replicas(&self, project: &str, node: usize) -> Vec<Replica> {
+        let mut all = self.world.lock().replicas(node);
+        all.retain(|one| one.namespace == project);
+        all
     }
 
     async fn wait(&self) {
         for _ in 0..5 {
             self.world.lock().advance(200);
-            // The daemon starts and performs moves in real time.
-            if self.world.lock().may_move_data() {
+            if self.world.lock().is_busy() {
                 tokio::time::sleep(2 * TICK).await;
             }
         }
@@ -243,6 +327,10 @@ impl Cluster for Memory {
 
     fn has_processes(&self) -> bool {
         true
+    }
+
+    fn in_memory(&self) -> Option<&Memory> {
+        Some(self)
     }
 
     fn disk(&self) -> Option<PathBuf> {

@@ -7,6 +7,7 @@ use dunlin_state::model::networks_of;
 
 use crate::cluster::{Replica, Said};
 use crate::file::{APP, File, Kind};
+use crate::stack;
 use crate::steps::{Act, Edit, Front, Step};
 
 pub(crate) struct Violation {
@@ -42,6 +43,17 @@ pub(crate) struct Seen {
 pub(crate) type Programs = BTreeSet<(String, String)>;
 
 impl Seen {
+    pub(crate) fn of_services(known: dunlin_api::Snapshot) -> Self {
+        let services = known
+            .services
+            .into_iter()
+            .map(|one| (one.service.to_string(), one));
+        Self {
+            services: services.collect(),
+            ..Self::default()
+        }
+    }
+
     pub(crate) fn programs(&self, service: &str) -> Programs {
         let own = self.replicas.iter().filter(|one| one.service == service);
         own.map(|one| (one.version.clone(), one.image.clone()))
@@ -72,6 +84,27 @@ impl Seen {
     fn has_backup(&self) -> bool {
         self.databases()
             .any(|known| !known.spec.policy.backups.is_empty())
+    }
+
+    /// Gives the services the image with this digest where they have got it in `later`. A deploy may bring a pushed image.
+    pub(crate) fn take_image(&mut self, digest: &str, later: &Self) {
+        for (name, known) in &mut self.services {
+            let is_updated = |now: &&KnownService| {
+                now.spec.image.ends_with(digest) && !known.spec.image.ends_with(digest)
+            };
+            if let Some(now) = later.services.get(name).filter(is_updated) {
+                (known.spec.image, known.revision) = (now.spec.image.clone(), now.revision.clone());
+                self.replicas.retain(|one| one.service != *name);
+                self.replicas.extend(
+                    later
+                        .replicas
+                        .iter()
+                        .filter(|one| one.service == *name)
+                        .cloned(),
+                );
+            }
+        }
+        self.replicas.sort();
     }
 
     /// The fields in which the services differ. Docker's record only says how a client has spelled them.
@@ -297,15 +330,11 @@ impl Outcome<'_> {
             !is_harmless || !self.is_whole,
             error,
         )?;
-        // Docker's client deploys the services one by one.
-        let (is_stack, changes) = (
-            matches!(step, Step::Deploy(_, Front::Stack { .. })),
-            before.differences(after),
-        );
-        require(
-            "a refusal changes nothing",
-            is_stack || changes.is_empty(),
-            changes,
-        )
+        // A command of several requests keeps what the earlier ones have changed.
+        let changes = match error.split_once(stack::CHANGED) {
+            Some((_, of_request)) => Vec::from_iter(of_request.lines().map(str::to_owned)),
+            None => before.differences(after),
+        };
+        require("a refusal changes nothing", changes.is_empty(), changes)
     }
 }

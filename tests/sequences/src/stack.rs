@@ -4,7 +4,11 @@ use serde_json::{Value, json};
 
 use crate::cluster::{Cluster, Said, http, items, text};
 use crate::file::File;
+use crate::fronts::look;
+use crate::rules::Seen;
 
+/// Follows the refusal of one request among several, and precedes what that request has changed.
+pub(crate) const CHANGED: &str = "; the refused request has changed: ";
 const STACK: &str = "com.docker.stack.namespace";
 
 async fn send(cluster: &impl Cluster, method: &str, path: &str, body: &Value) -> Said<Value> {
@@ -111,7 +115,14 @@ pub(crate) async fn deploy(cluster: &impl Cluster, file: &File, prune: bool) -> 
     }
     let mut said = String::new();
     for spec in specs {
-        said += &put(cluster, "services", spec).await?;
+        let before = Seen::of_services(look(cluster).await);
+        match put(cluster, "services", spec).await {
+            Ok(warnings) => said += &warnings,
+            Err(error) => {
+                let changes = before.differences(&Seen::of_services(look(cluster).await));
+                return Err(format!("{error}{CHANGED}{}", changes.join("\n")));
+            }
+        }
     }
     Ok(said)
 }

@@ -1,5 +1,6 @@
 //! Performs a sequence, and remembers what the user has written and seen.
 
+mod endings;
 mod migration;
 
 use std::collections::BTreeMap;
@@ -11,8 +12,10 @@ use rand::{RngExt as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;
 use serde_json::json;
 
+pub(crate) use self::endings::Ending;
 use crate::cluster::{Cluster, NODES, Said, archive};
 use crate::file::{APP, File, Kind, Place, ROWS};
+use crate::interruption::await_state;
 use crate::rules::{Outcome, Programs, Seen, Verdict, Violation, require};
 use crate::steps::{self, Act, Edit, Front, Step, Subject, pick};
 use crate::{fronts, stack};
@@ -29,7 +32,8 @@ struct User<'a, C> {
     file: File,
     is_from_swarm: bool,
     has_left_data: bool,
-    has_pushed: bool,
+    /// The digest of the newest image.
+    pushed: Option<String>,
     seen: Seen,
     /// What the database must read; `None` after the user has accepted other data.
     rows: Option<String>,
@@ -46,7 +50,7 @@ struct User<'a, C> {
 pub(crate) async fn run(
     cluster: &impl Cluster,
     seed: u64,
-    steps: usize,
+    (steps, ending): (usize, Option<Ending>),
     story: &mut Vec<String>,
 ) -> Verdict {
     let mut rng = ChaCha8Rng::seed_from_u64(seed);
@@ -77,6 +81,7 @@ pub(crate) async fn run(
         place: Place::Volume,
         is_shared: false,
         writers: 1,
+        scale: 1,
         version: 1,
         starts_first: rng.random_bool(0.3),
         has_backup: rng.random_bool(0.3),
@@ -98,7 +103,7 @@ pub(crate) async fn run(
         file,
         is_from_swarm: false,
         has_left_data: false,
-        has_pushed: false,
+        pushed: None,
         seen: Seen::default(),
         rows: Some(String::new()),
         saved: None,
@@ -107,14 +112,10 @@ pub(crate) async fn run(
         drained: None,
         lost: None,
     };
-    let verdict = user.run(steps).await;
-    let origin = if user.is_from_swarm {
-        ", with data from Swarm"
-    } else {
-        ""
-    };
+    let verdict = user.run(steps, ending).await;
+    let origin = user.is_from_swarm.then_some(", with data from Swarm");
     verdict.map_err(|violation| Violation {
-        step: violation.step + origin,
+        step: violation.step + origin.unwrap_or_default(),
         ..violation
     })
 }
@@ -141,7 +142,7 @@ fn choose_place(cluster: &impl Cluster, seed: u64, file: &mut File) {
 }
 
 impl<C: Cluster> User<'_, C> {
-    async fn run(&mut self, steps: usize) -> Verdict {
+    async fn run(&mut self, steps: usize, ending: Option<Ending>) -> Verdict {
         let mut first = steps::front(&mut self.rng, &self.file);
         let _unsupported = self.cluster.push(&self.file.project, 0).await;
         self.is_from_swarm = self.file.is_stack() && self.rng.random();
@@ -173,11 +174,19 @@ impl<C: Cluster> User<'_, C> {
         if !self.is_whole() {
             self.step(Step::Return).await?;
         }
-        // The key of a repository takes a second to derive.
-        if self.rng.random_bool(0.1) {
-            Box::pin(self.undo_migration()).await?;
-        }
-        Ok(())
+        let drawn = Ending::draw(&mut self.rng);
+        let ending = ending.unwrap_or(drawn);
+        let ended = Box::pin(self.end(ending)).await;
+        self.story.extend(
+            self.cluster
+                .in_memory()
+                .into_iter()
+                .flat_map(|cluster| cluster.warnings()),
+        );
+        ended.map_err(|violation| Violation {
+            step: format!("the ending {ending:?}"),
+            ..violation
+        })
     }
 
     fn is_whole(&self) -> bool {
@@ -227,13 +236,6 @@ impl<C: Cluster> User<'_, C> {
         };
         let (accepts, repeats) = (self.rng.random(), self.rng.random_bool(0.3));
         let again = match (step, steps::front(&mut self.rng, &self.file)) {
-            // The panel's editor and a stack deploy with `--resolve-image never` keep the old image after a push.
-            // Another front would deploy the new image, so the repeat must use the same front.
-            (Step::Deploy(_, front @ (Front::Panel | Front::Stack { .. })), _)
-                if self.has_pushed =>
-            {
-                Step::Deploy(Edit::Nothing, front)
-            }
             (Step::Deploy(..), front) => Step::Deploy(Edit::Nothing, front),
             _ => step,
         };
@@ -249,8 +251,11 @@ impl<C: Cluster> User<'_, C> {
         let is_done = said.is_ok_and(|notes| !notes.contains("stays stopped"))
             && self.seen.databases().count() == 1;
         if repeats && is_done && accept.is_empty() && step.is_repeatable() && self.is_whole() {
-            let before = self.seen.clone();
+            let mut before = self.seen.clone();
             let said = self.attempt(again, &[]).await.map_err(named)?;
+            if let (Step::Deploy(..), Some(digest)) = (step, &self.pushed) {
+                before.take_image(digest, &self.seen);
+            }
             let changes = before.differences(&self.seen);
             require(
                 "a repeated command changes nothing",
@@ -264,6 +269,15 @@ impl<C: Cluster> User<'_, C> {
 
     async fn attempt(&mut self, step: Step, accepted: &[&str]) -> Result<Said, Violation> {
         let said = Box::pin(self.perform(step, accepted)).await;
+        self.judge(step, accepted, said).await
+    }
+
+    async fn judge(
+        &mut self,
+        step: Step,
+        accepted: &[&str],
+        said: Said,
+    ) -> Result<Said, Violation> {
         self.story.push(format!(
             "{step:?} {}: {:.400}",
             accepted.join(","),
@@ -281,7 +295,9 @@ impl<C: Cluster> User<'_, C> {
         if accepted.contains(&"other-data") || has_other_folder {
             (self.rows, self.has_left_data) = (None, true);
         }
-        self.has_pushed |= matches!(step, Step::Service(Act::Push(_), _));
+        if let Step::Service(Act::Push(content), _) = step {
+            self.pushed = Some(format!("sha256:{content:064x}"));
+        }
         Outcome {
             step,
             file: &self.file,
@@ -363,18 +379,10 @@ impl<C: Cluster> User<'_, C> {
         } else {
             NodeState::Alive
         };
-        for _ in 0..PATIENCE {
-            self.cluster.wait().await;
-            if fronts::look(self.cluster)
-                .await
-                .nodes
-                .iter()
-                .any(|known| known.name == NODES[node] && known.state == wanted)
-            {
-                return Ok(String::new());
-            }
-        }
-        Err("the cluster does not notice".to_owned())
+        let noticed = await_state(self.cluster, node, &[wanted]).await;
+        noticed
+            .map(|()| String::new())
+            .map_err(|violation| violation.rule.to_owned())
     }
 
     /// Stops the users of the volume around an import, a backup or a restore.
@@ -414,6 +422,9 @@ impl<C: Cluster> User<'_, C> {
     async fn rest(&self) -> Seen {
         let (cluster, project) = (self.cluster, &self.file.project);
         let mut seen = Seen::default();
+        let size = cluster
+            .in_memory()
+            .map_or(NODES.len(), |cluster| cluster.size());
         for _ in 0..if self.is_whole() {
             PATIENCE
         } else {
@@ -426,7 +437,7 @@ impl<C: Cluster> User<'_, C> {
             let mut progress = progress.expect("the first node answers").services;
             progress.retain(|one| one.service.namespace() == project);
             seen.replicas.clear();
-            for node in (0..NODES.len()).filter(|node| Some(*node) != self.lost) {
+            for node in (0..size).filter(|node| Some(*node) != self.lost) {
                 seen.replicas.extend(cluster.replicas(project, node).await);
             }
             let lagging = progress
@@ -441,6 +452,9 @@ impl<C: Cluster> User<'_, C> {
             {
                 seen.lagging
                     .push(format!("{} replicas run", seen.replicas.len()));
+            }
+            if seen.lagging.is_empty() {
+                seen.lagging = fronts::unfinished(cluster).await;
             }
             if seen.lagging.is_empty() {
                 break;

@@ -7,13 +7,18 @@ macro_rules! routes {
 }
 
 const DRAWN: &[Route] = routes! {
-    Replace DeployProject EditProject RollBackProject DockerApi PutSecret PutConfig
+    Submit DeployProject EditProject RollBackProject DockerApi PutSecret PutConfig
     Stop Start Scale Update Steer Remove Teardown Undo
     ImportVolume MoveVolume BackUpVolume RestoreVolume
     AddBackupTarget UpdateBackupTarget RemoveBackupTarget ScheduleBackups RollBackData
+    SetRepository SyncRepository PromoteVolume RecoverCluster CreateBundle ApplyBundle Leave SetRights
 };
 
 const EXCUSED: &[(&str, &[Route])] = &[
+    (
+        "earlier command lines send it, and every drawn deploy ends in its function",
+        routes! { Replace },
+    ),
     (
         "the drawn requests to Docker's API do the same",
         routes! { Deploy Availability RemoveSecret RemoveConfig },
@@ -37,42 +42,38 @@ const EXCUSED: &[(&str, &[Route])] = &[
         routes! { RemoveServices },
     ),
     (
-        "they need a git server, and then deploy as DeployProject does; `docker/swarm_move` mixes them with other fronts",
+        "they ask for a deploy as SyncRepository does, or change no service",
         routes! {
-            SetRepository SyncRepository DeployCommit CancelDeploy SetCatalogue RepositoryWebhook RemoveRepository
+            DeployCommit CancelDeploy SetCatalogue RepositoryWebhook RemoveRepository
         },
     ),
     (
         "they change which copy has the data, and no service; the sequences of copies are their model",
         routes! {
-            CreateVolume PromoteVolume RemoveVolume RemoveBackup RekeyBackupTarget
+            CreateVolume RemoveVolume RemoveBackup RekeyBackupTarget
         },
     ),
     (
-        "they need a leaf, and carry only what other operations wrote; `sites/bundles` tests them",
-        routes! { CreateBundle ApplyBundle },
-    ),
-    (
-        "they need a second cluster",
-        routes! { ImportState Recover RecoverCluster },
+        "they are parts of RecoverCluster",
+        routes! { ImportState Recover },
     ),
     (
         "they need programs that run, or real images",
         routes! {
-            Exec AskRun CancelRun RetryRun SubmitRuns SetQueue RemoveQueue LoadImage PruneImages UseRegistryHelper
+            Exec RunOneOff AskRun CancelRun RetryRun SubmitRuns SetQueue RemoveQueue LoadImage PruneImages UseRegistryHelper
             EnablePlugin DisablePlugin SetPluginOptions
         },
     ),
     (
         "they decide where and whether replicas may run, and change no specification",
         routes! {
-            Labels Maintenance Rebalance Quota PermitImages PermitAllImages SetRights FillPool Tighten
+            Labels Maintenance Rebalance Quota PermitImages PermitAllImages FillPool Tighten
         },
     ),
     (
         "they concern hosts, people or alerts, and no project",
         routes! {
-            Admit Join Leave RemoveNode Role Ticket RevokeTicket Redeem Pause Halt AddAddress RemoveAddress
+            Admit Join RemoveNode Role Ticket RevokeTicket Redeem Pause Halt AddAddress RemoveAddress
             AddPrivateNetwork RemovePrivateNetwork
             StartUpgrade CancelUpgrade UploadProgram
             AddUser UpdateUser RemoveUser LogOutUser UserTicket CreateToken RemoveToken SilenceAlert DefineRole RemoveRole CheckProvider

@@ -1,6 +1,6 @@
-//! Plants bugs and checks that the simulator finds them, since a simulator that finds nothing proves nothing.
+//! Plants bugs and checks that the simulator or the sequences find them, since a model that finds nothing proves nothing.
 //!
-//! `tests/faults.txt` lists the faults. All are built into one simulator from a copy of the sources, each behind a
+//! `tests/faults.txt` lists the faults. All are built into one program from a copy of the sources, each behind a
 //! switch that an environment variable turns on, so thirty faults cost one build. A seed that finds a fault must pass
 //! without it.
 
@@ -19,6 +19,9 @@ const IS_ON: &str = r#"({
     static ON: std::sync::OnceLock<bool> = std::sync::OnceLock::new();
     *ON.get_or_init(|| std::env::var("DUNLIN_FAULT").as_deref() == Ok("NAME"))
 })"#;
+
+/// The beginning of a scenario that is an ending of the sequences.
+const ENDING: &str = "ending ";
 
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 
@@ -65,12 +68,15 @@ fn run(args: &Args) -> Result<bool, String> {
     }
     let tree = args.target.join("faults");
     copy(root, &tree, &faults)?;
-    let simulator = build(&args.target, &tree)?;
     faults.retain(|fault| args.names.is_empty() || args.names.contains(&fault.name));
     let mut all_found = true;
     println!("| fault | scenario, seed | what it said |\n|---|---|---|");
     for fault in &faults {
-        let (found, line) = judge(&simulator, fault)?;
+        let program = match fault.scenario.starts_with(ENDING) {
+            true => build(&args.target, &tree, "sequences")?,
+            false => build(&args.target, &tree, "sim")?,
+        };
+        let (found, line) = judge(&program, fault)?;
         all_found &= found;
         println!("{line}");
     }
@@ -100,8 +106,18 @@ fn judge(simulator: &Path, fault: &Fault) -> Result<(bool, String), String> {
 /// Runs the simulator and returns its first violation.
 fn simulate(path: &Path, fault: &Fault, seed: u64, on: bool) -> Result<Option<String>, String> {
     let mut command = Command::new(path);
-    command.args(["--nodes", "9", "--services", "6", "--scenario"]);
-    command.args([&fault.scenario, "--seed", &seed.to_string()]);
+    match fault.scenario.strip_prefix(ENDING) {
+        Some(ending) => command.args(["--steps", "1", "--ending", ending]),
+        None => command.args([
+            "--nodes",
+            "9",
+            "--services",
+            "6",
+            "--scenario",
+            &fault.scenario,
+        ]),
+    };
+    command.args(["--seed", &seed.to_string()]);
     command.env_remove(SWITCH).stderr(Stdio::null());
     if on {
         command.env(SWITCH, &fault.name);
@@ -111,7 +127,10 @@ fn simulate(path: &Path, fault: &Fault, seed: u64, on: bool) -> Result<Option<St
         return Ok(None);
     }
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
-    let first = text.lines().find_map(|line| line.trim().strip_prefix("! "));
+    let rule = |line| str::strip_prefix(line, '"')?.split('"').next();
+    let first = text
+        .lines()
+        .find_map(|line| line.trim().strip_prefix("! ").or_else(|| rule(line)));
     Ok(Some(first.unwrap_or("it panicked").to_owned()))
 }
 
@@ -136,7 +155,7 @@ fn parse(list: &str) -> Result<Vec<Fault>, String> {
             "+" => fault.to.push(rest.to_owned()),
             "in" => {
                 let (file, tries) = rest.split_once(", ").ok_or_else(bad)?;
-                let (scenario, seeds) = tries.split_once(' ').ok_or_else(bad)?;
+                let (scenario, seeds) = tries.rsplit_once(' ').ok_or_else(bad)?;
                 let (first, last) = seeds.split_once('-').ok_or_else(bad)?;
                 let number = |text: &str| text.parse().map_err(|_not_a_number| bad());
                 fault.seeds = (number(first)?, number(last)?);
@@ -190,12 +209,20 @@ fn plant(fault: &Fault, content: &[u8]) -> Result<Vec<u8>, String> {
     Ok(text.replacen(&from, &to, 1).into_bytes())
 }
 
-/// Builds the copy's simulator with the dependencies of the project's release build.
-fn build(target: &Path, tree: &Path) -> Result<PathBuf, String> {
+/// Builds a program of the copy with the dependencies of the project's release build.
+fn build(target: &Path, tree: &Path, program: &str) -> Result<PathBuf, String> {
     let target = std::path::absolute(target).map_err(|e| e.to_string())?;
     let tree = std::path::absolute(tree).map_err(|e| e.to_string())?;
     let status = Command::new("cargo")
-        .args(["build", "--release", "--locked", "-p", "dunlin-sim"])
+        .args([
+            "build",
+            "--release",
+            "--locked",
+            "--quiet",
+            "--workspace",
+            "--bin",
+            program,
+        ])
         .arg("--manifest-path")
         .arg(tree.join("Cargo.toml"))
         .env("CARGO_TARGET_DIR", tree.join("target"))
@@ -211,7 +238,7 @@ fn build(target: &Path, tree: &Path) -> Result<PathBuf, String> {
         Ok(status) => return Err(format!("the copy with the faults does not build: {status}")),
         Err(error) => return Err(format!("cargo: {error}")),
     }
-    Ok(tree.join("target/release/sim"))
+    Ok(tree.join("target/release").join(program))
 }
 
 fn read(path: &Path) -> Result<String, String> {

@@ -1,4 +1,4 @@
-//! A container engine that has nothing but the volumes which Swarm has left.
+//! A container engine that has nothing but one image, and the volumes which Swarm has left.
 
 use std::convert::Infallible;
 use std::path::{Path, PathBuf};
@@ -11,6 +11,8 @@ use hyper::{Request, Response, StatusCode};
 use serde_json::{Value, json};
 use tokio::net::UnixListener;
 
+use crate::neighbour::IMAGE_NAME;
+
 pub(super) fn volume(node: &Path, name: &str) -> PathBuf {
     node.join("engine").join(name).join("_data")
 }
@@ -18,6 +20,7 @@ pub(super) fn volume(node: &Path, name: &str) -> PathBuf {
 /// Returns the engine's address.
 pub(super) fn serve(node: &Path) -> String {
     let (socket, node) = (node.join("engine.sock"), node.to_owned());
+    let _of_an_earlier_daemon = std::fs::remove_file(&socket);
     let listener = UnixListener::bind(&socket).expect("the socket is free");
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
@@ -52,6 +55,9 @@ fn find(node: &Path, path: &str) -> Option<Value> {
     {
         ["version"] => Some(json!({"Version": "28.0.0", "ApiVersion": "1.41"})),
         ["info" | "_ping"] => Some(json!({})),
+        ["images", .., "json"] if path.contains(IMAGE_NAME) => {
+            Some(json!({"Id": format!("sha256:{:064}", 1), "Os": "linux", "Architecture": "amd64"}))
+        }
         ["networks"] | ["containers", "json"] => Some(json!([])),
         ["volumes", name] if volume(node, name).exists() => Some(json!({
             "Name": name, "Driver": "local", "Mountpoint": volume(node, name), "Scope": "local", "Options": {},

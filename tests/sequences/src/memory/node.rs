@@ -9,7 +9,7 @@ use dunlin_base::clock::wall_millis;
 use dunlin_base::context::NodeInfo;
 use dunlin_base::events::EventLog;
 use dunlin_base::gate::GateAuthority;
-use dunlin_base::handle::EngineHandle;
+use dunlin_base::handle::{EngineHandle, Request};
 use dunlin_base::streams::{IncomingStream, StreamRequest, Streams, admit};
 use dunlin_base::{Context, host};
 use dunlin_core::engine::Engine;
@@ -19,42 +19,63 @@ use dunlin_docker::Docker;
 use dunlin_gossip::membership::{MemberId, Profile};
 use dunlin_gossip::net::{Net, NetConfig, NodeSeed};
 use dunlin_ingress::Traffic;
+use dunlin_ingress::carriers::Carriers;
 use dunlin_lb::proxy::node_link::{NodeLink, NodeLinkConfig};
+use dunlin_members::{HostOptions, Members, upgrade};
 use dunlin_monitor::Monitor;
-use dunlin_runtime::{Runtimes, RuntimesConfig, SecretVault};
+use dunlin_runtime::archive::Exchange;
+use dunlin_runtime::{Runtimes, RuntimesConfig, SecretVault, VolumeRoot};
 use dunlin_services::Services;
 use dunlin_state::Now;
-use dunlin_state::desired::Rules;
-use dunlin_state::model::{Facts, NodeId, RuntimeKind};
+use dunlin_state::desired::{Command, Rules, TrustCommand};
+use dunlin_state::model::{Facts, LEAF_LABEL, NodeId, RuntimeKind};
 use dunlin_state::observed::SharedSecret;
 use dunlin_trust::{Admission, ClusterId, Credential, Founding, Gatekeeper, SecretKey};
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::docker_engine;
-use super::world::{Node, World};
-use crate::cluster::NODES;
+use super::host::Host;
+use super::world::World;
+use crate::cluster::{LEAF, NODES};
 
 /// The parts that need sockets. The operations hold them, but no traffic of a sequence passes them.
 pub(crate) struct Unused {
     net: Net,
     traffic: Traffic,
     cluster: ClusterId,
-    /// Each node's key and certificates, all for admins.
-    members: [(SecretKey, Rules); 3],
+    /// Each node's key and certificates. All but the leaf are admins.
+    members: [(SecretKey, Rules); 4],
+    /// The records of the admins' roles.
+    pub(super) roles: Vec<Command>,
 }
 
-fn certify(key: &SecretKey) -> Founding {
-    Founding::new([100; 32], [101; 32], key.public(), wall_millis() / 1_000)
+/// The fronts of one daemon.
+#[derive(Clone)]
+pub(super) struct Daemon {
+    pub(super) services: Services,
+    pub(super) docker: Docker,
+    pub(super) members: Members,
+    pub(super) life: CancellationToken,
+}
+
+fn certify(cluster: u8, key: &SecretKey) -> Founding {
+    Founding::new(
+        [100 + 10 * cluster; 32],
+        [101; 32],
+        key.public(),
+        wall_millis() / 1_000,
+    )
 }
 
 impl Unused {
-    pub(crate) fn new() -> Self {
+    /// Clusters with different numbers share no key.
+    pub(crate) fn new(number: u8) -> Self {
         let (seed, socket) = ([102; 32], || {
             UdpSocket::bind("127.0.0.1:0").expect("a port is free")
         });
         let key = SecretKey::from_seed(seed);
-        let founding = certify(&key);
+        let founding = certify(number, &key);
         let root = founding.root.public();
         let start = |_| {
             let admission = Admission::Member {
@@ -85,18 +106,32 @@ impl Unused {
         };
         let (node_link, _) = NodeLink::new(config, routes.clone(), Arc::new(Semaphore::new(1)))
             .expect("the link starts");
-        let members = [1, 2, 3].map(|byte| {
-            let key = SecretKey::from_seed([byte; 32]);
-            let Founding { admin, node, .. } = certify(&key);
-            let credentials = [admin, node].map(|chain| {
-                Credential::new(key.clone(), chain, &root).expect("the chain is valid")
-            });
-            (key, Rules::new(Some(root), credentials.to_vec()))
+        let mut roles = Vec::new();
+        let members = std::array::from_fn(|index| {
+            let key = SecretKey::from_seed([10 * number + 1 + index as u8; 32]);
+            let Founding { admin, node, .. } = certify(number, &key);
+            roles.extend((index != LEAF).then(|| {
+                let chain = data_encoding::BASE64.encode(&admin.encode());
+                Command::Trust(TrustCommand::Role {
+                    key: key.public().to_string(),
+                    role: "admin".to_owned(),
+                    chain,
+                    has_root: false,
+                })
+            }));
+            let chains = [admin, node].into_iter().skip(usize::from(index == LEAF));
+            let credentials = chains
+                .map(|chain| {
+                    Credential::new(key.clone(), chain, &root).expect("the chain is valid")
+                })
+                .collect();
+            (key, Rules::new(Some(root), credentials))
         });
         Self {
             net,
             cluster: ClusterId::of(&root),
             members,
+            roles,
             traffic: Traffic {
                 routes,
                 proxies: Default::default(),
@@ -107,7 +142,7 @@ impl Unused {
         }
     }
 
-    fn info(&self, folder: &Path) -> NodeInfo {
+    fn info(&self, folder: &Path, asked: Vec<SocketAddr>) -> NodeInfo {
         NodeInfo {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             cluster: self.cluster,
@@ -115,7 +150,7 @@ impl Unused {
             profile: "lan".to_owned(),
             data_dir: folder.to_owned(),
             started: Instant::now(),
-            asked: Vec::new(),
+            asked,
             notes: Vec::new(),
             dns: None,
             sources: Default::default(),
@@ -127,10 +162,14 @@ impl Unused {
     }
 }
 
+fn name(index: usize) -> &'static str {
+    NODES.get(index).unwrap_or(&"shop")
+}
+
 fn engine(
     node: NodeId,
     (seed, index): (u64, usize),
-    rules: Rules,
+    (boot, recovered): (u64, Recovered),
     now: Now,
 ) -> (Engine, Vec<Effect>) {
     let facts = Facts {
@@ -146,13 +185,17 @@ fn engine(
     let config = NodeConfig {
         member: MemberId {
             node,
-            boot: 1,
+            boot,
             address: SocketAddr::from(([127, 0, 0, 2 + index as u8], 7946)),
         },
-        name: NODES[index].to_owned(),
+        name: name(index).to_owned(),
         profile: Profile::Lan,
         seed: seed * 3 + index as u64,
-        labels: Default::default(),
+        labels: [(LEAF_LABEL, "true"), ("zone", name(LEAF))]
+            .into_iter()
+            .filter(|_| index == LEAF)
+            .map(|(key, value)| (key.to_owned(), value.to_owned()))
+            .collect(),
         capacity: host::capacity(&facts),
         facts,
         runtimes: vec!["process".to_owned(), "docker".to_owned()],
@@ -162,13 +205,10 @@ fn engine(
     Engine::new(
         config,
         Arc::new(SharedSecret::new(node, [0; 32])),
-        Recovered {
-            rules: Some(rules),
-            ..Recovered::default()
-        },
+        recovered,
         now,
     )
-    .expect("an empty state is valid")
+    .expect("the saved state is valid")
 }
 
 /// A stopped service's file is saved in a snapshot too, which has nothing to freeze.
@@ -192,25 +232,44 @@ fn runtimes(node: NodeId, folder: &Path) -> RuntimesConfig {
     }
 }
 
+/// Starts a node's daemon, with what an earlier one has saved. With `catches_up`, its interrupted operations wait for the
+/// other nodes, which takes real time.
 pub(super) async fn start(
     world: &World,
     (seed, index): (u64, usize),
     folder: &Path,
     unused: &Unused,
-) -> (Services, Docker) {
-    std::fs::create_dir(folder).expect("the folder is made");
+    catches_up: bool,
+) -> Daemon {
+    let folder = &folder.join(name(index));
+    std::fs::create_dir_all(folder).expect("the folder is made");
     let (key, rules) = unused.members[index].clone();
+    let (boot, mut recovered) = match world.lock().nodes.get_mut(index) {
+        Some(Host { lasting, .. }) => (lasting.disk.next_boot() + 1, lasting.disk.recover()),
+        None => (1, Recovered::default()),
+    };
+    recovered.rules = Some(rules);
+    Exchange::recover(VolumeRoot::below(folder).root(), &recovered.volumes)
+        .expect("an exchange is undone");
+    recovered.note_data(|volume| {
+        std::fs::read_dir(VolumeRoot::below(folder).path(volume))
+            .is_ok_and(|mut files| files.next().is_some())
+    });
+    let asked = if catches_up {
+        recovered.peers.clone()
+    } else {
+        Vec::new()
+    };
     let node = NodeId::from_bytes(key.public().0);
     let (_, runtimes) = Runtimes::open(runtimes(node, folder))
         .await
         .expect("the runtimes open");
-    let (handle, mut requests) = EngineHandle::new();
-    let ((server, mut streams), (handovers, moves)) =
-        (mpsc::channel(16), mpsc::channel(moves::QUEUE));
+    let (handle, requests) = EngineHandle::new();
+    let ((server, streams), (handovers, moves)) = (mpsc::channel(16), mpsc::channel(moves::QUEUE));
     let context = Context {
         node,
-        name: NODES[index].to_owned(),
-        info: Arc::new(unused.info(folder)),
+        name: name(index).to_owned(),
+        info: Arc::new(unused.info(folder, asked)),
         streams: Streams {
             node,
             control: unused.net.control.clone(),
@@ -225,35 +284,88 @@ pub(super) async fn start(
         vault: SecretVault::open(key.clone(), folder).0,
         authority: Arc::new(GateAuthority::new(key)),
         tasks: Default::default(),
+        operations: Default::default(),
     };
     context.authority.open(unused.net.trust.clone());
-    let (engine, first) = engine(node, (seed, index), rules, world.lock().now);
-    world
-        .lock()
-        .add(Node::new(engine, &context, handovers), first);
-    let services = Services::new(context.clone());
-    let fronts = (
-        services.clone(),
-        Docker::new(
-            services.clone(),
-            Monitor::new(context, unused.traffic.clone()),
-        ),
+    let (engine, first) = engine(node, (seed, index), (boot, recovered), world.lock().now);
+    context.vault.set_items(&engine.desired().items);
+    let daemon = Daemon::new(&context, unused);
+    let host = Host {
+        engine,
+        context,
+        handovers,
+        life: daemon.life.clone(),
+        lasting: Default::default(),
+    };
+    world.lock().put(index, host, first);
+    let data = Arc::clone(&daemon.services.data);
+    daemon.spawn(async move { data.run(moves, CancellationToken::new()).await });
+    tokio::spawn(
+        daemon
+            .clone()
+            .answer(world.clone(), index, requests, streams),
     );
-    let (world, served) = (world.clone(), fronts.clone());
-    tokio::spawn(async move { services.data.run(moves, CancellationToken::new()).await });
-    tokio::spawn(async move {
-        loop {
-            tokio::select! {
-                Some(request) = requests.recv() => world.lock().request(index, request),
-                Some(incoming) = streams.recv() => drop(tokio::spawn(serve(served.clone(), incoming))),
-                else => break,
-            }
-        }
-    });
-    fronts
+    daemon
 }
 
-async fn serve((services, docker): (Services, Docker), incoming: IncomingStream) {
+impl Daemon {
+    fn new(context: &Context, unused: &Unused) -> Self {
+        let (services, monitor) = (
+            Services::new(context.clone()),
+            Monitor::new(context.clone(), unused.traffic.clone()),
+        );
+        let host = HostOptions {
+            lan: false,
+            consent: Default::default(),
+            invite: None,
+            may_rename: false,
+            publish_ip: Ipv4Addr::LOCALHOST.into(),
+            upgrades: upgrade::Mode::Decline,
+        };
+        let carriers = Carriers::new(unused.net.tunnel.clone(), &context.info.data_dir);
+        Self {
+            docker: Docker::new(services.clone(), monitor.clone()),
+            members: Members::new(
+                monitor,
+                carriers,
+                CancellationToken::new(),
+                CancellationToken::new(),
+                host,
+            ),
+            services,
+            life: CancellationToken::new(),
+        }
+    }
+
+    pub(super) fn spawn(&self, work: impl Future<Output: Send> + Send + 'static) {
+        tokio::spawn(self.life.clone().run_until_cancelled_owned(Box::pin(work)));
+    }
+
+    async fn answer(
+        self,
+        world: World,
+        index: usize,
+        mut requests: mpsc::Receiver<Request>,
+        mut streams: mpsc::Receiver<IncomingStream>,
+    ) {
+        loop {
+            tokio::select! {
+                biased;
+                // The requests stay open and unanswered.
+                () = self.life.cancelled() => std::future::pending().await,
+                Some(request) = requests.recv() => world.lock().request(index, request),
+                Some(incoming) = streams.recv() => self.spawn(serve(self.clone(), incoming)),
+            }
+        }
+    }
+}
+
+async fn serve(
+    Daemon {
+        services, docker, ..
+    }: Daemon,
+    incoming: IncomingStream,
+) {
     let Some(admitted) = admit(&services, incoming).await else {
         return;
     };
@@ -289,6 +401,9 @@ async fn serve((services, docker): (Services, Docker), incoming: IncomingStream)
         StreamRequest::Copy { volume, act } => {
             standby::serve(data, stream, standby::Order { from, volume, act }, stop).await
         }
+        StreamRequest::Pause { volumes, work } => {
+            dunlin_data::join_pause(data, stream, from, &volumes, work).await
+        }
         StreamRequest::Docker => dunlin_docker::links::serve(docker, from, stream, stop),
         _ => {}
     }
@@ -302,6 +417,6 @@ impl backup::Addresses for NoNetwork {
         _: &'a dunlin_base::Caller,
         _: std::net::IpAddr,
     ) -> futures::future::BoxFuture<'a, dunlin_base::Answer<dunlin_api::ChangeResponse>> {
-        unreachable!("no sequence recovers a cluster")
+        unreachable!("no sequence has a floating address")
     }
 }

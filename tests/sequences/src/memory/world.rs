@@ -1,54 +1,44 @@
 //! The engines with their clock. Performs their effects until none is left.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
 
-use dunlin_base::Context;
+use bytes::Bytes;
 use dunlin_base::clock::wall_millis;
 use dunlin_base::handle::Request;
+use dunlin_base::questions::Question;
 use dunlin_base::streams::{IncomingStream, Opener, Stream};
-use dunlin_core::engine::Engine;
-use dunlin_core::handover::Task;
-use dunlin_core::io::{
-    Effect, Input, ReportPart, Running, RuntimeCommand, RuntimeEvent, Workload, WorkloadId,
-};
+use dunlin_core::io::{Effect, Input, ReportPart};
 use dunlin_gossip::net::RpcError;
 use dunlin_gossip::replication::ProposalId;
-use dunlin_runtime::{SecretVault, VolumeRoot};
 use dunlin_state::Now;
 use dunlin_state::desired::Rejection;
-use dunlin_state::model::{Availability, NodeId};
-use dunlin_state::route::digest_of_calls;
+use dunlin_state::model::{Availability, GitRecord, NodeId};
 use futures::future::BoxFuture;
-use tokio::sync::{mpsc, oneshot};
+use serde_json::json;
+use tokio::sync::oneshot;
 
-use super::docker_engine;
-use crate::cluster::{NODES, Replica};
+use super::host::Host;
+use crate::cluster::{Replica, typed};
+
+/// A write has three moments at which a daemon can stop: before it, before other nodes hear of it, and before its answer.
+pub(crate) const MOMENTS: u32 = 3;
 
 #[derive(Clone)]
 pub(super) struct World(Arc<Mutex<State>>);
 
 pub(super) struct State {
     pub(super) now: Now,
-    nodes: Vec<Node>,
+    pub(super) nodes: Vec<Host>,
+    /// The node whose daemon is to stop, and the number of moments until then.
+    pub(super) fuse: Option<(usize, u32)>,
     /// A node that is cut off from the others, and goes on running.
     away: Option<usize>,
     connected: BTreeSet<(usize, usize)>,
     inputs: VecDeque<(usize, Input)>,
     proposals: Vec<Option<oneshot::Sender<Result<bool, Rejection>>>>,
-}
-
-pub(super) struct Node {
-    engine: Engine,
-    folder: PathBuf,
-    vault: Arc<SecretVault>,
-    streams: mpsc::Sender<IncomingStream>,
-    handovers: mpsc::Sender<Task>,
-    replicas: BTreeMap<WorkloadId, Replica>,
-    /// Replicas that started beside another writer of their folder. They stay listed, however briefly they ran.
-    rivals: Vec<Replica>,
 }
 
 impl World {
@@ -59,6 +49,7 @@ impl World {
                 wall: wall_millis(),
             },
             nodes: Vec::new(),
+            fuse: None,
             away: None,
             connected: BTreeSet::new(),
             inputs: VecDeque::new(),
@@ -85,22 +76,73 @@ impl Opener for Links {
             stream: Box::new(far),
         };
         let (from, to) = (world.index(self.1), world.index(node));
-        let is_open = world.reaches(from, to) && world.nodes[to].streams.try_send(incoming).is_ok();
+        let is_open = world.reaches(from, to)
+            && world.nodes[to]
+                .context
+                .streams
+                .server
+                .try_send(incoming)
+                .is_ok();
         Box::pin(std::future::ready(
             is_open
                 .then(|| Box::new(near) as Stream)
                 .ok_or(RpcError::TimedOut),
         ))
     }
+
+    fn ask(
+        &self,
+        node: NodeId,
+        _: SocketAddr,
+        request: Bytes,
+        _: Duration,
+    ) -> BoxFuture<'_, Result<Bytes, RpcError>> {
+        let world = self.0.lock();
+        let (from, to) = (world.index(self.1), world.index(node));
+        let answer = match Question::decode(&request) {
+            Ok((Question::RepositoryState, project)) if world.reaches(from, to) => {
+                let state = world.nodes[to]
+                    .engine
+                    .desired()
+                    .items
+                    .configs
+                    .get(&GitRecord::State.key(&typed(project)));
+                Ok(json!({"Ok": state.map(|item| item.content)})
+                    .to_string()
+                    .into())
+            }
+            _ => Err(RpcError::TimedOut),
+        };
+        Box::pin(std::future::ready(answer))
+    }
 }
 
 impl State {
-    pub(super) fn add(&mut self, node: Node, first: Vec<Effect>) {
-        self.nodes.push(node);
-        let at = self.nodes.len() - 1;
+    /// Adds a host, or gives one a new daemon.
+    pub(super) fn put(&mut self, at: usize, mut node: Host, first: Vec<Effect>) {
+        match self.nodes.get_mut(at) {
+            Some(old) => {
+                node.lasting = std::mem::take(&mut old.lasting);
+                *old = node;
+            }
+            None => self.nodes.push(node),
+        }
         first
             .into_iter()
             .for_each(|effect| self.perform(at, effect));
+        self.input(at, Input::Timeout);
+    }
+
+    /// Ends a daemon at once. Its tasks get no further answer from its engine.
+    pub(super) fn stop(&mut self, at: usize) {
+        self.nodes[at].life.cancel();
+        self.nodes[at].context.tasks.cancel();
+        self.disconnect();
+    }
+
+    pub(super) fn dial(&mut self, from: usize, to: usize) {
+        self.connect(from, to);
+        self.input(from, Input::Timeout);
     }
 
     pub(super) fn form(&mut self) {
@@ -133,6 +175,10 @@ impl State {
 
     pub(super) fn set_away(&mut self, node: usize, is_away: bool) {
         self.away = is_away.then_some(node);
+        self.disconnect();
+    }
+
+    fn disconnect(&mut self) {
         for (from, to) in self.connected.clone() {
             if !self.reaches(from, to) {
                 self.connected.remove(&(from, to));
@@ -142,39 +188,86 @@ impl State {
     }
 
     pub(super) fn replicas(&self, at: usize) -> Vec<Replica> {
-        let node = &self.nodes[at];
-        node.replicas
+        let host = &self.nodes[at].lasting;
+        host.replicas
             .values()
-            .chain(&node.rivals)
+            .map(|(replica, _)| replica)
+            .chain(&host.rivals)
             .cloned()
             .collect()
     }
 
-    pub(super) fn may_move_data(&self) -> bool {
-        self.nodes.iter().any(
-            |Node {
-                 engine, replicas, ..
-             }| {
-                let is_drained = engine
-                    .desired()
-                    .nodes
-                    .get(&engine.me().node)
-                    .is_some_and(|node| node.availability == Availability::Drained);
-                engine.moves_data()
-                    || (is_drained && replicas.values().any(|one| one.data.is_some()))
-            },
-        )
+    /// Whether a daemon has work that takes real time.
+    pub(super) fn is_busy(&self) -> bool {
+        self.nodes
+            .iter()
+            .filter(|node| !node.life.is_cancelled())
+            .any(
+                |Host {
+                     engine, lasting, ..
+                 }| {
+                    let is_drained = engine
+                        .desired()
+                        .nodes
+                        .get(&engine.me().node)
+                        .is_some_and(|node| node.availability == Availability::Drained);
+                    engine.moves_data()
+                        || !engine.report().operations.is_empty()
+                        || (is_drained
+                            && lasting.replicas.values().any(|(one, _)| one.data.is_some()))
+                },
+            )
     }
 
     pub(super) fn request(&mut self, at: usize, request: Request) {
-        let engine = &self.nodes[at].engine;
+        let is_write = matches!(
+            request,
+            Request::Propose(_)
+                | Request::Import(..)
+                | Request::Volume(_)
+                | Request::Handover(_)
+                | Request::Leave
+                | Request::Report(ReportPart::Operations(_))
+        );
+        // The writes of other nodes count too, since an operation asks them for some of its steps.
+        let Some((victim, left)) = self.fuse.filter(|_| is_write) else {
+            return self.serve(at, request);
+        };
+        self.fuse = left.checked_sub(MOMENTS).map(|left| (victim, left));
+        match left {
+            0 => {
+                self.stop(victim);
+                self.serve(at, request);
+            }
+            1 => {
+                let away = self.away.replace(victim);
+                self.serve(at, request);
+                self.away = away;
+                self.stop(victim);
+            }
+            2 => {
+                self.serve(at, request);
+                self.stop(victim);
+            }
+            _ => self.serve(at, request),
+        }
+    }
+
+    fn serve(&mut self, at: usize, request: Request) {
+        if self.nodes[at].life.is_cancelled() {
+            // An error would let the operation take further steps.
+            return std::mem::forget(request);
+        }
+        let (engine, id) = (
+            &self.nodes[at].engine,
+            ProposalId(self.proposals.len() as u64),
+        );
         let input = match request {
             Request::Ask(question) => return question(engine),
             Request::Propose(proposal) => {
                 if !proposal.basis.holds(engine.desired()) {
                     return;
                 }
-                let id = ProposalId(self.proposals.len() as u64);
                 self.proposals.push(Some(proposal.reply));
                 Input::Propose {
                     id,
@@ -182,9 +275,19 @@ impl State {
                     author: proposal.author,
                 }
             }
+            Request::Import(registers, reply) => {
+                self.proposals.push(Some(reply));
+                Input::Import { id, registers }
+            }
             Request::Volume(event) => Input::Volume(event),
             Request::Handover(change) => Input::Handover(change),
             Request::Copies(copies) => Input::Copies(copies),
+            Request::Report(part @ ReportPart::Operations(_)) => {
+                self.input(at, Input::Report(part));
+                // The journal syncs its record meanwhile.
+                return self.advance(5);
+            }
+            Request::Leave => Input::Leave,
             _ => return,
         };
         self.input(at, input);
@@ -193,6 +296,9 @@ impl State {
     fn input(&mut self, at: usize, input: Input) {
         self.inputs.push_back((at, input));
         while let Some((at, input)) = self.inputs.pop_front() {
+            if self.nodes[at].life.is_cancelled() {
+                continue;
+            }
             for effect in self.nodes[at].engine.handle(input, self.now) {
                 self.perform(at, effect);
             }
@@ -207,7 +313,9 @@ impl State {
     }
 
     fn reaches(&self, from: usize, to: usize) -> bool {
-        self.away.is_none_or(|away| away != from && away != to)
+        [from, to]
+            .into_iter()
+            .all(|at| self.away != Some(at) && !self.nodes[at].life.is_cancelled())
     }
 
     fn connect(&mut self, from: usize, to: usize) -> bool {
@@ -260,16 +368,21 @@ impl State {
                     reachable: self.reaches(at, self.index(node)),
                 },
             )),
-            Effect::Persist { id, .. } => Some((at, Input::Persisted(id))),
+            Effect::Persist { id, writes } => {
+                node.lasting.disk.submit(id, writes);
+                node.lasting.disk.sync(id);
+                Some((at, Input::Persisted(id)))
+            }
             Effect::Runtime(command) => node.run(command).map(|event| (at, Input::Runtime(event))),
             Effect::Secret(order) => {
-                node.vault.set_items(&node.engine.desired().items);
-                node.vault
+                node.context.vault.set_items(&node.engine.desired().items);
+                node.context
+                    .vault
                     .perform(order)
                     .map(|answer| (at, Input::Secret(answer)))
             }
             Effect::Changed(changed) if changed.desired => {
-                node.vault.set_items(&node.engine.desired().items);
+                node.context.vault.set_items(&node.engine.desired().items);
                 Some((at, Input::Report(node.loaded_rules())))
             }
             Effect::Handover(task) => {
@@ -285,133 +398,5 @@ impl State {
             _ => None,
         };
         self.inputs.extend(input);
-    }
-}
-
-impl Node {
-    pub(super) fn new(engine: Engine, context: &Context, handovers: mpsc::Sender<Task>) -> Self {
-        Self {
-            engine,
-            folder: context.info.data_dir.clone(),
-            vault: Arc::clone(&context.vault),
-            streams: context.streams.server.clone(),
-            handovers,
-            replicas: BTreeMap::new(),
-            rivals: Vec::new(),
-        }
-    }
-
-    /// A daemon reports the rules that its kernel has loaded. These nodes have no packet filter, and confirm them at once.
-    fn loaded_rules(&self) -> ReportPart {
-        let desired = self.engine.desired();
-        let digests = desired.services.iter().map(|(key, service)| {
-            (
-                key.clone(),
-                digest_of_calls(&desired.rules_of(key, &service.spec)),
-            )
-        });
-        ReportPart::Rules(digests.filter(|(_, digest)| !digest.is_empty()).collect())
-    }
-
-    fn run(&mut self, command: RuntimeCommand) -> Option<RuntimeEvent> {
-        Some(match command {
-            RuntimeCommand::Adopt => RuntimeEvent::Adopted(Vec::new()),
-            RuntimeCommand::Prepare(workload) => RuntimeEvent::Prepared {
-                id: workload.id,
-                revision: workload.revision,
-                result: Ok(()),
-            },
-            RuntimeCommand::Start(workload) => {
-                match VolumeRoot::below(&self.folder).open_host_volumes(&workload) {
-                    Ok(()) => RuntimeEvent::Started(self.start(&workload)),
-                    Err(error) => RuntimeEvent::StartFailed {
-                        id: workload.id,
-                        reason: error.to_string(),
-                        permanent: false,
-                        of_program: false,
-                    },
-                }
-            }
-            RuntimeCommand::Stop { id, .. } => {
-                self.replicas.remove(&id);
-                RuntimeEvent::Exited {
-                    id,
-                    code: 143,
-                    oom: false,
-                    last_words: Vec::new(),
-                    outputs: Ok(Default::default()),
-                }
-            }
-            RuntimeCommand::Probe(order) => RuntimeEvent::Probed {
-                id: order.id,
-                result: Ok(()),
-            },
-            _ => return None,
-        })
-    }
-
-    /// The folder that a replica sees at `target`.
-    fn mounted(&self, Workload { id, spec, .. }: &Workload, target: &str) -> Option<PathBuf> {
-        let mount = spec
-            .volumes
-            .iter()
-            .find(|mount| mount.target.starts_with(target))?;
-        let driver = spec
-            .container
-            .as_ref()
-            .and_then(|options| options.volume_drivers.get(&mount.source));
-        let folder = match driver {
-            Some(driver) => docker_engine::volume(&self.folder, driver.options.get("name")?),
-            // All nodes see the first one's disk, so a replica that has left it gets an empty folder.
-            None if mount.is_bind() && !self.folder.ends_with(NODES[0]) => self.folder.join("disk"),
-            None if mount.is_bind() && mount.target == target => PathBuf::from(&mount.source),
-            None if mount.is_bind() => Path::new(&mount.source).parent()?.to_owned(),
-            None => VolumeRoot::below(&self.folder).path(&mount.volume(&id.slot)?),
-        };
-        std::fs::create_dir_all(&folder).ok().map(|()| folder)
-    }
-
-    fn start(&mut self, workload: &Workload) -> Running {
-        let Workload { id, spec, .. } = workload;
-        let of_pod = spec
-            .pod
-            .iter()
-            .flat_map(|pod| &pod.variables)
-            .find_map(|entry| match &entry.value {
-                dunlin_state::model::EntryValue::Text(text) => Some(text),
-                _ => None,
-            });
-        let replica = Replica {
-            service: id.slot.service.name().to_owned(),
-            id: format!("{} {} {}", id.slot, id.epoch, id.attempt),
-            version: spec
-                .environment
-                .get("VERSION")
-                .or(of_pod)
-                .cloned()
-                .unwrap_or_default(),
-            image: spec.image.clone(),
-            data: self.mounted(workload, "/data"),
-            shared: self.mounted(workload, "/shared"),
-        };
-        if replica.data.is_some()
-            && self
-                .replicas
-                .iter()
-                .any(|(other, known)| other != id && known.data == replica.data)
-        {
-            self.rivals.push(replica.clone());
-        }
-        let workload = replica.id.replace(['/', ' '], "-");
-        self.replicas.insert(id.clone(), replica);
-        Running {
-            id: id.clone(),
-            workload,
-            endpoints: Vec::new(),
-            image_health: None,
-            volumes: Vec::new(),
-            exposes: Vec::new(),
-            addresses: None,
-        }
     }
 }

@@ -1,6 +1,6 @@
 //! The end of some sequences: an update changes the data, and a rollback brings back both.
 
-use dunlin_api::op;
+use dunlin_api::{Operation, op};
 use dunlin_data::operations::backups;
 use dunlin_services::projects::with_data;
 use serde_json::json;
@@ -9,8 +9,23 @@ use super::User;
 use crate::cluster::{Cluster, Said};
 use crate::file::Kind;
 use crate::fronts::call;
-use crate::rules::{Verdict, require};
+use crate::interruption::Interruption;
+use crate::rules::{Verdict, Violation, require};
 use crate::steps::{Act, Edit, Front, Step, pick};
+
+async fn roll_back(
+    cluster: &impl Cluster,
+    project: &str,
+    backup: Option<&str>,
+) -> Said<<op::RollBackData as Operation>::Response> {
+    call::<op::RollBackData>(
+        cluster,
+        with_data::roll_back,
+        project,
+        json!({"backup": backup}),
+    )
+    .await
+}
 
 impl<C: Cluster> User<'_, C> {
     pub(super) async fn undo_migration(&mut self) -> Verdict {
@@ -45,20 +60,11 @@ impl<C: Cluster> User<'_, C> {
         )?;
 
         let (cluster, project) = (self.cluster, self.file.key(&self.file.project));
-        let back = async |backup| {
-            call::<op::RollBackData>(
-                cluster,
-                with_data::roll_back,
-                &project,
-                json!({"backup": backup}),
-            )
-            .await
-        };
-        let plan = back(None).await;
+        let plan = roll_back(cluster, &project, None).await;
         self.read_and_write()?;
         let done = match plan {
-            Ok(plan) => back(Some(plan.backups[0].id.clone())).await,
-            refused => refused,
+            Ok(plan) => self.go_back(&project, &plan.backups[0].id).await?,
+            Err(refusal) => Err(refusal),
         };
         (self.seen, self.rows) = (self.rest().await, rows);
         let is_back = done.is_ok()
@@ -82,6 +88,26 @@ impl<C: Cluster> User<'_, C> {
         )
         .await;
         require("a target is removed", removed.is_ok(), removed)
+    }
+
+    async fn go_back(&mut self, project: &str, backup: &str) -> Result<Said<()>, Violation> {
+        let cluster = self.cluster;
+        let work = async || roll_back(cluster, project, Some(backup)).await.map(drop);
+        let Some(memory) = cluster.in_memory() else {
+            return Ok(work().await);
+        };
+        let stop = Interruption::draw(&mut self.rng, 14);
+        self.story
+            .push(format!("the rollback with data has {stop:?}"));
+        if let Some(done) = stop.suffer(memory, work()).await? {
+            return Ok(done);
+        }
+        if !self.seen.differences(&self.rest().await).is_empty() {
+            return Ok(Ok(()));
+        }
+        self.seen = self.rest().await;
+        self.read_and_write()?;
+        Ok(work().await)
     }
 
     async fn add_target(&self, address: &str) -> Said<()> {
