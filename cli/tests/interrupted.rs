@@ -156,6 +156,105 @@ fn the_next_daemon_finishes_a_removal() {
     assert!(!volumes.contains("p_data"), "{volumes}");
 }
 
+/// Gives the records the fields that release 0.3 has written.
+fn as_released(directory: &std::path::Path) {
+    const FIELDS: [&str; 7] = [
+        "stops",
+        "copies",
+        "known",
+        "request",
+        "stages",
+        "written",
+        "revisions",
+    ];
+    for file in fs::read_dir(directory.join("operations")).expect("a journal") {
+        let file = file.expect("a record").path();
+        let mut record: serde_json::Value =
+            serde_json::from_slice(&fs::read(&file).expect("it is read")).expect("it is JSON");
+        record
+            .as_object_mut()
+            .expect("an object")
+            .remove("kind")
+            .expect("a kind");
+        record["work"]
+            .as_object_mut()
+            .expect("an object")
+            .retain(|name, _| FIELDS.contains(&name.as_str()));
+        fs::write(file, record.to_string()).expect("it is written");
+    }
+}
+
+#[test]
+fn records_of_the_last_release_open() {
+    let mut project = Project::deployed();
+    project.interrupt(&["deploy", &project.file("new")]);
+    project.node.restart(as_released, &[]);
+    project.let_it_stop();
+    project.logs("start old\nend old\nstart old\n");
+    project.ends_with(&["db", "old"]);
+    for name in ["go", "stopping"] {
+        fs::remove_file(project.folder.path().join(name)).expect("it is removed");
+    }
+    project.interrupt(&["down", "p"]);
+    project.node.restart(as_released, &[]);
+    project.let_it_stop();
+    project.ends_with(&[]);
+}
+
+#[test]
+fn every_node_lists_an_unfinished_command() {
+    let mut project = Project::deployed();
+    let other = project.other_node();
+    project.interrupt(&["down", "p"]);
+    let shows = |text: &str| until(text, || other.ask(&["status"]).text.contains(text));
+    shows("Unfinished: the teardown of p/db, p/old, under way on n1.");
+    project.node.end();
+    shows("is half done, and its node n1 does not answer");
+    project.node.restart(|_| {}, &[]);
+    project.let_it_stop();
+    project.ends_with(&[]);
+    until("an empty list", || {
+        !other.ask(&["status"]).text.contains("Unfinished")
+    });
+}
+
+#[test]
+fn a_renamed_service_comes_back_if_its_successor_fails() {
+    let project = Project::deployed();
+    project.let_it_stop();
+    let file = project.file("new");
+    let broken = fs::read_to_string(&file)
+        .expect("it is read")
+        .replace("[sh, -c,", "[/no/such/program, -c,");
+    fs::write(&file, broken).expect("it is written");
+    project
+        .node
+        .ask(&["deploy", "--remove-orphans", &file])
+        .expect(6, &["p/old runs again in its place"]);
+    project.logs("start old\nend old\nstart old\n");
+    project.ends_with(&["db", "old"]);
+}
+
+#[test]
+fn a_service_outlasts_two_failed_renames() {
+    let project = Project::deployed();
+    project.let_it_stop();
+    let deploy = |name: &str, more: &[&str]| {
+        let file = project.file(name);
+        let broken = fs::read_to_string(&file)
+            .expect("it is read")
+            .replace("[sh, -c,", "[sh, -c, 'exit 1',");
+        fs::write(&file, broken).expect("it is written");
+        project
+            .node
+            .ask(&[&["deploy", "--remove-orphans", &file], more].concat())
+    };
+    deploy("second", &["--detach"]).expect(0, &[]);
+    deploy("third", &[]).expect(6, &["p/third does not work"]);
+    project.logs("start old\nend old\nstart old\n");
+    project.ends_with(&["db", "old"]);
+}
+
 #[test]
 fn a_later_deploy_ends_a_removal() {
     let project = Project::deployed();

@@ -7,6 +7,7 @@
 
 mod callers;
 mod crates;
+mod journals;
 mod layers;
 mod modules;
 mod purity;

@@ -112,8 +112,9 @@ def test_chart_hooks(forge: Forge, host: Host) -> None:
                 text = process.communicate(timeout=60)[0]
             finally:
                 process.kill()
-        require(process.returncode == 0 if end == "well" else "nothing else was changed" in text, f"{end}: {text}")
+        require(end != "badly" or "nothing else was changed" in text, f"{end}: {text}")
         require((process.returncode == 0) == (end == "well"), f"the exit code is {process.returncode}: {text}")
+        require((process.returncode == 130) == (end == "interrupted"), f"the exit code is {process.returncode}: {text}")
         runs(host, number if end == "well" else old)
 
     say("end-1-well")
@@ -126,6 +127,7 @@ def test_chart_hooks(forge: Forge, host: Host) -> None:
     runs(host, 2)
     upgrade(command(4), 4, 2, "interrupted")
     say("end-4-well")
+    runs(host, 4)
     for _ in range(2):
         run(*command(4))
     upgrade(archive(5), 5, 4, "badly")

@@ -25,17 +25,28 @@ const FOREIGN_WORDS: &[&str] = &[
     "node/runtime/src/supervisor/freezer.rs",
     "node/services/src/git/repository.rs",
     "node/src/daemon/closed.rs",
+    "crdt-state/model/src/constraint/parse.rs",
+    "node/backup/src/store/s3.rs",
+    "node/core/src/replicas/replica/end.rs",
+    "node/core/src/services/updates.rs",
+    "node/ingress/src/http_proxy/certificates/faults.rs",
+    "node/members/src/upgrade/installation.rs",
+    "node/runtime/src/docker/images/borrow.rs",
+    "node/runtime/src/docker/subnets.rs",
+    "node/server/src/panel/openid.rs",
 ];
 
-/// Files that still read Dunlin's own sentences, beside `Phrase`. Add none.
-const OWN_WORDS: &[&str] = &[
-    // Released nodes refuse a ticket with a text only.
-    "node/src/daemon/trust.rs",
-    // Rewords the hints of faults for readers without a command line.
+/// Files that search a message only to leave a repeated part out.
+const REPETITIONS: &[&str] = &[
+    "cli/src/commands/explain.rs",
+    "gossip/src/net/control/task.rs",
     "node/services/src/projects/detached.rs",
 ];
 
-fn files_with(is_found: impl Fn(&str) -> bool) -> BTreeSet<String> {
+/// Files that read the sentences of released nodes, which send no typed cause. Add none.
+const RELEASED_WORDS: &[&str] = &["crdt-state/model/src/phrase.rs", "node/src/daemon/trust.rs"];
+
+pub(super) fn files_with(is_found: impl Fn(&str) -> bool) -> BTreeSet<String> {
     let product = CRATE_FOLDERS
         .iter()
         .filter(|folder| !folder.starts_with("tests/"));
@@ -75,12 +86,60 @@ fn matches_words(code: &str) -> bool {
     })
 }
 
+/// Whether the code searches a value that is named like a message, for whatever literal, constant or variable.
+fn searches_message(code: &str) -> bool {
+    const MESSAGES: [&str; 9] = [
+        "message",
+        "reason",
+        "hint",
+        "note",
+        "why",
+        "summary",
+        "title",
+        "warning",
+        "error.to_string()",
+    ];
+    const SEARCHES: [&str; 8] = [
+        "contains",
+        "starts_with",
+        "ends_with",
+        "strip_prefix",
+        "strip_suffix",
+        "split_once",
+        "find",
+        "replace",
+    ];
+    let code: String = code.split_whitespace().collect();
+    let calls = MESSAGES
+        .iter()
+        .flat_map(|message| SEARCHES.map(|search| format!("{message}.{search}(")));
+    let arguments =
+        Vec::from_iter(calls.flat_map(|call| Vec::from_iter(code.split(&call).skip(1))));
+    let is_character = |argument: &&str| {
+        ["char::", "'", "[", "|"]
+            .iter()
+            .any(|start| argument.starts_with(start))
+    };
+    !arguments.iter().all(is_character)
+}
+
 #[test]
 fn no_further_code_decides_by_words() {
     assert!(matches_words(r#"why.contains("does not understand")"#));
     assert!(!matches_words(r#"line.strip_prefix("cpu ")"#));
-    let listed = set(&[FOREIGN_WORDS, OWN_WORDS].concat());
-    assert_same("matching of sentences", &files_with(matches_words), &listed);
+    for code in [
+        "body.message.contains(GONE)",
+        r#"hint.replace("deploy", "save")"#,
+        "run.reason\n.starts_with(&word)",
+    ] {
+        assert!(searches_message(code), "{code}");
+    }
+    assert!(!searches_message(
+        r#"reason.replace(char::is_control, " ")"#
+    ));
+    let listed = set(&[FOREIGN_WORDS, REPETITIONS, RELEASED_WORDS].concat());
+    let found = files_with(|code| matches_words(code) || searches_message(code));
+    assert_same("matching of sentences", &found, &listed);
 }
 
 #[test]

@@ -1,0 +1,49 @@
+//! Keeps operations of several steps in one journal. A second one would need durable writes of its own.
+
+use super::releases::files_with;
+use super::{assert_same, set};
+
+const JOURNALS: &[&str] = &[
+    "node/base/src/operations/journal.rs",
+    // The exchange of volumes is undone before anything else reads them.
+    "node/runtime/src/archive/exchange.rs",
+    // Two releases read the record of an upgrade's trial.
+    "node/members/src/upgrade/record.rs",
+];
+
+/// Files that save keys, settings, programs, or the state of a thing. None of them saves a list of steps.
+const STATES: &[&str] = &[
+    "cli/src/commands/backup/recovery_file.rs",
+    "cli/src/commands/install.rs",
+    "cli/src/commands/volume/backup.rs",
+    "cli/src/contexts.rs",
+    "node/base/src/host/data_disk.rs",
+    "node/base/src/identity.rs",
+    "node/data/src/adoption.rs",
+    "node/files/src/durable.rs",
+    "node/ingress/src/http_proxy/certificates/store.rs",
+    "node/ingress/src/identities/store.rs",
+    "node/members/src/access/upkeep.rs",
+    "node/members/src/clones.rs",
+    "node/members/src/cluster.rs",
+    "node/members/src/lan/search.rs",
+    "node/members/src/rejoin.rs",
+    "node/members/src/upgrade/files.rs",
+    "node/members/src/upgrade/installation.rs",
+    "node/runtime/src/archive/removed.rs",
+    "node/runtime/src/docker/kept.rs",
+    "node/runtime/src/secrets/keyfile.rs",
+    "node/runtime/src/transfer/copies.rs",
+    "node/src/store/database.rs",
+];
+
+#[test]
+fn an_operation_of_several_steps_is_a_procedure() {
+    let writes = ["write_durably(", "write_with_mode(", "durable::replace("];
+    let found = files_with(|code| writes.iter().any(|write| code.contains(write)));
+    assert_same(
+        "durable writing",
+        &found,
+        &set(&[JOURNALS, STATES].concat()),
+    );
+}
