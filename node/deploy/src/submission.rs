@@ -25,6 +25,8 @@ pub struct Submission {
     pub paths: BTreeMap<String, OnDisk>,
     pub built: BTreeMap<ServiceKey, Built>,
     pub images: Vec<(ImageQuestion, Option<ImageContent>)>,
+    /// The services that an earlier decision has told the user it would stop. No other may give its data away.
+    pub announced: Option<Vec<ServiceKey>>,
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -87,6 +89,7 @@ impl Submission {
             paths: BTreeMap::new(),
             built: BTreeMap::new(),
             images: Vec::new(),
+            announced: None,
         }
     }
 

@@ -121,6 +121,8 @@ impl Draft {
             _ => return Err(unexpected()),
         };
         self.submission.images.clone_from(&decision.images);
+        let stopped = decision.request.services.iter().filter(|one| one.stopped);
+        self.submission.announced = Some(stopped.map(|one| one.service.clone()).collect());
         context.plain.insert(decision.project.namespace.clone());
         // A plan's own notes come after it.
         let of_plan = Vec::from_iter(decision.project.plan.iter().flat_map(|plan| &plan.notes));

@@ -7,7 +7,7 @@ use dunlin_base::{Answer, Failure};
 use dunlin_compose::{Asked, Project, load_from};
 use dunlin_deploy::{NamedFiles, Source, Submission, Undecided};
 use dunlin_kubernetes::{Given, are_manifests, is_workload};
-use dunlin_state::model::{Keys, ProjectFiles, ProjectKey};
+use dunlin_state::model::{Keys, ProjectFiles, ProjectKey, ServiceKey};
 
 use super::planner::{self, Message, Outcome, broken};
 use super::sent::refused;
@@ -49,6 +49,7 @@ pub(super) fn plan(body: &[u8]) -> Answer<Message> {
             logins(deployment.project.namespace, deployment.registries)
         }
         Ok((deployment, _)) => {
+            check_announced(&sent, &deployment.stops)?;
             let mut outcome = Outcome {
                 images: facts.images,
                 ..deployment.into()
@@ -72,6 +73,19 @@ pub(super) fn plan(body: &[u8]) -> Answer<Message> {
         Err(Undecided::Elsewhere(_)) => return Err(broken("it has not read the project again")),
     };
     Ok(Message::Reply(reply))
+}
+
+/// Another deploy may have renamed the same service since the user saw the decision.
+fn check_announced(sent: &Submission, stops: &[ServiceKey]) -> Answer<()> {
+    let is_new = |key: &&ServiceKey| {
+        sent.announced
+            .as_ref()
+            .is_some_and(|all| !all.contains(key))
+    };
+    match stops.iter().find(is_new) {
+        Some(key) => Err(dunlin_base::handle::Unanswered::Outdated(key.clone()).into()),
+        None => Ok(()),
+    }
 }
 
 /// Reads the project, into another namespace than the client's if one is given. `None` if it has nothing to delete.
