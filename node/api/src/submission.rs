@@ -90,6 +90,7 @@ pub struct Decision {
     /// Files that the client sends.
     pub seeds: Vec<Seed>,
     /// What the tags mean. The client sends this back, so that no registry is asked twice.
+    #[cfg_attr(feature = "openapi", schema(value_type = Vec<Vec<Object>>))]
     pub images: Vec<(ImageQuestion, Option<ImageContent>)>,
 }
 
