@@ -114,7 +114,10 @@ impl Neighbour<'_> {
             stop.notice(self.cluster).await?;
             // An impatient user. The node may refuse this, but must not start the databases on rows of two times.
             if stop.loses_host && self.rng.random() {
-                let _refused = self.set_running(true).await;
+                let listed = fronts::unfinished(self.cluster).await;
+                let started = self.set_running(true).await.map_err(|refusal| refusal.seen);
+                self.story
+                    .push(format!("a start beside {listed:?}: {started:?}"));
             }
             stop.end(self.cluster).await?;
         }

@@ -80,7 +80,7 @@ async fn check_no_restore(context: &Data, commands: &[Command]) -> Result<(), Fa
                 .filter(|one| !one.restores.is_empty());
             let is_alive = engine.health(register.node).holds_claims();
             found.extend(
-                all.filter(|one| is_alive || is_half_done(engine, one))
+                all.filter(|one| is_alive || !is_complete(engine, one))
                     .map(|one| (one.clone(), is_alive)),
             );
         }
@@ -109,11 +109,12 @@ async fn check_no_restore(context: &Data, commands: &[Command]) -> Result<(), Fa
     }
 }
 
-fn is_half_done(engine: &Engine, restore: &UnfinishedOperation) -> bool {
-    let is_restored = |(volume, line): &&(VolumeId, Option<u32>)| {
+/// A lost node's restore that shows no restored volume may still be half done: another node may be finishing its first.
+fn is_complete(engine: &Engine, restore: &UnfinishedOperation) -> bool {
+    let is_restored = |(volume, line): &(VolumeId, Option<u32>)| {
         history::active(engine, volume).map(|now| now.line) != *line
     };
-    (1..restore.restores.len()).contains(&restore.restores.iter().filter(is_restored).count())
+    restore.restores.iter().all(is_restored)
 }
 
 /// Refuses to start a stopped service on an empty volume although a backup exists, as after an incomplete recovery.
