@@ -67,7 +67,7 @@ async fn attempt(
                 planner.send(&snapshot).await?;
             }
             Message::Former(namespace) => {
-                caller.may_write(&namespace)?;
+                caller.may_read(&namespace)?;
                 let former = move |engine: &_| snapshot::former(engine, &namespace);
                 planner.send(&context.engine.ask(former).await?).await?;
             }
