@@ -21,7 +21,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use hickory_proto::op::ResponseCode;
-use hickory_proto::rr::DNSClass;
+use hickory_proto::rr::{DNSClass, RecordType};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::alias;
@@ -62,6 +62,13 @@ pub(crate) struct Key {
 }
 
 impl Key {
+    /// The only label of a query for addresses, with its length.
+    fn lone_label(&self) -> Option<&[u8]> {
+        let label = self.name.strip_suffix(&[0])?;
+        let is_alone = usize::from(*label.first()?) + 1 == label.len();
+        (is_alone && RecordType::from(self.record_type).is_ip_addr()).then_some(label)
+    }
+
     fn of(query: &Query<'_>) -> Self {
         let (_, fourth) = query.flags();
         Self {
@@ -93,6 +100,8 @@ pub(crate) struct Waiter {
     packet: Vec<u8>,
     /// The name that the upstreams are asked for. It differs from that in the packet for an external name.
     name: Box<[u8]>,
+    /// For a name without a dot: its query, and the index of the search domain to try next.
+    search: Option<(Arc<Key>, usize)>,
     client: IpAddr,
     back: Back,
     permits: Option<Arc<dyn Permits>>,
@@ -185,6 +194,7 @@ impl Forwarder {
         let waiter = Waiter {
             packet: query.packet().to_vec(),
             name: query.name.as_bytes().into(),
+            search: None,
             client,
             back,
             permits: self.permits.clone(),

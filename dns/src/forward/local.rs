@@ -28,6 +28,8 @@ pub(super) struct Policy {
     nonce: u64,
     /// Whether all upstreams are on this host or in a private network.
     private_upstreams: AtomicBool,
+    /// Whether a name without a dot is looked for in the host's search domains.
+    searches: AtomicBool,
 }
 
 /// An answer that needs no upstream.
@@ -43,11 +45,16 @@ impl Policy {
         Self {
             nonce: rand::random(),
             private_upstreams: AtomicBool::new(false),
+            searches: AtomicBool::new(false),
         }
     }
 
     pub(super) fn set_upstreams(&self, all_private: bool) {
         self.private_upstreams.store(all_private, Ordering::Relaxed);
+    }
+
+    pub(super) fn set_searches(&self, searches: bool) {
+        self.searches.store(searches, Ordering::Relaxed);
     }
 
     /// The name of the loop probe for the upstream with this index, in wire form with the root label.
@@ -95,7 +102,8 @@ impl Policy {
         if name.labels() == 1 && of_host {
             // A host or service name without a search domain. The root servers do not know it, so do not leak it to
             // them.
-            return Some(Local::NoSuchName);
+            let is_searched = kind.is_ip_addr() && self.searches.load(Ordering::Relaxed);
+            return (!is_searched).then_some(Local::NoSuchName);
         }
         let address = reverse::address(name)?;
         let hidden = is_of_one_link(address)

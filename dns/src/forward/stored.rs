@@ -44,6 +44,19 @@ pub(super) struct Stored {
 }
 
 impl Stored {
+    /// A denial of the name that comes from no upstream.
+    pub(super) fn no_such_name() -> Self {
+        Self {
+            code: ResponseCode::NXDomain,
+            ..Self::failure()
+        }
+    }
+
+    /// Whether the name exists, with or without records of the type.
+    pub(super) fn has_name(&self) -> bool {
+        self.code == ResponseCode::NoError
+    }
+
     /// Parses the reply to the query that was sent with `id`.
     pub(super) fn read(packet: &[u8], id: u16, key: &Key) -> Result<Self, BadReply> {
         let header = packet.first_chunk::<HEADER>().ok_or(BadReply::Malformed)?;

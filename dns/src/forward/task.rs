@@ -37,6 +37,7 @@ pub(crate) struct Asking {
     source: Upstreams,
     own: Vec<SocketAddr>,
     upstreams: Arc<[SocketAddr]>,
+    domains: Vec<Box<[u8]>>,
     /// Upstreams that forward queries back to this server.
     looped: Vec<SocketAddr>,
     /// Index of the upstream to ask first: the last that answered.
@@ -64,6 +65,7 @@ impl Asking {
             source,
             own,
             upstreams: Arc::default(),
+            domains: Vec::new(),
             looped: Vec::new(),
             first: 0,
             waiting: HashMap::new(),
@@ -83,6 +85,7 @@ impl Asking {
             tokio::select! {
                 _ = reread.tick() => self.read_upstreams().await,
                 job = self.jobs.recv() => match job {
+                    Some(Job::Ask(key, waiter)) if key.lone_label().is_some() => self.search(key, 0, waiter),
                     Some(Job::Ask(key, waiter)) => self.take(key, waiter),
                     Some(Job::Looped(index)) => self.break_loop(index),
                     // Cannot happen: the task holds a sender itself.
@@ -92,6 +95,40 @@ impl Asking {
                 Some(_done) = self.probes.join_next() => {}
             }
         }
+    }
+
+    /// Looks for a name without a dot in the host's search domains, from the one with this index on.
+    ///
+    /// A resolver asks for such a name last, after the cluster's domains. If containers had the host's domains in their
+    /// own list, they would try `example.com` there first, and a wildcard record would capture it.
+    fn search(&mut self, lone: Arc<Key>, first: usize, mut waiter: Waiter) {
+        let (label, manner) = (
+            lone.lone_label().unwrap_or_default(),
+            self.forwarder.manner(),
+        );
+        for (index, domain) in self.domains.iter().enumerate().skip(first) {
+            waiter.name = [label, domain].concat().into();
+            let name = [&*waiter.name, &[0]].concat().into();
+            let key = Key {
+                name,
+                ..Key::clone(&lone)
+            };
+            let mut cache = (self.forwarder.cache.lock()).unwrap_or_else(PoisonError::into_inner);
+            let known = cache
+                .get(&key, Instant::now())
+                .map(|(stored, _)| stored.clone());
+            drop(cache);
+            match known {
+                Some(stored) if stored.has_name() => return waiter.deliver(Some(&stored), manner),
+                Some(_denied) => {}
+                None => {
+                    waiter.search = Some((lone, index + 1));
+                    return self.take(Arc::new(key), waiter);
+                }
+            }
+        }
+        waiter.name = label.into();
+        waiter.deliver(Some(&Stored::no_such_name()), manner);
     }
 
     fn take(&mut self, key: Arc<Key>, waiter: Waiter) {
@@ -143,8 +180,11 @@ impl Asking {
             let mut cache = cache.lock().unwrap_or_else(PoisonError::into_inner);
             cache.put(key.clone(), stored.clone(), Instant::now());
         }
-        for waiter in self.waiting.remove(&key).unwrap_or_default() {
-            waiter.deliver(Some(&stored), self.forwarder.manner());
+        for mut waiter in self.waiting.remove(&key).unwrap_or_default() {
+            match waiter.search.take().filter(|_| !stored.has_name()) {
+                Some((lone, next)) => self.search(lone, next, waiter),
+                None => waiter.deliver(Some(&stored), self.forwarder.manner()),
+            }
         }
     }
 
@@ -152,9 +192,16 @@ impl Asking {
     /// disk, so it runs on a blocking thread.
     async fn read_upstreams(&mut self) {
         let (source, own) = (self.source.clone(), self.own.clone());
-        let Ok(found) = tokio::task::spawn_blocking(move || source.read(&own)).await else {
+        let read = move || (source.read(&own), source.search_domains());
+        let Ok((found, domains)) = tokio::task::spawn_blocking(read).await else {
             return;
         };
+        self.domains = if found.is_empty() {
+            Vec::new()
+        } else {
+            domains
+        };
+        self.forwarder.policy.set_searches(!self.domains.is_empty());
         let changed = found != self.probed;
         self.readings = self.readings.wrapping_add(1);
         if changed {

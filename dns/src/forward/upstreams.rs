@@ -3,7 +3,13 @@
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
+use hickory_proto::rr::Name;
+
 const PORT: u16 = 53;
+
+/// Most search domains, as in older C libraries, and the most bytes that leave room for any first label.
+const MAX_DOMAINS: usize = 6;
+const MAX_DOMAIN: usize = 190;
 
 /// The stub of systemd-resolved, and the file that lists its upstreams.
 const STUB: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(127, 0, 0, 53)), PORT);
@@ -26,6 +32,17 @@ impl Upstreams {
     pub fn of_host() -> Self {
         let files = ["/etc/resolv.conf", "/etc/resolv.conf.before-dunlin"];
         Self::Files(files.map(PathBuf::from).to_vec())
+    }
+
+    /// The host's search domains, in wire form without the root label. Fixed upstreams may not know them.
+    pub(super) fn search_domains(&self) -> Vec<Box<[u8]>> {
+        let Self::Files(files) = self else {
+            return Vec::new();
+        };
+        let text = files
+            .first()
+            .and_then(|file| std::fs::read_to_string(file).ok());
+        search_domains(&text.unwrap_or_default())
     }
 
     /// Resolver addresses, without duplicates and without this server's own.
@@ -88,9 +105,36 @@ fn name_servers(text: &str) -> Vec<SocketAddr> {
         .collect()
 }
 
+/// The last `search` or `domain` line counts, as in the C library.
+fn search_domains(text: &str) -> Vec<Box<[u8]>> {
+    let mut lines = text.lines().rev().map(str::split_ascii_whitespace);
+    let line =
+        lines.find_map(|mut words| matches!(words.next()?, "search" | "domain").then_some(words));
+    let names = line.into_iter().flatten().filter_map(|word| {
+        let name = Name::from_ascii(word).ok()?.to_lowercase();
+        let labels = name
+            .iter()
+            .flat_map(|label| [&[label.len() as u8], label].concat());
+        let wire: Box<[u8]> = labels.collect();
+        (1..=MAX_DOMAIN).contains(&wire.len()).then_some(wire)
+    });
+    names.take(MAX_DOMAINS).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn reads_the_last_line_of_search_domains() {
+        let read =
+            search_domains("domain old\nsearch Corp.example. . lan\n# search no\nnameserver ::1\n");
+        assert_eq!(
+            read,
+            [&b"\x04corp\x07example"[..], b"\x03lan"].map(Box::from)
+        );
+        assert!(search_domains("search .\n").is_empty());
+    }
 
     #[test]
     fn reads_resolv_conf_and_leaves_itself_out() {

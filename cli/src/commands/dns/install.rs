@@ -5,7 +5,7 @@
 
 use std::fs;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -125,19 +125,41 @@ fn plan_install(root: &Path, server: &DnsStatus, systemd: u32) -> Result<Vec<Ste
         ));
     };
     let current = at(root, RESOLV_CONF);
-    let before = fs::read_to_string(&current).unwrap_or_default();
-    // Search domains and options of the host stay as they are.
-    let kept = before
-        .lines()
-        .filter(|l| !l.trim_start().starts_with("nameserver") && *l != MARK);
-    let kept: String = kept.map(|line| format!("{line}\n")).collect();
-    let text = format!("{MARK}\n{kept}nameserver {}\n", on_port.ip());
+    let original = if is_ours(&current) {
+        at(root, BEFORE)
+    } else {
+        current.clone()
+    };
+    let text = resolv_conf(
+        &fs::read_to_string(original).unwrap_or_default(),
+        on_port.ip(),
+    );
     let mut steps = Vec::new();
     if !is_ours(&current) && current.symlink_metadata().is_ok() {
         steps.push(Step::Move(current.clone(), at(root, BEFORE)));
     }
     steps.push(Step::Write(current, text));
     Ok(steps)
+}
+
+/// Puts Dunlin's server first. The host's own follow, for the time when the daemon is down.
+fn resolv_conf(original: &str, server: IpAddr) -> String {
+    let first = format!("nameserver {server}");
+    let kept = original
+        .lines()
+        .filter(|line| line.trim() != first)
+        .map(|line| {
+            // With `rotate`, the other servers would be asked for the cluster's names.
+            match line.trim_start().starts_with("options") {
+                true => {
+                    Vec::from_iter(line.split_whitespace().filter(|word| *word != "rotate"))
+                        .join(" ")
+                        + "\n"
+                }
+                false => format!("{line}\n"),
+            }
+        });
+    format!("{MARK}\n{first}\n{}", String::from_iter(kept))
 }
 
 fn plan_uninstall(root: &Path) -> Vec<Step> {
@@ -238,13 +260,14 @@ mod tests {
 
     #[test]
     fn resolv_conf_is_replaced_and_put_back() {
-        let text = "search corp.example\nnameserver 10.0.0.2\noptions edns0\n";
+        let text = "search corp.example\nnameserver 10.0.0.2\noptions rotate edns0\n";
         let root = host(&[(RESOLV_CONF, text)]);
         let read = || fs::read_to_string(at(&root, RESOLV_CONF)).unwrap();
         for _twice in 0..2 {
             do_all(&plan_install(&root, &server("10.93.0.1:53"), 252).unwrap());
-            let expected =
-                format!("{MARK}\nsearch corp.example\noptions edns0\nnameserver 10.93.0.1\n");
+            let expected = format!(
+                "{MARK}\nnameserver 10.93.0.1\nsearch corp.example\nnameserver 10.0.0.2\noptions edns0\n"
+            );
             assert_eq!(read(), expected);
             assert_eq!(fs::read_to_string(at(&root, BEFORE)).unwrap(), text);
         }
