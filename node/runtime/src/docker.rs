@@ -31,7 +31,7 @@ use futures::future::{BoxFuture, FutureExt as _};
 use tokio::sync::{Mutex, Notify, Semaphore, broadcast, watch};
 
 use super::exec::{ExecOrder, ExecStdio};
-use super::execute::Executed;
+use super::execute::{Executed, NoResult};
 use super::files::Files;
 use super::logs::{LogChunk, LogError, LogQuery};
 use super::ooms::OomKills;
@@ -498,7 +498,7 @@ impl Runtime for DockerRuntime {
         id: &'a WorkloadId,
         command: &'a [String],
         limit: Duration,
-    ) -> BoxFuture<'a, Option<Result<Executed, String>>> {
+    ) -> BoxFuture<'a, Option<Result<Executed, NoResult>>> {
         self.inner.execute(id, command, limit).boxed()
     }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal};
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 
+pub(super) use super::probe::NoResult;
 use super::probe::no_answer;
 
 /// Bytes of output that are kept for an error message. The rest is read and discarded.

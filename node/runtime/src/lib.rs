@@ -414,7 +414,8 @@ impl RuntimesHandle {
         command: &[String],
         limit: Duration,
     ) -> Result<(), String> {
-        self.shared.execute(id, command, limit).await
+        let executed = self.shared.execute(id, command, limit).await;
+        executed.map_err(execute::NoResult::into_reason)
     }
 
     /// Takes a point-in-time copy of a directory. The replicas that write to it are frozen for a few seconds at most.

@@ -8,13 +8,15 @@ mod grpc;
 mod http;
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
 
 use dunlin_core::io::{Probe, ProbeOrder, RuntimeEvent, SidecarProbe, WorkloadId};
-use dunlin_state::model::{HttpScheme, HttpTest};
-use tokio::net::TcpStream;
+use dunlin_state::model::{HttpScheme, HttpTest, ServiceKey};
+use tokio::net::{TcpSocket, TcpStream};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::{AbortHandle, Id, JoinError, JoinSet};
 
@@ -26,6 +28,13 @@ const PARALLEL_CALLS: usize = 64;
 
 /// Commands that run at the same time: each is at least one process.
 const PARALLEL_COMMANDS: usize = 8;
+
+/// The pause before a command is tried again that the container engine has not run.
+const ENGINE_PAUSE: Duration = Duration::from_secs(1);
+
+/// The first of 256 ports of the host whose packets bypass limits of bandwidth. They lie above the usual ephemeral
+/// ports.
+pub(crate) const CHECK_PORTS: u16 = 0xef00;
 
 type Key = (WorkloadId, u8);
 
@@ -62,9 +71,7 @@ impl Prober {
             Probe::Sidecar(..) => Arc::new(Semaphore::new(1)),
         };
         let handle = self.tasks.spawn(async move {
-            // The semaphore is never closed.
-            let _turn = turns.acquire().await;
-            let result = patiently(&order, &shared).await;
+            let result = patiently(&order, &shared, &turns).await;
             // If the receiver is gone, the daemon is shutting down.
             let _ = events
                 .send(RuntimeEvent::Probed {
@@ -104,43 +111,92 @@ impl Prober {
     }
 }
 
-/// Retries a probe that failed during a freeze. A replica that is frozen for a snapshot cannot respond, but is not
-/// unhealthy.
-async fn patiently(order: &ProbeOrder, shared: &Shared) -> Result<(), String> {
+/// Repeats a probe whose failure says nothing about the replica: the replica was frozen for a snapshot, or the container
+/// engine has not run the command.
+async fn patiently(order: &ProbeOrder, shared: &Shared, turns: &Semaphore) -> Result<(), String> {
     loop {
+        // The semaphore is never closed.
+        let turn = turns.acquire().await;
         let times = shared.freezer.runs(&order.id.workload).await;
         let result = attempt(order, shared).await;
-        if result.is_ok() || shared.freezer.times() == times {
-            return result;
+        drop(turn);
+        match result {
+            Err(NoResult::Unknown(_)) => tokio::time::sleep(ENGINE_PAUSE).await,
+            Err(NoResult::Failed(_)) if shared.freezer.times() != times => {}
+            result => return result.map_err(NoResult::into_reason),
         }
     }
 }
 
-async fn attempt(order: &ProbeOrder, shared: &Shared) -> Result<(), String> {
+/// Why a check or a command has not succeeded, or has no exit code.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum NoResult {
+    Failed(String),
+    /// The container engine has not run it, or does not say how it ended. That says nothing about the replica.
+    Unknown(String),
+}
+
+impl From<String> for NoResult {
+    fn from(reason: String) -> Self {
+        Self::Failed(reason)
+    }
+}
+
+impl NoResult {
+    pub(super) fn into_reason(self) -> String {
+        match self {
+            Self::Failed(reason) | Self::Unknown(reason) => reason,
+        }
+    }
+}
+
+async fn attempt(order: &ProbeOrder, shared: &Shared) -> Result<(), NoResult> {
     let limit = Duration::from_millis(order.timeout_ms);
     let id = &order.id.workload;
+    let port = |address| Port {
+        address,
+        is_limited: shared.limits_bandwidth(&id.slot.service),
+    };
     match &order.probe {
-        Probe::Tcp(address) => call(*address, None, limit).await,
-        Probe::Http { address, test } => call(*address, Some(test), limit).await,
+        Probe::Tcp(address) => Ok(call(port(*address), None, limit).await?),
+        Probe::Http { address, test } => Ok(call(port(*address), Some(test), limit).await?),
         Probe::Sidecar(name, probe) => shared.probe_sidecar(id, name, probe, limit).await,
         // The command enforces the time limit itself, and kills all its descendants.
         Probe::Exec(command) => shared.execute(id, command, limit).await,
     }
 }
 
+/// A port of a replica.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Port {
+    address: SocketAddr,
+    /// Whether the replica has a limit of bandwidth, which a check must bypass.
+    is_limited: bool,
+}
+
+impl From<SocketAddr> for Port {
+    fn from(address: SocketAddr) -> Self {
+        Self {
+            address,
+            is_limited: false,
+        }
+    }
+}
+
 /// Connects, and sends the request if there is one.
 pub(super) async fn call(
-    address: SocketAddr,
+    port: impl Into<Port>,
     request: Option<&HttpTest>,
     limit: Duration,
 ) -> Result<(), String> {
+    let port = port.into();
     let call = async {
         match request {
-            None => connect(address).await.map(drop),
+            None => connect(port).await.map(drop),
             Some(test) if test.scheme == Some(HttpScheme::Grpc) => {
-                grpc::check(address, test.path.trim_start_matches('/')).await
+                grpc::check(port, test.path.trim_start_matches('/')).await
             }
-            Some(test) => http::get(address, test).await,
+            Some(test) => http::get(port, test).await,
         }
     };
     tokio::time::timeout(limit, call)
@@ -152,22 +208,57 @@ pub(super) fn no_answer(limit: Duration) -> String {
     format!("no answer within {} s", limit.as_secs_f64())
 }
 
-async fn connect(address: SocketAddr) -> Result<TcpStream, String> {
-    TcpStream::connect(address)
-        .await
-        .map_err(|error| format!("cannot connect to {address}: {error}"))
+async fn connect(
+    Port {
+        address,
+        is_limited,
+    }: Port,
+) -> Result<TcpStream, String> {
+    let connected = match is_limited && address.is_ipv4() {
+        true => connect_past_limit(address).await,
+        false => TcpStream::connect(address).await,
+    };
+    connected.map_err(|error| format!("cannot connect to {address}: {error}"))
+}
+
+/// Connects from one of [`CHECK_PORTS`]. A few may be taken, or still remember an earlier check.
+async fn connect_past_limit(address: SocketAddr) -> io::Result<TcpStream> {
+    static NEXT: AtomicU8 = AtomicU8::new(0);
+
+    for _ in 0..=u8::MAX {
+        let own = CHECK_PORTS + u16::from(NEXT.fetch_add(1, Ordering::Relaxed));
+        let socket = TcpSocket::new_v4()?;
+        socket.set_reuseaddr(true)?;
+        if socket.bind((Ipv4Addr::UNSPECIFIED, own).into()).is_ok() {
+            match socket.connect(address).await {
+                Err(error) if error.kind() == io::ErrorKind::AddrNotAvailable => {}
+                connected => return connected,
+            }
+        }
+    }
+    TcpStream::connect(address).await
 }
 
 impl Shared {
+    fn limits_bandwidth(&self, service: &ServiceKey) -> bool {
+        self.routes.get().is_some_and(|routes| {
+            let table = routes.borrow();
+            let guard = table.guards.services.get(service);
+            guard.is_some_and(|guard| !guard.bandwidth.is_unlimited())
+        })
+    }
+
     async fn probe_sidecar(
         &self,
         replica: &WorkloadId,
         name: &str,
         probe: &SidecarProbe,
         limit: Duration,
-    ) -> Result<(), String> {
+    ) -> Result<(), NoResult> {
         let (docker, id) = (
-            self.docker.as_ref().ok_or("this node runs no containers")?,
+            self.docker
+                .as_ref()
+                .ok_or_else(|| "this node runs no containers".to_owned())?,
             match name {
                 "" => replica.clone(),
                 name => replica.of_companion(name),
@@ -175,8 +266,8 @@ impl Shared {
         );
         match probe {
             SidecarProbe::Exec(command) => self.execute(&id, command, limit).await,
-            SidecarProbe::Watch => docker.watch_sidecar(&id, limit).await,
-            SidecarProbe::Restart => docker.restart_container(replica, &id).await,
+            SidecarProbe::Watch => Ok(docker.watch_sidecar(&id, limit).await?),
+            SidecarProbe::Restart => Ok(docker.restart_container(replica, &id).await?),
         }
     }
 
@@ -186,15 +277,15 @@ impl Shared {
         id: &WorkloadId,
         command: &[String],
         limit: Duration,
-    ) -> Result<(), String> {
+    ) -> Result<(), NoResult> {
         for runtime in self.all() {
             match runtime.execute(id, command, limit).await {
                 None => {}
                 Some(Ok(done)) if done.code == 0 => return Ok(()),
-                Some(Ok(done)) => return Err(done.describe()),
+                Some(Ok(done)) => return Err(done.describe().into()),
                 Some(Err(reason)) => return Err(reason),
             }
         }
-        Err("the replica does not run any more".to_owned())
+        Err("the replica does not run any more".to_owned().into())
     }
 }

@@ -258,8 +258,9 @@ impl Runtime for ProcessRuntime {
         id: &'a WorkloadId,
         command: &'a [String],
         limit: Duration,
-    ) -> BoxFuture<'a, Option<Result<Executed, String>>> {
-        self.inner.execute(id, command, limit).boxed()
+    ) -> BoxFuture<'a, Option<Result<Executed, execute::NoResult>>> {
+        let executed = self.inner.execute(id, command, limit);
+        executed.map(|done| Some(done?.map_err(Into::into))).boxed()
     }
 
     fn exec<'a>(

@@ -7,7 +7,7 @@ use dunlin_state::model::{ServiceKey, ServiceSpec, VolumeId};
 use futures::future::BoxFuture;
 
 use crate::deadline::Deadline;
-use crate::execute::Executed;
+use crate::execute::{Executed, NoResult};
 use crate::select::Choice;
 use crate::supervisor::freezer::Target;
 use crate::{
@@ -100,7 +100,7 @@ pub(crate) trait Runtime: Send + Sync {
         id: &'a WorkloadId,
         command: &'a [String],
         limit: Duration,
-    ) -> BoxFuture<'a, Option<Result<Executed, String>>>;
+    ) -> BoxFuture<'a, Option<Result<Executed, NoResult>>>;
 
     /// Runs an interactive command beside a running attempt, and returns its exit code or the reason why it could not
     /// run. When the client disconnects, the command and all its descendants are killed. Returns `None` if no such

@@ -30,7 +30,9 @@ impl Inner {
         order: &ExecOrder,
         stdio: &mut ExecStdio,
     ) -> Option<Result<i32, String>> {
-        let engine = self.client()?;
+        let Some(engine) = self.client() else {
+            return self.absence().map(Err);
+        };
         let name = self.owner.name(id);
         if let Some(act) = &order.files {
             return copy::act(&engine, &name, act, stdio).await;

@@ -3,6 +3,7 @@
 #[cfg(test)]
 mod tests;
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bollard::errors::Error;
@@ -11,7 +12,7 @@ use dunlin_core::io::WorkloadId;
 use futures::StreamExt as _;
 use rustix::process::{Pid, PidfdFlags, Signal};
 
-use super::super::execute::{Beginning, Executed};
+use super::super::execute::{Beginning, Executed, NoResult};
 use super::super::probe::no_answer;
 use super::start::status;
 use super::{Engine, Inner};
@@ -19,6 +20,8 @@ use crate::supervisor::{proc, session};
 
 /// Timeout for the engine to report a command's exit status.
 pub(super) const INSPECT_LIMIT: Duration = Duration::from_secs(5);
+/// An engine that takes longer for an answer may have delayed a command too.
+const PROMPT: Duration = Duration::from_secs(1);
 /// Polling interval for the process of a command that is starting.
 const START_PAUSE: Duration = Duration::from_millis(10);
 pub(super) const SILENT: &str = "the container engine does not answer";
@@ -45,8 +48,10 @@ impl Inner {
         id: &WorkloadId,
         words: &[String],
         limit: Duration,
-    ) -> Option<Result<Executed, String>> {
-        let engine = self.client()?;
+    ) -> Option<Result<Executed, NoResult>> {
+        let Some(engine) = self.client() else {
+            return self.absence().map(|why| Err(NoResult::Unknown(why)));
+        };
         let options = CreateExecOptions {
             attach_stdout: Some(true),
             attach_stderr: Some(true),
@@ -54,25 +59,60 @@ impl Inner {
             ..CreateExecOptions::default()
         };
         let name = self.owner.name(id);
-        let created = when_thawed(|| engine.client.create_exec(&name, options.clone()));
+        let is_paused = AtomicBool::new(false);
+        let created = when_thawed(|| async {
+            let created = engine.client.create_exec(&name, options.clone()).await;
+            is_paused.store(created.is_err(), Ordering::Relaxed);
+            created
+        });
+        let silent = || NoResult::Unknown(SILENT.to_owned());
         let command = match tokio::time::timeout(limit, created).await {
             Ok(Ok(created)) => created.id,
             // The replica belongs to another runtime, or has just ended.
             Ok(Err(error)) if matches!(status(&error), Some(404 | 409)) => return None,
-            Ok(Err(error)) => return Some(Err(error.to_string())),
-            Err(_elapsed) => return Some(Err(SILENT.to_owned())),
+            Ok(Err(error)) => return Some(Err(judge(&error))),
+            Err(_elapsed) if is_paused.load(Ordering::Relaxed) => {
+                return Some(Err(NoResult::Failed("its container is paused".to_owned())));
+            }
+            Err(_elapsed) => return Some(Err(silent())),
         };
         let mut output = Beginning::default();
         let run = follow(&engine, &command, &mut output);
-        match tokio::time::timeout(limit, run).await {
-            Ok(Ok(())) => Some(ended(&engine, &command, output).await),
-            Ok(Err(error)) => Some(Err(error.to_string())),
+        Some(match tokio::time::timeout(limit, run).await {
+            Ok(Ok(())) => ended(&engine, &command, output)
+                .await
+                .map_err(NoResult::Unknown),
+            Ok(Err(error)) => Err(judge(&error)),
             Err(_elapsed) => {
+                let has_begun = has_begun(&engine, &command).await;
                 kill(&engine, &command).await;
-                Some(Err(no_answer(limit)))
+                Err(if has_begun {
+                    no_answer(limit).into()
+                } else {
+                    silent()
+                })
             }
-        }
+        })
     }
+
+    /// Why nothing can be said about a container while no engine answers. `None` if this node has never had one.
+    pub(super) fn absence(&self) -> Option<String> {
+        self.places.was_used().then(|| SILENT.to_owned())
+    }
+}
+
+/// A refusal concerns the command or its container. A broken connection does not.
+fn judge(error: &Error) -> NoResult {
+    match status(error) {
+        Some(_) => NoResult::Failed(error.to_string()),
+        None => NoResult::Unknown(error.to_string()),
+    }
+}
+
+/// Whether the engine says that it has started a command, so that the delay is the command's own.
+async fn has_begun(engine: &Engine, command: &str) -> bool {
+    let found = tokio::time::timeout(PROMPT, engine.client.inspect_exec(command)).await;
+    matches!(found, Ok(Ok(found)) if found.pid.is_some_and(|pid| pid > 0) || found.exit_code.is_some())
 }
 
 pub(super) async fn follow(

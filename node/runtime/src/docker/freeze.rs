@@ -11,7 +11,9 @@ use crate::supervisor::freezer::Target;
 
 impl Inner {
     pub(super) async fn target(&self, id: &WorkloadId) -> Option<Result<Target, String>> {
-        let engine = self.client()?;
+        let Some(engine) = self.client() else {
+            return self.absence().map(Err);
+        };
         let name = self.owner.name(id);
         let found = match tokio::time::timeout(INSPECT_LIMIT, engine.inspect(&name)).await {
             Ok(Ok(found)) => found,

@@ -26,7 +26,7 @@ use futures::StreamExt as _;
 use super::super::logs::{LogChunk, LogError, LogFilter, LogLine, LogQuery, LogStream, SEARCH};
 use super::naming::Labelled;
 use super::previous::PreviousContainer;
-use super::{Engine, Inner, log_files};
+use super::{Engine, Inner, follow, log_files};
 
 /// Nanoseconds per second.
 pub(super) const SECOND: u64 = 1_000_000_000;
@@ -59,7 +59,11 @@ impl Inner {
         else {
             return Ok(None);
         };
+        // A container gets the name of its next attempt before it starts. That attempt must not count as ended.
+        let is_starting = self.waiters.is_starting(&self.owner.name(&labelled.id));
         let known = engine.inspect(&container).await.map_err(unreadable)?;
+        let has_ended =
+            !runs && !is_starting && known.state.as_ref().and_then(follow::ending).is_some();
         let all = query.attempt.is_none() || labelled.id == labelled.made_for;
         let begun = if all { 0 } else { begun(&known) };
         // Podman's lines have whole seconds, and its `json-file` is no JSON.
@@ -80,7 +84,7 @@ impl Inner {
             id: labelled.id,
             lines: piece.lines,
             next: piece.next,
-            eof: piece.at_end && !runs,
+            eof: piece.at_end && has_ended,
             at_end: piece.at_end,
         }))
     }

@@ -12,7 +12,9 @@ use super::start::status;
 
 impl Inner {
     pub(super) async fn usage(&self, id: &WorkloadId) -> Option<Result<Usage, String>> {
-        let engine = self.client()?;
+        let Some(engine) = self.client() else {
+            return self.absence().map(Err);
+        };
         let options = StatsOptions {
             stream: false,
             one_shot: true,

@@ -8,8 +8,8 @@ use hyper::Request;
 /// An uncompressed frame whose message has the status `SERVING`.
 const SERVING: [u8; 7] = [0, 0, 0, 0, 2, 0x08, 1];
 
-pub(super) async fn check(address: SocketAddr, service: &str) -> Result<(), String> {
-    let stream = super::connect(address).await?;
+pub(super) async fn check(port: super::Port, service: &str) -> Result<(), String> {
+    let (address, stream) = (port.address, super::connect(port).await?);
     let call = async {
         let (sender, connection) = h2::client::handshake(stream).await?;
         let driven = async {
@@ -90,7 +90,7 @@ mod tests {
             body.send_trailers(trailers).unwrap();
             let _closed = connection.accept().await;
         };
-        tokio::join!(check(address, ""), server).0.is_ok()
+        tokio::join!(check(address.into(), ""), server).0.is_ok()
     }
 
     #[tokio::test]

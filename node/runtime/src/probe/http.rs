@@ -1,6 +1,5 @@
 //! One HTTP request.
 
-use std::net::SocketAddr;
 use std::pin::pin;
 
 use bytes::Bytes;
@@ -17,7 +16,8 @@ const MAX_HEAD_BYTES: usize = 64 * 1024;
 const MAX_HEADERS: usize = 128;
 
 /// Sends the request; an error unless the answer's status is 200 to 399.
-pub(super) async fn get(address: SocketAddr, test: &HttpTest) -> Result<(), String> {
+pub(super) async fn get(port: super::Port, test: &HttpTest) -> Result<(), String> {
+    let address = port.address;
     let host = test.host.clone().unwrap_or_else(|| address.to_string());
     let mut request = Request::get(&test.path)
         .header("host", host)
@@ -29,7 +29,7 @@ pub(super) async fn get(address: SocketAddr, test: &HttpTest) -> Result<(), Stri
     let request = request
         .body(Empty::<Bytes>::new())
         .map_err(|error| format!("the request cannot be sent: {error}"))?;
-    let mut stream: Box<dyn Connection> = Box::new(super::connect(address).await?);
+    let mut stream: Box<dyn Connection> = Box::new(super::connect(port).await?);
     if test.scheme == Some(HttpScheme::Https) {
         stream = secure_unverified(&address.ip().to_string(), stream)
             .await
@@ -86,7 +86,7 @@ mod tests {
             let _ = stream.write_all(answer).await;
             String::from_utf8(asked).unwrap()
         };
-        tokio::join!(get(address, test), serve)
+        tokio::join!(get(address.into(), test), serve)
     }
 
     #[tokio::test]

@@ -4,6 +4,7 @@
 //! packets through it. So its networks share the limit, and proxied, bridged and outside traffic all count.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr};
 
 use dunlin_state::model::rules::Bandwidth;
 use serde_json::Value;
@@ -11,6 +12,7 @@ use tracing::warn;
 
 use super::links::{self, Port};
 use super::{Guest, tools};
+use crate::probe::CHECK_PORTS;
 
 const PREFIX: &str = "dlbw";
 
@@ -100,6 +102,7 @@ impl Shaped {
                         });
                         buckets.push(bucket(&device, rate));
                         buckets.extend(ports.flat_map(|port| redirect(port, hook, &device)));
+                        buckets.extend(bypasses(guest, &host, hook));
                     }
                 } else if exists {
                     // A redirect to a deleted device would drop every packet.
@@ -152,13 +155,37 @@ fn bucket(device: &str, rate: u64) -> String {
     )
 }
 
-/// The first priority is the interlock's.
+/// Lets the node's health checks pass the bucket. In its queue they would wait behind a download until they time out.
+fn bypasses(guest: &Guest, host: &links::Links, hook: &str) -> Vec<String> {
+    let (address, port) = if hook == "egress" {
+        ("src", "sport")
+    } else {
+        ("dst", "dport")
+    };
+    let gateways = guest
+        .addresses
+        .values()
+        .filter_map(|subnet| match subnet.address() {
+            IpAddr::V4(first) => Some(Ipv4Addr::from_bits(first.to_bits() + 1)),
+            IpAddr::V6(_) => None,
+        });
+    let lines = gateways.flat_map(|gateway| {
+        let ports = guest.ports.iter().filter(|port| host.has(port));
+        ports.map(move |Port { name, .. }| {
+            let check = format!("match ip {address} {gateway}/32 match ip protocol 6 0xff match ip {port} {CHECK_PORTS} 0xff00");
+            format!("filter add dev {name} {hook} prio 2 protocol ip u32 {check} classid 1:1")
+        })
+    });
+    lines.collect()
+}
+
+/// The first priority is the interlock's, and the second that of [`bypasses`].
 fn redirect(Port { name, .. }: &Port, hook: &str, device: &str) -> [String; 3] {
     [
         format!("qdisc replace dev {name} clsact"),
         format!("filter del dev {name} {hook}"),
         format!(
-            "filter add dev {name} {hook} prio 2 protocol all u32 match u32 0 0 action mirred egress redirect dev {device}"
+            "filter add dev {name} {hook} prio 3 protocol all u32 match u32 0 0 action mirred egress redirect dev {device}"
         ),
     ]
 }

@@ -106,7 +106,8 @@ impl Inner {
         let done = self
             .execute(id, &words, limit)
             .await
-            .ok_or("it does not run")??;
+            .ok_or("it does not run")?
+            .map_err(crate::execute::NoResult::into_reason)?;
         (done.code == 0)
             .then_some(())
             .ok_or_else(|| done.describe())
