@@ -41,8 +41,11 @@ pub fn of_services(desired: &Desired, range: VipRange) -> RouteTable {
             .vips
             .get(&key.template())
             .map(|assigned| assigned.index);
-        // An older node, or one beyond a partition, may have accepted such a route.
         let mut traffic = service.spec.traffic.clone();
+        // The stop signal waits for connections for up to the usual time, and the grace period begins only then.
+        let until_killed = |grace: u64| grace.saturating_add(TrafficPolicy::DEFAULT_DRAIN_MS);
+        traffic.drain_ms = (traffic.drain_ms).or(service.spec.stop_grace_ms.map(until_killed));
+        // An older node, or one beyond a partition, may have accepted such a route.
         traffic.http.retain(|route| !own.contains_key(&route.host));
         // Earlier releases routed stacks unasked, past the logins that only the other proxy's own settings have.
         if has_own_proxy

@@ -26,6 +26,7 @@ pub(super) fn add_routes(table: &mut RouteTable) {
                 continue;
             };
             route.networks.extend(member.networks.iter().cloned());
+            route.traffic.drain_ms = route.traffic.drain_ms.max(member.traffic.drain_ms);
             if part.sticky {
                 route.traffic.balance = Balance::SourceHash;
             }

@@ -27,6 +27,9 @@ pub(crate) const WAKE_PATIENCE: Duration = Duration::from_secs(60);
 /// timeout, and most clients would rather wait than fail.
 const COMING_PATIENCE: Duration = Duration::from_secs(20);
 
+/// A predecessor with a long drain time keeps clients waiting for longer, but not for more than this.
+const LONGEST_PATIENCE: Duration = Duration::from_secs(120);
+
 /// Default limit of connections that wait for such a replica, per node and port. Each takes a file descriptor, and
 /// clients that wake a service must not be able to take them all.
 const MAX_WAKING: u32 = 1_024;
@@ -318,7 +321,14 @@ impl Pool {
         let inner = self.lock();
         match (inner.wakes, inner.coming) {
             (true, _) => usual.max(WAKE_PATIENCE),
-            (false, true) => usual.max(COMING_PATIENCE),
+            (false, true) => {
+                let longer = inner
+                    .policy
+                    .drain_ms()
+                    .saturating_sub(TrafficPolicy::DEFAULT_DRAIN_MS);
+                let patience = COMING_PATIENCE.saturating_add(Duration::from_millis(longer));
+                usual.max(patience.min(LONGEST_PATIENCE))
+            }
             (false, false) => usual,
         }
     }

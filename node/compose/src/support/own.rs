@@ -170,7 +170,7 @@ pub const SERVICE_DUNLIN: Section = Section {
         ),
         yes(
             "drain",
-            "how long connections [go on](../guides/deploy.md#order) to a replica that has left; default `10s`",
+            "how long connections [go on](deploys.md#order) to a replica that has left; default `10s`, plus `stop_grace_period` if the file sets that",
         ),
     ],
 };

@@ -389,7 +389,8 @@ impl LocalReplica {
         let urgent = service.is_single()
             || around.evictions.of_victim(slot, now).is_some()
             || self.bar(&around.shared.votes, view, around.now).is_some();
-        let waits = !urgent && is_served(&slot.service, view);
+        let is_asked = service.spec.traffic.drain_ms.is_some();
+        let waits = !urgent && (is_asked || is_served(&slot.service, view));
         waits.then(|| latest.min(now.saturating_add(LOOK_MS)))
     }
 }

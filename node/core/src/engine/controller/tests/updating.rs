@@ -136,6 +136,23 @@ fn a_replica_without_a_stand_in_is_replaced_without_waiting_for_connections() {
 }
 
 #[test]
+fn an_explicit_drain_holds_even_the_only_replica_for_its_connections() {
+    let (mut cluster, _) = with_callers();
+    scale(&mut cluster, 1);
+    cluster.run(1_000);
+    let holder = cluster.claims().next().unwrap().0;
+    cluster.connect(holder, "web", &[0]);
+    let mut spec = process_spec();
+    spec.drain_ms = Some(500);
+    spec.traffic.drain_ms = Some(5_000);
+    spec.environment.insert("V".to_owned(), "2".to_owned());
+    cluster.deploy("web", spec, 1);
+    assert!(cluster.run_until(2_000, |f| f.is_exact("web")).is_none());
+    cluster.connect(holder, "web", &[]);
+    assert!(cluster.run_until(1_000, |f| f.is_exact("web")).is_some());
+}
+
+#[test]
 fn constraints_that_match_no_more_move_replicas_without_a_gap() {
     let mut cluster = deployed(3, 6);
     let mut spec = process_spec();
