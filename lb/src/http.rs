@@ -40,15 +40,16 @@ use std::time::Duration;
 use dunlin_model::route::RouteTable;
 use dunlin_model::{Cidr, HttpStep, ServiceKey};
 use hyper::body::Incoming;
-use hyper::header::{ALT_SVC, CONTENT_TYPE, HeaderValue};
+use hyper::header::{ALT_SVC, CONNECTION, CONTENT_TYPE, HeaderValue};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{Notify, OwnedSemaphorePermit};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
 use tracing::debug;
 
 use self::begun::Begun;
@@ -59,10 +60,12 @@ use self::password::Passwords;
 pub use self::router::{AmbiguousPath, Asked, Entry, Found, Headers, Router};
 pub use self::serve::Arrival;
 use self::simple::Next;
+use self::site::Hosted;
 pub use self::site::{Site, SiteAnswer, SiteBody};
 use self::steps::Steps;
 use self::tasks::Tasks;
 use self::upstream::Upstreams;
+use crate::FINISH;
 use crate::proxy::Serving;
 use crate::publish::{Publisher, Views};
 
@@ -76,11 +79,9 @@ const MAX_HEAD: usize = 64 * 1024;
 /// Most concurrent requests on one HTTP/2 connection, as in nginx.
 const STREAMS: u32 = 128;
 
-/// Time for a client that has just connected to send its first request when the proxy stops.
+/// Time for a client to send one more request when the proxy stops. A request that crossed the end of its connection
+/// would be lost, so the answer announces that end instead.
 const FIRST: Duration = Duration::from_secs(1);
-
-/// Time for running requests to finish when the proxy stops.
-const DRAIN: Duration = Duration::from_secs(3);
 
 pub trait Tls: fmt::Debug + Send + Sync {
     /// The port at which clients reach this host by HTTPS, if there is a certificate for it.
@@ -103,7 +104,7 @@ pub struct HttpProxy {
     views: Views,
     upstreams: Arc<Upstreams>,
     tls: Arc<dyn Tls>,
-    site: RwLock<Option<Arc<dyn Site>>>,
+    site: RwLock<Option<Hosted>>,
     /// Upstream proxies that are trusted to report their clients' addresses.
     trusted: Vec<Cidr>,
     routes: RwLock<Arc<RouteTable>>,
@@ -113,6 +114,8 @@ pub struct HttpProxy {
     /// The `Alt-Svc` value that advertises HTTP/3 to HTTPS clients.
     quic: RwLock<Option<HeaderValue>>,
     tasks: Tasks,
+    /// Counts upgraded connections, such as WebSockets.
+    upgrades: TaskTracker,
     places: Arc<tokio::sync::Semaphore>,
 }
 
@@ -172,6 +175,7 @@ impl HttpProxy {
             passwords: Passwords::default(),
             quic: RwLock::default(),
             tasks,
+            upgrades: TaskTracker::new(),
             places,
         })
     }
@@ -255,8 +259,8 @@ impl HttpProxy {
         Arc::clone(&self.places).acquire_owned().await.ok()
     }
 
-    /// Serves the requests of one connection until it ends. Once `stop` is cancelled, accepts no new request except the
-    /// connection's first, and aborts running requests after a grace period.
+    /// Serves the requests of one connection until it ends. Once `stop` is cancelled, it accepts one more request for a
+    /// moment, and aborts running requests after [`FINISH`].
     pub fn serve(
         self: &Arc<Self>,
         stream: Box<dyn Client>,
@@ -279,7 +283,7 @@ impl HttpProxy {
             tokio::select! {
                 biased;
                 next = &mut serving => next,
-                () = stop.cancelled() => timeout(DRAIN, serving).await.unwrap_or(Ok(Next::Close)),
+                () = stop.cancelled() => timeout(FINISH, serving).await.unwrap_or(Ok(Next::Close)),
             }
         };
         let context = (&arrival, &stop);
@@ -306,14 +310,19 @@ impl HttpProxy {
         uploads: &AtomicBool,
         (arrival, stop): (&Arrival, &CancellationToken),
     ) -> hyper::Result<()> {
-        let asked = Notify::new();
         let service = service_fn(|request: Request<Incoming>| {
-            asked.notify_one();
             let mut request = request.map(Upload::from);
             if !request.body().is_nothing() {
                 uploads.store(true, Ordering::Relaxed);
             }
-            async move { self.answer_at_port(&mut request, arrival).await }
+            async move {
+                let Ok(mut answer) = self.answer_at_port(&mut request, arrival).await;
+                if stop.is_cancelled() && answer.status() != StatusCode::SWITCHING_PROTOCOLS {
+                    let close = HeaderValue::from_static("close");
+                    answer.headers_mut().insert(CONNECTION, close);
+                }
+                Ok::<_, Infallible>(answer)
+            }
         });
         let serving = http1::Builder::new()
             .timer(TokioTimer::new())
@@ -325,14 +334,20 @@ impl HttpProxy {
         tokio::select! {
             biased;
             ended = &mut serving => return ended,
-            () = stopping(stop, &asked) => serving.as_mut().graceful_shutdown(),
+            () = async { stop.cancelled().await; sleep(FIRST).await } => serving.as_mut().graceful_shutdown(),
         }
-        timeout(DRAIN, serving).await.unwrap_or(Ok(()))
+        timeout(FINISH, serving).await.unwrap_or(Ok(()))
     }
 
     /// Closes idle connections to replicas. Call it every few seconds.
     pub fn reap(&self) {
         self.upstreams.reap();
+    }
+
+    /// Completes when no upgraded connection is open. Call it once no request is served any more.
+    pub async fn upgrades_ended(&self) {
+        self.upgrades.close();
+        self.upgrades.wait().await;
     }
 
     /// Closes all connections to replicas, including upgraded ones.

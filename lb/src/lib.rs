@@ -21,3 +21,6 @@ pub mod unverified;
 pub use balance::{Balancer, Policy, Target};
 pub use proxy::{LATENCY_BUCKETS, Limits, PortKey, PortView, Proxy, Tally};
 pub use publish::{PublishError, PublishEvent, Publisher};
+
+/// How long open connections and requests may go on after their proxy has been asked to stop.
+pub const FINISH: std::time::Duration = std::time::Duration::from_secs(60);

@@ -239,12 +239,22 @@ impl Publisher {
     ///
     /// # Errors
     /// When the task of a listener panicked.
-    pub async fn run(
+    pub fn run(
         self,
+        routes: watch::Receiver<Arc<RouteTable>>,
+        stop: CancellationToken,
+    ) -> impl Future<Output = Result<(), PublishError>> {
+        let mut ports = Ports::of(self, stop.clone());
+        // The HTTP proxy needs the pools for its first request, which may be waiting already.
+        ports.follow_replicas(&routes.borrow());
+        Self::follow(ports, routes, stop)
+    }
+
+    async fn follow(
+        mut ports: Ports,
         mut routes: watch::Receiver<Arc<RouteTable>>,
         stop: CancellationToken,
     ) -> Result<(), PublishError> {
-        let mut ports = Ports::of(self, stop.clone());
         let mut alive = true;
         let mut followed: Option<Arc<RouteTable>> = None;
         loop {

@@ -10,16 +10,18 @@ mod closed;
 mod connections;
 mod direct;
 mod driver;
+mod finisher;
 mod joining;
 mod measuring;
 mod memory;
 mod naming;
 mod own;
+mod proxies;
+mod proxy_threads;
 mod publishing;
 mod recovery;
 mod roles;
 mod setup;
-mod traffic_thread;
 mod trust;
 
 use std::path::{Path, PathBuf};
@@ -35,10 +37,7 @@ use dunlin_core::io::Effect;
 use dunlin_dns::{DnsServer, Suffix};
 use dunlin_gossip::net::{NetError, NetTasks};
 use dunlin_ingress::handover::Handover;
-use dunlin_ingress::http_proxy::HttpProxyTask;
 use dunlin_ingress::vips::Vips;
-use dunlin_lb::Publisher;
-use dunlin_lb::proxy::node_link::NodeLinkTask;
 use dunlin_members::cluster::{Belonging, ClusterError};
 use dunlin_members::{clones, rejoin};
 use dunlin_monitor::{Monitor, alerts};
@@ -54,19 +53,21 @@ use dunlin_trust::BadTicket;
 use thiserror::Error;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{mpsc, watch};
-use tokio::task::JoinSet;
+use tokio::task::{JoinError, JoinSet};
 use tokio_util::sync::CancellationToken;
 
 use self::asleep::SleepersPorts;
 use self::driver::Driver;
 use self::joining::Joining;
 use self::measuring::Measuring;
+use self::proxies::Proxies;
 use self::setup::BuiltNode;
 use self::trust::CertificateWriter;
 use crate::config::UpConfig;
 use crate::store::{Store, StoreError};
 
 pub use driver::DriverError;
+pub use finisher::OpenConnections;
 
 /// Timeout for stopping the node's parts. Workloads keep running and are adopted at the next start.
 const SHUTDOWN: Duration = Duration::from_secs(5);
@@ -152,8 +153,8 @@ pub enum UpError {
 }
 
 /// Runs a node until SIGTERM or SIGINT, or until it has left its cluster. Workloads keep running and are adopted at the
-/// next start, except after leaving.
-pub async fn run(mut config: UpConfig) -> Result<End, UpError> {
+/// next start, except after leaving. Also returns the connections that may go on without the node.
+pub async fn run(mut config: UpConfig) -> Result<(End, Option<OpenConnections>), UpError> {
     data_disk::check(&config.data_dir)?;
     let inherited = clones::separate(&config.data_dir)?.filter(|_| config.consent == Consent::None);
     let data_dir = config.data_dir.clone();
@@ -164,10 +165,10 @@ pub async fn run(mut config: UpConfig) -> Result<End, UpError> {
     let is_planned = rejoin::is_planned(&data_dir);
     match ended {
         Err(error @ UpError::Disk(_)) => Err(error),
-        Ok(End::Left) if is_planned => Ok(End::Restart),
+        Ok((End::Left, _)) if is_planned => Ok((End::Restart, None)),
         Err(error) if on_trial && is_planned => {
             rejoin::go_back(&data_dir, &error)?;
-            Ok(End::Restart)
+            Ok((End::Restart, None))
         }
         ended => ended,
     }
@@ -184,7 +185,7 @@ pub enum End {
 }
 
 /// Runs the node until it stops or leaves its cluster.
-async fn live(config: UpConfig, on_trial: bool) -> Result<End, UpError> {
+async fn live(config: UpConfig, on_trial: bool) -> Result<(End, Option<OpenConnections>), UpError> {
     let started = Instant::now();
     host::raise_descriptors();
     host::protect_from_oom();
@@ -227,7 +228,7 @@ async fn live(config: UpConfig, on_trial: bool) -> Result<End, UpError> {
     {
         node.handover.forgo();
     }
-    node.shutdown().await;
+    let open = node.shutdown().await;
     let has_left = left.is_cancelled();
     // When switching clusters, keep the old state in case the new cluster refuses the node.
     if has_left && !rejoin::is_planned(&data_dir) {
@@ -240,7 +241,7 @@ async fn live(config: UpConfig, on_trial: bool) -> Result<End, UpError> {
         dunlin_runtime::forget_logs(&data_dir);
         SleepersPorts::forget(&data_dir);
     }
-    result.map(|(end, _)| if has_left { End::Left } else { end })
+    result.map(|(end, _)| (if has_left { End::Left } else { end }, open))
 }
 
 /// Waits until this node's ticket has been definitively refused.
@@ -260,6 +261,7 @@ struct Node {
     subjects: Arc<Subjects>,
     /// The tasks that serve users, applications and other nodes.
     tasks: JoinSet<Part>,
+    proxies: Proxies,
     /// The tasks of the engine and the runtimes.
     engine: JoinSet<Part>,
     net: NetTasks,
@@ -272,11 +274,9 @@ struct Node {
     identity: Identity,
 }
 
-/// Starts the DNS server and the HTTP proxy.
-fn spawn_listeners(
+fn spawn_dns(
     tasks: &mut JoinSet<Part>,
     dns: Option<(DnsServer, Suffix)>,
-    http_proxy: HttpProxyTask,
     routes: &watch::Receiver<Arc<RouteTable>>,
     stop: &CancellationToken,
 ) {
@@ -287,11 +287,6 @@ fn spawn_listeners(
             Ok("the DNS server")
         });
     }
-    let stop = stop.clone();
-    tasks.spawn(async move {
-        http_proxy.run(stop).await;
-        Ok("the HTTP proxy")
-    });
 }
 
 fn spawn_engine(
@@ -314,28 +309,6 @@ fn spawn_engine(
         Ok("the runtimes")
     });
     tasks
-}
-
-fn spawn_proxies(
-    tasks: &mut JoinSet<Part>,
-    publisher: Publisher,
-    node_link: NodeLinkTask,
-    routes: watch::Receiver<Arc<RouteTable>>,
-    stop: &CancellationToken,
-) {
-    let publishing = publisher.run(routes, stop.clone());
-    let through = CancellationToken::new();
-    let node_link = node_link.used_until(through.clone());
-    tasks.spawn(async move {
-        let _cancelled_however_it_ends = through.drop_guard();
-        publishing.await?;
-        Ok("the publisher of ports")
-    });
-    let stop = stop.clone();
-    tasks.spawn(async move {
-        node_link.run(stop, publishing::DRAIN).await;
-        Ok("the link to other nodes' replicas")
-    });
 }
 
 /// Gives the driver the saved ports of sleeping services, and returns the task that keeps them on disk.
@@ -459,9 +432,7 @@ impl Node {
             net,
             routes,
             dns,
-            publisher,
-            node_link,
-            http_proxy,
+            proxies,
             vips,
             handover,
             identity,
@@ -469,7 +440,7 @@ impl Node {
         } = parts;
         let [stop_api, stop_driver, stop_rest] = std::array::from_fn(|_| CancellationToken::new());
         let mut tasks = JoinSet::new();
-        spawn_listeners(&mut tasks, dns, http_proxy, &routes, &stop_rest);
+        spawn_dns(&mut tasks, dns, &routes, &stop_rest);
         let ports = keep_ports(data_dir, &mut driver, &routes, &stop_rest);
         let context = &subjects.monitor;
         let notifying = notify(context, &mut driver, &stop_rest);
@@ -477,10 +448,8 @@ impl Node {
         let record = move |event| record_event(&events_shown, event);
         let (handle, told) = (context.runtimes.clone(), events.downgrade());
         let ooms = dunlin_runtime::ooms::watch(data_dir.to_owned(), handle, record, told, stop);
-        {
-            let _inside = context.traffic.node_link.runtime().enter();
-            spawn_proxies(&mut tasks, publisher, node_link, routes.clone(), &stop_rest);
-        }
+        let own = (context.node, &context.traffic);
+        let proxies = Proxies::start(proxies, own, &mut tasks, &stop_rest);
         tasks.spawn(direct::run(&subjects, &routes, &stop_rest));
         let runtimes = async move { runtimes.run(commands, events).await };
         let engine = spawn_engine(driver, first, runtimes, routes, stop_driver.clone());
@@ -502,6 +471,7 @@ impl Node {
         Self {
             subjects,
             tasks,
+            proxies,
             engine,
             net,
             stop_api,
@@ -517,6 +487,7 @@ impl Node {
     async fn failed(&mut self) -> UpError {
         let ended = tokio::select! {
             ended = self.tasks.join_next() => ended,
+            ended = self.proxies.tasks.join_next() => ended,
             ended = self.engine.join_next() => ended,
             ended = self.net.ended() => return match ended {
                 Ok(part) => UpError::Task(format!("the {part} ended unexpectedly")),
@@ -532,7 +503,7 @@ impl Node {
     }
 
     /// Stops in order: first new requests, then the engine once everything is on disk, then the network.
-    async fn shutdown(mut self) {
+    async fn shutdown(mut self) -> Option<OpenConnections> {
         self.identity.end();
         self.stop_api.cancel();
         if self.subjects.members.left.is_cancelled() {
@@ -541,7 +512,8 @@ impl Node {
             self.stop_driver.cancel();
         }
         self.stop_rest.cancel();
-        end("connections or background tasks", &mut self.tasks).await;
+        let others = end("connections or background tasks", &mut self.tasks);
+        tokio::join!(others, self.proxies.drain(&self.handover));
         // Peers reschedule the replicas of a silent node, so the engine keeps running until connections have drained.
         self.stop_driver.cancel();
         end("the engine or the runtimes", &mut self.engine).await;
@@ -557,21 +529,26 @@ impl Node {
             }
             self.vips.release().await;
         }
+        self.proxies.rest(&self.handover, self.identity).await
     }
 }
 
 async fn end(what: &str, tasks: &mut JoinSet<Part>) {
     let ended = async {
         while let Some(ended) = tasks.join_next().await {
-            match ended {
-                Ok(Ok(_part)) => {}
-                Ok(Err(error)) => tracing::warn!(%error, "a part failed while it stopped"),
-                Err(panic) => tracing::error!("a task of the node failed: {panic}"),
-            }
+            report(ended);
         }
     };
     if tokio::time::timeout(SHUTDOWN, ended).await.is_err() {
         tracing::warn!("{what} did not stop in time and were cut off");
         tasks.shutdown().await;
+    }
+}
+
+fn report(ended: Result<Part, JoinError>) {
+    match ended {
+        Ok(Ok(_part)) => {}
+        Ok(Err(error)) => tracing::warn!(%error, "a part failed while it stopped"),
+        Err(panic) => tracing::error!("a task of the node failed: {panic}"),
     }
 }

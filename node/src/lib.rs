@@ -10,7 +10,7 @@ mod seal;
 mod store;
 
 pub use config::{DnsChoice, UpConfig};
-pub use daemon::{End, UpError, run};
+pub use daemon::{End, OpenConnections, UpError, run};
 pub use dunlin_base::host::data_disk;
 pub use dunlin_base::identity::IdentityError;
 pub use dunlin_core::hosts::lan::Consent;

@@ -236,8 +236,13 @@ pub fn run(args: UpArgs, global: &Global) -> Result<Exit, Failure> {
             message: "cannot start threads".to_owned(),
             source,
         })?;
-    let ended = runtime.block_on(dunlin_node::run(config));
-    match ended.map_err(failure)? {
+    let (end, open) = runtime
+        .block_on(dunlin_node::run(config))
+        .map_err(failure)?;
+    if let Some(connections) = open {
+        connections.finish_in_background(runtime);
+    }
+    match end {
         End::Upgrade => Err(trial::begin()),
         End::Restart => Err(again::restart(&std::env::current_exe().unwrap_or_default())),
         End::Asked | End::Left => Ok(Exit::Ok),

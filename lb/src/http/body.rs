@@ -12,7 +12,7 @@ use tokio::time::{Instant, Sleep, sleep};
 
 use super::gzip::Gzip;
 use super::replay::Repeatable;
-use super::site::SiteBody;
+use super::site::PanelBody;
 use super::steps::Permits;
 use super::upstream::{Download, Lent, Sender};
 use super::{HEAD, three, two};
@@ -189,7 +189,7 @@ pub(super) enum Answer {
     },
     Download(Box<Download>),
     /// A response from the node's own site.
-    Site(Box<SiteBody>),
+    Site(Box<PanelBody>),
     Gzip(Box<Gzip>),
     /// Counts as in flight until the body ends.
     Counted(Box<(Answer, Permits)>),
@@ -239,7 +239,7 @@ impl Body for Answer {
                 polled.map(|frame| frame.map(|frame| frame.map_err(Into::into)))
             }
             Self::Download(download) => download.poll_frame(cx),
-            Self::Site(body) => Pin::new(&mut **body).poll_frame(cx),
+            Self::Site(panel) => panel.poll_frame(cx),
             Self::Gzip(gzip) => gzip.poll_frame(cx),
             Self::Counted(counted) => Pin::new(&mut counted.0).poll_frame(cx),
         }
@@ -250,7 +250,7 @@ impl Body for Answer {
             Self::Text(text) => text.is_none(),
             Self::Stream { body, .. } => body.is_end_stream(),
             Self::Download(download) => download.is_end_stream(),
-            Self::Site(body) => body.is_end_stream(),
+            Self::Site(panel) => panel.body.is_end_stream(),
             Self::Gzip(gzip) => gzip.is_end_stream(),
             Self::Counted(counted) => counted.0.is_end_stream(),
         }
@@ -261,7 +261,7 @@ impl Body for Answer {
             Self::Text(text) => SizeHint::with_exact(text.as_ref().map_or(0, Bytes::len) as u64),
             Self::Stream { body, .. } => body.size_hint(),
             Self::Download(download) => download.size_hint(),
-            Self::Site(body) => body.size_hint(),
+            Self::Site(panel) => panel.body.size_hint(),
             Self::Gzip(_) => SizeHint::default(),
             Self::Counted(counted) => counted.0.size_hint(),
         }

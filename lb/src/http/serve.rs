@@ -263,7 +263,8 @@ impl HttpProxy {
         let slot = lent.slot();
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
             let replica = hyper::upgrade::on(&mut response);
-            self.tasks.spawn(tunnel(client, replica, lent));
+            let tunnel = tunnel(client, replica, lent);
+            self.tasks.spawn(self.upgrades.track_future(tunnel));
             return Ok((response.map(|_body| Answer::nothing()), slot));
         }
         headers::strip(response.headers_mut());
@@ -321,6 +322,13 @@ pub(super) fn unanswered(error: &NoAnswer, pool: &Pool) -> Box<Response<Answer>>
             say(
                 StatusCode::BAD_GATEWAY,
                 "the service closed the connection without answering",
+            )
+        }
+        NoAnswer::Drained => {
+            add(&pool.counters.cut, 1);
+            say(
+                StatusCode::BAD_GATEWAY,
+                "the replica was replaced before it had answered",
             )
         }
         NoAnswer::Cut(Some(Fault::TooLarge)) => steps::too_large(),

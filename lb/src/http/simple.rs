@@ -64,7 +64,7 @@ pub(super) async fn serve(
         spare: HeaderMap::new(),
     };
     let (mut idle, mut is_new) = (pin!(sleep(HEAD)), true);
-    while let Some(bytes) = simple.next(idle.as_mut(), is_new, stop).await? {
+    while let Some(bytes) = simple.next(idle.as_mut(), stop).await? {
         let Some(mut request) = head::read(&bytes, &mut simple.spare) else {
             simple.stream.unread(bytes);
             let is_two = is_new && simple.stream.has_preface().await?;
@@ -85,7 +85,6 @@ impl Simple<'_> {
     async fn next(
         &mut self,
         mut idle: Pin<&mut Sleep>,
-        is_new: bool,
         stop: &CancellationToken,
     ) -> io::Result<Option<Bytes>> {
         if let Some(early) = self.early.take() {
@@ -96,10 +95,6 @@ impl Simple<'_> {
                 return Poll::Ready(bytes);
             }
             if stop.is_cancelled() {
-                // Clients retry a request when a reused connection closes, but not when a new one does.
-                if !is_new {
-                    return Poll::Ready(Ok(None));
-                }
                 let end = idle.deadline().min(Instant::now() + FIRST);
                 idle.as_mut().reset(end);
             }

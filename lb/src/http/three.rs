@@ -21,10 +21,13 @@ use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
 use super::body::{BodyError, Source, Upload};
-use super::{Arrival, DRAIN, HEAD, HttpProxy, MAX_HEAD, STREAMS};
+use super::{Arrival, FINISH, HEAD, HttpProxy, MAX_HEAD, STREAMS};
 
 /// How long a client may take for the handshake.
 const HANDSHAKE: Duration = Duration::from_secs(10);
+
+/// Time for the last packets of closed connections.
+const CLOSING: Duration = Duration::from_secs(3);
 
 /// From this many clients on, a new one must validate its address first, since forged addresses could fake many
 /// clients.
@@ -108,9 +111,11 @@ impl HttpProxy {
                 Some(_ended) = clients.join_next() => {}
             }
         }
+        // New clients fall back to TCP.
+        endpoint.set_server_config(None);
         while clients.join_next().await.is_some() {}
         endpoint.close(0_u32.into(), b"");
-        let _late = timeout(DRAIN, endpoint.wait_idle()).await;
+        let _late = timeout(CLOSING, endpoint.wait_idle()).await;
         Ok(())
     }
 
@@ -156,7 +161,7 @@ impl HttpProxy {
             }
         }
         let rest = async { while answering.join_next().await.is_some() {} };
-        let _late = timeout(DRAIN, rest).await;
+        let _late = timeout(FINISH, rest).await;
     }
 
     async fn request(self: Arc<Self>, request: Resolver, arrival: Arrival) {

@@ -26,7 +26,7 @@ use tracing::debug;
 
 use super::begun::{Begun, LINGER};
 use super::body::{Answer, BodyError, Source, Upload};
-use super::{Arrival, DRAIN, HEAD, HttpProxy, MAX_HEAD, STREAMS, batch, headers, stopping};
+use super::{Arrival, FINISH, HEAD, HttpProxy, MAX_HEAD, STREAMS, batch, headers, stopping};
 
 /// Send buffer per stream, in bytes.
 const SEND_BUFFER: usize = 64 * 1024;
@@ -93,7 +93,7 @@ pub(super) async fn serve(
         () = stopping(stop, &asked) => connection.graceful_shutdown(),
     }
     let rest = poll_fn(|cx| poll(&mut connection, cx));
-    timeout(DRAIN, rest).await.unwrap_or(Ok(()))
+    timeout(FINISH, rest).await.unwrap_or(Ok(()))
 }
 
 /// Completes when the client leaves a ping unanswered.

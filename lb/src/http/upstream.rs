@@ -22,7 +22,7 @@ use bytes::Bytes;
 use dunlin_clients::Handshake;
 use dunlin_model::Slot;
 use hyper::body::{Body as _, Frame, Incoming, SizeHint};
-use hyper::{Request, Response};
+use hyper::{HeaderMap, Request, Response};
 use tokio::time::{Instant, timeout};
 use tokio_rustls::rustls::ClientConfig;
 use tokio_util::sync::CancellationToken;
@@ -66,6 +66,8 @@ pub(super) enum NoAnswer {
     Late,
     /// A replica may have processed the request, but sent no answer.
     Broken,
+    /// The replica has left, and its drain time ended before it answered.
+    Drained,
     /// The client did not send its whole request. Holds the fault, if known.
     Cut(Option<Fault>),
 }
@@ -129,10 +131,17 @@ pub(super) struct Lent<L> {
     line: Option<L>,
     way: Way,
     pool: Arc<Pool>,
+    /// How long the connection may be idle afterwards.
+    keep: Duration,
 }
 
 impl<L> Lent<L> {
-    fn new(upstreams: &Arc<Upstreams>, call: &Call<'_>, (lease, line): (Lease, L)) -> Self {
+    fn new(
+        upstreams: &Arc<Upstreams>,
+        call: &Call<'_>,
+        (lease, line): (Lease, L),
+        answer: &HeaderMap,
+    ) -> Self {
         call.pool.counters.active.fetch_add(1, Ordering::Relaxed);
         Self {
             upstreams: Arc::clone(upstreams),
@@ -140,6 +149,7 @@ impl<L> Lent<L> {
             line: Some(line),
             way: call.way(),
             pool: Arc::clone(call.pool),
+            keep: idle::allowed_by(answer),
         }
     }
 
@@ -207,7 +217,13 @@ impl Download {
         drop(lease);
         if self.lasts && !self.lent.pool.names_client() {
             line.shrink();
-            self.lent.upstreams.plain.keep(target, self.lent.way, line);
+            let Lent {
+                upstreams,
+                way,
+                keep,
+                ..
+            } = &self.lent;
+            upstreams.plain.keep(target, *way, line, *keep);
         }
     }
 }
@@ -276,7 +292,7 @@ impl Upstreams {
                     lease.judged(true);
                     let slot = Some(lease.target.slot);
                     let mut download = Download {
-                        lent: Lent::new(self, call, (lease, line)),
+                        lent: Lent::new(self, call, (lease, line), answered.head.headers()),
                         rest: answered.rest,
                         lasts: answered.lasts,
                     };
@@ -331,14 +347,19 @@ impl Upstreams {
             let mut failed = match sent {
                 Ok(response) => {
                     lease.judged(true);
-                    return Ok((response, Lent::new(self, call, (lease, sender))));
+                    let lent = Lent::new(self, call, (lease, sender), response.headers());
+                    return Ok((response, lent));
                 }
                 Err(failed) => failed,
             };
             request = failed.take_message();
             let error = failed.into_error();
+            // hyper also reports an ended connection task as a user error.
+            if request.is_none() && lease.ends.cut.is_cancelled() && replay.is_none() {
+                return Err(NoAnswer::Drained);
+            }
             // The client is at fault, so another replica would not help.
-            if error.is_user() {
+            if error.is_user() && !lease.ends.cut.is_cancelled() {
                 return Err(NoAnswer::Cut(Fault::of(&error)));
             }
             debug!(%error, port = %call.pool.key, "a replica broke the connection of a request");
@@ -462,7 +483,7 @@ impl Upstreams {
         let ends = (&*lease.ends, &self.tasks);
         let line = L::on(stream, call.way(), ends).await?;
         if let Some(shared) = line.shared() {
-            L::idle(self).keep(lease.target, call.way(), shared);
+            L::idle(self).keep(lease.target, call.way(), shared, idle::LONGEST);
         }
         Ok(line)
     }

@@ -22,7 +22,8 @@ use std::time::Duration;
 
 use dunlin_lb::publish::Sockets;
 use rustix::net::{
-    AddressFamily, SocketAddrUnix, SocketFlags, SocketType, connect, socket_with, socketpair,
+    AddressFamily, Shutdown, SocketAddrUnix, SocketFlags, SocketType, connect, shutdown,
+    socket_with, socketpair,
 };
 use tokio_util::sync::CancellationToken;
 
@@ -124,6 +125,11 @@ impl Handover {
         lock(&self.link).is_some()
     }
 
+    /// Takes the link to the holder, for a process that outlasts the daemon.
+    pub fn holder(&self) -> Option<Holder> {
+        lock(&self.link).take().map(Holder)
+    }
+
     fn start_holder(&self, sockets: &Sockets) -> io::Result<OwnedFd> {
         let kind = (AddressFamily::UNIX, SocketType::SEQPACKET);
         let (own, its) = socketpair(kind.0, kind.1, SocketFlags::CLOEXEC, None)?;
@@ -145,6 +151,21 @@ impl Handover {
             return Err(error);
         }
         Ok(own)
+    }
+}
+
+/// The link to the process that holds this daemon's sockets.
+#[derive(Debug)]
+pub struct Holder(OwnedFd);
+
+impl Holder {
+    /// Tells the holder that the daemon has ended, and blocks until a successor has the sockets or the holder gives up.
+    pub fn finds_successor(self, limit: Duration) -> bool {
+        // The holder may have served a successor already.
+        let _gone = shutdown(&self.0, Shutdown::Write);
+        patient(&self.0, limit)
+            .and_then(|()| receive(&self.0))
+            .is_ok()
     }
 }
 

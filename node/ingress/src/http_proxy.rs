@@ -17,14 +17,15 @@ use std::time::Duration;
 
 use dunlin_base::events::EventLog;
 use dunlin_gossip::paths::is_private;
-use dunlin_lb::Publisher;
 use dunlin_lb::http::{HttpProxy, Router};
 use dunlin_lb::publish::Sockets;
+use dunlin_lb::{FINISH, Publisher};
 use dunlin_state::model::{HttpCertificate, NodeId, Protocol, PublishMode};
 use dunlin_state::route::RouteTable;
+use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
 use self::certificates::CertificateManager;
@@ -130,27 +131,28 @@ impl HttpProxyTask {
         (http_proxy, view)
     }
 
-    pub async fn run(self, stop: CancellationToken) {
+    /// Gets and renews certificates, and remembers which members need the port. Call it before [`Self::listen`].
+    pub fn keep_certificates(&self, stop: CancellationToken) -> impl Future<Output = ()> + use<> {
         let manager = CertificateManager {
             certificates: Arc::clone(&self.certificates),
             events: self.events.clone(),
         };
+        manager.show_stored();
         let carriers = Arc::clone(&self.carriers);
-        let members = stop.run_until_cancelled(carriers.remember_members());
-        tokio::join!(
-            manager.run(stop.clone()),
-            members,
-            self.listen(stop.clone())
-        );
+        async move {
+            let members = stop.run_until_cancelled(carriers.remember_members());
+            tokio::join!(manager.run(stop.clone()), members);
+        }
     }
 
-    /// Opens and closes the ports as routes change.
-    async fn listen(mut self, stop: CancellationToken) {
+    /// Opens and closes the ports as routes change, and serves their clients on these runtimes in turn. After `stop`, it
+    /// returns when the open requests have ended.
+    pub async fn listen(mut self, runtimes: Vec<Handle>, stop: CancellationToken) {
         let mut listeners: Vec<Listener> = std::mem::take(&mut self.places)
             .into_iter()
             .map(|(place, succession)| {
                 let tls = (Arc::clone(&self.certificates), Arc::clone(&self.carriers));
-                Listener::new(place, tls, succession)
+                Listener::new(place, tls, succession, runtimes.clone())
             })
             .collect();
         let (mut tasks, mut alive) = (JoinSet::new(), true);
@@ -189,7 +191,13 @@ impl HttpProxyTask {
         for listener in &mut listeners {
             listener.stop();
         }
-        while tasks.join_next().await.is_some() {}
+        let clients = async { while tasks.join_next().await.is_some() {} };
+        let _cut = timeout(FINISH, async {
+            clients.await;
+            self.proxy.upgrades_ended().await
+        })
+        .await;
+        tasks.shutdown().await;
         self.proxy.end().await;
     }
 

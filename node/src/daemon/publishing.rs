@@ -2,22 +2,17 @@
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, UdpSocket};
-use std::time::Duration;
 
 use dunlin_api::EventRecord;
 use dunlin_base::clock::wall_millis;
 use dunlin_base::events::EventLog;
-use dunlin_lb::{Limits, PublishEvent, Publisher};
+use dunlin_lb::{FINISH, Limits, PublishEvent, Publisher};
 use dunlin_state::model::NodeId;
-
-/// Time for connections through this node to drain at shutdown. It is shorter than the overall shutdown timeout, so
-/// that one idle client does not make a stop look like a failure.
-pub(super) const DRAIN: Duration = Duration::from_secs(3);
 
 /// Publishes on `bind_ip`. Events go to the event log and to the daemon's output; neither blocks on a reader.
 pub(super) fn publisher(bind_ip: IpAddr, node: NodeId, events: EventLog) -> Publisher {
     let limits = Limits {
-        drain: DRAIN,
+        drain: FINISH,
         ..Limits::default()
     };
     Publisher::new(bind_ip, move |event| report(&events, node, &event)).limits(limits)

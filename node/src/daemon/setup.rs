@@ -30,10 +30,7 @@ use dunlin_gossip::net::{
 use dunlin_ingress::Traffic;
 use dunlin_ingress::carriers::Carriers;
 use dunlin_ingress::handover::{self, Handover};
-use dunlin_ingress::http_proxy::HttpProxyTask;
 use dunlin_ingress::vips::{Owner, Vips};
-use dunlin_lb::Publisher;
-use dunlin_lb::proxy::node_link::NodeLinkTask;
 use dunlin_lb::publish::Sockets;
 use dunlin_members::{Members, rejoin};
 use dunlin_monitor::Monitor;
@@ -58,6 +55,7 @@ use super::joining::Joining;
 use super::measuring::Measuring;
 use super::naming::{self, Naming};
 use super::own::{Own, absolute, found, invitation, of_this_host_only, settle};
+use super::proxies::BuiltProxies;
 use super::recovery::recover;
 use super::trust::{CertificateWriter, TrustManager};
 use crate::config::UpConfig;
@@ -101,9 +99,7 @@ pub(super) struct BuiltNode {
     pub(super) net: NetTasks,
     pub(super) routes: watch::Receiver<Arc<RouteTable>>,
     pub(super) dns: Option<(DnsServer, Suffix)>,
-    pub(super) publisher: Publisher,
-    pub(super) node_link: NodeLinkTask,
-    pub(super) http_proxy: HttpProxyTask,
+    pub(super) proxies: BuiltProxies,
     pub(super) vips: Vips,
     pub(super) handover: Arc<Handover>,
     pub(super) identity: Identity,
@@ -263,7 +259,7 @@ fn assemble(
     let places = (sockets, &routes, built.transparent);
     let carriers = Carriers::new(net.tunnel.clone(), &dir);
     let listeners = listeners(own, places, seen, kept, &carriers, &mut succession)?;
-    let (mut node_link, traffic) = (listeners.node_link, listeners.traffic);
+    let (mut proxies, traffic) = (listeners.proxies, listeners.traffic);
     let (place, gate) = ((me.belonging, dir.clone()), net.trust.clone());
     let (trust_manager, belonging) = TrustManager::new(place, gate, ends.0.clone(), barred);
     let (followed, measuring) = Measuring::new(&handle, &runtimes_handle, &traffic.proxies);
@@ -357,16 +353,14 @@ fn assemble(
             streams,
             moves,
         },
-        joining: joining.asking(node_link.unreached()),
+        joining: joining.asking(proxies.node_link.unreached()),
         writer: CertificateWriter { belonging, dir },
         key_writer,
         measuring,
         identities: (suffix.to_string(), asks_identity),
         net: net.tasks,
         routes,
-        publisher: listeners.publisher,
-        node_link,
-        http_proxy: listeners.http_proxy,
+        proxies,
         vips: built.vips,
         identity: me.identity,
         refusal,

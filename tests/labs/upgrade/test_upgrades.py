@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from harness.checks import Failure, report, require, run, until
-from harness.hosts import Host, all_alive, beside, cluster, home, public
+from harness.hosts import Host, all_alive, beside, cluster, home, output, public
 from harness.images import form
 from harness.options import OPTIONS
 from harness.upgrades import install, phases, runs
@@ -126,7 +126,13 @@ def test_bad_upgrade() -> None:
     require(workloads(two) == before, "a replica was replaced")
     away.power_off()
     one.ask("upgrade", "--detach", "--monitor", "5s", new)
-    until("a node is on trial", lambda: b"watcher" in Path(f"/proc/{two.daemon.pid}/cmdline").read_bytes(), 120)
+
+    def is_on_trial() -> bool:
+        if b"watcher" not in Path(f"/proc/{two.daemon.pid}/cmdline").read_bytes():
+            raise Failure(output(two, "upgrade"))
+        return True
+
+    until("a node is on trial", is_on_trial, 120)
     for host in one, two:
         host.power_off()
     require(filecmp.cmp(two.binary, old, False), "a program was installed before its trial had ended")

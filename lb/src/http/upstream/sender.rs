@@ -106,7 +106,7 @@ impl Lent<Sender> {
         let Some((lease, line)) = lease.zip(self.line.take()) else {
             return;
         };
-        let (target, way) = (lease.target, self.way);
+        let (target, way, keep) = (lease.target, self.way, self.keep);
         drop(lease);
         if self.pool.names_client() || !self.upstreams.lasts(&target) {
             return;
@@ -117,11 +117,13 @@ impl Lent<Sender> {
                 // The connection's task has not finished the last exchange yet.
                 self.upstreams.tasks.spawn(async move {
                     if sender.ready().await.is_ok() {
-                        upstreams.others.keep(target, way, Sender::One(sender));
+                        upstreams
+                            .others
+                            .keep(target, way, Sender::One(sender), keep);
                     }
                 });
             }
-            Sender::One(_) => upstreams.others.keep(target, way, line),
+            Sender::One(_) => upstreams.others.keep(target, way, line, keep),
             // An HTTP/2 connection is shared and never left the pool.
             Sender::Two(_) => {}
         }

@@ -11,7 +11,8 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::{Mode, chmod};
 use rustix::net::sockopt::socket_peercred;
 use rustix::net::{
-    AddressFamily, SocketAddrUnix, SocketFlags, SocketType, accept_with, bind, listen, socket_with,
+    AddressFamily, Shutdown, SocketAddrUnix, SocketFlags, SocketType, accept_with, bind, listen,
+    shutdown, socket_with,
 };
 
 use super::packets::{Head, acknowledge, patient, receive, receive_all, send_all};
@@ -46,7 +47,13 @@ fn hold(data_dir: &Path) -> io::Result<()> {
     acknowledge(&daemon)?;
     let taken = handover.serve(&daemon, &head, &sockets);
     drop(handover);
+    if taken {
+        // Only a process that finishes the daemon's connections reads it.
+        let _none = acknowledge(&daemon);
+    }
     if !taken && head.has_routes {
+        // The connections are reset first, while their packets still have a way.
+        let _none = shutdown(&daemon, Shutdown::Write);
         forget_routes(&head);
     }
     Ok(())

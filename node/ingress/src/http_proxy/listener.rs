@@ -9,6 +9,7 @@ use std::time::Duration;
 use dunlin_lb::http::{Arrival, HttpProxy};
 use dunlin_lb::publish::Sockets;
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
+use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -53,6 +54,7 @@ pub(super) struct Listener {
     /// Whether a service publishes the port instead.
     left: bool,
     succession: Succession,
+    runtimes: Vec<Handle>,
 }
 
 /// The socket inherited from the previous daemon, and the handover to the next one, so that an upgrade refuses no
@@ -98,8 +100,10 @@ impl Listener {
         (kind, address): (Kind, SocketAddr),
         (certificates, carriers): (Arc<Certificates>, Arc<Carriers>),
         succession: Succession,
+        runtimes: Vec<Handle>,
     ) -> Self {
         Self {
+            runtimes,
             succession,
             kind,
             address,
@@ -165,6 +169,7 @@ impl Listener {
                     proxy: Arc::clone(proxy),
                     certificates: Arc::clone(&self.certificates),
                     carriers: Arc::clone(&self.carriers),
+                    runtimes: self.runtimes.clone(),
                     stop: stop.clone(),
                 };
                 tasks.spawn(serving.run(listener));
@@ -268,6 +273,7 @@ struct Serving {
     proxy: Arc<HttpProxy>,
     certificates: Arc<Certificates>,
     carriers: Arc<Carriers>,
+    runtimes: Vec<Handle>,
     stop: CancellationToken,
 }
 
@@ -287,7 +293,8 @@ impl Serving {
     }
 
     async fn accept(&self, listener: TcpListener) {
-        let mut clients = JoinSet::new();
+        let (mut clients, mut turns) = (JoinSet::new(), self.runtimes.iter().cycle());
+        let own = Handle::current();
         loop {
             let place = tokio::select! {
                 () = self.stop.cancelled() => break,
@@ -297,11 +304,14 @@ impl Serving {
                 () = self.stop.cancelled() => break,
                 accepted = listener.accept() => match accepted {
                     Ok((stream, from)) => {
+                        let runtime = turns.next().unwrap_or(&own);
+                        let Ok(stream) = moved(stream, &own, runtime) else { continue };
                         let serving = self.serve(stream, from);
-                        clients.spawn(async move {
+                        let serving = async move {
                             serving.await;
                             drop(place);
-                        });
+                        };
+                        clients.spawn_on(serving, runtime);
                     }
                     Err(error) => {
                         tracing::warn!(%error, "the HTTP proxy could not accept a client");
@@ -337,6 +347,15 @@ impl Serving {
             }
         }
     }
+}
+
+/// Lets the runtime that serves a connection wait for its events too.
+fn moved(stream: TcpStream, from: &Handle, to: &Handle) -> io::Result<TcpStream> {
+    if from.id() == to.id() {
+        return Ok(stream);
+    }
+    let _inside = to.enter();
+    TcpStream::from_std(stream.into_std()?)
 }
 
 /// A connection's source and destination, from a trusted balancer's PROXY header or else from the socket. `None` if the

@@ -28,6 +28,14 @@ impl HttpProxyView {
         self.proxy.set_site(site);
     }
 
+    pub fn https_port(&self) -> Option<u16> {
+        let ports = self.ports.borrow();
+        let https = ports
+            .iter()
+            .find(|port| port.kind == super::Kind::Https && port.open);
+        https.map(|port| port.address.port())
+    }
+
     /// Checks that both ports are open, if services name hosts.
     pub fn check(&self) -> Option<Check> {
         let ports = self.ports.borrow();

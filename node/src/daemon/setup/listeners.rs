@@ -24,13 +24,12 @@ use tokio::sync::watch;
 
 use super::Succession;
 use crate::daemon::naming::Naming;
-use crate::daemon::{UpError, publishing, traffic_thread};
+use crate::daemon::proxies::BuiltProxies;
+use crate::daemon::{UpError, proxy_threads, publishing};
 
 /// Everything through which clients and other nodes reach replicas.
 pub(super) struct Listeners {
-    pub(super) publisher: Publisher,
-    pub(super) node_link: NodeLinkTask,
-    pub(super) http_proxy: HttpProxyTask,
+    pub(super) proxies: BuiltProxies,
     pub(super) certificates: Arc<Certificates>,
     pub(super) traffic: Traffic,
 }
@@ -48,16 +47,23 @@ pub(super) fn listeners(
     succession: &mut Succession,
 ) -> Result<Listeners, UpError> {
     let left = http_proxy::succeed(&mut succession.inherited, &succession.handover);
-    let (publisher, node_link, mut traffic) = proxies(own, sockets, routes, seen, succession)?;
+    let threads = proxy_threads::runtimes().map_err(NodeLinkSetupError::from)?;
+    let (publisher, node_link, mut traffic) = {
+        let _inside = threads.traffic.enter();
+        proxies(own, sockets, routes, seen, succession)?
+    };
     let publisher = publisher.transparent(transparent.clone());
     let kept = (config, cluster, dir);
     let shown = (seen.0, &mut traffic);
     let (http_proxy, certificates) =
         start_http_proxy(own, kept, (&publisher, left), (vault, carriers), shown)?;
     Ok(Listeners {
-        publisher,
-        node_link: node_link.transparent(transparent),
-        http_proxy,
+        proxies: BuiltProxies {
+            publisher,
+            node_link: node_link.transparent(transparent),
+            http_proxy,
+            threads,
+        },
         certificates,
         traffic,
     })
@@ -104,9 +110,6 @@ fn proxies(
         socket,
         tunnel: Some(tunnel),
     };
-    let _inside = traffic_thread::runtime()
-        .map_err(NodeLinkSetupError::from)?
-        .enter();
     let (node_link, task) = NodeLink::new(config, routes.clone(), Arc::clone(&places))?;
     let publisher = publishing::publisher(publish_ip, node, events.clone());
     let publisher = publisher.node_link(node, Arc::clone(&node_link), places);

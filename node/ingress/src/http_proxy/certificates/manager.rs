@@ -60,6 +60,13 @@ impl CertificateManager {
         }
     }
 
+    /// Selects the stored certificates. Clients that have waited for this daemon would otherwise get the fallback.
+    pub(crate) fn show_stored(&self) {
+        let hosts = Arc::new(needs(&self.certificates.setup.routes.borrow()));
+        self.certificates.follow(&hosts);
+        self.certificates.show(&hosts);
+    }
+
     pub(crate) async fn run(self, stop: CancellationToken) {
         let renewals = renewal::run(Arc::clone(&self.certificates), stop.clone());
         tokio::join!(self.keep(stop), renewals);
