@@ -61,6 +61,11 @@ pub fn of_services(desired: &Desired, range: VipRange) -> RouteTable {
             networks: networks_of(key, &service.spec.networks),
             traffic,
             wakes: service.wakes(),
+            counts_traffic: (service.spec.autoscale.iter()).any(|autoscale| {
+                autoscale
+                    .measured()
+                    .any(crate::model::Metric::is_of_proxies)
+            }),
             coming: false,
             replicas: BTreeMap::new(),
             backends: Vec::new(),
@@ -105,6 +110,7 @@ fn own_route((host, key): (String, ServiceKey)) -> (ServiceKey, ServiceRoute) {
         networks: networks_of(&key, &BTreeSet::new()),
         traffic,
         wakes: false,
+        counts_traffic: false,
         coming: false,
         replicas: BTreeMap::new(),
         backends: Vec::new(),

@@ -53,6 +53,8 @@ pub struct ServiceRoute {
     pub traffic: TrafficPolicy,
     /// Whether the service can scale to zero. A client that connects then waits for a replica.
     pub wakes: bool,
+    /// Whether the service scales by what the proxies count.
+    pub counts_traffic: bool,
     /// Whether a replica is being started, restarted or updated.
     pub coming: bool,
     /// The virtual addresses of the replicas on this node, by slot. Some replicas have none if there are too many

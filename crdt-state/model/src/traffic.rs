@@ -103,6 +103,24 @@ impl TrafficPolicy {
             || self.split.is_some()
     }
 
+    /// The first setting that only a proxy can honour, by its key in a Compose file.
+    pub fn setting_of_proxy(&self) -> Option<&'static str> {
+        let settings = [
+            ("balance", self.balance != Balance::default()),
+            ("max_connections", self.max_connections.is_some()),
+            ("rate_limit", self.rate_limit.is_some()),
+            ("allow", !self.allow.is_empty()),
+            ("deny", !self.deny.is_empty()),
+            ("proxy_protocol", self.proxy_protocol.is_some()),
+            ("split", self.split.is_some()),
+            ("connect_timeout", self.connect_timeout_ms.is_some()),
+            ("idle_timeout", self.idle_timeout_ms.is_some()),
+        ];
+        settings
+            .into_iter()
+            .find_map(|(key, is_set)| is_set.then_some(key))
+    }
+
     /// The preference in effect on a node that has a zone, or has none. Traffic stays in its zone, unless the service
     /// says otherwise or its policy needs the same choice of replicas everywhere.
     pub fn locality(&self, has_zone: bool) -> Locality {

@@ -95,6 +95,7 @@ mod start;
 mod stop;
 mod subnets;
 mod tap;
+mod translation;
 mod trial;
 mod usage;
 mod volumes;
@@ -114,6 +115,7 @@ use reach::Reach;
 use restarted::Restarted;
 use sources::Sources;
 pub use subnets::MemberAddresses;
+pub use translation::{Detour, KernelCalls, KernelPorts, ServicePort};
 use waiters::Waiters;
 
 /// Number of containers that are created and started concurrently, per CPU and in total. A start keeps a CPU busy for
@@ -189,6 +191,7 @@ struct Inner {
     /// Held while GPUs are chosen for a container.
     gpus: Mutex<()>,
     guarding: guard::Guarding,
+    translation: translation::Translation,
 }
 
 impl Engine {
@@ -269,6 +272,7 @@ impl DockerRuntime {
                 front: front::Front::default(),
                 gpus: Mutex::default(),
                 guarding: guard::Guarding::new(&config.data_dir),
+                translation: translation::Translation::new(&config.data_dir),
             }),
         };
         // Load the networks before any container connects, so that its source address can be identified.

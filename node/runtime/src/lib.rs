@@ -55,6 +55,7 @@ mod expect;
 mod files;
 mod images;
 mod kept_logs;
+mod kernel_calls;
 mod logs;
 pub mod ooms;
 mod origins;
@@ -92,7 +93,10 @@ pub use registry::Access as RegistryAccess;
 
 pub use usage::Usage;
 
-pub use docker::{MemberAddresses, RoutingRules, engines_of_users, forget_rules};
+pub use docker::{
+    Detour, KernelCalls, KernelPorts, MemberAddresses, RoutingRules, ServicePort, engines_of_users,
+    forget_rules,
+};
 
 pub use secrets::SecretVault;
 pub use snapshot::{

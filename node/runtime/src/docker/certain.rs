@@ -61,6 +61,8 @@ impl Inner {
         let unguarded = |why| Error::DockerStreamError {
             error: format!("its rules for callers, egress or bandwidth cannot be loaded: {why}"),
         };
+        let cleared = self.clear_addresses(engine, container).await;
+        cleared.map_err(|error| Error::DockerStreamError { error })?;
         let gate = self.open_gate(engine, container).await.map_err(unguarded)?;
         match engine.patient().start_container(container, None).await {
             Err(error) if status(&error).is_none() && self.is_running(container).await => {}

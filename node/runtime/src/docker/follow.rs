@@ -276,6 +276,7 @@ impl Inner {
         };
         if let Some(ending) = ending {
             self.sources.forget(container);
+            self.translation.forget(container);
             self.clients.forget(container);
             self.guarding.container_ended();
             self.waiters.settle(container, ending);

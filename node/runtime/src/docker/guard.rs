@@ -224,7 +224,7 @@ impl Inner {
         self.host_obstacle(engine).or_else(tools::missing)
     }
 
-    fn host_obstacle(&self, engine: &Engine) -> Option<String> {
+    pub(super) fn host_obstacle(&self, engine: &Engine) -> Option<String> {
         if engine.rootless || engine.remote {
             return Some("its container engine is rootless or remote".to_owned());
         }

@@ -30,6 +30,16 @@ use self::process_handle::ProcessHandle;
 use self::window::{Count, Socket, Window};
 use super::{DockerRuntime, Inner, create, sources};
 
+/// Whether a program in the network namespace of this process accepts TCP connections at the address. Blocks briefly.
+pub(super) fn accepts(pid: i64, at: std::net::SocketAddrV4) -> std::io::Result<bool> {
+    let sockets = Window::open(pid, (*at.ip()).into())?.sockets()?;
+    Ok(sockets.iter().any(|socket| {
+        let has_address = socket.address.is_unspecified() || socket.address == *at.ip();
+        let port = (socket.protocol, socket.port);
+        has_address && !socket.only_v6 && port == (dunlin_state::model::Protocol::Tcp, at.port())
+    }))
+}
+
 /// Polling interval for a container that has just started, so that waiting clients can connect as soon as possible.
 const QUICK: Duration = Duration::from_millis(50);
 

@@ -8,7 +8,7 @@ use bollard::models::ContainerInspectResponse;
 use bollard::query_parameters::{CreateContainerOptions, RemoveContainerOptions};
 use dunlin_core::io::{Running, Workload, WorkloadId};
 use dunlin_state::model::{
-    Endpoint, Networks, PortSpec, Protocol, PublishMode, ServiceKey, networks_of,
+    Endpoint, Networks, PortSpec, Protocol, PublishMode, SlotId, networks_of,
 };
 use tokio::sync::RwLockReadGuard;
 use tracing::warn;
@@ -249,6 +249,7 @@ impl Inner {
     /// Removes an unneeded container, running or not. Its volumes stay.
     pub(super) async fn discard(&self, engine: &Engine, container: &str) {
         self.sources.forget(container);
+        self.translation.forget(container);
         self.clients.forget(container);
         let options = RemoveContainerOptions {
             force: true,
@@ -274,8 +275,9 @@ impl Inner {
         let id = workload.id.clone();
         self.note_source(
             found,
-            &workload.replica().slot.service,
+            workload.replica().slot.clone(),
             &networks_of(&id.slot.service, &workload.spec.networks),
+            false,
         );
         self.ask_directly(engine, found).await;
         let own = self.own_address(engine, found).await;
@@ -293,15 +295,17 @@ impl Inner {
     fn note_source(
         &self,
         found: &ContainerInspectResponse,
-        service: &ServiceKey,
+        slot: SlotId,
         networks: &Networks,
+        is_adopted: bool,
     ) {
         let ends = found.network_settings.as_ref();
         let ends = ends.and_then(|s| s.networks.as_ref()).into_iter().flatten();
         let container = found.id.as_deref().unwrap_or_default();
         let addresses = ends.flat_map(|(_name, end)| sources::addresses(end));
-        self.sources
-            .note(container, addresses, &service.calls_from(networks.clone()));
+        let networks = slot.service.calls_from(networks.clone());
+        self.sources.note(container, addresses, &networks);
+        self.translation.note(found, (slot, networks), is_adopted);
     }
 
     /// The address at which a container's own ports are reachable from this host, if any.
@@ -369,7 +373,11 @@ impl Inner {
             .iter()
             .filter_map(|name| create::parse_port(name))
             .collect();
-        self.note_source(found, &labelled.service, &labelled.networks);
+        let slot = SlotId {
+            service: labelled.service.clone(),
+            slot: labelled.id.slot.slot,
+        };
+        self.note_source(found, slot, &labelled.networks, true);
         self.ask_directly(engine, found).await;
         let published = ports.iter().filter(|port| {
             let name = create::port_name(port);

@@ -35,6 +35,7 @@ impl Inner {
         if let Some(container) = &found.id {
             self.waiters.note_stopping(container);
         }
+        self.translation.withdrawn(&id.slot).await;
         let config = found.config.unwrap_or_default();
         let (usual, labels) = (config.stop_signal, config.labels.unwrap_or_default());
         let signal = signal.or(usual.filter(|signal| !signal.is_empty()));

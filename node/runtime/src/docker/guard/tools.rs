@@ -1,11 +1,12 @@
 //! Runs `nft`, `tc` and `ip`.
 
+use std::io;
 use std::path::PathBuf;
 use std::process::Stdio;
 use std::time::Duration;
 
 use tokio::io::AsyncWriteExt as _;
-use tokio::process::Command;
+use tokio::process::{Child, Command};
 
 use crate::docker::start::cut;
 
@@ -47,11 +48,24 @@ pub(in crate::docker) async fn batch_each(program: &str, lines: &[String]) {
 }
 
 async fn run(program: &str, words: &[&str], input: &str) -> Result<String, String> {
+    finish(program, command(program, words)?.spawn(), input).await
+}
+
+pub(in crate::docker) fn command(program: &str, words: &[&str]) -> Result<Command, String> {
     let mut command = Command::new(find(program)?);
     command.args(words).kill_on_drop(true).stdin(Stdio::piped());
     command.stdout(Stdio::piped()).stderr(Stdio::piped());
+    Ok(command)
+}
+
+/// Gives a started [`command`] its input, and returns its output.
+pub(in crate::docker) async fn finish(
+    program: &str,
+    child: io::Result<Child>,
+    input: &str,
+) -> Result<String, String> {
     let running = async {
-        let mut child = command.spawn()?;
+        let mut child = child?;
         let stdin = child.stdin.take();
         let writing = async {
             if let Some(mut stdin) = stdin {

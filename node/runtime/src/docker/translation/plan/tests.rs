@@ -1,0 +1,188 @@
+use std::sync::Arc;
+
+use dunlin_state::model::rules::{Guard, Ports};
+use dunlin_state::model::{Endpoint, PortSpec, Vip};
+use dunlin_state::route::NodeRoute;
+
+use super::*;
+
+const HERE: NodeId = NodeId::from_bytes([1; 32]);
+const THERE: NodeId = NodeId::from_bytes([2; 32]);
+const DB: &str = "10.93.0.20:5432";
+
+fn key(name: &str) -> ServiceKey {
+    ServiceKey::new("shop", name).unwrap()
+}
+
+/// `back` is 172.18.0.0/22, and `front` is 172.18.4.0/22.
+fn container(service: &str, addresses: &[&str]) -> (String, Container) {
+    let addresses = BTreeMap::from_iter(addresses.iter().map(|text| {
+        let ip: Ipv4Addr = text.parse().unwrap();
+        let (name, subnet) = match ip.octets()[2] {
+            0 => ("shop/back", "172.18.0.0/22"),
+            _ => ("shop/front", "172.18.4.0/22"),
+        };
+        let (name, subnet) = (name.to_owned(), subnet.parse().unwrap());
+        (Segment { name, subnet }, ip)
+    }));
+    let networks = addresses.keys().map(|one| one.name.clone()).collect();
+    let container = Container {
+        slot: SlotId {
+            service: key(service),
+            slot: Slot::Replica(0),
+        },
+        origin: Origin::Replica(Arc::new(key(service).calls_from(networks))),
+        addresses,
+    };
+    (service.to_owned(), container)
+}
+
+fn backend(slot: u32, node: NodeId, address: &str) -> Backend {
+    Backend {
+        slot: Slot::Replica(slot),
+        node,
+        epoch: 1,
+        endpoints: vec![Endpoint {
+            target: 5432,
+            protocol: Protocol::Tcp,
+            address: format!("{address}:5432").parse().unwrap(),
+            more: 0,
+        }],
+    }
+}
+
+struct Shop {
+    table: RouteTable,
+    containers: BTreeMap<String, Container>,
+}
+
+impl Shop {
+    fn new() -> Self {
+        let db = ServiceRoute {
+            ports: vec![PortSpec {
+                target: 5432,
+                ..PortSpec::default()
+            }],
+            vip: Vip {
+                v4: Some([10, 93, 0, 20].into()),
+                v6: None,
+            },
+            networks: ["shop/back".to_owned()].into(),
+            backends: vec![backend(0, HERE, "172.18.0.20")],
+            ..ServiceRoute::default()
+        };
+        let table = RouteTable {
+            services: [(key("db"), db)].into(),
+            nodes: [HERE, THERE].map(|id| (id, NodeRoute::default())).into(),
+            ..RouteTable::default()
+        };
+        let containers = [
+            container("db", &["172.18.0.20"]),
+            container("web", &["172.18.0.21", "172.18.4.21"]),
+            container("edge", &["172.18.4.22"]),
+        ];
+        let containers = containers.into();
+        Self { table, containers }
+    }
+
+    fn db(&mut self) -> &mut ServiceRoute {
+        self.table.services.get_mut(&key("db")).unwrap()
+    }
+
+    fn leads(&self, caller: &str, at: &str) -> Vec<String> {
+        let plan = Plan::of(&self.table, HERE, &self.containers);
+        let rule = plan
+            .rules(&self.containers[caller])
+            .remove(&at.parse().unwrap());
+        let targets = rule.into_iter().flat_map(|rule| rule.targets);
+        targets.map(|one| one.address.to_string()).collect()
+    }
+
+    /// Checks that `web` gets no rule, and returns the reason.
+    fn detour(&self) -> Detour {
+        assert_eq!(self.leads("web", DB), [""; 0]);
+        let mut plan = Plan::of(&self.table, HERE, &self.containers);
+        plan.detours.remove(&(key("db"), 5432)).unwrap()
+    }
+}
+
+#[test]
+fn only_members_of_a_network_get_a_rule() {
+    let shop = Shop::new();
+    assert_eq!(shop.leads("web", DB), ["172.18.0.20:5432"]);
+    assert_eq!(shop.leads("edge", DB), [""; 0]);
+}
+
+#[test]
+fn only_listed_callers_get_a_rule() {
+    let mut shop = Shop::new();
+    shop.containers.extend([container("job", &["172.18.0.23"])]);
+    let guard = Guard {
+        callers: Some([(key("web"), vec![Ports::ALL])].into()),
+        ..Guard::default()
+    };
+    shop.table.guards.services.insert(key("db"), guard);
+    assert_eq!(shop.leads("web", DB), ["172.18.0.20:5432"]);
+    assert_eq!(shop.leads("job", DB), [""; 0]);
+}
+
+#[test]
+fn a_caller_gets_the_address_in_its_own_network() {
+    let mut shop = Shop::new();
+    let db = container("db", &["172.18.0.20", "172.18.4.20"]);
+    shop.containers.extend([db]);
+    shop.db().networks.insert("shop/front".to_owned());
+    shop.db().backends = vec![backend(0, HERE, "172.18.4.20")];
+    shop.containers.extend([container("job", &["172.18.0.23"])]);
+    assert_eq!(shop.leads("job", DB), ["172.18.0.20:5432"]);
+    assert_eq!(shop.leads("web", DB), ["172.18.4.20:5432"]);
+}
+
+#[test]
+fn replicas_on_other_hosts_keep_their_share() {
+    let mut shop = Shop::new();
+    shop.db().backends.push(backend(1, THERE, "172.18.0.30"));
+    assert_eq!(shop.detour(), Detour::Elsewhere);
+    for slot in 0..2 {
+        let v4 = Some([10, 93, 128, slot].into());
+        let slot = Slot::Replica(slot.into());
+        shop.db().replicas.insert(slot, Vip { v4, v6: None });
+    }
+    assert_eq!(shop.leads("web", "10.93.128.0:5432"), ["172.18.0.20:5432"]);
+    assert_eq!(shop.leads("web", "10.93.128.1:5432"), [""; 0]);
+    shop.db().traffic.prefer = Locality::Node;
+    assert_eq!(shop.leads("web", DB), ["172.18.0.20:5432"]);
+    shop.db().traffic.prefer = Locality::Any;
+    shop.table.nodes.get_mut(&HERE).unwrap().zone = Some("a".to_owned());
+    assert_eq!(shop.leads("web", DB), ["172.18.0.20:5432"]);
+    shop.table.nodes.get_mut(&THERE).unwrap().zone = Some("a".to_owned());
+    assert_eq!(shop.detour(), Detour::Elsewhere);
+}
+
+#[test]
+fn the_proxy_keeps_what_only_it_can_do() {
+    let detour = |change: fn(&mut ServiceRoute)| {
+        let mut shop = Shop::new();
+        change(shop.db());
+        shop.detour()
+    };
+    assert_eq!(detour(|db| db.backends.clear()), Detour::NoReplica);
+    assert_eq!(detour(|db| db.wakes = true), Detour::Scales);
+    assert_eq!(detour(|db| db.counts_traffic = true), Detour::Scales);
+    assert_eq!(
+        detour(|db| db.traffic.max_connections = Some(5)),
+        Detour::Setting("max_connections")
+    );
+    assert_eq!(
+        detour(|db| db.traffic.idle_timeout_ms = Some(5)),
+        Detour::Setting("idle_timeout")
+    );
+}
+
+#[test]
+fn an_address_that_has_gone_to_another_service_gets_no_calls() {
+    let mut shop = Shop::new();
+    shop.containers.remove("db");
+    shop.containers.extend([container("job", &["172.18.0.20"])]);
+    assert_eq!(shop.detour(), Detour::NoOwnAddress);
+}
