@@ -12,6 +12,7 @@ mod direct;
 mod driver;
 mod finisher;
 mod joining;
+mod kernel_calls;
 mod measuring;
 mod memory;
 mod naming;
@@ -450,6 +451,7 @@ impl Node {
         let ooms = dunlin_runtime::ooms::watch(data_dir.to_owned(), handle, record, told, stop);
         let own = (context.node, &context.traffic);
         let proxies = Proxies::start(proxies, own, &mut tasks, &stop_rest);
+        tasks.spawn(kernel_calls::run(&subjects, &routes, &stop_rest));
         tasks.spawn(direct::run(&subjects, &routes, &stop_rest));
         let runtimes = async move { runtimes.run(commands, events).await };
         let engine = spawn_engine(driver, first, runtimes, routes, stop_driver.clone());

@@ -2,7 +2,8 @@
 
 use clap::Args;
 use dunlin_api::{
-    Exit, HttpProxyStatus, PortRoute, ReplicaRoute, RouteEnd, RouteQuery, RouteUsage, ServiceRoutes,
+    CallWay, Exit, HttpProxyStatus, PortRoute, ReplicaRoute, RouteEnd, RouteQuery, RouteUsage,
+    ServiceRoutes,
 };
 use dunlin_state::model::TrafficPolicy;
 
@@ -120,9 +121,20 @@ fn head(service: &ServiceRoutes, name: &str, out: &mut Output) -> Result<(), Fai
     out.line(format!("policy: {}", policy(&service.policy)))?;
     for port in &service.ports {
         out.line(port_line(port))?;
+        if let Some(calls) = &port.calls {
+            out.line(format!(
+                "  calls by name: {}, because {}",
+                way(calls),
+                calls.reason
+            ))?;
+        }
     }
     out.line("")?;
     Ok(())
+}
+
+fn way(calls: &CallWay) -> &'static str {
+    if calls.in_kernel { "kernel" } else { "proxy" }
 }
 
 fn port_line(route: &PortRoute) -> String {
@@ -165,10 +177,10 @@ fn policy(policy: &TrafficPolicy) -> String {
 
 fn table(services: &[ServiceRoutes], context: &Context) -> Table {
     let mut table = Table::new([
-        "NAME", "ADDRESS", "PORT", "NODE", "ENDPOINT", "USED", "OPEN", "CONNECT",
+        "NAME", "ADDRESS", "PORT", "NODE", "ENDPOINT", "USED", "OPEN", "CONNECT", "BY NAME",
     ])
     .prose(&["USED"])
-    .optional(&["CONNECT", "OPEN", "ENDPOINT"]);
+    .optional(&["CONNECT", "OPEN", "ENDPOINT", "BY NAME"]);
     for service in services {
         let name = context.display(&service.service);
         let address = service.addresses.first();
@@ -183,6 +195,7 @@ fn table(services: &[ServiceRoutes], context: &Context) -> Table {
                 Cell::from(""),
                 Cell::from(""),
                 no_replica,
+                Cell::from(""),
                 Cell::from(""),
                 Cell::from(""),
             ]);
@@ -201,10 +214,16 @@ fn rows(
     address: &str,
     service: &ServiceRoutes,
     replica: &ReplicaRoute,
-) -> Vec<[Cell; 8]> {
+) -> Vec<[Cell; 9]> {
+    let port_of = |end: &RouteEnd| {
+        let of = |p: &&PortRoute| (p.port.target, p.port.protocol) == (end.target, end.protocol);
+        service.ports.iter().find(of)
+    };
     let row = |port: String, endpoint: String, usage: Cell, end: Option<&RouteEnd>| {
         let open = end.map(|end| end.open.to_string()).unwrap_or_default();
         let connect = end.and_then(|end| end.connect_us).map(connect);
+        let used = end.filter(|end| end.usage == RouteUsage::Used);
+        let calls = used.and_then(|end| port_of(end)?.calls.as_ref());
         let own = replica.addresses.first().map(ToString::to_string);
         [
             Cell::from(show::slot_name(name, replica.slot)),
@@ -215,6 +234,7 @@ fn rows(
             usage,
             Cell::from(open),
             Cell::from(connect.unwrap_or_default()),
+            Cell::from(calls.map_or("", way)),
         ]
     };
     if replica.ends.is_empty() {
@@ -226,8 +246,7 @@ fn rows(
         )];
     }
     let ends = replica.ends.iter().map(|end| {
-        let of = |p: &&PortRoute| (p.port.target, p.port.protocol) == (end.target, end.protocol);
-        let spec = service.ports.iter().find(of).map(|p| p.port.clone());
+        let spec = port_of(end).map(|p| p.port.clone());
         let port = match spec {
             Some(spec) => show::ports(&[spec]),
             None => format!("{}/{}", end.target, show::protocol(end.protocol)),

@@ -180,7 +180,7 @@ pub use submission::{
     Decision, HaltedHook, OneOff, Seed, SubmissionAnswer, SubmissionQuery, SubmissionStep,
 };
 pub use traffic::{
-    PortRoute, ReplicaRoute, RouteEnd, RouteList, RouteListener, RouteQuery, RouteUsage,
+    CallWay, PortRoute, ReplicaRoute, RouteEnd, RouteList, RouteListener, RouteQuery, RouteUsage,
     ServiceRoutes,
 };
 pub use url::{BadUrl, Url};

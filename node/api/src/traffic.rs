@@ -69,6 +69,19 @@ pub struct PortRoute {
     pub refused: Option<String>,
     /// Connections that wait for a replica.
     pub waiting: u32,
+    /// The way of calls from this node's containers to the virtual address. Earlier releases do not say.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub calls: Option<CallWay>,
+}
+
+/// The way that a container's call of a virtual address takes.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct CallWay {
+    /// Whether the kernel takes it straight to a replica. Otherwise it passes the daemon's proxy.
+    pub in_kernel: bool,
+    /// Why calls take this way.
+    pub reason: String,
 }
 
 /// An address on which a node listens, or should listen, for a port.

@@ -78,6 +78,11 @@ impl Deref for Members {
 }
 
 impl Members {
+    /// Whether this daemon is the new program of an upgrade, and the previous one may return.
+    pub fn is_on_trial(&self) -> bool {
+        self.host.upgrades == upgrade::Mode::OnTrial
+    }
+
     pub fn new(
         monitor: Monitor,
         carriers: Arc<Carriers>,

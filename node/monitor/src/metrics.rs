@@ -49,7 +49,7 @@ pub(crate) async fn metrics_text(context: &Monitor, caller: &Caller) -> Result<S
     let (version, uptime_s) = (info.version.clone(), info.started.elapsed().as_secs_f64());
     let look = move |engine: &Engine| Node::of(engine, version, uptime_s);
     let node = context.engine.ask(look).await?;
-    let mut ports = context.traffic.proxies.ports(None);
+    let (mut ports, _) = crate::operations::traffic::ports(context, None).await;
     ports.retain(|port| caller.sees(port.port.service.namespace()));
     let used = replicas::read(context, caller).await;
     let backups = host::backups(context, caller).await;

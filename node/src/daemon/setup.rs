@@ -392,7 +392,7 @@ fn inbox(
         written,
         offer: runtimes.watch(),
         reaches: tunnel.reaches(),
-        connections: Connections::new(node, &traffic.proxies, &traffic.node_link),
+        connections: Connections::new(node, &traffic.proxies, &traffic.node_link, runtimes),
         closed_ports: ClosedPorts::new(&traffic.proxies),
     }
 }

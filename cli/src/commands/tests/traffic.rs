@@ -48,6 +48,10 @@ fn list() -> RouteList {
         ],
         refused: None,
         waiting: 2,
+        calls: Some(CallWay {
+            in_kernel: false,
+            reason: "some replicas are on other hosts".to_owned(),
+        }),
     };
     let web = ServiceRoutes {
         service: "web".parse().unwrap(),
@@ -113,12 +117,12 @@ async fn routes() {
     assert_eq!(
         ran.out,
         "\
-NAME       ADDRESS     PORT          NODE  ENDPOINT        USED                                    OPEN  CONNECT
-web.0      10.93.0.20  8080->80/tcp  n0    10.0.0.0:31000  yes                                     3     1.25 ms
-web.1      10.93.0.20  8080->80/tcp  n1    10.0.0.1:31000  no: ejected after failures, for 800 ms  3     1.25 ms
-web.2      10.93.0.20  8080->80/tcp  n2    10.0.0.2:31000  no: its node is suspected               3     1.25 ms
-web.3      10.93.0.20  -             n3    -               no: not ready                           -     -
-shop/idle  -           -             -     -               no: it has no replica                   -     -
+NAME       ADDRESS     PORT          NODE  ENDPOINT        USED                                    OPEN  CONNECT  BY NAME
+web.0      10.93.0.20  8080->80/tcp  n0    10.0.0.0:31000  yes                                     3     1.25 ms  proxy
+web.1      10.93.0.20  8080->80/tcp  n1    10.0.0.1:31000  no: ejected after failures, for 800 ms  3     1.25 ms  -
+web.2      10.93.0.20  8080->80/tcp  n2    10.0.0.2:31000  no: its node is suspected               3     1.25 ms  -
+web.3      10.93.0.20  -             n3    -               no: not ready                           -     -        -
+shop/idle  -           -             -     -               no: it has no replica                   -     -        -
 "
     );
     let json = answered(&list, &["routes", "--json"]).await;
@@ -133,9 +137,10 @@ web: web.default.dunlin.internal, 10.93.0.20
 networks: default/default
 policy: balance=random-of-two prefer=any
 port 8080->80/tcp: on 10.93.0.20:80; not on 0.0.0.0:8080: address in use; 2 connections wait
+  calls by name: proxy, because some replicas are on other hosts
 
-NAME   ADDRESS     PORT          NODE  ENDPOINT        USED  OPEN  CONNECT
-web.0  10.93.0.20  8080->80/tcp  n0    10.0.0.0:31000  yes   3     1.25 ms
+NAME   ADDRESS     PORT          NODE  ENDPOINT        USED  OPEN  CONNECT  BY NAME
+web.0  10.93.0.20  8080->80/tcp  n0    10.0.0.0:31000  yes   3     1.25 ms  proxy
 "
     );
     let daemon = fake(|_| missing());

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use dunlin_api::{
-    PortRoute, Replica, ReplicaRoute, RouteEnd, RouteList, RouteListener, RouteUsage,
+    CallWay, PortRoute, Replica, ReplicaRoute, RouteEnd, RouteList, RouteListener, RouteUsage,
     ServiceRoutes, op,
 };
 use dunlin_base::{Answer, Call, Failure, views};
@@ -14,7 +14,8 @@ use dunlin_core::liveness::NodeHealth;
 use dunlin_lb::PortView;
 use dunlin_lb::balance::{Health, TargetView};
 use dunlin_lb::publish::Listeners;
-use dunlin_state::model::{NodeId, Phase, PortSpec, ServiceKey, Slot};
+use dunlin_runtime::KernelPorts;
+use dunlin_state::model::{NodeId, Phase, PortSpec, Protocol, ServiceKey, Slot};
 use dunlin_state::route::{Backend, RouteTable, ServiceRoute};
 
 use crate::Monitor;
@@ -32,6 +33,7 @@ struct TrafficView<'a> {
     known: &'a Known,
     table: &'a RouteTable,
     ports: &'a [PortView],
+    kernel: &'a KernelPorts,
     listeners: &'a Listeners,
     suffix: Option<&'a str>,
 }
@@ -56,10 +58,12 @@ pub async fn list(context: &Monitor, call: Call<op::Routing>) -> Answer<RouteLis
         return Err(Failure::no_such_service(service));
     }
     let suffix = context.info.dns.as_ref().map(|dns| dns.suffix.as_str());
+    let (ports, kernel) = ports(context, query.service.as_ref()).await;
     let view = TrafficView {
         known: &known,
         table: &table,
-        ports: &traffic.proxies.ports(query.service.as_ref()),
+        ports: &ports,
+        kernel: &kernel,
         listeners: &traffic.proxies.listeners(),
         suffix,
     };
@@ -79,6 +83,35 @@ pub async fn list(context: &Monitor, call: Call<op::Routing>) -> Answer<RouteLis
             .map(|(key, route)| view.service(key, route))
             .collect(),
     })
+}
+
+/// The proxy's view of its ports, with the counts of the calls that stay in the kernel added.
+pub(crate) async fn ports(
+    context: &Monitor,
+    service: Option<&ServiceKey>,
+) -> (Vec<PortView>, KernelPorts) {
+    let kernel = context.runtimes.kernel_calls().await;
+    let mut ports = context.traffic.proxies.ports(service);
+    for view in ports
+        .iter_mut()
+        .filter(|view| view.port.protocol == Protocol::Tcp)
+    {
+        let Some(calls) = kernel.get(&(view.port.service.clone(), view.port.target)) else {
+            continue;
+        };
+        view.tally.connections += calls.connections;
+        view.tally.received += calls.received;
+        view.tally.sent += calls.sent;
+        view.tally.active += u64::from(calls.open.values().sum::<u32>());
+        for own in view
+            .targets
+            .iter_mut()
+            .filter(|t| t.target.node == context.node)
+        {
+            own.open += calls.open.get(&own.target.slot).copied().unwrap_or(0);
+        }
+    }
+    (ports, kernel)
 }
 
 fn known(engine: &Engine, wanted: &views::Wanted) -> Known {
@@ -140,6 +173,19 @@ impl TrafficView<'_> {
                 .collect(),
             refused: refused.next().map(|refusal| refusal.reason.to_string()),
             waiting: view.map_or(0, |view| view.pending),
+            calls: Some(self.way(key, port)),
+        }
+    }
+
+    fn way(&self, key: &ServiceKey, port: &PortSpec) -> CallWay {
+        let detour = match (port.protocol, self.kernel.get(&(key.clone(), port.target))) {
+            (Protocol::Udp, _) => Some("the kernel takes only TCP".to_owned()),
+            (Protocol::Tcp, None) => Some("this node has no container engine".to_owned()),
+            (Protocol::Tcp, Some(calls)) => calls.detour.as_ref().map(ToString::to_string),
+        };
+        CallWay {
+            in_kernel: detour.is_none(),
+            reason: detour.unwrap_or_else(|| "its replicas are containers of this host".to_owned()),
         }
     }
 

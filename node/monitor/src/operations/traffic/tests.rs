@@ -132,6 +132,7 @@ impl TestTraffic {
             known: &self.known,
             table: &self.table,
             ports: &self.ports,
+            kernel: &KernelPorts::new(),
             listeners: &self.listeners,
             suffix: Some("dunlin.internal"),
         };
