@@ -86,7 +86,8 @@ fn counts(engine: &Engine) -> Counts {
         services: count(engine.desired().services.len()),
         replicas: count(engine.observed().map(|r| r.report.replicas()).sum()),
         replicas_here: count(engine.register(me).map_or(0, |r| r.report.replicas())),
-        connections: count(engine.connected().len()),
+        // The trial of an upgrade reads this, also that of an earlier release.
+        connections: count(engine.connection_count()),
     }
 }
 

@@ -97,7 +97,7 @@ impl Node {
             services: engine.desired().services.len() as u64,
             replicas: own.replicas() as u64,
             ready: own.claims.iter().filter(|claim| claim.ready).count() as u64,
-            connections: engine.connected().len() as u64,
+            connections: engine.connection_count() as u64,
             health: engine.local_health(),
             changes: engine.change_count() as u64,
             replication: engine.replication_metrics(),

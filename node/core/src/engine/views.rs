@@ -441,6 +441,13 @@ impl Engine {
         self.overlay.connected().collect()
     }
 
+    /// Counts also the sessions between leaves and full nodes. A site's only device, or a fleet's only hub, has no others.
+    pub fn connection_count(&self) -> usize {
+        let leaves = self.controller.view().host.leaves.iter().copied();
+        let all = self.overlay.connected().chain(leaves).chain(self.uplink());
+        std::collections::BTreeSet::from_iter(all).len()
+    }
+
     /// This node's estimate of its own health, from 0 (healthy) to 4.
     pub fn local_health(&self) -> u8 {
         self.membership.local_health()

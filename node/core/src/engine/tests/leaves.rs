@@ -22,3 +22,12 @@ fn a_leaf_attaches_again_when_only_its_uplink_has_seen_the_connection_replaced()
     net.run(3_000);
     assert!(is_listed(&net), "{:?}", net.events);
 }
+
+#[test]
+fn a_lone_hub_and_a_lone_leaf_each_have_a_connection() {
+    let mut net = Net::new(1);
+    net.add_leaf(1, "shop");
+    let are_connected = |net: &Net| net.engines().all(|engine| engine.connection_count() == 1);
+    net.run_until(30_000, are_connected)
+        .expect("the trial of an upgrade needs that");
+}
