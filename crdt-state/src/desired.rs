@@ -31,6 +31,7 @@ mod pending;
 mod permit;
 mod pieces;
 mod pools;
+mod proven;
 mod published;
 mod quotas;
 mod rebalancing;
@@ -73,7 +74,7 @@ pub use history::{Conflict, HistoryEntry};
 pub use hooks::Tries;
 pub use import::{Signed, import_parts};
 pub use in_place::is_resize;
-pub use instances::InstanceState;
+pub use instances::{Hold, InstanceState};
 pub use items::{
     Item, Items, MAX_ITEMS, MAX_SECRET_BOXES, NewItem, is_large, items_of, mounted_items,
 };
@@ -81,6 +82,7 @@ pub use jobs::{Collected, Gang, JobOutputs, Jobs, MAX_RUNS, Run, RunRecord, RunR
 pub use keys::Aspect;
 pub use missing::Missing;
 pub use permit::Permit;
+pub use proven::{Attempt, KeptConfig, ProvenVersion, SiteHistories, SiteHistory};
 pub use published::PublishedPorts;
 pub use rebase::{Adopted, MAX_LOADED_BYTES, TOMBSTONE_AGE_MS};
 pub use refused::{LoadError, Refused};
@@ -92,7 +94,7 @@ pub use rules::Rules;
 pub use settings::{Issuer, Setting, Settings};
 pub use share::{Catalog, Listed, Share, short_hash};
 pub use sharing::SharedData;
-pub use snapshot::{Desired, NodeIntent, Previous, Rollout, Service};
+pub use snapshot::{Desired, Fallback, NodeIntent, Previous, Rollout, Service};
 pub use trust::{InviteRecord, KeyringRecord, PERSON, Revocation, TrustCommand, TrustRecords};
 pub use undo::{REMOVED_ITEM_AGE_MS, Removed, RemovedItem, RemovedService};
 pub use validate::{

@@ -1,8 +1,10 @@
 //! `dunlin label`
 
 use clap::Args;
+use dunlin_api::client::Client;
 use dunlin_api::{Exit, LabelsRequest};
 
+use super::sharing::{self, AcceptArgs, Accepted};
 use crate::context::Context;
 use crate::failure::Failure;
 
@@ -14,11 +16,21 @@ pub struct LabelArgs {
     /// Labels to set (KEY=VALUE) or remove (KEY-)
     #[arg(required = true, value_name = "KEY=VALUE|KEY-")]
     pub labels: Vec<String>,
+    /// The accepted risks.
+    #[command(flatten)]
+    pub risks: AcceptArgs,
 }
 
 pub async fn run(args: &LabelArgs, context: &mut Context) -> Result<Exit, Failure> {
     let request = request(&args.labels)?;
-    let answer = context.client.set_labels(&args.node, &request).await?;
+    let set = async |client: &Client, accepted: Accepted| {
+        let request = LabelsRequest {
+            accept: accepted.risks,
+            ..request.clone()
+        };
+        client.set_labels(&args.node, &request).await
+    };
+    let answer = sharing::send(Accepted::new(false, args.risks.list()), context, set).await?;
     if context.json {
         context.out.json(&answer)?;
     } else {

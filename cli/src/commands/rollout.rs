@@ -4,6 +4,8 @@ use clap::{Args, Subcommand};
 use dunlin_api::client::ClientError;
 use dunlin_api::{ErrorCode, Exit, RolloutStatus, RolloutStep, ServiceChange, UndoRequest};
 
+use dunlin_state::model::INSTANCE_MARK;
+
 use super::sharing::{self, AcceptArgs, Accepted};
 use super::{deploy, diff, show};
 use crate::context::Context;
@@ -23,9 +25,9 @@ pub struct RolloutArgs {
 pub enum Step {
     /// Show the rollout's progress
     Status(Service),
-    /// Pause the rollout
+    /// Pause the rollout, or hold one site at its version
     Pause(Service),
-    /// Resume the rollout and disregard its earlier failures
+    /// Resume the rollout and disregard its earlier failures, or release one site
     Resume(Service),
     /// Update all replicas to the canary's revision
     Promote {
@@ -54,7 +56,7 @@ pub enum Step {
 /// The service of a rollout.
 #[derive(Debug, Args)]
 pub struct Service {
-    /// The service
+    /// The service, or all services at one site: shop--at-berlin
     pub service: String,
 }
 
@@ -98,22 +100,39 @@ pub async fn run(args: &RolloutArgs, context: &mut Context) -> Result<Exit, Fail
             (service, Some(RolloutStep::Rollback))
         }
     };
-    let key = context.service(&service.service).await?;
-    // A second rollback would bring the aborted version to all replicas.
-    if step == Some(RolloutStep::Rollback) && context.client.rollout(&key).await?.rollback {
-        context
-            .out
-            .note("The update has been rolled back already.")?;
-    } else if let Some(step) = step {
-        steer(&key, step, group, accepted, context).await?;
+    let keys = match service.service.contains(INSTANCE_MARK) {
+        true => {
+            context
+                .with_projects(std::slice::from_ref(&service.service), true)
+                .await?
+        }
+        false => vec![service.service.clone()],
+    };
+    let keys = context.services(&keys).await?;
+    if step == Some(RolloutStep::Rollback) && keys.len() > 1 {
+        return Err(Failure::usage(format!(
+            "name the service to roll back, such as {}",
+            keys[0]
+        )));
     }
-    let status = context.client.rollout(&key).await?;
-    if context.json {
-        context.out.json(&status)?;
-    } else {
-        let name = context.display(&key);
-        for line in lines(&name, &status) {
-            context.out.line(line)?;
+    for key in keys {
+        let is_undone = |status: RolloutStatus| status.rollback && status.groups.is_empty();
+        // A second rollback would bring the aborted version to all replicas.
+        if step == Some(RolloutStep::Rollback) && is_undone(context.client.rollout(&key).await?) {
+            context
+                .out
+                .note("The update has been rolled back already.")?;
+        } else if let Some(step) = step {
+            steer(&key, step, group, accepted, context).await?;
+        }
+        let status = context.client.rollout(&key).await?;
+        if context.json {
+            context.out.json(&status)?;
+        } else {
+            let name = context.display(&key);
+            for line in lines(&name, &status) {
+                context.out.line(line)?;
+            }
         }
     }
     Ok(Exit::Ok)
@@ -154,6 +173,7 @@ fn lines(name: &str, status: &RolloutStatus) -> Vec<String> {
         status.canary,
         status.outdated + status.pending,
     ) {
+        _ if status.held => "held".to_owned(),
         (true, ..) => "paused".to_owned(),
         _ if !status.groups.is_empty() => format!("a canary on {}", status.groups.join(" or ")),
         (false, None, 0) if status.wanted == 0 && status.away > 0 => {
@@ -161,6 +181,7 @@ fn lines(name: &str, status: &RolloutStatus) -> Vec<String> {
         }
         (false, Some(slots), _) => format!("a canary of {slots}"),
         (false, None, 0) if status.failed == 0 => "complete".to_owned(),
+        (false, None, _) if is_over(status) => "complete, except at the sites below".to_owned(),
         (false, None, _) if status.rollback => "rolling back".to_owned(),
         (false, None, _) => "under way".to_owned(),
     };
@@ -204,6 +225,12 @@ fn lines(name: &str, status: &RolloutStatus) -> Vec<String> {
         lines.push(format!("  because {reason}"));
     }
     lines
+}
+
+/// Whether only sites remain that do not take the update by themselves.
+fn is_over(status: &RolloutStatus) -> bool {
+    let is_final = |stage: &str| matches!(stage, "updated" | "away" | "held" | "went back");
+    !status.sites.is_empty() && status.sites.iter().all(|group| is_final(&group.stage))
 }
 
 fn is_unknown(error: &ClientError) -> bool {
@@ -287,7 +314,7 @@ pub async fn back(args: &RollbackArgs, context: &mut Context) -> Result<Exit, Fa
         let target = Target::new(key).of_revision(status.revision).of_rollback();
         return progress::wait(&[target], &args.wait, context).await;
     };
-    let list = context.client.revisions(&key).await?.revisions;
+    let list = context.client.revisions(&key.template()).await?.revisions;
     let entry = diff::find(&list, to)?;
     let change = ServiceChange::Revision(entry.revision.clone());
     deploy::update(

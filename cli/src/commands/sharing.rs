@@ -26,6 +26,7 @@ fn risk(text: &str) -> Result<String, String> {
         RiskKind::SharedData,
         RiskKind::OtherNetwork,
         RiskKind::Unstaged,
+        RiskKind::StopsSite,
     ]
     .map(RiskKind::name);
     match text

@@ -90,13 +90,13 @@ pub(super) fn sum_up(nodes: &[Node], by: Grouping, context: &mut Context) -> Res
     Ok(Exit::Ok)
 }
 
-/// Keeps the instances at one site. Without a site, a template stands for those of its instances that need no attention.
+/// Keeps the instances at one site, and at its nodes. Without a site, a template stands for those of its instances that need no attention.
 pub(super) fn narrow(
     status: &mut ClusterStatus,
-    site: Option<&str>,
+    site: Option<(&str, &[Node])>,
     keeps_all: bool,
 ) -> Result<(), Failure> {
-    let Some(site) = site else {
+    let Some((site, nodes)) = site else {
         let listed = BTreeSet::from_iter(
             status
                 .services
@@ -111,8 +111,18 @@ pub(super) fn narrow(
         });
         return Ok(());
     };
+    let hosts = nodes
+        .iter()
+        .filter(|node| node.site().eq_ignore_ascii_case(site));
+    let places = Vec::from_iter(
+        hosts
+            .map(|node| node.name.clone())
+            .chain([site.to_ascii_lowercase()]),
+    );
     let is_own = |namespace: &str| {
-        namespace == instance_namespace(template_namespace(namespace), &site.to_ascii_lowercase())
+        places
+            .iter()
+            .any(|place| namespace == instance_namespace(template_namespace(namespace), place))
     };
     let is_there = |key: &ServiceKey| is_own(key.namespace());
     status.services.retain(|verdict| is_there(&verdict.service));

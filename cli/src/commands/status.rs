@@ -49,7 +49,12 @@ pub async fn run(args: &StatusArgs, context: &mut Context) -> Result<Exit, Failu
         .client
         .status(&ConvergenceQuery { namespace, service })
         .await?;
-    super::sites::narrow(&mut status, args.site.as_deref(), args.all || context.json)?;
+    let nodes = match args.site {
+        Some(_) => context.client.nodes().await?,
+        None => Vec::new(),
+    };
+    let site = args.site.as_deref().map(|site| (site, &nodes[..]));
+    super::sites::narrow(&mut status, site, args.all || context.json)?;
     if status.nodes_up <= 1 && context.client.node().await.is_ok_and(|node| node.removed) {
         context.out.note(
             "An admin has removed this node from its cluster, so the others no longer answer it.",

@@ -39,11 +39,13 @@ pub enum Feature {
     HostVolumes,
     /// Secrets and configs of more than [`super::MAX_ITEM_BYTES`].
     LargeItems,
+    /// Sites that users hold at a version, and tickets that outlive their maker.
+    Holds,
 }
 
 impl Feature {
     /// The level that this release reports.
-    pub const LEVEL: u32 = 8;
+    pub const LEVEL: u32 = 9;
 
     /// The first level that has the feature.
     fn level(self) -> u32 {
@@ -62,6 +64,7 @@ impl Feature {
             Self::Sites => 6,
             Self::Traffic | Self::Objects => 7,
             Self::HostVolumes | Self::LargeItems => 8,
+            Self::Holds => 9,
         }
     }
 }

@@ -155,8 +155,8 @@ pub use rights::{ANY_POOL, DEFAULT_POOL, NamespaceRights, Verb};
 pub use risk::{Consent, Risk, RiskKind};
 pub use sharing::both_write;
 pub use site::{
-    Delivery, INSTANCE_MARK, LEAF_LABEL, MAX_TEMPLATE_NAMESPACE, Per, instance_namespace,
-    names_namespace, site_of, template_namespace,
+    Delivery, HUBS_LABEL, INSTANCE_MARK, LEAF_LABEL, MAX_TEMPLATE_NAMESPACE, Per, hub_names,
+    instance_namespace, names_namespace, site_of, template_namespace,
 };
 pub use spec::{
     Availability, FailureAction, HealthCheck, HealthTest, HostPort, HttpScheme, HttpTest, Mode,

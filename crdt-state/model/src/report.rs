@@ -252,6 +252,16 @@ pub struct FailedUpdate {
     /// Whether the node lost contact with its cluster while it tried the update.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub cut_off: bool,
+    /// How the update has failed, if the replica's site has gone back to the version that worked there.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub went_back: Option<String>,
+}
+
+impl FailedUpdate {
+    /// Whether the update had begun, and was undone without a rollback of the service.
+    pub fn is_undone(&self) -> bool {
+        self.cut_off || self.went_back.is_some()
+    }
 }
 
 impl Claim {

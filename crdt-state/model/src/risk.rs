@@ -12,6 +12,8 @@ pub enum RiskKind {
     OtherNetwork,
     /// A part of a staged update takes effect everywhere at once.
     Unstaged,
+    /// A node's labels change, so that the instance at its site stops or cannot start again.
+    StopsSite,
     /// Scheduled backups or standby copies end.
     FewerCopies,
     /// A password changes, while the data may still have the old one.
@@ -27,6 +29,7 @@ impl RiskKind {
             Self::SharedData => "shared-data",
             Self::OtherNetwork => "other-network",
             Self::Unstaged => "unstaged",
+            Self::StopsSite => "stops-site",
             Self::FewerCopies => "fewer-copies",
             Self::Password => "password",
         }

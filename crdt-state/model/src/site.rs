@@ -19,6 +19,28 @@ pub const MAX_TEMPLATE_NAMESPACE: usize = 40;
 /// The label with which a node reports that it takes only its site's share of the state.
 pub const LEAF_LABEL: &str = "dunlin.leaf";
 
+/// The DNS names at which a node looks for its cluster. As a label, they fit into the tickets of earlier releases, and
+/// users can change them later.
+pub const HUBS_LABEL: &str = "dunlin.hubs";
+
+/// Reads up to eight words of the form `NAME[:PORT]`; `None` for each that is malformed.
+pub fn hub_names(text: &str) -> impl Iterator<Item = Option<(&str, Option<u16>)>> {
+    text.split([' ', ','])
+        .filter(|word| !word.is_empty())
+        .take(8)
+        .map(|word| {
+            let (name, port) = match word.split_once(':') {
+                Some((name, port)) => (name, Some(port.parse().ok().filter(|port| *port != 0)?)),
+                None => (word, None),
+            };
+            let is_name = (1..=253).contains(&name.len())
+                && name
+                    .bytes()
+                    .all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte));
+            is_name.then_some((name, port))
+        })
+}
+
 /// What gets an instance of a service.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]

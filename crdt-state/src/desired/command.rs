@@ -57,6 +57,16 @@ pub enum Command {
     RestartInstance {
         service: ServiceKey,
     },
+    /// Keep the instance at one site at a specification of its template.
+    Hold {
+        service: ServiceKey,
+        spec: Box<ServiceSpec>,
+        reason: String,
+    },
+    /// Let the instance at one site follow its template, and try again if an update has failed there.
+    Release {
+        service: ServiceKey,
+    },
     /// Run a job now.
     AskRun {
         service: ServiceKey,
@@ -158,6 +168,8 @@ impl Command {
             | Self::Proven { service, .. }
             | Self::RunsOn { service, .. }
             | Self::RestartInstance { service, .. }
+            | Self::Hold { service, .. }
+            | Self::Release { service, .. }
             | Self::AskRun { service, .. }
             | Self::CancelRun { service, .. }
             | Self::RecordRuns { service, .. }

@@ -432,6 +432,9 @@ fn check_command(current: &Desired, command: &Command, bounds: &Bounds) -> Resul
     let check = |service, spec| bounds.check_spec(current, service, spec);
     match command {
         Command::Deploy { service, spec, .. } => check(service, spec)?,
+        Command::Hold { service, spec, .. } => {
+            bounds.check_spec(current, &service.template(), spec)?
+        }
         Command::Rollout {
             // The last two only accompany a deploy.
             change: RolloutChange::Finish | RolloutChange::Unattended | RolloutChange::Reject(_),
@@ -444,7 +447,7 @@ fn check_command(current: &Desired, command: &Command, bounds: &Bounds) -> Resul
             let Some(known) = current.services.get(service) else {
                 return Ok(());
             };
-            if let Some(previous) = &known.rollout.previous {
+            for previous in known.rollout.previous.iter().chain(&known.rollout.proven) {
                 check(service, &previous.spec)?;
             }
             // Slots outside a canary keep the current specification.
@@ -472,6 +475,7 @@ fn check_command(current: &Desired, command: &Command, bounds: &Bounds) -> Resul
         Command::Scale { .. }
         | Command::SetRunning { .. }
         | Command::RestartInstance { .. }
+        | Command::Release { .. }
         | Command::Proven { .. }
         | Command::RunsOn { .. }
         | Command::CancelRun { .. }

@@ -4,6 +4,7 @@
 //! aborts the proposal without any effect.
 
 mod ended;
+mod holds;
 mod instances;
 mod items;
 mod jobs;
@@ -168,6 +169,12 @@ impl Draft {
             Command::SetRunning { service, running } => self.set_running(service, *running),
             Command::Remove { service } => self.remove(service),
             Command::RestartInstance { service } => self.restart_instance(service),
+            Command::Hold {
+                service,
+                spec,
+                reason,
+            } => self.hold(service, spec, reason),
+            Command::Release { service } => self.release(service),
             Command::SetAvailability { node, availability } => {
                 self.set_availability(*node, *availability);
                 Ok(())
@@ -355,10 +362,11 @@ impl Draft {
         let is_unfinished =
             old.is_job() && !old.is_template() && !old.jobs.has_succeeded(&old.revision);
         self.drop_asks(key);
+        self.drop_holds(key);
         self.desired.services.remove(key);
         for aspect in Aspect::ALL
             .into_iter()
-            .filter(|aspect| *aspect != Aspect::Restarts)
+            .filter(|aspect| !matches!(aspect, Aspect::Restarts | Aspect::Hold))
         {
             let key = Key::Service(key.clone(), aspect);
             self.writes.insert(key, serde_json::Value::Null);

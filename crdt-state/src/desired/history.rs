@@ -231,7 +231,8 @@ fn summary(aspect: Aspect, register: &Register, base: Option<&Register>) -> Stri
             | Aspect::Done
             | Aspect::Jobs
             | Aspect::Ended
-            | Aspect::Restarts,
+            | Aspect::Restarts
+            | Aspect::Hold,
             _,
         ) => "not readable by this version".to_owned(),
     }

@@ -1,7 +1,7 @@
 //! Derives the instances of templates, one for each site or node.
 //!
 //! An instance has no specification in the document. Its keys hold only what differs at its site: a scale, a stop, its
-//! restarts and the runs of a job.
+//! restarts, the runs of a job, and the version of its template at which a user holds it.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -13,13 +13,26 @@ use crate::model::{
     template_namespace,
 };
 
+/// A replica follows each restart of its instance, unless its site is away.
+const MISSED_RESTARTS: usize = 8;
+
 /// What was written for one instance after the same was last written for its template.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct InstanceState {
     pub replicas: Option<u32>,
     pub running: Option<bool>,
     pub restarts: u32,
+    pub hold: Hold,
     pub(super) jobs: Arc<Jobs>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Hold {
+    /// `None` while the site follows its template.
+    pub version: Option<Previous>,
+    pub reason: Option<String>,
+    /// Each release begins a new round at the site, so that it tries a failed update again.
+    pub releases: u32,
 }
 
 /// The entries of an ordered map of services that are instances of this template.
@@ -40,6 +53,26 @@ pub(super) fn instances_in<'a, T>(
     near.filter(move |(key, _)| {
         key.name() == template.name() && key.namespace().starts_with(&start)
     })
+}
+
+impl Hold {
+    fn apply(&self, instance: &mut Service) {
+        let round = instance.rollout.round.saturating_add(self.releases);
+        let Some(version) = &self.version else {
+            Arc::make_mut(&mut instance.rollout).round = round;
+            return;
+        };
+        (instance.spec, instance.revision) = (Arc::clone(&version.spec), version.revision.clone());
+        // As in a rollback, the version needs no turn, window or hook.
+        instance.rollout = Arc::new(Rollout {
+            is_held: true,
+            is_rollback: true,
+            done: true,
+            reason: self.reason.clone(),
+            round,
+            ..Rollout::default()
+        });
+    }
 }
 
 impl Service {
@@ -106,7 +139,8 @@ impl Desired {
             added.extend(self.fleet.places(per).filter_map(|place| {
                 let key = ServiceKey::new(&instance_namespace(key.namespace(), place), key.name())
                     .ok()?;
-                let known = earlier.services.get(&key).filter(|_| is_same);
+                let known = earlier.services.get(&key);
+                let known = known.filter(|_| is_same && self.hold(&key) == earlier.hold(&key));
                 Some((
                     key.clone(),
                     self.instance_at(&key, template, (per, place), known)?,
@@ -138,23 +172,21 @@ impl Desired {
             (instance.spec, instance.revision, instance.rollout) =
                 (previous.spec, previous.revision, Arc::default());
         }
+        if let Some(hold) = self.hold(key) {
+            hold.apply(&mut instance);
+        }
         hosts.find(|host| host.is_meant_for(&instance.spec))?;
         instance.revision = self.revision_at(key, &instance.spec, &instance.revision);
         if let Some(known) = known.filter(|known| {
-            known.revision == instance.revision && known.rollout.reverted.is_empty()
+            known.revision == instance.revision
+                && known.rollout.reverted.is_empty()
+                && known.rollout.fallback.is_none()
         }) {
             (instance.spec, instance.rollout) =
                 (Arc::clone(&known.spec), Arc::clone(&known.rollout));
             return Some(instance);
         }
-        let local = |spec: &ServiceSpec| {
-            let mut spec = spec.clone();
-            self.localise(&mut spec, key.namespace());
-            spec.placement
-                .constraints
-                .splice(0..0, per.constraints(place));
-            Arc::new(spec)
-        };
+        let local = |spec: &ServiceSpec| Arc::new(self.spec_at(key, spec, (per, place)));
         let rollout = &instance.rollout;
         instance.spec = local(&instance.spec);
         instance.rollout = Arc::new(Rollout {
@@ -164,9 +196,58 @@ impl Desired {
             }),
             canary: rollout.canary.filter(|_| rollout.groups.is_empty()),
             groups: Vec::new(),
+            proven: None,
             ..Rollout::clone(rollout)
         });
         Some(instance)
+    }
+
+    /// A specification of the template, as the instance at this place runs it.
+    pub(super) fn spec_at(
+        &self,
+        key: &ServiceKey,
+        spec: &ServiceSpec,
+        (per, place): (Per, &str),
+    ) -> ServiceSpec {
+        let mut spec = spec.clone();
+        self.localise(&mut spec, key.namespace());
+        spec.placement
+            .constraints
+            .splice(0..0, per.constraints(place));
+        spec
+    }
+
+    /// `None` for a site that was never held or released.
+    pub fn hold(&self, instance: &ServiceKey) -> Option<&Hold> {
+        let hold = &self.instances.get(instance)?.hold;
+        (*hold != Hold::default()).then_some(hold)
+    }
+
+    /// The versions of its template that an instance may run: the held one, the newest, and those that it replaces.
+    pub fn versions_for(&self, instance: &ServiceKey) -> Vec<Previous> {
+        let held = self.hold(instance).and_then(|hold| hold.version.clone());
+        let template = self.services.get(&instance.template());
+        let known = template.into_iter().flat_map(|template| {
+            let newest = Previous {
+                spec: Arc::clone(&template.spec),
+                revision: template.revision.clone(),
+            };
+            let Rollout {
+                previous, proven, ..
+            } = &*template.rollout;
+            [Some(newest), proven.clone(), previous.clone()]
+        });
+        held.into_iter().chain(known.flatten()).collect()
+    }
+
+    /// Whether `claimed` names this version of the template, now or before the instance's last restarts.
+    pub fn is_version(&self, instance: &ServiceKey, version: &Previous, claimed: &str) -> bool {
+        let mut counts = (0..=self.restarts(instance))
+            .rev()
+            .take(MISSED_RESTARTS + 1);
+        counts.any(|count| {
+            self.revision_with(count, instance, &version.spec, &version.revision) == claimed
+        })
     }
 
     /// An instance as far as commands need it, which is without its place.
@@ -209,25 +290,15 @@ impl Desired {
             .map_or(0, |state| state.restarts)
     }
 
-    /// The present name of the newest or the previous revision, if `claimed` was its name before the instance's last restarts.
+    /// The present name of a known version, if `claimed` was its name before the instance's last restarts.
     pub fn after_restart(&self, instance: &ServiceKey, claimed: &str) -> Option<String> {
-        // A replica follows each restart, unless its site is away.
-        const MISSED: usize = 8;
-        let restarts = Some(self.restarts(instance)).filter(|count| *count > 0)?;
-        let template = self.services.get(&instance.template())?;
-        let previous = template
-            .rollout
-            .previous
-            .iter()
-            .map(|old| (&old.spec, &old.revision));
-        let mut known = [(&template.spec, &template.revision)]
-            .into_iter()
-            .chain(previous);
-        let (spec, revision) = known.find(|(spec, revision)| {
-            let mut earlier = (0..restarts).rev().take(MISSED);
-            earlier.any(|count| self.revision_with(count, instance, spec, revision) == claimed)
-        })?;
-        Some(self.revision_at(instance, spec, revision))
+        if self.restarts(instance) == 0 {
+            return None;
+        }
+        let mut known = self.versions_for(instance).into_iter();
+        let version = known.find(|version| self.is_version(instance, version, claimed))?;
+        Some(self.revision_at(instance, &version.spec, &version.revision))
+            .filter(|now| now != claimed)
     }
 
     fn revision_with(

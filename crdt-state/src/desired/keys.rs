@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `svc/<namespace>/<name>/<aspect>` | the newest register of one aspect of a service |
 //! | `rev/<namespace>/<name>/<aspect>/<counter>-<actor>` | an immutable version of that aspect |
+//! | `svc/<namespace>/<name>/hold/<site>` | the version at which a user holds one site of a template |
 //! | `job/<namespace>/<name>/<run>` | a user's request to start or cancel one run of a job |
 //! | `vip/<namespace>/<name>` | the number of a service's virtual address |
 //! | `node/<id>/<aspect>` | the newest register of one aspect of a node's settings |
@@ -34,7 +35,7 @@ use serde::{Deserialize, Serialize};
 
 use super::pieces::is_piece;
 use super::register::{Actor, Stamp};
-use crate::model::{ItemKey, ItemKind, NodeId, RunId, ServiceKey, check_label};
+use crate::model::{INSTANCE_MARK, ItemKey, ItemKind, NodeId, RunId, ServiceKey, check_label};
 use dunlin_trust::{KeyringOrder, PublicKey, Role};
 
 /// Key length limit in bytes. The longest key that Dunlin writes, a revision's, has fewer than 200.
@@ -64,10 +65,13 @@ pub enum Aspect {
     Ended,
     /// How often the instance at a site was restarted by itself.
     Restarts,
+    /// The version at which a user holds the instance at a site. It has a whole specification, so its key is in the
+    /// template's namespace, where the operator of a single site may not write.
+    Hold,
 }
 
 impl Aspect {
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 10] = [
         Self::Spec,
         Self::Image,
         Self::Scale,
@@ -77,6 +81,7 @@ impl Aspect {
         Self::Jobs,
         Self::Ended,
         Self::Restarts,
+        Self::Hold,
     ];
 
     /// The name used in document keys.
@@ -91,11 +96,13 @@ impl Aspect {
             Self::Jobs => "jobs",
             Self::Ended => "ended",
             Self::Restarts => "restarts",
+            Self::Hold => "hold",
         }
     }
 
     fn parse(text: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|a| a.as_str() == text)
+        let aspect = Self::ALL.into_iter().find(|a| a.as_str() == text);
+        aspect.filter(|aspect| *aspect != Self::Hold)
     }
 }
 
@@ -164,8 +171,17 @@ impl Key {
         let mut parts = text.split('/');
         let key = match parts.next()? {
             "svc" => {
-                let service = ServiceKey::new(parts.next()?, parts.next()?).ok()?;
-                Self::Service(service, Aspect::parse(parts.next()?)?)
+                let (namespace, name) = (parts.next()?, parts.next()?);
+                match parts.next()? {
+                    "hold" => {
+                        let instance = format!("{namespace}{INSTANCE_MARK}{}", parts.next()?);
+                        Self::Service(ServiceKey::new(&instance, name).ok()?, Aspect::Hold)
+                    }
+                    aspect => Self::Service(
+                        ServiceKey::new(namespace, name).ok()?,
+                        Aspect::parse(aspect)?,
+                    ),
+                }
             }
             "rev" => {
                 let service = ServiceKey::new(parts.next()?, parts.next()?).ok()?;
@@ -237,8 +253,9 @@ impl Key {
     /// The key under which one version is kept; `None` for keys without versions.
     pub(super) fn revision(&self, stamp: Stamp) -> Option<Self> {
         match self {
-            // The rollout register already holds a whole specification, and has no history of its own.
-            Self::Service(_, Aspect::Rollout) | Self::Revision(_, Aspect::Rollout, _) => None,
+            // These registers already hold a whole specification, and have no history of their own.
+            Self::Service(_, Aspect::Rollout | Aspect::Hold)
+            | Self::Revision(_, Aspect::Rollout | Aspect::Hold, _) => None,
             // These record past events, not requests that a user could roll back to.
             Self::Service(_, Aspect::Jobs | Aspect::Done | Aspect::Ended | Aspect::Restarts)
             | Self::Revision(
@@ -371,6 +388,10 @@ fn parse_stamp(text: &str) -> Option<Stamp> {
 impl fmt::Display for Key {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Self::Service(instance, Aspect::Hold) => {
+                let site = instance.site().unwrap_or_default();
+                write!(f, "svc/{}/hold/{site}", instance.template())
+            }
             Self::Service(service, aspect) => write!(f, "svc/{service}/{aspect}"),
             Self::Revision(service, aspect, stamp) => {
                 let Stamp { counter, actor } = stamp;

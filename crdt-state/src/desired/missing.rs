@@ -1,7 +1,7 @@
 //! Finds the secrets, configs and labels that a service needs, and that only a user can supply.
 
 use super::{Desired, mounted_items};
-use crate::model::{ItemKind, ServiceKey, ServiceSpec};
+use crate::model::{ItemKey, ItemKind, ServiceKey, ServiceSpec};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Missing {
@@ -37,6 +37,15 @@ impl Desired {
         };
         let fix = format!("make it with `dunlin -n {namespace} {kind} create {name} FILE`");
         Some(Missing { what, fix })
+    }
+
+    /// The first secret of a template's specification that neither the project nor this instance's site has.
+    pub fn missing_secret(&self, instance: &ServiceKey, spec: &ServiceSpec) -> Option<ItemKey> {
+        let template = instance.template();
+        let mounted = mounted_items(spec, template.namespace(), ItemKind::Secret);
+        let mut used =
+            mounted.filter_map(|secret| self.secret_for(instance.namespace(), secret.name()));
+        used.find(|secret| !self.items.secrets.contains_key(secret))
     }
 
     /// Like [`Self::missing_item`], and for an instance also a label that no node of its site has.

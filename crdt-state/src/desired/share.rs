@@ -10,7 +10,7 @@ use super::rebase::registers;
 use super::register::{Register, Stamp};
 use super::rules::author;
 use super::settings::delivery_name;
-use super::{Aspect, Desired, Document, GrantKind, Service, Setting, VariableKeys, items_of};
+use super::{Aspect, Desired, Document, GrantKind, Host, Service, Setting, VariableKeys, items_of};
 use crate::model::{
     ALERT_RULE_PREFIX, BACKUP_TARGETS, HttpCertificate, INSTANCE_MARK, ItemKey, ItemKind,
     LogTarget, NodeId, Per, Receiver, ServiceKey, ServiceSpec, instance_namespace, networks_of,
@@ -53,18 +53,21 @@ impl Share {
             let allowed = hosts
                 .clone()
                 .filter(|host| host.is_leaf && desired.trust.may_run(host.id, key.namespace()));
+            let instance = |host: &Host| {
+                let place = match service.spec.policy.per? {
+                    Per::Site => site,
+                    Per::Node => &host.name,
+                };
+                ServiceKey::new(&instance_namespace(key.namespace(), place), key.name()).ok()
+            };
             for host in allowed.filter(|host| {
-                specs(service).any(|spec| spec.suits_leaves() && host.is_meant_for(spec))
+                let held =
+                    instance(host).and_then(|instance| written.hold(&instance)?.version.as_ref());
+                let mut all = specs(service).chain(held.map(|version| &*version.spec));
+                all.any(|spec| spec.suits_leaves() && host.is_meant_for(spec))
             }) {
                 share.runs.insert(key.clone());
-                let place = service
-                    .spec
-                    .policy
-                    .per
-                    .map(|per| if per == Per::Site { site } else { &host.name });
-                share.runs.extend(place.and_then(|place| {
-                    ServiceKey::new(&instance_namespace(key.namespace(), place), key.name()).ok()
-                }));
+                share.runs.extend(instance(host));
             }
         }
         let running = share

@@ -50,6 +50,14 @@ pub struct Service {
 pub struct Rollout {
     /// `None` for a service's first specification.
     pub previous: Option<Previous>,
+    /// For a template whose update is limited to groups: the last version that was proven within them. The other sites
+    /// still run `previous`.
+    pub proven: Option<Previous>,
+    /// Whether a user holds this instance at its version, whatever its template has.
+    pub is_held: bool,
+    /// For the instance at this node's site: set when `previous` is the last other version that has worked there. Not
+    /// written.
+    pub fallback: Option<Fallback>,
     pub paused: bool,
     /// Only this many of the lowest slots get the new specification.
     pub canary: Option<u32>,
@@ -75,14 +83,39 @@ pub struct Rollout {
     pub rejected: Vec<String>,
 }
 
+/// When a site runs its own previous version in the place of the newest.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Fallback {
+    Unused,
+    /// The site's turn has not come. These slots have replicas, and the others start with the previous version.
+    BeforeTurn(BTreeSet<Slot>),
+    /// The newest version has failed at the site, for this reason.
+    AfterFailure(String),
+}
+
 impl Rollout {
+    /// Whether this node or its site keeps the slot at the previous version.
+    pub fn is_reverted(&self, slot: Slot) -> bool {
+        match &self.fallback {
+            _ if self.reverted.contains(&slot) => true,
+            Some(Fallback::BeforeTurn(filled)) => !filled.contains(&slot),
+            Some(Fallback::AfterFailure(_)) => true,
+            Some(Fallback::Unused) | None => false,
+        }
+    }
+
+    /// The version that an automatic rollback returns to.
+    pub fn last_good(&self) -> Option<&Previous> {
+        self.proven.as_ref().or(self.previous.as_ref())
+    }
+
     /// A tag rarely returns to an image from before so many rollbacks.
     pub(super) const MAX_REJECTED: usize = 8;
 
     /// Whether the slot must not have the new specification yet.
     fn excludes(&self, slot: Slot) -> bool {
         match (self.canary, slot) {
-            _ if self.reverted.contains(&slot) => true,
+            _ if self.is_reverted(slot) => true,
             _ if !self.groups.is_empty() => !self.reached.contains(&slot),
             (Some(canary), Slot::Replica(index)) => index >= canary,
             _ => false,
@@ -150,7 +183,7 @@ impl Service {
         match &self.rollout.previous {
             Some(previous)
                 if held && !self.rollout.is_rollback && !self.rollout.done
-                    || self.rollout.reverted.contains(&slot) =>
+                    || self.rollout.is_reverted(slot) =>
             {
                 (&previous.revision, &previous.spec)
             }
@@ -204,7 +237,7 @@ impl Service {
             .rollout
             .previous
             .iter()
-            .filter(|_| self.rollout.is_rollback);
+            .filter(|_| self.rollout.is_rollback && self.rollout.groups.is_empty());
         let undone = undone.filter_map(|undone| ImageRef::new(&undone.spec.image).digest);
         let runs = ImageRef::new(&self.spec.image).digest;
         let all = undone.chain(self.rollout.rejected.iter().map(String::as_str));

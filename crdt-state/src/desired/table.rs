@@ -375,6 +375,7 @@ impl Table {
             Aspect::Done => cells.done = self.cell(all, text, &service, aspect, values),
             Aspect::Jobs => cells.jobs = self.cell(all, text, &service, aspect, values),
             Aspect::Restarts => cells.restarts = self.cell(all, text, &service, aspect, values),
+            Aspect::Hold => cells.hold = self.cell(all, text, &service, aspect, values),
             Aspect::Ended => cells.ended = self.cell(all, text, &service, aspect, values),
         }
         if !cells.is_empty() {

@@ -106,6 +106,8 @@ pub struct InviteRecord {
     pub labels: BTreeMap<String, String>,
     /// Whether an admin's node has signed it.
     pub by_admin: bool,
+    /// The node that has signed it. The ticket ends with the removal of that node.
+    pub signer: Option<PublicKey>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -274,6 +276,7 @@ impl TrustRecords {
             TrustKey::Invite(role, invite) => {
                 let record = InviteRecord {
                     by_admin: chain_of(bytes).is_some_and(|by| by.role() == Some(&Role::Admin)),
+                    signer: author(bytes).map(|(key, _)| key),
                     author: register.author.clone(),
                     role,
                     labels: BTreeMap::deserialize(&register.value["labels"]).unwrap_or_default(),

@@ -171,6 +171,8 @@ pub(super) struct StoredRollout {
     /// The replaced specification in its stored form, including its image.
     #[serde(skip_serializing_if = "serde_json::Value::is_null")]
     pub(super) previous: serde_json::Value,
+    #[serde(skip_serializing_if = "serde_json::Value::is_null")]
+    pub(super) proven: serde_json::Value,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(super) paused: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -194,10 +196,11 @@ impl Value for RolloutValue {
     fn read(json: serde_json::Value) -> Result<Self, String> {
         let stored: StoredRollout =
             serde_json::from_value(json).map_err(|e| format!("it cannot be read: {e}"))?;
-        let previous = match stored.previous {
-            serde_json::Value::Null => None,
-            json => Some(SpecValue::read(json)?.previous()),
+        let version = |json| match json {
+            serde_json::Value::Null => Ok(None),
+            json => SpecValue::read(json).map(|value| Some(value.previous())),
         };
+        let (previous, proven) = (version(stored.previous)?, version(stored.proven)?);
         let rejected = stored
             .rejected
             .into_iter()
@@ -208,6 +211,7 @@ impl Value for RolloutValue {
             revision: stored.revision,
             rollout: Arc::new(Rollout {
                 previous,
+                proven,
                 paused: stored.paused,
                 canary: stored.canary,
                 groups: stored
@@ -232,9 +236,9 @@ impl Value for RolloutValue {
     /// this author forged, so it is no rollback target if it escapes the namespace.
     fn read_confined(json: serde_json::Value) -> Result<Self, String> {
         let mut value = Self::read(json)?;
-        let previous = value.rollout.previous.as_ref();
-        if previous.is_some_and(|previous| check_confined(&previous.spec).is_err()) {
-            Arc::make_mut(&mut value.rollout).previous = None;
+        let rollout = Arc::make_mut(&mut value.rollout);
+        for version in [&mut rollout.previous, &mut rollout.proven] {
+            version.take_if(|version| check_confined(&version.spec).is_err());
         }
         Ok(value)
     }

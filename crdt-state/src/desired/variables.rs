@@ -17,9 +17,14 @@ use super::register::Register;
 use super::rejection::Rejection;
 use super::snapshot::Desired;
 use super::value::digest_of;
-use crate::model::{Constraint, ConstraintOp, ItemKey, ServiceKey, ServiceSpec};
+use crate::model::{
+    Constraint, ConstraintOp, ItemKey, ServiceKey, ServiceSpec, template_namespace,
+};
 
 const PREFIX: &str = "variables.";
+
+/// The fields of a stored rollout that hold specifications.
+const EARLIER: [&str; 2] = ["previous", "proven"];
 
 /// The keys that this node has.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -89,14 +94,13 @@ impl VariableKeys {
         key: &Key,
         value: &mut Value,
     ) -> Result<(), Rejection> {
-        let Some((service, spec)) = spec_in(key, value) else {
-            return Ok(());
-        };
-        if spec["policy"]["sealed"].is_null() {
-            self.encrypt(desired, service, spec)?;
-        }
-        if !spec["policy"]["sealed"].is_null() {
-            add_barrier(spec);
+        for (service, spec) in specs_in(key, value) {
+            if spec["policy"]["sealed"].is_null() {
+                self.encrypt(desired, &service, spec)?;
+            }
+            if !spec["policy"]["sealed"].is_null() {
+                add_barrier(spec);
+            }
         }
         Ok(())
     }
@@ -131,30 +135,39 @@ impl VariableKeys {
     /// The register with its variables, if this node has their key.
     pub(super) fn open(&self, key: &str, mut register: Register) -> Register {
         let is_sealed = |spec: &Value| !spec["policy"]["sealed"].is_null();
-        if !is_sealed(&register.value) && !is_sealed(&register.value["previous"]) {
+        if !is_sealed(&register.value)
+            && !EARLIER
+                .iter()
+                .any(|field| is_sealed(&register.value[field]))
+        {
             return register;
         }
-        let key = Key::parse(key);
-        let Some((service, spec)) = key
-            .as_ref()
-            .and_then(|key| spec_in(key, &mut register.value))
-        else {
+        let Some(key) = Key::parse(key) else {
             return register;
         };
-        remove_barrier(spec);
-        if let Some(opened) = self.decrypt(service, spec) {
-            for ((text, _), value) in values(spec).into_iter().zip(opened) {
-                *text = value;
-            }
-            if let Some(fields) = spec.as_object_mut()
-                && let Some(Value::Object(policy)) = fields.get_mut("policy")
-                && policy.remove("sealed").is_some()
-                && policy.is_empty()
-            {
-                fields.remove("policy");
+        for (service, spec) in specs_in(&key, &mut register.value) {
+            if is_sealed(spec) {
+                self.open_spec(&service, spec);
             }
         }
         register
+    }
+
+    fn open_spec(&self, service: &ServiceKey, spec: &mut Value) {
+        remove_barrier(spec);
+        let Some(opened) = self.decrypt(service, spec) else {
+            return;
+        };
+        for ((text, _), value) in values(spec).into_iter().zip(opened) {
+            *text = value;
+        }
+        if let Some(fields) = spec.as_object_mut()
+            && let Some(Value::Object(policy)) = fields.get_mut("policy")
+            && policy.remove("sealed").is_some()
+            && policy.is_empty()
+        {
+            fields.remove("policy");
+        }
     }
 
     fn decrypt(&self, service: &ServiceKey, spec: &Value) -> Option<Vec<String>> {
@@ -208,13 +221,18 @@ pub(super) fn sealed_digest(spec: &ServiceSpec) -> Option<[u8; 32]> {
         .ok()
 }
 
-fn spec_in<'a>(key: &'a Key, value: &'a mut Value) -> Option<(&'a ServiceKey, &'a mut Value)> {
+/// The specifications in a register, each with the service that it is sealed for.
+fn specs_in<'a>(key: &Key, value: &'a mut Value) -> Vec<(ServiceKey, &'a mut Value)> {
     match key {
         Key::Service(service, Aspect::Spec) | Key::Revision(service, Aspect::Spec, _) => {
-            Some((service, value))
+            vec![(service.clone(), value)]
         }
-        Key::Service(service, Aspect::Rollout) => Some((service, value.get_mut("previous")?)),
-        _ => None,
+        Key::Service(service, Aspect::Rollout | Aspect::Hold) => {
+            let fields = value.as_object_mut().into_iter().flatten();
+            let specs = fields.filter(|(name, _)| EARLIER.contains(&name.as_str()));
+            specs.map(|(_, spec)| (service.template(), spec)).collect()
+        }
+        _ => Vec::new(),
     }
 }
 
@@ -281,10 +299,15 @@ impl Document {
         let services = self
             .table
             .service_keys()
-            .filter(|service| namespaces.contains(service.namespace()));
+            .filter(|service| namespaces.contains(template_namespace(service.namespace())));
         let registers = Vec::from_iter(services.flat_map(|service| {
-            [Aspect::Spec, Aspect::Rollout]
-                .map(|aspect| Key::Service(service.clone(), aspect).to_string())
+            let aspects: &[Aspect] = match service.is_instance() {
+                true => &[Aspect::Hold],
+                false => &[Aspect::Spec, Aspect::Rollout],
+            };
+            aspects
+                .iter()
+                .map(|aspect| Key::Service(service.clone(), *aspect).to_string())
         }));
         !self.table.refresh(&self.engine, registers).is_empty()
     }

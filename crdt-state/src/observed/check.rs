@@ -261,9 +261,14 @@ fn check_claim(claim: &Claim) -> Result<(), BadRegister> {
     let most = MAX_PORTS + MAX_ENDPOINTS;
     list("the list of ports", ports.sum(), most)?;
     text("a revision", &claim.revision, MAX_TEXT)?;
-    let failed = claim.failed_update.as_ref();
-    let failed = failed.map_or("", |failed| &failed.revision);
-    text("a revision", failed, MAX_TEXT)?;
+    if let Some(failed) = &claim.failed_update {
+        text("a revision", &failed.revision, MAX_TEXT)?;
+        text(
+            "a message",
+            failed.went_back.as_deref().unwrap_or_default(),
+            MAX_MESSAGE,
+        )?;
+    }
     let message = claim.message.as_deref().unwrap_or_default();
     text("a message", message, MAX_MESSAGE)?;
     list("the history of a claim", claim.history.len(), MAX_HISTORY)?;
@@ -466,10 +471,9 @@ pub fn size(register: &NodeRegister) -> usize {
             + service.namespace().len()
             + service.name().len()
             + claim.revision.len()
-            + claim
-                .failed_update
-                .as_ref()
-                .map_or(0, |f| f.revision.len() + STEP)
+            + claim.failed_update.as_ref().map_or(0, |f| {
+                f.revision.len() + f.went_back.as_ref().map_or(0, |why| why.len() + STEP) + STEP
+            })
             + claim.message.as_ref().map_or(0, String::len)
             + claim.workload.as_ref().map_or(0, String::len)
             + claim.container.as_ref().map_or(0, |id| id.len() + STEP)

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::str::FromStr;
 
 use dunlin_model::route::ZONE_LABEL;
+use dunlin_model::{LEAF_LABEL, roams};
 use serde::{Deserialize, Serialize};
 
 use crate::{Node, NodeState};
@@ -24,7 +25,7 @@ pub struct BundleOrder {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct SiteGroup {
-    /// `updated`, `updating`, `waiting`, `busy`, `held`, `blocked`, `stopped`, `failed` or `away`.
+    /// `updated`, `updating`, `waiting`, `busy`, `held`, `blocked`, `stopped`, `failed`, `went back` or `away`.
     pub stage: String,
     /// The revisions of their replicas, when they last reported.
     pub revisions: BTreeSet<String>,
@@ -36,6 +37,11 @@ impl Node {
     /// Empty for a node without the label `zone`.
     pub fn site(&self) -> &str {
         self.labels.get(ZONE_LABEL).map_or("", String::as_str)
+    }
+
+    /// Whether it is a leaf, or expected to be away often.
+    pub fn is_device(&self) -> bool {
+        self.labels.contains_key(LEAF_LABEL) || roams(|name| self.labels.get(name))
     }
 
     pub fn is_up(&self) -> bool {

@@ -245,6 +245,9 @@ pub struct RolloutStatus {
     /// For a service that each site runs: its sites by stage. The numbers above then count sites.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub sites: Vec<crate::SiteGroup>,
+    /// Whether a user holds this instance at its revision.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub held: bool,
 }
 
 /// The past and current specifications of a service.

@@ -379,6 +379,10 @@ impl Caller {
             | Command::RecordRuns { service, .. }
             | Command::RecordEnds { service, .. }
             | Command::Remove { service } => self.may_write(service.namespace()),
+            // A hold chooses the code that runs with the project's secrets.
+            Command::Hold { service, .. } | Command::Release { service } => {
+                self.may_write(service.template().namespace())
+            }
             Command::PutItem { item, .. } | Command::RemoveItem { item, .. } => {
                 self.may_write(item.namespace())
             }

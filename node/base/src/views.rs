@@ -270,7 +270,12 @@ fn stuck(service: &Service) -> Option<String> {
 fn conflict(engine: &Engine, key: &ServiceKey) -> Option<Conflict> {
     let by_people = |conflict: &Conflict| match conflict.aspect {
         Aspect::Spec | Aspect::Image | Aspect::Scale | Aspect::Run => true,
-        Aspect::Rollout | Aspect::Done | Aspect::Jobs | Aspect::Ended | Aspect::Restarts => false,
+        Aspect::Rollout
+        | Aspect::Done
+        | Aspect::Jobs
+        | Aspect::Ended
+        | Aspect::Restarts
+        | Aspect::Hold => false,
     };
     engine.conflicts_of(key).into_iter().find(by_people)
 }

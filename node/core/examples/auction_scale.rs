@@ -123,6 +123,7 @@ fn node_id(index: usize) -> NodeId {
 
 fn config(index: usize) -> NodeConfig {
     NodeConfig {
+        may_rename: false,
         member: member(index),
         name: format!("n{index}"),
         profile: Profile::Lan,

@@ -30,6 +30,7 @@ pub fn planned<'a>(
                 spec,
                 replicas,
             } => (service, &**spec, *replicas),
+            Command::Hold { service, spec, .. } => (service, &**spec, None),
             Command::Scale { service, replicas } => {
                 let known = desired
                     .services

@@ -137,6 +137,7 @@ impl Engine {
             volumes: recovered.volumes,
             parts: recovered.parts,
             notices: recovered.notices,
+            sites: recovered.sites,
             desired: document.snapshot(),
             desired_known,
             peers_known: !recovered.peers.is_empty(),

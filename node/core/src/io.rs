@@ -14,7 +14,7 @@ use bytes::Bytes;
 use dunlin_gossip::membership::{MemberId, Profile};
 use dunlin_gossip::replication::{PersistId, ProposalId};
 use dunlin_state::desired::Signed;
-use dunlin_state::desired::{Command, Rejection, Rules};
+use dunlin_state::desired::{Command, Rejection, Rules, SiteHistories};
 use dunlin_state::model::{
     BackupMark, Claim, ClosedPort, Facts, FloatingReport, HeldVolume, KeptData, Lineage, Load,
     NodeId, NodeReport, Notice, PacketFacts, Problem, Resources, ServiceKey, SlotId, StandbyCopy,
@@ -38,6 +38,8 @@ use secrets::{Answer, IdentityStates, Order};
 pub struct NodeConfig {
     pub member: MemberId,
     pub name: String,
+    /// Whether the daemon would take another name if a member has this one.
+    pub may_rename: bool,
     /// Timing preset.
     pub profile: Profile,
     /// Seeds every random choice that this node makes until it restarts.
@@ -69,6 +71,7 @@ pub struct Recovered {
     pub parts: Memory,
     /// Alerts that this node has sent.
     pub notices: Vec<Notice>,
+    pub sites: SiteHistories,
     /// Membership addresses of other nodes.
     pub peers: Vec<SocketAddr>,
     pub nodes: KnownNodes,
@@ -311,6 +314,8 @@ pub enum Write {
     Parts(Memory),
     /// Replace the list of alerts that this node has sent. Nothing waits for this one.
     Notices(Vec<Notice>),
+    /// Replace the versions that have worked at this node's site. Nothing waits for this one.
+    Sites(SiteHistories),
     /// Replace another node's saved volume report, which is its signed register. Nothing waits for this one.
     Holder(NodeId, Bytes),
 }

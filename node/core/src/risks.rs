@@ -3,6 +3,8 @@
 //! The daemon proposes only a [`Checked`] change, so the answer is the same through every front.
 
 mod data;
+pub mod global;
+mod labels;
 mod networks;
 mod routes;
 pub(crate) mod rules;
@@ -16,7 +18,7 @@ use std::cell::LazyCell;
 use std::collections::BTreeSet;
 
 use dunlin_state::desired::{
-    Command, Desired, HistoryEntry, MAX_COMMANDS, Rejection, RemovedService, RolloutChange,
+    Command, Desired, Fleet, HistoryEntry, MAX_COMMANDS, Rejection, RemovedService, RolloutChange,
     Service, mounted_items, preview,
 };
 use dunlin_state::model::{Consent, HeldVolume, ItemKind, Risk, ServiceKey, ServiceSpec};
@@ -34,6 +36,10 @@ pub trait Before {
     fn data(&self) -> Vec<HeldVolume>;
     fn history(&self, service: &ServiceKey) -> Vec<HistoryEntry>;
     fn removed(&self) -> Vec<RemovedService>;
+    /// The members, with the labels that they have in this state.
+    fn fleet(&self, _state: &Desired) -> Fleet {
+        Fleet::clone(&self.desired().fleet)
+    }
     /// The commands with what the engine adds when it writes them, such as voters.
     fn completed(&self, commands: Vec<Command>) -> Vec<Command> {
         commands
@@ -103,17 +109,12 @@ pub fn assess(
     for command in commands {
         rules::check(before, command)?;
     }
-    let touched: BTreeSet<_> = commands
-        .iter()
-        .flat_map(|command| touched(before, command))
-        // The data of a template is in its instances.
-        .flat_map(|key| {
-            before
-                .instances_of(key)
-                .map(|(instance, _)| instance)
-                .chain([key])
-        })
-        .collect();
+    found.add(
+        labels::risks(cluster, commands)?,
+        &ServiceSpec::default(),
+        consent,
+    );
+    let touched = all_touched(before, commands);
     if touched.is_empty() {
         return Ok(found);
     }
@@ -172,11 +173,26 @@ pub fn assess(
     Ok(found)
 }
 
+/// The data of a template is in its instances, so those count too.
+fn all_touched<'a>(before: &'a Desired, commands: &'a [Command]) -> BTreeSet<&'a ServiceKey> {
+    let named = commands.iter().flat_map(|command| touched(before, command));
+    named
+        .flat_map(|key| {
+            before
+                .instances_of(key)
+                .map(|(instance, _)| instance)
+                .chain([key])
+        })
+        .collect()
+}
+
 /// The services that a command can put at risk. A new command needs a decision here.
 fn touched<'a>(before: &'a Desired, command: &'a Command) -> Vec<&'a ServiceKey> {
     match command {
         Command::Deploy { service, .. }
         | Command::Scale { service, .. }
+        | Command::Hold { service, .. }
+        | Command::Release { service }
         | Command::SetRunning {
             service,
             running: true,

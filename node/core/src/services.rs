@@ -22,7 +22,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use dunlin_state::Now;
-use dunlin_state::desired::Desired;
+use dunlin_state::desired::{Desired, SiteHistories};
 use dunlin_state::model::{Availability, Claim, NodeId, ServiceKey};
 
 use crate::cluster::ClusterView;
@@ -32,6 +32,7 @@ use depend::Dependents;
 use jobs::{Ahead, Ends, Expansion, Recorder};
 use pins::Pins;
 use rollout::Steering;
+use rollout::fallback::Fallbacks;
 
 pub use jobs::scheduled_at;
 pub use rollout::restarts::is_restarting;
@@ -52,6 +53,7 @@ pub(crate) struct Services {
     pub(crate) recorder: Recorder,
     ends: Ends,
     pub(crate) steering: Steering,
+    pub(crate) fallbacks: Fallbacks,
     pub(crate) instances: instances::Instances,
     dependents: Dependents,
     pub(crate) pins: Pins,
@@ -60,8 +62,8 @@ pub(crate) struct Services {
 }
 
 impl Services {
-    /// `claims` are from before the restart.
-    pub(crate) fn new(claims: &[Claim]) -> Self {
+    /// The arguments are from before the restart.
+    pub(crate) fn new(claims: &[Claim], sites: SiteHistories) -> Self {
         Self {
             written: Arc::default(),
             expansion: Expansion::default(),
@@ -70,6 +72,7 @@ impl Services {
             recorder: Recorder::default(),
             ends: Ends::default(),
             steering: Steering::default(),
+            fallbacks: Fallbacks::new(sites),
             instances: instances::Instances::default(),
             dependents: Dependents::default(),
             pins: Pins::default(),
@@ -130,6 +133,7 @@ impl Services {
             self.pins.poll_timeout(),
             self.voters.poll_timeout(),
             self.steering.poll_timeout(),
+            self.fallbacks.poll_timeout(),
             self.scaling.poll_timeout(),
         ];
         times.into_iter().flatten().min()
@@ -140,6 +144,7 @@ impl Services {
         let mut due = self.steering.take_due(now);
         due.extend(self.recorder.take_due(now));
         due.extend(self.ends.take_due(now));
+        due.extend(self.fallbacks.take_due(now));
         due
     }
 

@@ -182,8 +182,10 @@ pub(crate) fn faults(view: &ClusterView, scope: Scope<'_>, now: Now) -> Faults {
         let requests = faults.remove(&format!("{}/{key}", rule::REQUESTS));
         let mut outage = replicas.outage(key, service, requests);
         // The template reports the halt of an update, once for all sites.
-        let update = updates::rollout(key, service, replicas.of(key))
-            .filter(|fault| !key.is_instance() || !fault.finding.level.is_wrong());
+        let update = updates::undone_at_site(key, service, replicas.of(key)).or_else(|| {
+            let fault = updates::rollout(key, service, replicas.of(key));
+            fault.filter(|fault| !key.is_instance() || !fault.finding.level.is_wrong())
+        });
         if let (Some(outage), Some(update)) = (&mut outage, &update) {
             updates::blame(service, outage, update);
         }

@@ -69,7 +69,10 @@ pub(crate) async fn answer(exchange: &mut Exchange, method: &str, rest: &[&str])
             };
             let warnings = match cluster.foreign_rollback(&change)? {
                 Some(key) => roll_back(exchange, key).await?,
-                None => write(exchange, &cluster, change, sent).await?.1,
+                None => match cluster.scaled_instance(&change, &sent)? {
+                    Some((key, replicas)) => scale(exchange, key, replicas).await.map(|()| None)?,
+                    None => write(exchange, &cluster, change, sent).await?.1,
+                },
             };
             ok(json!({"Warnings": warnings}))
         }
@@ -202,6 +205,16 @@ fn inherit_rules(engine: &Engine, new: &mut DeployService) -> Option<String> {
     Some(format!(
         "{service} keeps the callers, egress and bandwidth from before its removal; `dunlin deploy` changes them"
     ))
+}
+
+async fn scale(exchange: &Exchange, service: ServiceKey, replicas: u32) -> Answer<()> {
+    let command = Command::Scale { service, replicas };
+    exchange
+        .front
+        .services
+        .change(&exchange.access.caller, command)
+        .await
+        .map(drop)
 }
 
 async fn roll_back(exchange: &Exchange, key: ServiceKey) -> Answer<Option<Vec<String>>> {

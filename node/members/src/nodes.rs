@@ -102,6 +102,7 @@ pub async fn set_labels(context: &Members, call: Call<op::Labels>) -> Answer<Cha
             Ok::<_, Failure>((node, intent.map(|i| i.labels.clone()).unwrap_or_default()))
         })
         .await??;
+    let caller = caller.accepting(&request.accept, false);
     let removed = request.remove.clone();
     context
         .engine

@@ -1,5 +1,7 @@
 //! Rollouts: their progress, their controls, and the revisions available for a rollback.
 
+pub(crate) mod holds;
+
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
@@ -53,6 +55,9 @@ pub async fn steer(context: &Services, call: Call<op::Steer>) -> Answer<ChangeRe
     let (caller, service, request) = (call.caller, call.target, call.body);
     let (caller, mut commands) = (caller.accepting(&request.accept, false), Vec::new());
     let by = Some(format!("{BY}{}", caller.author()));
+    if service.is_instance() {
+        return holds::steer(context, &caller, &service, request.step).await;
+    }
     if request.step == RolloutStep::Rollback {
         let is_undone = |engine: &Engine, key: &ServiceKey| {
             let rollout = &engine.desired().services.get(key)?.rollout;
@@ -214,7 +219,8 @@ fn look(engine: &Engine, key: &ServiceKey) -> Option<RolloutStatus> {
         previous: rollout.previous.as_ref().map(|p| p.revision.clone()),
         paused: rollout.paused,
         canary: rollout.canary,
-        rollback: rollout.is_rollback,
+        rollback: rollout.is_rollback && !rollout.is_held,
+        held: rollout.is_held,
         reason: rollout.reason.clone(),
         wanted: match service.spec.mode {
             Mode::Replicated => service.wanted_replicas(),
@@ -251,7 +257,8 @@ pub(crate) fn history(engine: &Engine, key: &ServiceKey) -> Vec<Change> {
         | Aspect::Done
         | Aspect::Jobs
         | Aspect::Ended
-        | Aspect::Restarts => None,
+        | Aspect::Restarts
+        | Aspect::Hold => None,
     };
     entries
         .into_iter()
@@ -329,7 +336,7 @@ fn counting_sites(status: RolloutStatus) -> RolloutStatus {
     let [proven, pending, failed, outdated, away] = [
         &["updated"][..],
         &["updating"],
-        &["failed"],
+        &["failed", "went back"],
         &["waiting", "busy", "held", "blocked", "stopped"],
         &["away"],
     ]

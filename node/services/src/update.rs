@@ -17,6 +17,7 @@ use dunlin_state::desired::{Command, RolloutChange, Service};
 use dunlin_state::model::{ImageRef, RuntimeKind, ServiceKey, ServiceSpec};
 
 use crate::projects::configs::Restoration;
+use crate::rollouts::holds::{self, Choice};
 use crate::{Services, changes, replace, rollouts};
 
 /// How often the change is derived anew when other deploys come first.
@@ -30,6 +31,18 @@ pub async fn update(context: &Services, call: Call<op::Update>) -> Answer<Deploy
         && call.body.services.iter().any(ServiceKey::is_instance)
     {
         return restart_instances(context, &call.caller, &call.body).await;
+    }
+    if let (ServiceChange::Revision(revision), [key]) = (&call.body.change, &call.body.services[..])
+        && key.is_instance()
+    {
+        let caller = call
+            .caller
+            .accepting(&call.body.accept, call.body.share_data);
+        let report = holds::hold(context, &caller, key, Choice::Revision(revision.clone())).await?;
+        return Ok(DeployReport {
+            notes: report.notes,
+            ..changed(context, &call.body.services).await?
+        });
     }
     for _ in 1..ATTEMPTS {
         match attempt(context, &call.caller, &call.body).await {
@@ -65,8 +78,12 @@ async fn restart_instances(
         }));
     }
     context.engine.propose(caller, commands).await?;
+    changed(context, &request.services).await
+}
+
+async fn changed(context: &Services, keys: &[ServiceKey]) -> Answer<DeployReport> {
     let mut services = Vec::new();
-    for key in &request.services {
+    for key in keys {
         services.push(DeployedService {
             service: key.clone(),
             revision: present(context, key).await?.revision,

@@ -533,6 +533,9 @@ impl Driver {
         let has_room = host::has_room(&self.outbox.data_dir, self.has_room);
         if has_room != self.has_room {
             self.has_room = has_room;
+            if has_room {
+                host::reserve::refill(&self.outbox.data_dir);
+            }
             self.host_changed()?;
         }
         Ok(())

@@ -84,6 +84,7 @@ fn engine(
     let node = NodeConfig {
         member: me.member,
         name: me.name.clone(),
+        may_rename: me.may_rename,
         profile: config.profile,
         seed: seed(me.member.node, me.member.boot),
         labels: of_ticket.chain(config.labels.clone()).collect(),

@@ -35,6 +35,7 @@ const VOLUMES: &str = "volumes";
 const PARTS: &str = "parts";
 const FORGOT: &str = "forgot";
 const NOTICES: &str = "notices";
+const SITES: &str = "sites";
 
 /// The database caches pages on top of the kernel; a node's state is small and read once.
 const CACHE_BYTES: usize = 1 << 20;
@@ -145,6 +146,8 @@ impl Database {
             volumes: self.unseal_json::<Vec<HeldVolume>>(VOLUMES, volumes)?,
             parts: self.unseal_json::<Memory>(PARTS, parts)?,
             notices: self.unseal_json::<Vec<Notice>>(NOTICES, notices)?,
+            // A later release may have written a specification that this one cannot read.
+            sites: self.whole(SITES).unwrap_or_default(),
             holders: holders
                 .iter()
                 .map(|sealed| self.unseal("what another node said of its volumes", sealed))
@@ -239,6 +242,9 @@ impl Database {
                     }
                     Write::Notices(notices) => {
                         values.insert(NOTICES, &*seal(&json(notices)))?;
+                    }
+                    Write::Sites(sites) => {
+                        values.insert(SITES, &*seal(&json(sites)))?;
                     }
                     Write::Holder(node, bytes) if bytes.is_empty() => {
                         holders.remove(node.as_bytes().as_slice())?;

@@ -72,6 +72,34 @@ impl Cluster {
         )
     }
 
+    /// The instance at a site and its new number of replicas, if nothing else changes. It has no specification of its own.
+    pub fn scaled_instance(
+        &self,
+        change: &Change,
+        sent: &Value,
+    ) -> Outcome<Option<(ServiceKey, u32)>> {
+        let Change::Update {
+            service,
+            rollback: false,
+            ..
+        } = change
+        else {
+            return Ok(None);
+        };
+        let key = self.service(service)?.key;
+        if !key.is_instance() {
+            return Ok(None);
+        }
+        let (_, mut before, mut sent) = self.read_change(change, sent, &self.overlays())?;
+        let replicas = sent["Mode"]["Replicated"].get("Replicas").map(count);
+        for spec in [&mut before, &mut sent] {
+            crate::insert_defaults(spec);
+            spec["Mode"] = Value::Null;
+        }
+        let is_same = schema::service(&before)? == schema::service(&sent)?;
+        Ok(replicas.filter(|_| is_same).map(|replicas| (key, replicas)))
+    }
+
     pub fn plan(&self, change: &Change, sent: &Value, found: &Found) -> Outcome<Plan> {
         let overlays = &self.overlays();
         let (known, before, mut sent) = self.read_change(change, sent, overlays)?;

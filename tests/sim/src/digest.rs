@@ -188,6 +188,7 @@ impl Entry {
             Write::Forgot(forgot) => self.kind("forgot").value(forgot),
             Write::Parts(parts) => self.kind("parts").value(parts),
             Write::Notices(notices) => self.kind("notices").value(notices),
+            Write::Sites(sites) => self.kind("sites").value(sites),
             Write::Holder(node, _) => self.kind("holder").node(*node),
         };
     }

@@ -8,6 +8,7 @@ use dunlin_core::cluster::roster::Entry;
 use dunlin_core::io::{KnownNodes, Recovered, Write};
 use dunlin_core::lease::Memory;
 use dunlin_gossip::replication::PersistId;
+use dunlin_state::desired::SiteHistories;
 use dunlin_state::model::{Claim, HeldVolume, NodeId, Notice};
 
 #[derive(Debug, Default)]
@@ -22,6 +23,7 @@ pub struct Disk {
     forgot: Option<bool>,
     parts: Memory,
     notices: Vec<Notice>,
+    sites: SiteHistories,
     holders: BTreeMap<NodeId, Bytes>,
     boot: u64,
     unsynced: Vec<(PersistId, Vec<Write>)>,
@@ -96,6 +98,7 @@ impl Disk {
             volumes: self.volumes.clone(),
             parts: self.parts.clone(),
             notices: self.notices.clone(),
+            sites: self.sites.clone(),
             holders: self.holders.values().cloned().collect(),
             rules: None,
         }
@@ -121,6 +124,7 @@ impl Disk {
             Write::Forgot(forgot) => self.forgot = Some(forgot),
             Write::Parts(parts) => self.parts = parts,
             Write::Notices(notices) => self.notices = notices,
+            Write::Sites(sites) => self.sites = sites,
             Write::Holder(node, bytes) if bytes.is_empty() => drop(self.holders.remove(&node)),
             Write::Holder(node, bytes) => drop(self.holders.insert(node, bytes)),
         }

@@ -11,7 +11,7 @@ use crate::model::{
     INSTANCE_MARK, MAX_TEMPLATE_NAMESPACE, Mode, Per, ServiceKey, ServiceSpec, template_namespace,
 };
 
-fn refused(service: &ServiceKey, why: impl Into<String>) -> Result<(), Rejection> {
+pub(super) fn refused(service: &ServiceKey, why: impl Into<String>) -> Result<(), Rejection> {
     Err(Rejection::PerSite {
         service: service.clone(),
         why: why.into(),
@@ -30,7 +30,7 @@ impl Draft {
                 refused(
                     service,
                     format!(
-                        "'{INSTANCE_MARK}' marks the instance at a site, which follows {}. Change that service; an instance takes only `dunlin stop`, `start`, `scale` and `restart`",
+                        "'{INSTANCE_MARK}' marks the instance at a site, which follows {}. Change that service; an instance takes only `dunlin stop`, `start`, `scale`, `restart`, `rollback`, `rollout pause` and `rollout resume`",
                         service.template()
                     ),
                 )
@@ -56,7 +56,11 @@ impl Draft {
         }
     }
 
-    fn check_template(&self, key: &ServiceKey, spec: &ServiceSpec) -> Result<(), Rejection> {
+    pub(super) fn check_template(
+        &self,
+        key: &ServiceKey,
+        spec: &ServiceSpec,
+    ) -> Result<(), Rejection> {
         let known = self.desired.services.get(key).map(|known| &known.spec);
         let accepted = known
             .map(|known| known.unknown_templates(key))

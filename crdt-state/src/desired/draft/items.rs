@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::{Draft, json};
+use crate::desired::InstanceState;
 use crate::desired::items::{
     Item, MAX_ITEMS, MAX_SECRET_BOXES, NewItem, StoredItem, is_large, mounted_items,
 };
@@ -140,7 +141,27 @@ impl Draft {
                     && VariableKeys::is_key(key)
                     && service.namespace() == key.namespace()
         };
-        if let Some((service, _)) = self.desired.services.iter().find(uses) {
+        let holds = |(instance, state): &(&ServiceKey, &InstanceState)| {
+            let mut specs = state.hold.version.iter().map(|version| &version.spec);
+            let template = instance.template();
+            specs.any(|spec| {
+                mounted_items(spec, template.namespace(), kind).any(|used| used == *key)
+            })
+        };
+        let user = self
+            .desired
+            .services
+            .iter()
+            .find(uses)
+            .map(|(service, _)| service);
+        let held = || {
+            self.desired
+                .instances
+                .iter()
+                .find(holds)
+                .map(|(instance, _)| instance)
+        };
+        if let Some(service) = user.or_else(held) {
             let service = service.clone();
             return Err(Rejection::ItemInUse {
                 kind,

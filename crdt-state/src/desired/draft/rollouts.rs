@@ -10,11 +10,11 @@ use crate::desired::rejection::Rejection;
 use crate::desired::snapshot::{Previous, Rollout};
 use crate::desired::validate::MAX_REGISTER_BYTES;
 use crate::desired::value::StoredRollout;
-use crate::model::{Canary, Mode, RestartCondition, ServiceKey, ServiceSpec};
+use crate::model::{Canary, ImageRef, Mode, RestartCondition, ServiceKey, ServiceSpec};
 
 /// Limit in bytes for the previous specification that a rollout keeps. The rest of the register is for the rollout's
 /// other fields.
-const MAX_PREVIOUS_BYTES: usize = MAX_REGISTER_BYTES - 4 * 1024;
+pub(super) const MAX_PREVIOUS_BYTES: usize = MAX_REGISTER_BYTES - 4 * 1024;
 
 impl Draft {
     /// Handles a deploy that keeps the revision. Hooks and scaling bounds are not part of the revision, so the rollout
@@ -33,10 +33,12 @@ impl Draft {
         let mut rollout = Rollout::clone(&service.rollout);
         rollout.hooks = service.next_tries(spec);
         // A hook that is added later must not block a revision that is already rolled out.
-        rollout.done |= proven && rollout.hooks != service.rollout.hooks;
+        rollout.done |=
+            proven && rollout.groups.is_empty() && rollout.hooks != service.rollout.hooks;
         // A service gets its project when a later release deploys the same file. That does not count as a change.
         let is_adopted = service.spec.policy.project.is_none() && spec.policy.project.is_some();
-        if rollout.is_rollback && *service.spec != *spec && !is_adopted {
+        if rollout.is_rollback && rollout.groups.is_empty() && *service.spec != *spec && !is_adopted
+        {
             // The user now deploys this revision deliberately. The revision that the rollback undid is no longer a
             // rollback target.
             rollout = Rollout {
@@ -62,6 +64,7 @@ impl Draft {
         };
         // A job has no replicas of its own that could prove a revision.
         let mut groups = service.rollout.groups.clone();
+        let is_proven_in_groups = proven || service.rollout.is_rollback;
         let proven = proven && groups.is_empty() || service.rollout.done || service.is_job();
         let had_runs = service.has_runs();
         let rejected = service.rejected_images().map(str::to_owned).collect();
@@ -71,14 +74,22 @@ impl Draft {
         };
         // In an unfinished rollout the previous revision is proven and the new one is not. In a rollback it is the
         // other way round.
-        let unproven = !proven && !service.rollout.is_rollback;
+        let unproven = !proven && (!service.rollout.is_rollback || !groups.is_empty());
         let earlier = service.rollout.previous.clone();
         let earlier = earlier.filter(|e| unproven && e.revision != service.revision);
         service.spec = Arc::new(spec.clone());
         // A restart or a further change must not bring a canary's version to all nodes. A return to the old one may.
         groups.retain(|_| earlier.is_some() && !service.is_job());
+        let in_groups = match is_proven_in_groups {
+            true => Some(old.clone()),
+            false => service.rollout.proven.clone(),
+        };
+        let in_groups = in_groups.filter(|good| {
+            service.is_template() && !groups.is_empty() && good.revision != service.revision
+        });
         service.rollout = Arc::new(Rollout {
             previous: Some(earlier.unwrap_or(old)),
+            proven: in_groups,
             canary: (!groups.is_empty()).then_some(0),
             groups,
             rejected,
@@ -139,7 +150,7 @@ impl Draft {
                 })?;
             }
             RolloutChange::Promote => {
-                (rollout.canary, rollout.groups) = (None, Vec::new());
+                (rollout.canary, rollout.groups, rollout.proven) = (None, Vec::new(), None);
                 unheld(&mut rollout);
             }
             RolloutChange::Unattended => rollout.unattended |= is_new,
@@ -156,7 +167,9 @@ impl Draft {
             }
             RolloutChange::Reject(_) | RolloutChange::Withdrawn => {}
             RolloutChange::Finish => return self.finish(key),
-            RolloutChange::Rollback { reason } => return self.roll_back(key, reason.as_deref()),
+            RolloutChange::Rollback { reason } => {
+                return self.roll_back(key, reason.as_deref(), revision.is_some());
+            }
         }
         if rollout != *service.rollout {
             service.rollout = Arc::new(rollout);
@@ -176,15 +189,24 @@ impl Draft {
         Ok(())
     }
 
-    fn roll_back(&mut self, key: &ServiceKey, reason: Option<&str>) -> Result<(), Rejection> {
+    /// Only a user ends a staged update. An automatic rollback stays within the groups, if they have proven a version.
+    fn roll_back(
+        &mut self,
+        key: &ServiceKey,
+        reason: Option<&str>,
+        is_automatic: bool,
+    ) -> Result<(), Rejection> {
         let service = self.existing(key)?;
-        let Some(previous) = service.rollout.previous.clone() else {
+        let in_groups = service.rollout.proven.clone().filter(|_| is_automatic);
+        let keeps_groups = in_groups.is_some();
+        let Some(previous) = in_groups.or_else(|| service.rollout.previous.clone()) else {
             return Err(Rejection::NothingBefore(key.clone()));
         };
         let undone = service.revision.clone();
         let was_unattended = service.rollout.unattended;
         // Rolling back a rollback counts as deploying the undone revision again.
-        let is_rollback = !service.rollout.is_rollback;
+        let is_rollback = !service.rollout.is_rollback || !service.rollout.groups.is_empty();
+        let undone_image = ImageRef::new(&service.spec.image).digest.map(str::to_owned);
         let mut spec = voters::keep(ServiceSpec::clone(&previous.spec), service);
         spec.prepare_rollback(&service.spec);
         let old = &previous.spec;
@@ -199,7 +221,12 @@ impl Draft {
         }
         let mut rollout = Rollout::clone(&service.rollout);
         rollout.is_rollback = is_rollback;
-        (rollout.canary, rollout.groups) = (None, Vec::new());
+        rollout.proven = None;
+        if keeps_groups {
+            rollout.rejected.splice(0..0, undone_image);
+        } else {
+            (rollout.canary, rollout.groups) = (None, Vec::new());
+        }
         rollout.reason = reason.map(str::to_owned);
         rollout.unattended = was_unattended && rollout.failure().is_some();
         service.rollout = Arc::new(rollout);
@@ -216,9 +243,15 @@ impl Draft {
         let rollout = &service.rollout;
         let previous = rollout.previous.as_ref().map(|p| spec_json(&p.spec));
         let previous = previous.filter(|json| json.to_string().len() <= MAX_PREVIOUS_BYTES);
+        let previous = previous.unwrap_or_default();
+        let proven = rollout.proven.as_ref().map(|good| spec_json(&good.spec));
+        let fits = |json: &serde_json::Value| {
+            json.to_string().len() + previous.to_string().len() <= MAX_PREVIOUS_BYTES
+        };
         let stored = StoredRollout {
             revision: service.revision.clone(),
-            previous: previous.unwrap_or_default(),
+            proven: proven.filter(fits).unwrap_or_default(),
+            previous,
             paused: rollout.paused,
             canary: rollout.canary,
             groups: rollout.groups.iter().map(ToString::to_string).collect(),

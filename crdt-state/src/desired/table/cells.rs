@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::asks::AskCells;
-use crate::desired::InstanceState;
 use crate::desired::concurrent::keep_rules;
 use crate::desired::confined::check_confined;
 use crate::desired::ended::Ended;
+use crate::desired::{Hold, InstanceState};
 
 use crate::desired::jobs::{Jobs, JobsValue};
 use crate::desired::keys::Aspect;
@@ -27,6 +27,7 @@ pub(in crate::desired) struct ServiceCells {
     pub(super) jobs: Option<Cell<JobsValue>>,
     pub(super) ended: Option<Cell<Ended>>,
     pub(super) restarts: Option<Cell<u32>>,
+    pub(super) hold: Option<Cell<RolloutValue>>,
     pub(super) asks: AskCells,
     /// The specifications that have lost against a concurrent write.
     pub(super) concurrent: Vec<Arc<ServiceSpec>>,
@@ -61,6 +62,7 @@ impl ServiceCells {
             Aspect::Jobs => self.jobs.as_ref().map(|c| c.stamp),
             Aspect::Restarts => self.restarts.as_ref().map(|c| c.stamp),
             Aspect::Ended => self.ended.as_ref().map(|c| c.stamp),
+            Aspect::Hold => self.hold.as_ref().map(|c| c.stamp),
         }
     }
 
@@ -114,7 +116,20 @@ impl ServiceCells {
         } else {
             Jobs::default()
         };
+        // A template writes its register of jobs when it is created, so an older hold is about a removed one.
+        let hold = self
+            .hold
+            .as_ref()
+            .filter(|cell| Some(cell.stamp) > template.stamp(Aspect::Jobs));
+        let hold = hold
+            .and_then(|cell| cell.value.as_ref())
+            .map(|value| &value.rollout);
         InstanceState {
+            hold: hold.map_or_else(Hold::default, |stored| Hold {
+                version: stored.previous.clone(),
+                reason: stored.reason.clone(),
+                releases: stored.round,
+            }),
             replicas: self
                 .scale
                 .as_ref()

@@ -284,3 +284,103 @@ fn a_clock_that_is_far_ahead_does_not_cut_a_site_off() {
     assert!(least(NOW) > 0);
     assert_eq!([least(0), least(9_000_000_000_000)], [0, 0]);
 }
+
+fn images(document: &Document) -> Vec<String> {
+    let desired = derived(document);
+    let instances = desired.instances_of(&key("shop/till"));
+    instances
+        .map(|(_, instance)| instance.spec.image.clone())
+        .collect()
+}
+
+fn hold(image: &str) -> Command {
+    Command::Hold {
+        service: key("shop--at-a/till"),
+        spec: Box::new(template(image)),
+        reason: String::new(),
+    }
+}
+
+fn steer(revision: Option<String>, change: RolloutChange) -> Command {
+    Command::Rollout {
+        service: key("shop/till"),
+        revision,
+        change,
+    }
+}
+
+#[test]
+fn a_hold_reaches_only_its_site_and_lasts_until_its_release_or_the_removal() {
+    let mut hub = hub();
+    let other = share(&hub, "b");
+    write(&mut hub, hold("till:1"), NOW);
+    assert_eq!(share(&hub, "b"), other);
+    for image in ["till:2", "till:3"] {
+        write(&mut hub, deploy("shop/till", template(image)), NOW);
+    }
+    assert_eq!(images(&hub), ["till:1", "till:3"]);
+    assert_reads_the_same_from_disk(&hub);
+    let mut leaf = signed(2, with_role(5, "node"));
+    import(&mut leaf, &share(&hub, "a"));
+    assert_eq!(images(&leaf)[0], "till:1");
+
+    write(
+        &mut hub,
+        Command::Release {
+            service: key("shop--at-a/till"),
+        },
+        NOW,
+    );
+    assert_eq!(images(&hub), ["till:3", "till:3"]);
+    write(&mut hub, hold("till:1"), NOW);
+    write(&mut hub, remove("shop/till"), NOW);
+    write(&mut hub, deploy("shop/till", template("till:4")), NOW);
+    assert_eq!(images(&hub), ["till:4", "till:4"]);
+}
+
+#[test]
+fn the_operator_of_a_site_cannot_choose_its_code() {
+    let mut leaf = signed(2, with_role(5, "operator:shop--at-a"));
+    import(&mut leaf, &share(&hub(), "a"));
+    leaf.propose(&[scale("shop--at-a/till", 2)], "ada", at(NOW))
+        .unwrap();
+    leaf.propose(&[hold("other:1")], "ada", at(NOW))
+        .unwrap_err();
+    for text in [
+        "svc/shop--at-a/till/hold",
+        "svc/shop--at-a/till/hold/a",
+        "svc/shop/till/hold",
+    ] {
+        assert_eq!(keys::Key::parse(text), None, "{text}");
+    }
+}
+
+#[test]
+fn an_automatic_rollback_stays_within_the_groups_and_a_users_ends_them() {
+    let mut hub = hub();
+    let proven = || Command::Proven {
+        service: key("shop/till"),
+    };
+    let mut change = |commands: &[Command]| {
+        hub.propose(commands, "ada", at(NOW)).unwrap();
+        (
+            images(&hub),
+            hub.snapshot().services[&key("shop/till")].revision.clone(),
+        )
+    };
+    let group = steer(None, RolloutChange::Group("node.labels.zone==a".to_owned()));
+    change(&[proven(), deploy("shop/till", template("till:2")), group]);
+    change(&[proven(), deploy("shop/till", template("till:3"))]);
+    let (_, bad) = change(&[proven(), deploy("shop/till", template("till:bad"))]);
+    let back = || RolloutChange::Rollback { reason: None };
+    assert_eq!(change(&[steer(Some(bad), back())]).0, ["till:3", "till:1"]);
+    assert_eq!(
+        change(&[deploy("shop/till", template("till:4"))]).0,
+        ["till:4", "till:1"]
+    );
+    assert_eq!(change(&[steer(None, back())]).0, ["till:1", "till:1"]);
+    assert_eq!(
+        change(&[deploy("shop/till", template("till:5"))]).0,
+        ["till:5", "till:5"]
+    );
+}

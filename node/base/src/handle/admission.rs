@@ -96,6 +96,7 @@ impl EngineHandle {
             .map_err(Unanswered::NotAdmitted)?
             .concat();
         warnings.extend(admission::warnings(&desired, commands));
+        warnings.extend(dunlin_core::risks::global::warnings(&desired, commands));
         caller.is_admitted = !dry_run;
         Ok(Admission {
             caller,

@@ -91,6 +91,7 @@ pub fn impossible_gang(engine: &Engine, key: &ServiceKey) -> Option<String> {
 }
 
 pub fn summary(engine: &Engine, key: &ServiceKey, service: &Service) -> JobSummary {
+    let service = &engine.with_unrecorded_runs(key, service);
     let job = service.spec.job.as_deref();
     let schedule = job.and_then(|job| job.schedule.as_ref());
     let next = schedule.filter(|_| service.running).and_then(|schedule| {

@@ -17,7 +17,7 @@ pub fn has_failed(service: &Service) -> bool {
 }
 
 pub(crate) fn undone(service: &Service) -> Option<String> {
-    let undone = service.rollout.is_rollback;
+    let undone = service.rollout.is_rollback && !service.rollout.is_held;
     undone.then(|| format!("rolled back: {}", why(service)))
 }
 

@@ -49,12 +49,15 @@ pub(super) fn progress(
 ) -> ServiceProgress {
     let all = engine.desired().instances_of(key).count();
     let is_staged = !template.rollout.groups.is_empty();
-    let held = present(engine, key)
+    let unreached = present(engine, key)
         .filter(|(_, instance)| {
-            is_staged && instance.running && instance.rollout.previous.is_none()
+            is_staged
+                && instance.running
+                && instance.rollout.previous.is_none()
+                && !instance.rollout.is_held
         })
         .count();
-    let untried = (template.running && all > 0 && sites.len() == held).then(|| {
+    let untried = (template.running && all > 0 && sites.len() == unreached).then(|| {
         "all sites that it is for are away, and get the change when they return".to_owned()
     });
     let sum = |of: fn(&ServiceProgress) -> u32| sites.iter().map(of).fold(0, u32::saturating_add);
@@ -77,12 +80,19 @@ pub(super) fn progress(
     let stopped = present(engine, key)
         .filter(|(_, instance)| !instance.running)
         .count();
+    let held = present(engine, key)
+        .filter(|(_, instance)| instance.running && instance.rollout.is_held)
+        .count();
     let updated = sites
         .iter()
         .filter(|site| site.settled)
         .count()
-        .saturating_sub(held + stopped);
-    let note = note(key, [updated, held, stopped, all - sites.len()], all);
+        .saturating_sub(unreached + held + stopped);
+    let note = note(
+        key,
+        [updated, unreached, held, stopped, all - sites.len()],
+        all,
+    );
     ServiceProgress {
         service: key.clone(),
         revision: template.revision.clone(),
@@ -115,20 +125,27 @@ fn is_blocked(engine: &Engine, site: &ServiceProgress) -> bool {
     service.is_some_and(|service| {
         matches!(
             engine.site_stage(&site.service, service),
-            SiteStage::Blocked(_)
+            SiteStage::Blocked(_) | SiteStage::WentBack(_)
         )
     })
 }
 
-fn note(key: &ServiceKey, [updated, held, stopped, away]: [usize; 4], all: usize) -> String {
+fn note(
+    key: &ServiceKey,
+    [updated, unreached, held, stopped, away]: [usize; 5],
+    all: usize,
+) -> String {
     if all == 0 {
         return "no site has an instance yet: a node gets one by the label zone, or by joining as a leaf, if it meets the constraints".to_owned();
     }
-    let held = (held > 0).then(|| format!("{held} wait for `dunlin rollout promote`, "));
+    let unreached =
+        (unreached > 0).then(|| format!("{unreached} wait for `dunlin rollout promote`, "));
+    let held = (held > 0).then(|| format!("{held} held, "));
     let stopped =
         (stopped > 0).then(|| format!("{stopped} stopped (`dunlin start {key}` starts all), "));
     format!(
-        "sites: {updated} updated, {}{}{away} away",
+        "sites: {updated} updated, {}{}{}{away} away",
+        unreached.unwrap_or_default(),
         held.unwrap_or_default(),
         stopped.unwrap_or_default()
     )
@@ -144,6 +161,10 @@ pub(super) fn explain_instance(engine: &Engine, service: &Service, progress: &mu
             (progress.reason, progress.halted, progress.stuck) =
                 (Some(why.clone()), Some(why.clone()), Some(why));
         }
+        SiteStage::WentBack(why) => {
+            let why = Some(format!("the update failed, and the site went back: {why}"));
+            (progress.reason, progress.halted, progress.stuck) = (why.clone(), why.clone(), why);
+        }
         SiteStage::Vacant if !service.rollout.paused => {
             progress.reason = Some("it starts when the update reaches its site".to_owned());
         }
@@ -155,15 +176,7 @@ pub(super) fn explain_instance(engine: &Engine, service: &Service, progress: &mu
 pub fn groups(engine: &Engine, key: &ServiceKey, template: &Service) -> Vec<SiteGroup> {
     let (desired, mut groups) = (engine.desired(), BTreeMap::<_, Vec<String>>::new());
     for (key, instance) in desired.instances_of(key) {
-        let known = template
-            .rollout
-            .previous
-            .iter()
-            .map(|old| (&old.spec, &old.revision))
-            .chain([(&template.spec, &template.revision)]);
-        let known = BTreeMap::from_iter(
-            known.map(|(spec, revision)| (desired.revision_at(key, spec, revision), revision)),
-        );
+        let known = desired.versions_for(key);
         let claims = desired
             .fleet
             .tied(&instance.spec)
@@ -172,15 +185,10 @@ pub fn groups(engine: &Engine, key: &ServiceKey, template: &Service) -> Vec<Site
             .flat_map(|of| &of.report.claims);
         let revisions = BTreeSet::from_iter(claims.filter(|claim| claim.slot.service == *key).map(
             |claim| {
-                known
-                    .get(
-                        &desired
-                            .after_restart(key, &claim.revision)
-                            .unwrap_or_else(|| claim.revision.clone()),
-                    )
-                    .copied()
-                    .unwrap_or(&claim.revision)
-                    .clone()
+                let version = known
+                    .iter()
+                    .find(|one| desired.is_version(key, one, &claim.revision));
+                version.map_or(&claim.revision, |one| &one.revision).clone()
             },
         ));
         let stage = match engine.site_stage(key, instance) {
@@ -191,7 +199,8 @@ pub fn groups(engine: &Engine, key: &ServiceKey, template: &Service) -> Vec<Site
             SiteStage::Idle if revisions.contains(&template.revision) || instance.is_job() => {
                 "updated"
             }
-            SiteStage::Idle => "held",
+            SiteStage::Idle | SiteStage::Held => "held",
+            SiteStage::WentBack(_) => "went back",
             SiteStage::Waiting | SiteStage::Vacant | SiteStage::Unplaced => "waiting",
             SiteStage::Busy => "busy",
             SiteStage::Updating => "updating",

@@ -82,7 +82,9 @@ impl ClusterView {
             .absent
             .keys()
             .copied()
-            .filter(|node| !self.cluster.has(*node));
+            .filter(|node| !self.cluster.has(*node))
+            // A leaf remembers neighbours that have moved to another site since.
+            .filter(|node| !self.is_leaf() || self.is_peer(*node));
         known
             .chain(absent)
             .filter(|node| roams || !self.is_roaming(*node))

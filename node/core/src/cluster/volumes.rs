@@ -145,7 +145,13 @@ impl Elsewhere {
         if volume.is_files() {
             return files::fix(self);
         }
-        if let Some(spare) = &self.spare {
+        // A device that has left the site no longer gets new copies.
+        let is_newest = |spare: &&Spare| {
+            self.backup
+                .as_ref()
+                .is_none_or(|backup| backup.at <= spare.at)
+        };
+        if let Some(spare) = self.spare.as_ref().filter(is_newest) {
             let since = match self.data_node {
                 DataNode::Silent { since } => since,
                 DataNode::Answers | DataNode::Begins | DataNode::Left => None,

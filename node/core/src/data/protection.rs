@@ -89,7 +89,15 @@ impl Protection {
                 wall.saturating_sub(other.copy.at)
                     <= standby.every_ms.saturating_mul(2).saturating_add(late)
             });
-            let (fresh, wanted) = (fresh.count(), standby.copies as usize);
+            // One file serves all sites, and each keeps as many copies as it has further hosts.
+            let instance = desired
+                .services
+                .get(&service)
+                .filter(|_| service.is_instance());
+            let others = instance.map_or(usize::MAX, |one| {
+                desired.fleet.tied(&one.spec).len().saturating_sub(1)
+            });
+            let (fresh, wanted) = (fresh.count(), others.min(standby.copies as usize));
             if fresh < wanted {
                 let places = places(
                     cluster,
@@ -115,7 +123,9 @@ impl Protection {
                     "{fresh} of {wanted} standby copies are up to date: {why}"
                 ));
             }
-            self.check_failover(engine, volume, &service, standby);
+            if wanted > 0 {
+                self.check_failover(engine, volume, &service, standby);
+            }
         }
         let newest = copies
             .into_iter()

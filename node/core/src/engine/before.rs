@@ -1,10 +1,11 @@
 //! Shows the engine's state to the checks for [`crate::risks`].
 
-use dunlin_state::desired::{Command, Desired, HistoryEntry, RemovedService};
+use dunlin_state::desired::{Command, Desired, Fleet, HistoryEntry, RemovedService};
 use dunlin_state::model::{HeldVolume, ServiceKey};
 
 use super::Engine;
 use crate::risks::Before;
+use crate::services::instances;
 
 impl Before for Engine {
     fn desired(&self) -> &Desired {
@@ -25,6 +26,10 @@ impl Before for Engine {
 
     fn removed(&self) -> Vec<RemovedService> {
         self.removed().services
+    }
+
+    fn fleet(&self, state: &Desired) -> Fleet {
+        instances::fleet_of(state, self.controller.view())
     }
 
     fn completed(&self, commands: Vec<Command>) -> Vec<Command> {

@@ -206,7 +206,11 @@ impl Engine {
             Command::PutItem { item, .. } | Command::RemoveItem { item, .. } => {
                 is_of_site(item.namespace())
             }
-            Command::Deploy { .. } | Command::Rollout { .. } | Command::Remove { .. } => false,
+            Command::Deploy { .. }
+            | Command::Rollout { .. }
+            | Command::Hold { .. }
+            | Command::Release { .. }
+            | Command::Remove { .. } => false,
             _ => command
                 .service()
                 .and_then(|key| view.desired.services.get(key))

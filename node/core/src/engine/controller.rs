@@ -20,7 +20,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use dunlin_state::Now;
-use dunlin_state::desired::Desired;
+use dunlin_state::desired::{Desired, SiteHistories};
 use dunlin_state::model::{
     Claim, HeldVolume, Mode, NodeId, NodeRegister, Notice, ServiceKey, Version,
 };
@@ -57,6 +57,7 @@ pub struct Start {
     pub parts: Memory,
     /// Alerts that this node has sent.
     pub notices: Vec<Notice>,
+    pub sites: SiteHistories,
     pub desired: Arc<Desired>,
     pub desired_known: bool,
     /// Whether the node knew other nodes before the restart.
@@ -116,7 +117,7 @@ impl Controller {
             view,
             liveness: Liveness::new(me, config.profile),
             distrusted: Timers::default(),
-            services: Services::new(&start.claims),
+            services: Services::new(&start.claims, start.sites),
             auctioneer: Auctioneer::new(me, boot, seed ^ 1),
             bidder: Bidder::default(),
             dispatcher: Dispatcher::new(boot),
@@ -276,6 +277,13 @@ impl Controller {
     }
 
     fn review(&mut self, service: &ServiceKey, now: Now, out: &mut Outbox) {
+        if self
+            .services
+            .fallbacks
+            .review(service, &self.view, now, out)
+        {
+            self.derive_desired(now, out);
+        }
         self.review_stages(service, now, out);
         self.replicas.review(service, &self.view, now, out);
         // Index the reconciler's changes before the auctioneer runs.
@@ -405,6 +413,7 @@ impl Controller {
     fn take_desired(&mut self, written: Arc<Desired>, now: Now, out: &mut Outbox) {
         let held = |key: &ServiceKey| self.replicas.commitments.holds_any(key);
         let mut new = self.services.derive(written, held, &self.view, now);
+        self.services.fallbacks.apply(&mut new, &self.view, out);
         self.apply_stages(&mut new);
         if self.services.scaling.take_forgotten() {
             self.publish_own(now);
@@ -438,6 +447,12 @@ impl Controller {
             .map(|claim| &claim.slot.service);
         self.dirty
             .extend(held.filter(|key| !new.services.contains_key(*key)).cloned());
+        if self.services.fallbacks.instances().next().is_some()
+            && (old.items != new.items || old.trust != new.trust)
+        {
+            self.dirty
+                .extend(self.services.fallbacks.instances().cloned());
+        }
         self.replicas.desired_changed(&old, &self.view, now, out);
         self.alerts.desired_changed(&new, now.mono);
         if new.trust.settings.is_tight() && !Arc::ptr_eq(&old.trust, &new.trust) {

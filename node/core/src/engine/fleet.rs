@@ -129,6 +129,12 @@ impl Engine {
         {
             return Some(Rejection::EarlierRelease { node, what });
         }
+        if let Command::Hold { service, .. } | Command::Release { service } = command
+            && let Some(node) = self.node_without_holds(service)
+        {
+            let what = "the hold of a site";
+            return Some(Rejection::EarlierRelease { node, what });
+        }
         if let Some(refusal) = self.check_rules(command) {
             return Some(refusal);
         }
@@ -170,6 +176,20 @@ impl Engine {
             node: self.node_without(Feature::Fleet)?,
             what,
         })
+    }
+
+    /// The leaves of other sites never see the hold, so their release does not matter.
+    fn node_without_holds(&self, instance: &ServiceKey) -> Option<String> {
+        let (view, service) = (
+            self.controller.view(),
+            self.desired().services.get(instance)?,
+        );
+        let mut members = view.roster.members();
+        let (_, entry) = members.find(|(node, entry)| {
+            !entry.host.supports(Feature::Holds)
+                && (!entry.host.is_leaf() || view.desired.fleet.is_tied_to(&service.spec, *node))
+        })?;
+        Some(entry.host.name.clone())
     }
 
     /// Refuses rules that an earlier release would ignore, or that would stop a running replica.

@@ -30,6 +30,9 @@ const REATTACH_MS: u64 = 15_000;
 /// The same when its uplink has failed, which the leaf notices only with its next heartbeat.
 const ORPHAN_MS: u64 = HEARTBEAT_MS + 50_000;
 
+/// Milliseconds in which this node hears of the leaves that have just attached to other full nodes.
+const NAME_CHECK_MS: u64 = 2_000;
+
 /// Milliseconds between two looks at the deadlines.
 const SWEEP_MS: u64 = 5_000;
 
@@ -71,6 +74,8 @@ struct Session {
     /// Whether `held` has been compared with the present share.
     is_current: bool,
     has_offered: bool,
+    /// For a leaf that has no state yet and may take another name: when its name is checked.
+    name_check: Option<u64>,
     peers: BTreeSet<NodeId>,
     nodes: BTreeMap<NodeId, Excerpt>,
     registers: BTreeMap<NodeId, Version>,
@@ -190,6 +195,8 @@ impl Engine {
                 Session {
                     id,
                     peers,
+                    name_check: (up.may_rename && up.have.is_empty())
+                        .then_some(self.now.mono + NAME_CHECK_MS),
                     ..Session::default()
                 },
             );

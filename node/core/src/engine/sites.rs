@@ -1,6 +1,7 @@
 //! Passes what is known about sites on to membership, replication and this node's report.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use dunlin_gossip::membership::{self, Distance};
 use dunlin_gossip::replication;
@@ -11,6 +12,7 @@ use dunlin_state::model::ServiceKey;
 use super::Engine;
 use crate::cluster::sites::is_metered;
 use crate::io::Effect;
+use crate::services::jobs;
 use crate::services::rollout::sites::{SiteStage, stage};
 
 impl Engine {
@@ -84,6 +86,16 @@ impl Engine {
     /// Whether only one site can run the service, and none of its nodes answers.
     pub fn is_out_of_sight(&self, key: &ServiceKey, service: &Service) -> bool {
         self.controller.view().is_out_of_sight(key, service)
+    }
+
+    /// The job with the results of the scheduled runs that its site has ended and that are not recorded yet.
+    pub fn with_unrecorded_runs(&self, key: &ServiceKey, job: &Service) -> Service {
+        let mut job = job.clone();
+        let record = jobs::unrecorded(key, &job, self.controller.view(), self.now.wall);
+        if !record.runs.is_empty() {
+            Arc::make_mut(&mut job.jobs).record(&record);
+        }
+        job
     }
 
     pub fn site_stage(&self, instance: &ServiceKey, service: &Service) -> SiteStage {

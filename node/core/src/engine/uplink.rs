@@ -273,6 +273,7 @@ impl Engine {
         };
         let mut up = Up::default();
         if session.sent == 0 {
+            up.may_rename = self.config.may_rename;
             up.peers = view
                 .roster
                 .members()

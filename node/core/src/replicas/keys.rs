@@ -91,6 +91,9 @@ impl Reconciler {
         if Arc::ptr_eq(&old.items, &view.desired.items) {
             return;
         }
+        for replica in self.commitments.claims.values_mut() {
+            replica.follow_kept_configs(view);
+        }
         for kind in ItemKind::ALL {
             let (old, new) = (old.items.of(kind), view.desired.items.of(kind));
             let changed = |key: &&ItemKey| {

@@ -23,6 +23,18 @@ pub(crate) fn is_fleet(written: &Desired, view: &ClusterView) -> bool {
         || view.roster.members().any(|(_, entry)| entry.host.is_leaf())
 }
 
+/// The members as this state labels them. A leaf takes only those of its site.
+pub(crate) fn fleet_of(desired: &Desired, view: &ClusterView) -> Fleet {
+    let members = view
+        .roster
+        .members()
+        .map(|(node, entry)| (node, &entry.host));
+    let near = members.filter(|(node, host)| {
+        !view.is_leaf() || desired.site_of(*node, host) == desired.site_of(view.me(), &view.host)
+    });
+    Fleet::of(desired, near.chain([(view.me(), &view.host)]))
+}
+
 impl Instances {
     pub(crate) fn members_changed(&mut self) {
         self.fleet = None;
@@ -88,20 +100,9 @@ impl Instances {
             return desired;
         }
         self.fleet.take_if(|(_, nodes)| *nodes != desired.nodes);
-        let (fleet, _) = self.fleet.get_or_insert_with(|| {
-            let members = view
-                .roster
-                .members()
-                .map(|(node, entry)| (node, &entry.host));
-            let near = members.filter(|(node, host)| {
-                !view.is_leaf()
-                    || desired.site_of(*node, host) == desired.site_of(view.me(), &view.host)
-            });
-            (
-                Arc::new(Fleet::of(&desired, near.chain([(view.me(), &view.host)]))),
-                desired.nodes.clone(),
-            )
-        });
+        let (fleet, _) = self
+            .fleet
+            .get_or_insert_with(|| (Arc::new(fleet_of(&desired, view)), desired.nodes.clone()));
         let whole = Arc::make_mut(&mut desired);
         whole.add_instances(Arc::clone(fleet), &view.desired);
         self.add_unrecorded(whole, wall);

@@ -18,6 +18,7 @@ mod derive;
 mod ends;
 mod expansion;
 pub(crate) mod gangs;
+pub(crate) mod offline;
 mod record;
 mod recorder;
 #[cfg(test)]
@@ -28,7 +29,7 @@ pub use derive::scheduled_at;
 pub(crate) use derive::stand_in;
 pub(crate) use ends::Ends;
 pub(crate) use expansion::Expansion;
-pub(crate) use record::due;
+pub(crate) use record::{due, unrecorded};
 pub(crate) use recorder::Recorder;
 
 use dunlin_state::model::MAX_ACTIVE_RUNS as MAX_ACTIVE;

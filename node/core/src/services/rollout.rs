@@ -33,6 +33,7 @@ use crate::cluster::Cluster;
 const MAX_REASON: usize = 300;
 
 mod companions;
+pub(crate) mod fallback;
 mod obstacles;
 pub(crate) mod restarts;
 pub(crate) mod sites;
@@ -322,7 +323,11 @@ impl<'a> Rollout<'a> {
         let first = claims.find(|(_, claim)| self.is_failure(claim));
         let failed = first.and_then(|(node, claim)| {
             let register = self.cluster.register(node)?;
-            let message = claim.message.as_deref()?;
+            let undone = claim
+                .failed_update
+                .as_ref()
+                .and_then(|failed| failed.went_back.as_deref());
+            let message = undone.or(claim.message.as_deref())?;
             Some((claim.slot.slot, register.report.name.as_str(), message))
         });
         let text = match failed {
@@ -332,14 +337,7 @@ impl<'a> Rollout<'a> {
         let crashed = first
             .map(|(_, claim)| claim)
             .filter(|claim| goes_back && claim.revision == self.service.revision);
-        // The last exit may still be that of the previous version.
-        let exit = crashed.and_then(|claim| {
-            let exit = claim.last_exit.as_ref()?;
-            let is_own = claim.restarts_since_update() > 0
-                || Phrase::ExitCode(exit.code).is_in(claim.message.as_ref()?);
-            (is_own || exit.oom).then_some(exit)
-        });
-        with_lines(text, exit.map_or(&[], |exit| &exit.last_words))
+        with_lines(text, crashed.map_or(&[], own_last_words))
     }
 
     /// The change to write if the rollout is complete or has failed, and that is not recorded yet.
@@ -380,6 +378,17 @@ impl<'a> Rollout<'a> {
         let has_data = spec.may_migrate_data() || self.cluster.atlas().has_unnamed(self.key);
         rollout.unattended && !spec.policy.pauses_on_failure && !has_data
     }
+}
+
+/// The last lines of the claim's present revision. Its last exit may still be that of the previous one.
+fn own_last_words(claim: &Claim) -> &[String] {
+    let exit = claim.last_exit.as_ref().filter(|exit| {
+        let is_named = |text: &String| Phrase::ExitCode(exit.code).is_in(text);
+        claim.restarts_since_update() > 0
+            || exit.oom
+            || claim.message.as_ref().is_some_and(is_named)
+    });
+    exit.map_or(&[], |exit| &exit.last_words)
 }
 
 /// Appends as many of the last lines as fit, or the beginning of the last one.

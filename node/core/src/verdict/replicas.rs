@@ -11,7 +11,9 @@ use super::{Fault, LATER_MS, SOON_MS, rule};
 use crate::cluster::liveness::NodeHealth;
 use crate::cluster::{ClusterView, volumes};
 use crate::placement::{Reason, Shares, Verdict};
-use crate::planning::explain::{Explanation, Sources, default_message, explain, ready_count};
+use crate::planning::explain::{
+    Explanation, NodeExplanation, Sources, default_message, explain, ready_count,
+};
 use crate::services::depend::Gate;
 
 /// Milliseconds that a replica may take to get a node, and to become ready.
@@ -261,16 +263,18 @@ impl<'a> Replicas<'a> {
     ) -> Fault {
         let fault =
             |level, reason| Fault::of_service(rule::UNREADY, key, level, reason).after(START_MS);
-        if let Some(wait) = Gate::of(self.view).wait(key, service) {
-            return fault(
-                if wait.in_vain { level } else { Level::Changing },
-                format!("it {}", wait.text),
-            );
-        }
-        let (reason, nodes) = self
+        let (mut reason, nodes) = self
             .explain(key)
             .map(|found| (found.cause, found.nodes))
             .unwrap_or_default();
+        if let Some(wait) = Gate::of(self.view).wait(key, service) {
+            // Its hook needs the data too, so that wait would not end by itself.
+            let Some(lack) = lack_of_data(&nodes) else {
+                let level = if wait.in_vain { level } else { Level::Changing };
+                return fault(level, format!("it {}", wait.text));
+            };
+            reason = Some(lack.to_string());
+        }
         let reason = reason.unwrap_or_else(|| "a replica has no node".to_owned());
         let mut refusals = Vec::new();
         for node in &nodes {
@@ -378,4 +382,14 @@ pub(super) fn when_well(service: &Service) -> (Level, String) {
         wanted => ready_count(wanted, wanted),
     };
     (Level::Ok, text)
+}
+
+/// The reason, if no node can run the service and its data is why.
+fn lack_of_data(nodes: &[NodeExplanation]) -> Option<&Reason> {
+    let refusals = nodes.iter().map(|node| match &node.verdict {
+        Verdict::Refused(reasons) => Some(reasons),
+        Verdict::Fit { .. } => None,
+    });
+    let mut reasons = refusals.collect::<Option<Vec<_>>>()?.into_iter().flatten();
+    reasons.find(|reason| matches!(reason, Reason::DataElsewhere(_)))
 }

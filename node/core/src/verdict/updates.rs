@@ -6,6 +6,7 @@ use dunlin_state::model::{ImageRef, Level, Mode, Outcome, Phrase, ServiceKey};
 use super::replicas::Replica;
 use super::{Fault, LATER_MS, SOON_MS, rule};
 use crate::cluster::ClusterView;
+use crate::services::rollout::sites::went_back;
 use crate::services::updates::{self, UpdateFaultKind};
 
 /// Milliseconds for which a registry may be unreachable without an alert.
@@ -107,6 +108,26 @@ fn unfinished<'a>(
         ),
         None => None,
     }
+}
+
+/// Finds the failed update that a site has undone by itself. The template knows nothing of it.
+pub(super) fn undone_at_site<'a>(
+    key: &ServiceKey,
+    service: &Service,
+    mut replicas: impl Iterator<Item = Replica<'a>>,
+) -> Option<Fault> {
+    let why = replicas.find_map(|replica| went_back(service, replica.claim))?;
+    let (why, lines) = Phrase::LogEnds
+        .around(why)
+        .map_or((&why[..], None), |(why, lines)| (why, Some(lines)));
+    let reason = format!(
+        "its update failed, and its site went back to the version that worked there: {why}"
+    );
+    let mut fault = Fault::of_service(rule::UPDATE_FAILED, key, Level::Warning, reason);
+    fault.finding.last_lines.extend(lines.map(str::to_owned));
+    Some(fault.after(SOON_MS).next(format!(
+        "fix and deploy again; `dunlin rollout resume {key}` tries again, and `dunlin rollout pause {key}` keeps this version"
+    )))
 }
 
 /// Finds a secret, config or label that keeps the next replica or run from starting. That does not pass by itself.

@@ -54,6 +54,9 @@ pub struct Up {
     /// The nodes that the leaf takes for those of its site. It needs to know when one moves away.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub peers: BTreeSet<NodeId>,
+    /// In the first message: whether the leaf would take another name if a member has its present one.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub may_rename: bool,
 }
 
 /// What has changed for the leaf since the last message.
@@ -93,6 +96,9 @@ pub struct Advice {
     pub upgrade: Option<(u64, UpgradeTurn)>,
     /// The epoch of the newest keyring.
     pub keyring: u64,
+    /// Whether another member has the name of this new leaf, which gets no state until it has changed it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_namesake: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

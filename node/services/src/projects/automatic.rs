@@ -6,6 +6,7 @@ use dunlin_base::handle::Assumed;
 use dunlin_base::{Answer, Caller, Failure};
 use dunlin_core::engine::Engine;
 use dunlin_state::desired::Command;
+use dunlin_state::model::ServiceKey;
 use tokio::time::sleep;
 
 use super::configs::{Note, Restoration};
@@ -53,7 +54,20 @@ async fn write(context: &Services, command: &Command) -> Answer<()> {
             .await
             .map_err(Failure::from)
     };
-    let restoration = Restoration::plan(context, caller, service, None).await?;
+    let last_good = |engine: &Engine, key: &ServiceKey| {
+        Some(
+            engine
+                .desired()
+                .services
+                .get(key)?
+                .rollout
+                .last_good()
+                .cloned(),
+        )
+    };
+    let earlier = context.about(service.clone(), last_good).await?;
+    let earlier = earlier.as_ref().map(|version| &*version.spec);
+    let restoration = Restoration::plan(context, caller, service, earlier).await?;
     let (_, notes) = restoration.write_by(propose).await?;
     for Note { is_warning, text } in notes {
         context.record(is_warning, format!("in the rollback of {service}, {text}"));

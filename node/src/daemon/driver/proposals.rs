@@ -42,6 +42,8 @@ fn event(author: &str, command: &Command) -> Option<EventRecord> {
             ..
         } => (service, "rolled back"),
         Command::RestartInstance { service } => (service, "restarted"),
+        Command::Hold { service, .. } => (service, "held"),
+        Command::Release { service } => (service, "released"),
         Command::Remove { service } => (service, "removed"),
         _ => return None,
     };

@@ -25,7 +25,7 @@ impl Database {
         whole
     }
 
-    fn whole<T: DeserializeOwned + Default>(&self, name: &str) -> Option<T> {
+    pub(super) fn whole<T: DeserializeOwned + Default>(&self, name: &str) -> Option<T> {
         let transaction = self.db.as_ref()?.begin_read().ok()?;
         let values = transaction.open_table(VALUES).ok()?;
         let sealed = values.get(name).ok()?.map(|value| value.value().to_vec());

@@ -183,6 +183,7 @@ fn engine(
         ..Facts::default()
     };
     let config = NodeConfig {
+        may_rename: false,
         member: MemberId {
             node,
             boot,

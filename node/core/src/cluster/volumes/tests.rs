@@ -88,3 +88,27 @@ fn volumes_without_a_name_are_known_by_their_slot() {
     atlas.set(id(2), version(2), "n2", &[]);
     assert!(atlas.unnamed.is_empty());
 }
+
+#[test]
+fn the_advice_for_lost_data_names_the_newer_of_standby_copy_and_backup() {
+    let advice = |copied_at| {
+        let backup = serde_json::json!({"at": 5_000, "target": "t"});
+        let lost = Elsewhere {
+            volume: "data".parse().unwrap(),
+            node: id(1),
+            name: "n1".to_owned(),
+            data_node: DataNode::Left,
+            path: None,
+            backup: Some(serde_json::from_value(backup).unwrap()),
+            spare: Some(Spare {
+                node: id(2),
+                name: "n2".to_owned(),
+                at: copied_at,
+            }),
+            left: None,
+        };
+        lost.fix()
+    };
+    assert!(advice(4_000).contains("backup restore"));
+    assert!(advice(6_000).contains("volume promote"));
+}

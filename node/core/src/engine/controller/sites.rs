@@ -116,7 +116,8 @@ impl Controller {
 
     fn take_turns(&mut self, turns: BTreeMap<ServiceKey, String>, now: Now) {
         if turns != self.view.turns {
-            self.dirty.extend(turns.keys().cloned());
+            self.dirty
+                .extend(turns.keys().chain(self.view.turns.keys()).cloned());
             self.view.turns = turns;
             self.auctioneer.retry_now(now.mono);
         }
@@ -139,8 +140,8 @@ impl Controller {
         now: Now,
     ) -> Outbox {
         let mut out = self.outbox();
-        if std::mem::replace(&mut self.view.uplink, uplink).is_some() && uplink.is_none() {
-            // A site without replicas stops waiting for its turn.
+        if std::mem::replace(&mut self.view.uplink, uplink).is_some() != uplink.is_some() {
+            // A site without replicas waits for its turn only while it has a link.
             let instances = self
                 .view
                 .desired

@@ -236,12 +236,13 @@ impl Controller {
                             stage,
                             SiteStage::Away
                                 | SiteStage::Idle
+                                | SiteStage::Held
                                 | SiteStage::Blocked(_)
                                 | SiteStage::Unplaced
                         )
                     })
                     .peekable();
-                return service.rollout.canary.is_none()
+                return (service.rollout.canary.is_none() || !service.rollout.groups.is_empty())
                     && stages.peek().is_some()
                     && stages.all(|stage| stage == SiteStage::Proven);
             }

@@ -42,7 +42,7 @@ impl Engine {
             self.leaves.catalog = (document.fingerprint(), document.catalog());
             self.leaves.shares_changed();
         }
-        let round = self.round();
+        let (round, mut is_early) = (self.round(), false);
         let mut sessions = std::mem::take(&mut self.leaves.sessions);
         for (leaf, session) in sessions
             .iter_mut()
@@ -62,7 +62,17 @@ impl Engine {
                     Share::of(site, &self.replication.desired(), desired),
                 );
             }
-            let down = self.news_for(*leaf, session, &self.leaves.shares[site], &round);
+            let down = match session.name_check {
+                Some(at) if self.now.mono < at => {
+                    is_early = true;
+                    continue;
+                }
+                Some(_) if self.has_namesake(*leaf) => self.ask_to_rename(*leaf, session, &round),
+                Some(_) | None => {
+                    session.name_check = None;
+                    self.news_for(*leaf, session, &self.leaves.shares[site], &round)
+                }
+            };
             if down != Down::default() {
                 session.awaits = Some(self.now.mono + SILENCE_MS + transfer_ms(&down.state));
                 session.sent += 1;
@@ -77,6 +87,33 @@ impl Engine {
             }
         }
         self.leaves.sessions = sessions;
+        if is_early {
+            self.tend_leaves_soon();
+        }
+    }
+
+    /// A member that is away counts too, since leaves often are. A leaf with data has only lost its state.
+    fn has_namesake(&self, leaf: NodeId) -> bool {
+        let own = self.register(leaf).filter(|own| !own.report.has_data());
+        own.is_some_and(|own| {
+            self.desired()
+                .fleet
+                .at(Per::Node, &own.report.name)
+                .any(|host| host.id != leaf)
+        })
+    }
+
+    /// The leaf gets the full nodes, to find them after its restart, and nothing of the site that its name stands for.
+    fn ask_to_rename(&self, leaf: NodeId, session: &mut Session, round: &Round) -> Down {
+        let mut down = self.nodes_for(leaf, session, &Share::default(), round);
+        let advice = Some(Advice {
+            has_namesake: true,
+            ..Advice::default()
+        });
+        if session.advice != advice {
+            (down.advice, session.advice) = (advice.clone(), advice);
+        }
+        down
     }
 
     fn round(&self) -> Round {
@@ -190,6 +227,7 @@ impl Engine {
             turns: self.controller.turns_of(leaf),
             upgrade: turn_of_leaf(self, leaf),
             keyring,
+            has_namesake: false,
         });
         if session.advice != advice {
             (down.advice, session.advice) = (advice.clone(), advice);

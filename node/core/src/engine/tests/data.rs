@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use dunlin_state::desired::Command;
 use dunlin_state::model::{
-    Availability, BackupPolicy, Cause, CopyKind, Failover, KeptData, Lineage, NodeId, Policy,
-    Standby, StandbyCopy, VolumeId, VolumeMount,
+    Availability, BackupPolicy, Cause, CopyKind, Failover, KeptData, Level, Lineage, Mode, NodeId,
+    Policy, Standby, StandbyCopy, VolumeId, VolumeMount,
 };
 
 use super::net::{Net, deploy, key, node_id};
@@ -418,5 +418,57 @@ fn the_volumes_of_a_service_come_back_from_one_removal() {
     assert_eq!(
         rollback::removed_with(engine(&cluster(), 1), &kept[0], &kept),
         kept[1..2]
+    );
+}
+
+#[test]
+fn a_service_is_down_while_its_hook_waits_for_lost_data() {
+    let mut net = cluster();
+    net.kill(0);
+    net.run(30_000);
+    let mut spec = (*engine(&net, 1).desired().services[&key()].spec).clone();
+    let hooks = serde_json::json!({"pre_deploy": {"command": ["migrate"]}});
+    (spec.hooks, spec.restarts) = (Some(serde_json::from_value(hooks).unwrap()), 1);
+    net.propose(
+        1,
+        Command::Deploy {
+            service: key(),
+            spec: Box::new(spec),
+            replicas: None,
+        },
+    );
+    net.run(5_000);
+    let status = engine(&net, 1).status(Default::default(), net.time().wall);
+    let verdict = status
+        .services
+        .iter()
+        .find(|one| one.service == key())
+        .unwrap();
+    assert_eq!(verdict.level, Level::Down, "{verdict:?}");
+}
+
+#[test]
+fn a_global_service_that_others_call_is_told_of_its_separate_volumes() {
+    let warnings = |mode, is_called: bool| {
+        let mut spec = (*engine(&cluster(), 0).desired().services[&key()].spec).clone();
+        spec.mode = mode;
+        spec.ports = Vec::from_iter(
+            is_called.then(|| serde_json::from_value(serde_json::json!({"target": 5432})).unwrap()),
+        );
+        let deploy = Command::Deploy {
+            service: key(),
+            spec: Box::new(spec),
+            replicas: None,
+        };
+        crate::risks::global::warnings(&Default::default(), &[deploy]).len()
+    };
+    let cases = [
+        (Mode::Global, true),
+        (Mode::Global, false),
+        (Mode::Replicated, true),
+    ];
+    assert_eq!(
+        cases.map(|(mode, is_called)| warnings(mode, is_called)),
+        [1, 0, 0]
     );
 }

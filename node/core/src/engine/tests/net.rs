@@ -61,6 +61,7 @@ pub(super) fn node_id(index: u8) -> NodeId {
 
 pub(super) fn config(index: u8, boot: u64) -> NodeConfig {
     NodeConfig {
+        may_rename: false,
         member: MemberId {
             node: node_id(index),
             boot,
@@ -368,6 +369,7 @@ impl Net {
                 Write::Change(change) => host.document.as_mut().unwrap().1.push(change),
                 Write::Claims(claims) => host.recovered.claims = claims,
                 Write::Notices(notices) => host.recovered.notices = notices,
+                Write::Sites(sites) => host.recovered.sites = sites,
                 Write::Peers(peers) => host.recovered.peers = peers,
                 Write::Roster(entries) => {
                     for (node, entry) in entries {

@@ -238,7 +238,7 @@ fn update(
     node: impl Fn() -> NodeView,
 ) -> Decision {
     let claim = &held.claim;
-    if service.rollout.reverted.contains(&claim.slot.slot) {
+    if service.rollout.is_reverted(claim.slot.slot) {
         return Decision::Replace;
     }
     let gate = Gate::of(view);
@@ -260,8 +260,9 @@ fn update(
             || held.has_turn(service, view) && rollout.may_change(claim.slot.slot, &view.desired);
         !turn || rollout.is_halted()
     } else {
-        // A halted rollout replaces no more replicas, not even one that is restarting anyway.
-        held.spec.is_some() && rollout.is_halted()
+        // A halted rollout replaces no more replicas, not even one that is restarting anyway. Nor does a power cut give a
+        // site its turn.
+        held.spec.is_some() && (rollout.is_halted() || held.awaits_site_turn(service, view))
     };
     if waits && !is_stranded(claim, service) {
         return Decision::Keep;

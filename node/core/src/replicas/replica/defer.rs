@@ -2,7 +2,7 @@
 //! specification is prepared meanwhile.
 
 use dunlin_state::Now;
-use dunlin_state::desired::{Extent, Service};
+use dunlin_state::desired::{Extent, Fallback, Service};
 use dunlin_state::model::Trial;
 use dunlin_state::windows::{in_words, window_times};
 
@@ -164,6 +164,17 @@ impl LocalReplica {
         }
         around.report();
         around.look(&self.claim.slot, around.now.mono);
+    }
+
+    /// Whether the replica has a version that has worked, and has to start with it again.
+    pub(super) fn awaits_site_turn(&self, service: &Service, view: &ClusterView) -> bool {
+        let rollout = &service.rollout;
+        let is_sites_own = matches!(rollout.fallback, Some(Fallback::BeforeTurn(_)))
+            && rollout
+                .previous
+                .as_ref()
+                .is_some_and(|previous| previous.revision == self.claim.revision);
+        (is_sites_own || self.claim.trial == Trial::Proven) && !self.has_turn(service, view)
     }
 
     /// Whether the rest of the fleet lets this replica change. A restart at one site, and going back, need no turn.

@@ -117,6 +117,7 @@ impl LocalReplica {
                 revision: service.revision.clone(),
                 round: service.rollout.round,
                 cut_off: true,
+                went_back: None,
             });
             self.say(WENT_BACK);
             around.save();

@@ -6,8 +6,22 @@ use dunlin_state::model::{Claim, Phase, RestartPolicy};
 
 use super::restart::{Sequel, sequel};
 use super::{LocalReplica, Next, Stage, Surroundings};
+use crate::cluster::ClusterView;
 
 impl LocalReplica {
+    /// Takes the mounts of the configs that its site keeps for its version, so that the content of another one does not
+    /// reach it.
+    pub(crate) fn follow_kept_configs(&mut self, view: &ClusterView) {
+        let key = &self.claim.slot.service;
+        let service = view.desired.services.get(key).filter(|_| key.is_instance());
+        let spec = service.and_then(|service| service.spec_of(&self.claim.revision));
+        if let (Some(spec), Some(known)) = (spec, &mut self.spec)
+            && !spec.item_sources().eq(known.item_sources())
+        {
+            *known = Arc::clone(spec);
+        }
+    }
+
     /// Applies the current settings of its revision. A replica that has ended for good releases its slot if the new
     /// settings would have restarted it.
     pub(super) fn follow_settings(&mut self, around: &mut Surroundings<'_>) -> Next {

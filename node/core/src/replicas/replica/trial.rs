@@ -1,6 +1,6 @@
 //! Decides whether a replica has proven its revision.
 
-use dunlin_state::model::{Phase, Trial};
+use dunlin_state::model::{FailureAction, Phase, Trial};
 
 use super::{LocalReplica, Stage, Surroundings};
 use crate::cluster::ClusterView;
@@ -63,8 +63,8 @@ impl LocalReplica {
         }
     }
 
-    /// Withdraws a recent proof while the update of a fleet goes on, because each proof lets a further site begin. One
-    /// crash does not fail the update: the restart of another service may have caused it.
+    /// Withdraws a recent proof while the update of a fleet goes on, because each proof lets a further site begin, or while
+    /// the site can go back by itself. One crash does not fail the update: the restart of another service may have caused it.
     pub(super) fn reopen_trial(&mut self, around: &mut Surroundings<'_>) {
         let (key, now) = (&self.claim.slot.service, around.now.mono);
         let is_spreading = around
@@ -74,7 +74,9 @@ impl LocalReplica {
             .get(key)
             .is_some_and(|service| {
                 key.is_instance()
-                    && sites::is_underway(service)
+                    && (sites::is_underway(service)
+                        || self.in_place
+                            && service.update().failure_action == FailureAction::Rollback)
                     && !service.rollout.is_rollback
                     && service.revision == self.claim.revision
             });

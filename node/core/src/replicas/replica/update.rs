@@ -10,7 +10,7 @@
 use std::sync::Arc;
 
 use dunlin_state::Now;
-use dunlin_state::desired::Service;
+use dunlin_state::desired::{Fallback, Service};
 use dunlin_state::model::{FailedUpdate, Phrase, ServiceSpec};
 
 use super::end::{PERMANENT_DELAY_MS, PERMANENT_TRIES, START_DELAY_MS, is_of_host, remove};
@@ -204,7 +204,9 @@ impl LocalReplica {
         };
         let Err(Obstacle { reason, permanent }) = result else {
             next.step = Step::Ready;
-            self.claim.failed_update.take_if(|failed| !failed.cut_off);
+            self.claim
+                .failed_update
+                .take_if(|failed| !failed.is_undone());
             self.forget_said();
             self.end_head_start(around.now);
             around.report();
@@ -225,11 +227,18 @@ impl LocalReplica {
         next.step = Step::Lacking { until };
         let lasts = next.permanent_failures >= PERMANENT_TRIES;
         let (revision, round) = (next.revision.clone(), next.round);
-        if lasts && !self.has_reverted() {
+        if lasts
+            && !self
+                .claim
+                .failed_update
+                .as_ref()
+                .is_some_and(FailedUpdate::is_undone)
+        {
             self.claim.failed_update = Some(FailedUpdate {
                 revision,
                 round,
                 cut_off: false,
+                went_back: None,
             });
             around.save();
         }
@@ -282,13 +291,27 @@ impl LocalReplica {
             revision != current && (*revision == service.revision || revision == target)
         };
         let round = service.rollout.round;
+        let went_back = match &service.rollout.fallback {
+            Some(Fallback::AfterFailure(why)) => Some(FailedUpdate {
+                revision: service.revision.clone(),
+                round,
+                cut_off: false,
+                went_back: Some(why.clone()),
+            }),
+            _ => None,
+        };
         let failed = self.claim.failed_update.as_ref();
         let is_over = failed.is_some_and(|f| !may_come(&f.revision) || f.round != round)
             && self.reverts_to(service).is_none();
         let next = self.successor.as_ref();
         let is_unwanted = next.is_some_and(|next| !may_come(&next.revision));
         let has_changed = current == target;
-        if is_over {
+        if went_back.is_some() {
+            if self.claim.failed_update != went_back {
+                self.claim.failed_update = went_back;
+                around.save();
+            }
+        } else if is_over {
             self.claim
                 .message
                 .take_if(|text| text == super::reach::WENT_BACK);

@@ -10,7 +10,7 @@ use dunlin_state::model::{Claim, Job, Mode, Phase, RunId, ServiceKey, Slot};
 
 use super::derive::{Runs, runs};
 use super::gangs::{Members, Step};
-use super::{MAX_ACTIVE, MAX_ENDED};
+use super::{MAX_ACTIVE, MAX_ENDED, offline};
 use crate::cluster::ClusterView;
 
 /// The missing updates to the record of a job's runs; `None` if there are none. `lost` says why a run will never start.
@@ -25,13 +25,18 @@ pub(crate) fn due(
     let wall = now.wall;
     let begun = |run: &RunId| run.service(key).is_some_and(|key| held(&key));
     let Runs {
-        active, replaced, ..
+        mut active,
+        mut replaced,
+        ..
     } = runs(service, wall, begun);
     let known = &service.jobs;
-    let mut record = RunRecord {
-        until: known.until,
-        ..RunRecord::default()
-    };
+    // A site keeps its schedule without a link. A record made now would hide the runs that it reports on its return.
+    if offline::is_unheard(key, service, view) {
+        active.retain(|id| !matches!(id, RunId::Instant(_)));
+        replaced.clear();
+    }
+    let mut record = unrecorded(key, service, view, wall);
+    active.retain(|id| !record.runs.contains_key(id));
     let mut open = known
         .runs
         .values()
@@ -69,6 +74,7 @@ pub(crate) fn due(
             record.runs.insert(id.clone(), state);
         }
     }
+    replaced.retain(|id| !record.runs.contains_key(id));
     for id in replaced {
         let state = known.runs.get(&id).cloned().unwrap_or_default();
         let result = ended(Outcome::Cancelled, wall, "the next run has replaced it");
@@ -80,6 +86,38 @@ pub(crate) fn due(
     repair(known, &mut record);
     let nothing = record.runs.is_empty() && record.forget.is_empty();
     (!nothing || record.until > known.until).then_some(record)
+}
+
+/// The scheduled runs that have ended at the job's site after the last recorded one.
+pub(crate) fn unrecorded(
+    key: &ServiceKey,
+    service: &Service,
+    view: &ClusterView,
+    wall: u64,
+) -> RunRecord {
+    let mut record = RunRecord {
+        until: service.jobs.until,
+        ..RunRecord::default()
+    };
+    let Some(job) = service.spec.job.as_deref().filter(|job| !job.gang) else {
+        return record;
+    };
+    for (seconds, claims) in offline::ended_claims(key, service, view) {
+        let id = RunId::Instant(seconds);
+        let mut state = state_of(&id, job, service, &claims, wall);
+        let Some(result) = &mut state.result else {
+            continue;
+        };
+        let exits = claims
+            .iter()
+            .filter_map(|claim| Some(claim.last_exit.as_ref()?.at));
+        result.at = exits.max().map_or(wall, |at| at.min(wall));
+        state.started = claims.iter().map(|claim| claim.since).min();
+        state.since = state.started.unwrap_or(wall).min(wall);
+        record.until = record.until.max(seconds.saturating_mul(1_000).min(wall));
+        record.runs.insert(id, state);
+    }
+    record
 }
 
 /// Corrects runs that a concurrent record has left open although their requests have ended.

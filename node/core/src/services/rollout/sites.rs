@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dunlin_state::desired::{Outcome, RolloutChange, Service};
+use dunlin_state::desired::{Desired, Fallback, Outcome, RolloutChange, Service};
 use dunlin_state::model::{
     Availability, Claim, FailureAction, Mode, NodeId, Phase, ServiceKey, Slot,
 };
@@ -22,6 +22,8 @@ pub enum SiteStage {
     Away,
     /// It has no replica to update, or a staged update has not reached it.
     Idle,
+    /// A user holds it at a version.
+    Held,
     /// It cannot try the update until a user acts, so the other sites do not wait for it.
     Blocked(String),
     /// It is new or was stopped, and starts with the update when its turn comes.
@@ -34,6 +36,8 @@ pub enum SiteStage {
     Updating,
     Proven,
     Failed(String),
+    /// The update has failed there, and it runs its previous version again.
+    WentBack(String),
     /// It went silent while it tried the update.
     Stranded,
 }
@@ -49,29 +53,55 @@ pub(crate) fn is_paced(key: &ServiceKey, service: &Service) -> bool {
         && (service.is_template() || service.spec.mode == Mode::Global)
 }
 
-/// Whether the rest of the fleet lets this node begin the service's newest revision.
-pub(crate) fn may_begin(key: &ServiceKey, service: &Service, view: &ClusterView) -> bool {
+fn has_turn(key: &ServiceKey, service: &Service, desired: &Desired, view: &ClusterView) -> bool {
     let needs_turn = is_underway(service)
         && !service.rollout.is_rollback
         && (key.is_instance() || view.is_leaf() && service.spec.mode == Mode::Global);
     let is_delivered = || {
-        let delivery = view.desired.trust.settings.delivery(&view.site()?)?;
+        let delivery = desired.trust.settings.delivery(&view.site()?)?;
         Some(
             delivery
                 .revisions
-                .contains(&view.desired.services.get(&key.template())?.revision),
+                .contains(&desired.services.get(&key.template())?.revision),
         )
+    };
+    // A site that has begun goes on without its uplink.
+    let has_begun = || {
+        let claims = view.cluster.all_claims(key);
+        claims
+            .iter()
+            .any(|(_, claim)| claim.revision == service.revision)
     };
     !needs_turn
         || view.turns.get(key) == Some(&service.revision)
         || is_delivered() == Some(true)
-        // A site that has begun goes on without its uplink. One without replicas does not wait for a turn that cannot
-        // come: it is offline, or only it knows that a client has woken the service.
-        || key.is_instance() && {
-            let claims = view.cluster.all_claims(key);
-            let is_alone = view.is_leaf() && view.uplink.is_none() || service.spec.autoscale.is_some();
- claims.is_empty() && is_alone || claims.iter().any(|(_, claim)| claim.revision == service.revision)
-        }
+        || key.is_instance() && has_begun()
+}
+
+/// Whether a site without replicas would wait in vain: it is offline, or only it knows that a client has woken the service.
+fn cannot_get_turn(service: &Service, view: &ClusterView) -> bool {
+    view.is_leaf() && view.uplink.is_none() || service.spec.autoscale.is_some()
+}
+
+/// Whether a site has to fill its vacant slots before its turn, and so should do that with the version that it has.
+pub(super) fn keeps_version(
+    key: &ServiceKey,
+    service: &Service,
+    desired: &Desired,
+    view: &ClusterView,
+) -> bool {
+    !has_turn(key, service, desired, view)
+        && (cannot_get_turn(service, view) || !view.cluster.all_claims(key).is_empty())
+}
+
+/// Whether the rest of the fleet lets this node begin the service's newest revision.
+pub(crate) fn may_begin(key: &ServiceKey, service: &Service, view: &ClusterView) -> bool {
+    has_turn(key, service, &view.desired, view)
+        // An untried version is better than none.
+        || key.is_instance()
+            && cannot_get_turn(service, view)
+            && !matches!(service.rollout.fallback, Some(Fallback::BeforeTurn(_)))
+            && view.cluster.all_claims(key).is_empty()
 }
 
 /// Whether the slot stays vacant until its site's turn. It does not start the previous version meanwhile, since the site
@@ -113,10 +143,23 @@ fn vacancy(key: &ServiceKey, service: &Service, view: &ClusterView) -> SiteStage
     }
 }
 
+/// How the present update has failed at the replica's site, if that has gone back by itself.
+pub(crate) fn went_back<'a>(service: &Service, claim: &'a Claim) -> Option<&'a String> {
+    let failed = claim.failed_update.as_ref()?;
+    let is_present = failed.revision == service.revision && failed.round == service.rollout.round;
+    failed
+        .went_back
+        .as_ref()
+        .filter(|_| is_present && service.running)
+}
+
 pub(crate) fn stage(key: &ServiceKey, service: &Service, view: &ClusterView) -> SiteStage {
     let (cluster, rollout) = (&view.cluster, Rollout::of(key, service, &view.cluster));
     let mut claims = cluster.all_claims(key);
     let is_new = |claim: &Claim| claim.revision == service.revision;
+    if service.rollout.is_held {
+        return SiteStage::Held;
+    }
     if view.is_out_of_sight(key, service) {
         let was_cut = |node| {
             cluster.health(node) == NodeHealth::Gone
@@ -133,6 +176,12 @@ pub(crate) fn stage(key: &ServiceKey, service: &Service, view: &ClusterView) -> 
         };
     }
     claims.retain(|(node, _)| cluster.health(*node).holds_claims());
+    if let Some(why) = claims
+        .iter()
+        .find_map(|(_, claim)| went_back(service, claim))
+    {
+        return SiteStage::WentBack(why.clone());
+    }
     let begun = Vec::from_iter(claims.iter().filter(|(_, claim)| is_new(claim)));
     let has_tried = begun.iter().any(|(_, claim)| claim.phase != Phase::Claimed);
     if is_wanted(service)
@@ -383,7 +432,7 @@ fn failure(template: &Service, sites: &[Site<'_>], view: &ClusterView) -> Option
         return None;
     }
     let failed = sites.iter().filter_map(|(key, _, stage)| match stage {
-        SiteStage::Failed(why) => Some((*key, why.as_str())),
+        SiteStage::Failed(why) | SiteStage::WentBack(why) => Some((*key, why.as_str())),
         _ => None,
     });
     // A node that is cut off itself cannot blame the others.

@@ -28,6 +28,7 @@ pub(crate) fn derive(
         previous: reverted
             .values()
             .flatten()
+            .filter(|_| rollout.fallback.is_none())
             .chain(&rollout.previous)
             .next()
             .cloned(),

@@ -93,7 +93,7 @@ impl Steering {
 
 /// Whether the previous revision may have had other content in its secrets and configs. The edition follows that content.
 fn had_other_items(service: &Service) -> bool {
-    service.rollout.previous.as_ref().is_some_and(|previous| {
+    service.rollout.last_good().is_some_and(|previous| {
         previous.spec.edition != service.spec.edition
             && previous.spec.item_sources().next().is_some()
     })

@@ -70,7 +70,7 @@ impl Rollout<'_> {
         claims
             .filter(|(_, claim)| {
                 self.has_failed_to_change(claim)
-                    && claim.failed_update.iter().any(|failed| failed.cut_off)
+                    && claim.failed_update.iter().any(|failed| failed.is_undone())
             })
             .count()
     }

@@ -58,6 +58,7 @@ pub(crate) struct Node {
     saved_volumes: Vec<HeldVolume>,
     saved_parts: lease::Memory,
     saved_notices: Vec<Notice>,
+    saved_sites: dunlin_state::desired::SiteHistories,
     pub(crate) running: BTreeSet<WorkloadId>,
     /// Attempts that ended while the daemon was down, with their exit codes.
     ended: BTreeMap<WorkloadId, i32>,
@@ -215,6 +216,7 @@ impl TestCluster {
                 saved_volumes: Vec::new(),
                 saved_parts: lease::Memory::default(),
                 saved_notices: Vec::new(),
+                saved_sites: Default::default(),
                 running: BTreeSet::new(),
                 ended: BTreeMap::new(),
                 stopped: BTreeSet::new(),
@@ -243,6 +245,7 @@ impl TestCluster {
             volumes: node.saved_volumes.clone(),
             parts: node.saved_parts.clone(),
             notices: node.saved_notices.clone(),
+            sites: node.saved_sites.clone(),
             desired,
             desired_known: true,
             peers_known: node.boot > 1,
@@ -349,6 +352,7 @@ impl TestCluster {
 
 fn config(index: usize) -> NodeConfig {
     NodeConfig {
+        may_rename: false,
         member: MemberId {
             node: node_id(index),
             boot: 1,

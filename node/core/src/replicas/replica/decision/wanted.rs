@@ -1,12 +1,11 @@
 //! Decides whether a slot is still wanted, and whether its claim has to stay as the only record of its end.
 
-use std::collections::BTreeSet;
-
 use dunlin_state::desired::Service;
-use dunlin_state::model::{MAX_ACTIVE_RUNS, Mode, NodeId, Phase, RunId, Slot, SlotId};
+use dunlin_state::model::{Mode, NodeId, Phase, RunId, Slot, SlotId};
 
 use crate::cluster::ClusterView;
 use crate::replicas::replica::{LocalReplica, Stage};
+use crate::services::jobs::offline;
 
 /// Why this slot is not wanted on this node; `None` if it is.
 pub(crate) fn unwanted(slot: Slot, service: &Service, me: NodeId) -> Option<&'static str> {
@@ -46,28 +45,17 @@ pub(crate) fn done(slot: Slot, service: &Service) -> Option<&'static str> {
     }
 }
 
-/// Whether a scheduled run has ended here while no node could record it. The other side holds the first runs of such an
-/// absence open, and would have them done again.
+/// Whether a scheduled run has ended here while no node could record it.
 pub(super) fn awaits_record(held: &LocalReplica, view: &ClusterView) -> bool {
-    let Some((job, RunId::Instant(at))) = RunId::of_service(&held.claim.slot.service) else {
+    let Some((key, RunId::Instant(at))) = RunId::of_service(&held.claim.slot.service) else {
         return false;
     };
-    let own = view
-        .cluster
-        .register(view.me())
-        .into_iter()
-        .flat_map(|own| &own.report.claims);
-    let earlier = own
-        .filter_map(|claim| RunId::of_service(&claim.slot.service))
-        .filter(|(of, run)| *of == job && matches!(run, RunId::Instant(other) if *other < at));
     held.stage == Stage::Ended
-        && view.desired.services.get(&job).is_some_and(|job| {
+        && view.desired.services.get(&key).is_some_and(|job| {
             let recorded = job.jobs.until.max(job.jobs.since);
             job.running
                 && recorded < at.saturating_mul(1_000)
-                && BTreeSet::from_iter(earlier.filter(|(_, run)| !job.jobs.runs.contains_key(run)))
-                    .len()
-                    < MAX_ACTIVE_RUNS
+                && offline::is_worth_keeping(&key, job, at, view)
         })
 }
 

@@ -197,6 +197,7 @@ impl TestCluster {
                 self.push(LATENCY, id, Delivery::PartsWritten);
             }
             Write::Notices(notices) => node.saved_notices = notices,
+            Write::Sites(sites) => node.saved_sites = sites,
             other => panic!("not a controller's: {other:?}"),
         }
     }
