@@ -39,6 +39,8 @@ pub struct UpConfig {
     pub images: ImageSettings,
     /// A ticket, or the path of a file that holds one.
     pub join: Option<String>,
+    /// Whether the ticket comes from the environment, where it outlasts the join that it was meant for.
+    pub join_is_standing: bool,
     /// The clusters on the LAN that may take this host while it is alone and empty.
     pub consent: Consent,
     pub upgrades: upgrade::Mode,

@@ -161,6 +161,11 @@ pub async fn run(mut config: UpConfig) -> Result<(End, Option<OpenConnections>),
     let data_dir = config.data_dir.clone();
     let ticket = rejoin::prepare(&data_dir)?;
     let on_trial = ticket.is_some();
+    if !on_trial && own::has_outdated_ticket(&config) {
+        tracing::info!("the ticket is ignored: this node has joined with another one since");
+        // Any ticket says that other members can supply a damaged state.
+        (config.join, config.recover) = (None, true);
+    }
     config.join = ticket.or(config.join).or(inherited);
     let ended = live(config, on_trial).await;
     let is_planned = rejoin::is_planned(&data_dir);

@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use clap::Args;
-use dunlin_api::{Exit, ReplicaQuery, VolumeCopy, VolumeQuery};
-use dunlin_state::model::Availability;
+use dunlin_api::client::Client;
+use dunlin_api::{Exit, NodeState, Replica, ReplicaQuery, VolumeCopy, VolumeQuery};
+use dunlin_state::model::{Availability, instance_namespace, template_namespace};
 use tokio::time::Instant;
 
 use super::{cordon, show};
@@ -63,11 +64,39 @@ async fn warn_of_data(node: &str, context: &mut Context) -> Result<(), Failure> 
     Ok(())
 }
 
-async fn empty(
-    args: &DrainArgs,
-    client: dunlin_api::client::Client,
-    context: &mut Context,
-) -> Result<Exit, Failure> {
+/// Fails if only replicas are left that no other host can ever take: those of a site with one device, or of one node.
+async fn check_bound(left: &[Replica], client: &Client) -> Result<(), Failure> {
+    let Some(first) = left.first().filter(|_| {
+        left.iter()
+            .all(|replica| replica.service.is_instance() && replica.leaving)
+    }) else {
+        return Ok(());
+    };
+    let nodes = client.nodes().await?;
+    let may_move = |replica: &Replica| {
+        let namespace = replica.service.namespace();
+        let mut others = nodes
+            .iter()
+            .filter(|node| node.id != replica.node && node.state != NodeState::Left);
+        others.any(|node| {
+            instance_namespace(
+                template_namespace(namespace),
+                &node.site().to_ascii_lowercase(),
+            ) == namespace
+        })
+    };
+    if left.iter().any(may_move) {
+        return Ok(());
+    }
+    let names = BTreeSet::from_iter(left.iter().map(|replica| replica.service.to_string()));
+    Err(Failure::Ended(format!(
+        "{} is drained, but its site has no other host, so its replicas run on; `dunlin stop {}` stops them",
+        first.node_name,
+        Vec::from_iter(names).join(" ")
+    )))
+}
+
+async fn empty(args: &DrainArgs, client: Client, context: &mut Context) -> Result<Exit, Failure> {
     let started = Instant::now();
     let query = ReplicaQuery {
         node: Some(args.node.clone()),
@@ -92,6 +121,7 @@ async fn empty(
             }
             return Ok(Exit::Ok);
         }
+        check_bound(&left, &client).await?;
         if before != Some(left.len()) {
             before = Some(left.len());
             let left = show::replicas(left.len());

@@ -1,22 +1,27 @@
 //! `dunlin node rm`, and its other spelling `dunlin remove`
 
 use clap::Args;
-use dunlin_api::{Exit, RemoveQuery, ServiceQuery};
+use dunlin_api::{Exit, RemovalResponse, RemoveQuery, ServiceQuery};
 
 use crate::context::Context;
 use crate::failure::Failure;
+use crate::progress::printable;
+use crate::prompt;
 
 /// Arguments of `dunlin node rm`.
 #[derive(Debug, Args)]
 pub struct RemoveArgs {
     /// The node: its name, its id, or a unique prefix of the id
     pub node: String,
-    /// Allow removing the node you are connected to, one known by its whole id only, one whose data would be lost, or a user
+    /// Allow removing the node you are connected to, one known by its whole id only, one whose data or lasting tickets would be lost, or a user
     #[arg(short, long)]
     pub force: bool,
     /// The reason, recorded for `dunlin audit`
     #[arg(long, value_name = "TEXT")]
     pub reason: Option<String>,
+    /// A ticket that the node has made and that stays valid, by its id; may be repeated
+    #[arg(long, value_name = "ID", value_delimiter = ',')]
+    pub keep_ticket: Vec<String>,
 }
 
 /// `remove` is easily typed for `rm`, and a removed node cannot return. So a name that `rm` or `down` would accept is
@@ -48,7 +53,22 @@ pub async fn run(args: &RemoveArgs, context: &mut Context) -> Result<Exit, Failu
     let query = RemoveQuery {
         force: args.force,
         reason: args.reason.clone(),
+        keep_tickets: args.keep_ticket.join(","),
     };
+    if !args.keep_ticket.is_empty()
+        && context
+            .client
+            .tickets()
+            .await?
+            .tickets
+            .iter()
+            .any(|ticket| ticket.node.is_none())
+    {
+        return Err(Failure::Refused {
+            message: "this daemon is of an earlier release, which cannot keep a ticket; nothing was removed".to_owned(),
+            hint: Some("upgrade it first".to_owned()),
+        });
+    }
     let answer = context.client.remove_node(&args.node, &query).await?;
     if context.json {
         context.out.json(&answer)?;
@@ -84,10 +104,42 @@ pub async fn run(args: &RemoveArgs, context: &mut Context) -> Result<Exit, Failu
                 args.node
             ))?;
         }
+        name_tickets(&args.node, &answer, context).await?;
     } else {
         context
             .out
             .line(format!("{} was already removed", args.node))?;
     }
     Ok(Exit::Ok)
+}
+
+async fn name_tickets(
+    node: &str,
+    answer: &RemovalResponse,
+    context: &mut Context,
+) -> Result<(), Failure> {
+    for ticket in &answer.kept_tickets {
+        context
+            .out
+            .line(printable(&format!("The ticket {ticket} stays valid")))?;
+    }
+    for ticket in &answer.ended_tickets {
+        context.out.line(printable(&format!(
+            "The ticket {ticket} has ended, because {node} made it"
+        )))?;
+    }
+    for ticket in &answer.open_tickets {
+        let id = format!("{:.10}", ticket.id);
+        context.out.note(printable(&format!(
+            "warning: {node} joined with the ticket {ticket}. Its disk still has it, and can join again with it."
+        )))?;
+        let question = "Revoke it? Members stay, but no further host can join with it.";
+        if context.out.look().live && prompt::confirm(question).is_ok() {
+            context.client.revoke_ticket(&ticket.id).await?;
+            context.out.line(format!("The ticket {id} is revoked"))?;
+        } else {
+            context.out.note(format!("If the host was stolen, run `dunlin ticket rm {id}` before you replace its secrets."))?;
+        }
+    }
+    Ok(())
 }

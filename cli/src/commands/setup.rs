@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 
 use clap::{Args, Parser};
-use dunlin_api::{Exit, NodeState, RoleRequest};
+use dunlin_api::{Exit, Node, NodeState, RoleRequest};
 use dunlin_state::model::AcmeSetting;
 
 use super::role::EQUALS;
@@ -113,6 +113,11 @@ pub async fn run(args: &SetupArgs, context: &mut Context) -> Result<Exit, Failur
     Ok(Exit::Ok)
 }
 
+/// A leaf cannot be an admin's node, and a device that travels is easily stolen.
+fn may_administer(node: &Node) -> bool {
+    node.state != NodeState::Left && (node.role == "admin" || !node.is_device())
+}
+
 impl Setup<'_> {
     async fn command(&mut self, words: &[&str]) -> Result<(), Failure> {
         let parsed = Cli::try_parse_from(["dunlin"].iter().chain(words))
@@ -150,7 +155,7 @@ impl Setup<'_> {
 
     async fn admins(&mut self) -> Result<(), Failure> {
         let mut nodes = self.context.client.nodes().await?;
-        nodes.retain(|node| node.state != NodeState::Left);
+        nodes.retain(may_administer);
         let missing = (EQUALS as usize)
             .saturating_sub(nodes.iter().filter(|node| node.role == "admin").count());
         let mut chosen = self.args.admins.clone();

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use dunlin_api::{Exit, TicketRequest};
-use dunlin_state::model::LEAF_LABEL;
+use dunlin_state::model::{HUBS_LABEL, LEAF_LABEL, hub_names};
 use dunlin_trust::{BadTicket, InviteKey, Ticket};
 
 use super::context::io_ticket;
@@ -38,6 +38,9 @@ pub struct TicketArgs {
     /// Its hosts join as leaves, which get only their site's share of the state
     #[arg(long)]
     pub leaf: bool,
+    /// A DNS name of a member, at which the hosts look for the cluster whenever no known address answers; may be repeated
+    #[arg(long, value_name = "NAME[:PORT]", value_parser = hub)]
+    pub hub: Vec<String>,
     #[command(subcommand)]
     command: Option<TicketCommand>,
 }
@@ -62,9 +65,26 @@ fn lifetime(text: &str) -> Result<Duration, String> {
     }
 }
 
+fn hub(text: &str) -> Result<String, String> {
+    match hub_names(text).collect::<Vec<_>>()[..] {
+        [Some(_)] => Ok(text.to_owned()),
+        _ => Err(
+            "this is no DNS name with an optional port, such as hub.example.com:7400".to_owned(),
+        ),
+    }
+}
+
 async fn list(context: &mut Context) -> Result<Exit, Failure> {
     let tickets = context.client.tickets().await?.tickets;
-    let mut table = Table::new(["ID", "ROLE", "USED", "EXPIRES", "LABELS", "CREATED BY"]);
+    let mut table = Table::new([
+        "ID",
+        "ROLE",
+        "USED",
+        "EXPIRES",
+        "LABELS",
+        "CREATED BY",
+        "NODE",
+    ]);
     for ticket in &tickets {
         let labels: Vec<_> = ticket
             .labels
@@ -83,6 +103,7 @@ async fn list(context: &mut Context) -> Result<Exit, Failure> {
                 to_the_second(ticket.expires_at),
                 labels.join(","),
                 ticket.created_by.clone(),
+                ticket.node.clone().unwrap_or_default(),
             ]
             .map(Cell::from),
         );
@@ -147,6 +168,7 @@ pub async fn run(args: &TicketArgs, context: &mut Context) -> Result<Exit, Failu
         pool: args.pool.clone(),
         labels: with_leaf(args.label.clone(), args.leaf)
             .into_iter()
+            .chain((!args.hub.is_empty()).then(|| (HUBS_LABEL.to_owned(), args.hub.join(" "))))
             .collect(),
     };
     let ticket = context.client.ticket(&request).await?;

@@ -346,6 +346,7 @@ fn config(args: UpArgs, global: &Global) -> Result<UpConfig, Failure> {
         api: Some(api),
         api_group: args.api_group,
         api_listen: args.api_listen,
+        join_is_standing: join.is_some() && std::env::var("DUNLIN_TICKET").ok() == args.join,
         join,
         runtime: match args.runtime {
             RuntimeChoice::Process => RuntimeKind::Process,

@@ -287,6 +287,9 @@ pub struct LabelsRequest {
     pub set: BTreeMap<String, String>,
     /// Keys to drop.
     pub remove: Vec<String>,
+    /// The risks that the caller accepts, separated by commas: `stops-site`.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub accept: String,
 }
 
 /// Requests a ticket with which a host can join or a user can access the API remotely.
@@ -331,6 +334,9 @@ pub struct RemoveQuery {
     pub force: bool,
     /// The reason, recorded with the removal.
     pub reason: Option<String>,
+    /// The tickets of the node that stay valid: their ids or the beginnings of those, separated by commas.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub keep_tickets: String,
 }
 
 /// Options of leaving.
@@ -357,6 +363,12 @@ pub struct RemovalResponse {
     pub was_user: bool,
     /// The named volumes whose active copy was on the node.
     pub volumes: Vec<String>,
+    /// The open tickets that the node had made, and that have ended with it.
+    pub ended_tickets: Vec<crate::TicketSummary>,
+    /// Those that stay valid.
+    pub kept_tickets: Vec<crate::TicketSummary>,
+    /// The tickets with which the node has joined, and which still admit hosts.
+    pub open_tickets: Vec<crate::TicketSummary>,
 }
 
 /// One signed change of desired state.

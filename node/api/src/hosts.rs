@@ -118,6 +118,19 @@ pub struct TicketSummary {
     pub labels: BTreeMap<String, String>,
     /// The user who made it.
     pub created_by: String,
+    /// The name of the node that has signed it. Absent from earlier releases.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node: Option<String>,
+}
+
+impl std::fmt::Display for TicketSummary {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{:.10} (role {}", self.id, self.role)?;
+        for (key, value) in &self.labels {
+            write!(f, ", {key}={value}")?;
+        }
+        write!(f, ", made by {})", self.created_by)
+    }
 }
 
 /// The last upgrade and its progress.

@@ -5,6 +5,7 @@ pub mod data_disk;
 pub mod devices;
 pub mod listen;
 pub mod night;
+pub mod reserve;
 pub mod subnets;
 
 use std::collections::BTreeMap;

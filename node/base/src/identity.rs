@@ -58,6 +58,7 @@ impl Identity {
         fs::create_dir_all(dir).map_err(io_error("create", dir))?;
         restrict(dir)?;
         let lock = lock(dir)?;
+        crate::host::reserve::prepare_start(dir);
         let key = load_or_make_key(&dir.join(KEY_FILE))?;
         let boot = next_boot(&dir.join(BOOT_FILE), wall_seconds)?;
         Ok(Self { key, boot, lock })
@@ -137,7 +138,14 @@ fn next_boot(path: &Path, wall_seconds: u64) -> Result<u64, IdentityError> {
         Err(source) => return Err(io_error("read", path)(source)),
     };
     let boot = last.saturating_add(1).max(wall_seconds);
-    write_durably(path, boot.to_string().as_bytes())?;
+    let text = boot.to_string();
+    // A full disk has no room for a second file. The text lies within one sector, and never gets shorter.
+    let in_place = || {
+        let mut file = OpenOptions::new().write(true).open(path)?;
+        file.write_all(text.as_bytes())?;
+        file.sync_all()
+    };
+    write_durably(path, text.as_bytes()).or_else(|error| in_place().map_err(|_failed| error))?;
     Ok(boot)
 }
 

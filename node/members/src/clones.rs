@@ -13,6 +13,7 @@ use dunlin_base::{Answer, nodes};
 use dunlin_core::engine::Engine;
 use dunlin_core::hosts::lan::Consent;
 use dunlin_state::model::NodeId;
+use dunlin_state::route::ZONE_LABEL;
 use dunlin_trust::{PublicKey, Role};
 
 use crate::{Members, cluster, lan};
@@ -78,11 +79,13 @@ pub fn name(data_dir: &Path, host: &str, is_joining: bool) -> Result<String, Ide
     })
 }
 
+/// Whether a node without `--name` has joined in a release that gives suffixes, and has none yet.
+pub fn is_renamable(data_dir: &Path, name: &str) -> bool {
+    data_dir.join(SUFFIX_FILE).exists() && name == dunlin_base::host::name()
+}
+
 pub(crate) async fn run(context: &Members) {
     let (dir, mut recorded) = (&context.info.data_dir, None);
-    let may_rename = context.host.may_rename
-        && dir.join(SUFFIX_FILE).exists()
-        && context.name == dunlin_base::host::name();
     loop {
         if let Ok(is_replaceable) = is_replaceable(context).await
             && recorded != Some(is_replaceable)
@@ -94,13 +97,7 @@ pub(crate) async fn run(context: &Members) {
             };
             recorded = is_done.then_some(is_replaceable);
         }
-        if may_rename
-            && context
-                .engine
-                .ask(has_elder_namesake)
-                .await
-                .unwrap_or(false)
-        {
+        if context.host.may_rename && context.engine.ask(must_rename).await.unwrap_or(false) {
             let (name, suffix) = (&context.name, format!("{:.5}", context.node.to_string()));
             if write_durably(
                 &dir.join(SUFFIX_FILE),
@@ -140,6 +137,14 @@ async fn is_replaceable(context: &Members) -> Answer<bool> {
         .open_invites(wall_millis() / 1_000)
         .any(|(id, _)| *id == invite);
     Ok(!has_data && is_plain && (is_joining || is_open || context.host.consent != Consent::None))
+}
+
+/// A leaf sees only its site, so its uplink decides. The name of a leaf without a zone is also that of its site, whose
+/// data would stay behind.
+fn must_rename(engine: &Engine) -> bool {
+    let names_site = engine.is_leaf() && !engine.config().labels.contains_key(ZONE_LABEL);
+    engine.advice().is_some_and(|advice| advice.has_namesake)
+        || !names_site && has_elder_namesake(engine)
 }
 
 /// A host that replaces a dead one keeps the name, for the sake of constraints.

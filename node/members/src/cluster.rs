@@ -4,6 +4,7 @@
 //! share, and the ticket with which the node joined. A second file, on the host where the cluster was founded, holds
 //! the root key until it is moved away (`dunlin root export`).
 
+pub mod earlier_tickets;
 mod file;
 #[cfg(test)]
 mod tests;
@@ -101,6 +102,7 @@ impl Belonging {
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             Err(source) => return Err(io_error("read", &path)(source).into()),
         };
+        let is_known_member = matches!(&remembered, Some(Some(ours)) if ours.membership.is_some());
         let mut belonging = match (remembered, invitation) {
             (Some(None), None) => return Err(ClusterError::Damaged(path)),
             (Some(Some(ours)), _) => ours,
@@ -126,7 +128,13 @@ impl Belonging {
         }
         belonging.use_root(dir, now)?;
         belonging.renew(now);
-        belonging.remember(dir)?;
+        // A member must also start on a full disk. Renewed certificates are made again at the next start.
+        if is_known_member && belonging.membership.is_some() {
+            let _retried_later = belonging.remember(dir);
+        } else {
+            belonging.remember(dir)?;
+        }
+        earlier_tickets::note(dir, belonging.ticket.as_ref());
         Ok(belonging)
     }
 

@@ -1,5 +1,7 @@
 //! Creates, lists and revokes tickets.
 
+pub(crate) mod removal;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -8,9 +10,12 @@ use dunlin_api::{
 };
 use dunlin_base::clock::wall_millis;
 use dunlin_base::{Answer, Call, Failure, views};
+use dunlin_core::data::node_name;
+use dunlin_core::engine::Engine;
 use dunlin_state::desired::InviteRecord;
 use dunlin_state::desired::{Command, TrustCommand};
-use dunlin_trust::{InviteKey, MAX_ADDRESSES, MAX_TICKET_LABELS, Role, Ticket};
+use dunlin_state::model::NodeId;
+use dunlin_trust::{InviteKey, MAX_ADDRESSES, MAX_TICKET_LABELS, PublicKey, Role, Ticket};
 
 use crate::Members;
 
@@ -133,23 +138,32 @@ fn check_labels(labels: &BTreeMap<String, String>) -> Answer<()> {
     }
 }
 
-#[expect(clippy::unused_async, reason = "the router awaits every operation")]
 pub async fn list(context: &Members, _call: Call<op::Tickets>) -> Answer<TicketList> {
-    let trust = context.access().trust;
-    let open = trust
-        .open_invites(wall_millis() / 1_000)
-        .map(|(id, invite)| TicketSummary {
-            id: id.to_string(),
-            role: invite.role.clone(),
-            expires_at: invite.not_after.saturating_mul(1_000),
-            uses: invite.uses,
-            used: trust.uses.get(id).map_or(0, BTreeSet::len),
-            labels: invite.labels.clone(),
-            created_by: invite.author.clone(),
-        });
-    let mut tickets: Vec<_> = open.collect();
+    let all = |engine: &Engine| Vec::from_iter(open(engine).map(|(.., ticket)| ticket));
+    let mut tickets = context.engine.ask(all).await?;
     tickets.sort_by_key(|ticket| ticket.expires_at);
     Ok(TicketList { tickets })
+}
+
+fn open(engine: &Engine) -> impl Iterator<Item = (&PublicKey, &InviteRecord, TicketSummary)> {
+    let trust = &engine.desired().trust;
+    trust
+        .open_invites(wall_millis() / 1_000)
+        .map(move |(id, invite)| {
+            let summary = TicketSummary {
+                id: id.to_string(),
+                role: invite.role.clone(),
+                expires_at: invite.not_after.saturating_mul(1_000),
+                uses: invite.uses,
+                used: trust.uses.get(id).map_or(0, BTreeSet::len),
+                labels: invite.labels.clone(),
+                created_by: invite.author.clone(),
+                node: invite
+                    .signer
+                    .map(|key| node_name(engine, NodeId::from_bytes(key.0))),
+            };
+            (id, invite, summary)
+        })
 }
 
 pub async fn revoke(context: &Members, call: Call<op::RevokeTicket>) -> Answer<ChangeResponse> {

@@ -14,8 +14,8 @@ use dunlin_state::desired::{Command, TrustCommand};
 use dunlin_state::model::{Feature, NodeId};
 use dunlin_trust::PublicKey;
 
-use crate::Members;
 use crate::access::{upkeep, users};
+use crate::{Members, tickets};
 
 pub async fn remove(context: &Members, call: Call<op::RemoveNode>) -> Answer<RemovalResponse> {
     let (caller, word, query) = (call.caller, call.target, call.query);
@@ -61,16 +61,20 @@ pub async fn remove(context: &Members, call: Call<op::RemoveNode>) -> Answer<Rem
     if !query.force {
         check_data(context, node, &word).await?;
     }
-    let command = Command::Trust(TrustCommand::Revoke {
+    let (name, asked) = (word.clone(), query.clone());
+    let plan = move |engine: &Engine| tickets::removal::plan(engine, (removed, &name), &asked);
+    let tickets = context.engine.ask(plan).await??;
+    let mut commands = tickets.renewals;
+    commands.push(Command::Trust(TrustCommand::Revoke {
         key: removed.to_string(),
         reason: query.reason.unwrap_or_default(),
         root,
-    });
+    }));
     let http_proxy = context.monitor.traffic.http_proxy.as_ref();
     let had_authority = http_proxy.is_some_and(|http_proxy| http_proxy.has_key_of_authority(node));
     let lost = move |engine: &Engine| lost_with(engine, node).map(|id| id.to_string()).collect();
     let volumes = context.engine.ask(lost).await?;
-    let changed = context.engine.propose(&caller, vec![command]).await?;
+    let changed = context.engine.propose(&caller, commands).await?;
     if node != me {
         await_keyring(context, &word).await?;
     }
@@ -79,6 +83,9 @@ pub async fn remove(context: &Members, call: Call<op::RemoveNode>) -> Answer<Rem
         had_authority: changed && had_authority,
         was_user: false,
         volumes,
+        ended_tickets: tickets.ended,
+        kept_tickets: tickets.kept,
+        open_tickets: tickets.open,
     })
 }
 

@@ -6,6 +6,7 @@
 
 mod address;
 mod mapping;
+mod names;
 
 use std::net::SocketAddr;
 use std::num::NonZeroU16;
@@ -139,6 +140,7 @@ impl Joining {
             // A member first gives membership's own retries a chance.
             if invited || (alone && started.elapsed() > PATIENCE) {
                 self.knock(&known, own, round);
+                stop.run_until_cancelled(self.knock_by_name(own)).await;
                 round += 1;
             }
             let due = warned.is_none_or(|at: Instant| at.elapsed() >= REMINDER);
@@ -162,6 +164,17 @@ impl Joining {
             .take(MAX_CONTACTS.min(contacts.len()))
         {
             self.control.knock(*contact);
+        }
+    }
+
+    /// The members may have moved to addresses that this node has never heard of.
+    async fn knock_by_name(&self, own: SocketAddr) {
+        let named = names::resolve(&self.engine, own.port()).await;
+        for address in named.into_iter().filter(|address| *address != own) {
+            self.control.knock(address);
+            if let Err(error) = self.engine.join(address) {
+                tracing::debug!(%error, "cannot ask to join");
+            }
         }
     }
 

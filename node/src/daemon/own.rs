@@ -10,7 +10,7 @@ use dunlin_base::identity::{Identity, IdentityError, io_error};
 use dunlin_gossip::membership::{MemberId, Profile};
 use dunlin_lb::proxy::node_link::PORT_OFFSET;
 use dunlin_members::cluster::Belonging;
-use dunlin_members::cluster::ClusterError;
+use dunlin_members::cluster::{ClusterError, earlier_tickets};
 use dunlin_members::{HostOptions, clones, rejoin, upgrade};
 use dunlin_trust::{InviteKey, SecretKey, Ticket};
 
@@ -20,6 +20,8 @@ use crate::config::UpConfig;
 pub(super) struct Own {
     pub(super) member: MemberId,
     pub(super) name: String,
+    /// Whether the name is still that of the host, and may get a suffix.
+    pub(super) may_rename: bool,
     pub(super) belonging: Belonging,
     pub(super) seed: [u8; 32],
     /// Whether the node's address is detected and may change.
@@ -81,6 +83,9 @@ pub(super) fn settle(
     Ok((
         Own {
             member,
+            may_rename: may_rename(config)
+                && config.upgrades != upgrade::Mode::OnTrial
+                && clones::is_renamable(&config.data_dir, &name),
             name,
             belonging,
             seed,
@@ -106,7 +111,7 @@ pub(super) fn host_options(config: &UpConfig, me: &Own) -> HostOptions {
             .ticket
             .as_ref()
             .map(|ticket| InviteKey::of(&ticket.secret).id()),
-        may_rename: may_rename(config) && config.upgrades != upgrade::Mode::OnTrial,
+        may_rename: me.may_rename,
         publish_ip: me.publish_ip,
         upgrades: config.upgrades.clone(),
     }
@@ -151,6 +156,13 @@ pub(super) fn invitation(join: Option<&str>) -> Result<Option<Ticket>, UpError> 
         true => Err(UpError::TicketOfUser),
         false => Ok(Some(ticket)),
     }
+}
+
+pub(super) fn has_outdated_ticket(config: &UpConfig) -> bool {
+    let given = invitation(config.join.as_deref()).ok().flatten();
+    given.is_some_and(|ticket| {
+        earlier_tickets::is_outdated(&config.data_dir, &ticket, config.join_is_standing)
+    })
 }
 
 fn name(config: &UpConfig) -> Result<String, UpError> {

@@ -26,6 +26,7 @@ const STATES: &[&str] = &[
     "node/members/src/access/upkeep.rs",
     "node/members/src/clones.rs",
     "node/members/src/cluster.rs",
+    "node/members/src/cluster/earlier_tickets.rs",
     "node/members/src/lan/search.rs",
     "node/members/src/rejoin.rs",
     "node/members/src/upgrade/files.rs",

@@ -310,6 +310,7 @@ async fn outcast(
 ) -> Result<(), LabError> {
     let start = Instant::now();
     let query = RemoveQuery {
+        keep_tickets: String::new(),
         force: true,
         reason: Some("it lies".to_owned()),
     };
