@@ -3,6 +3,7 @@
 
 mod crashes;
 mod episodes;
+mod versions;
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -66,7 +67,7 @@ fn hosts_of(site: usize) -> Range<usize> {
 impl Fleet {
     fn live(&mut self) -> Checked {
         self.form()?;
-        let mut episodes: [fn(&mut Self) -> Checked; 13] = [
+        let mut episodes: [fn(&mut Self) -> Checked; 16] = [
             Self::split_site,
             Self::rest,
             Self::staged_update,
@@ -80,6 +81,9 @@ impl Fleet {
             Self::outage,
             Self::crash_loop,
             Self::shared_config,
+            Self::interrupted_sites,
+            Self::power_cut_before_turn,
+            Self::held_site,
         ];
         episodes.shuffle(&mut self.world.rng);
         for episode in episodes {

@@ -1,6 +1,7 @@
 //! Updates whose program starts well, and crashes soon afterwards.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use bytes::Bytes;
 use dunlin_core::io::Input;
@@ -15,8 +16,12 @@ const SIGN: &str = "shop/sign";
 
 impl Fleet {
     /// Ends the replicas of the revision that have answered for so long.
-    fn crash(&mut self, bad: &str, seconds: u64) {
-        for host in HUBS..self.world.hosts.len() {
+    pub(super) fn crash(&mut self, bad: &str, seconds: u64) {
+        self.crash_on(HUBS..self.world.hosts.len(), bad, seconds);
+    }
+
+    pub(super) fn crash_on(&mut self, hosts: Range<usize>, bad: &str, seconds: u64) {
+        for host in hosts {
             let (runtime, now) = (&mut self.world.hosts[host].runtime, self.world.now);
             let due = runtime.answering(now).find(|(id, revision)| {
                 let since = runtime.answering_since(&id.slot, now);
