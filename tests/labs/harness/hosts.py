@@ -213,6 +213,7 @@ def cluster(first: Host, *others: Host) -> str:
 
 def boot(host: Host, *flags: str, hostname: str = "", environment: str = "DUNLIN_TICKET=") -> None:
     """Starts a daemon with mDNS, and with a host name and a machine id of its own."""
+    host.nft("add table inet off; delete table inet off")
     etc = OPTIONS.work / f"{host.name}-etc"
     etc.mkdir(exist_ok=True)
     (etc / "machine-id").write_text(uuid.uuid5(uuid.NAMESPACE_DNS, host.name).hex)
