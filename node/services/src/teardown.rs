@@ -411,10 +411,17 @@ impl Teardown {
                         none if none.is_empty() => none,
                         some => format!("was removed from {some}, and "),
                     };
-                    report.notes.push(format!(
-                        "{volume} {done}is still on {nodes}, which cannot be reached; once that is back, \
-                         `dunlin volume rm {volume}` removes it"
-                    ));
+                    let rest = match removal.are_removed {
+                        true => format!(
+                            "was removed from the cluster: erase its disk. `dunlin volume create --force {volume}` lets a later deploy start empty"
+                        ),
+                        false => format!(
+                            "cannot be reached; once that is back, `dunlin volume rm {volume}` removes it"
+                        ),
+                    };
+                    report
+                        .notes
+                        .push(format!("{volume} {done}is still on {nodes}, which {rest}"));
                 }
                 Err(failure) if failure.0.code != ErrorCode::NoSuchItem => return Err(failure),
                 Ok(_) | Err(_) => report.volumes.push(volume.clone()),

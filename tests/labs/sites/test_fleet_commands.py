@@ -11,7 +11,7 @@ import pytest
 
 from harness.checks import require, until
 from harness.docker_client import docker
-from harness.hosts import Host, found, public
+from harness.hosts import Host, found, output, public
 from harness.leaves import holders, join
 from harness.options import OPTIONS
 from harness.upgrades import install
@@ -23,18 +23,20 @@ EXCUSED = {
     r"add|install|up|join|admit|dns (un)?install|swarm (init|join|leave)|leave|root (export|import)": (
         "it sets up the host that it runs on; the labs of devices join and leave as leaves"
     ),
-    r"(address|private-network) (add|rm)|https (enable|disable|retry)|panel (login|unpublish)|docker serve|login|logout": (
+    r"(address|private-network) (add|rm)|https (enable|disable|retry)|panel (login|unpublish)|log(in|out)": (
         "it changes a setting of full nodes, and names no service or node"
     ),
-    r"(user|token|role|queue|alert|ship) (add|create|set|update|rm|ticket|logout|test|silence)|plugin (?!ls).*": (
+    r"(user|token|role|queue|alert|ship) (add|create|set|update|rm|ticket|logout|test|silence|forget)": (
         "it changes a record of the cluster, and names no service or node"
     ),
-    r"backup target (update|rekey)|backup rm|image permit|alert rule rm|swarm join-token": (
+    r"backup target (update|rekey)|backup rm|image permit|alert rule rm|swarm join-token|plugin (?!ls).*": (
         "it changes a record of the cluster, and names no service or node"
     ),
     r"git (?!ls).*": "full nodes fetch repositories; the sequences draw commits",
     r"apply|delete|stack (deploy|rm)|docker check": "manifests and stacks have no projects for sites",
-    r"image push|compose run|attach|port-forward": "it needs an engine, or does not end; `exec` takes the same path",
+    r"image push|compose run|attach|port-forward|docker serve": (
+        "it needs an engine, or does not end; `exec` takes the same path"
+    ),
     r"backup recover|state import": "it needs an empty cluster: see the lab own_volumes",
     r"secret choose": "it needs concurrent writes: see the lab rotation",
     r"backup verify|volume prune": "see the lab own_backups, and `volume rm`",
@@ -90,7 +92,7 @@ rollout resume p--at-{site}/web
 project ls
 project history p
 project export p {work}/exported
-project rollback p --data --yes ! backup
+project rollback p --data --yes ! no earlier version
 job ls p--at-{site}/report
 job run p--at-{site}/report
 job logs p--at-{site}/report
@@ -193,10 +195,10 @@ compose rm --stop report
 compose down
 deploy
 nodes rm --force a1
-down p --volumes --yes
+nodes forget nothing ! no removed node
+down p --volumes --yes ! removed from the cluster
 """
 ON_A_LEAF = """
-status
 ls
 ps
 nodes
@@ -281,6 +283,7 @@ def test_fleet_commands() -> None:
     names = docker(hub, "service ls --format {{.Name}}").split()
     docker(hub, f"service scale --detach {next(each for each in names if 'at-b' in each and 'web' in each)}=2")
     until("Docker's client has scaled one site", lambda: len(holders(hub, "p--at-b/web")) == 2)
+    until("the leaves judge their sites", lambda: all("web  " in output(leaf, "status") for leaf in leaves))
     wrong += run_all(leaves[0], ON_A_LEAF, "a") + run_all(leaves[2], ON_A_LEAF, "b")
     until("both sites still run", lambda: all(holders(hub, f"p--at-{site}/db") for site in "ab"))
     wrong += run_all(hub, AT_THE_END)
