@@ -41,11 +41,14 @@ pub enum Feature {
     LargeItems,
     /// Sites that users hold at a version, and tickets that outlive their maker.
     Holds,
+    /// Names that are bound to nodes, commits that keep the rights of who chose them, and leaves that save their backups
+    /// through a full node.
+    Bindings,
 }
 
 impl Feature {
     /// The level that this release reports.
-    pub const LEVEL: u32 = 9;
+    pub const LEVEL: u32 = 10;
 
     /// The first level that has the feature.
     fn level(self) -> u32 {
@@ -65,6 +68,7 @@ impl Feature {
             Self::Traffic | Self::Objects => 7,
             Self::HostVolumes | Self::LargeItems => 8,
             Self::Holds => 9,
+            Self::Bindings => 10,
         }
     }
 }

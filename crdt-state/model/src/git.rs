@@ -80,6 +80,9 @@ pub struct GitSource {
     pub alone: Option<u64>,
     /// The commit or tag that the last request asks for, in place of the branch's newest.
     pub commit: String,
+    /// The person who last asked for a commit or tag. Any commit but the branch's newest gets no more than their rights.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub chooser: Option<GitOwner>,
     /// Whether the request changes only settings, so that a commit that a person has chosen stays.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub keeps_commit: bool,

@@ -113,6 +113,9 @@ pub struct NodeReport {
     /// Set by a leaf that leaves the cluster, since full nodes do not get its membership messages.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub left: bool,
+    /// Set by a leaf that still has the key of a backup target, which an earlier release gave it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_backup_key: bool,
     /// The node's start time, in milliseconds since the Unix epoch by its own clock.
     pub started_at: u64,
 }

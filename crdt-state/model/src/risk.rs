@@ -18,6 +18,10 @@ pub enum RiskKind {
     FewerCopies,
     /// A password changes, while the data may still have the old one.
     Password,
+    /// A deploy or rollback replaces the value that a person has given a secret since the last deploy.
+    RotatedSecret,
+    /// A restriction does not hold on every path.
+    Unenforced,
 }
 
 impl RiskKind {
@@ -32,6 +36,8 @@ impl RiskKind {
             Self::StopsSite => "stops-site",
             Self::FewerCopies => "fewer-copies",
             Self::Password => "password",
+            Self::RotatedSecret => "rotated-secret",
+            Self::Unenforced => "unenforced",
         }
     }
 }
@@ -102,8 +108,9 @@ impl Consent {
     }
 
     pub fn allows(&self, risk: &Risk) -> bool {
-        let is_asked =
-            risk.fix.is_some() || (self.is_unattended && risk.kind != RiskKind::Password);
+        let is_asked = risk.fix.is_some()
+            || (self.is_unattended
+                && !matches!(risk.kind, RiskKind::Password | RiskKind::Unenforced));
         !is_asked || self.names(&risk.name())
     }
 }

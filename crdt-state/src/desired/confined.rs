@@ -6,6 +6,7 @@
 //! commands executed alongside replicas, to which an admin may have given more privileges.
 
 mod container;
+mod effects;
 mod limits;
 mod proxy_ports;
 mod pushes;
@@ -17,11 +18,9 @@ use dunlin_trust::Namespaces;
 use thiserror::Error;
 
 use super::command::{Command, RolloutChange};
-use super::items::mounted_items;
 use super::rejection::Rejection;
 use super::settings::Settings;
 use super::snapshot::Desired;
-use crate::model::ItemKey;
 use crate::model::{
     HostVolume, ItemKind, PodVolume, Policy, RuntimeKind, ServiceKey, ServiceSpec, VolumeMount,
 };
@@ -361,7 +360,8 @@ impl Bounds {
         }
         commands
             .iter()
-            .try_for_each(|command| check_command(current, command, self))
+            .try_for_each(|command| check_command(current, command, self))?;
+        effects::check(current, commands, self)
     }
 
     /// A service that this request replaces counts as it runs now: a canary or a window could keep it so.
@@ -387,44 +387,6 @@ impl Bounds {
             limits::check(current, service, spec, own)?;
         }
         Ok(())
-    }
-
-    /// A service beyond these bounds that has such a specification in use.
-    fn beyond<'a>(
-        &self,
-        current: &'a Desired,
-        is_meant: impl Fn(&ServiceKey, &ServiceSpec) -> bool,
-    ) -> Option<&'a ServiceKey> {
-        current.services.keys().find(|key| {
-            current.specs_in_use(key).into_iter().any(|spec| {
-                is_meant(key, spec)
-                    && current.extent(key, spec)
-                        > self.extent(&current.trust.settings, key.namespace())
-            })
-        })
-    }
-
-    /// A script or a setting in a file is as good as a command.
-    fn check_file(
-        &self,
-        current: &Desired,
-        kind: ItemKind,
-        item: &ItemKey,
-        content: &[u8],
-    ) -> Result<(), Rejection> {
-        if !current.trust.settings.is_tight()
-            || current
-                .items
-                .of(kind)
-                .get(item)
-                .is_some_and(|known| known.stored == content)
-        {
-            return Ok(());
-        }
-        let reader = self.beyond(current, |key, spec| {
-            mounted_items(spec, key.namespace(), kind).any(|used| used == *item)
-        });
-        reader.map_or(Ok(()), |service| Err(Rejection::Forbidden(format!("{service} reads {kind} '{item}' and has more access than your role; ask an admin to change it"))))
     }
 }
 
@@ -455,12 +417,11 @@ fn check_command(current: &Desired, command: &Command, bounds: &Bounds) -> Resul
                 check(service, &known.spec)?;
             }
         }
-        Command::PutItem { kind, item, new } => {
-            bounds.check_file(current, *kind, item, &new.stored)?;
-            if *kind == ItemKind::Config {
-                pushes::check(current, item, Some(&new.stored), bounds)?;
-            }
-        }
+        Command::PutItem {
+            kind: ItemKind::Config,
+            item,
+            new,
+        } => pushes::check(current, item, Some(&new.stored), bounds)?,
         Command::RemoveItem {
             kind: ItemKind::Config,
             item,
@@ -487,6 +448,7 @@ fn check_command(current: &Desired, command: &Command, bounds: &Bounds) -> Resul
         | Command::SetWindows { .. }
         | Command::SetQuota { .. }
         | Command::SetRebalancing(_)
+        | Command::PutItem { .. }
         | Command::RemoveItem { .. }
         | Command::Trust(_) => {}
     }

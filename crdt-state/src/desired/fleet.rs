@@ -70,6 +70,7 @@ impl Desired {
         template != namespace
             && !self.fleet.hosts.is_empty()
             && hosts
+                .filter(|host| self.fleet.has_its_name(host))
                 .map(|host| &host.name)
                 .chain(site)
                 .all(|place| instance_namespace(template, place) != namespace)
@@ -81,7 +82,21 @@ impl Desired {
             .get(&node)
             .map(|intent| &intent.labels)
             .filter(|labels| labels.contains_key(ZONE_LABEL));
-        site_of(set.unwrap_or(&report.labels))
+        let bound = self
+            .trust
+            .settings
+            .binding(node)
+            .and_then(|bound| bound.zone.as_ref());
+        match (set, bound) {
+            (None, Some(zone)) => Some(zone.to_ascii_lowercase()),
+            _ => site_of(set.unwrap_or(&report.labels)),
+        }
+    }
+
+    /// The name that counts for constraints and instances.
+    pub fn name_of<'a>(&'a self, node: NodeId, report: &'a NodeReport) -> &'a str {
+        let bound = self.trust.settings.binding(node);
+        bound.map_or(&report.name, |bound| &bound.name)
     }
 }
 
@@ -100,17 +115,14 @@ impl Fleet {
                 labels.remove(ZONE_DETECTED_LABEL);
                 fleet.by_site.entry(site.clone()).or_default().push(id);
             }
-            fleet
-                .by_name
-                .entry(report.name.clone())
-                .or_default()
-                .push(id);
+            let name = desired.name_of(id, report).to_owned();
+            fleet.by_name.entry(name.clone()).or_default().push(id);
             let facts = desired.facts_of(id, &report.facts);
             fleet.hosts.insert(
                 id,
                 Host {
                     id,
-                    name: report.name.clone(),
+                    name,
                     site,
                     is_leaf: report.is_leaf(),
                     labels,
@@ -118,11 +130,26 @@ impl Fleet {
                 },
             );
         }
+        // A new leaf gets no instance of the node whose name it has taken.
+        let is_bound = |node: &NodeId| desired.trust.settings.binding(*node).is_some();
+        for named in fleet.by_name.values_mut().filter(|named| named.len() > 1) {
+            if named.iter().any(is_bound) {
+                named.retain(|node| {
+                    is_bound(node) || fleet.hosts.get(node).is_some_and(|host| !host.is_leaf)
+                });
+            }
+        }
         fleet
     }
 
     pub fn host(&self, node: NodeId) -> Option<&Host> {
         self.hosts.get(&node)
+    }
+
+    pub(super) fn has_its_name(&self, host: &Host) -> bool {
+        self.by_name
+            .get(&host.name)
+            .is_some_and(|named| named.contains(&host.id))
     }
 
     fn index(&self, per: Per) -> &BTreeMap<String, Vec<NodeId>> {

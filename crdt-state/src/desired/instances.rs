@@ -108,7 +108,7 @@ impl Desired {
             self.services.iter().filter_map(move |(key, template)| {
                 let place = match template.spec.policy.per? {
                     Per::Site => host.site.as_ref()?,
-                    Per::Node => &host.name,
+                    Per::Node => Some(&host.name).filter(|_| self.fleet.has_its_name(host))?,
                 };
                 let found = self.services.get_key_value(
                     &ServiceKey::new(&instance_namespace(key.namespace(), place), key.name())
@@ -209,8 +209,7 @@ impl Desired {
         spec: &ServiceSpec,
         (per, place): (Per, &str),
     ) -> ServiceSpec {
-        let mut spec = spec.clone();
-        self.localise(&mut spec, key.namespace());
+        let mut spec = self.localised(spec, key.namespace());
         spec.placement
             .constraints
             .splice(0..0, per.constraints(place));
@@ -325,6 +324,12 @@ impl Desired {
             .chars()
             .take(revision.len())
             .collect()
+    }
+
+    pub(super) fn localised(&self, spec: &ServiceSpec, namespace: &str) -> ServiceSpec {
+        let mut spec = spec.clone();
+        self.localise(&mut spec, namespace);
+        spec
     }
 
     /// Points all references of a template's specification to the instance in this namespace.

@@ -93,6 +93,24 @@ impl Permit {
         })
     }
 
+    /// What both operators may do.
+    #[must_use]
+    pub fn common_with(&self, other: &Self) -> Self {
+        let role = match (&self.role, &other.role) {
+            (Role::Operator(Namespaces::Only(own)), Role::Operator(Namespaces::Only(more))) => {
+                Role::Operator(Namespaces::Only(own & more))
+            }
+            (confined, _) if confined.is_confined() => confined.clone(),
+            (_, role) => role.clone(),
+        };
+        Self {
+            name: role.to_string(),
+            role,
+            verbs: &self.verbs & &other.verbs,
+            has_hosts: self.has_hosts && other.has_hosts,
+        }
+    }
+
     /// The same verbs add up their namespaces. Otherwise the role with more verbs counts, since a sum would take the
     /// verbs of one to the namespaces of the other.
     pub(super) fn wider(self, other: Self) -> Self {

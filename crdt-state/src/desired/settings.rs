@@ -3,6 +3,7 @@
 //! Each version has a key of its own and the highest one counts, so a member that replays an old record cannot order
 //! an earlier program. Earlier releases keep these keys without reading them.
 
+use super::leftovers::Leftovers;
 use crate::model::BackupPolicy;
 use crate::model::{Delivery, template_namespace};
 use std::collections::BTreeMap;
@@ -53,6 +54,19 @@ pub enum Setting {
     PrivateNetwork(Cidr, bool),
     /// The authority with which an admin's node signs the identities of services.
     Issuer(NodeId, Option<Issuer>),
+    Binding(NodeId, Binding),
+    /// By the key of a removed node or person. `None` once an admin has accepted them.
+    Leftovers(String, Option<Box<Leftovers>>),
+}
+
+/// The name and zone with which a node first appeared. They decide which site's secrets and backups it gets, so they
+/// override what it reports later.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Binding {
+    pub name: String,
+    /// Of a leaf whose ticket named none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub zone: Option<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -83,6 +97,8 @@ impl Setting {
             Self::Tight { .. } => "tight".to_owned(),
             Self::Delivery(site, _) => delivery_name(site),
             Self::Issuer(node, _) => format!("issuer-{node}"),
+            Self::Binding(node, _) => binding_name(*node),
+            Self::Leftovers(key, _) => format!("leftovers-{key}"),
             Self::Catalogue(_) => "catalogue".to_owned(),
             Self::Backups(..) => "backups".to_owned(),
             Self::RegistryHelper(registry, _) => format!(
@@ -140,6 +156,23 @@ impl Settings {
     pub fn issuers(&self) -> impl Iterator<Item = (NodeId, &Issuer)> {
         self.all().filter_map(|setting| match setting {
             Setting::Issuer(node, issuer) => Some((*node, issuer.as_ref()?)),
+            _ => None,
+        })
+    }
+
+    pub fn binding(&self, node: NodeId) -> Option<&Binding> {
+        match self.get(&binding_name(node))? {
+            Setting::Binding(_, binding) => Some(binding),
+            _ => None,
+        }
+    }
+
+    pub fn leftovers(&self) -> impl Iterator<Item = (&str, &Leftovers)> {
+        let records = self
+            .0
+            .range("leftovers-".to_owned().."leftovers.".to_owned());
+        records.filter_map(|(_, (_, setting))| match setting {
+            Some(Setting::Leftovers(key, Some(left))) => Some((key.as_str(), &**left)),
             _ => None,
         })
     }
@@ -349,6 +382,10 @@ impl FromIterator<Setting> for Settings {
 
 fn options_name(service: &ServiceKey) -> String {
     format!("options-{}.{}", service.namespace(), service.name())
+}
+
+fn binding_name(node: NodeId) -> String {
+    format!("binding-{node}")
 }
 
 fn pool_name(node: impl std::fmt::Display) -> String {

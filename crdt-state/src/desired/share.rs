@@ -56,7 +56,7 @@ impl Share {
             let instance = |host: &Host| {
                 let place = match service.spec.policy.per? {
                     Per::Site => site,
-                    Per::Node => &host.name,
+                    Per::Node => Some(&host.name).filter(|_| desired.fleet.has_its_name(host))?,
                 };
                 ServiceKey::new(&instance_namespace(key.namespace(), place), key.name()).ok()
             };
@@ -314,11 +314,14 @@ fn trust_audience(key: TrustKey, desired: &Desired) -> Option<Audience> {
         .then_some(Audience::All),
         TrustKey::Setting(name, version) if version == settings.version(&name) => {
             match settings.get(&name) {
-                Some(Setting::Pool(node, _)) => Some(Audience::Node(*node)),
+                Some(Setting::Pool(node, _) | Setting::Binding(node, _)) => {
+                    Some(Audience::Node(*node))
+                }
                 Some(Setting::Delivery(site, _)) => Some(Audience::Site(site.clone())),
                 Some(
                     Setting::AdmitUntil(_)
                     | Setting::Catalogue(_)
+                    | Setting::Leftovers(..)
                     | Setting::Address(..)
                     | Setting::Plugin(..)
                     | Setting::PluginOptions(..),

@@ -143,6 +143,14 @@ impl Desired {
         own: &BTreeMap<String, String>,
     ) -> BTreeMap<String, String> {
         let mut labels = own.clone();
+        if let Some(zone) = self
+            .trust
+            .settings
+            .binding(node)
+            .and_then(|bound| bound.zone.clone())
+        {
+            labels.insert(crate::model::route::ZONE_LABEL.to_owned(), zone);
+        }
         if let Some(intent) = self.nodes.get(&node) {
             labels.extend(intent.labels.clone());
         }

@@ -130,6 +130,8 @@ pub struct TrustRecords {
     pub hosts: BTreeSet<PublicKey>,
     /// The order in which those nodes first joined.
     pub joined: BTreeMap<PublicKey, Stamp>,
+    /// When they first joined, in milliseconds since the Unix epoch.
+    pub joined_at: BTreeMap<PublicKey, u64>,
     pub keyrings: BTreeMap<KeyringOrder, KeyringRecord>,
     /// Members that may do more than run workloads.
     pub roles: BTreeMap<PublicKey, RoleRecord>,
@@ -292,6 +294,8 @@ impl TrustRecords {
                     self.hosts.insert(node);
                     let first = self.joined.entry(node).or_insert(register.stamp);
                     *first = register.stamp.min(*first);
+                    let first = self.joined_at.entry(node).or_insert(register.time);
+                    *first = register.time.min(*first);
                 }
                 // Any node may record a use, and a certificate without a grant ends with its issuer.
                 let is_admin = |by: Chain| {

@@ -359,6 +359,7 @@ pub(super) fn host_of(report: &NodeReport) -> NodeReport {
         stopping: report.stopping,
         leaves: report.leaves.clone(),
         left: report.left,
+        has_backup_key: report.has_backup_key,
         started_at: report.started_at,
     }
 }

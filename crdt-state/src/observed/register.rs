@@ -433,6 +433,7 @@ fn same_host(a: &NodeReport, b: &NodeReport) -> bool {
         started_at,
         leaves,
         left,
+        has_backup_key,
     } = a;
     *name == b.name
         && *dunlin_version == b.dunlin_version
@@ -455,7 +456,7 @@ fn same_host(a: &NodeReport, b: &NodeReport) -> bool {
         && *upgrade == b.upgrade
         && *stopping == b.stopping
         && *leaves == b.leaves
-        && *left == b.left
+        && (left, has_backup_key) == (&b.left, &b.has_backup_key)
         && *closed_ports == b.closed_ports
         && *failed_starts == b.failed_starts
         && *problems == b.problems

@@ -84,6 +84,41 @@ fn hosts_need_both_the_verb_and_the_right() {
     assert_eq!(allowed(&document, &privileged), [false, true, true, true]);
 }
 
+// docs/operate/security.md: Rights follow the effect
+#[test]
+fn a_file_of_a_site_needs_the_right_to_deploy_its_reader() {
+    let allowed = |fields: Value, name: &str| {
+        let mut document = Document::new(actor(1));
+        let item = |namespace, name| crate::model::ItemKey::new(namespace, name).unwrap();
+        write(&mut document, config(item("blog", "menu"), "soup"), 1);
+        let Command::Deploy {
+            service,
+            mut spec,
+            replicas,
+        } = web(fields)
+        else {
+            unreachable!()
+        };
+        spec.policy.per = Some(crate::model::Per::Site);
+        write(
+            &mut document,
+            Command::Deploy {
+                service,
+                spec,
+                replicas,
+            },
+            2,
+        );
+        let command = config(item("blog--at-a", name), "fish");
+        ["operator:blog--at-a", "admin"].map(|role| may(&document, role, &command))
+    };
+    let plain = json!({"configs": [{"source": "menu"}]});
+    let privileged = json!({"configs": [{"source": "menu"}], "container": {"privileged": true}});
+    assert_eq!(allowed(plain, "menu"), [true, true]);
+    assert_eq!(allowed(privileged.clone(), "menu"), [false, true]);
+    assert_eq!(allowed(privileged, "unread"), [true, true]);
+}
+
 #[test]
 fn a_service_keeps_what_it_has_and_gains_nothing() {
     for fields in [
