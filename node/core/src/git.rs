@@ -23,8 +23,18 @@ const AUTHOR: &str = "commit ";
 
 pub const REMOVED: &str = "the project was removed, and this would bring it back without its deleted volumes; to keep their data, undo the removal first";
 
-pub fn author(commit: &GitCommit, source: &GitSource) -> String {
-    format!("{AUTHOR}{} for {}", commit.short(), source.owner.name)
+pub fn author(
+    commit: &GitCommit,
+    source: &GitSource,
+    chooser: Option<&dunlin_state::model::GitOwner>,
+) -> String {
+    let chosen = chooser.map(|chooser| format!(", chosen by {}", chooser.name));
+    format!(
+        "{AUTHOR}{} for {}{}",
+        commit.short(),
+        source.owner.name,
+        chosen.unwrap_or_default()
+    )
 }
 
 /// The first node that is alive, has git and may deploy. Nodes that can build come before the others.

@@ -6,6 +6,7 @@ pub mod direct;
 pub mod floating;
 pub mod lan;
 pub mod loose_rules;
+pub mod names;
 pub mod probes;
 
 pub use crate::engine::upgrade;

@@ -8,6 +8,7 @@ mod labels;
 mod networks;
 mod routes;
 pub(crate) mod rules;
+pub mod secrets;
 mod stages;
 mod successors;
 #[cfg(test)]
@@ -110,7 +111,9 @@ pub fn assess(
         rules::check(before, command)?;
     }
     found.add(
-        labels::risks(cluster, commands)?,
+        labels::risks(cluster, commands)?
+            .into_iter()
+            .chain(secrets::risks(before, commands)),
         &ServiceSpec::default(),
         consent,
     );
@@ -142,6 +145,7 @@ pub fn assess(
         let mut risks = writers::risks(cluster, &change);
         risks.extend(networks::risk(&change));
         risks.extend(stages::risk(&change));
+        risks.extend(rules::bypassed(&change));
         risks.extend(routes::outdated(&change));
         risks.extend(routes::added(cluster, &change, || &removed));
         let old = match before.services.get(key) {

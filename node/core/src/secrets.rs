@@ -13,7 +13,8 @@
 //! - every member, if a route of the HTTP proxy names the secret as its certificate, since each member serves that
 //!   route;
 //! - every member, if the secret is the address of an alert receiver, since each may have to send alerts;
-//! - every member, if the secret opens backups, since each may have the data or be the last node left.
+//! - every full node, if the secret opens backups, since each may have the data or be the last node left. A leaf keeps
+//!   such a key if it has one, and asks for none.
 //!
 //! A tightened cluster keeps certificates within pools and backups from plain nodes, and adds the keys of variables.
 //!
@@ -23,6 +24,7 @@
 //! This state machine never sees the keys: it only requests that they be opened, sealed and forgotten.
 
 mod entitled;
+pub(crate) mod had;
 pub mod identities;
 #[cfg(test)]
 mod tests;
@@ -288,7 +290,10 @@ impl SecretKeys {
 
     fn ask(&mut self, key: &ItemKey, item: &Item, view: View<'_>, now: u64, out: &mut Outbox) {
         let proof = self.proof_for(key);
-        let candidates = self.candidates(key, item, view);
+        let candidates = match entitled::is_relayed(self.me, key, view.cluster) {
+            true => Vec::new(),
+            false => self.candidates(key, item, view),
+        };
         let Some(wanted) = self.wanted.get_mut(key) else {
             return;
         };

@@ -11,6 +11,8 @@ mod failover;
 mod git;
 mod groups;
 mod hosts;
+mod leftovers;
+mod members;
 mod operations;
 pub(crate) mod ports;
 mod replicas;
@@ -63,6 +65,12 @@ pub mod rule {
     pub const IDENTITY_MISSING: &str = "identity-missing";
     pub const UNCHECKED: &str = "unchecked";
     pub const ONE_ADMIN: &str = "one-admin";
+    pub const LOOSE: &str = "loose-cluster";
+    pub const LEAF_KEY: &str = "leaf-has-backups";
+    pub const RENAMED: &str = "node-renamed";
+    pub const OWN_NAMESPACE: &str = "own-namespace";
+    pub const REMOVED_NODE: &str = "removed-node";
+    pub const REMOVED_USER: &str = "removed-user";
     pub const NO_BACKUP: &str = "no-backup";
     pub const UNSAVED: &str = "unsaved-data";
     pub const NO_FAILOVER: &str = "no-failover";
@@ -227,6 +235,8 @@ pub(crate) fn faults(view: &ClusterView, scope: Scope<'_>, now: Now) -> Faults {
         sites::add_to_projects(view, &cause, &absent, &mut faults);
     }
     risks::faults(view)
+        .chain(members::risks(view))
+        .chain(leftovers::risks(view, now.wall))
         .chain(concurrent::faults(&view.desired))
         .for_each(|risk| add(&mut faults, risk));
     faults

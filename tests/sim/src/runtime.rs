@@ -187,11 +187,7 @@ impl Runtime {
                 } else {
                     delay
                 };
-                let result = if well {
-                    Ok(())
-                } else {
-                    Err("refused".to_owned())
-                };
+                let result = if well { Ok(()) } else { Err("refused".into()) };
                 vec![(delay, RuntimeEvent::Probed { id, result })]
             }
         };
@@ -453,7 +449,7 @@ impl Runtime {
                 delay,
                 RuntimeEvent::StartFailed {
                     id,
-                    reason,
+                    reason: reason.into(),
                     permanent: true,
                     of_program: false,
                 },
@@ -466,7 +462,7 @@ impl Runtime {
                 delay,
                 RuntimeEvent::StartFailed {
                     id,
-                    reason,
+                    reason: reason.into(),
                     permanent: false,
                     of_program: false,
                 },

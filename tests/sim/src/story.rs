@@ -79,7 +79,7 @@ pub(super) fn describe(event: &RuntimeEvent) -> String {
             format!("runs {} #{}", running.id.slot, running.id.attempt)
         }
         RuntimeEvent::StartFailed { id, reason, .. } => {
-            format!("cannot start {}: {reason}", id.slot)
+            format!("cannot start {}: {}", id.slot, reason.for_log_readers())
         }
         RuntimeEvent::Exited { id, code, .. } => {
             format!("{} #{} exits {code}", id.slot, id.attempt)

@@ -70,6 +70,7 @@ pub(crate) fn host_of(node: NodeId, report: &NodeReport) -> Option<NodeReport> {
     let least = NodeReport {
         name: report.name.clone(),
         stopping: report.stopping,
+        has_backup_key: report.has_backup_key,
         labels: report
             .labels
             .iter()

@@ -14,6 +14,7 @@ use crate::cluster::volumes::{age, fences};
 use crate::engine::Engine;
 use crate::planning::standby::{places, setting};
 use crate::services::backups::first_target;
+use crate::services::backups::is_left_behind;
 
 /// Milliseconds that a refresh may take on top of two intervals.
 const LATE_COPY_MS: u64 = 30_000;
@@ -253,10 +254,9 @@ impl Protection {
                 ));
             }
         }
-        let backup = held
-            .backup
-            .as_ref()
-            .filter(|backup| targets.contains(&backup.target.as_str()))?;
+        let backup = held.backup.as_ref().filter(|backup| {
+            targets.contains(&backup.target.as_str()) && !is_left_behind(engine.desired(), backup)
+        })?;
         let place = match backup.node {
             Some(other) if other == node => "the same host as the data".to_owned(),
             // A leaf does not watch the nodes outside its site.

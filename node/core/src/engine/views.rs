@@ -387,6 +387,11 @@ impl Engine {
         self.controller.lacks_witness(service)
     }
 
+    /// What a node would still have if it were removed now.
+    pub fn leftovers_of(&self, node: NodeId, now: u64) -> dunlin_state::desired::Leftovers {
+        self.controller.leftovers_of(node, now)
+    }
+
     /// Whether this node can open the current version of a secret.
     pub fn opens(&self, secret: &ItemKey) -> bool {
         self.controller.opens(secret)
@@ -445,7 +450,7 @@ impl Engine {
     pub fn connection_count(&self) -> usize {
         let leaves = self.controller.view().host.leaves.iter().copied();
         let all = self.overlay.connected().chain(leaves).chain(self.uplink());
-        std::collections::BTreeSet::from_iter(all).len()
+        BTreeSet::from_iter(all).len()
     }
 
     /// This node's estimate of its own health, from 0 (healthy) to 4.

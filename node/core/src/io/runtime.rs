@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
+use dunlin_state::desired::ProgramText;
 use dunlin_state::model::{
     BadOutputs, Endpoint, HealthCheck, HttpTest, NodeId, Outputs, OwnAddress, Segment, ServiceSpec,
     SlotId, VolumeId,
@@ -206,7 +207,7 @@ pub enum RuntimeEvent {
     },
     StartFailed {
         id: WorkloadId,
-        reason: String,
+        reason: ProgramText,
         /// Whether retrying on this node is pointless (no such image, no such program), so that the slot should go to
         /// another node.
         permanent: bool,
@@ -219,7 +220,7 @@ pub enum RuntimeEvent {
         code: i32,
         oom: bool,
         /// The last lines of its log, when it ended in failure.
-        last_words: Vec<String>,
+        last_words: Vec<ProgramText>,
         /// The outputs that the job has written, or why they are invalid.
         outputs: Result<Outputs, BadOutputs>,
     },
@@ -237,7 +238,7 @@ pub enum RuntimeEvent {
     },
     Probed {
         id: ProbeId,
-        result: Result<(), String>,
+        result: Result<(), ProgramText>,
     },
 }
 

@@ -82,7 +82,7 @@ impl NodeView {
         let intent = desired.nodes.get(&id);
         Self {
             id,
-            name: report.name.clone(),
+            name: desired.name_of(id, report).to_owned(),
             facts: desired.facts_of(id, &report.facts),
             labels: desired.labels_of(id, &report.labels),
             capacity: report.capacity,

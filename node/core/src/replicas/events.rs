@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_state::Now;
+use dunlin_state::desired::ProgramText;
 use dunlin_state::model::{
     BadOutputs, Endpoint, ExitReport, Lineage, NodeId, Outputs, ServiceKey, SlotId, VolumeId,
 };
@@ -63,7 +64,7 @@ impl Reconciler {
                 permanent,
                 of_program,
             } => {
-                let random = self.shared.random();
+                let (random, why) = (self.shared.random(), public(&id, &why, view));
                 if let Some((replica, mut around)) = self.current(&id, view, now, out) {
                     let next =
                         replica.on_start_failed(&why, permanent, of_program, random, &mut around);
@@ -77,12 +78,7 @@ impl Reconciler {
                 last_words,
                 outputs,
             } => {
-                let exit = Some(ExitReport {
-                    code,
-                    oom,
-                    at: now.wall,
-                    last_words: public_words(&id.slot, last_words, view),
-                });
+                let exit = Some(exit_report(&id, (code, oom), &last_words, view, now));
                 let outputs = self.take_outputs(outputs);
                 self.on_ended(&id, End { exit, outputs }, view, now, out);
             }
@@ -99,6 +95,7 @@ impl Reconciler {
                 learned,
             } => self.on_listening(&id, declared, learned, view, now, out),
             RuntimeEvent::Probed { id, result } => {
+                let result = result.map_err(|why| public(&id.workload, &why, view));
                 let random = self.shared.random();
                 if let Some((replica, mut around)) = self.current(&id.workload, view, now, out) {
                     replica.on_probed(&id, &result, random, &mut around);
@@ -464,10 +461,21 @@ impl Reconciler {
     }
 }
 
-/// Every node reads the report, also those outside the service's pools.
-fn public_words(slot: &SlotId, words: Vec<String>, view: &ClusterView) -> Vec<String> {
-    match view.desired.trust.all_may_know(slot.service.namespace()) {
-        true => cut_words(words),
-        false => Vec::new(),
+fn exit_report(
+    of: &WorkloadId,
+    (code, oom): (i32, bool),
+    lines: &[ProgramText],
+    view: &ClusterView,
+    now: Now,
+) -> ExitReport {
+    ExitReport {
+        code,
+        oom,
+        at: now.wall,
+        last_words: cut_words(lines.iter().map(|line| public(of, line, view)).collect()),
     }
+}
+
+fn public(of: &WorkloadId, text: &ProgramText, view: &ClusterView) -> String {
+    text.for_all_nodes(&view.desired.trust, of.slot.service.namespace())
 }

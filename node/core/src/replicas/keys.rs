@@ -61,7 +61,7 @@ impl Reconciler {
             .message(from, message, shown, now, out);
     }
 
-    /// Handles an answer from the key store. Returns whether a secret has just become readable.
+    /// Handles an answer from the key store. Returns whether that may have changed anything.
     pub(crate) fn secret_answer(
         &mut self,
         answer: Answer,
@@ -73,7 +73,9 @@ impl Reconciler {
         if let Some(secret) = &opened {
             self.files_changed(ItemKind::Secret, secret, view, now, out);
         }
-        opened.is_some()
+        // A leaf reports whether it has the key of backups.
+        self.shared.changes.report |= view.is_leaf();
+        opened.is_some() || view.is_leaf()
     }
 
     /// Handles new desired state: passes changed configs to the replicas that use them. Secrets follow once their new
@@ -88,6 +90,8 @@ impl Reconciler {
         self.shared.votes.note_strict(view);
         self.shared.volumes.forget_files(view);
         self.shared.keys.is_dirty = true;
+        self.shared.changes.report |= view.is_leaf()
+            && old.trust.settings.is_tight() != view.desired.trust.settings.is_tight();
         if Arc::ptr_eq(&old.items, &view.desired.items) {
             return;
         }

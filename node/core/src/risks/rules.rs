@@ -1,6 +1,6 @@
 //! Refuses rules for calls and bandwidth that could not hold, and asks before a service loses its rules.
 
-use dunlin_state::desired::{Command, Desired, Rejection, Setting, TrustCommand};
+use dunlin_state::desired::{Command, Desired, Rejection, Setting, TrustCommand, is_own_namespace};
 use dunlin_state::model::rules::{Bandwidth, Destination, MAX_RULES, NamespaceRules};
 use dunlin_state::model::{
     GitSource, NetworkMode, Risk, RiskKind, RuntimeKind, ServiceKey, ServiceSpec,
@@ -52,6 +52,12 @@ pub(super) fn check(now: &Desired, command: &Command) -> Result<(), Rejection> {
             .map_err(|why| Rejection::Rules(format!("namespace '{name}': {why}")));
     }
     match command {
+        Command::Deploy { service, .. } if is_own_namespace(service.namespace()) => {
+            Err(Rejection::Forbidden(format!(
+                "Dunlin keeps its own secrets in the namespace '{}', so no service runs there; choose another name",
+                service.namespace()
+            )))
+        }
         Command::Deploy { service, spec, .. } => check_service(now, service, spec)
             .map_err(|why| Rejection::Rules(format!("service '{service}': {why}"))),
         _ => Ok(()),
@@ -72,6 +78,33 @@ pub(super) fn risks(key: &ServiceKey, old: &ServiceSpec, new: &ServiceSpec) -> O
             format!("{key} would lose its '{lost}', so calls that are dropped now may pass");
         Risk::warning(RiskKind::OpenRoute, key.name(), message).needing_consent("keep the rules")
     })
+}
+
+/// Names the lists of clients that callers of a shared network can pass, because they reach the replicas' own addresses.
+pub(super) fn bypassed(change: &super::Change<'_>) -> Option<Risk> {
+    let (key, spec) = (change.key, &*change.new.spec);
+    let (traffic, old) = (&spec.traffic, change.before.services.get(key));
+    let is_known = key.is_instance() || old.is_some_and(|old| *old.spec == *spec);
+    if is_known || traffic.allow.is_empty() && traffic.deny.is_empty() || traffic.callers.is_some()
+    {
+        return None;
+    }
+    let message = if network_mode(spec) == Some(&NetworkMode::Host) {
+        format!(
+            "{key} uses the network of its host, where 'allow' and 'deny' do not close its own ports; close them in the host's firewall"
+        )
+    } else {
+        let network = spec
+            .networks
+            .iter()
+            .find(|network| network.is_external())
+            .filter(|_| !uses_host_network(spec))?;
+        format!(
+            "'allow' and 'deny' of {key} do not bind containers of the shared network '{}' that call a replica's own address; 'callers' does",
+            network.name()
+        )
+    };
+    Some(Risk::warning(RiskKind::Unenforced, key.name(), message))
 }
 
 fn check_size(lengths: &[Option<usize>], limits: &[Bandwidth]) -> Result<(), String> {

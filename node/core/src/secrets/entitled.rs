@@ -6,8 +6,8 @@ use dunlin_state::Now;
 use dunlin_state::desired::VariableKeys;
 use dunlin_state::desired::{Desired, Service, items_of};
 use dunlin_state::model::{
-    AcmeSetting, BACKUP_TARGETS, Claim, HttpCertificate, HttpRoute, ItemKey, ItemKind, LogTarget,
-    Mode, NodeId, PanelSite, Receiver, ServiceKey, ServiceSpec, Slot, prevails,
+    AcmeSetting, BACKUP_TARGETS, Claim, Feature, HttpCertificate, HttpRoute, ItemKey, ItemKind,
+    LogTarget, Mode, NodeId, PanelSite, Receiver, ServiceKey, ServiceSpec, Slot, prevails,
 };
 use dunlin_trust::{Chain, PublicKey, rights};
 
@@ -33,12 +33,14 @@ impl SecretKeys {
         {
             return false;
         }
-        is_common(node, secret, view.desired)
+        is_common(node, secret, view.desired) && !is_relayed(node, secret, view.cluster)
             || of_site(node, view.desired).contains(secret)
             || is_certificate(secret, view.desired)
                 && view.desired.trust.may_serve(node, secret.namespace())
             || proof.is_some_and(|proof| self.proves(node, secret, proof, view.desired, now))
-            || users(secret, view.desired).any(|service| holds_slot(node, service, secret, view))
+            || !view.desired.is_of_other_site(node, secret.namespace())
+                && users(secret, view.desired)
+                    .any(|service| holds_slot(node, service, secret, view))
     }
 
     fn proves(
@@ -101,6 +103,15 @@ fn opens_backups(secret: &ItemKey, desired: &Desired) -> bool {
             .contains(&secret.namespace())
 }
 
+/// Whether the secret is a backup target, which this leaf reaches through a full node. Earlier releases cannot do that
+/// until the cluster is tightened. A node of which nothing is known yet may be a leaf.
+pub(super) fn is_relayed(node: NodeId, secret: &ItemKey, cluster: &Cluster) -> bool {
+    secret.namespace() == BACKUP_TARGETS
+        && cluster
+            .register(node)
+            .is_none_or(|known| known.report.is_leaf() && known.report.supports(Feature::Bindings))
+}
+
 fn is_certificate(secret: &ItemKey, desired: &Desired) -> bool {
     desired.services.iter().any(|(key, service)| {
         let mut routes = service.spec.traffic.http.iter();
@@ -156,7 +167,7 @@ pub(crate) fn recipients(
     };
     let services: Vec<&ServiceKey> = users(secret, desired).collect();
     let holds = |node: &NodeId| {
-        opens_backups(secret, desired)
+        opens_backups(secret, desired) && !is_relayed(*node, secret, cluster)
             || services.iter().any(|s| holds_slot(*node, s, secret, view))
     };
     cluster

@@ -5,8 +5,8 @@
 //! the node is back. The repository records the scheduled time of each backup, so that a node that takes over the data
 //! does not repeat one.
 
-use dunlin_state::desired::{Desired, Extent, Service};
-use dunlin_state::model::{BACKUP_TARGETS, Mode};
+use dunlin_state::desired::{Desired, Extent, Item, Service};
+use dunlin_state::model::{BACKUP_TARGETS, BackupMark, ItemKey, Mode};
 use dunlin_state::model::{BackupPolicy, HeldVolume, ServiceKey, ServiceSpec, VolumeId};
 use dunlin_state::timetable::Timetable;
 use thiserror::Error;
@@ -19,18 +19,40 @@ const FIRST_BACKUP_MS: u64 = 600_000;
 /// The label of a target's secret that says when it was added, in milliseconds since the Unix epoch.
 pub const ADDED_LABEL: &str = "added";
 
+/// The same for the time when the target got another repository.
+pub const REPLACED_LABEL: &str = "replaced";
+
+pub fn targets(desired: &Desired) -> impl Iterator<Item = (&ItemKey, &Item)> {
+    let secrets = desired.items.secrets.iter();
+    secrets
+        .filter(|(key, _)| key.namespace() == BACKUP_TARGETS)
+        .map(|(key, item)| (key, &**item))
+}
+
+fn time_in(target: &Item, label: &str) -> Option<u64> {
+    target.labels.get(label)?.parse().ok()
+}
+
+/// Since when a target has had its repository; zero if an earlier release has added it.
+pub(crate) fn repository_since(target: &Item) -> u64 {
+    time_in(target, REPLACED_LABEL)
+        .or(time_in(target, ADDED_LABEL))
+        .unwrap_or(0)
+}
+
+/// Whether a backup is in a repository that its target has left since.
+pub(crate) fn is_left_behind(desired: &Desired, backup: &BackupMark) -> bool {
+    targets(desired).any(|(key, target)| {
+        key.name() == backup.target && time_in(target, REPLACED_LABEL) > Some(backup.at)
+    })
+}
+
 /// The target of schedules that name none. It is the oldest, so that adding a target changes no schedule. `None` if there
 /// is none, or if earlier releases have added several.
 pub fn first_target(desired: &Desired) -> Option<&str> {
-    let secrets = desired.items.secrets.iter();
-    let targets = secrets.filter(|(key, _)| key.namespace() == BACKUP_TARGETS);
-    let mut targets = Vec::from_iter(targets.map(|(key, item)| {
-        let added = item
-            .labels
-            .get(ADDED_LABEL)
-            .and_then(|at| at.parse::<u64>().ok());
-        (added, key.name())
-    }));
+    let mut targets = Vec::from_iter(
+        targets(desired).map(|(key, item)| (time_in(item, ADDED_LABEL), key.name())),
+    );
     targets.sort_unstable();
     match targets[..] {
         [] | [(None, _), (None, _), ..] => None,
@@ -152,7 +174,12 @@ pub(crate) fn due<'a>(
         let begun = all.iter().map(|copy| copy.since).min();
         let begun =
             begun.filter(|begun| own.is_some() || now < begun.saturating_add(FIRST_BACKUP_MS));
-        (at > done.max().or(begun).unwrap_or(0)).then(|| DueBackup {
+        let newest = all
+            .iter()
+            .filter_map(|copy| copy.backup.as_ref())
+            .max_by_key(|backup| backup.at);
+        let is_lost = newest.is_some_and(|backup| is_left_behind(desired, backup));
+        (is_lost || at > done.max().or(begun).unwrap_or(0)).then(|| DueBackup {
             volume: held.volume.clone(),
             policy: policy.clone(),
             at,
@@ -172,7 +199,7 @@ mod tests {
     use std::collections::{BTreeMap, BTreeSet};
     use std::sync::Arc;
 
-    use dunlin_state::model::{BackupMark, RuntimeKind, Schedule, VolumeMount, VolumeScope};
+    use dunlin_state::model::{RuntimeKind, Schedule, VolumeMount, VolumeScope};
 
     use super::*;
 

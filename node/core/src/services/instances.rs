@@ -3,16 +3,19 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use dunlin_state::desired::TrustRecords;
 use dunlin_state::desired::{Desired, Fleet, NodeIntent, RunRecord};
 use dunlin_state::model::{NodeId, RunId, ServiceKey};
 
 use super::LOOK_AGAIN_MS;
 use crate::cluster::ClusterView;
 
+/// The labels and the bound names from which a fleet was derived.
+type Basis = (BTreeMap<NodeId, NodeIntent>, Arc<TrustRecords>);
+
 #[derive(Debug, Default)]
 pub(crate) struct Instances {
-    /// With the settings of nodes from which it was derived.
-    fleet: Option<(Arc<Fleet>, BTreeMap<NodeId, NodeIntent>)>,
+    fleet: Option<(Arc<Fleet>, Basis)>,
     unrecorded: BTreeMap<ServiceKey, RunRecord>,
 }
 
@@ -99,10 +102,14 @@ impl Instances {
             }
             return desired;
         }
-        self.fleet.take_if(|(_, nodes)| *nodes != desired.nodes);
-        let (fleet, _) = self
-            .fleet
-            .get_or_insert_with(|| (Arc::new(fleet_of(&desired, view)), desired.nodes.clone()));
+        self.fleet.take_if(|(_, (nodes, trust))| {
+            *nodes != desired.nodes
+                || !Arc::ptr_eq(trust, &desired.trust) && trust.settings != desired.trust.settings
+        });
+        let (fleet, _) = self.fleet.get_or_insert_with(|| {
+            let basis = (desired.nodes.clone(), Arc::clone(&desired.trust));
+            (Arc::new(fleet_of(&desired, view)), basis)
+        });
         let whole = Arc::make_mut(&mut desired);
         whole.add_instances(Arc::clone(fleet), &view.desired);
         self.add_unrecorded(whole, wall);

@@ -1,5 +1,7 @@
 //! Open risks: nothing fails because of them yet, but a later fault would cost data or control.
 
+use std::collections::BTreeSet;
+
 use dunlin_state::model::{Level, NodeId, UnfinishedRecovery};
 
 use super::{Fault, data, failover, rule};
@@ -38,6 +40,17 @@ pub(super) fn risk_in(
     Fault {
         namespace: Some(namespace.to_owned()),
         ..risk(rule, subject, title, next)
+    }
+}
+
+/// The first few names.
+pub(super) fn some(names: impl IntoIterator<Item = impl ToString>) -> String {
+    const SHOWN: usize = 4;
+    let names = BTreeSet::from_iter(names.into_iter().map(|name| name.to_string()));
+    let first = Vec::from_iter(names.iter().take(SHOWN).cloned()).join(", ");
+    match names.len().saturating_sub(SHOWN) {
+        0 => first,
+        more => format!("{first} and {more} more"),
     }
 }
 

@@ -9,7 +9,7 @@ use std::net::IpAddr;
 use dunlin_state::desired::{
     Command, Desired, Grant, GrantKind, NodeIntent, Setting, TrustCommand, TrustRecords,
 };
-use dunlin_state::model::{NodeId, Window};
+use dunlin_state::model::{DEFAULT_POOL, NodeId, Window};
 use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -27,6 +27,8 @@ pub struct Records {
 struct Host {
     labels: BTreeMap<String, String>,
     windows: Vec<Window>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pool: Option<String>,
 }
 
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -51,14 +53,6 @@ enum Fate {
 
 fn fate(setting: &Setting) -> Fate {
     match setting {
-        Setting::Right(name, field, pools) if field == "pools" => {
-            match pools.as_array().is_some_and(|pools| !pools.is_empty()) {
-                true => Fate::LeftOut(format!(
-                    "the namespace {name} ran only in the pools {pools}, and runs on all hosts until `dunlin namespace set` limits it again"
-                )),
-                false => Fate::Needless,
-            }
-        }
         Setting::Right(name, ..) => Fate::Returns(format!("the rights of namespace {name}")),
         Setting::Role(name, Some(_)) => Fate::Returns(format!("the role {name}")),
         Setting::Backups(Some(_), _) => Fate::Returns("the schedule of backups".to_owned()),
@@ -67,9 +61,6 @@ fn fate(setting: &Setting) -> Fate {
         }
         Setting::Catalogue(_) => Fate::Returns("the catalogue".to_owned()),
         Setting::Address(address, Some(_)) => Fate::Address(*address),
-        Setting::Pool(_, pool) => Fate::LeftOut(format!(
-            "the hosts of the pool '{pool}' are lost; `dunlin pool` lists the present ones"
-        )),
         Setting::Issuer(_, Some(_)) => Fate::LeftOut(
             "the identities of services get new authorities; give outside programs the new trust bundle".to_owned(),
         ),
@@ -77,12 +68,13 @@ fn fate(setting: &Setting) -> Fate {
         Setting::PrivateNetwork(subnet, true) => Fate::LeftOut(format!(
             "{subnet} was a private network; run `dunlin private-network add {subnet}` if it still is one"
         )),
-        Setting::Tight { .. } => Fate::LeftOut(
-            "the lost cluster was tightened; run `dunlin tighten` before plain nodes join"
-                .to_owned(),
-        ),
-        // `Namespace` is derived from `Right`. The recovery of a plugin's service says that it is disabled.
+        Setting::Tight { .. } => Fate::Returns("the tightening".to_owned()),
+        // `Namespace` is derived from `Right`. The recovery of a plugin's service says that it is disabled. Pools
+        // return by the names of hosts.
         Setting::Namespace(..)
+        | Setting::Pool(..)
+        | Setting::Binding(..)
+        | Setting::Leftovers(..)
         | Setting::Plugin(..)
         | Setting::Queue(..)
         | Setting::PluginOptions(..)
@@ -119,24 +111,37 @@ impl Records {
             uses: _,
             hosts: _,
             joined: _,
+            joined_at: _,
             keyrings: _,
             roles: _,
             orders: _,
             grants,
             settings,
         } = &**trust;
-        let hosts = nodes
-            .iter()
-            .filter(|(node, _)| !trust.revoked.keys().any(|key| key.0 == *node.as_bytes()))
-            .map(|(node, intent)| {
+        let members = BTreeSet::from_iter(nodes.keys().copied().chain(trust.nodes()));
+        let hosts = members
+            .into_iter()
+            .filter(|node| !trust.revoked.keys().any(|key| key.0 == *node.as_bytes()))
+            .map(|node| {
                 let NodeIntent {
                     labels,
                     windows,
                     availability: _,
                     maintenance: _,
                     next_maintenance: _,
-                } = intent.clone();
-                (name_of(*node), Host { labels, windows })
+                } = nodes.get(&node).cloned().unwrap_or_default();
+                let pool = settings
+                    .pool(node)
+                    .filter(|pool| *pool != DEFAULT_POOL)
+                    .map(str::to_owned);
+                (
+                    name_of(node),
+                    Host {
+                        labels,
+                        windows,
+                        pool,
+                    },
+                )
             });
         // Accounts of a provider log in again by themselves.
         let grants = grants
@@ -160,6 +165,7 @@ impl Records {
         now: u64,
     ) -> Restoration {
         let mut plan = Restoration::default();
+        self.restore_pools(desired, nodes, &mut plan);
         for value in &self.settings {
             let Ok(mut setting) = Setting::deserialize(value) else {
                 plan.left_out.insert(format!(
@@ -168,8 +174,10 @@ impl Records {
                 ));
                 continue;
             };
-            if let Setting::Backups(_, since) = &mut setting {
-                *since = now;
+            match &mut setting {
+                Setting::Backups(_, since) => *since = now,
+                Setting::Tight { since, narrowed } => (*since, *narrowed) = (now, now),
+                _ => {}
             }
             match fate(&setting) {
                 _ if desired.trust.settings.has(&setting) => {}
@@ -180,9 +188,20 @@ impl Records {
             }
         }
         self.restore_grants(desired, now, &mut plan);
-        for (name, Host { labels, windows }) in self.nodes.clone() {
+        for (
+            name,
+            Host {
+                labels,
+                windows,
+                pool,
+            },
+        ) in self.nodes.clone()
+        {
             let Some(&node) = nodes.get(&name) else {
-                plan.left_out.insert(format!("the labels {labels:?} and maintenance windows of {name} return if you recover again once a host has that name"));
+                if !labels.is_empty() || !windows.is_empty() {
+                    plan.left_out.insert(format!("the labels {labels:?} and maintenance windows of {name} return if you recover again once a host has that name"));
+                }
+                plan.left_out.extend(pool.map(|pool| format!("the namespaces of the pool '{pool}' run only on its hosts: join those with `dunlin ticket --pool {pool}`, or run `dunlin pool add {pool} NODE`")));
                 continue;
             };
             let known = desired.nodes.get(&node).cloned().unwrap_or_default();
@@ -200,6 +219,74 @@ impl Records {
             }
         }
         plan
+    }
+
+    fn is_tight(&self) -> bool {
+        self.settings
+            .iter()
+            .any(|value| value.get("tight").is_some())
+    }
+
+    /// In a tightened cluster, the record of its pool makes a node a member. So these come first.
+    fn restore_pools(
+        &self,
+        desired: &Desired,
+        nodes: &BTreeMap<String, NodeId>,
+        plan: &mut Restoration,
+    ) {
+        if !self.is_tight() || desired.trust.settings.is_tight() {
+            return;
+        }
+        let mut pools = BTreeMap::from_iter(desired.trust.nodes().map(|node| (node, DEFAULT_POOL)));
+        for (name, node) in nodes {
+            let saved = self.nodes.get(name).and_then(|host| host.pool.as_deref());
+            pools.insert(*node, saved.unwrap_or(DEFAULT_POOL));
+        }
+        for (node, pool) in pools {
+            let setting = Setting::Pool(node, pool.to_owned());
+            plan.add(
+                format!("the pool '{pool}'"),
+                Command::Trust(TrustCommand::Set(setting)),
+            );
+        }
+    }
+
+    /// Keeps what the cluster has closed since this state: removed users, tokens and logins, changed roles, the tightening
+    /// and the pools. Returns the users and tokens that stay away.
+    pub fn keep_closed(&mut self, newest: &Self) -> BTreeSet<String> {
+        let ended = self.grants.iter().filter(|(id, grant)| {
+            !newest.grants.contains_key(*id)
+                && matches!(grant.kind, GrantKind::User | GrantKind::Token)
+        });
+        let names = ended
+            .map(|(_, grant)| format!("the {} {}", grant.kind.as_str(), grant.name))
+            .collect();
+        let kept = newest
+            .grants
+            .iter()
+            .filter(|(id, _)| self.grants.contains_key(*id));
+        self.grants = kept
+            .map(|(id, grant)| (id.clone(), grant.clone()))
+            .collect();
+        let is_of_pools = |value: &serde_json::Value| {
+            value.get("tight").is_some() || value["right"][1] == "pools"
+        };
+        self.settings.retain(|value| !is_of_pools(value));
+        self.settings.extend(
+            newest
+                .settings
+                .iter()
+                .filter(|value| is_of_pools(value))
+                .cloned(),
+        );
+        for (name, host) in newest.nodes.iter().filter(|(_, host)| host.pool.is_some()) {
+            self.nodes
+                .entry(name.clone())
+                .or_default()
+                .pool
+                .clone_from(&host.pool);
+        }
+        names
     }
 
     fn restore_grants(&self, desired: &Desired, now: u64, plan: &mut Restoration) {
@@ -282,15 +369,17 @@ mod tests {
             json!({"backups": [{}, 0]}),
             json!({"registry_helper": ["registry.test", "gcr"]}),
             json!({"address": ["192.0.2.50", {"beside": node}]}),
+            json!({"tight": {"since": 1, "narrowed": 0}}),
+            json!({"right": ["shop", "pools", ["vans"]]}),
         ];
         let named = [
             json!({"pool": [node, "vans"]}),
             json!({"private_network": ["10.0.0.0/24", true]}),
             json!({"issuer": [node, {"certificate": "", "since": 0}]}),
-            json!({"tight": {"since": 1, "narrowed": 0}}),
-            json!({"right": ["shop", "pools", ["vans"]]}),
         ];
         let excluded = [
+            "binding",
+            "leftovers",
             "admit_until",
             "delivery",
             "upgrade",
@@ -318,7 +407,7 @@ mod tests {
             .collect();
         let mut saved = Records::of(&lost, |node| node.to_string(), 0);
         assert_eq!(
-            saved.restore(&lost, &BTreeMap::new(), 0),
+            saved.restore(&lost, &[(node.to_string(), node)].into(), 0),
             Restoration::default()
         );
         saved.settings.push(json!({"of_a_later_release": 1}));
@@ -330,5 +419,37 @@ mod tests {
             ),
             (returning.len(), named.len() + 1)
         );
+    }
+
+    #[test]
+    fn an_older_state_revives_no_user_and_keeps_the_later_pools() {
+        let user = |name: &str, role: &str| {
+            let role = Some(role.to_owned());
+            (
+                name.to_owned(),
+                Grant {
+                    role,
+                    ..Grant::new(GrantKind::User, name)
+                },
+            )
+        };
+        let mut older = Records {
+            grants: [user("ann", "admin"), user("ben", "admin")].into(),
+            ..Records::default()
+        };
+        let newest = Records {
+            grants: [user("ben", "viewer"), user("eve", "admin")].into(),
+            settings: vec![
+                json!({"tight": {"since": 1, "narrowed": 1}}),
+                json!({"catalogue": ""}),
+            ],
+            ..Records::default()
+        };
+        assert_eq!(
+            older.keep_closed(&newest),
+            ["the user ann".to_owned()].into()
+        );
+        assert_eq!(older.grants, [user("ben", "viewer")].into());
+        assert_eq!(older.settings, newest.settings[..1]);
     }
 }

@@ -26,6 +26,7 @@ use crate::planning::standby::{Copied, wanted};
 use crate::queues;
 use crate::replicas::quorum;
 use crate::secrets::recipients;
+use crate::services::backups::targets;
 use crate::services::backups::{self, DueBackup};
 use crate::services::depend::{Gate, Wait};
 use crate::services::rollout::sites::{self, SiteStage};
@@ -70,6 +71,8 @@ impl Controller {
             volumes: self.replicas.volumes().held().cloned().collect(),
             failed_starts: self.replicas.failed_starts(),
             nominees: self.replicas.nominees().clone(),
+            has_backup_key: self.view.is_leaf()
+                && targets(&self.view.desired).any(|(key, _)| self.opens(key)),
             ..self.view.host.clone()
         };
         let claimed = report.claims.iter().map(|claim| &claim.slot.service);
@@ -384,6 +387,10 @@ impl Controller {
 
     pub fn identity_grants(&self, node: NodeId) -> std::collections::BTreeMap<ServiceKey, u64> {
         crate::secrets::identities::grants(node, &self.view.cluster, &self.view.desired)
+    }
+
+    pub fn leftovers_of(&self, node: NodeId, now: u64) -> dunlin_state::desired::Leftovers {
+        crate::secrets::had::by(node, &self.view, now)
     }
 
     pub fn identity_problems(&self) -> Vec<dunlin_state::model::Problem> {

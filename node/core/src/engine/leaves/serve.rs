@@ -95,6 +95,7 @@ impl Engine {
     /// A member that is away counts too, since leaves often are. A leaf with data has only lost its state.
     fn has_namesake(&self, leaf: NodeId) -> bool {
         let own = self.register(leaf).filter(|own| !own.report.has_data());
+        let own = own.filter(|_| self.desired().trust.settings.binding(leaf).is_none());
         own.is_some_and(|own| {
             self.desired()
                 .fleet

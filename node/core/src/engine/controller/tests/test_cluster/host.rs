@@ -70,7 +70,7 @@ impl TestCluster {
                 RuntimeEvent::Probed {
                     id: order.id,
                     result: if unwell {
-                        Err("it is unwell".to_owned())
+                        Err("it is unwell".into())
                     } else {
                         Ok(())
                     },
@@ -174,7 +174,7 @@ impl TestCluster {
         if self.is_absent(&workload.spec.image) {
             return RuntimeEvent::StartFailed {
                 id: workload.id,
-                reason: "its image is not there".to_owned(),
+                reason: "its image is not there".into(),
                 permanent: true,
                 of_program: false,
             };
@@ -183,14 +183,14 @@ impl TestCluster {
         if self.full_nodes.contains(&id) {
             RuntimeEvent::StartFailed {
                 id: workload.id,
-                reason: "write /blobs/sha256: no space left on device".to_owned(),
+                reason: "write /blobs/sha256: no space left on device".into(),
                 permanent: false,
                 of_program: self.init_complains,
             }
         } else if broken || self.broken_nodes.contains(&id) {
             RuntimeEvent::StartFailed {
                 id: workload.id,
-                reason: "no such program".to_owned(),
+                reason: "no such program".into(),
                 permanent: true,
                 of_program: false,
             }
@@ -405,7 +405,9 @@ impl TestCluster {
             id: workload,
             code,
             oom: false,
-            last_words: Vec::from_iter((code == 78).then(|| "bad setting".to_owned())),
+            last_words: Vec::from_iter(
+                (code == 78).then(|| dunlin_state::desired::ProgramText::line("bad setting")),
+            ),
             outputs,
         };
         self.push(0, id, Delivery::Runtime(event));
