@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dunlin_core::io::{Running, RuntimeEvent, Workload, WorkloadId};
+use dunlin_state::desired::ProgramText;
 use dunlin_state::model::{BadOutputs, MAX_LAST_WORDS, Outputs, RunId, ServiceSpec};
 use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream, StreamExt as _};
@@ -166,7 +167,7 @@ impl Attempt {
     async fn not_started(&self, error: StartError) -> Option<Ending> {
         let (reason, permanent, of_program) = match error {
             StartError::Cancelled => return Some(Ending::Lost),
-            StartError::Failed { reason, permanent } => (reason, permanent, false),
+            StartError::Failed { reason, permanent } => (reason.into(), permanent, false),
             StartError::Init(reason) => (reason, false, true),
         };
         self.send(RuntimeEvent::StartFailed {
@@ -311,14 +312,14 @@ impl Attempt {
         event
     }
 
-    async fn last_words(&self) -> Vec<String> {
+    async fn last_words(&self) -> Vec<ProgramText> {
         let mut query = LogQuery::new(self.id.slot.clone());
         query.attempt = Some((self.id.epoch, self.id.attempt));
         query.tail = u32::try_from(MAX_LAST_WORDS).ok();
         for runtime in self.shared.all() {
             if let Ok(Some(chunk)) = runtime.logs(&query).await {
                 let lines = chunk.lines.into_iter();
-                let text = lines.map(|line| String::from_utf8_lossy(&line.text).into_owned());
+                let text = lines.map(|line| ProgramText::line(String::from_utf8_lossy(&line.text)));
                 return text.collect();
             }
         }

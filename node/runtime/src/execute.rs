@@ -3,6 +3,7 @@
 use std::process::Stdio;
 use std::time::Duration;
 
+use dunlin_state::desired::ProgramText;
 use rustix::process::{Pid, Signal};
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 
@@ -24,13 +25,10 @@ pub(super) struct Executed {
 }
 
 impl Executed {
-    pub(super) fn describe(&self) -> String {
+    pub(super) fn describe(&self) -> ProgramText {
         let text = String::from_utf8_lossy(&self.output);
         let words: Vec<&str> = text.split_whitespace().collect();
-        match words.is_empty() {
-            true => format!("exit code {}", self.code),
-            false => format!("exit code {}: {}", self.code, words.join(" ")),
-        }
+        ProgramText::new(format!("exit code {}", self.code), words.join(" "))
     }
 }
 
@@ -158,7 +156,7 @@ mod tests {
         let done = run(shell("echo one; echo two >&2; exit 3"), LONG, |_| {}).await;
         let done = done.unwrap();
         assert_eq!(done.code, 3);
-        assert_eq!(done.describe(), "exit code 3: one two");
+        assert_eq!(done.describe().for_log_readers(), "exit code 3: one two");
         let killed = run(shell("kill -9 $$"), LONG, |_| {}).await.unwrap();
         assert_eq!(killed.code, 137);
         let loud = run(shell("head -c 300000 /dev/zero"), LONG, |_| {}).await;

@@ -23,6 +23,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dunlin_core::io::{Adopted, Running, RuntimeEvent, WorkloadId};
+use dunlin_state::desired::ProgramText;
 use dunlin_state::model::{BadOutputs, Outputs, PacketFacts, RuntimeKind, SlotId, VolumeId};
 use futures::future::BoxFuture;
 use thiserror::Error;
@@ -192,9 +193,9 @@ enum StartError {
         /// Whether trying the same again on this node is pointless.
         permanent: bool,
     },
-    /// An init container has run and failed. The text quotes its output.
-    #[error("{0}")]
-    Init(String),
+    /// An init container has run and failed.
+    #[error("an init container has failed")]
+    Init(ProgramText),
     #[error("it was asked to stop before it had started")]
     Cancelled,
 }
@@ -419,7 +420,7 @@ impl RuntimesHandle {
         limit: Duration,
     ) -> Result<(), String> {
         let executed = self.shared.execute(id, command, limit).await;
-        executed.map_err(execute::NoResult::into_reason)
+        executed.map_err(|why| why.into_reason().for_log_readers())
     }
 
     /// Takes a point-in-time copy of a directory. The replicas that write to it are frozen for a few seconds at most.

@@ -15,6 +15,7 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
 
 use dunlin_core::io::{Probe, ProbeOrder, RuntimeEvent, SidecarProbe, WorkloadId};
+use dunlin_state::desired::ProgramText;
 use dunlin_state::model::{HttpScheme, HttpTest, ServiceKey};
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::sync::{Semaphore, mpsc};
@@ -113,7 +114,11 @@ impl Prober {
 
 /// Repeats a probe whose failure says nothing about the replica: the replica was frozen for a snapshot, or the container
 /// engine has not run the command.
-async fn patiently(order: &ProbeOrder, shared: &Shared, turns: &Semaphore) -> Result<(), String> {
+async fn patiently(
+    order: &ProbeOrder,
+    shared: &Shared,
+    turns: &Semaphore,
+) -> Result<(), ProgramText> {
     loop {
         // The semaphore is never closed.
         let turn = turns.acquire().await;
@@ -131,21 +136,22 @@ async fn patiently(order: &ProbeOrder, shared: &Shared, turns: &Semaphore) -> Re
 /// Why a check or a command has not succeeded, or has no exit code.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum NoResult {
-    Failed(String),
+    Failed(ProgramText),
     /// The container engine has not run it, or does not say how it ended. That says nothing about the replica.
     Unknown(String),
 }
 
 impl From<String> for NoResult {
     fn from(reason: String) -> Self {
-        Self::Failed(reason)
+        Self::Failed(reason.into())
     }
 }
 
 impl NoResult {
-    pub(super) fn into_reason(self) -> String {
+    pub(super) fn into_reason(self) -> ProgramText {
         match self {
-            Self::Failed(reason) | Self::Unknown(reason) => reason,
+            Self::Failed(reason) => reason,
+            Self::Unknown(reason) => reason.into(),
         }
     }
 }
@@ -266,7 +272,10 @@ impl Shared {
         );
         match probe {
             SidecarProbe::Exec(command) => self.execute(&id, command, limit).await,
-            SidecarProbe::Watch => Ok(docker.watch_sidecar(&id, limit).await?),
+            SidecarProbe::Watch => docker
+                .watch_sidecar(&id, limit)
+                .await
+                .map_err(NoResult::Failed),
             SidecarProbe::Restart => Ok(docker.restart_container(replica, &id).await?),
         }
     }
@@ -282,7 +291,7 @@ impl Shared {
             match runtime.execute(id, command, limit).await {
                 None => {}
                 Some(Ok(done)) if done.code == 0 => return Ok(()),
-                Some(Ok(done)) => return Err(done.describe().into()),
+                Some(Ok(done)) => return Err(NoResult::Failed(done.describe())),
                 Some(Err(reason)) => return Err(reason),
             }
         }

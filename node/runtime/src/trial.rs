@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dunlin_core::io::{Workload, WorkloadId};
+use dunlin_state::desired::ProgramText;
 use dunlin_state::model::{ServiceSpec, SlotId, VolumeId, VolumeMount};
 
 use crate::RuntimesHandle;
@@ -34,7 +35,7 @@ impl Trial {
 
 impl RuntimesHandle {
     /// Fails unless the command exits with code 0. One trial runs at a time.
-    pub async fn trial(&self, trial: &Trial) -> Result<(), String> {
+    pub async fn trial(&self, trial: &Trial) -> Result<(), ProgramText> {
         let shared = &self.shared;
         let _turn = shared.trial.lock().await;
         let spec = ServiceSpec {
@@ -78,7 +79,7 @@ impl RuntimesHandle {
             _ => Err("this node lacks its runtime".to_owned()),
         };
         shared.remove_files(&workload.id).await;
-        ran.and_then(|ran| {
+        ran.map_err(ProgramText::from).and_then(|ran| {
             if ran.code == 0 {
                 Ok(())
             } else {

@@ -239,6 +239,7 @@ async fn what_the_engine_refuses_is_passed_on() {
             RuntimeEvent::StartFailed {
                 reason, permanent, ..
             } => {
+                let reason = reason.for_log_readers();
                 assert!(reason.contains(part), "{reason}");
                 assert!(permanent, "{reason}");
             }
@@ -260,6 +261,7 @@ async fn a_missing_image_is_fetched_and_the_failure_names_it() {
         RuntimeEvent::StartFailed {
             reason, permanent, ..
         } => {
+            let reason = reason.for_log_readers();
             assert!(reason.contains("127.0.0.1:1/no/image:1"), "{reason}");
             assert!(!permanent, "{reason}");
         }
@@ -360,7 +362,9 @@ async fn reports_an_end_while_the_engine_was_away_when_it_is_back() {
     wait_for_offer(&lab, false).await;
     lab.send_start(3, container("true")).await;
     match lab.next().await {
-        RuntimeEvent::StartFailed { reason, .. } => assert!(reason.contains("answers")),
+        RuntimeEvent::StartFailed { reason, .. } => {
+            assert!(reason.for_log_readers().contains("answers"))
+        }
         other => panic!("{other:?}"),
     }
     docker(&["kill", &ends.workload, &vanishes.workload]);

@@ -11,6 +11,7 @@ use dunlin_api::{AlertRule, Comparison, Sample, Trigger, Unit, parse_metrics};
 use dunlin_base::Caller;
 use dunlin_runtime::LogLine;
 use dunlin_state::desired::Items;
+use dunlin_state::desired::{ProgramText, TrustRecords};
 use dunlin_state::model::{LogPattern, Problem, Receiver, ServiceKey, SlotId, alert_text};
 use tokio::time::Instant;
 
@@ -229,8 +230,9 @@ impl Rules {
             rules.any(|rule| rule.pattern.is_some() && rule.is_about(service))
         };
         let batch = follower.read(context, is_wanted).await;
+        let trust = context.authority.directory.view().trust;
         for (slot, line) in &batch.lines {
-            self.match_line(slot, line, now);
+            self.match_line(slot, line, &trust, now);
         }
         follower.accept(batch).await;
         self.follower = Some(follower);
@@ -243,7 +245,7 @@ impl Rules {
         }
     }
 
-    fn match_line(&mut self, slot: &SlotId, line: &LogLine, now: Instant) {
+    fn match_line(&mut self, slot: &SlotId, line: &LogLine, trust: &TrustRecords, now: Instant) {
         for rule in self.all.iter().filter(|rule| rule.is_about(&slot.service)) {
             let found = rule
                 .pattern
@@ -254,8 +256,12 @@ impl Rules {
             }
             let name = format!("{}.{}", slot.service, slot.slot);
             let alert = format!("rule.{}/{name}", rule.name);
-            let text = String::from_utf8_lossy(&line.text);
-            let text = format!("{}: {name} on node {} writes: {text}", rule.name, self.node);
+            let summary = format!(
+                "{}: {name} on node {} writes a matching line",
+                rule.name, self.node
+            );
+            let text = ProgramText::new(summary, String::from_utf8_lossy(&line.text));
+            let text = text.for_all_nodes(trust, slot.service.namespace());
             let namespace = Some(slot.service.namespace().to_owned());
             let new = problem(alert.clone(), namespace, &alert_text(&text));
             let known = self.lines.entry(alert).or_insert((now, new));
@@ -430,11 +436,11 @@ mod tests {
                 text: text.as_bytes().to_vec(),
                 partial: false,
             };
-            rules.match_line(&slot, &line, Instant::now());
+            rules.match_line(&slot, &line, &TrustRecords::default(), Instant::now());
         }
         assert_eq!(
             texts(&rules),
-            ["panics: shop/web.0 on node n1 writes: panic: a"]
+            ["panics: shop/web.0 on node n1 writes a matching line: panic: a"]
         );
     }
 }

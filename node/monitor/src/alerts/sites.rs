@@ -144,7 +144,12 @@ impl Site {
         );
         let mut found = found.affecting(vec![key.clone()], level, &next);
         if let Some(impact) = found.impact.as_mut().filter(|_| level != Level::Unknown) {
-            impact.last_lines = last_lines(context, key.clone()).await.unwrap_or_default();
+            let lines = last_lines(context, key.clone()).await.unwrap_or_default();
+            let trust = context.authority.directory.view().trust;
+            let lines = lines
+                .iter()
+                .map(|line| line.for_all_nodes(&trust, key.namespace()));
+            impact.last_lines = lines.filter(|line| !line.is_empty()).collect();
         }
         self.problem = Some(found);
     }

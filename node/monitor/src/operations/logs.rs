@@ -20,6 +20,7 @@ use dunlin_base::views::sites::require_instance;
 use dunlin_base::{Answer, ByteStream, Call, Failure};
 use dunlin_core::engine::Engine;
 use dunlin_runtime::{LogChunk, LogFilter, LogLine, LogQuery, LogStream as From, RuntimesHandle};
+use dunlin_state::desired::ProgramText;
 use dunlin_state::model::{
     CompanionRole, Impact, LogPattern, Mode, NodeId, ServiceKey, Slot, SlotId, alert_text,
 };
@@ -138,7 +139,7 @@ async fn read_at(context: &Monitor, holder: &Holder, query: PeerQuery) -> Result
 }
 
 /// The last recent lines of one running replica. Standard error wins, since access logs would bury it.
-pub(crate) async fn last_lines(context: &Monitor, service: ServiceKey) -> Option<Vec<String>> {
+pub(crate) async fn last_lines(context: &Monitor, service: ServiceKey) -> Option<Vec<ProgramText>> {
     const SEARCHED: u32 = 100;
     const RECENT_MS: u64 = 120_000;
     let key = service.clone();
@@ -172,7 +173,7 @@ pub(crate) async fn last_lines(context: &Monitor, service: ServiceKey) -> Option
     piece.lines.dedup_by(|one, other| one.text == other.text);
     let last = piece.lines.iter().rev().take(Impact::MAX_LINES).rev();
     Some(
-        last.map(|line| alert_text(&line.text.replace(char::is_control, " ")))
+        last.map(|line| ProgramText::line(alert_text(&line.text.replace(char::is_control, " "))))
             .collect(),
     )
 }

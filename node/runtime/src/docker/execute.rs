@@ -72,7 +72,7 @@ impl Inner {
             Ok(Err(error)) if matches!(status(&error), Some(404 | 409)) => return None,
             Ok(Err(error)) => return Some(Err(judge(&error))),
             Err(_elapsed) if is_paused.load(Ordering::Relaxed) => {
-                return Some(Err(NoResult::Failed("its container is paused".to_owned())));
+                return Some(Err(NoResult::Failed("its container is paused".into())));
             }
             Err(_elapsed) => return Some(Err(silent())),
         };
@@ -104,7 +104,7 @@ impl Inner {
 /// A refusal concerns the command or its container. A broken connection does not.
 fn judge(error: &Error) -> NoResult {
     match status(error) {
-        Some(_) => NoResult::Failed(error.to_string()),
+        Some(_) => NoResult::Failed(error.to_string().into()),
         None => NoResult::Unknown(error.to_string()),
     }
 }

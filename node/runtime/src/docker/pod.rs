@@ -24,6 +24,7 @@ use std::time::{Duration, Instant};
 
 use bollard::models::ContainerSummary;
 use dunlin_core::io::{Running, Workload, WorkloadId};
+use dunlin_state::desired::ProgramText;
 use dunlin_state::model::{CompanionRole, LifecycleHook, Phrase, ServiceKey, ServiceSpec};
 use futures::future::{BoxFuture, join_all};
 use serde::{Deserialize, Serialize};
@@ -315,11 +316,11 @@ impl Inner {
     }
 
     /// How a container has ended, with the last line of its log.
-    async fn describe(self: &Arc<Self>, id: &WorkloadId, ending: Ending) -> String {
+    async fn describe(self: &Arc<Self>, id: &WorkloadId, ending: Ending) -> ProgramText {
         let code = match ending {
-            Ending::Lost => return "disappeared".to_owned(),
+            Ending::Lost => return "disappeared".into(),
             Ending::Exited { oom: true, .. } => {
-                return "ran out of memory and was killed (OOM)".to_owned();
+                return "ran out of memory and was killed (OOM)".into();
             }
             Ending::Exited { code, .. } => code,
         };
@@ -328,13 +329,10 @@ impl Inner {
             ..LogQuery::new(id.slot.clone())
         };
         let chunk = Arc::clone(self).read_log(&query).await.ok().flatten();
-        match chunk.and_then(|mut chunk| chunk.lines.pop()) {
-            Some(line) => format!(
-                "exited with code {code}: {}",
-                cut(&String::from_utf8_lossy(&line.text).replace(char::is_control, " "))
-            ),
-            None => format!("exited with code {code}"),
-        }
+        let last = chunk
+            .and_then(|mut chunk| chunk.lines.pop())
+            .map(|line| cut(&String::from_utf8_lossy(&line.text).replace(char::is_control, " ")));
+        ProgramText::new(format!("exited with code {code}"), last.unwrap_or_default())
     }
 
     /// How a container has ended, or else a future of that. `None` while the engine does not say.
@@ -523,7 +521,7 @@ impl DockerRuntime {
         &self,
         id: &WorkloadId,
         time: Duration,
-    ) -> Result<(), String> {
+    ) -> Result<(), ProgramText> {
         let ending = match self.inner.ending_of(id).await {
             Some(Ok(ending)) => Some(ending),
             Some(Err(ended)) => tokio::time::timeout(time, ended).await.ok(),

@@ -284,8 +284,13 @@ impl Inner {
     /// reached through the daemon.
     fn listens_at(&self, workload: &Workload) -> IpAddr {
         let mut ports = workload.spec.ports.iter();
+        let traffic = &workload.spec.traffic;
         match ports.any(|port| port.publish_mode == PublishMode::Host) {
             true => self.advertise,
+            // Refused clients must not reach its own port either.
+            false if !(traffic.allow.is_empty() && traffic.deny.is_empty()) => {
+                std::net::Ipv4Addr::LOCALHOST.into()
+            }
             false => self.address,
         }
     }

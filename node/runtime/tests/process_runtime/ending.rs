@@ -23,7 +23,7 @@ async fn reports_the_last_lines_of_a_failure() {
         } => {
             assert_eq!((id, code), (running.id, 9));
             assert_eq!(
-                last_words,
+                Vec::from_iter(last_words.iter().map(|line| line.for_log_readers())),
                 ["line 3", "line 4", "line 5", "line 6", "line 7"]
             );
         }

@@ -55,6 +55,7 @@ async fn a_host_port_is_exactly_that_one_and_refused_when_taken() {
             permanent: true,
             ..
         } => {
+            let reason = reason.for_log_readers();
             assert!(reason.contains(&format!("port {number}/tcp")), "{reason}");
         }
         other => panic!("{other:?}"),

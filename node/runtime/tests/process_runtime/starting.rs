@@ -188,6 +188,7 @@ async fn what_cannot_be_started_says_why() {
                 permanent,
                 of_program: false,
             } => {
+                let reason = reason.for_log_readers();
                 assert_eq!(found, id);
                 assert!(reason.contains(part), "{reason}");
                 assert!(permanent, "{reason}");

@@ -185,7 +185,11 @@ async fn a_trial_has_its_own_data_and_neither_a_network_nor_files_of_the_host() 
     assert_eq!(lab.handle.trial(&trial).await, Ok(()));
     trial.command = shell("cat /data/f; exit 3").command;
     assert_eq!(
-        lab.handle.trial(&trial).await.unwrap_err(),
+        lab.handle
+            .trial(&trial)
+            .await
+            .unwrap_err()
+            .for_log_readers(),
         "exit code 3: saved"
     );
 }

@@ -111,7 +111,7 @@ async fn start(lab: &mut Lab, namespace: &str, attempt: u32, spec: &ServiceSpec)
                 lab.live.push(id);
                 return None;
             }
-            RuntimeEvent::StartFailed { reason, .. } => return Some(reason),
+            RuntimeEvent::StartFailed { reason, .. } => return Some(reason.for_log_readers()),
             other => panic!("{other:?}"),
         }
     }

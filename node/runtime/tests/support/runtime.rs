@@ -334,7 +334,7 @@ impl Lab {
         match self.next().await {
             RuntimeEvent::Probed { id: found, result } => {
                 assert_eq!(found, id);
-                result
+                result.map_err(|why| why.for_log_readers())
             }
             other => panic!("{other:?}"),
         }

@@ -72,7 +72,7 @@ impl Host {
                     Ok(()) => RuntimeEvent::Started(self.start(&workload)),
                     Err(error) => RuntimeEvent::StartFailed {
                         id: workload.id,
-                        reason: error.to_string(),
+                        reason: error.to_string().into(),
                         permanent: false,
                         of_program: false,
                     },

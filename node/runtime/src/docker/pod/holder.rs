@@ -74,7 +74,7 @@ impl Inner {
         };
         let why = match Box::pin(starting).await {
             Ok(live) => match self.ending_of(&id).await {
-                Some(Ok(ending)) => self.describe(&id, ending).await,
+                Some(Ok(ending)) => self.describe(&id, ending).await.for_log_readers(),
                 Some(Err(_)) | None => return Ok(Some(live)),
             },
             Err(StartError::Cancelled) => return Err(StartError::Cancelled),

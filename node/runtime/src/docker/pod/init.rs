@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use dunlin_core::io::{Running, RuntimeEvent, Workload, WorkloadId};
+use dunlin_state::desired::ProgramText;
 use dunlin_state::model::{HealthCheck, HealthTest, Phrase, Protocol, ServiceSpec};
 use tokio::time::sleep;
 
@@ -31,11 +32,7 @@ impl Inner {
             .await;
         let error = match context.cancel.run_until_cancelled(live.ended).await {
             Some(Ending::Exited { code: 0, .. }) => return place.set_done(own).await,
-            Some(ending) => StartError::Init(format!(
-                "init {} {}",
-                Phrase::Container(name),
-                self.describe(own, ending).await
-            )),
+            Some(ending) => failed(name, self.describe(own, ending).await),
             None => StartError::Cancelled,
         };
         // Kubernetes repeats only the one that has failed.
@@ -75,11 +72,11 @@ impl Inner {
             }
         };
         let result = tokio::select! {
-            result = probing => result.map_err(|why| format!("fails its startup check: {why}")),
+            result = probing => result.map_err(|why| why.after("fails its startup check: ")),
             ending = live.ended => Err(self.describe(own, ending).await),
             () = context.cancel.cancelled() => return Err(StartError::Cancelled),
         };
-        result.map_err(|how| StartError::Init(format!("init {} {how}", Phrase::Container(name))))
+        result.map_err(|how| failed(name, how))
     }
 
     async fn probe(
@@ -87,7 +84,7 @@ impl Inner {
         id: &WorkloadId,
         check: &HealthCheck,
         owner: &Running,
-    ) -> Result<(), String> {
+    ) -> Result<(), ProgramText> {
         let limit = Duration::from_millis(check.timeout_ms);
         let address = |port: Option<u16>| {
             let mut ends = owner.endpoints.iter();
@@ -96,9 +93,9 @@ impl Inner {
         };
         let words = match &check.test {
             HealthTest::None => return Ok(()),
-            HealthTest::Tcp(port) => return probe::call(address(*port)?, None, limit).await,
+            HealthTest::Tcp(port) => return Ok(probe::call(address(*port)?, None, limit).await?),
             HealthTest::Http(test) => {
-                return probe::call(address(test.port)?, Some(test), limit).await;
+                return Ok(probe::call(address(test.port)?, Some(test), limit).await?);
             }
             HealthTest::Exec(words) => words.clone(),
             HealthTest::Shell(line) => ["/bin/sh", "-c", line].map(str::to_owned).into(),
@@ -112,4 +109,8 @@ impl Inner {
             .then_some(())
             .ok_or_else(|| done.describe())
     }
+}
+
+fn failed(name: &str, how: ProgramText) -> StartError {
+    StartError::Init(how.after(&format!("init {} ", Phrase::Container(name))))
 }
