@@ -13,6 +13,9 @@ pub struct BackupTarget {
     pub address: String,
     /// Whether the answering node has the credentials for this target.
     pub opens_here: bool,
+    /// Whether the answering node has no key on purpose, and reaches the target through an admin's or operator's node.
+    #[serde(default)]
+    pub is_relayed: bool,
     /// The member that stores the backups, for `node:NAME`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = Option<String>))]
@@ -116,6 +119,18 @@ pub struct BackupTargetAdded {
     /// Whether the target has refused a test file, so that it may only be good for restores.
     #[serde(default)]
     pub read_only: bool,
+}
+
+/// A backup target that has got a new repository. The cluster shows neither passphrase again.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct BackupTargetReplaced {
+    pub name: String,
+    pub address: String,
+    pub passphrase: String,
+    /// The repository that has the earlier backups.
+    pub earlier_address: String,
+    pub earlier_passphrase: String,
 }
 
 /// A backup of a volume.

@@ -337,6 +337,9 @@ pub struct RemoveQuery {
     /// The tickets of the node that stay valid: their ids or the beginnings of those, separated by commas.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub keep_tickets: String,
+    /// Replace the authorities that sign the identities of services, so that the node's certificates end.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub revoke_identities: bool,
 }
 
 /// Options of leaving.

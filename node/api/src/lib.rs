@@ -80,9 +80,9 @@ pub use alert::{
 pub use alert_rule::{AlertRule, BadAlertRule, Comparison, Trigger, Unit};
 pub use backup::{
     Backup, BackupCheck, BackupChecked, BackupList, BackupOrder, BackupQuery, BackupRemoval,
-    BackupTarget, BackupTargetAdded, BackupTargetList, BackupTargetRequest, BackupVerified,
-    DataRollback, DataRollbackRequest, DefaultBackups, RecoverOrder, Recovered, RestoreOrder,
-    RestoredVolume, VerifyOrder, WithSet,
+    BackupTarget, BackupTargetAdded, BackupTargetList, BackupTargetReplaced, BackupTargetRequest,
+    BackupVerified, DataRollback, DataRollbackRequest, DefaultBackups, RecoverOrder, Recovered,
+    RestoreOrder, RestoredVolume, VerifyOrder, WithSet,
 };
 pub use cluster::{
     AuditEntry, AuditList, AvailabilityRequest, Counts, DnsStatus, DocumentStatus, HaltProgress,

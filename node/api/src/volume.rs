@@ -285,4 +285,7 @@ pub struct VolumeRemoval {
     pub removed: Vec<String>,
     /// Nodes that have a copy and could not be reached.
     pub unreachable: Vec<String>,
+    /// Whether all of those were removed from the cluster, and so will not return.
+    #[serde(default)]
+    pub are_removed: bool,
 }

@@ -271,7 +271,7 @@ async fn host_of(
     server: &Data,
     target: &str,
 ) -> Result<Option<dunlin_state::model::NodeId>, ErrorBody> {
-    match relay::is_needed(server) {
+    match relay::is_needed(server, target) {
         true => relay::ask(server, target, relay::Request::Host).await,
         false => Ok(server.backups.target(target)?.host(server.node).await),
     }

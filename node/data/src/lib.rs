@@ -29,7 +29,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::moves::{MoveTask, Moves};
 use crate::targets::Backups;
-pub use crate::targets::target_on;
+pub use crate::targets::{repository_of, target_on};
 
 #[derive(Clone)]
 pub struct Data {

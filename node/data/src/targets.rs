@@ -1,6 +1,6 @@
 //! Backup targets: their credentials, and how a node connects to them.
 //!
-//! Each target is a secret in the namespace [`BACKUP_TARGETS`], which every member may decrypt. It holds the
+//! Each target is a secret in the namespace [`BACKUP_TARGETS`], which full nodes may decrypt. It holds the
 //! repository's key. The passphrase is a secret in [`RECOVERY`], which only nodes with the right to all secrets get.
 
 use std::collections::BTreeMap;
@@ -114,7 +114,7 @@ impl Target {
         let key = key(name)?;
         let value = vault.value(&key).ok_or_else(|| {
             let text = format!("this node cannot open a backup target '{name}'");
-            let hint = "`dunlin backup target ls` lists them; the key comes within seconds from a node that has it, but not to plain nodes of a tightened cluster; if all nodes with the key are lost, remove the target and add it with its passphrase";
+            let hint = "`dunlin backup target ls` lists them; the key comes within seconds from a node that has it, but not to leaves, nor to plain nodes of a tightened cluster; if all nodes with the key are lost, remove the target and add it with its passphrase";
             ErrorBody::new(ErrorCode::NoSuchItem, text).with_hint(hint)
         })?;
         let read = serde_json::from_slice::<Self>(&value);
@@ -143,6 +143,15 @@ impl Target {
         );
         key.map(Some)
             .ok_or_else(|| failed(&text).with_hint("ask an admin's node, or add the target again"))
+    }
+
+    /// A hash of the repository's key, which is too long to guess.
+    pub(crate) fn repository(&self) -> String {
+        let hash = blake3::derive_key(
+            "dunlin: name of a backup repository",
+            self.access.passphrase.as_bytes(),
+        );
+        data_encoding::HEXLOWER.encode(&hash[..8])
     }
 
     pub(crate) fn lacks_recovery_key(&self, engine: &Engine) -> bool {
@@ -206,6 +215,11 @@ pub(crate) fn addresses(engine: &Engine) -> BTreeMap<String, String> {
             )
         })
         .collect()
+}
+
+/// Names a target's repository, whatever its address and credentials are.
+pub fn repository_of(vault: &SecretVault, target: &str) -> Option<String> {
+    Some(Target::open(vault, target).ok()?.repository())
 }
 
 /// The name of a target whose backups this member stores.

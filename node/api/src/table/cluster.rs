@@ -104,6 +104,21 @@ macro_rules! cluster_rows { ($($before:tt)*) => { $crate::operations! { $($befor
         json(target String query RemoveQuery) -> RemovalResponse,
         by dunlin_members::trust::remove, client remove_node;
 
+    /// Binds a node to the name that it reports now.
+    AcceptName: POST "/v1/nodes/{node}/name" in "nodes" needs Admin,
+        json(target String) -> ChangeResponse,
+        by dunlin_members::names::accept, client accept_name;
+
+    /// Ends the open risks of a removed node, without replacing what it has.
+    ForgetNode: DELETE "/v1/removed-nodes/{node}" in "nodes" needs Admin,
+        json(target String) -> ChangeResponse,
+        by dunlin_members::leftovers::forget_node, client forget_node;
+
+    /// Ends the open risks of a removed user, without replacing what that user has set up.
+    ForgetUser: DELETE "/v1/removed-users/{name}" in "users" needs Admin,
+        json(target String) -> ChangeResponse,
+        by dunlin_members::leftovers::forget_user, client forget_user;
+
     /// Lists all changes, each with the key that made it.
     Audit: GET "/v1/audit" in "nodes" needs Admin,
         json() -> AuditList,

@@ -205,6 +205,11 @@ macro_rules! data_rows { ($($before:tt)*) => { $crate::operations! { $($before)*
         json(target String) -> BackupTargetAdded,
         by dunlin_data::operations::backups::rekey, client rekey_backup_target;
 
+        /// Moves a backup target to a new repository with a new key. The old repository stays as it is.
+        ReplaceBackupTarget: POST "/v1/backup-targets/{target}/repository" in "backups" needs Admin,
+            json(target String body BackupTargetRequest) -> BackupTargetReplaced,
+            by dunlin_data::operations::backups::replace, client replace_backup_target;
+
         /// Replaces the credentials of a backup target, once they have opened its repository. An empty address stays.
         UpdateBackupTarget: POST "/v1/backup-targets/{target}/credentials" in "backups" needs Admin,
             json(target String body BackupTargetRequest) -> BackupTargetAdded,

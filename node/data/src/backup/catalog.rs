@@ -133,7 +133,7 @@ impl Listing {
             None => backups.names().await?,
         };
         let read = names.iter().map(|name| async move {
-            match relay::is_needed(server) {
+            match relay::is_needed(server, name) {
                 true => relay::ask(server, name, Request::List).await,
                 false => backups.list(&backups.target(name)?).await,
             }

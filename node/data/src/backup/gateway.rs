@@ -80,7 +80,7 @@ pub async fn serve(server: &Data, stream: Stream, from: NodeId, target: &str) {
     let Ok((desired, name)) = known.await else {
         return;
     };
-    let answer = match turn.is_ok() && !relay::is_needed(server) {
+    let answer = match turn.is_ok() && !relay::is_needed(server, target) {
         true => {
             Relayed {
                 server,

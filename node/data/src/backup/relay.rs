@@ -1,4 +1,4 @@
-//! Uses a backup target through a [gateway](super::gateway). In a tightened cluster, plain nodes have no other way.
+//! Uses a backup target through a [gateway](super::gateway). Leaves, and the plain nodes of a tightened cluster, have no other way.
 
 use std::io::{self, Read, Write};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -126,9 +126,10 @@ impl Write for Link {
     }
 }
 
-pub(crate) fn is_needed(server: &Data) -> bool {
+pub(crate) fn is_needed(server: &Data, target: &str) -> bool {
     let trust = server.authority.directory.view().trust;
-    trust.settings.is_tight() && !trust.role_of(server.node).may_write_in(BACKUP_TARGETS)
+    !trust.role_of(server.node).may_write_in(BACKUP_TARGETS)
+        && (trust.settings.is_tight() || server.backups.target(target).is_err())
 }
 
 /// The nearest live node that has the keys of targets.

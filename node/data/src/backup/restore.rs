@@ -209,7 +209,7 @@ pub(super) async fn fetch(
     // Older nodes send only the short id.
     let id = (&backup.full_id).max(&backup.id).clone();
     let (root, path) = (server.volumes.root().to_owned(), path.to_owned());
-    if relay::is_needed(server) {
+    if relay::is_needed(server, &backup.target) {
         let (link, _open) = relay::open(
             server,
             &backup.target,

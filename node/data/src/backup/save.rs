@@ -338,7 +338,7 @@ async fn write(
     snapshot: Option<impl Send + 'static>,
     subject: Subject,
 ) -> Result<dunlin_backup::Backup, ErrorBody> {
-    if relay::is_needed(server) {
+    if relay::is_needed(server, target) {
         let settled = subject.settled;
         let (link, _open) = relay::open(server, target, Request::Save(subject)).await?;
         link.with(move |link| lend(link, &folder, settled, snapshot.is_some()))
@@ -367,7 +367,7 @@ async fn close(
     let ids = Vec::from_iter(saved.iter().map(|part| part.full_id.clone()));
     if ids.is_empty() {
         Ok(())
-    } else if relay::is_needed(server) {
+    } else if relay::is_needed(server, target) {
         relay::ask(server, target, Request::Close { ids, is_sound }).await
     } else if is_sound {
         Ok(())

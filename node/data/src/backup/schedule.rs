@@ -92,7 +92,7 @@ async fn waits_for_night(server: &Data, target: &str) -> bool {
             engine.distance(to.node) == Some(dunlin_gossip::membership::Distance::Metered)
         })
     };
-    let is_metered = match relay::is_needed(server) {
+    let is_metered = match relay::is_needed(server, target) {
         true => server.engine.ask(is_far).await.unwrap_or(false),
         false => server.backups.is_metered(target).await,
     };
@@ -153,7 +153,7 @@ async fn tidy(server: &Data, volume: &VolumeId, target: &str) -> Result<(), Erro
             .iter()
             .filter_map(|volume| lines.remove_entry(volume)),
     );
-    match relay::is_needed(server) {
+    match relay::is_needed(server, target) {
         true => relay::ask(server, target, Request::Tidy(set)).await,
         false => prune(server, (&server.name, set), target, wall_millis()).await,
     }

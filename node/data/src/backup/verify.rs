@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use dunlin_api::{Backup, BackupVerified, ErrorBody, ErrorCode, RestoreOrder};
 use dunlin_state::desired::Extent;
+use dunlin_state::desired::ProgramText;
 
 use dunlin_base::clock::wall_millis;
 use dunlin_base::streams::Verify;
@@ -41,7 +42,17 @@ pub(super) async fn verify(
         .map(|trial| trial.slot.service.clone())
         .collect();
     let _turn = patiently(to, server.backups.verifying.lock()).await;
-    let done = try_out(server, &backups, trials, to).await;
+    let (fault, untried) = match try_out(server, &backups, trials, to).await {
+        Ok(fault) => (fault, None),
+        Err(body) => {
+            let fault = Some(ProgramText::from(body.message.clone()));
+            (
+                fault,
+                lacks_gateway(server, &order.backup.target, &body).then_some(body),
+            )
+        }
+    };
+    let whole = fault.as_ref().map(ProgramText::for_log_readers);
     record(
         server,
         &format!(
@@ -49,26 +60,25 @@ pub(super) async fn verify(
             order.backup.id,
             names(&set)
         ),
-        &done,
+        &whole.as_ref().map_or(Ok(()), |why| Err(failed(why))),
     );
-    let fault = match done {
-        Err(body) if lacks_gateway(server, &body) => return Err(body),
-        done => done.err().map(|body| body.message),
-    };
+    if let Some(body) = untried {
+        return Err(body);
+    }
     for backup in &backups {
-        report(server, &backup.volume, &backup.id, fault.as_deref()).await?;
+        report(server, &backup.volume, &backup.id, fault.as_ref()).await?;
     }
     Ok(BackupVerified {
         backups,
         services,
-        fault,
+        fault: whole,
     })
 }
 
 /// Such a failure says nothing about the backup, so its verification stays due.
-fn lacks_gateway(server: &Data, body: &ErrorBody) -> bool {
+fn lacks_gateway(server: &Data, target: &str, body: &ErrorBody) -> bool {
     matches!(body.code, ErrorCode::PeerUnreachable | ErrorCode::Busy)
-        && super::relay::is_needed(server)
+        && super::relay::is_needed(server, target)
 }
 
 /// The given command, or else those that services declare for these volumes.
@@ -149,12 +159,13 @@ fn trials(
     }
 }
 
+/// Returns the failure of a command, if there is one.
 async fn try_out(
     server: &Data,
     backups: &[Backup],
     trials: Vec<Trial>,
     to: &mut (impl AsyncWrite + Unpin),
-) -> Result<(), ErrorBody> {
+) -> Result<Option<ProgramText>, ErrorBody> {
     let root = server.volumes.root();
     let bytes = backups
         .iter()
@@ -198,15 +209,14 @@ async fn try_out(
                 .folders
                 .insert(volume.clone(), folders[&volume].0.clone());
         }
-        let ran = patiently(to, server.runtimes.trial(&trial)).await;
-        ran.map_err(|why| {
-            failed(&format!(
-                "'{}' has failed for {}: {why}",
-                trial.command[0], trial.slot.service
-            ))
-        })?;
+        if let Err(why) = patiently(to, server.runtimes.trial(&trial)).await {
+            let (program, service) = (&trial.command[0], &trial.slot.service);
+            return Ok(Some(
+                why.after(&format!("'{program}' has failed for {service}: ")),
+            ));
+        }
     }
-    Ok(())
+    Ok(None)
 }
 
 /// Verifies the newest backup of a local volume. It also counts as a failure if none can be found.
@@ -239,7 +249,7 @@ pub(super) async fn scheduled(server: &Data, volume: &VolumeId, target: Option<&
     };
     let done = done.await;
     if let Err(body) = &done
-        && !lacks_gateway(server, body)
+        && !lacks_gateway(server, target.unwrap_or_default(), body)
     {
         record(
             server,
@@ -247,7 +257,7 @@ pub(super) async fn scheduled(server: &Data, volume: &VolumeId, target: Option<&
             &done,
         );
         // If the report fails, the verification stays due.
-        let _lost = report(server, volume, "", Some(&body.message)).await;
+        let _lost = report(server, volume, "", Some(&body.message.as_str().into())).await;
     }
 }
 
@@ -256,7 +266,7 @@ async fn report(
     server: &Data,
     volume: &VolumeId,
     backup: &str,
-    fault: Option<&str>,
+    fault: Option<&ProgramText>,
 ) -> Result<(), ErrorBody> {
     let held = server
         .engine
@@ -270,6 +280,12 @@ async fn report(
     else {
         return Ok(());
     };
-    mark.verified = Some(Box::new(Verification::new(wall_millis(), backup, fault)));
+    let trust = server.authority.directory.view().trust;
+    let fault = fault.map(|fault| fault.for_all_nodes(&trust, volume.namespace()));
+    mark.verified = Some(Box::new(Verification::new(
+        wall_millis(),
+        backup,
+        fault.as_deref(),
+    )));
     crate::switch::tell(server, VolumeEvent::Saved(volume.clone(), mark)).await
 }

@@ -26,7 +26,7 @@ use dunlin_state::model::{Feature, VolumeId};
 use tokio::time::timeout;
 
 pub use self::guard::{check_deploy, check_start};
-pub use self::targets::{add, rekey, remove, schedule, targets, update};
+pub use self::targets::{add, rekey, remove, replace, schedule, targets, update};
 pub use self::updates::{Lines, before_undone_update, before_update, restore_first};
 use super::series::Series;
 use super::volumes::source;

@@ -111,7 +111,11 @@ pub async fn remove(context: &Data, call: Call<op::RemoveVolume>) -> Answer<Volu
         };
         match removed {
             Err(failure) if failure.0.code == ErrorCode::PeerUnreachable => {
-                removal.unreachable.push(to.name)
+                let trust = context.authority.directory.view().trust;
+                let is_removed = trust.revoked.keys().any(|key| key.0 == *to.node.as_bytes());
+                removal.are_removed =
+                    is_removed && (removal.are_removed || removal.unreachable.is_empty());
+                removal.unreachable.push(to.name);
             }
             removed => {
                 removed?;

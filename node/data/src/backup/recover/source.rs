@@ -66,7 +66,8 @@ pub(super) async fn find(
         let index = copies.iter().take_while(|copy| *copy != chosen).count();
         let (target, state) = states.remove(index);
         match open(server, target, state).await? {
-            Ok(document) => {
+            Ok(mut document) => {
+                keep_closed(server, listing, state, &mut document, report).await;
                 if !is_sealed(state) {
                     report.notes.push("the state is not sealed, so any node of the lost cluster could read or change it".to_owned());
                 }
@@ -112,6 +113,34 @@ pub(super) async fn find(
         ),
     };
     Err(ErrorBody::new(ErrorCode::NoSuchItem, text).with_hint(hint))
+}
+
+/// An older state must not bring back an access that its cluster has ended since.
+async fn keep_closed(
+    server: &Data,
+    listing: &Listing,
+    chosen: &Snapshot,
+    document: &mut Document,
+    report: &mut Recovered,
+) {
+    let later = listing
+        .states
+        .iter()
+        .filter(|(_, state)| cluster_of(state) == cluster_of(chosen) && state.at > chosen.at);
+    let Some(((target, newest), records)) = later
+        .max_by_key(|(_, state)| state.at)
+        .zip(document.records.as_mut())
+    else {
+        return;
+    };
+    let opened = open(server, target, newest).await.ok().and_then(Result::ok);
+    match opened.and_then(|newest| newest.records) {
+        Some(newest) => {
+            let ended = records.keep_closed(&newest).into_iter();
+            report.notes.extend(ended.map(|who| format!("{who} had lost access by the last saved state, and does not return")));
+        }
+        None => report.notes.push("a later state cannot be read, so users and tokens that were removed since return; check `dunlin user ls` and `dunlin token ls`".to_owned()),
+    }
 }
 
 /// Names the last backup of another cluster: a drill that began after it looks like that cluster's successor.

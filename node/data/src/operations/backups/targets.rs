@@ -7,13 +7,14 @@ use dunlin_state::timetable::Timetable;
 use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_api::{
-    BackupTarget, BackupTargetAdded, BackupTargetList, ChangeResponse, ErrorBody, ErrorCode, op,
+    BackupTarget, BackupTargetAdded, BackupTargetList, BackupTargetReplaced, ChangeResponse,
+    ErrorBody, ErrorCode, op,
 };
 use dunlin_backup::{Access, Address, Fault, Repository, new_passphrase};
 use dunlin_base::{Answer, Call, Caller, Failure, nodes};
 use dunlin_core::engine::Engine;
-use dunlin_core::services::backups::ADDED_LABEL;
-use dunlin_state::desired::Command;
+use dunlin_core::services::backups::{ADDED_LABEL, REPLACED_LABEL};
+use dunlin_state::desired::{Command, Leftovers};
 use dunlin_state::model::{BACKUP_TARGETS, Feature, ItemKind, NodeId};
 
 use super::save_state;
@@ -30,6 +31,11 @@ const REKEYED: &str = "sealed-";
 pub async fn targets(context: &Data, _call: Call<op::BackupTargets>) -> Answer<BackupTargetList> {
     let vault = context.vault.clone();
     let targets = context.engine.ask(move |engine| {
+        let is_plain = !engine
+            .desired()
+            .trust
+            .role_of(engine.me().node)
+            .may_write_in(BACKUP_TARGETS);
         let targets = addresses(engine).into_iter().map(|(name, address)| {
             let target = Target::open(&vault, &name).ok();
             let (node, fault) = target
@@ -48,6 +54,9 @@ pub async fn targets(context: &Data, _call: Call<op::BackupTargets>) -> Answer<B
                 name,
                 address,
                 opens_here: target.is_some(),
+                is_relayed: target.is_none()
+                    && is_plain
+                    && (engine.is_leaf() || engine.desired().trust.settings.is_tight()),
                 node,
                 fault,
             }
@@ -114,7 +123,7 @@ pub async fn add(context: &Data, call: Call<op::AddBackupTarget>) -> Answer<Back
         .map_err(|fault| with_passphrase(&fault, is_made))?;
     target.access.passphrase = key;
     target.sealed_only = is_marked || passphrase.starts_with(REKEYED);
-    store(context, &caller, &target, &passphrase, false).await?;
+    store(context, &caller, &target, &passphrase, Storing::New).await?;
     Ok(BackupTargetAdded {
         name,
         address: target.address,
@@ -178,7 +187,14 @@ pub async fn update(
     let (backups, read_only) = opened
         .await
         .map_err(|body| body.with_hint("the target keeps its address and credentials"))?;
-    store(context, &call.caller, &target, &passphrase, true).await?;
+    store(
+        context,
+        &call.caller,
+        &target,
+        &passphrase,
+        Storing::SameRepository,
+    )
+    .await?;
     Ok(BackupTargetAdded {
         name: target.name,
         address: target.address,
@@ -266,7 +282,14 @@ pub async fn rekey(context: &Data, call: Call<op::RekeyBackupTarget>) -> Answer<
         });
     let (key, backups) = opened.await.map_err(Failure)?;
     (target.access.passphrase, target.sealed_only) = (key, true);
-    store(context, &call.caller, &target, &passphrase, true).await?;
+    store(
+        context,
+        &call.caller,
+        &target,
+        &passphrase,
+        Storing::SameRepository,
+    )
+    .await?;
     save_state(context, &target.name).await;
     Ok(BackupTargetAdded {
         name: target.name,
@@ -275,6 +298,96 @@ pub async fn rekey(context: &Data, call: Call<op::RekeyBackupTarget>) -> Answer<
         read_only: false,
         backups,
     })
+}
+
+/// Moves a target to a new repository. A repository's key cannot be changed, so nothing less locks out who has had it.
+pub async fn replace(
+    context: &Data,
+    call: Call<op::ReplaceBackupTarget>,
+) -> Answer<BackupTargetReplaced> {
+    let (old, request) = (context.backups.target(&call.target)?, call.body);
+    may_store(context, &old.name).await?;
+    let earlier_passphrase = old
+        .recovery_key(&context.vault)?
+        .map_or_else(|| old.access.passphrase.clone(), |key| key.passphrase);
+    let (address, login) = Address::read(&request.address).map_err(super::bad)?;
+    let (user, password) = login.unwrap_or((request.user, request.password));
+    if !password.is_empty() && password == old.access.password {
+        return Err(super::bad(
+            "these are the present credentials, with which a removed host could delete the new repository; make new ones at the storage",
+        ));
+    }
+    if let Some(node) = context.engine.ask(older_node).await? {
+        return Err(super::bad(format!(
+            "{node} runs release 0.1.0; upgrade or remove it first"
+        )));
+    }
+    let passphrase = format!(
+        "{REKEYED}{}",
+        new_passphrase().map_err(|error| internal(&error))?
+    );
+    let access = Access {
+        passphrase: passphrase.clone(),
+        user,
+        password,
+        region: request.region,
+        session_token: request.session_token,
+    };
+    let mut target = Target::new(
+        &old.name,
+        &address,
+        host_of(context, &address).await?,
+        access,
+    );
+    let key = create_new(context, &target).await?;
+    (target.access.passphrase, target.sealed_only) = (key, true);
+    store(
+        context,
+        &call.caller,
+        &target,
+        &passphrase,
+        Storing::OtherRepository,
+    )
+    .await?;
+    save_state(context, &target.name).await;
+    Ok(BackupTargetReplaced {
+        name: target.name,
+        address: target.address,
+        passphrase,
+        earlier_address: old.address,
+        earlier_passphrase,
+    })
+}
+
+/// Creates a target's repository, which must not exist yet. Returns its key.
+async fn create_new(context: &Data, target: &Target) -> Answer<String> {
+    let address = &target.address;
+    let create = |open: Repository| Ok((open.member_key()?, open.round_trip()?));
+    let (key, is_writable) = match context
+        .backups
+        .try_run(target, false, Repository::create, create)
+        .await?
+    {
+        Err(Fault::Passphrase(_)) => {
+            return Err(super::bad(format!(
+                "{address} has a repository already; name an empty folder or bucket"
+            )));
+        }
+        created => created.map_err(|fault| explain(&fault))?,
+    };
+    if !is_writable {
+        return Err(super::bad(format!(
+            "{address} has refused a test file; the target stays as it was"
+        )));
+    }
+    Ok(key)
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Storing {
+    New,
+    SameRepository,
+    OtherRepository,
 }
 
 /// The name of a member that runs release 0.1.0.
@@ -288,7 +401,7 @@ async fn store(
     caller: &Caller,
     target: &Target,
     passphrase: &str,
-    exists: bool,
+    storing: Storing,
 ) -> Answer<()> {
     let (shared, own) = (
         key(&target.name).map_err(Failure)?,
@@ -308,12 +421,23 @@ async fn store(
     let mut labels = labels
         .unwrap_or_else(|| BTreeMap::from([(ADDED_LABEL.to_owned(), wall_millis().to_string())]));
     labels.insert(ADDRESS.to_owned(), target.address.clone());
+    if storing != Storing::SameRepository {
+        labels.insert(Leftovers::REPOSITORY_LABEL.to_owned(), target.repository());
+    }
+    if storing == Storing::OtherRepository {
+        labels.insert(REPLACED_LABEL.to_owned(), wall_millis().to_string());
+    }
     let recovery = RecoveryKey {
         passphrase: passphrase.to_owned(),
         salt: random().map_err(Failure)?,
     };
     let secrets = [
-        (shared, serde_json::to_vec(target), members, Some(exists)),
+        (
+            shared,
+            serde_json::to_vec(target),
+            members,
+            Some(storing != Storing::New),
+        ),
         (own, serde_json::to_vec(&recovery), BTreeSet::new(), None),
     ];
     let mut commands = Vec::new();
@@ -366,6 +490,10 @@ async fn may_add(context: &Data, name: &str, address: &Address) -> Answer<Option
         ));
     }
     may_store(context, name).await?;
+    host_of(context, address).await
+}
+
+async fn host_of(context: &Data, address: &Address) -> Answer<Option<NodeId>> {
     let Address::Node(member) = address.clone() else {
         return Ok(None);
     };
