@@ -233,7 +233,15 @@ impl Caller {
         self
     }
 
-    /// `None` if the rights of namespaces do not bind the caller.
+    /// The same caller, with only those rights that the other has too.
+    #[must_use]
+    pub fn limited_by(mut self, other: &Self) -> Self {
+        if let (Rights::Role(own), Some(other)) = (&mut self.rights, other.permit()) {
+            *own = own.common_with(other);
+        }
+        self
+    }
+
     /// The same person as an operator of one namespace, if they may write there.
     pub fn confined_to(&self, namespace: &str) -> Result<Self, Failure> {
         self.may_write(namespace)?;
@@ -244,6 +252,7 @@ impl Caller {
         })
     }
 
+    /// `None` if the rights of namespaces do not bind the caller.
     pub fn bounds(&self) -> Option<Bounds> {
         self.permit()?.bounds()
     }

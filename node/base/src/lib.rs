@@ -5,6 +5,7 @@ pub mod access;
 pub mod authority;
 mod caller;
 pub mod clock;
+pub mod commands;
 pub mod context;
 pub mod enforcement;
 pub mod events;

@@ -37,6 +37,8 @@ pub enum Question {
     OpenId,
     /// When this node last saw each login and token.
     LastUse,
+    /// The services in which a user has run commands there.
+    Commands,
     /// The address of `--api-listen`.
     ApiAddress,
     /// Whether the node could hold a floating address.

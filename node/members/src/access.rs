@@ -150,13 +150,16 @@ pub fn random<const N: usize>() -> Answer<[u8; N]> {
     Ok(bytes)
 }
 
+/// Whether the author of a record is this user or token, and not a local user of the same name.
+pub(crate) fn is_by(author: &str, name: &str) -> bool {
+    author
+        .split_once(" (")
+        .is_some_and(|(who, role)| who == name && !role.starts_with("uid "))
+}
+
 /// Ends the open tickets that a user or token has made, since they would be a way back in.
 fn end_tickets_by(view: &AccessView, name: &str) -> Vec<TrustCommand> {
-    let is_theirs = |author: &str| {
-        author
-            .split_once(" (")
-            .is_some_and(|(who, role)| who == name && !role.starts_with("uid "))
-    };
+    let is_theirs = |author: &str| is_by(author, name);
     let of_users = view.trust.grants.records.iter().filter(|(id, record)| {
         matches!(record.grant.kind, GrantKind::Ticket(_))
             && is_theirs(&record.author)

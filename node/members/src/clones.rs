@@ -143,8 +143,15 @@ async fn is_replaceable(context: &Members) -> Answer<bool> {
 /// data would stay behind.
 fn must_rename(engine: &Engine) -> bool {
     let names_site = engine.is_leaf() && !engine.config().labels.contains_key(ZONE_LABEL);
-    engine.advice().is_some_and(|advice| advice.has_namesake)
-        || !names_site && has_elder_namesake(engine)
+    let is_bound = engine
+        .desired()
+        .trust
+        .settings
+        .binding(engine.me().node)
+        .is_some();
+    !is_bound
+        && (engine.advice().is_some_and(|advice| advice.has_namesake)
+            || !names_site && has_elder_namesake(engine))
 }
 
 /// A host that replaces a dead one keeps the name, for the sake of constraints.
@@ -161,7 +168,14 @@ fn has_elder_namesake(engine: &Engine) -> bool {
     };
     let mine = joined(engine.me().node);
     mine.0.is_some()
-        && engine
-            .reachable()
-            .any(|other| other.report.name == engine.config().name && joined(other.node) < mine)
+        && engine.reachable().any(|other| {
+            other.report.name == engine.config().name
+                && (joined(other.node) < mine
+                    || engine
+                        .desired()
+                        .trust
+                        .settings
+                        .binding(other.node)
+                        .is_some())
+        })
 }

@@ -9,7 +9,9 @@ mod departure;
 mod incidents;
 pub mod join;
 pub mod lan;
+pub mod leftovers;
 pub mod maintenance;
+pub mod names;
 pub mod node;
 pub mod nodes;
 mod paths;
@@ -129,6 +131,7 @@ impl Members {
                 rights::derive(self),
                 lan::run(self),
                 clones::run(self),
+                names::run(self),
                 upgrade::run(self),
                 addresses::run(self)
             )

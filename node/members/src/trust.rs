@@ -15,7 +15,7 @@ use dunlin_state::model::{Feature, NodeId};
 use dunlin_trust::PublicKey;
 
 use crate::access::{upkeep, users};
-use crate::{Members, tickets};
+use crate::{Members, leftovers, tickets};
 
 pub async fn remove(context: &Members, call: Call<op::RemoveNode>) -> Answer<RemovalResponse> {
     let (caller, word, query) = (call.caller, call.target, call.query);
@@ -65,6 +65,7 @@ pub async fn remove(context: &Members, call: Call<op::RemoveNode>) -> Answer<Rem
     let plan = move |engine: &Engine| tickets::removal::plan(engine, (removed, &name), &asked);
     let tickets = context.engine.ask(plan).await??;
     let mut commands = tickets.renewals;
+    commands.extend(leftovers::with_removal(context, node, query.revoke_identities).await?);
     commands.push(Command::Trust(TrustCommand::Revoke {
         key: removed.to_string(),
         reason: query.reason.unwrap_or_default(),

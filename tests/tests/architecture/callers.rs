@@ -15,6 +15,8 @@ const CALLERS: &[(&str, &[&str])] = &[
             "node/docker/src/migration.rs",
             // Publishes the authority with which an admin's node signs identities, and withdraws those of former admins.
             "node/ingress/src/identities/signer.rs",
+            // Binds the names of new nodes, with the rights of an admin's node.
+            "node/members/src/names.rs",
             "node/members/src/rights.rs",
             "node/server/src/local.rs",
             // Writes a secret again with the value that all of its concurrent versions have.

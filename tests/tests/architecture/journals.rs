@@ -17,6 +17,7 @@ const STATES: &[&str] = &[
     "cli/src/commands/install.rs",
     "cli/src/commands/volume/backup.rs",
     "cli/src/contexts.rs",
+    "node/base/src/commands.rs",
     "node/base/src/host/data_disk.rs",
     "node/base/src/identity.rs",
     "node/data/src/adoption.rs",

@@ -183,7 +183,13 @@ pub(crate) async fn remove_named(
         return Err(no_such_user(name));
     }
     let ended = grants.iter().map(|(id, grant)| end(id, grant));
-    let commands = ended.chain(end_tickets_by(&view, name)).collect();
+    // The record comes first, since the removal may end the caller's own rights.
+    let left = crate::leftovers::of_person(context, name, grants[0].0).await?;
+    let commands = left
+        .into_iter()
+        .chain(ended)
+        .chain(end_tickets_by(&view, name))
+        .collect();
     let answer = context
         .record(caller, commands, &format!("removed the user {name}"))
         .await?;

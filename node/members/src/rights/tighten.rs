@@ -116,6 +116,7 @@ fn consequences(engine: &Engine, view: &AccessView) -> Vec<String> {
     [
         Some(format!("All nodes enter the pool '{DEFAULT_POOL}', which runs every namespace until you name other pools. Nothing stops.")),
         Some(format!("Only admins' nodes ({admins}) make tickets, admit hosts and order certificates. A ticket admits one host, unless it has --uses.")),
+        Some("While no admin's node answers, no host joins, no certificate is renewed, and the backups of plain nodes wait. Replicas still start and move.".to_owned()),
         tickets(false).map(|ids| format!("These tickets end, since other nodes made them: {ids}.")),
         tickets(true).map(|ids| format!("These tickets stay valid, and the hosts that used them still have them: {ids}. `dunlin ticket rm` ends one.")),
         Some("Variables are sealed from the next change of their service. All nodes can read the present values.".to_owned()),

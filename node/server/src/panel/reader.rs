@@ -253,6 +253,10 @@ fn person(caller: &Caller, can_leave: bool) -> Person {
     Person {
         name: caller.author(),
         writes,
+        verbs: dunlin_api::Verb::ALL
+            .into_iter()
+            .filter(|verb| caller.has(*verb))
+            .collect(),
         can_leave,
     }
 }

@@ -78,6 +78,9 @@ async fn answer(subjects: &Subjects, from: NodeId, request: &[u8]) -> serde_json
             line(&lacking.map_err(|failure| failure.0.message))
         }
         Question::LastUse => done(own_last_uses(members)),
+        Question::Commands => {
+            done(dunlin_members::access::peers::own_commands(members, from_value(query)?).await)
+        }
         Question::ApiAddress => line(
             &people
                 .directory
