@@ -97,6 +97,7 @@ fn preview(project: &mut Project, host: &str) {
             policy.backup_before_update,
             policy.voters,
             policy.chooses_voters,
+            policy.per,
         ) = Default::default();
         (policy.is_preview, policy.priority) = (true, policy.priority.min(0));
     }

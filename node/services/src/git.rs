@@ -402,6 +402,7 @@ pub async fn deploy_commit(context: &Services, call: Call<op::DeployCommit>) -> 
     let _alone = context.git.changes.lock().await;
     let source = GitSource {
         commit: call.body.commit,
+        chooser: Some(owner::of(&context.authority, &call.caller)),
         approved: Vec::new(),
         ..records::read(context, &call.target).await?.0
     };
@@ -410,6 +411,18 @@ pub async fn deploy_commit(context: &Services, call: Call<op::DeployCommit>) -> 
         return Err(invalid("name a commit or a tag"));
     }
     source.check().map_err(invalid)?;
+    let older = context
+        .engine
+        .ask(|engine| engine.node_without(dunlin_state::model::Feature::Bindings));
+    if let Some(node) = older
+        .await?
+        .filter(|_| may_open_hosts(context, &call.caller, &source).is_err())
+    {
+        return Err(refused(format!(
+            "{node} runs an earlier release, which would deploy this commit with the rights of {}: upgrade it first, or ask an admin",
+            source.owner.name
+        )));
+    }
     request_deploy(context, &call.caller, source, None, false).await
 }
 

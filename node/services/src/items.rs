@@ -198,11 +198,25 @@ async fn put(
         Some(true) => set_by_files(kind, context, &item).await?,
         Some(false) | None => None,
     };
+    let mut labels = request.labels;
+    if kind == ItemKind::Secret && warning.is_some() {
+        let asked = item.clone();
+        let known = context
+            .engine
+            .ask(move |engine| engine.desired().items.secrets.get(&asked).cloned());
+        if let Some(known) = known.await?.filter(|known| known.stored != new.stored) {
+            let labels = labels.get_or_insert_with(|| known.labels.clone());
+            labels.insert(
+                dunlin_core::risks::secrets::ROTATED_LABEL.to_owned(),
+                "true".to_owned(),
+            );
+        }
+    }
     let command = Command::PutItem {
         kind,
         item,
         new: NewItem {
-            labels: request.labels,
+            labels,
             existing: request.existing,
             ..new
         },
@@ -232,9 +246,14 @@ async fn set_by_files(
             true => format!("its repository, or with `dunlin git update {project} --file`"),
             false => "its files".to_owned(),
         };
-        Some(format!(
-            "warning: the next deploy of {project} sets this {kind} again; change the value in {how} too"
-        ))
+        Some(match kind {
+            ItemKind::Config => format!(
+                "warning: the next deploy of {project} sets this config again; change the value in {how} too"
+            ),
+            ItemKind::Secret => format!(
+                "warning: deploys of {project} are refused until you change the value in {how} too"
+            ),
+        })
     };
     Ok(context.engine.ask(warning).await?)
 }

@@ -164,7 +164,15 @@ async fn settle(
     turn: Turn,
     mut interruption: BoxFuture<'_, Failure>,
 ) -> Answer<Settled<DeployedProject>> {
-    let caller = &caller.accepting(&job.query.accept, job.query.yes);
+    let replaces = job.query.secrets == Some(dunlin_api::ChangedSecrets::Replace);
+    let rotated = if replaces {
+        dunlin_state::model::RiskKind::RotatedSecret.name()
+    } else {
+        ""
+    };
+    let caller = &caller
+        .accepting(&job.query.accept, job.query.yes)
+        .accepting(rotated, false);
     let mut turn = Arc::new(turn);
     let (mut attempts, mut hooks_run) = (1, hooks::Revisions::new());
     let manner = terms.submitted.clone().unwrap_or_else(|| SubmissionQuery {

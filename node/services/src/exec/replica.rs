@@ -53,6 +53,7 @@ pub async fn serve(server: &Services, stream: Stream, order: Order, stop: Cancel
     if frames::write(&mut to, &started).await.is_err() {
         return;
     }
+    remember(server, &order).await;
     let command = describe(&order);
     record_event(
         server,
@@ -128,9 +129,41 @@ async fn find(server: &Services, order: &Order) -> Result<WorkloadId, ErrorBody>
     }
 }
 
+/// Writes the whole command into this node's log, and notes its author for the time of their removal.
+async fn remember(server: &Services, order: &Order) {
+    if order.start.files.is_some() {
+        return;
+    }
+    let (author, slot) = (order.author.clone(), order.slot.clone());
+    tracing::info!(author, %slot, command = ?order.start.command, "exec");
+    let own = server
+        .engine
+        .ask(|engine| engine.report().claims)
+        .await
+        .unwrap_or_default();
+    let started = own
+        .iter()
+        .find(|claim| claim.slot == slot)
+        .and_then(|claim| claim.started_at);
+    let (folder, now) = (server.info.data_dir.clone(), wall_millis());
+    let note = move || {
+        dunlin_base::commands::note(
+            &folder,
+            &author,
+            &slot.service,
+            (started.unwrap_or(now), now),
+        )
+    };
+    let _panicked = tokio::task::spawn_blocking(note).await;
+}
+
 fn describe(order: &Order) -> String {
     let words = match &order.start.files {
-        None => order.start.command.join(" "),
+        // Arguments often hold passwords, and viewers read events.
+        None => match &order.start.command[..] {
+            [program, _, ..] => format!("{program} …"),
+            words => words.concat(),
+        },
         Some(api::FileAct::Look(path)) => format!("ls {path}"),
         Some(api::FileAct::Read(path)) => format!("cp {path} -"),
         Some(api::FileAct::Write(path)) => format!("cp - {path}"),

@@ -19,8 +19,8 @@ use dunlin_outbound::{AddressFilter, Ceiling, Reach};
 use dunlin_state::model::RiskKind;
 use dunlin_state::model::rules::NamespaceRules;
 use dunlin_state::model::{
-    GitCommit, GitPhase, GitQuestion, GitRecord, GitSource, GitState, ItemKind, ProjectKey,
-    alert_text,
+    GitCommit, GitOwner, GitPhase, GitQuestion, GitRecord, GitSource, GitState, ItemKind,
+    ProjectKey, alert_text,
 };
 
 use super::records::{self, Secrets};
@@ -160,9 +160,19 @@ pub(super) async fn outside(context: &Services, rules: NamespaceRules) -> Answer
     }))
 }
 
-/// Limits a preview to its own namespace, because anyone who can push a branch controls its files.
-fn deployer(context: &Services, source: &GitSource) -> Answer<Caller> {
-    let owner = owner_of(context, source)?;
+/// Limits a preview to its own namespace, because anyone who can push a branch controls its files. For the same reason, a
+/// chosen commit gets no more than the rights of its `chooser`.
+fn deployer(context: &Services, source: &GitSource, chooser: Option<&GitOwner>) -> Answer<Caller> {
+    let mut owner = owner_of(context, source)?;
+    if let Some(chooser) = chooser {
+        let caller = owner::caller(&context.authority, chooser)
+            .filter(|caller| caller.may_write(&source.project.namespace).is_ok());
+        let text = format!(
+            "{} has chosen this commit, and may no longer deploy this project; choose it again",
+            chooser.name
+        );
+        owner = owner.limited_by(&caller.ok_or_else(|| refused(text))?);
+    }
     match &source.preview_of {
         Some(project) if rules_of(context, project).max_egress.is_some() => Err(refused(format!(
             "the namespace {} has an egress ceiling, which would not bind a preview in a namespace of its own; turn previews off",
@@ -210,7 +220,7 @@ impl<'a> Attempt<'a> {
             context,
             source,
             secrets,
-            caller: deployer(context, source)?,
+            caller: deployer(context, source, None)?,
             copy,
             newest: head.id.clone(),
             head,
@@ -326,8 +336,17 @@ impl<'a> Attempt<'a> {
                 ..GitCommit::default()
             };
             self.head = self.copy.find(name).await?;
+            self.caller = deployer(self.context, self.source, self.chooser())
+                .map_err(|failure| failure.0.message)?;
         }
         Ok(())
+    }
+
+    fn chooser(&self) -> Option<&'a GitOwner> {
+        self.source
+            .chooser
+            .as_ref()
+            .filter(|_| self.head.id != self.newest)
     }
 
     /// Writes the result into the state and the log. The run goes on if services have to prove that they work.
@@ -468,7 +487,11 @@ impl<'a> Attempt<'a> {
 
     async fn settle(&self, checkout: &Checkout, terms: &Terms) -> Answer<Settled<DeployedProject>> {
         let source = self.source;
-        let mut caller = deployer(self.context, source)?.named(git::author(&self.head, source));
+        let mut caller = deployer(self.context, source, self.chooser())?.named(git::author(
+            &self.head,
+            source,
+            self.chooser(),
+        ));
         caller.consent.is_unattended = true;
         let approved = QUESTIONS
             .iter()
@@ -509,7 +532,8 @@ impl<'a> Attempt<'a> {
 }
 
 /// The approval that accepts each kind of risk.
-const QUESTIONS: [(RiskKind, GitQuestion); 5] = [
+const QUESTIONS: [(RiskKind, GitQuestion); 6] = [
+    (RiskKind::RotatedSecret, GitQuestion::Secrets),
     (RiskKind::OtherNetwork, GitQuestion::OtherNetwork),
     (RiskKind::OtherData, GitQuestion::Data),
     (RiskKind::FewerCopies, GitQuestion::Data),

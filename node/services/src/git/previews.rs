@@ -5,7 +5,7 @@ use dunlin_api::{Empty, TeardownRequest};
 use dunlin_base::{Answer, Call, Caller};
 use dunlin_core::engine::Engine;
 use dunlin_core::git;
-use dunlin_state::model::{GitSource, ProjectKey, is_branch_among};
+use dunlin_state::model::{GitSource, ProjectKey, is_branch_among, template_namespace};
 
 use super::records::{self, Secrets};
 use super::repository::Heads;
@@ -37,7 +37,9 @@ fn contents(engine: &Engine, namespace: &str) -> TeardownRequest {
         volumes: engine
             .volumes()
             .into_iter()
-            .filter(|copy| copy.counts && copy.held.volume.namespace() == namespace)
+            .filter(|copy| {
+                copy.counts && template_namespace(copy.held.volume.namespace()) == namespace
+            })
             .map(|copy| copy.held.volume)
             .collect(),
         ..TeardownRequest::default()

@@ -317,7 +317,8 @@ impl Attempt<'_> {
 
     async fn go_back(&self, state: &mut GitState) -> Answer<()> {
         let (context, project) = (self.context, &self.source.project);
-        let caller = deployer(context, self.source)?.named(format!("git on {}", context.name));
+        let caller =
+            deployer(context, self.source, None)?.named(format!("git on {}", context.name));
         let work = Box::pin(rollback::Rollback::plan(
             context,
             &caller,
