@@ -1,5 +1,6 @@
 //! The events screen: events, alerts and alert receivers.
 
+use dunlin_api::Verb;
 use dunlin_api::{AlertList, AlertReceiver, EventRecord, OpenAlert};
 use maud::{Markup, html};
 
@@ -146,7 +147,7 @@ fn row(event: &EventRecord) -> Markup {
 fn receiver(receiver: &AlertReceiver, frame: &Frame) -> Markup {
     let name = words::plain(&receiver.name);
     let silent = receiver.silent_until.filter(|until| *until > frame.at);
-    let may = frame.person.may_write_in(receiver.secret.namespace());
+    let may = |verb| frame.person.may(verb, receiver.secret.namespace());
     let (other, text) = match silent {
         Some(_) => ("unsilence", "End the silence"),
         None => ("silence", "Silence for 2 h"),
@@ -160,8 +161,8 @@ fn receiver(receiver: &AlertReceiver, frame: &Frame) -> Markup {
                 @if receiver.failing { (status(State::Fail, "does not get its messages")) }
                 @if let Some(until) = silent { small { "silent until " (words::date(until)) } }
             }
-            @if may {
-                " " button name="do" value="test" aria-label={ "Test " (name) } { "Test" }
+            @if may(Verb::Secrets) { " " button name="do" value="test" aria-label={ "Test " (name) } { "Test" } }
+            @if may(Verb::Scale) {
                 " " button name="do" value=(other) aria-label={ (text) ": " (name) } { (text) }
             }
         }

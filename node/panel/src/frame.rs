@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use dunlin_api::ErrorBody;
+use dunlin_api::Verb;
 use dunlin_model::names_namespace;
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 
@@ -49,22 +50,36 @@ pub struct Person {
     /// The user's name, as recorded in the cluster's history.
     pub name: String,
     pub writes: Writes,
+    pub verbs: BTreeSet<Verb>,
     /// Whether the user has a session to log out of.
     pub can_leave: bool,
 }
 
 impl Person {
-    pub fn may_write_in(&self, namespace: &str) -> bool {
-        match &self.writes {
-            Writes::Nowhere => false,
-            Writes::In(names) => names_namespace(names, namespace),
-            Writes::Everywhere => true,
-        }
+    pub fn has(&self, verb: Verb) -> bool {
+        self.verbs.contains(&verb)
     }
 
-    /// Whether the user may change cluster-wide resources, such as nodes.
+    pub fn may_deploy_in(&self, namespace: &str) -> bool {
+        self.may(Verb::Deploy, namespace)
+    }
+
+    pub fn may(&self, verb: Verb, namespace: &str) -> bool {
+        self.has(verb)
+            && match &self.writes {
+                Writes::Nowhere => false,
+                Writes::In(names) => names_namespace(names, namespace),
+                Writes::Everywhere => true,
+            }
+    }
+
+    pub fn may_change_nodes(&self) -> bool {
+        self.writes == Writes::Everywhere && self.has(Verb::Nodes)
+    }
+
+    /// Whether the user may change the settings of the whole cluster.
     pub fn may_manage(&self) -> bool {
-        self.writes == Writes::Everywhere
+        self.writes == Writes::Everywhere && self.verbs.len() == Verb::ALL.len()
     }
 }
 
@@ -105,7 +120,7 @@ impl Frame {
                         }
                     }
                 }
-                @if self.person.writes != Writes::Nowhere {
+                @if self.person.has(Verb::Deploy) {
                     a.button href="/deploy" aria-current=[current(Screen::Deploy)] { "Deploy" }
                 }
                 @if self.person.can_leave {

@@ -32,7 +32,7 @@ pub(crate) fn deploys(repository: &Repository, previews: &[Repository], frame: &
         ..
     } = repository;
     let (may_write, settings) = (
-        frame.person.may_write_in(&project.namespace),
+        frame.person.may_deploy_in(&project.namespace),
         format!("{}/git", project_path(project)),
     );
     let rows = runs.iter().map(|run| {

@@ -1,5 +1,6 @@
 //! Jobs, their runs, and the graph of a workflow.
 
+use dunlin_api::Verb;
 use dunlin_api::routes::{escape, fill};
 use dunlin_api::{JobGraph, JobRun, JobStep, JobSummary};
 use dunlin_model::{Outcome, ServiceKey};
@@ -81,7 +82,7 @@ impl Jobs {
 impl Job {
     pub fn page(&self, frame: &Frame) -> Markup {
         let (key, none) = (&self.job.service, Fields::default());
-        let may_write = frame.person.may_write_in(key.namespace());
+        let may_write = frame.person.may(Verb::Run, key.namespace());
         let fields = html! {
             (none.area("variables", "Variables of this run", "NAME=value", 2))
             @if self.graph.steps.iter().all(|step| step.service != *key || !step.needs.is_empty()) { (none.tick("dependencies", "First run any jobs that it needs")) }

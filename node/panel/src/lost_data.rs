@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use dunlin_api::Verb;
 use dunlin_api::{Volume, VolumeCopy, VolumeStandby};
 use dunlin_model::{NodeId, ServiceKey};
 use maud::{Markup, html};
@@ -148,7 +149,7 @@ impl<'a> LostData<'a> {
     pub(crate) fn button(&self, frame: &Frame) -> Markup {
         let age = |at| words::span(frame.at.saturating_sub(at));
         html! {
-            @if frame.person.may_write_in(self.namespace) && self.volumes.iter().any(|(_, remedy)| !matches!(remedy, Remedy::None)) {
+            @if frame.person.may(Verb::Data, self.namespace) && self.volumes.iter().any(|(_, remedy)| !matches!(remedy, Remedy::None)) {
                 form.recover id={ "recover-" (self.namespace) "-" (self.node.short()) } method="post" action="/recover" {
                     (frame.token())
                     details.ask {

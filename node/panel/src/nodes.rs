@@ -359,7 +359,7 @@ fn action(node: &Node, person: &Person, frame: &Frame) -> Markup {
     match (node.state, node.availability) {
         (NodeState::Down, _) => html! { a.button href=(node_path(&node.name)) { "What it ran" } },
         (NodeState::Left, _) => html! {},
-        _ if !person.may_manage() => html! {},
+        _ if !person.may_change_nodes() => html! {},
         (_, Availability::Active) => form("drain", "Drain"),
         (_, Availability::Cordoned | Availability::Drained) => form("activate", "Activate"),
     }

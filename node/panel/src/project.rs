@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use dunlin_api::Verb;
 use dunlin_api::{
     HttpProxyRoute, Level, LogRecord, ProjectHistory, ProjectSummary, Repository, ServiceProgress,
     ServiceSummary, ServiceVerdict, Volume,
@@ -44,7 +45,7 @@ impl Project {
         let project = &self.summary.project;
         let (title, may_write) = (
             format!("{project} {}", self.headline()),
-            frame.person.may_write_in(&project.namespace),
+            frame.person.may_deploy_in(&project.namespace),
         );
         let from_git = self
             .repository
@@ -64,8 +65,9 @@ impl Project {
                 div.cols {
                     div { (self.rollout()) (self.logs()) div.part { (from_git) } div.part { (self.data(frame, may_write)) } (self.versions(may_write)) }
                     div.first {
-                        @if may_write { (self.actions(frame)) (self.secrets(frame)) }
+                        @if frame.person.may(Verb::Scale, &project.namespace) { (self.actions(frame, may_write)) }
                         @else { p { (status(State::Deny, format!("Only operators of {} may change it.", project.namespace))) } }
+                        @if frame.person.may(Verb::Secrets, &project.namespace) { (self.secrets(frame)) }
                     }
                 }
             }
@@ -240,7 +242,7 @@ impl Project {
         )
     }
 
-    fn actions(&self, frame: &Frame) -> Markup {
+    fn actions(&self, frame: &Frame, may_deploy: bool) -> Markup {
         let project = &self.summary.project;
         let (what, stays) = match self.has_manifests {
             true => (
@@ -255,21 +257,21 @@ impl Project {
         let back = format!("Return all {what} of {project} to the version before? {stays}");
         let content = html! {
             ul.acts {
-                li {
+                @if may_deploy { li {
                     div.links { a.button href=(editor_path(project)) { "Edit" } a.button href={ (editor_path(project)) "&open=host#host" } { "Set a host name" } }
                     small { "Compose file, variables, secrets and mounted files" }
                 }
                 li hidden[!self.history.can_roll_back] {
                     (button(frame, ("rollback", "Roll back"), &self.history.basis, &back))
                     (command(format!("dunlin project rollback {project}")))
-                }
+                } }
                 li {
                     div.links {
                         @if self.services.iter().any(|service| service.running) { (button(frame, ("stop", "Stop"), "", &format!("Stop all services of {project}?"))) }
                         @if self.services.iter().any(|service| !service.running) { (button(frame, ("start", "Start"), "", "")) }
                     }
                 }
-                li {
+                @if may_deploy { li {
                     form method="post" {
                         (frame.token())
                         details.ask {
@@ -280,7 +282,7 @@ impl Project {
                         }
                     }
                     (command(format!("dunlin -n {} down {}", project.namespace, project.name)))
-                }
+                } }
             }
         };
         section("actions", "Actions", "", content)

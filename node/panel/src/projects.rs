@@ -1,9 +1,10 @@
 //! The list of projects.
 
+use dunlin_api::Verb;
 use dunlin_api::{ClusterStatus, ProjectSummary, Repository};
 use maud::{Markup, html};
 
-use crate::frame::{Frame, Screen, Writes};
+use crate::frame::{Frame, Screen};
 use crate::parts::{project_path, section, status, table, text};
 use crate::state::{State, of_level};
 use crate::{git, words};
@@ -53,7 +54,7 @@ impl Projects {
         );
         let content = html! {
             h1 { (title) }
-            @if frame.person.writes != Writes::Nowhere {
+            @if frame.person.has(Verb::Deploy) {
                 p.row.gap { a.button href="/deploy" { "Deploy a Compose file" } " " a.button href="/git" { "Deploy from git" } " " a.button href="/templates" { "Install a template" } }
             }
             (section("all", "Projects", "dunlin project ls", table(["Project", "State", "Services", "Git"], rows, "Nothing is deployed yet.")))

@@ -1,5 +1,6 @@
 //! The screen of one service: its replicas, why some are missing, its logs, its history and its actions.
 
+use dunlin_api::Verb;
 use dunlin_api::{
     Explanation, HistoryEntry, HttpProxyRoute, Level, LogRecord, Replica, RevisionEntry,
     ServiceDetail, ServiceVerdict, StatsRecord, Verdict,
@@ -49,7 +50,7 @@ impl Service {
     pub fn page(&self, frame: &Frame) -> Markup {
         let key = &self.detail.service;
         let (state, words) = self.state();
-        let may_write = frame.person.may_write_in(key.namespace());
+        let may_write = frame.person.may_deploy_in(key.namespace());
         let content = html! {
             p.soft {
                 @if let Some(project) = self.project() { a href=(parts::project_path(&project)) { (project) } }
@@ -66,7 +67,7 @@ impl Service {
                 }
                 div {
                     (self.facts(frame.at))
-                    (self.actions(frame, may_write))
+                    (self.actions(frame))
                 }
             }
         };
@@ -313,8 +314,10 @@ impl Service {
         }
     }
 
-    fn actions(&self, frame: &Frame, may_write: bool) -> Markup {
+    fn actions(&self, frame: &Frame) -> Markup {
         let (detail, key) = (&self.detail, &self.detail.service);
+        let [scales, deploys, enters] = [Verb::Scale, Verb::Deploy, Verb::Exec]
+            .map(|verb| frame.person.may(verb, key.namespace()));
         let is_replicated = detail.spec.mode == Mode::Replicated && detail.spec.job.is_none();
         let has_past = self.past.revisions.len() > 1;
         let act = |label: &str, value: &str, button: &str, hint: String| {
@@ -335,11 +338,11 @@ impl Service {
         html! {
             section aria-labelledby="actions" {
                 div.bar { h2 #actions { "Actions" } }
-                @if !may_write {
+                @if !scales && !enters {
                     p { (status(State::Deny, format!("Only operators of {} may change it.", key.namespace()))) }
                 } @else {
                     ul.acts {
-                        @if is_replicated && detail.autoscale.is_none() {
+                        @if scales && is_replicated && detail.autoscale.is_none() {
                             li {
                                 form.row method="post" {
                                     (frame.token())
@@ -350,14 +353,14 @@ impl Service {
                                 (command(format!("dunlin scale {key}={}", detail.scale)))
                             }
                         }
-                        @if detail.running && detail.spec.job.is_none() {
+                        @if deploys && detail.running && detail.spec.job.is_none() {
                             (act("One replica at a time", "restart", "Restart", format!("dunlin restart --no-pull {key}")))
                         }
-                        @if has_past { (act("Previous revision", "rollback", "Roll back", format!("dunlin rollback {key}"))) }
-                        @if detail.running { (act("All replicas", "stop", "Stop", format!("dunlin stop {key}"))) }
-                        @else { (act("All replicas", "start", "Start", format!("dunlin start {key}"))) }
-                        (self.shell())
-                        @if let Some(project) = self.project() {
+                        @if deploys && has_past { (act("Previous revision", "rollback", "Roll back", format!("dunlin rollback {key}"))) }
+                        @if scales && detail.running { (act("All replicas", "stop", "Stop", format!("dunlin stop {key}"))) }
+                        @else if scales { (act("All replicas", "start", "Start", format!("dunlin start {key}"))) }
+                        @if enters { (self.shell()) }
+                        @if let Some(project) = self.project().filter(|_| deploys) {
                             li {
                                 div.row {
                                     span { "The Compose file of " (project) } " "

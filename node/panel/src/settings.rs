@@ -2,6 +2,7 @@
 
 mod plugins;
 
+use dunlin_api::Verb;
 use dunlin_api::{
     Access, AlertReceiver, BackupTarget, ErrorBody, HttpProxyRoute, ItemSummary, PermittedImages,
     PluginSummary, Repository,
@@ -219,7 +220,7 @@ impl Settings {
                 text(registry),
                 text(if namespace == RegistryLogin::EVERYWHERE { "all projects" } else { namespace }),
                 text(words::list(&login.used_by, 3)),
-                html! { @if frame.person.may_write_in(namespace) { (button(frame, ("remove", "Remove"), &login.name, &question)) } },
+                html! { @if frame.person.may(Verb::Secrets, namespace) { (button(frame, ("remove", "Remove"), &login.name, &question)) } },
             ])
         });
         let fields = html! {
@@ -230,7 +231,7 @@ impl Settings {
         };
         html! {
             (section("all", "Logins for private images", "dunlin login --list", table(["Registry", "For", "Used by", ""], rows, "There is no login.")))
-            @if frame.person.writes != Writes::Nowhere { (section("add", "Add a login", "dunlin login REGISTRY", form(frame, ("add", "Add"), fields))) }
+            @if frame.person.has(Verb::Secrets) { (section("add", "Add a login", "dunlin login REGISTRY", form(frame, ("add", "Add"), fields))) }
         }
     }
 
@@ -241,7 +242,7 @@ impl Settings {
                 html! { (words::plain(&receiver.address)) @if receiver.failing { " " (status(State::Fail, "does not get its messages")) } },
                 text(receiver.namespace.as_deref().unwrap_or("everything")),
                 html! {
-                    @if frame.person.may_write_in(receiver.secret.namespace()) {
+                    @if frame.person.may(Verb::Secrets, receiver.secret.namespace()) {
                         (button(frame, ("test", "Test"), &receiver.secret, ""))
                         (button(frame, ("remove", "Remove"), &receiver.secret, &format!("Send no more alerts to {}?", receiver.name)))
                     }
@@ -255,7 +256,7 @@ impl Settings {
         };
         html! {
             (section("all", "Who is notified", "dunlin alert ls", table(["Name", "Address", "About", ""], rows, "Nobody is notified when something is wrong.")))
-            @if frame.person.writes != Writes::Nowhere { (section("add", "Add a receiver", "dunlin alert add NAME URL", add)) }
+            @if frame.person.has(Verb::Secrets) { (section("add", "Add a receiver", "dunlin alert add NAME URL", add)) }
         }
     }
 
@@ -300,7 +301,7 @@ impl Settings {
             [text(service), text("takes the newest image, or runs the job"), remove]
         });
         let of_git = repositories.iter().filter(|repository| repository.has_webhook).map(|Repository { project, .. }| {
-            let link = html! { @if frame.person.may_write_in(&project.namespace) { a.button href={ (project_path(project)) "/git" } { "Git settings" } } };
+            let link = html! { @if frame.person.may_deploy_in(&project.namespace) { a.button href={ (project_path(project)) "/git" } { "Git settings" } } };
             [text(project), text("deploys the newest commit"), link]
         });
         html! {

@@ -109,6 +109,7 @@ fn frame() -> Frame {
     let person = Person {
         name: "ann".to_owned(),
         writes: Writes::Everywhere,
+        verbs: dunlin_api::Verb::ALL.into(),
         can_leave: false,
     };
     Frame {

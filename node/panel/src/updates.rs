@@ -192,7 +192,7 @@ fn rollout(service: &ServiceSummary, progress: &ServiceProgress, frame: &Frame) 
             (progress.updated) " of " (words::count(progress.wanted, "replica")) " run the new revision and are ready."
             @if let Some(why) = why { " " (prose(why)) }
         }
-        @if frame.person.may_write_in(key.namespace()) {
+        @if frame.person.may_deploy_in(key.namespace()) {
             form.do method="post" action=(path(key)) {
                 (frame.token())
                 button name="do" value=(other) { (text) } " " (command(format!("dunlin rollout {hint} {key}"))) " "
@@ -223,7 +223,7 @@ fn table(newer: &[&ServiceSummary], frame: &Frame, was_asked: bool) -> Markup {
                                 th scope="row" { (service_link(key)) }
                                 td { (words::plain(&service.image)) }
                                 td.act {
-                                    @if frame.person.may_write_in(key.namespace()) {
+                                    @if frame.person.may_deploy_in(key.namespace()) {
                                         form method="post" action=(path(key)) {
                                             (frame.token())
                                             button name="do" value="update" aria-label={ "Update " (key) } { "Update" }

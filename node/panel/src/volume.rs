@@ -1,5 +1,6 @@
 //! The page of one volume: its backup schedule, and every copy that it can go back to.
 
+use dunlin_api::Verb;
 use dunlin_api::{HistoryCopy, ProjectKey, Volume, VolumeHistory};
 use dunlin_model::{BackupPolicy, CopyKind};
 use maud::{Markup, html};
@@ -51,7 +52,7 @@ impl VolumePage {
 
     pub fn page(&self, frame: &Frame) -> Markup {
         let (volume, id) = (&self.volume, &self.volume.volume);
-        let may_write = frame.person.may_write_in(id.namespace());
+        let may_write = frame.person.may(Verb::Data, id.namespace());
         let is_free = self.is_lost() || !self.is_in_use;
         let rows = self.history.copies.iter().take(MOST_COPIES).map(|copy| {
             [

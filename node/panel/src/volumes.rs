@@ -1,5 +1,6 @@
 //! The volumes screen: the location of each volume's data, and its backups.
 
+use dunlin_api::Verb;
 use dunlin_api::{Backup, BackupTarget, Volume, VolumeCopy};
 use dunlin_model::VolumeId;
 use maud::{Markup, html};
@@ -138,7 +139,7 @@ impl Volumes {
     fn row(&self, volume: &Volume, frame: &Frame) -> Markup {
         let id = &volume.volume;
         let size = self.of(id).last().map(|backup| words::bytes(backup.bytes));
-        let may_write = frame.person.may_write_in(id.namespace());
+        let may_write = frame.person.may(Verb::Data, id.namespace());
         html! {
             tr {
                 th scope="row" { a href=(volume_path(id)) { (id) } }
@@ -207,8 +208,8 @@ impl Volumes {
                     (status(State::Busy, "The backups are being read."))
                 } @else if newest.is_empty() {
                     (empty("There are no backups to restore.", "dunlin backup run VOLUME"))
-                } @else if !frame.person.may_manage() && newest.iter().all(|backup| !frame.person.may_write_in(backup.volume.namespace())) {
-                    (status(State::Deny, "Only operators may restore volumes."))
+                } @else if !frame.person.may_manage() && newest.iter().all(|backup| !frame.person.may(Verb::Data, backup.volume.namespace())) {
+                    (status(State::Deny, "Your role may not restore volumes."))
                 } @else {
                     form.fields method="post" action="/volumes" {
                         (frame.token())
