@@ -96,7 +96,7 @@ fn commands_run_beside_replicas_of_either_node() {
         events
             .text
             .contains(&format!("uid {}", rustix::process::geteuid().as_raw()))
-            && events.text.contains(" runs 'sh -c"),
+            && events.text.contains(" runs 'sh …'"),
         "{}",
         events.text
     );

@@ -64,7 +64,7 @@ fn an_update_is_no_success_while_its_node_may_go_back_for_lack_of_contact() {
 }
 
 #[test]
-fn the_update_of_a_secret_warns_that_the_next_deploy_undoes_it() {
+fn a_deploy_does_not_undo_the_update_of_a_secret() {
     let daemon = Daemon::start("n1", &[]);
     let key = tempfile::NamedTempFile::new().expect("a file");
     let path = key.path().display().to_string();
@@ -76,7 +76,15 @@ fn the_update_of_a_secret_warns_that_the_next_deploy_undoes_it() {
     let listed = daemon.ask(&["secret", "ls", "--quiet"]).text;
     daemon
         .ask(&["secret", "update", listed.trim(), &path])
-        .expect(0, &["the next deploy of default/p sets this secret again"]);
+        .expect(0, &["deploys of default/p are refused until"]);
+    fs::write(&path, "leaked").expect("it is written");
+    daemon
+        .deploy(&file, &[])
+        .expect(6, &["--accept rotated-secret"]);
+    for value in ["new", "newer"] {
+        fs::write(&path, value).expect("it is written");
+        daemon.deploy(&file, &[]).expect(0, &[]);
+    }
 }
 
 #[test]

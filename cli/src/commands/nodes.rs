@@ -7,6 +7,7 @@ use dunlin_state::model::devices::GpuVendor;
 
 use super::docker::{run_as, words};
 use super::sites::{Selection, sum_up};
+use super::user::report;
 use super::{remove, role, show};
 use crate::context::Context;
 use crate::failure::Failure;
@@ -56,6 +57,11 @@ pub enum NodeCommand {
     Demote(RoleArgs),
     /// Remove a node from the cluster permanently: its key is refused from then on
     Rm(remove::RemoveArgs),
+    /// End the open risks of a removed node whose disk is erased or in safe hands
+    Forget {
+        /// The name that the node had
+        node: String,
+    },
 }
 
 /// Arguments of `dunlin node update`.
@@ -80,6 +86,9 @@ pub struct UpdateArgs {
     /// A label to remove
     #[arg(long, value_name = "KEY")]
     pub label_rm: Vec<String>,
+    /// Accept the new name of a leaf, or of a plain node of a tightened cluster
+    #[arg(long)]
+    pub accept_name: bool,
     /// The node
     pub node: String,
 }
@@ -139,12 +148,28 @@ pub async fn run(args: &NodesArgs, context: &mut Context) -> Result<Exit, Failur
         Some(NodeCommand::Promote(args)) => set_roles(args, "admin", context).await,
         Some(NodeCommand::Demote(args)) => set_roles(args, "node", context).await,
         Some(NodeCommand::Rm(args)) => remove::run(args, context).await,
+        Some(NodeCommand::Forget { node }) => {
+            let answer = context.client.forget_node(node).await?;
+            report(
+                context,
+                &answer,
+                &format!("What {node} has had is no longer listed as a risk"),
+            )?;
+            Ok(Exit::Ok)
+        }
     }
 }
 
 async fn change(update: &UpdateArgs, context: &mut Context) -> Result<Exit, Failure> {
     let lines = update.words();
-    if lines.is_empty() && update.role.is_none() {
+    if update.accept_name {
+        let answer = context.client.accept_name(&update.node).await?;
+        let text = match answer.changed {
+            true => "The new name counts from now on",
+            false => "The name that the node reports counts already",
+        };
+        report(context, &answer, text)?;
+    } else if lines.is_empty() && update.role.is_none() {
         let message = "say what to change: --role, --availability, --label-add or --label-rm";
         return Err(Failure::usage(message));
     }

@@ -22,6 +22,9 @@ pub struct RemoveArgs {
     /// A ticket that the node has made and that stays valid, by its id; may be repeated
     #[arg(long, value_name = "ID", value_delimiter = ',')]
     pub keep_ticket: Vec<String>,
+    /// End its certificates for services, by renewing the authorities; calls with mutual TLS may fail for some seconds
+    #[arg(long)]
+    pub revoke_identities: bool,
 }
 
 /// `remove` is easily typed for `rm`, and a removed node cannot return. So a name that `rm` or `down` would accept is
@@ -54,8 +57,9 @@ pub async fn run(args: &RemoveArgs, context: &mut Context) -> Result<Exit, Failu
         force: args.force,
         reason: args.reason.clone(),
         keep_tickets: args.keep_ticket.join(","),
+        revoke_identities: args.revoke_identities,
     };
-    if !args.keep_ticket.is_empty()
+    if (!args.keep_ticket.is_empty() || args.revoke_identities)
         && context
             .client
             .tickets()
@@ -65,7 +69,7 @@ pub async fn run(args: &RemoveArgs, context: &mut Context) -> Result<Exit, Failu
             .any(|ticket| ticket.node.is_none())
     {
         return Err(Failure::Refused {
-            message: "this daemon is of an earlier release, which cannot keep a ticket; nothing was removed".to_owned(),
+            message: "this daemon is of an earlier release, which can neither keep a ticket nor revoke identities; nothing was removed".to_owned(),
             hint: Some("upgrade it first".to_owned()),
         });
     }
@@ -79,38 +83,73 @@ pub async fn run(args: &RemoveArgs, context: &mut Context) -> Result<Exit, Failu
         ))?;
     } else if answer.changed {
         context.out.line(format!(
-            "{} is removed: its connections are closed, its changes are refused, and the cluster's keys are replaced",
+            "{} is removed: its connections are closed, its changes are refused, and the keys of the membership are replaced",
             args.node
         ))?;
-        for volume in &answer.volumes {
-            context.out.note(format!(
-                "warning: {} had the data of volume {volume}; its services need a standby copy or a backup",
-                args.node
-            ))?;
-        }
-        for target in context.client.backup_targets().await.unwrap_or_default() {
-            if let Some(fault) = target.fault {
-                context.out.note(format!(
-                    "warning: backup target {} cannot be used: {fault}",
-                    target.name
-                ))?;
-            }
-        }
-        if answer.had_authority {
-            context.out.line(format!(
-                "{} had the key of the certificate authority that devices trust for this cluster: the cluster makes a new one.\n\
-                 Print it with `dunlin routes --authority`, have browsers and devices trust it, and delete the old one there: \
-                 with its key, that host could pose as others.",
-                args.node
-            ))?;
-        }
+        name_losses(&args.node, &answer, context).await?;
         name_tickets(&args.node, &answer, context).await?;
     } else {
         context
             .out
             .line(format!("{} was already removed", args.node))?;
     }
+    if args.revoke_identities && !context.json {
+        context.out.line("The authorities of identities are renewed: give programs outside the cluster the new trust bundle")?;
+    }
+    name_leftovers(
+        if answer.was_user {
+            "removed-user"
+        } else {
+            "removed-node"
+        },
+        context,
+    )
+    .await?;
     Ok(Exit::Ok)
+}
+
+async fn name_losses(
+    node: &str,
+    answer: &RemovalResponse,
+    context: &mut Context,
+) -> Result<(), Failure> {
+    for volume in &answer.volumes {
+        context.out.note(format!(
+                "warning: {node} had the data of volume {volume}; its services need a standby copy or a backup"
+            ))?;
+    }
+    for target in context.client.backup_targets().await.unwrap_or_default() {
+        if let Some(fault) = target.fault {
+            context.out.note(format!(
+                "warning: backup target {} cannot be used: {fault}",
+                target.name
+            ))?;
+        }
+    }
+    if answer.had_authority {
+        context.out.line(format!(
+                "{node} had the key of the certificate authority that devices trust for this cluster: the cluster makes a new one.\n\
+                 Print it with `dunlin routes --authority`, have browsers and devices trust it, and delete the old one there: \
+                 with its key, that host could pose as others."
+            ))?;
+    }
+    Ok(())
+}
+
+/// Prints the open risks of a rule. A caller who has removed their own access gets none.
+pub(super) async fn name_leftovers(rule: &str, context: &mut Context) -> Result<(), Failure> {
+    let status = context.client.status(&Default::default()).await;
+    let risks = status.map(|status| status.risks).unwrap_or_default();
+    for risk in risks.iter().filter(|risk| risk.rule() == rule) {
+        context
+            .out
+            .note(printable(&format!("warning: {}", risk.title)))?;
+        context.out.note(printable(&format!(
+            "  next: {}",
+            risk.next.as_deref().unwrap_or_default()
+        )))?;
+    }
+    Ok(())
 }
 
 async fn name_tickets(

@@ -223,21 +223,3 @@ pub async fn tighten(args: &TightenArgs, context: &mut Context) -> Result<Exit, 
     )?;
     Ok(Exit::Ok)
 }
-
-/// Tells an admin of `tighten`, unless all hosts are admins' and so would lose nothing.
-pub(super) async fn offer(context: &mut Context) -> Result<(), Failure> {
-    if context
-        .client
-        .plan_tightening()
-        .await
-        .is_ok_and(|plan| plan.changed)
-        && context
-            .client
-            .nodes()
-            .await
-            .is_ok_and(|nodes| nodes.iter().any(|node| node.role == "node"))
-    {
-        context.out.note("Any node can admit hosts, and read all variables and backups. `dunlin tighten` shows how to limit that.")?;
-    }
-    Ok(())
-}

@@ -51,7 +51,10 @@ pub struct SetupArgs {
     /// The file that brings the cluster back after the loss of all hosts [default: dunlin-recovery.json]
     #[arg(long, value_name = "FILE")]
     recovery_file: Option<PathBuf>,
-    /// Do not ask
+    /// Tighten the cluster, so that a stolen plain node or leaf gives away only its own work; this cannot be undone
+    #[arg(long)]
+    tighten: bool,
+    /// Do not ask; this does not tighten
     #[arg(short, long)]
     yes: bool,
 }
@@ -80,6 +83,8 @@ pub async fn run(args: &SetupArgs, context: &mut Context) -> Result<Exit, Failur
         skipped: Vec::new(),
     };
     setup.admins().await?;
+    // Before the next steps, whose credentials every node would get otherwise.
+    setup.tighten().await?;
     setup.site().await?;
     setup.alerts().await?;
     setup.backups().await?;
@@ -221,6 +226,41 @@ impl Setup<'_> {
                 return Err(Failure::Ended(format!("{node} has not taken its role")));
             }
         }
+        Ok(())
+    }
+
+    async fn tighten(&mut self) -> Result<(), Failure> {
+        if self.args.tighten {
+            return self.command(&["tighten", "--yes"]).await;
+        }
+        let nodes = self.context.client.nodes().await?;
+        // With one admin's node, its loss would stop joins, certificates and the backups of the others.
+        let has_admins = nodes
+            .iter()
+            .filter(|node| node.role == "admin" && node.state != NodeState::Left)
+            .count()
+            > 1;
+        let plan = self.context.client.plan_tightening().await;
+        let Some(plan) = plan.ok().filter(|plan| plan.changed && has_admins) else {
+            return Ok(());
+        };
+        self.context.out.line("Tightening is recommended: until then, whoever takes any one host can admit others, and read all variables and backups.")?;
+        for note in &plan.notes {
+            self.context.out.line(format!("- {note}"))?;
+        }
+        self.context.out.flush()?;
+        if self.asks
+            && prompt::line(
+                "This cannot be undone. Tighten the cluster? [y/N] ",
+                "--tighten",
+            )?
+            .trim()
+            .starts_with(['y', 'Y'])
+        {
+            self.context.client.tighten().await?;
+            return Ok(self.context.out.line("The cluster is tightened")?);
+        }
+        self.skipped.push("--tighten");
         Ok(())
     }
 

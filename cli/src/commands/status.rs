@@ -74,9 +74,6 @@ pub async fn run(args: &StatusArgs, context: &mut Context) -> Result<Exit, Failu
         true => context.out.json(&status)?,
         false => print(&status, args.all, &mut context.out)?,
     }
-    if !context.json && status.nodes > 1 && args.service.is_none() && context.namespace.is_none() {
-        super::rights::offer(context).await?;
-    }
     Ok(if status.level.is_wrong() {
         Exit::Failed
     } else {

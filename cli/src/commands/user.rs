@@ -70,6 +70,11 @@ enum UserCommand {
         /// The user
         name: String,
     },
+    /// Keep the tokens, webhooks and targets of a removed user, and end their open risks
+    Forget {
+        /// The removed user
+        name: String,
+    },
 }
 
 #[derive(Debug, Args)]
@@ -124,6 +129,14 @@ pub async fn run(args: UserArgs, context: &mut Context) -> Result<Exit, Failure>
             report(context, &answer, &text)?;
         }
         UserCommand::Rm { name } => remove(&name, context).await?,
+        UserCommand::Forget { name } => {
+            let answer = context.client.forget_user(&name).await?;
+            report(
+                context,
+                &answer,
+                &format!("What {name} has set up is no longer listed as a risk"),
+            )?;
+        }
     }
     Ok(Exit::Ok)
 }
@@ -215,16 +228,7 @@ async fn remove(name: &str, context: &mut Context) -> Result<(), Failure> {
         &answer,
         &format!("{name} is removed, with all logins"),
     )?;
-    // Admins who have removed themselves get no list.
-    for token in context.client.tokens().await.unwrap_or_default().tokens {
-        if token.created_by == format!("{name} (admin)") {
-            context.out.note(format!(
-                "{name} created the token {0}, which stays: `dunlin token rm {0}` removes it",
-                token.name
-            ))?;
-        }
-    }
-    Ok(())
+    super::remove::name_leftovers("removed-user", context).await
 }
 
 pub(super) fn millis(duration: Duration) -> u64 {

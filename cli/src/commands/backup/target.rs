@@ -50,6 +50,9 @@ pub enum TargetCommand {
         /// The backup target
         #[arg(value_name = "NAME")]
         name: String,
+        /// Begin a new repository there, with new credentials as for `add`; only this locks a removed host out
+        #[arg(long, value_name = "ADDRESS")]
+        to: Option<String>,
     },
     /// Forget a backup target; its backups stay where they are
     Rm(RmArgs),
@@ -84,7 +87,11 @@ pub struct RmArgs {
 pub(super) async fn run(args: &TargetArgs, context: &mut Context) -> Result<Exit, Failure> {
     match &args.command {
         TargetCommand::Add(args) => add(args, context).await,
-        TargetCommand::Rekey { name } => {
+        TargetCommand::Rekey {
+            name,
+            to: Some(address),
+        } => replace(name, address, context).await,
+        TargetCommand::Rekey { name, to: None } => {
             let rekeyed = context.client.rekey_backup_target(name).await?;
             context
                 .out
@@ -184,6 +191,32 @@ async fn update(name: &str, address: Option<&str>, context: &mut Context) -> Res
     show(&updated, context)
 }
 
+async fn replace(name: &str, address: &str, context: &mut Context) -> Result<Exit, Failure> {
+    let done = context
+        .client
+        .replace_backup_target(name, &request(address, None))
+        .await?;
+    if context.json {
+        context.out.json(&done)?;
+        return Ok(Exit::Ok);
+    }
+    context
+        .out
+        .line(format!("{name} is at {}, with a new key", done.address))?;
+    context
+        .out
+        .line(format!("Passphrase: {}", done.passphrase))?;
+    context.out.line(format!(
+        "The earlier backups stay at {}, with the passphrase {}",
+        done.earlier_address, done.earlier_passphrase
+    ))?;
+    context.out.note(
+        "Store both passphrases outside this cluster. Volumes with a schedule are saved again now; save others with `dunlin backup run`.\n\
+         Your recovery file is outdated: with the new passphrase in DUNLIN_PASSPHRASE, `dunlin setup --recovery-file FILE` renews it.",
+    )?;
+    Ok(Exit::Ok)
+}
+
 async fn add(args: &AddArgs, context: &mut Context) -> Result<Exit, Failure> {
     let passphrase = args
         .passphrase_file
@@ -253,6 +286,9 @@ async fn list(context: &mut Context) -> Result<Exit, Failure> {
             match (&target.fault, target.opens_here) {
                 (Some(fault), _) => Cell::toned(fault, Tone::Bad),
                 (None, true) => Cell::toned("ready", Tone::Good),
+                (None, false) if target.is_relayed => {
+                    Cell::toned("through another node", Tone::Good)
+                }
                 (None, false) => Cell::toned("waits for its key", Tone::Bad),
             },
             Cell::from(target.schedule.as_deref().unwrap_or("-")),
