@@ -120,7 +120,7 @@ def test_split() -> None:
     one.ask("cordon", "three")
     one.compose(project(1))
     one.ask("uncordon", "three")
-    until("the risks are listed", lambda: risks(two) == {"one-admin", "no-backup"})
+    until("the risks are listed", lambda: risks(two) == {"one-admin", "loose-cluster", "no-backup"})
     file, store = OPTIONS.work / "recovery.json", str(OPTIONS.work / "store")
     setup = ["setup", "--user", "ann", "--panel", "panel.test", "--address", "192.168.1.50"]
     one.ask(*setup, "--backups", store, "--recovery-file", str(file))

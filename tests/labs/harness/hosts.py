@@ -64,9 +64,9 @@ class Host(Namespace):
     def docker(self, *words: str) -> str:
         return run("docker", "--host", self.engine, *words)
 
-    def start(self, *flags: str) -> None:
+    def start(self, *flags: str, name: str = "") -> None:
         self.nft("add table inet off; delete table inet off")
-        own = ["--name", self.name, "--data-dir", str(OPTIONS.work / self.name), "--api", self.api]
+        own = ["--name", name or self.name, "--data-dir", str(OPTIONS.work / self.name), "--api", self.api]
         own += ["--runtime", "docker" if self.engine else "process", "--no-mdns"]
         self.daemon = self.spawn(self.name, "env", f"DOCKER_HOST={self.engine}", self.binary, "up", *own, *flags)
 
@@ -226,6 +226,12 @@ def boot(host: Host, *flags: str, hostname: str = "", environment: str = "DUNLIN
 def output(host: Host, *words: str) -> str:
     """What a command prints, whether it reports a fault or not."""
     return subprocess.run([OPTIONS.binary, "--host", host.api, *words], capture_output=True, text=True).stdout
+
+
+def all_output(host: Host, *words: str) -> str:
+    """The same, with its warnings and errors."""
+    done = subprocess.run([OPTIONS.binary, "--host", host.api, *words], capture_output=True, text=True)
+    return done.stdout + done.stderr
 
 
 def with_own_folders(name: str) -> Host:

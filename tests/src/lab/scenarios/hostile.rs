@@ -311,6 +311,7 @@ async fn outcast(
     let start = Instant::now();
     let query = RemoveQuery {
         keep_tickets: String::new(),
+        revoke_identities: false,
         force: true,
         reason: Some("it lies".to_owned()),
     };

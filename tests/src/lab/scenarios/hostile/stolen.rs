@@ -153,7 +153,36 @@ async fn steal(lab: &mut Lab) -> Outcome {
     take_secrets(&mut thief, &hub, &disk).await?;
     take_logs_and_keys(&thief, &hub).await?;
     take_backups(lab, &thief, &hub).await?;
-    check_claims(lab, &hub).await
+    check_claims(lab, &hub).await?;
+    after_removal(lab, &thief, &hub).await
+}
+
+/// The removal names what the thief has, and it gets no later backup, not even of its own pool.
+async fn after_removal(lab: &Lab, thief: &Mallory, hub: &Honest) -> Outcome {
+    ask(lab, &format!("node rm --force {}", thief.me.node))?;
+    let risks = lab.hosts[0]
+        .client()
+        .status(&Default::default())
+        .await?
+        .risks;
+    let is_named = |name: &str| {
+        risks
+            .iter()
+            .any(|risk| risk.name == format!("removed-node/{name}"))
+    };
+    require(is_named("till"), &format!("the risks are {risks:?}"))?;
+    ask(lab, "backup run till/data")?;
+    for wish in ["relay", "files"] {
+        let answer = converse(
+            thief,
+            hub,
+            json!({"backup": {wish: {"target": "hub"}}}),
+            &[],
+        )
+        .await;
+        require(answer.is_err(), &format!("the removed node got {answer:?}"))?;
+    }
+    Ok(())
 }
 
 async fn check_claims(lab: &Lab, hub: &Honest) -> Outcome {
