@@ -95,15 +95,15 @@ def test_removed_person() -> None:
     deploy(hub, "shop", "hub")
     hub.ask("panel", "publish", "panel.test")
     hub.ask("ship", "add", "others", "syslog://127.0.0.1:1")
-    hub.ask("run", "-d", "--name", "web", "--", "sleep", "999")
+    task = {"command": ["true"], "x-dunlin": {"runtime": "process", "job": {"manual": True}}}
+    hub.compose(json.dumps({"services": {"task": task}}))
     ticket = hub.ask("user", "add", "ann", "--role", "admin").split()[-1]
     ann = ["env", f"XDG_CONFIG_HOME={OPTIONS.work}/ann", OPTIONS.binary]
     for words in [
         f"context add prod --host tcp://{hub.uplink.address}:7443 --ticket {ticket}",
         "--context prod token create ci --role operator",
         "--context prod ship add hers syslog://127.0.0.1:2",
-        "--context prod run -d --name task --schedule @daily -- true",
-        "--context prod webhook create default/task",
+        "--context prod webhook create p/task",
     ]:
         done = subprocess.run([*ann, *words.split()], capture_output=True, text=True)
         require(done.returncode == 0, f"{words}: {done.stderr}")

@@ -140,12 +140,6 @@ def sql(host: Host, site: str, query: str) -> str:
     return host.ask("exec", f"p--at-{site}/till", "--", "psql", "-Atc", query).strip()
 
 
-def has_ended(hub: Host) -> bool:
-    """Until the end is on record, a site that fails takes the others back with it."""
-    written = (entry["what"] for entry in json.loads(hub.ask("audit", "--json")))
-    return bool(next(what for what in written if "/p/till/" in what).endswith("/done"))
-
-
 def upgrade_leaves(hub: Host, leaves: list[Host], new: str) -> None:
     hub.ask("upgrade", "--detach", "--monitor", "1s", new)
     until("all nodes run the new program", lambda: all(runs(host, new) for host in (hub, *leaves)), 600)
@@ -194,7 +188,6 @@ def test_shop_tasks(former: str) -> None:
     hub.compose(SHOP % {"version": 2})
     hub.compose(SHOP % {"version": "picky"})
     require([version(leaf) for leaf in leaves] == ["picky", "picky", "1"], "the hold has not lasted")
-    until("the update has ended", lambda: has_ended(hub), 120)
     hub.ask("rollout", "resume", "p--at-b")
     until("the site has gone back", lambda: "1 went back" in hub.ask("rollout", "status", "p/till"), 120)
     until("it serves its own version", lambda: version(b1) == "1")

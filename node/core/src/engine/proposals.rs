@@ -2,7 +2,7 @@
 
 use dunlin_gossip::replication;
 use dunlin_state::desired::{Command, MAX_COMMANDS, Rejection, RolloutChange, is_large};
-use dunlin_state::model::Feature;
+use dunlin_state::model::{Feature, ServiceKey};
 
 use super::Engine;
 use crate::cluster::voters;
@@ -105,6 +105,9 @@ impl Engine {
     /// A complete rollout is recorded a few seconds late, and a stop in that time removes the claims that prove it. A
     /// later rollback would then skip a revision that has worked.
     fn finish_before(&self, command: &Command) -> Option<Command> {
+        if let Command::Release { service } = command {
+            return self.finish_at_sites(service.template());
+        }
         let (Command::SetRunning {
             service,
             running: false,
@@ -127,6 +130,21 @@ impl Engine {
             service: service.clone(),
             revision: Some(known.revision.clone()),
             change: RolloutChange::Finish,
+        })
+    }
+
+    /// A site that is released in those seconds would join the rollout, and its failure would take all sites back.
+    fn finish_at_sites(&self, service: ServiceKey) -> Option<Command> {
+        let known = self.desired().services.get(&service)?;
+        let rollout = &known.rollout;
+        let is_open =
+            rollout.previous.is_some() && !rollout.done && !rollout.paused && !known.is_job();
+        (is_open && rollout.canary.is_none() && self.controller.is_proven(&service)).then(|| {
+            Command::Rollout {
+                revision: Some(known.revision.clone()),
+                service,
+                change: RolloutChange::Finish,
+            }
         })
     }
 }
