@@ -1,6 +1,6 @@
 //! Sessions between a leaf and its uplink.
 
-use super::net::{Net, node_id};
+use super::net::{Net, deploy, node_id};
 use crate::cluster::liveness::NodeHealth;
 use crate::io::Input;
 
@@ -26,6 +26,8 @@ fn a_leaf_attaches_again_when_only_its_uplink_has_seen_the_connection_replaced()
 #[test]
 fn a_lone_hub_and_a_lone_leaf_each_have_a_connection() {
     let mut net = Net::new(1);
+    // A node serves no leaves while its state is empty.
+    net.propose(0, deploy(0, "1"));
     net.add_leaf(1, "shop");
     let are_connected = |net: &Net| net.engines().all(|engine| engine.connection_count() == 1);
     net.run_until(30_000, are_connected)
