@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from harness import database
-from harness.checks import require, run, until
+from harness.checks import Failure, require, run, until
 from harness.hosts import Host, beside, found, home, output, public
 from harness.images import form, load_postgres
 from harness.leaves import given, join
@@ -72,6 +72,16 @@ def test_site_goes_back() -> None:
     b.start()
     until("the site boots", lambda: len(given("b").splitlines()) > len(starts) and b.replicas())
     require(given("b").splitlines()[len(starts) :] == ["1 tea new"], f"it has started {given('b')}")
+
+
+def test_failure_stays_at_its_site() -> None:
+    """a site that takes the fleet back shows its log to the hubs, and not to other sites"""
+    hub, a, _ = fleet()
+    with pytest.raises(Failure, match="dunlin logs --previous p--at-b/till"):
+        deploy(hub, "picky")
+    until("the other site knows why", lambda: "sites failed" in output(a, "rollout", "status", "p--at-a/till"))
+    require("no printer" not in output(a, "rollout", "status", "p--at-a/till"), "a site reads another's log")
+    require("no printer" in hub.ask("logs", "--previous", "p--at-b/till"), "the log is lost")
 
 
 def test_site_hold() -> None:

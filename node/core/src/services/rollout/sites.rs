@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_state::desired::{Desired, Fallback, Outcome, RolloutChange, Service};
 use dunlin_state::model::{
-    Availability, Claim, FailureAction, Mode, NodeId, Phase, ServiceKey, Slot,
+    Availability, Claim, FailureAction, Mode, NodeId, Phase, Phrase, ServiceKey, Slot,
 };
 
 use super::{Rollout, companions, is_proven, obstacles};
@@ -446,6 +446,11 @@ fn failure(template: &Service, sites: &[Site<'_>], view: &ClusterView) -> Option
     let (key, why) = all
         .first()
         .filter(|_| all.len() * 1_000 > policy.max_failure_permille as usize * sites.len())?;
+    // All sites get this reason, and must not read each other's logs.
+    let why = match Phrase::LogEnds.around(why) {
+        Some((cause, _)) => format!("{cause}; see `dunlin logs --previous {key}`"),
+        None => (*why).to_owned(),
+    };
     Some(format!(
         "{} of {} sites failed; at {}: {why}",
         all.len(),
