@@ -17,7 +17,7 @@ pub struct Leftovers {
     pub at: u64,
     /// The [marks](Self::mark) of secrets.
     pub secrets: BTreeSet<String>,
-    /// The short ids of the tokens that a person has created.
+    /// The short ids of the tokens and users that a person has created.
     pub tokens: BTreeSet<String>,
     /// The services in which a person has run commands, each with the time of the last one.
     pub commands: BTreeMap<ServiceKey, u64>,

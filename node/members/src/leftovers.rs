@@ -85,7 +85,8 @@ pub(crate) async fn of_person(
             is_door && written.contains(&format!("{}/{key}", ItemKind::Secret))
         });
         let tokens = desired.trust.grants.records.iter().filter(|(_, record)| {
-            record.grant.kind == GrantKind::Token && is_by(&record.author, &name)
+            matches!(record.grant.kind, GrantKind::Token | GrantKind::User)
+                && is_by(&record.author, &name)
         });
         Leftovers {
             is_person: true,

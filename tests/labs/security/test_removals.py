@@ -102,6 +102,7 @@ def test_removed_person() -> None:
     for words in [
         f"context add prod --host tcp://{hub.uplink.address}:7443 --ticket {ticket}",
         "--context prod token create ci --role operator",
+        "--context prod user add eve --role admin",
         "--context prod ship add hers syslog://127.0.0.1:2",
         "--context prod webhook create p/task",
     ]:
@@ -115,8 +116,9 @@ def test_removed_person() -> None:
         until("her command has ended", lambda: not Path("/proc", began.read_text().strip()).exists())
     require("the token ci" in said, said)
     (webhook,) = (subject for subject in left(hub) if "webhook" in subject)
-    require(set(left(hub)) == {"token/ci", "exec/shop/db", "dunlin-logs/logs.hers", webhook}, str(left(hub)))
-    for subject in "token/ci", "exec/shop/db", webhook:
+    subjects = "token/ci", "user/eve", "exec/shop/db", webhook
+    require(set(left(hub)) == {*subjects, "dunlin-logs/logs.hers"}, str(left(hub)))
+    for subject in subjects:
         follow(hub, subject)
     hub.ask("user", "forget", "ann")
     require(not left(hub), str(left(hub)))

@@ -192,13 +192,13 @@ fn tokens(desired: &Desired, left: &Leftovers, now: u64) -> impl Iterator<Item =
     let valid = records
         .filter(move |(id, _)| left.tokens.contains(&id.short()) && grants.valid(id, now).is_ok());
     valid.map(|(_, record)| {
-        let name = &record.grant.name;
+        let (kind, name) = (record.grant.kind.as_str(), &record.grant.name);
         let kept = Kept {
-            what: format!("has created the token {name}, which still works"),
-            remedy: format!("`dunlin token rm {name}`"),
+            what: format!("has created the {kind} {name}, and may still act under that name"),
+            remedy: format!("`dunlin {kind} rm {name}`"),
             namespace: None,
         };
-        (format!("token/{name}"), kept)
+        (format!("{kind}/{name}"), kept)
     })
 }
 
