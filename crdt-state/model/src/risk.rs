@@ -25,6 +25,9 @@ pub enum RiskKind {
 }
 
 impl RiskKind {
+    /// Marks a project's secret that a person has updated. A deploy writes all labels anew, so it lasts until the files agree.
+    pub const ROTATED_LABEL: &str = "dunlin.rotated";
+
     /// The word with which a user accepts it.
     pub const fn name(self) -> &'static str {
         match self {

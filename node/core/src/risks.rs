@@ -8,7 +8,7 @@ mod labels;
 mod networks;
 mod routes;
 pub(crate) mod rules;
-pub mod secrets;
+mod secrets;
 mod stages;
 mod successors;
 #[cfg(test)]

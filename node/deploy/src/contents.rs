@@ -74,7 +74,17 @@ impl Contents {
                 "new content of {kind} {item} reaches all replicas of {} at once, and no rollback undoes it",
                 service.service
             );
-            let hint = "give it a new name and keep its target, so that it changes with the update";
+            let is_rotated = |one: &dunlin_api::ItemSummary| {
+                one.name == item && one.labels.contains_key(RiskKind::ROTATED_LABEL)
+            };
+            let hint = match kind == ItemKind::Secret && snapshot.secrets.iter().any(is_rotated) {
+                true => {
+                    "`dunlin secret update` has changed it since the last deploy: put that value into the files"
+                }
+                false => {
+                    "give it a new name and keep its target, so that it changes with the update"
+                }
+            };
             let could_strand = known.spec.touches_network()
                 && snapshot.roaming().any(|node| may_run_on(&known.spec, node));
             let label = service

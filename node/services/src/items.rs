@@ -207,7 +207,7 @@ async fn put(
         if let Some(known) = known.await?.filter(|known| known.stored != new.stored) {
             let labels = labels.get_or_insert_with(|| known.labels.clone());
             labels.insert(
-                dunlin_core::risks::secrets::ROTATED_LABEL.to_owned(),
+                dunlin_state::model::RiskKind::ROTATED_LABEL.to_owned(),
                 "true".to_owned(),
             );
         }

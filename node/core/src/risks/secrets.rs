@@ -3,9 +3,6 @@
 use dunlin_state::desired::{Command, Desired};
 use dunlin_state::model::{ItemKind, Risk, RiskKind};
 
-/// Marks a project's secret that a person has updated. A deploy writes all labels anew, so it lasts until the files agree.
-pub const ROTATED_LABEL: &str = "dunlin.rotated";
-
 pub(super) fn risks<'a>(
     before: &'a Desired,
     commands: &'a [Command],
@@ -15,7 +12,7 @@ pub(super) fn risks<'a>(
             return None;
         };
         let known = before.items.secrets.get(item)?;
-        let is_undone = known.labels.contains_key(ROTATED_LABEL) && !new.labels.as_ref()?.contains_key(ROTATED_LABEL);
+        let is_undone = known.labels.contains_key(RiskKind::ROTATED_LABEL) && !new.labels.as_ref()?.contains_key(RiskKind::ROTATED_LABEL);
         (is_undone && known.stored != new.stored).then(|| {
             let message = format!("secret {item} was updated since its last deploy, and would get the value of the project's files again");
             Risk::warning(RiskKind::RotatedSecret, item.name(), message).needing_consent("put the new value into the files")
