@@ -121,7 +121,7 @@ pub struct BackupTargetAdded {
     pub read_only: bool,
 }
 
-/// A backup target that has got a new repository. The cluster shows neither passphrase again.
+/// A backup target that has got a new repository. A repeated request gets the same answer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct BackupTargetReplaced {

@@ -66,6 +66,7 @@ pub mod rule {
     pub const UNCHECKED: &str = "unchecked";
     pub const ONE_ADMIN: &str = "one-admin";
     pub const LOOSE: &str = "loose-cluster";
+    pub const OLD_RECOVERY_FILE: &str = "old-recovery-file";
     pub const LEAF_KEY: &str = "leaf-has-backups";
     pub const RENAMED: &str = "node-renamed";
     pub const OWN_NAMESPACE: &str = "own-namespace";

@@ -77,6 +77,9 @@ pub(crate) struct RecoveryKey {
     pub(crate) passphrase: String,
     /// Keys the hash of a state, against which members could otherwise test guesses of secrets.
     pub(crate) salt: [u8; 32],
+    /// The address and passphrase of the repository that the target has left.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) earlier: Option<(String, String)>,
 }
 
 #[derive(Clone)]

@@ -1,10 +1,12 @@
 """What removed hosts and people still have, and what a recovery keeps closed."""
 
 import json
+import os
 import re
 import shlex
 import subprocess
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -36,6 +38,13 @@ def file_with(value: str) -> str:
     return str(file)
 
 
+def renew_recovery_file(hub: Host, passphrase: str) -> dict[str, Any]:
+    file = OPTIONS.work / "recovery.json"
+    words = "--host", hub.api, "setup", "--yes", "--recovery-file", str(file)
+    subprocess.run([OPTIONS.binary, *words], env=os.environ | {"DUNLIN_PASSPHRASE": passphrase}, capture_output=True)
+    return dict(json.loads(file.read_text()))
+
+
 def deploy(hub: Host, name: str, node: str, **more: object) -> None:
     placed = {"placement": {"constraints": [f"node.hostname=={node}"]}}
     db = PROCESS | {"command": ["sleep", "999"], "secrets": ["pin"], "volumes": ["data:/data"], "deploy": placed} | more
@@ -51,6 +60,7 @@ def test_removed_host() -> None:
     found(hub)
     add_target(hub)
     hub.ask("backup", "schedule", "nightly")
+    renew_recovery_file(hub, "words")
     hub.ask("alert", "add", "team", "http://127.0.0.1:1/old")
     van.start("--join", hub.ask("ticket", "--uses", "1").split()[-1])
     all_alive(hub, van)
@@ -68,6 +78,11 @@ def test_removed_host() -> None:
     require("dunlin-backups/t" in left(hub), "a new passphrase has ended the risk")
     hub.refuses("has a repository already", "backup", "target", "rekey", "t", "--to", str(OPTIONS.work / "t"))
     said = follow(hub, "dunlin-backups/t", NEW_ADDRESS=str(OPTIONS.work / "second"))
+    require(hub.ask("backup", "target", "rekey", "t", "--to", str(OPTIONS.work / "second")) == said, "no repeat")
+    require("old-recovery-file" in risks(hub), "the outdated recovery file is no risk")
+    saved = renew_recovery_file(hub, re.findall(r"Passphrase: (\S+)", said)[0])
+    require([old["passphrase"] for old in saved["earlier_targets"]] == ["words"], "the old passphrase is lost")
+    require("old-recovery-file" not in risks(hub), "the renewed recovery file is a risk")
     follow(hub, "dunlin-alerts/alert.team", NEW_ADDRESS="http://127.0.0.1:1/new")
     follow(hub, "till", FILE=file_with("2"))
     follow(hub, "identities")

@@ -13,6 +13,9 @@ use crate::failure::Failure;
 pub(in crate::commands) struct RecoveryFile {
     /// By name, with credentials and passphrases.
     pub(in crate::commands) targets: BTreeMap<String, BackupTargetRequest>,
+    /// Repositories that targets have left. They may have the only backups of removed hosts.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(in crate::commands) earlier_targets: Vec<BackupTargetRequest>,
     /// In base64, by cluster. A recovered cluster has a new key, and the old cluster may still run.
     #[serde(default)]
     pub(in crate::commands) root_keys: BTreeMap<String, String>,

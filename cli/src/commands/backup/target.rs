@@ -212,6 +212,7 @@ async fn replace(name: &str, address: &str, context: &mut Context) -> Result<Exi
     ))?;
     context.out.note(
         "Store both passphrases outside this cluster. Volumes with a schedule are saved again now; save others with `dunlin backup run`.\n\
+         The data of removed hosts is only in the earlier backups: add them as another target to restore it.\n\
          Your recovery file is outdated: with the new passphrase in DUNLIN_PASSPHRASE, `dunlin setup --recovery-file FILE` renews it.",
     )?;
     Ok(Exit::Ok)

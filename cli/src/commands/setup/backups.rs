@@ -76,7 +76,11 @@ impl Setup<'_> {
             .transpose()?;
         let mut file = before.clone().unwrap_or_default();
         let request = self.request(file.targets.get(name), known, address, path)?;
-        file.targets.insert(name.to_owned(), request.clone());
+        let replaced = file.targets.insert(name.to_owned(), request.clone());
+        let is_left = |old: &BackupTargetRequest| {
+            old.address != request.address && old.passphrase != request.passphrase
+        };
+        file.earlier_targets.extend(replaced.filter(is_left));
         let client = &self.context.client;
         let added = match known {
             Some(_) => {

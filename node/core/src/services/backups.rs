@@ -22,6 +22,9 @@ pub const ADDED_LABEL: &str = "added";
 /// The same for the time when the target got another repository.
 pub const REPLACED_LABEL: &str = "replaced";
 
+/// Present from then until a user has shown the new passphrase, as the renewal of a recovery file does.
+pub const UNCONFIRMED_LABEL: &str = "unconfirmed";
+
 pub fn targets(desired: &Desired) -> impl Iterator<Item = (&ItemKey, &Item)> {
     let secrets = desired.items.secrets.iter();
     secrets

@@ -140,7 +140,7 @@ fn setting(desired: &Desired, key: &ItemKey, item: &Item) -> Option<(String, Str
         (
             format!("can read and delete all backups in {name}, also later ones"),
             format!(
-                "end its credentials at the storage, and run `dunlin backup target rekey {name} --to NEW-ADDRESS` with new ones"
+                "take its access to the storage away, and run `dunlin backup target rekey {name} --to NEW-ADDRESS`"
             ),
         )
     } else if let Some(name) = Receiver::name(key).filter(|_| Receiver::is(key, labels)) {

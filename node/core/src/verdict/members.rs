@@ -8,7 +8,7 @@ use super::risks::{risk, some};
 use super::{Fault, rule};
 use crate::cluster::ClusterView;
 use crate::secrets::had::has_backup_key;
-use crate::services::backups::targets;
+use crate::services::backups::{UNCONFIRMED_LABEL, targets};
 
 pub(super) fn risks(view: &ClusterView) -> Vec<Fault> {
     // A leaf knows too little of the others.
@@ -24,6 +24,7 @@ pub(super) fn risks(view: &ClusterView) -> Vec<Fault> {
     let of_all = [
         loose(view, &members),
         leaf_keys(view, &members),
+        old_recovery_file(view),
         misplaced(view),
     ];
     of_all.into_iter().flatten().chain(renamed).collect()
@@ -59,6 +60,20 @@ fn leaf_keys(view: &ClusterView, members: &[(NodeId, &NodeReport)]) -> Option<Fa
             "cluster",
             format!("an earlier release has given the key of all backups to these leaves: {names}"),
             format!("upgrade them, then move each target to a new repository: `dunlin backup target rekey {} --to ADDRESS`", target.name()),
+        )
+    })
+}
+
+/// The recovery file is for the target of the cluster's schedule.
+fn old_recovery_file(view: &ClusterView) -> Option<Fault> {
+    let name = view.desired.trust.settings.backups()?.0.to.as_ref()?;
+    let (_, target) = targets(&view.desired).find(|(key, _)| key.name() == name)?;
+    target.labels.contains_key(UNCONFIRMED_LABEL).then(|| {
+        risk(
+            rule::OLD_RECOVERY_FILE,
+            name,
+            format!("{name} has a new repository, and no recovery file opens it"),
+            "with its passphrase in DUNLIN_PASSPHRASE, run `dunlin setup --recovery-file FILE`; repeating the `rekey` shows that passphrase".to_owned(),
         )
     })
 }

@@ -13,7 +13,7 @@ use dunlin_api::{
 use dunlin_backup::{Access, Address, Fault, Repository, new_passphrase};
 use dunlin_base::{Answer, Call, Caller, Failure, nodes};
 use dunlin_core::engine::Engine;
-use dunlin_core::services::backups::{ADDED_LABEL, REPLACED_LABEL};
+use dunlin_core::services::backups::{ADDED_LABEL, REPLACED_LABEL, UNCONFIRMED_LABEL};
 use dunlin_state::desired::{Command, Leftovers};
 use dunlin_state::model::{BACKUP_TARGETS, Feature, ItemKind, NodeId};
 
@@ -143,12 +143,21 @@ pub async fn update(
     let passphrase = target
         .recovery_key(&context.vault)?
         .map_or_else(|| target.access.passphrase.clone(), |key| key.passphrase);
-    if request.passphrase.is_some_and(|given| given != passphrase) {
+    if request
+        .passphrase
+        .as_ref()
+        .is_some_and(|given| *given != passphrase)
+    {
         return Err(super::bad(format!(
-            "{} has another passphrase",
+            "{0} has another passphrase; give it in DUNLIN_PASSPHRASE, or get a new one from `dunlin backup target rekey {0}`",
             target.name
         )));
     }
+    let storing = if request.passphrase.is_some() {
+        Storing::Confirmed
+    } else {
+        Storing::SameRepository
+    };
     let (address, login) = Address::read(if request.address.is_empty() {
         &target.address
     } else {
@@ -187,14 +196,7 @@ pub async fn update(
     let (backups, read_only) = opened
         .await
         .map_err(|body| body.with_hint("the target keeps its address and credentials"))?;
-    store(
-        context,
-        &call.caller,
-        &target,
-        &passphrase,
-        Storing::SameRepository,
-    )
-    .await?;
+    store(context, &call.caller, &target, &passphrase, storing).await?;
     Ok(BackupTargetAdded {
         name: target.name,
         address: target.address,
@@ -307,10 +309,25 @@ pub async fn replace(
 ) -> Answer<BackupTargetReplaced> {
     let (old, request) = (context.backups.target(&call.target)?, call.body);
     may_store(context, &old.name).await?;
-    let earlier_passphrase = old
-        .recovery_key(&context.vault)?
-        .map_or_else(|| old.access.passphrase.clone(), |key| key.passphrase);
     let (address, login) = Address::read(&request.address).map_err(super::bad)?;
+    let earlier_passphrase = match old.recovery_key(&context.vault)? {
+        // The first answer may have been lost, and with it both passphrases.
+        Some(RecoveryKey {
+            passphrase,
+            earlier: Some((earlier_address, earlier_passphrase)),
+            ..
+        }) if address.to_string() == old.address => {
+            return Ok(BackupTargetReplaced {
+                name: old.name,
+                address: old.address,
+                passphrase,
+                earlier_address,
+                earlier_passphrase,
+            });
+        }
+        Some(key) => key.passphrase,
+        None => old.access.passphrase.clone(),
+    };
     let (user, password) = login.unwrap_or((request.user, request.password));
     if !password.is_empty() && password == old.access.password {
         return Err(super::bad(
@@ -341,14 +358,8 @@ pub async fn replace(
     );
     let key = create_new(context, &target).await?;
     (target.access.passphrase, target.sealed_only) = (key, true);
-    store(
-        context,
-        &call.caller,
-        &target,
-        &passphrase,
-        Storing::OtherRepository,
-    )
-    .await?;
+    let storing = Storing::OtherRepository(&old.address, &earlier_passphrase);
+    store(context, &call.caller, &target, &passphrase, storing).await?;
     save_state(context, &target.name).await;
     Ok(BackupTargetReplaced {
         name: target.name,
@@ -384,10 +395,13 @@ async fn create_new(context: &Data, target: &Target) -> Answer<String> {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Storing {
+enum Storing<'a> {
     New,
     SameRepository,
-    OtherRepository,
+    /// The same repository, and the caller has shown its passphrase.
+    Confirmed,
+    /// With the address and passphrase of the earlier one.
+    OtherRepository(&'a str, &'a str),
 }
 
 /// The name of a member that runs release 0.1.0.
@@ -401,7 +415,7 @@ async fn store(
     caller: &Caller,
     target: &Target,
     passphrase: &str,
-    storing: Storing,
+    storing: Storing<'_>,
 ) -> Answer<()> {
     let (shared, own) = (
         key(&target.name).map_err(Failure)?,
@@ -421,15 +435,30 @@ async fn store(
     let mut labels = labels
         .unwrap_or_else(|| BTreeMap::from([(ADDED_LABEL.to_owned(), wall_millis().to_string())]));
     labels.insert(ADDRESS.to_owned(), target.address.clone());
-    if storing != Storing::SameRepository {
-        labels.insert(Leftovers::REPOSITORY_LABEL.to_owned(), target.repository());
+    let mut earlier = target
+        .recovery_key(&context.vault)
+        .ok()
+        .flatten()
+        .and_then(|key| key.earlier);
+    match storing {
+        Storing::New => earlier = None,
+        Storing::SameRepository => {}
+        Storing::Confirmed => drop(labels.remove(UNCONFIRMED_LABEL)),
+        Storing::OtherRepository(address, passphrase) => {
+            earlier = Some((address.to_owned(), passphrase.to_owned()));
+            labels.extend(
+                [REPLACED_LABEL, UNCONFIRMED_LABEL]
+                    .map(|name| (name.to_owned(), wall_millis().to_string())),
+            );
+        }
     }
-    if storing == Storing::OtherRepository {
-        labels.insert(REPLACED_LABEL.to_owned(), wall_millis().to_string());
+    if matches!(storing, Storing::New | Storing::OtherRepository(..)) {
+        labels.insert(Leftovers::REPOSITORY_LABEL.to_owned(), target.repository());
     }
     let recovery = RecoveryKey {
         passphrase: passphrase.to_owned(),
         salt: random().map_err(Failure)?,
+        earlier,
     };
     let secrets = [
         (
