@@ -4,7 +4,7 @@ use clap::{Args, Subcommand};
 use dunlin_api::client::ClientError;
 use dunlin_api::{ErrorCode, Exit, RolloutStatus, RolloutStep, ServiceChange, UndoRequest};
 
-use dunlin_state::model::INSTANCE_MARK;
+use dunlin_state::model::{INSTANCE_MARK, Phrase};
 
 use super::sharing::{self, AcceptArgs, Accepted};
 use super::{deploy, diff, show};
@@ -222,7 +222,12 @@ fn lines(name: &str, status: &RolloutStatus) -> Vec<String> {
         lines.push(format!("  replaces {}", show::short(previous)));
     }
     if let Some(reason) = &status.reason {
-        lines.push(format!("  because {reason}"));
+        let link = if Phrase::Asked.is_in(reason) {
+            "asked for"
+        } else {
+            "because"
+        };
+        lines.push(format!("  {link} {reason}"));
     }
     lines
 }

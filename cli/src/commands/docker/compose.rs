@@ -61,7 +61,11 @@ pub enum ComposeCommand {
     /// Show where a service's port is published
     Port(super::port::PortArgs),
     /// Show the resource usage of the project's replicas (`dunlin stats`)
-    Stats,
+    Stats {
+        /// Print once instead of refreshing
+        #[arg(long)]
+        no_stream: bool,
+    },
     /// Show the versions (`dunlin version`)
     Version,
 }
@@ -308,7 +312,9 @@ fn inside(command: &ComposeCommand, all: &[KnownService]) -> Words {
         ),
         ComposeCommand::Images => words(["images"], &[]),
         ComposeCommand::Port(port) => port.words(),
-        ComposeCommand::Stats => words(["stats"], &[]),
+        ComposeCommand::Stats { no_stream } => {
+            words(["stats", if *no_stream { "--no-stream" } else { "" }], &[])
+        }
         // The caller handles these: they apply to the whole project, or to no project.
         ComposeCommand::Up(_)
         | ComposeCommand::Down(_)
