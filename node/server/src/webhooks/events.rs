@@ -28,6 +28,7 @@ pub(super) const FIELDS: &[&str] = &[
     "check_suite.head_branch",
     "object_attributes.ref",
     "object_attributes.source",
+    "object_attributes.tag",
 ];
 
 /// Whether the event is about code that the repository has not taken in yet.
@@ -72,6 +73,7 @@ pub(super) fn is_of_branch(body: &Fields, branches: Option<&str>) -> bool {
         ),
         None => {
             tag.is_some()
+                || body.get("object_attributes.tag") == "true"
                 || body.get("workflow_run.event") == "release"
                 || first(&["repository.default_branch", "project.default_branch"])
                     .is_none_or(|default| default == branch)
@@ -181,6 +183,12 @@ no||{"events":[{"action":"pull","target":{"tag":"1"}}]}"#;
             (true, None, r#""ref":"refs/heads/main""#),
             (false, None, r#""ref":"refs/heads/try""#),
             (true, None, r#""ref":"refs/tags/v1""#),
+            (true, None, r#""object_attributes":{"tag":true,"ref":"v1"}"#),
+            (
+                false,
+                None,
+                r#""object_attributes":{"tag":false,"ref":"v1"}"#,
+            ),
             (true, Some("live,rel*/*"), r#""ref":"refs/heads/release/2""#),
             (false, Some("live"), r#""ref":"refs/heads/main""#),
             (

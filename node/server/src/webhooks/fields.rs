@@ -1,4 +1,4 @@
-//! Picks a few strings out of JSON while it passes, in constant memory.
+//! Picks a few strings and flags out of JSON while it passes, in constant memory.
 //!
 //! A signature can be checked only after the last byte, and until then a body must not be kept: anybody can send one.
 
@@ -95,6 +95,11 @@ impl Fields {
             (false, '{') => (self.depth, self.is_value) = (self.depth + 1, false),
             (false, '}') => self.depth = self.depth.saturating_sub(1),
             (false, ',') => self.is_value = false,
+            // Outside of strings, only `true` has this letter.
+            (false, 't') => {
+                "true".clone_into(&mut self.text);
+                self.end_text();
+            }
             _ => {}
         }
     }
