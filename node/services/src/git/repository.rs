@@ -437,6 +437,21 @@ impl<'a> LocalCopy<'a> {
     }
 }
 
+/// Refuses a git that ignores `http.curloptResolve`. It would resolve the name again, perhaps to a forbidden address.
+async fn check_version() -> Result<(), String> {
+    let said = ask(program::command("git", Path::new("/")).arg("--version")).await?;
+    let numbers = said
+        .split([' ', '.'])
+        .filter_map(|word| word.trim().parse::<u32>().ok());
+    match numbers.ge([2, 37]) {
+        true => Ok(()),
+        false => Err(format!(
+            "this node has {}, which cannot be held to a checked address; install git 2.37 or newer",
+            said.trim()
+        )),
+    }
+}
+
 async fn pin(
     reach: &Reach,
     GitRemote {
@@ -446,6 +461,9 @@ async fn pin(
     const WHO: &str = "an operator of single namespaces";
     if scheme == "git" {
         return Err(format!("{WHO} cannot fetch over git://; use HTTPS or SSH"));
+    }
+    if scheme != "ssh" {
+        check_version().await?;
     }
     match reach.resolve(host.trim_matches(['[', ']']), port).await {
         Ok(found) => Ok(found[0].ip()),

@@ -115,17 +115,38 @@ impl LocalCopy<'_> {
         if let Ok(listing) = self.list(id).await {
             return Ok(listing);
         }
-        let git = match GitRemote::parse(url)? {
-            remote if remote == self.remote => self.connected(),
-            remote if remote.scheme == "https" => {
-                self.connected_to(remote, Some(pin(reach, remote).await?))
-            }
+        let remote = GitRemote::parse(url)?;
+        let pinned = match remote {
+            remote if remote == self.remote => self.pinned,
+            remote if remote.scheme == "https" => Some(pin(reach, remote).await?),
             _ => {
                 return Err("on another server, it needs a public address with https://".to_owned());
             }
         };
-        download(git, url, id).await?;
-        self.list(id).await
+        let git = || self.connected_to(remote, pinned);
+        let Err(refusal) = download(git(), url, id).await else {
+            return self.list(id).await;
+        };
+        // A stock sshd speaks git's first protocol, which serves only the tips of branches and tags by their hash.
+        if refusal.contains("unadvertised object") {
+            let mut git = git();
+            git.args([
+                "fetch",
+                "--quiet",
+                "--prune",
+                "--no-tags",
+                "--no-recurse-submodules",
+                "--depth=2147483647",
+            ]);
+            git.args([
+                "--",
+                url,
+                "+refs/heads/*:refs/submodule/heads/*",
+                "+refs/tags/*:refs/submodule/tags/*",
+            ]);
+            run(&mut git, "", TRANSFER, 4_096).await.result()?;
+        }
+        self.list(id).await.or(Err(refusal))
     }
 }
 
