@@ -2,7 +2,7 @@
 
 mod ranges;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_state::model::rules::{
     Bandwidth, CallerRule, Destination, EgressRule, MAX_RULES, Ports,
@@ -16,6 +16,9 @@ use crate::workload::Workload;
 
 /// The only label that a namespace has.
 const NAMESPACE_NAME: &str = "kubernetes.io/metadata.name";
+
+/// Kubernetes gives the pods of a Job these labels, with its name.
+const JOB_LABELS: [&str; 2] = ["job-name", "batch.kubernetes.io/job-name"];
 
 type Labels = BTreeMap<String, String>;
 
@@ -42,6 +45,7 @@ pub(crate) fn read_all<'a>(
 ) {
     let policies =
         Vec::from_iter(of_kind(objects, "NetworkPolicy").map(|one| read(one, namespace)));
+    label_jobs(&policies, workloads);
     for Policy { object, .. } in &policies {
         let selector = object.spec().get("podSelector");
         // Reads all of the selector, even if there is no workload.
@@ -64,6 +68,28 @@ pub(crate) fn read_all<'a>(
         limit_egress(&own, workload);
         read_bandwidth(workload);
         workload.service.spec.require_features();
+    }
+}
+
+/// Adds only the labels that a policy names. A new label changes a job, which then runs again.
+fn label_jobs(policies: &[Policy<'_, '_>], workloads: &mut [Workload<'_>]) {
+    let mut named = BTreeSet::new();
+    for policy in policies {
+        let selector = policy.object.spec().get("podSelector");
+        named.extend(selector.get("matchLabels").labels().into_keys());
+        let terms = selector.get("matchExpressions").list();
+        named.extend(terms.iter().map(|term| term.get("key").str().to_owned()));
+        let peers = policy.ingress.iter().flatten().flat_map(|rule| &rule.pods);
+        named.extend(peers.flat_map(|peer| peer.labels.keys().cloned()));
+    }
+    for job in workloads.iter_mut().filter(|one| one.kind == "Job") {
+        for label in JOB_LABELS
+            .into_iter()
+            .filter(|label| named.contains(*label))
+        {
+            let name = job.root.at("metadata.name").str().to_owned();
+            job.service.spec.labels.insert(label.to_owned(), name);
+        }
     }
 }
 

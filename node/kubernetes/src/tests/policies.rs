@@ -100,3 +100,24 @@ fn annotations_limit_the_bandwidth_in_bits() {
     assert_eq!((limits.inbound, limits.outbound), (None, Some(10_000_000)));
     assert!(bad(&with("1k")).contains("from 16k"));
 }
+
+#[test]
+fn a_policy_selects_a_job_by_the_labels_that_kubernetes_adds() {
+    let job = |selector: &str| {
+        let text = format!(
+            "{{apiVersion: batch/v1, kind: Job, metadata: {{name: j}}, spec: {{template: {{spec: {{restartPolicy: Never, {WEB}}}}}}}}}\n---\n\
+            {{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: {{name: n}}, \
+            spec: {{policyTypes: [Egress], podSelector: {{matchLabels: {{{selector}}}}}}}}}\n"
+        );
+        spec(&text, "j")
+    };
+    assert!(job("job-name: j").traffic.egress.is_some());
+    assert!(
+        job("batch.kubernetes.io/job-name: j")
+            .traffic
+            .egress
+            .is_some()
+    );
+    assert!(job("job-name: other").traffic.egress.is_none());
+    assert!(job("app: other").labels.is_empty());
+}
