@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use dunlin_model::RegistryLogin;
 use serde::Deserialize;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::process::Command;
 
 /// Timeout of a credential helper: some ask the user to unlock a keyring.
@@ -44,19 +44,30 @@ async fn run(program: &str, server: &str) -> io::Result<Vec<u8>> {
         .arg("get")
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
-        .stderr(Stdio::null())
+        .stderr(Stdio::piped())
         .kill_on_drop(true)
         .spawn()?;
     if let Some(mut input) = child.stdin.take() {
         // A helper that has no logins may exit without reading.
         let _closed = input.write_all(server.as_bytes()).await;
     }
-    let mut answer = Vec::new();
-    if let Some(output) = child.stdout.take() {
-        output.take(MOST).read_to_end(&mut answer).await?;
+    let (answer, complaint) =
+        tokio::try_join!(all_of(child.stdout.take()), all_of(child.stderr.take()))?;
+    // Docker's own helpers explain a failure on standard output, and those of clouds on standard error.
+    let has_failed = !child.wait().await?.success();
+    Ok(if has_failed && answer.trim_ascii().is_empty() {
+        complaint
+    } else {
+        answer
+    })
+}
+
+async fn all_of(pipe: Option<impl AsyncRead + Unpin>) -> io::Result<Vec<u8>> {
+    let mut all = Vec::new();
+    if let Some(pipe) = pipe {
+        pipe.take(MOST).read_to_end(&mut all).await?;
     }
-    child.wait().await?;
-    Ok(answer)
+    Ok(all)
 }
 
 /// Reads a helper's output.

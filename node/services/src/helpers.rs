@@ -18,8 +18,8 @@ use crate::{Services, items};
 
 const LOOK: Duration = Duration::from_secs(60);
 
-/// Google's tokens last an hour, and its helpers may return a cached one.
-const RENEW: Duration = Duration::from_mins(10);
+/// Google's helpers return a cached token until it has five minutes left.
+const RENEW: Duration = Duration::from_mins(3);
 
 /// Marks a login as a helper's. A login by hand replaces it, and so ends the renewals.
 const LABEL: &str = "dunlin.helper";
@@ -30,7 +30,8 @@ fn refused(text: impl ToString) -> Failure {
 
 pub async fn set(context: &Services, call: Call<op::UseRegistryHelper>) -> Answer<ChangeResponse> {
     let (registry, helper) = (call.body.registry, call.body.helper);
-    let login = fetch(context, &registry, &helper, None).await?;
+    let login = ask(context, &registry, &helper).await?;
+    let login = store(context, (&registry, &helper), &login, None).await?;
     let setting = Command::Trust(TrustCommand::Set(Setting::RegistryHelper(registry, helper)));
     Ok(ChangeResponse {
         changed: context
@@ -40,23 +41,27 @@ pub async fn set(context: &Services, call: Call<op::UseRegistryHelper>) -> Answe
     })
 }
 
-async fn fetch(
-    context: &Services,
-    registry: &str,
-    helper: &str,
-    existing: Option<bool>,
-) -> Answer<Command> {
-    let item = RegistryLogin::key(RegistryLogin::EVERYWHERE, registry).map_err(refused)?;
+async fn ask(context: &Services, registry: &str, helper: &str) -> Answer<RegistryLogin> {
     let login = credential_helper::ask(helper, registry)
         .await
         .and_then(|login| login.ok_or(format!("docker-credential-{helper} has none")));
-    let login = login.map_err(|why| {
+    login.map_err(|why| {
         refused(format!(
             "{} gets no login to {registry}: {why}",
             context.name
         ))
-    })?;
-    if let Verdict::Refused(why) = context.runtimes.check_login(registry, &login).await {
+    })
+}
+
+/// Checks a login at its registry, and returns the command that stores it.
+async fn store(
+    context: &Services,
+    (registry, helper): (&str, &str),
+    login: &RegistryLogin,
+    existing: Option<bool>,
+) -> Answer<Command> {
+    let item = RegistryLogin::key(RegistryLogin::EVERYWHERE, registry).map_err(refused)?;
+    if let Verdict::Refused(why) = context.runtimes.check_login(registry, login).await {
         return Err(refused(format!(
             "{registry} refuses the login of docker-credential-{helper}: {why}"
         )));
@@ -68,12 +73,7 @@ async fn fetch(
     let new = NewItem {
         labels: Some(labels),
         existing,
-        ..items::sealed(
-            context,
-            &item,
-            &serde_json::to_vec(&login).map_err(refused)?,
-        )
-        .await?
+        ..items::sealed(context, &item, &serde_json::to_vec(login).map_err(refused)?).await?
     };
     Ok(Command::PutItem {
         kind: ItemKind::Secret,
@@ -108,26 +108,28 @@ fn due(engine: &Engine) -> Vec<(String, String)> {
     due.collect()
 }
 
+async fn renew_one(context: &Services, registry: &str, helper: &str) -> Answer<()> {
+    let login = ask(context, registry, helper).await?;
+    let item = RegistryLogin::key(RegistryLogin::EVERYWHERE, registry).map_err(refused)?;
+    if !context
+        .vault
+        .has_value(&item, &serde_json::to_vec(&login).map_err(refused)?)
+    {
+        let command = store(context, (registry, helper), &login, Some(true)).await?;
+        let caller = Caller::local(format!("docker-credential-{helper}"));
+        context.engine.propose(&caller, vec![command]).await?;
+    }
+    Ok(())
+}
+
 /// Renews logins for as long as it is polled. The first node that finds one due spares the others the work.
 pub async fn renew(context: &Services) {
     let mut failing = BTreeSet::new();
     loop {
         tokio::time::sleep(background_period(LOOK)).await;
         for (registry, helper) in context.engine.ask(due).await.unwrap_or_default() {
-            let renewed = async {
-                let command = fetch(context, &registry, &helper, Some(true)).await?;
-                Answer::Ok(
-                    context
-                        .engine
-                        .propose(
-                            &Caller::local(format!("docker-credential-{helper}")),
-                            vec![command],
-                        )
-                        .await?,
-                )
-            };
-            match renewed.await {
-                Ok(_) => drop(failing.remove(&registry)),
+            match renew_one(context, &registry, &helper).await {
+                Ok(()) => drop(failing.remove(&registry)),
                 Err(Failure(body)) if failing.insert(registry.clone()) => {
                     context.record(true, body.message)
                 }

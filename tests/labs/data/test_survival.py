@@ -273,8 +273,13 @@ def test_renewal(forge: Forge) -> None:
     host.ask("login", ADDRESS, "--helper", "cloud")
     helper.write_text(helper.read_text().replace("cloud", "next"))
     until("the login is renewed", lambda: "docker-credential-cloud" in host.ask("audit"))
-    # Ten minutes have become ten seconds.
-    require(time.monotonic() - begun > 10, "a fresh login is renewed")
+    # Three minutes have become three seconds.
+    require(time.monotonic() - begun > 3, "a fresh login is renewed")
+    helper.write_text(helper.read_text() + f"echo >>{OPTIONS.work}/asked\n")
+    until("the helper is asked again", lambda: len((OPTIONS.work / "asked").read_text()) > 2)
+    require(host.ask("audit").count("docker-credential-cloud") == 1, "the same login is stored again")
+    helper.write_text("#!/bin/sh\necho the session has expired >&2; exit 1\n")
+    host.refuses("the session has expired", "login", ADDRESS, "--helper", "cloud")
 
 
 def ask_shop(host: Host, query: object) -> set[int]:
