@@ -5,6 +5,8 @@
 //! At a shutdown of the host, the replicas that stay are stopped while the daemon still serves their names.
 //! systemd runs the same command for all three, and only its job list distinguishes them.
 
+mod order;
+
 use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::net::UnixDatagram;
@@ -65,6 +67,11 @@ pub async fn run(args: &SystemdArgs, context: &mut Context) -> Result<Exit, Fail
     }
     match args.moment {
         Moment::Started => {
+            if let Err(error) = order::arrange(context.client.host()) {
+                context.out.note(format!(
+                    "a shutdown may stop a VPN or Podman's containers before the handover: {error}"
+                ))?;
+            }
             started(
                 process.as_deref(),
                 Patience::new(START, pid),
