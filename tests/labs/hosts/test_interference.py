@@ -106,6 +106,11 @@ def test_firewalls() -> None:
         until(f"the bridge works after `ip {damage}`", is_proven)
     one.sh("iptables -t nat -F; iptables -t nat -X")
     one.refuses("removed Docker's NAT rules", "doctor")
+    # The table that Docker 29 has instead, with its nftables back end.
+    one.nft("add table ip docker-bridges")
+    is_proven()
+    one.nft("delete table ip docker-bridges")
+    one.refuses("removed Docker's NAT rules", "doctor")
 
 
 class SlowEngine:

@@ -25,6 +25,7 @@ use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use tracing::{debug, info, warn};
 
 use super::super::StartError;
+use super::guard::tools;
 use super::{Engine, Inner, iptables};
 
 /// Timeout for connecting to the DNS server. It is longer than the retransmission of a lost packet takes.
@@ -131,10 +132,14 @@ impl Inner {
         {
             return false;
         }
-        let Some(rules) = iptables::run(&["-t", "nat", "-S"]).await else {
-            return false;
-        };
-        let has_nat = rules.lines().any(|line| line == "-N DOCKER");
+        let of_iptables = iptables::run(&["-t", "nat", "-S"]).await;
+        let has_nat = of_iptables.as_ref().is_some_and(|rules| rules.lines().any(|line| line == "-N DOCKER"))
+            // Docker 29 can write its rules with nftables.
+            || match (tools::nft(&["list", "tables"], "").await, of_iptables) {
+                (Ok(tables), _) => tables.lines().any(|line| line == "table ip docker-bridges"),
+                (Err(_), Some(_)) => false,
+                (Err(_), None) => return false,
+            };
         self.reach.had_nat.fetch_or(has_nat, Ordering::Relaxed) && !has_nat
     }
 

@@ -23,7 +23,7 @@ pub(super) fn missing() -> Option<String> {
     ["nft", "tc", "ip"].iter().find_map(|name| find(name).err())
 }
 
-pub(super) async fn nft(words: &[&str], input: &str) -> Result<String, String> {
+pub(in crate::docker) async fn nft(words: &[&str], input: &str) -> Result<String, String> {
     run("nft", words, input).await
 }
 
