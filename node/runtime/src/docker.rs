@@ -89,6 +89,7 @@ mod resolv;
 mod restarted;
 mod rules;
 mod segments;
+mod selinux;
 mod setting;
 mod sources;
 mod start;
@@ -144,6 +145,7 @@ struct Engine {
     rootless: bool,
     is_podman: bool,
     limits_memory: bool,
+    has_selinux: bool,
     /// Whether the engine may be on another host, with a different file system.
     remote: bool,
     /// Its `default-address-pools`.

@@ -148,6 +148,7 @@ async fn try_connect(place: &str) -> Result<Engine, bollard::errors::Error> {
     let about = client.version().await?;
     let mut components = about.components.iter().flatten();
     Ok(Engine {
+        has_selinux: security.iter().any(|option| option.contains("selinux")),
         limits_memory: info.memory_limit != Some(false),
         pools: pools.filter_map(|pool| pool.base?.parse().ok()).collect(),
         client,

@@ -190,6 +190,21 @@ pub(super) fn mounts(
     named.chain(files).chain(own).collect()
 }
 
+/// Where the result of [`mounts`] has Dunlin's own files and volumes. The users' folders serve other programs too.
+pub(super) fn own_targets(mounts: &[Mount], volumes: &[Option<Opened>]) -> Vec<Option<String>> {
+    let is_own = |index: usize| match volumes.get(index) {
+        Some(opened) => opened
+            .as_ref()
+            .is_some_and(|(volume, _)| !volume.is_of_host()),
+        None => true,
+    };
+    let own = mounts
+        .iter()
+        .enumerate()
+        .filter(|(index, _)| is_own(*index));
+    own.map(|(_, mount)| mount.target.clone()).collect()
+}
+
 fn bind_mount(mount: &VolumeMount) -> Mount {
     Mount {
         typ: Some(MountType::BIND),

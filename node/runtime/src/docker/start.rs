@@ -171,6 +171,7 @@ impl Inner {
             .reports_outputs
             .then(|| self.outputs.path(&workload.id));
         let mut mounts = create::mounts(&self.owner, workload, (&volumes, &driven), binds, outputs);
+        let own = create::own_targets(&mounts, &volumes);
         self.front.redirect(engine, &mut mounts);
         let mut body = create::container(&self.owner, workload, publish_on, resolver, mounts);
         body.image = Some(image.reference.clone());
@@ -185,6 +186,9 @@ impl Inner {
         labels.extend(health::label(&workload.spec));
         self.add_image_volumes(engine, workload, image, previous_containers, &mut body)
             .await?;
+        if engine.has_selinux {
+            super::selinux::label(&mut body, |mount| own.contains(&mount.target));
+        }
         let _choosing = self.choose_gpus(engine, workload, &mut body).await;
         let name = self.owner.name(&workload.id);
         // Try twice: the second time after removing a container with the same name.

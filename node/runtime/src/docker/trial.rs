@@ -94,6 +94,9 @@ impl Inner {
                 ..Mount::default()
             });
         }
+        if engine.has_selinux {
+            super::selinux::label(&mut body, |_| true);
+        }
         run(&engine, &self.owner.trial_name(), body)
             .await
             .map_err(|error| message(&error))

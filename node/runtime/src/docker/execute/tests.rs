@@ -22,6 +22,7 @@ async fn a_process_that_is_not_of_the_container_is_spared() {
     let place = socket.display().to_string();
     let engine = Engine {
         limits_memory: true,
+        has_selinux: false,
         pools: Vec::new(),
         client: Docker::connect_with_socket(&place, 60, API_DEFAULT_VERSION).unwrap(),
         place,
