@@ -13,7 +13,7 @@ use dunlin_base::{Answer, Call, Failure, host};
 use dunlin_core::engine::Engine;
 use dunlin_gossip::membership::MemberState;
 use dunlin_ingress::http_proxy::HttpProxyView;
-use dunlin_runtime::{RoutingRules, engines_of_users};
+use dunlin_runtime::{HIDDEN_ADVICE, RoutingRules, engines_of_users};
 use dunlin_state::model::Problem;
 use dunlin_trust::{Credential, Role, SKEW_SECONDS, Seconds, Verified};
 
@@ -121,6 +121,26 @@ pub async fn doctor(context: &Members, _call: Call<op::Doctor>) -> Answer<Doctor
     checks.extend(context.engine.ask(crate::clustered::checks).await?);
     checks.extend(dunlin_images::doctor::checks(context).await);
     checks.extend(dunlin_data::backup::doctor::checks(context).await);
+    checks.extend(
+        context
+            .runtimes
+            .hidden_from_engine()
+            .await
+            .map(|directory| {
+                let found = format!(
+                    "the container engine does not see {}, so no container gets a volume",
+                    directory.display()
+                );
+                check(
+                    "test mount",
+                    CheckStatus::Fail,
+                    false,
+                    "",
+                    &found,
+                    HIDDEN_ADVICE,
+                )
+            }),
+    );
     checks.push(routing(&context.runtimes.routing_rules().await));
     let http_proxy = context.monitor.traffic.http_proxy.as_ref();
     checks.extend(http_proxy.and_then(HttpProxyView::check));

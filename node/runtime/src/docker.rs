@@ -75,6 +75,7 @@ pub(super) mod listening;
 mod log_files;
 mod lost;
 mod marks;
+mod mount_test;
 mod naming;
 mod networks;
 mod options;
@@ -110,6 +111,8 @@ use health::ImageChecks;
 use images::Images;
 use lost::LostRules;
 pub use lost::RoutingRules;
+pub use mount_test::HIDDEN_ADVICE;
+use mount_test::MountTest;
 use naming::Owner;
 use networks::Networks;
 use reach::Reach;
@@ -170,6 +173,7 @@ struct Inner {
     sources: Sources,
     clients: Clients,
     reach: Reach,
+    mount_test: MountTest,
     lost: LostRules,
     bridges: Bridges,
     engine: watch::Sender<Option<Engine>>,
@@ -259,6 +263,7 @@ impl DockerRuntime {
                 sources: Sources::default(),
                 clients: Clients::new(config.transparent.clone()),
                 reach: Reach::default(),
+                mount_test: MountTest::default(),
                 lost: LostRules::default(),
                 bridges: Bridges::default(),
                 engine: watch::Sender::new(engine),
@@ -458,10 +463,16 @@ impl Runtime for DockerRuntime {
         workload: &'a Workload,
         context: StartContext<'a>,
     ) -> BoxFuture<'a, Result<Live, StartError>> {
-        match workload.spec.pod {
+        let started = match workload.spec.pod {
             Some(_) => self.inner.start_pod(workload, context).boxed(),
             None => self.inner.clone().start(workload, context).boxed(),
-        }
+        };
+        Box::pin(async {
+            match started.await {
+                Err(error) => Err(self.inner.explain(error).await),
+                live => live,
+            }
+        })
     }
 
     fn stop<'a>(

@@ -95,8 +95,8 @@ pub use registry::Access as RegistryAccess;
 pub use usage::Usage;
 
 pub use docker::{
-    Detour, KernelCalls, KernelPorts, MemberAddresses, RoutingRules, ServicePort, engines_of_users,
-    forget_rules,
+    Detour, HIDDEN_ADVICE, KernelCalls, KernelPorts, MemberAddresses, RoutingRules, ServicePort,
+    engines_of_users, forget_rules,
 };
 
 pub use secrets::SecretVault;

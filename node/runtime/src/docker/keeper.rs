@@ -17,7 +17,6 @@ use super::pod::pause;
 use super::start::status;
 use crate::RuntimesHandle;
 
-/// An image whose only file is the program.
 const IMAGE: &str = "localhost/dunlin-keeper";
 const PROGRAM: &str = "pause";
 
@@ -64,14 +63,7 @@ async fn keep(engine: &Engine, keeper: &str, names: &BTreeSet<String>) -> Result
         return Ok(());
     }
     if if_present(client.inspect_image(IMAGE).await)?.is_none() {
-        let options = CreateImageOptions {
-            from_src: Some("-".to_owned()),
-            repo: Some(IMAGE.to_owned()),
-            ..CreateImageOptions::default()
-        };
-        let archive = bollard::body_full(archive()?.into());
-        let steps = client.create_image(Some(options), Some(archive), None);
-        steps.try_collect::<Vec<_>>().await?;
+        import(engine, IMAGE).await?;
     }
     let options = CreateContainerOptions {
         name: Some(keeper.to_owned()),
@@ -81,6 +73,21 @@ async fn keep(engine: &Engine, keeper: &str, names: &BTreeSet<String>) -> Result
         .create_container(Some(options), container(wanted))
         .await?;
     start(engine, keeper).await
+}
+
+/// Makes an image whose only file is the program.
+pub(super) async fn import(engine: &Engine, image: &str) -> Result<(), Error> {
+    let options = CreateImageOptions {
+        from_src: Some("-".to_owned()),
+        repo: Some(image.to_owned()),
+        ..CreateImageOptions::default()
+    };
+    let archive = bollard::body_full(archive()?.into());
+    let steps = engine
+        .client
+        .create_image(Some(options), Some(archive), None);
+    steps.try_collect::<Vec<_>>().await?;
+    Ok(())
 }
 
 /// On a processor without the program, the container stays created, which is enough for `docker volume prune`.

@@ -6,7 +6,7 @@ use dunlin_outbound::Reach;
 use dunlin_state::model::GitRemote;
 
 use super::super::log::Log;
-use super::{LocalCopy, ask, download, pin};
+use super::{LocalCopy, TRANSFER, ask, download, pin, run};
 
 const MAX_SUBMODULES: usize = 50;
 
