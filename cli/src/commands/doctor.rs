@@ -1,10 +1,13 @@
 //! `dunlin doctor`
 
+mod bridges;
 mod engine_rules;
 mod filter;
 mod firewall;
+mod firewalld;
 mod managers;
 mod nft;
+mod probe;
 
 use clap::Args;
 use dunlin_api::client::{Client, ClientError, Host};
@@ -66,25 +69,42 @@ async fn firewall(client: &Client) -> Result<Option<firewall::Findings>, ClientE
 }
 
 async fn mend(context: &mut Context) -> Result<(), Failure> {
+    if mend_once(context).await? {
+        mend_once(context).await?;
+    }
+    Ok(())
+}
+
+/// Returns whether it has removed a rule, after which containers may be blocked.
+async fn mend_once(context: &mut Context) -> Result<bool, Failure> {
     let Some(found) = firewall(&context.client).await? else {
         return Err(Failure::Refused {
             message: "the firewall of this host cannot be read".to_owned(),
             hint: Some("run this as root, on the daemon's own host".to_owned()),
         });
     };
-    let done = found.mend().map_err(|source| Failure::System {
-        message: "cannot add a firewall rule".to_owned(),
-        source,
-    })?;
-    for command in &done {
-        context.out.note(format!("done: {command}"))?;
+    for step in found.steps() {
+        step.take().map_err(|source| Failure::System {
+            message: "cannot change the firewall".to_owned(),
+            source,
+        })?;
+        context.out.note(format!("done: {step}"))?;
     }
     if found.are_lost_at_boot() {
         context.out.note(
             "these rules last until the next boot: have the tool that writes your rules add them too",
         )?;
     }
-    Ok(())
+    for (traffic, passes) in found.prove() {
+        if !passes {
+            let text = format!("a test packet shows that another rule still keeps {traffic}");
+            return Err(Failure::Ended(text));
+        }
+        context.out.note(format!(
+            "a test packet shows that the firewall no longer keeps {traffic}"
+        ))?;
+    }
+    Ok(found.closes())
 }
 
 fn reached(host: String, name: &str) -> Check {

@@ -1,5 +1,7 @@
 //! Checks that this host's packet filter admits Dunlin's traffic: DNS and services for containers, other members, and
 //! published ports. Docker's own published ports bypass these rules, so hosts usually have no rules for them.
+//!
+//! The rules say which chain is in the way. For containers, a real packet must fail too before a rule is added.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -10,30 +12,34 @@ use std::process::Command;
 use dunlin_api::{Check, CheckStatus, NodeStatus, PrivateNetworks, RouteList};
 use dunlin_state::model::{Cidr, DIRECT_PORT, Protocol};
 
+use super::bridges::{self, Bridge, INTERNAL};
 use super::engine_rules;
 use super::filter::{Filter, Packet};
 use super::managers::{Step, Tools};
 use super::nft::Ruleset;
+use super::probe::Probe;
 
 /// An address that stands for any external client (RFC 5737).
-const ANY_CLIENT: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 77);
+pub(super) const ANY_CLIENT: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 77);
 
-/// The device of Docker's default network, and the name patterns of its other networks and of internal ones.
-const OF_ENGINES: [&str; 3] = ["docker0", "br-+", "dl+"];
+/// How many bridges of one kind may fail to forward before the kind counts as blocked. Some networks have no way out.
+const TRIED_BRIDGES: usize = 4;
 
 /// The comment of the daemon's rule where the kernel cannot distinguish services from other programs.
 const WIDE: &str = "dunlin: to all programs of this host";
 
-/// The daemon's own table, which lets only members reach the port of the direct path.
-const OF_DIRECT_PATH: &str = "ip dunlin-direct";
+/// Whether a table enforces what Dunlin or the engine intends, such as internal networks. No rule is added there.
+fn is_intended(table: &str) -> bool {
+    table.contains(" dunlin-") || matches!(table, "ip docker-bridges" | "inet netavark")
+}
 
 /// Incoming traffic that the firewall must allow.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Need {
     /// Containers reach the virtual addresses of services. This is the first address, where DNS is served.
-    Services(Ipv4Addr, &'static str),
-    /// Containers on these devices reach each other and the outside.
-    Forward(&'static str),
+    Services(Ipv4Addr, Bridge),
+    /// Containers reach each other and the outside. The bridges are of one kind, and at least one.
+    Forward(Vec<Bridge>),
     /// The hosts of a private network reach the port of the direct path, at this host's address and device there.
     Direct(Cidr, Ipv4Addr, String),
     Port {
@@ -58,6 +64,8 @@ pub(super) struct Rules {
 #[derive(Debug)]
 pub(super) struct Findings {
     missing: Vec<(Need, Vec<Step>)>,
+    /// The steps that remove a rule which lets the host's neighbours in.
+    closing: Vec<Step>,
     is_wide: bool,
     is_flushed: bool,
 }
@@ -72,7 +80,15 @@ pub(super) fn look(
     tools.device().clone_into(&mut rules.native.way_out);
     let mut needs = needs(status, routes);
     needs.extend(direct_path(status, private, &tools));
-    Some(judge(&rules, &tools, needs))
+    let mut found = judge(&rules, &tools, needs, Need::passes);
+    found.closing = resolver(status)
+        .map(|first| tools.zones.close(first))
+        .unwrap_or_default();
+    Some(found)
+}
+
+fn resolver(status: &NodeStatus) -> Option<Ipv4Addr> {
+    status.dns.as_ref()?.for_replicas.as_ref()?.parse().ok()
 }
 
 fn direct_path(status: &NodeStatus, private: &PrivateNetworks, tools: &Tools) -> Option<Need> {
@@ -101,7 +117,7 @@ impl Rules {
         let native = output(&["nft", "-j", "list", "ruleset"]).ok();
         let native = native.and_then(|text| {
             Ruleset::read(&text, |table| {
-                table == OF_DIRECT_PATH || is_shared && matches!(table, "ip filter" | "ip6 filter")
+                is_intended(table) || is_shared && matches!(table, "ip filter" | "ip6 filter")
             })
         });
         if iptables.is_none() && native.is_none() {
@@ -118,50 +134,71 @@ impl Rules {
     }
 }
 
-fn judge(rules: &Rules, tools: &Tools, needs: BTreeSet<Need>) -> Findings {
-    let missing = needs.into_iter().filter_map(|need| {
-        let packet = need.packet(tools.device());
-        if let Need::Forward(_) = need {
-            let chains = rules.native.refusing_to_forward(packet).into_iter();
-            let steps = Vec::from_iter(chains.flat_map(|chain| tools.open_chain(chain, &need)));
-            return (!steps.is_empty()).then_some((need, steps));
+/// `passes` sends a real packet.
+fn judge(
+    rules: &Rules,
+    tools: &Tools,
+    needs: BTreeSet<Need>,
+    passes: impl Fn(&Need) -> io::Result<bool>,
+) -> Findings {
+    let mut missing: Vec<(Need, Vec<Step>)> = Vec::new();
+    for need in needs {
+        let steps = opening(rules, tools, &need);
+        let is_new = !steps.is_empty() && missing.iter().all(|(_, known)| *known != steps);
+        if is_new && (!need.is_of_containers() || passes(&need).is_ok_and(|passes| !passes)) {
+            missing.push((need, steps));
         }
-        let mut steps = Vec::new();
-        let mut packets = vec![packet];
-        if let Need::Services(..) = need {
-            // Some firewalls pass only the names.
-            packets.push(Packet {
-                protocol: "tcp",
-                port: 5432,
-                ..packet
-            });
-        }
-        if !packets.iter().all(|packet| rules.iptables.lets_in(*packet)) {
-            steps.extend(tools.open_iptables(&need));
-        }
-        let chains = packets
-            .iter()
-            .flat_map(|packet| rules.native.refusing(*packet));
-        for chain in BTreeSet::from_iter(chains) {
-            steps.extend(tools.open_chain(chain, &need));
-        }
-        (!steps.is_empty()).then_some((need, steps))
-    });
+    }
     Findings {
-        missing: missing.collect(),
+        missing,
+        closing: Vec::new(),
         is_wide: rules.is_wide,
         is_flushed: rules.is_flushed,
     }
 }
 
+/// The steps that open each chain which seems to refuse this traffic.
+fn opening(rules: &Rules, tools: &Tools, need: &Need) -> Vec<Step> {
+    let packet = need.packet(tools.device());
+    if let Need::Forward(_) = need {
+        let chains = rules.native.refusing_to_forward(packet).into_iter();
+        return chains
+            .flat_map(|chain| tools.open_chain(chain, need))
+            .collect();
+    }
+    let mut steps = Vec::new();
+    let mut packets = vec![packet];
+    if let Need::Services(..) = need {
+        // Some firewalls pass only the names.
+        packets.push(Packet {
+            protocol: "tcp",
+            port: 5432,
+            ..packet
+        });
+    }
+    if !packets.iter().all(|packet| rules.iptables.lets_in(*packet)) {
+        steps.extend(tools.open_iptables(need));
+    }
+    let chains = packets
+        .iter()
+        .flat_map(|packet| rules.native.refusing(*packet));
+    for chain in BTreeSet::from_iter(chains) {
+        steps.extend(tools.open_chain(chain, need));
+    }
+    steps
+}
+
 fn needs(status: &NodeStatus, routes: &RouteList) -> BTreeSet<Need> {
     let mut needs = BTreeSet::new();
-    let resolver = status.dns.as_ref().and_then(|dns| dns.for_replicas.clone());
-    if let Some(Ok(first)) = resolver.map(|address| address.parse::<Ipv4Addr>()) {
-        let devices = OF_ENGINES.into_iter().filter(|device| exists(device));
-        needs.extend(
-            devices.flat_map(|device| [Need::Services(first, device), Need::Forward(device)]),
-        );
+    if let Some(first) = resolver(status) {
+        let all = bridges::of_host();
+        for bridge in &all {
+            needs.insert(Need::Services(first, bridge.clone()));
+            if bridge.kind != INTERNAL {
+                let alike = all.iter().filter(|other| other.kind == bridge.kind);
+                needs.insert(Need::Forward(alike.take(TRIED_BRIDGES).cloned().collect()));
+            }
+        }
     }
     let own = status.node.address.filter(|own| !own.ip().is_loopback());
     if let Some(own) = own {
@@ -202,33 +239,38 @@ fn needs(status: &NodeStatus, routes: &RouteList) -> BTreeSet<Need> {
 }
 
 fn exists(device: &str) -> bool {
-    let Some(start) = device.strip_suffix('+') else {
-        return fs::exists(format!("/proc/sys/net/ipv4/conf/{device}")).unwrap_or(false);
-    };
-    let all = fs::read_dir("/proc/sys/net/ipv4/conf")
-        .into_iter()
-        .flatten();
-    let mut names = all
-        .flatten()
-        .map(|entry| entry.file_name().to_string_lossy().into_owned());
-    // The devices that limit bandwidth are no bridges.
-    names.any(|name| name.starts_with(start) && !name.starts_with("dlbw"))
+    fs::exists(format!("/proc/sys/net/ipv4/conf/{device}")).unwrap_or(false)
 }
 
 impl Need {
+    fn is_of_containers(&self) -> bool {
+        matches!(self, Self::Services(..) | Self::Forward(_))
+    }
+
+    /// Whether a real packet passes. This host cannot send those of other hosts.
+    fn passes(&self) -> io::Result<bool> {
+        match self {
+            Self::Services(first, bridge) => Probe::on(bridge)?.reaches_services(*first),
+            Self::Forward(bridges) => bridges.iter().try_fold(false, |has_left, bridge| {
+                Ok(has_left || Probe::on(bridge)?.leaves_host()?)
+            }),
+            Self::Direct(..) | Self::Port { .. } => Err(io::ErrorKind::Unsupported.into()),
+        }
+    }
+
     /// The first packet of this traffic; `outside` is the device that leads to other hosts.
     fn packet<'a>(&'a self, outside: &'a str) -> Packet<'a> {
         match self {
-            Self::Services(first, device) => Packet {
-                device: device.trim_end_matches('+'),
-                from: Ipv4Addr::new(172, 17, 0, 2),
+            Self::Services(first, bridge) => Packet {
+                device: &bridge.name,
+                from: bridge.highest(),
                 to: *first,
                 protocol: "udp",
                 port: 53,
             },
-            Self::Forward(device) => Packet {
-                device: device.trim_end_matches('+'),
-                from: Ipv4Addr::new(172, 17, 0, 2),
+            Self::Forward(bridges) => Packet {
+                device: &bridges[0].name,
+                from: bridges[0].highest(),
                 to: ANY_CLIENT,
                 protocol: "tcp",
                 port: 443,
@@ -253,14 +295,18 @@ impl Need {
 
     fn what(&self) -> String {
         match self {
-            Self::Forward(device) => {
-                format!("containers (device {device}) from each other and the outside")
+            Self::Forward(bridges) => {
+                format!(
+                    "containers (device {}) from each other and the outside",
+                    bridges[0].name
+                )
             }
             Self::Direct(subnet, ..) => {
                 format!("the private network {subnet} from port {DIRECT_PORT}/udp")
             }
-            Self::Services(first, device) => format!(
-                "containers (device {device}) from names and services at {}",
+            Self::Services(first, bridge) => format!(
+                "containers (device {}) from names and services at {}",
+                bridge.name,
                 range(*first)
             ),
             Self::Port {
@@ -282,7 +328,7 @@ impl Findings {
     pub(super) fn check(&self) -> Check {
         let mut check = self.check_needs();
         if self.is_flushed {
-            let blocked = !self.missing.is_empty();
+            let blocked = !self.steps().is_empty();
             let also = |text: &str| match blocked {
                 true => format!("; {text}"),
                 false => String::new(),
@@ -297,7 +343,17 @@ impl Findings {
     fn check_needs(&self) -> Check {
         let kept: Vec<String> = self.missing.iter().map(|(need, _)| need.what()).collect();
         let commands: Vec<String> = self.steps().iter().map(ToString::to_string).collect();
-        let fine = kept.is_empty();
+        let mut faults = Vec::new();
+        if !kept.is_empty() {
+            faults.push(format!("keeps {}", kept.join("; ")));
+        }
+        if !self.closing.is_empty() {
+            faults.push(
+                "lets neighbours reach this host's closed ports at the addresses of services"
+                    .to_owned(),
+            );
+        }
+        let fine = faults.is_empty();
         if fine && self.is_wide {
             return Check {
                 name: "firewall".to_owned(),
@@ -316,7 +372,7 @@ impl Findings {
             },
             detail: match fine {
                 true => "lets in containers, members and clients".to_owned(),
-                false => format!("keeps {}", kept.join("; ")),
+                false => faults.join("; it "),
             },
             fix: (!fine).then(|| {
                 format!(
@@ -327,8 +383,8 @@ impl Findings {
         }
     }
 
-    fn steps(&self) -> Vec<Step> {
-        let mut all: Vec<Step> = Vec::new();
+    pub(super) fn steps(&self) -> Vec<Step> {
+        let mut all = self.closing.clone();
         for step in self.missing.iter().flat_map(|(_, steps)| steps) {
             if !all.iter_mut().any(|before| before.absorb(step)) {
                 all.push(step.clone());
@@ -337,14 +393,21 @@ impl Findings {
         all
     }
 
-    /// Adds the missing rules, and returns what was done.
-    pub(super) fn mend(&self) -> io::Result<Vec<String>> {
-        let mut done = Vec::new();
-        for step in self.steps() {
-            step.take()?;
-            done.push(step.to_string());
-        }
-        Ok(done)
+    /// The traffic of containers that was blocked, each with whether a real packet passes now.
+    pub(super) fn prove(&self) -> Vec<(String, bool)> {
+        let needs = self
+            .missing
+            .iter()
+            .map(|(need, _)| need)
+            .filter(|need| need.is_of_containers());
+        needs
+            .map(|need| (need.what(), need.passes().unwrap_or(false)))
+            .collect()
+    }
+
+    /// Whether the steps remove a rule on which containers may have relied.
+    pub(super) fn closes(&self) -> bool {
+        !self.closing.is_empty()
     }
 
     /// Whether some of the added rules are lost at the next boot.
@@ -367,10 +430,48 @@ pub(super) fn output(words: &[&str]) -> io::Result<String> {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
 
-    fn port(protocol: &'static str, port: u16) -> Need {
+    pub(in super::super) const FIRST: Ipv4Addr = Ipv4Addr::new(10, 93, 0, 1);
+
+    pub(in super::super) fn services(name: &str) -> Need {
+        let (name, gateway) = (name.to_owned(), Ipv4Addr::new(172, 26, 0, 1));
+        Need::Services(
+            FIRST,
+            Bridge {
+                name,
+                kind: "br-+",
+                gateway,
+                prefix: 22,
+                mtu: 1_500,
+            },
+        )
+    }
+
+    fn judge(rules: &Rules, tools: &Tools, needs: BTreeSet<Need>) -> Findings {
+        super::judge(rules, tools, needs, |_| Ok(false))
+    }
+
+    #[test]
+    fn containers_get_no_rule_unless_a_real_packet_has_failed() {
+        let (rules, tools) = (rules("-P INPUT DROP\n"), Tools::default());
+        let steps = |passes: fn(&Need) -> io::Result<bool>| {
+            super::judge(
+                &rules,
+                &tools,
+                [services("br-1"), services("br-2")].into(),
+                passes,
+            )
+            .steps()
+            .len()
+        };
+        assert_eq!(steps(|_| Ok(true)), 0);
+        assert_eq!(steps(|_| Err(io::ErrorKind::NotFound.into())), 0);
+        assert_eq!(steps(|_| Ok(false)), 1);
+    }
+
+    pub(in super::super) fn port(protocol: &'static str, port: u16) -> Need {
         let what = "clients of shop/web".to_owned();
         Need::Port {
             protocol,
@@ -390,7 +491,7 @@ mod tests {
 
     #[test]
     fn a_firewall_that_passes_only_names_is_in_the_way() {
-        let services = Need::Services(Ipv4Addr::new(10, 93, 0, 1), "br-+");
+        let services = services("br-1");
         let rules = rules("-P INPUT DROP\n-A INPUT -p udp --dport 53 -j ACCEPT\n");
         let found = judge(&rules, &Tools::default(), [services].into());
         assert_eq!(found.check().status, CheckStatus::Fail);
@@ -398,7 +499,7 @@ mod tests {
 
     #[test]
     fn only_what_is_kept_out_is_named_and_its_rule_lets_it_in() {
-        let services = Need::Services(Ipv4Addr::new(10, 93, 0, 1), "br-+");
+        let services = services("br-1");
         let needs = BTreeSet::from([services, port("tcp", 80), port("tcp", 8080)]);
         let mut text = "-P INPUT DROP\n-A INPUT -p tcp -m tcp --dport 80 -j ACCEPT\n".to_owned();
         let tools = Tools::default();

@@ -3,11 +3,12 @@
 use std::fmt;
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write as _};
-use std::net::Ipv4Addr;
 
 use dunlin_state::model::DIRECT_PORT;
 
+use super::bridges::INTERNAL;
 use super::firewall::{Need, output, range};
+use super::firewalld::Zones;
 
 /// The comment on each added rule, so that users recognise it.
 const MARK: &str = "dunlin-doctor";
@@ -37,17 +38,25 @@ impl Step {
 
     /// Merges another step into this one if a single call can do both: each `firewall-cmd` call takes a second or more.
     pub(super) fn absorb(&mut self, other: &Self) -> bool {
+        if self == other {
+            return true;
+        }
         let (Self::Run { words, .. }, Self::Run { words: more, .. }) = (self, other) else {
             return false;
         };
-        let is_option = |word: &String| word.starts_with("--add-");
-        let head = |words: &[String]| words.iter().take_while(|word| !is_option(word)).count();
-        let (ours, theirs) = (head(words), head(more));
-        if words[0] != "firewall-cmd" || words[..ours] != more[..theirs] {
-            return false;
+        // A call takes options of only one kind.
+        let first_port = |words: &[String]| {
+            words
+                .iter()
+                .position(|word| word.starts_with("--add-port="))
+        };
+        match (first_port(words), first_port(more)) {
+            (Some(ours), Some(theirs)) if words[..ours] == more[..theirs] => {
+                words.extend_from_slice(&more[theirs..]);
+                true
+            }
+            _ => false,
         }
-        words.extend_from_slice(&more[theirs..]);
-        true
     }
 
     pub(super) fn is_kept(&self) -> bool {
@@ -94,8 +103,7 @@ impl fmt::Display for Step {
 #[derive(Debug, Default)]
 pub(super) struct Tools {
     pub(super) has_ufw: bool,
-    /// The firewalld zone of the external device, unless it is the default zone.
-    pub(super) zone: Option<String>,
+    pub(super) zones: Zones,
     /// The content of [`NFT_FILE`], if it exists.
     pub(super) nft_file: String,
     /// The device that leads to other hosts.
@@ -105,15 +113,16 @@ pub(super) struct Tools {
 impl Tools {
     pub(super) fn find() -> Self {
         let device = way_out(&fs::read_to_string("/proc/net/route").unwrap_or_default());
-        let asked = format!(
-            "--get-zone-of-interface={}",
-            device.as_deref().unwrap_or_default()
-        );
-        let zone = output(&["firewall-cmd", &asked]).ok();
+        let zones = output(&["firewall-cmd", "--list-all-zones"]).and_then(|all| {
+            Ok(Zones::read(
+                &all,
+                &output(&["firewall-cmd", "--get-default-zone"])?,
+            ))
+        });
         Self {
             has_ufw: output(&["ufw", "status"])
                 .is_ok_and(|status| status.contains("Status: active")),
-            zone: zone.map(|zone| zone.trim().to_owned()),
+            zones: zones.unwrap_or_default(),
             nft_file: fs::read_to_string(NFT_FILE).unwrap_or_default(),
             device,
         }
@@ -128,8 +137,8 @@ impl Tools {
         let step = match (need, self.has_ufw) {
             // The engine keeps these rules itself.
             (Need::Forward(_), _) => return Vec::new(),
-            (Need::Services(first, device), true) => {
-                let to = range(*first);
+            (Need::Services(first, bridge), true) => {
+                let (device, to) = (bridge.kind, range(*first));
                 let text = format!("ufw allow in on {device} to {to} comment {MARK}");
                 Step::new(&text, true)
             }
@@ -147,8 +156,8 @@ impl Tools {
                     format!("iptables -w -I INPUT {what} -m comment --comment {MARK} -j ACCEPT");
                 Step::new(&text, false)
             }
-            (Need::Services(first, device), false) => {
-                let what = format!("-i {device} -d {}", range(*first));
+            (Need::Services(first, bridge), false) => {
+                let what = format!("-i {} -d {}", bridge.kind, range(*first));
                 let text =
                     format!("iptables -w -I INPUT {what} -m comment --comment {MARK} -j ACCEPT");
                 Step::new(&text, false)
@@ -166,26 +175,26 @@ impl Tools {
     /// The steps that allow the traffic in an nftables chain, such as `inet filter input`.
     pub(super) fn open_chain(&self, chain: &str, need: &Need) -> Vec<Step> {
         if chain.split(' ').nth(1) == Some("firewalld") {
-            return self.open_firewalld(need);
+            return self.zones.open(need, self.device());
         }
         let what = match need {
-            Need::Services(first, device) => {
-                let device = device.replace('+', "*");
+            Need::Services(first, bridge) => {
+                let device = bridge.kind.replace('+', "*");
                 let to = range(*first);
                 format!("iifname \"{device}\" ip daddr {to}")
             }
             Need::Port { protocol, port, .. } => format!("{protocol} dport {port}"),
             Need::Direct(subnet, ..) => format!("ip saddr {subnet} udp dport {DIRECT_PORT}"),
-            Need::Forward(device) => {
-                let device = device.replace('+', "*");
-                let ways = [
-                    format!("iifname \"{device}\""),
-                    format!("oifname \"{device}\" ct state established,related"),
-                ];
-                return ways
-                    .iter()
-                    .flat_map(|what| self.accept(chain, what))
-                    .collect();
+            // No test packet can leave an internal network, so those get their rules along with the others.
+            Need::Forward(bridges) => {
+                let ways = [bridges[0].kind, INTERNAL].into_iter().flat_map(|kind| {
+                    let device = kind.replace('+', "*");
+                    [
+                        format!("iifname \"{device}\""),
+                        format!("oifname \"{device}\" ct state established,related"),
+                    ]
+                });
+                return ways.flat_map(|what| self.accept(chain, &what)).collect();
             }
         };
         self.accept(chain, &what)
@@ -199,40 +208,6 @@ impl Tools {
         steps.extend(is_from_file.then_some(Step::Append(line)));
         steps
     }
-
-    /// firewalld keeps its runtime and permanent rules apart, so both are changed.
-    fn open_firewalld(&self, need: &Need) -> Vec<Step> {
-        let what = match need {
-            Need::Services(first, _) => allow_to(*first),
-            Need::Direct(subnet, ..) => format!(
-                "--add-rich-rule=rule family=ipv4 source address={subnet} port port={DIRECT_PORT} protocol=udp accept"
-            ),
-            Need::Forward(_) => return Vec::new(),
-            Need::Port { protocol, port, .. } => format!("--add-port={port}/{protocol}"),
-        };
-        let of_device = match need {
-            Need::Direct(.., device) => {
-                output(&["firewall-cmd", "--get-zone-of-interface", device]).ok()
-            }
-            _ => None,
-        };
-        let zone = of_device.as_deref().map(str::trim).or(self.zone.as_deref());
-        let zone = zone.map(|zone| format!("--zone={zone}"));
-        let step = |permanent: Option<&str>| {
-            let words = ["firewall-cmd"].into_iter().chain(permanent);
-            let words = words.chain(zone.as_deref()).chain([what.as_str()]);
-            Step::Run {
-                words: words.map(str::to_owned).collect(),
-                is_kept: permanent.is_some(),
-            }
-        };
-        vec![step(None), step(Some("--permanent"))]
-    }
-}
-
-fn allow_to(first: Ipv4Addr) -> String {
-    let to = range(first);
-    format!("--add-rich-rule=rule family=ipv4 destination address={to} accept")
 }
 
 /// The device of the first default route in `/proc/net/route`.
@@ -248,15 +223,7 @@ fn way_out(routes: &str) -> Option<String> {
 mod tests {
     use super::*;
 
-    const SERVICES: Need = Need::Services(Ipv4Addr::new(10, 93, 0, 1), "br-+");
-
-    fn port() -> Need {
-        Need::Port {
-            protocol: "udp",
-            port: 53,
-            what: String::new(),
-        }
-    }
+    use super::super::firewall::tests::{port, services};
 
     fn shown(steps: &[Step]) -> Vec<String> {
         steps.iter().map(ToString::to_string).collect()
@@ -269,41 +236,12 @@ mod tests {
             ..Tools::default()
         };
         assert_eq!(
-            shown(&tools.open_iptables(&SERVICES)),
+            shown(&tools.open_iptables(&services("br-1"))),
             ["ufw allow in on br-+ to 10.93.0.0/16 comment dunlin-doctor"]
         );
         assert_eq!(
-            shown(&tools.open_iptables(&port())),
+            shown(&tools.open_iptables(&port("udp", 53))),
             ["ufw allow 53/udp comment dunlin-doctor"]
-        );
-    }
-
-    #[test]
-    fn the_fix_for_firewalld_holds_now_and_after_a_restart() {
-        let tools = Tools {
-            zone: Some("home".to_owned()),
-            ..Tools::default()
-        };
-        let chain = "inet firewalld filter_INPUT";
-        assert_eq!(
-            shown(&tools.open_chain(chain, &port())),
-            [
-                "firewall-cmd --zone=home --add-port=53/udp",
-                "firewall-cmd --permanent --zone=home --add-port=53/udp"
-            ]
-        );
-        let mut steps = tools.open_chain(chain, &port());
-        let for_good = steps[1].clone();
-        assert!(!steps[0].absorb(&for_good));
-        assert!(steps[0].absorb(&tools.open_chain(chain, &port())[0]));
-        assert_eq!(
-            steps[0].to_string(),
-            "firewall-cmd --zone=home --add-port=53/udp --add-port=53/udp"
-        );
-        let steps = tools.open_chain(chain, &SERVICES);
-        assert_eq!(
-            steps[0].to_string(),
-            "firewall-cmd --zone=home '--add-rich-rule=rule family=ipv4 destination address=10.93.0.0/16 accept'"
         );
     }
 
@@ -311,10 +249,10 @@ mod tests {
     fn a_rule_of_nftables_goes_into_the_file_that_has_its_table() {
         let line = "insert rule inet filter input iifname \"br-*\" ip daddr 10.93.0.0/16 accept comment \"dunlin-doctor\"";
         let mut tools = Tools::default();
-        let steps = tools.open_chain("inet filter input", &SERVICES);
+        let steps = tools.open_chain("inet filter input", &services("br-1"));
         assert!(steps.len() == 1 && !steps[0].is_kept());
         tools.nft_file = "flush ruleset\ntable inet filter {\n}\n".to_owned();
-        let steps = tools.open_chain("inet filter input", &SERVICES);
+        let steps = tools.open_chain("inet filter input", &services("br-1"));
         assert_eq!(steps[1], Step::Append(line.to_owned()));
     }
 
