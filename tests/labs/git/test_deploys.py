@@ -3,6 +3,7 @@
 import hmac
 import json
 import os
+import shutil
 import statistics
 import subprocess
 import threading
@@ -13,9 +14,10 @@ import pytest
 
 from harness.checks import Failure, report, require, run, until
 from harness.forge import ADDRESS, MOUNTED, TOKEN, URL, Forge, serves
-from harness.hosts import Host, all_alive, public
+from harness.hosts import Host, all_alive, found, public
 from harness.images import IMAGE, form
 from harness.options import OPTIONS
+from harness.tokens import Token, expect
 
 
 def repository(host: Host) -> dict[str, Any]:
@@ -88,8 +90,8 @@ def test_pushes(forge: Forge) -> None:
     host.ask("project", "rollback", "site")
     serves(host, "built")
     search = ["grep", "-rlsD", "skip", "-e", TOKEN, "-e", "OPENSSH PRIVATE", "one", "two", "three"]
-    found = subprocess.run(search, cwd=OPTIONS.work, capture_output=True, text=True).stdout
-    require(not found, f"credentials are readable in {found}")
+    files = subprocess.run(search, cwd=OPTIONS.work, capture_output=True, text=True).stdout
+    require(not files, f"credentials are readable in {files}")
 
     forge.gate.clear()
     forge.at_gate.clear()
@@ -269,3 +271,38 @@ def test_absent_preview(forge: Forge) -> None:
     host.start_engine()
     host.start()
     until("nothing is left", lambda: "site-try" not in fetcher.ask("volume", "ls") + fetcher.ask("git", "ls"), 120)
+
+
+@pytest.mark.packages("/usr/sbin/sshd:openssh-server")
+def test_old_submodule(forge: Forge) -> None:
+    """a submodule below the tip of its branch is fetched from a stock sshd"""
+    found(host := public("one"))
+    git = "git", "-C", str(forge.folder)
+    pinned = forge.commit({"colour": "COLOUR=green\n"})
+    forge.commit({"colour": "COLOUR=red\n"})
+    run(*git, "branch", "-m", "theme")
+    run(*git, "switch", "-q", "--orphan", "main")
+    (forge.folder / "theme").mkdir()
+    run(*git, "update-index", "--add", "--cacheinfo", f"160000,{pinned},theme")
+    web = {"image": IMAGE, "env_file": ["theme/colour"], "deploy": {"replicas": 0}}
+    modules = '[submodule "theme"]\npath = theme\nurl = ../site\n'
+    forge.commit({".gitmodules": modules, "compose.yaml": json.dumps({"services": {"web": web}})})
+    forge.serve_ssh(host.ask("git", "key", "site", "--url", f"root@{ADDRESS}:site"))
+    host.ask("git", "add", "site", f"root@{ADDRESS}:site")
+    require("green" in host.ask("inspect", "site/web", "--json"), "the submodule is at another commit")
+
+
+def test_old_git(forge: Forge) -> None:
+    """a git that would resolve a name again fetches nothing for the operator of a namespace"""
+    (old := OPTIONS.work / "git").write_text(f"""#!/bin/sh
+if [ "$1" = --version ]; then echo git version 2.34.1; else exec {shutil.which("git")} "$@"; fi
+""")
+    old.chmod(0o755)
+    os.environ["PATH"] = f"{OPTIONS.work}:{os.environ['PATH']}"
+    forge.is_public = True
+    forge.commit({"compose.yaml": json.dumps({"services": {"web": {"image": IMAGE, "deploy": {"replicas": 0}}}})})
+    host = public("one")
+    host.start("--api-listen", f"{host.uplink.address}:7443")
+    until("the daemon answers", host.alive)
+    expect(Token(host, "ci", "operator:site").tries(f"git add site {URL}"), "install git 2.37 or newer")
+    host.ask("git", "add", "other", URL)
