@@ -287,8 +287,9 @@ def test_old_submodule(forge: Forge) -> None:
     web = {"image": IMAGE, "env_file": ["theme/colour"], "deploy": {"replicas": 0}}
     modules = '[submodule "theme"]\npath = theme\nurl = ../site\n'
     forge.commit({".gitmodules": modules, "compose.yaml": json.dumps({"services": {"web": web}})})
-    forge.serve_ssh(host.ask("git", "key", "site", "--url", f"root@{ADDRESS}:site"))
-    host.ask("git", "add", "site", f"root@{ADDRESS}:site")
+    run("ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", key := str(OPTIONS.work / "key"))
+    forge.serve_ssh((OPTIONS.work / "key.pub").read_text())
+    host.ask("git", "add", "site", f"root@{ADDRESS}:site", "--key-file", key)
     require("green" in host.ask("inspect", "site/web", "--json"), "the submodule is at another commit")
 
 

@@ -1,21 +1,34 @@
 """The package is installed in a virtual machine with systemd."""
 
+import json
 import os
 import shlex
 import shutil
 import subprocess
 import time
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 
-from harness.checks import Failure, report, require, until
+from harness.checks import Failure, report, require, run, until
+from harness.hosts import public
+from harness.network import internet
 from harness.options import CACHE, OPTIONS, TOP
 from harness.services import READER
 
+pytestmark = [
+    pytest.mark.long,
+    pytest.mark.debian,
+    pytest.mark.alone,
+    pytest.mark.packages(
+        "qemu-system-x86_64:qemu-system-x86", "qemu-img:qemu-utils", "mmdebstrap:mmdebstrap", "busybox:busybox-static"
+    ),
+]
+
 GUESTS = Path(__file__).with_name("guests")
 # Raise the number when `guests make` changes.
-DISK = CACHE / "guest-1"
+DISK = CACHE / "guest-2"
 PATIENCE = 900
 
 # The image has only links into the host's /usr. The writer's last row needs the database's name during the shutdown,
@@ -54,6 +67,23 @@ services:
     x-dunlin: {runtime: process}
 volumes: {data: {}}
 """
+# Each row is acknowledged in a file outside of the volume.
+ORDERS = {
+    "services": {
+        "orders": {
+            "command": [
+                "sh",
+                "-c",
+                "trap exit TERM; while sleep 1; do date +%s | tee -a $$DUNLIN_VOLUME_DATA/rows >>$$ROWS; done",
+            ],
+            "environment": {"ROWS": "/mnt/rows"},
+            "volumes": ["data:/data"],
+            "x-dunlin": {"runtime": "process"},
+        }
+    },
+    "volumes": {"data": {"x-dunlin": {"standby": {"copies": 1, "every": "1h", "failover": "auto"}}}},
+}
+TUNNEL, BOX = "203.0.113.1", "203.0.113.2"
 
 
 @pytest.fixture(scope="session")
@@ -98,7 +128,7 @@ def boot() -> None:
     wait_for_boot()
 
 
-def install() -> None:
+def first_boot() -> None:
     for name in "disk", "kernel", "initrd":
         (OPTIONS.work / name).symlink_to(DISK / name)
     (files := OPTIONS.work / "files").mkdir()
@@ -111,10 +141,48 @@ def install() -> None:
     sh(
         "curl -fsS --retry 9 --retry-all-errors -O 'http://10.77.0.1/{compose.yaml,dunlin_1_amd64.deb,dunlin_2_amd64.deb}'"
     )
+
+
+def use_podman() -> None:
+    """Leaves Podman's settings as they ship. Later steps call it by Docker's name."""
+    sh("""systemctl mask --now docker.socket docker.service containerd; ip link delete docker0
+        iptables -F; iptables -t nat -F; iptables -P FORWARD ACCEPT; rm /run/docker.sock
+        ln -s /usr/bin/podman /usr/local/bin/docker; systemctl enable --now podman.socket firewalld""")
+
+
+def use_wireguard() -> None:
+    """The guest reaches the lab's other hosts only through the tunnel."""
+    near, far = (run("wg", "genkey").strip() for _ in range(2))
+    outside = ["nsenter", "--net=/run/netns/dunlin-guests"]
+    os.makedirs("/run/wireguard", exist_ok=True)
+    run("mount", "-t", "tmpfs", "tmpfs", "/run/wireguard")
+    subprocess.run([*outside, "wireguard-go", "wg0"], check=True, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+    peer = "peer", run("wg", "pubkey", stdin=far).strip(), "allowed-ips", BOX
+    run(*outside, "wg", "set", "wg0", "listen-port", "51820", "private-key", "/dev/stdin", *peer, stdin=near)
+    internet().ip(
+        "link add guests up type veth peer name lab netns dunlin-guests", "address add 192.0.2.1/30 dev guests"
+    )
+    script = f"""ip address add {TUNNEL}/24 dev wg0; ip address add 192.0.2.2/30 dev lab; ip link set wg0 up
+        ip link set lab up; ip route add 198.51.100.0/24 via 192.0.2.1; echo 1 >/proc/sys/net/ipv4/ip_forward"""
+    run(*outside, "sh", "-ec", script)
+    internet().ip(f"route add {BOX} via 192.0.2.2 dev guests onlink")
+    settings = f"""[Interface]
+        Address = {BOX}/24
+        PrivateKey = {far}
+        [Peer]
+        PublicKey = {run("wg", "pubkey", stdin=near).strip()}
+        Endpoint = 10.77.0.1:51820
+        AllowedIPs = {TUNNEL}, 198.51.100.0/24
+        PersistentKeepalive = 5"""
+    sh(f"""echo '{settings}' >/etc/wireguard/wg0.conf; systemctl enable --now wg-quick@wg0; ping -c1 -w60 {TUNNEL}
+        echo '--advertise {BOX}' >flags""")
+
+
+def install() -> None:
     # The data has a disk of its own, and a drop-in names the program of an earlier `dunlin install`.
-    sh("""mkdir -p /srv/disk /var/lib/dunlin /etc/dunlin /etc/systemd/system/dunlin.service.d
+    sh("""touch flags; mkdir -p /srv/disk /var/lib/dunlin /etc/dunlin /etc/systemd/system/dunlin.service.d
         echo '/srv/disk /var/lib/dunlin none bind,nofail' >>/etc/fstab
-        echo 'DUNLIN_FLAGS=--label rack=7' >/etc/dunlin/environment
+        echo "DUNLIN_FLAGS=--label rack=7 $(cat flags)" >/etc/dunlin/environment
         printf '[Service]\\nExecStartPre=/usr/local/bin/dunlin --version' >/etc/systemd/system/dunlin.service.d/own.conf
         dpkg-deb --extract dunlin_1_amd64.deb unpacked; unpacked/usr/bin/dunlin install
         dpkg --install dunlin_1_amd64.deb
@@ -134,6 +202,34 @@ def reboot() -> None:
     require(sh(sql("select min(n) from rows")) == "-1", "the writer lost its database, or its grace period")
     sh("rm clean")
     require("target is busy" not in sh("journalctl --boot -1 -t umount"), "the data disk could not be unmounted")
+
+
+def firewalld() -> None:
+    sh('dunlin doctor --fix; firewall-cmd --query-port=7400/udp; test -z "$(firewall-cmd --list-rich-rules)"')
+
+
+def handover() -> None:
+    """Another node has every row after a reboot, although only the last handover copies them."""
+    sh(f"echo {shlex.quote(json.dumps(ORDERS))} >orders.yaml")
+    run("mount", "-t", "tmpfs", "tmpfs", "/mnt")
+    peers = [public(name) for name in ("two", "three")]
+    for peer in peers:
+        peer.start("--join", sh("dunlin ticket").split()[-1])
+        soon(f"dunlin cordon {peer.name}")
+    sh("dunlin deploy -p orders -f orders.yaml --detach")
+    soon("test -s /mnt/rows")
+    sh("dunlin uncordon two; dunlin uncordon three")
+
+    def has_copy() -> bool:
+        return any(volume.get("standbys") for volume in json.loads(peers[0].ask("volume", "ls", "--json")))
+
+    until("there is a standby copy", has_copy, 300)
+    reboot()
+    (node,) = (node for name, node, _ in peers[0].replicas() if name == "orders")
+    require(node != "box", "the service was not handed over")
+    rows = (OPTIONS.work / node / "volumes/orders/orders_data/rows").read_text()
+    lost = set(sh("cat /mnt/rows").split()) - set(rows.split())
+    require(not lost, f"{len(lost)} rows are lost")
 
 
 def power_cut() -> None:
@@ -194,10 +290,11 @@ def upgrade() -> None:
 
 
 def reinstall() -> None:
+    highest = sh(sql("select max(n) from rows"))
     sh("""dpkg --remove dunlin; test -z "$(docker ps --quiet)"; test -e clean
         tail -1 /var/lib/dunlin/volumes/shop/shop_data/log | grep 'is shut down'
         dpkg --install dunlin_2_amd64.deb; systemctl is-enabled dunlin""")
-    soon(sql("select max(n) from rows") + " | grep -x 42")
+    soon(sql("select max(n) from rows") + f" | grep -x {highest}")
 
 
 def purge() -> None:
@@ -205,20 +302,26 @@ def purge() -> None:
         test -e clean; test ! -e /etc/dunlin; test ! -L /usr/local/bin/dunlin; test -d /srv/disk/volumes/shop""")
 
 
-@pytest.mark.long
-@pytest.mark.debian
-@pytest.mark.alone
-@pytest.mark.packages(
-    "qemu-system-x86_64:qemu-system-x86", "qemu-img:qemu-utils", "mmdebstrap:mmdebstrap", "busybox:busybox-static"
-)
-def test_booted(optimized: None, disk: None) -> None:
-    """a virtual machine with the package and PostgreSQL: reboot, power cut, firewalls, OOM, upgrade, removal"""
-    boots = install, out_of_memory, reboot, power_cut, ignored_limit
-    for step in *boots, networkd, nftables, ufw, upgrade, reinstall, purge:
+def take(*steps: Callable[[], None]) -> None:
+    for step in steps:
         begun = time.monotonic()
         try:
             step()
         except Failure:
-            (OPTIONS.work / "journal.log").write_text(guests("run", "journalctl -u dunlin -o cat", seconds=60))
+            journal = "journalctl -u dunlin -u dunlin-handover -o cat"
+            (OPTIONS.work / "journal.log").write_text(guests("run", journal, seconds=60))
             raise
         report(step.__name__.replace("_", " "), f"{time.monotonic() - begun:.0f} s")
+
+
+def test_booted(optimized: None, disk: None) -> None:
+    """a virtual machine with the package, Docker and PostgreSQL: reboot, power cut, firewalls, OOM, upgrade, removal"""
+    take(first_boot, install, out_of_memory, reboot, power_cut, ignored_limit)
+    take(networkd, nftables, ufw, upgrade, reinstall, purge)
+
+
+@pytest.mark.packages("wg:wireguard-tools", "wireguard-go:wireguard-go")
+def test_booted_podman(optimized: None, disk: None) -> None:
+    """the same with Podman, firewalld and WireGuard: a reboot hands over every row, and stops the rest in order"""
+    take(first_boot, use_podman, use_wireguard, install, firewalld, out_of_memory)
+    take(upgrade, reinstall, handover, purge)
