@@ -33,7 +33,7 @@ services:
     environment: {WORD: NAME-marker}
     secrets: [word]
     volumes: ['data:/data']
-    deploy: {placement: {constraints: [node.hostname!=h1, node.hostname!=h2]}}
+    deploy: {placement: {constraints: [node.hostname!=h2]}}
     x-dunlin: {runtime: process, http: {host: NAME.test, port: 80}}
 secrets: {word: {file: word}}
 volumes: {data: {name: data}}
@@ -72,6 +72,7 @@ async fn prepare(lab: &mut Lab) -> Outcome {
         "tighten --yes",
         "namespace set till --pools default,vans",
         "pool add vans h1",
+        "cordon h1",
         "backup target add hub node:h0",
         "panel publish panel.test",
     ] {
@@ -90,6 +91,7 @@ async fn prepare(lab: &mut Lab) -> Outcome {
         .await?;
         ask(lab, &format!("backup run {name}/data"))?;
     }
+    ask(lab, "uncordon h1")?;
     lab.hosts[1].power_off();
     Ok(())
 }
