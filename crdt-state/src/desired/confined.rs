@@ -22,7 +22,8 @@ use super::rejection::Rejection;
 use super::settings::Settings;
 use super::snapshot::Desired;
 use crate::model::{
-    HostVolume, ItemKind, PodVolume, Policy, RuntimeKind, ServiceKey, ServiceSpec, VolumeMount,
+    HostVolume, ItemKind, NodeId, PodVolume, Policy, RuntimeKind, ServiceKey, ServiceSpec,
+    VolumeMount,
 };
 
 /// Files of the host that any container may read.
@@ -354,14 +355,35 @@ impl Bounds {
     /// # Errors
     /// The first thing that does, and its service.
     pub fn check(&self, current: &Desired, commands: &[Command]) -> Result<(), Rejection> {
+        self.check_commands(current, commands)?;
+        effects::check(current, commands, self, None)
+    }
+
+    /// Checks what a node's own commands do to other services. `current` has the instances of sites.
+    ///
+    /// # Errors
+    /// The first service that would give the node more access.
+    pub fn check_effects(
+        &self,
+        current: &Desired,
+        commands: &[Command],
+        node: NodeId,
+    ) -> Result<(), Rejection> {
+        effects::check(current, commands, self, Some(node))
+    }
+
+    pub(super) fn check_commands(
+        &self,
+        current: &Desired,
+        commands: &[Command],
+    ) -> Result<(), Rejection> {
         if self.namespaces != Namespaces::All {
             shares::check(current, commands)?;
             limits::check_bytes(current, commands)?;
         }
         commands
             .iter()
-            .try_for_each(|command| check_command(current, command, self))?;
-        effects::check(current, commands, self)
+            .try_for_each(|command| check_command(current, command, self))
     }
 
     /// A service that this request replaces counts as it runs now: a canary or a window could keep it so.

@@ -290,6 +290,11 @@ impl Document {
         change.transpose().map_err(internal)
     }
 
+    /// The bounds of this node, if its role is limited to namespaces.
+    pub fn bounds(&self) -> Option<super::Bounds> {
+        self.rules.as_ref()?.bounds()
+    }
+
     /// The registers that the commands write; `None` if they change nothing.
     fn writes(
         &self,
@@ -301,8 +306,8 @@ impl Document {
         if writes.is_empty() {
             return Ok(None);
         }
-        if let Some(bounds) = self.rules.as_ref().and_then(Rules::bounds) {
-            bounds.check(self.table.desired(), commands)?;
+        if let Some(bounds) = self.bounds() {
+            bounds.check_commands(self.table.desired(), commands)?;
         }
         if self.table.desired().trust.settings.is_tight()
             && self.rules.as_ref().is_some_and(|rules| !rules.is_admin())

@@ -76,6 +76,14 @@ impl Desired {
                 .all(|place| instance_namespace(template, place) != namespace)
     }
 
+    /// Whether this node, and no other, runs the instances in a namespace.
+    pub(super) fn is_only_host(&self, node: NodeId, namespace: &str) -> bool {
+        let hosts = self.fleet.hosts.keys();
+        hosts
+            .filter(|host| !self.is_of_other_site(**host, namespace))
+            .eq([&node])
+    }
+
     pub fn site_of(&self, node: NodeId, report: &NodeReport) -> Option<String> {
         let set = self
             .nodes

@@ -40,7 +40,7 @@ def file_with(value: str) -> str:
 def test_escapes_of_fleets(mode: str) -> None:
     """no file of a site, label or namespace of Dunlin gives a role more than it could deploy"""
     hub, leaf = hub_in(mode), public("a1")
-    join(hub, leaf, "a")
+    join(hub, leaf, "a", "--role", "operator:p--at-a")
     services: dict[str, Any] = {
         "till": PROCESS | {"command": ["sleep", "999"], "configs": ["start"], "secrets": ["pin"]},
         "sign": PROCESS | {"command": ["sleep", "999"], "environment": {"ENV": "{{.Node.Labels.store}}"}},
@@ -72,6 +72,10 @@ def test_escapes_of_fleets(mode: str) -> None:
         (operator, f"-n dunlin-recovery run -d --name reader {IMAGE['image']}", "no service runs there"),
     ]:
         expect(token.tries(words), refusal, words)
+    until("a lone device sets its pin", lambda: leaf.ask("-n", "p--at-a", "secret", "create", "pin", file_with("1")))
+    join(hub, public("a2"), "a")
+    until("the first device knows the second", lambda: "a2" in leaf.alive())
+    leaf.refuses("more access than your role", "-n", "p--at-a", "config", "create", "start", file_with("x"))
     hub.refuses("no service runs there", "-n", "dunlin-backups", "run", "-d", "--name", "x", "--", "true")
 
 

@@ -8,7 +8,6 @@ import pytest
 from harness.checks import require, until
 from harness.forge import ADDRESS, Forge
 from harness.hosts import Host, found, home, output, public
-from harness.images import IMAGE, form
 from harness.leaves import add_target, given, holders, join
 from harness.options import OPTIONS
 
@@ -131,24 +130,20 @@ def test_site_stops() -> None:
     require(versions() == ["2"] * 3 and given("c") == before, "the rollback has restarted a site that it had spared")
 
 
-@pytest.mark.docker
 def test_site_offline() -> None:
     """of the commands at an offline site and at the hub, the later counts; an overruled secret is reported"""
     hub, leaf = public("hub"), home("a1", "port-restricted")
-    form([hub], [hub, leaf])
+    found(hub)
     join(hub, leaf, "a", "--role", "operator:p--at-a")
 
     def put(host: Host, verb: str, name: str, value: str) -> None:
         (file := OPTIONS.work / "value").write_text(value)
         host.ask("-n", "p--at-a", "secret", verb, name, str(file))
 
-    def values() -> str:
-        return leaf.ask("exec", "till", "--", "cat", "/run/secrets/x", "/run/secrets/y")
-
     for name in "xy":
         put(hub, "create", name, "first")
-    # A site's role changes no secret of a process.
-    till = {"image": IMAGE, "command": ["sleep", "999"], "secrets": ["x", "y"], "stop_grace_period": "0s"}
+    script = f"while cat $$DUNLIN_SECRETS_DIR/[xy] >{OPTIONS.work}/p--at-a; do sleep 0.2; done"
+    till = {"command": ["sh", "-c", script], "secrets": ["x", "y"], "x-dunlin": {"runtime": "process"}}
     secrets = {name: {"external": True} for name in "xy"}
     hub.compose(json.dumps({"x-dunlin": {"per": "site"}, "services": {"till": till}, "secrets": secrets}))
     hub.refuses("would keep it", "label", "a1", "store-")
@@ -164,10 +159,10 @@ def test_site_offline() -> None:
     put(hub, "update", "x", "hub")
     hub.ask("start", "--detach", "p/till")
     leaf.uplink.cut(False)
-    until("the later commands count", lambda: values() == "hubsite" and holders(hub, "p--at-a/till"), 120)
+    until("the later commands count", lambda: given("a") == "hubsite" and holders(hub, "p--at-a/till"), 120)
     until("the hub reports its lost value", lambda: "secret p--at-a/y was written" in output(hub, "status"))
     put(hub, "update", "y", "new")
-    until("a new value settles it", lambda: values() == "hubnew" and "p--at-a/y" not in output(hub, "status"))
+    until("a new value settles it", lambda: given("a") == "hubnew" and "p--at-a/y" not in output(hub, "status"))
 
 
 def test_site_replaced() -> None:

@@ -17,10 +17,12 @@ use crate::model::{
     ItemKey, ItemKind, NodeId, ServiceKey, ServiceSpec, names_namespace, template_namespace,
 };
 
+/// `writer` is given if the bounds are a node's own.
 pub(super) fn check(
     current: &Desired,
     commands: &[Command],
     bounds: &Bounds,
+    writer: Option<NodeId>,
 ) -> Result<(), Rejection> {
     let (mut files, mut site_files) = (Vec::new(), Vec::new());
     for command in commands {
@@ -37,7 +39,10 @@ pub(super) fn check(
             continue;
         }
         if template_namespace(item.namespace()) != item.namespace() {
-            site_files.push((kind, item));
+            // A site's only device gains nothing from its own replicas.
+            if !writer.is_some_and(|node| current.is_only_host(node, item.namespace())) {
+                site_files.push((kind, item));
+            }
         } else if new.is_some() {
             files.push((kind, item));
         }

@@ -32,10 +32,16 @@ impl Engine {
             let result = Err(Rejection::EarlierRelease { node, what });
             return out.push(Effect::Proposed { id, result });
         }
-        if let Some(refusal) = commands
-            .iter()
-            .find_map(|command| self.check_stage(command))
-        {
+        let bounds = self.replication.document().bounds();
+        let beyond = bounds.and_then(|own| {
+            own.check_effects(self.desired(), &commands, self.me().node)
+                .err()
+        });
+        if let Some(refusal) = beyond.or_else(|| {
+            commands
+                .iter()
+                .find_map(|command| self.check_stage(command))
+        }) {
             return out.push(Effect::Proposed {
                 id,
                 result: Err(refusal),
