@@ -292,7 +292,7 @@ def remove(tab: Tab, host: Host) -> None:
     tab.press("Remove")
     tab.page.press("[name=volumes]", "Space")
     tab.press("Yes, remove")
-    tab.shows("which cannot be reached")
+    tab.shows("which was removed from the cluster")
     tab.press("Continue")
     tab.shows("is removed", "h1")
     tab.look("removed")
