@@ -205,7 +205,8 @@ def reboot() -> None:
 
 
 def firewalld() -> None:
-    sh('dunlin doctor --fix; firewall-cmd --query-port=7400/udp; test -z "$(firewall-cmd --list-rich-rules)"')
+    sh("dunlin doctor --fix; firewall-cmd --zone=public --query-port=7400/udp")
+    require(not sh("firewall-cmd --zone=public --list-rich-rules"), "the public zone has a rule for containers")
 
 
 def handover() -> None:
@@ -323,5 +324,5 @@ def test_booted(optimized: None, disk: None) -> None:
 @pytest.mark.packages("wg:wireguard-tools", "wireguard-go:wireguard-go")
 def test_booted_podman(optimized: None, disk: None) -> None:
     """the same with Podman, firewalld and WireGuard: a reboot hands over every row, and stops the rest in order"""
-    take(first_boot, use_podman, use_wireguard, install, firewalld, out_of_memory)
-    take(upgrade, reinstall, handover, purge)
+    take(first_boot, use_podman, use_wireguard, install, firewalld)
+    take(upgrade, reinstall, handover, out_of_memory, purge)
