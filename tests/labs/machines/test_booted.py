@@ -64,6 +64,7 @@ services:
         wait
   process:
     command: [sh, -c, 'trap "sleep 3; touch /root/clean; exit" TERM; sleep 9999 & wait']
+    deploy: {placement: {constraints: [node.hostname==box]}}
     x-dunlin: {runtime: process}
 volumes: {data: {}}
 """
