@@ -244,7 +244,7 @@ impl Setup<'_> {
         let Some(plan) = plan.ok().filter(|plan| plan.changed && has_admins) else {
             return Ok(());
         };
-        self.context.out.line("Tightening is recommended: until then, whoever takes any one host can admit others, and read all variables and backups.")?;
+        self.context.out.line("Tightening is recommended: until then, a thief with one host can add more hosts, and read all variables and backups.")?;
         for note in &plan.notes {
             self.context.out.line(format!("- {note}"))?;
         }

@@ -1,7 +1,7 @@
 //! Checks what a change does to services that it does not name.
 //!
-//! A script or a setting in a file or a variable is as good as a command. So whoever changes what a replica reads needs
-//! the right to deploy that replica.
+//! A file or variable can make a replica run any code. So changing one needs the right to deploy each service that
+//! reads it.
 
 use std::collections::BTreeMap;
 

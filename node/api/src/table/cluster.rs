@@ -109,7 +109,7 @@ macro_rules! cluster_rows { ($($before:tt)*) => { $crate::operations! { $($befor
         json(target String) -> ChangeResponse,
         by dunlin_members::names::accept, client accept_name;
 
-    /// Ends the open risks of a removed node, without replacing what it has.
+    /// Dismisses the open risks of a removed node. Its keys and secrets stay valid.
     ForgetNode: DELETE "/v1/removed-nodes/{node}" in "nodes" needs Admin,
         json(target String) -> ChangeResponse,
         by dunlin_members::leftovers::forget_node, client forget_node;

@@ -202,7 +202,7 @@ fn tokens(desired: &Desired, left: &Leftovers, now: u64) -> impl Iterator<Item =
     })
 }
 
-/// A command ends with its connection, but what it has put into the background ends only with the replica.
+/// Removing a person ends their `exec` commands. Background programs that those started run until the replica restarts.
 fn commands(view: &ClusterView, left: &Leftovers) -> impl Iterator<Item = (String, Kept)> {
     let touched = left.commands.iter().filter(|(service, at)| {
         view.cluster

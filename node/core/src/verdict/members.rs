@@ -41,7 +41,7 @@ fn loose(view: &ClusterView, members: &[(NodeId, &NodeReport)]) -> Option<Fault>
         risk(
             rule::LOOSE,
             "cluster",
-            "whoever takes any one host can admit others, and read all variables and backups"
+            "a thief with one host can add more hosts, and read all variables and backups"
                 .to_owned(),
             "`dunlin tighten` shows what it limits and costs, and asks first".to_owned(),
         )
