@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{Desired, Item, Previous, mounted_items};
+use super::{Desired, Extent, Item, Previous, mounted_items};
 use crate::model::{ContentId, ItemKey, ItemKind, NodeId, Per, ServiceKey, ServiceSpec};
 
 /// What a node knows about the instances at its site.

@@ -87,6 +87,8 @@ pub struct Rollout {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Fallback {
     Unused,
+    /// The newest version is proven at the site, but so recently that a crash puts it on trial again.
+    Probation,
     /// The site's turn has not come. These slots have replicas, and the others start with the previous version.
     BeforeTurn(BTreeSet<Slot>),
     /// The newest version has failed at the site, for this reason.
@@ -100,7 +102,7 @@ impl Rollout {
             _ if self.reverted.contains(&slot) => true,
             Some(Fallback::BeforeTurn(filled)) => !filled.contains(&slot),
             Some(Fallback::AfterFailure(_)) => true,
-            Some(Fallback::Unused) | None => false,
+            Some(Fallback::Unused | Fallback::Probation) | None => false,
         }
     }
 

@@ -367,3 +367,12 @@ fn a_promotion_that_was_cut_short_can_be_completed() {
 fn a_replica_with_a_taken_address_stops_during_a_rollout() {
     assert_holds_in(Scenario::Scheduled, (5, 4), 11);
 }
+
+/// A site lost power between the proof of a bad version and its first crash, and never went back (3). A site undid an
+/// update whose trial had lost its link (2).
+#[test]
+fn a_site_ends_with_a_version_that_works() {
+    for seed in [2, 3] {
+        assert_holds_in(Scenario::Leaves, (12, 6), seed);
+    }
+}

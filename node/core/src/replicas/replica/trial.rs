@@ -1,9 +1,11 @@
 //! Decides whether a replica has proven its revision.
 
+use dunlin_state::desired::Fallback;
 use dunlin_state::model::{FailureAction, Phase, Trial};
 
 use super::{LocalReplica, Stage, Surroundings};
 use crate::cluster::ClusterView;
+use crate::services::rollout::fallback::PROBATION_MS;
 use crate::services::rollout::{Rollout, sites};
 
 /// Milliseconds from the first start within which a replica has to become ready, beyond the start
@@ -19,9 +21,6 @@ const START_TRIES: u32 = 3;
 
 /// Milliseconds for which a member of a quorum must be ready on a new node: the others may still refuse it.
 const MOVED_MEMBER_MS: u64 = 5_000;
-
-/// Milliseconds after its proof in which a crash puts a site's replica on trial again.
-const PROBATION_MS: u64 = 60_000;
 
 /// Milliseconds for which a site's replica must be ready once it has crashed in an update. A program in a crash loop is
 /// ready for a moment at each start.
@@ -67,26 +66,29 @@ impl LocalReplica {
     /// the site can go back by itself. One crash does not fail the update: the restart of another service may have caused it.
     pub(super) fn reopen_trial(&mut self, around: &mut Surroundings<'_>) {
         let (key, now) = (&self.claim.slot.service, around.now.mono);
-        let is_spreading = around
-            .view
-            .desired
-            .services
-            .get(key)
-            .is_some_and(|service| {
-                key.is_instance()
-                    && (sites::is_underway(service)
-                        || self.in_place
-                            && service.update().failure_action == FailureAction::Rollback)
-                    && !service.rollout.is_rollback
-                    && service.revision == self.claim.revision
-            });
-        let is_recent = self
-            .proven_at
-            .is_some_and(|at| now.saturating_sub(at) < PROBATION_MS);
-        if !is_spreading || !is_recent || self.claim.trial != Trial::Proven {
+        let Some(service) = around.view.desired.services.get(key).filter(|service| {
+            key.is_instance()
+                && !service.rollout.is_rollback
+                && service.revision == self.claim.revision
+        }) else {
+            return;
+        };
+        // The site's history outlasts a power cut, and a move to its other host.
+        let is_on_probation = service.rollout.fallback == Some(Fallback::Probation);
+        let is_recent = is_on_probation
+            || self
+                .proven_at
+                .is_some_and(|at| now.saturating_sub(at) < PROBATION_MS);
+        let goes_back = (self.in_place || is_on_probation)
+            && service.update().failure_action == FailureAction::Rollback;
+        if !(sites::is_underway(service) || goes_back)
+            || !is_recent
+            || self.claim.trial != Trial::Proven
+        {
             return;
         }
         (self.claim.trial, self.trial_since) = (Trial::Pending, Some(now));
+        self.proven_at.get_or_insert(now);
         if self.stage == Stage::Ended {
             return self.fail_trial("ended", around);
         }

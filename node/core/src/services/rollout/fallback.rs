@@ -11,7 +11,7 @@ use dunlin_state::Now;
 use dunlin_state::desired::{
     Attempt, Desired, Fallback, Previous, ProvenVersion, Service, SiteHistories, SiteHistory,
 };
-use dunlin_state::model::{Claim, FailureAction, RunId, ServiceKey, ServiceSpec, Trial};
+use dunlin_state::model::{Claim, FailureAction, Phase, RunId, ServiceKey, ServiceSpec, Trial};
 
 use super::{Rollout, is_proven, sites, with_lines};
 use crate::cluster::ClusterView;
@@ -22,30 +22,52 @@ use crate::timers::Timers;
 /// content of the next version may arrive a little before its specification.
 const SETTLE_MS: u64 = 60_000;
 
+/// Milliseconds after its proof in which a crash puts a site's replica on trial again.
+pub(crate) const PROBATION_MS: u64 = 60_000;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Wait {
+    Configs,
+    Probation,
+}
+
 #[derive(Debug)]
 pub(crate) struct Fallbacks {
     histories: SiteHistories,
-    settling: Timers<ServiceKey>,
-    settled: BTreeSet<ServiceKey>,
+    waits: Timers<(ServiceKey, Wait)>,
+    ended: BTreeSet<(ServiceKey, Wait)>,
 }
 
 impl Fallbacks {
     pub(crate) fn new(histories: SiteHistories) -> Self {
         Self {
             histories,
-            settling: Timers::default(),
-            settled: BTreeSet::new(),
+            waits: Timers::default(),
+            ended: BTreeSet::new(),
         }
     }
 
     pub(crate) fn poll_timeout(&self) -> Option<u64> {
-        self.settling.next()
+        self.waits.next()
     }
 
     pub(crate) fn take_due(&mut self, now: Now) -> Vec<ServiceKey> {
-        let due = self.settling.take_due(now.mono);
-        self.settled.extend(due.iter().cloned());
-        due
+        let due = self.waits.take_due(now.mono);
+        self.ended.extend(due.iter().cloned());
+        due.into_iter().map(|(key, _)| key).collect()
+    }
+
+    /// Whether a condition has held without a break for the whole wait.
+    fn has_lasted(&mut self, key: &ServiceKey, wait: Wait, holds: bool, now: Now) -> bool {
+        let length = match wait {
+            Wait::Configs => SETTLE_MS,
+            Wait::Probation => PROBATION_MS,
+        };
+        let timer = (key.clone(), wait);
+        let has_ended = self.ended.remove(&timer);
+        let at = self.waits.get(&timer).unwrap_or(now.mono + length);
+        self.waits.set(&timer, (holds && !has_ended).then_some(at));
+        holds && has_ended
     }
 
     /// The instances whose configs may have changed without their revision.
@@ -61,23 +83,22 @@ impl Fallbacks {
         now: Now,
         out: &mut Outbox,
     ) -> bool {
-        let is_settled = self.settled.remove(key);
         let Some(site) = Site::of(key, &view.desired, view) else {
+            self.ended.retain(|(other, _)| other != key);
             return false;
         };
         let before = self.histories.get(key).cloned().unwrap_or_default();
         let mut history = before.clone();
         site.note(&mut history);
         let changed = site.changed_configs(&mut history);
-        match changed {
-            Some(last) if is_settled => {
-                last.configs = view.desired.configs_of(&key.template(), &last.spec)
-            }
-            Some(_) => {
-                let at = self.settling.get(key).unwrap_or(now.mono + SETTLE_MS);
-                self.settling.set(key, Some(at));
-            }
-            None => self.settling.set(key, None),
+        if self.has_lasted(key, Wait::Configs, changed.is_some(), now)
+            && let Some(last) = changed
+        {
+            last.configs = view.desired.configs_of(&key.template(), &last.spec);
+        }
+        let is_passing = site.is_on_probation(&history) && site.is_ready();
+        if self.has_lasted(key, Wait::Probation, is_passing, now) {
+            history.is_on_probation = false;
         }
         if history == before {
             return site.fallback(&history).map(|(_, state)| state)
@@ -184,7 +205,7 @@ impl<'a> Site<'a> {
             // Only a crash soon after the update takes a proof back. Replicas that start later say nothing about it.
             let has_lost_proof = |claim: &&Claim| {
                 claim.revision == last.claimed
-                    && claim.updated_at_restart.is_some()
+                    && (history.is_on_probation || claim.updated_at_restart.is_some())
                     && !is_proven(claim)
             };
             if rollout.is_rollback || history.proven.len() < 2 || !claims.iter().any(has_lost_proof)
@@ -193,6 +214,7 @@ impl<'a> Site<'a> {
                 return;
             }
             history.proven.remove(0);
+            history.is_on_probation = false;
         }
         if let Some(version) = self.proven(&claims, history) {
             history
@@ -200,6 +222,7 @@ impl<'a> Site<'a> {
                 .retain(|other| other.revision != version.revision);
             history.proven.insert(0, version);
             history.proven.truncate(2);
+            history.is_on_probation = history.proven.len() > 1 && !rollout.is_rollback;
             history.attempt = None;
         } else if self.has_begun(&claims) && !history.proven.is_empty() {
             let is_same = |known: &Attempt| {
@@ -247,6 +270,19 @@ impl<'a> Site<'a> {
             revision,
             spec,
         })
+    }
+
+    fn is_on_probation(&self, history: &SiteHistory) -> bool {
+        let last = history.proven.first();
+        history.is_on_probation && last.is_some_and(|last| last.revision == self.version.revision)
+    }
+
+    fn is_ready(&self) -> bool {
+        let claims = self.claims();
+        !claims.is_empty()
+            && claims
+                .iter()
+                .all(|claim| claim.ready || claim.phase == Phase::Completed)
     }
 
     /// Whether the update may have changed the site's data.
@@ -332,6 +368,7 @@ impl<'a> Site<'a> {
             {
                 Fallback::BeforeTurn(self.claims().iter().map(|claim| claim.slot.slot).collect())
             }
+            _ if self.is_on_probation(history) => Fallback::Probation,
             _ => Fallback::Unused,
         };
         Some((previous, state))

@@ -100,9 +100,11 @@ impl Fleet {
 
     /// The site returns after the update has ended, loses its link again, and goes back alone.
     fn late_failure(&mut self, site: usize) -> Checked {
-        let (_, own) = self.running(site, TILL).pop().ok_or("the late site runs")?;
         self.update(TILL, "picky")?;
         self.settle()?;
+        // A site that has lost its link during a trial undoes that update, so its version is certain only afterwards.
+        self.wait(120);
+        let (_, own) = self.running(site, TILL).pop().ok_or("the late site runs")?;
         let picky = self.revision(TILL);
         self.set_away(BTreeSet::new());
         self.until("the late site takes the update", |fleet| {
