@@ -81,16 +81,16 @@ pub(super) fn risk(
             .filter(|(_, found)| is_meant(wanted, &name, found, is_confined))
             .max_by_key(|(_, found)| found.written)?;
         let node = node_name(engine, node);
-        match history::active(engine, &volume) {
-            None if let Some(twin) = twin(engine, &volume, &name) => Some((
+        match (history::active(engine, &volume), twin(engine, &volume, &name)) {
+            (None, Some(twin)) => Some((
                 format!("{} starts with the empty volume {volume}, and its data stays behind in {twin}", wanted.service),
                 format!("deploy with the other of `docker stack deploy` and `dunlin deploy`, which name this volume differently; or export {twin} and import it as {volume}"),
             )),
-            None => Some((
+            (None, None) => Some((
                 format!("{} starts with an empty volume, and its data stays behind in Docker's {name} on {node}", wanted.service),
                 format!("bring in the data of each replica, as in `dunlin volume import {volume} -i FILE`, or run `docker volume rm {name}` against that engine"),
             )),
-            Some(own) => found.is_newer_than(&own).then(|| (
+            (Some(own), _) => found.is_newer_than(&own).then(|| (
                 format!("Docker's volume {name} on {node} has writes that the cluster's volume {volume} lacks"),
                 format!("compare the two, since Swarm starts a slot empty on another host; then run `docker volume rm {name}` against that engine, or replace all of the cluster's data with `dunlin volume import --force {volume} -i FILE`"),
             )),
