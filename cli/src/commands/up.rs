@@ -403,7 +403,10 @@ fn read_ticket() -> Result<String, Failure> {
 fn filter(level: &str) -> String {
     match level {
         "off" | "error" | "warn" | "trace" => level.to_owned(),
-        "info" | "debug" => format!("warn,netlink_packet_route=error,dunlin={level}"),
+        // A tunnel carries no multicast, so each query of mDNS on it would log an error.
+        "info" | "debug" => {
+            format!("warn,netlink_packet_route=error,libp2p_mdns=off,dunlin={level}")
+        }
         filter => filter.to_owned(),
     }
 }
@@ -479,7 +482,10 @@ mod tests {
     #[test]
     fn levels_become_filters_that_are_understood() {
         for (level, shown) in [
-            ("info", "warn,netlink_packet_route=error,dunlin=info"),
+            (
+                "info",
+                "warn,netlink_packet_route=error,libp2p_mdns=off,dunlin=info",
+            ),
             ("trace", "trace"),
             ("info,quinn=debug", "info,quinn=debug"),
         ] {
