@@ -78,6 +78,7 @@ mod marks;
 mod mount_test;
 mod naming;
 mod networks;
+mod oom;
 mod options;
 mod pod;
 mod podman;

@@ -17,7 +17,7 @@ use super::super::{Ending, signal};
 use super::execute::INSPECT_LIMIT;
 use super::listening::process_handle;
 use super::start::status;
-use super::{Engine, Inner, connect, podman};
+use super::{Engine, Inner, connect, oom, podman};
 
 /// Interval between searches for an engine while no socket exists.
 const SEEK_INTERVAL: Duration = Duration::from_secs(5);
@@ -244,7 +244,7 @@ impl Inner {
         let ending = match engine.inspect(container).await {
             Ok(found) => {
                 let state = found.state.clone().unwrap_or_default();
-                let ending = match state.running {
+                let mut ending = match state.running {
                     // The event reported the exit of an earlier run of this container.
                     Some(true) if self.is_awaited_start(container, &state) => None,
                     // Another program has restarted the container, which may have a new address now. The next attempt
@@ -252,6 +252,14 @@ impl Inner {
                     Some(true) => code.or(Some(Ending::Lost)),
                     Some(false) | None => ending(&state).or(code),
                 };
+                if engine.is_podman
+                    && let Some(Ending::Exited {
+                        code: KILLED,
+                        oom: is_oom,
+                    }) = &mut ending
+                {
+                    *is_oom |= oom::take_kill(container);
+                }
                 if engine.is_podman
                     && matches!(ending, Some(Ending::Exited { code: 0, .. }))
                     // A restart clears Podman's record of the stop.

@@ -440,6 +440,12 @@ pub(super) fn address(found: &ContainerInspectResponse) -> Option<IpAddr> {
 
 pub(super) fn refused(what: &str, error: &Error) -> StartError {
     let text = message(error);
+    if text.contains("failed to allocate all requested IPs") {
+        return StartError::permanent(
+            "Podman's network back end CNI cannot give it its address: install netavark, set `network_backend = \"netavark\"` in \
+             /etc/containers/containers.conf, and reboot".to_owned(),
+        );
+    }
     // The engine understood the request and will refuse it again. A resource that is in use may become free, but
     // another node is a better choice than waiting here.
     let permanent = matches!(status(error), Some(400 | 403 | 404))
