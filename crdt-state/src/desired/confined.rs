@@ -11,6 +11,7 @@ mod limits;
 mod proxy_ports;
 mod pushes;
 mod shares;
+mod signed;
 
 use std::collections::BTreeSet;
 
@@ -25,6 +26,9 @@ use crate::model::{
     HostVolume, ItemKind, NodeId, PodVolume, Policy, RuntimeKind, ServiceKey, ServiceSpec,
     VolumeMount,
 };
+
+pub use signed::ConfinedSigner;
+pub(super) use signed::check_partners;
 
 /// Files of the host that any container may read.
 const TIME_ZONE: [&str; 2] = ["/etc/localtime", "/etc/timezone"];
@@ -268,8 +272,9 @@ impl Desired {
             return Ok(());
         }
         match service.is_instance() {
+            // The configs of a project are as open to its sites as its specifications. Its secrets are not.
             true => check_within(
-                &without_common_configs(spec, service.template().namespace()),
+                &without_common(spec, service.template().namespace(), ItemKind::Config),
                 extent,
             )?,
             false => check_within(spec, extent)?,
@@ -298,17 +303,21 @@ impl Desired {
     }
 }
 
-/// The configs of a project are as open to its sites as its specifications. Its secrets are not.
-fn without_common_configs(spec: &ServiceSpec, project: &str) -> ServiceSpec {
+/// An instance's specification without the secrets, or the configs, of its project.
+fn without_common(spec: &ServiceSpec, project: &str, kind: ItemKind) -> ServiceSpec {
     let mut spec = spec.clone();
     let is_common = |source: &str| {
         source
             .split_once('/')
             .is_some_and(|(owner, _)| owner == project)
     };
-    spec.configs.retain(|mount| !is_common(&mount.source));
+    let mounts = match kind {
+        ItemKind::Secret => &mut spec.secrets,
+        ItemKind::Config => &mut spec.configs,
+    };
+    mounts.retain(|mount| !is_common(&mount.source));
     for companion in spec.pod.iter_mut().flat_map(|pod| &mut pod.companions) {
-        companion.spec = without_common_configs(&companion.spec, project);
+        companion.spec = without_common(&companion.spec, project, kind);
     }
     spec
 }

@@ -241,12 +241,9 @@ impl Document {
 
     /// Registers that are kept but not used, ordered by key.
     pub fn invalid(&self) -> Vec<InvalidRegister> {
-        let invalid = self.table.invalid().iter();
+        let invalid = self.table.invalid().into_iter();
         invalid
-            .map(|(key, reason)| InvalidRegister {
-                key: key.clone(),
-                reason: reason.clone(),
-            })
+            .map(|(key, reason)| InvalidRegister { key, reason })
             .collect()
     }
 
@@ -302,7 +299,7 @@ impl Document {
         author: &str,
         now: Now,
     ) -> Result<Option<BTreeMap<String, Bytes>>, Rejection> {
-        let mut writes = draft(self.table.desired(), commands)?;
+        let mut writes = draft(self.table.desired(), commands, self.bounds().is_some())?;
         if writes.is_empty() {
             return Ok(None);
         }

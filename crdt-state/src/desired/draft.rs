@@ -45,9 +45,14 @@ pub const MAX_COMMANDS: usize = 1_000;
 /// The registers that a proposal writes; a null value is a tombstone.
 pub(super) type Writes = BTreeMap<Key, serde_json::Value>;
 
-/// Checks all commands and returns the writes, which are empty if the commands change nothing.
-pub(super) fn draft(current: &Desired, commands: &[Command]) -> Result<Writes, Rejection> {
-    let mut draft = Draft::of(current, commands)?;
+/// Checks all commands and returns the writes, which are empty if the commands change nothing. `is_confined` says whether
+/// this node's role is limited to namespaces.
+pub(super) fn draft(
+    current: &Desired,
+    commands: &[Command],
+    is_confined: bool,
+) -> Result<Writes, Rejection> {
+    let mut draft = Draft::of(current, commands, is_confined)?;
     // A service may depend on one that comes later in the same file.
     for command in commands {
         draft.check_dependencies(command)?;
@@ -64,7 +69,7 @@ pub(super) fn draft(current: &Desired, commands: &[Command]) -> Result<Writes, R
 /// # Errors
 /// When a command would be refused.
 pub fn preview(current: &Desired, commands: &[Command]) -> Result<Desired, Rejection> {
-    let mut desired = Draft::of(current, commands)?.desired;
+    let mut desired = Draft::of(current, commands, false)?.desired;
     desired.add_instances(Arc::clone(&current.fleet), current);
     let runs = current
         .services
@@ -79,6 +84,7 @@ pub fn preview(current: &Desired, commands: &[Command]) -> Result<Desired, Rejec
 pub(super) struct Draft {
     pub(super) desired: Desired,
     pub(super) writes: Writes,
+    is_confined: bool,
     /// Services for which the current revision counts as proven, for rollbacks.
     proven: BTreeSet<ServiceKey>,
     respecified: BTreeSet<ServiceKey>,
@@ -92,7 +98,7 @@ pub(super) struct Draft {
 
 impl Draft {
     /// A copy of the current state with all commands applied.
-    fn of(current: &Desired, commands: &[Command]) -> Result<Self, Rejection> {
+    fn of(current: &Desired, commands: &[Command], is_confined: bool) -> Result<Self, Rejection> {
         let asked = commands.iter();
         let count = asked
             .filter(|c| !matches!(c, Command::Proven { .. } | Command::RunsOn { .. }))
@@ -106,6 +112,7 @@ impl Draft {
         let mut draft = Self {
             desired: instances::working_copy(current, commands),
             writes: Writes::new(),
+            is_confined,
             proven: BTreeSet::new(),
             respecified: BTreeSet::new(),
             runs_on: BTreeSet::new(),

@@ -10,11 +10,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::confined::ConfinedSigner;
 use super::engine::Registers;
 use super::pieces::{MAX_PIECES, Pieces};
 use super::rules::Voids;
 use super::validate::check_labels;
-use super::value::Value;
+use super::value::{Cell, Value};
 use crate::model::{
     ContentId, ItemKey, ItemKind, MAX_ITEM_BYTES, NodeId, RegistryLogin, ServiceKey, ServiceSpec,
 };
@@ -43,6 +44,8 @@ pub struct Item {
     pub labels: BTreeMap<String, String>,
     /// Milliseconds since the Unix epoch, by the clock of the node that accepted the update.
     pub updated: u64,
+    /// See [`super::Desired::withheld_item`].
+    pub signer: Option<Arc<ConfinedSigner>>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -166,20 +169,23 @@ impl ItemValue {
     pub(super) fn is_large(&self) -> bool {
         self.pieces.is_some()
     }
+}
 
-    /// The whole item, with the time of its last update; `None` while a piece is missing.
+impl Cell<ItemValue> {
+    /// The whole item; `None` while a piece is missing.
     pub(super) fn item(
-        self,
+        &self,
         all: &impl Registers,
         voids: &Voids,
         key: (ItemKind, &ItemKey),
-        updated: u64,
     ) -> Option<Arc<Item>> {
-        let mut item = Arc::unwrap_or_clone(self.item);
-        if let Some(pieces) = self.pieces {
+        let value = self.value.as_ref()?;
+        let mut item = Item::clone(&value.item);
+        if let Some(pieces) = value.pieces {
             item.stored = pieces.join(all, voids, key)?;
         }
-        Some(Arc::new(Item { updated, ..item }))
+        (item.updated, item.signer) = (self.time, self.signer.clone());
+        Some(Arc::new(item))
     }
 }
 
@@ -227,6 +233,7 @@ impl Value for ItemValue {
             boxes,
             labels: stored.labels,
             updated: 0,
+            signer: None,
         });
         let pieces = stored.pieces;
         Ok(Self { item, pieces })

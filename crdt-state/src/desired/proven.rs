@@ -16,8 +16,10 @@ pub type SiteHistories = BTreeMap<ServiceKey, SiteHistory>;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct SiteHistory {
-    /// The last two, newest first. The newer one may still lose its proof.
+    /// The last two, newest first.
     pub proven: Vec<ProvenVersion>,
+    /// Whether the newest has not yet run for a minute without a break, so that a crash withdraws its proof.
+    pub is_on_probation: bool,
     /// The update that the site has begun since.
     pub attempt: Option<Attempt>,
 }
@@ -58,7 +60,10 @@ impl Desired {
     ) -> BTreeMap<ItemKey, KeptConfig> {
         let mounted = mounted_items(spec, template.namespace(), ItemKind::Config);
         let kept = mounted.filter_map(|key| {
-            let item = self.items.configs.get(&key)?;
+            // A kept config has no signer, so nothing would withhold it later.
+            let item = self.items.configs.get(&key).filter(|item| {
+                item.signer.is_none() || self.extent(template, spec) == Extent::Namespace
+            })?;
             let (content, labels) = (item.stored.clone(), item.labels.clone());
             Some((key, KeptConfig { content, labels }))
         });
@@ -109,6 +114,7 @@ impl Desired {
                 boxes: BTreeMap::new(),
                 labels: kept.labels.clone(),
                 updated: 0,
+                signer: None,
             };
             Arc::make_mut(&mut self.items)
                 .configs

@@ -18,15 +18,17 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use dunlin_trust::{
-    Chain, ClusterId, Credential, Orders, PublicKey, Role, Seconds, Signed, Verified, rights,
-    sign_all,
+    Chain, ClusterId, Credential, Namespaces, Orders, PublicKey, Role, Seconds, Signed, Verified,
+    rights, sign_all,
 };
 
+use super::confined::ConfinedSigner;
 use super::engine::{Incoming, Registers};
 use super::keys::{FORMAT_KEY, Key, TrustKey};
 use super::register::Register;
 use super::rejection::Rejection;
 use super::removal;
+use crate::model::NodeId;
 
 /// Capacity of the cache of verified chains; more than a cluster has operators.
 const MAX_CHAINS: usize = 256;
@@ -319,9 +321,13 @@ pub(super) fn chain_of(value: &[u8]) -> Option<Chain> {
     chain.ok()
 }
 
-/// Whether the author of a register is limited to namespaces.
-pub(super) fn is_confined(value: &[u8]) -> bool {
-    chain_of(value).is_some_and(|chain| chain.role().is_some_and(Role::is_confined))
+pub(super) fn confined_signer(value: &[u8]) -> Option<ConfinedSigner> {
+    let chain = chain_of(value)?;
+    let Role::Operator(Namespaces::Only(namespaces)) = chain.role()?.clone() else {
+        return None;
+    };
+    let node = NodeId::from_bytes(chain.subject()?.0);
+    Some(ConfinedSigner { node, namespaces })
 }
 
 /// The signer's key and its permissions.

@@ -7,6 +7,7 @@ mod asks;
 mod cells;
 mod concurrent;
 mod derive;
+mod partners;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,6 +15,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::change::DesiredChange;
+use super::confined::Escape;
 use super::document::MAX_REVISIONS;
 use super::engine::Registers;
 use super::items::ItemValue;
@@ -54,6 +56,9 @@ pub(super) struct Table {
     written_pieces: usize,
     /// Registers that are not used, with the reason.
     invalid: BTreeMap<String, String>,
+    /// Services and instances with a confined signer's specification that joins another container.
+    joiners: BTreeSet<ServiceKey>,
+    stopped_joiners: BTreeMap<ServiceKey, Escape>,
     /// The greatest stamp counter anywhere in the document, losers and revisions included.
     max_counter: u64,
     pub(super) keys: VariableKeys,
@@ -136,8 +141,12 @@ impl Table {
         self.max_counter
     }
 
-    pub(super) fn invalid(&self) -> &BTreeMap<String, String> {
-        &self.invalid
+    pub(super) fn invalid(&self) -> BTreeMap<String, String> {
+        self.invalid
+            .clone()
+            .into_iter()
+            .chain(self.escaping())
+            .collect()
     }
 
     /// Reads these keys again and returns the resulting changes of desired state.
@@ -228,7 +237,7 @@ impl Table {
             self.refresh_aspect(all, &text, key);
         }
         let mut changes = Vec::new();
-        for service in services {
+        for service in self.with_joiners(services) {
             self.derive_service(service, &mut changes);
         }
         for node in nodes {

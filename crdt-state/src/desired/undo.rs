@@ -82,9 +82,7 @@ impl Document {
 
     fn removed_item(&self, kind: ItemKind, item: &ItemKey) -> Option<RemovedItem> {
         let cell: Cell<ItemValue> = self.last(&Key::Item(kind, item.clone()))?;
-        let whole = cell
-            .value?
-            .item(&self.engine, self.table.voids(), (kind, item), cell.time)?;
+        let whole = cell.item(&self.engine, self.table.voids(), (kind, item))?;
         let Item {
             stored,
             boxes,

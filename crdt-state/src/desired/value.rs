@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::confined::check_confined;
+use super::confined::{ConfinedSigner, check_confined};
 use super::hooks::Tries;
 use super::in_place::{self, UNHASHED};
 use super::register::{Register, Stamp};
-use super::rules::is_confined;
+use super::rules::confined_signer;
 use super::snapshot::{Previous, Rollout, Service};
 use super::validate::{MAX_REGISTER_BYTES, MAX_REPLICAS, check_image, check_labels, check_spec};
 use crate::model::{Availability, Canary, MAX_PORTS, PortRange, ServiceSpec, VipIndex};
@@ -22,6 +22,7 @@ pub(super) struct Cell<T> {
     pub(super) time: u64,
     /// The value; `None` in a tombstone.
     pub(super) value: Option<T>,
+    pub(super) signer: Option<Arc<ConfinedSigner>>,
 }
 
 impl<T: Value> Cell<T> {
@@ -30,9 +31,10 @@ impl<T: Value> Cell<T> {
         if bytes.len() > MAX_REGISTER_BYTES {
             return Err(format!("it takes {} bytes", bytes.len()));
         }
+        let signer = confined_signer(bytes).map(Arc::new);
         let value = if register.is_tombstone() {
             None
-        } else if is_confined(bytes) {
+        } else if signer.is_some() {
             Some(T::read_confined(register.value)?)
         } else {
             Some(T::read(register.value)?)
@@ -41,6 +43,7 @@ impl<T: Value> Cell<T> {
             stamp: register.stamp,
             time: register.time,
             value,
+            signer,
         })
     }
 }

@@ -210,7 +210,8 @@ impl SecretKeys {
                     .to_owned(),
             );
         }
-        if let Some(missing) = desired.missing_item(service, spec) {
+        let missing = desired.missing_item(service, spec);
+        if let Some(missing) = missing.or_else(|| desired.withheld_item(service, spec, self.me)) {
             return Some(missing.to_string());
         }
         for key in mounted_items(spec, service.namespace(), ItemKind::Secret) {

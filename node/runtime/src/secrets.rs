@@ -17,7 +17,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 use dunlin_core::secrets::{Answer, Order};
 use dunlin_state::desired::VariableKeys;
-use dunlin_state::desired::{Item, Items, NewItem};
+use dunlin_state::desired::{Desired, Item, NewItem};
 use dunlin_state::model::{
     ContentId, FileMount, ItemKey, ItemKind, ItemRef, Keys, NodeId, RegistryLogin, ServiceKey,
     ServiceSpec,
@@ -47,10 +47,11 @@ pub struct Content {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
-#[error("{kind} '{item}' cannot be read on this node yet")]
-pub struct Lacking {
-    kind: ItemKind,
-    item: ItemKey,
+pub enum Lacking {
+    #[error("{kind} '{item}' cannot be read on this node yet")]
+    Unread { kind: ItemKind, item: ItemKey },
+    #[error("{0}")]
+    Withheld(String),
 }
 
 /// Holds the keys of secrets, and the content of secrets and configs, for this node.
@@ -60,7 +61,7 @@ pub struct SecretVault {
 }
 
 struct State {
-    items: Arc<Items>,
+    desired: Arc<Desired>,
     open: BTreeMap<ItemKey, (ContentId, ContentKey)>,
     kept: tokio::sync::watch::Sender<KeyFile>,
     identities: BTreeMap<ServiceKey, IdentityFiles>,
@@ -92,7 +93,7 @@ impl SecretVault {
         let path = dir.join(keyfile::NAME);
         let (kept, changes) = tokio::sync::watch::channel(KeyFile::read(&path));
         let state = State {
-            items: Arc::default(),
+            desired: Arc::default(),
             open: BTreeMap::new(),
             identities: BTreeMap::new(),
             kept,
@@ -120,7 +121,7 @@ impl SecretVault {
     pub fn in_memory(own: SecretKey) -> Arc<Self> {
         let (kept, _) = tokio::sync::watch::channel(KeyFile::default());
         let state = State {
-            items: Arc::default(),
+            desired: Arc::default(),
             open: BTreeMap::new(),
             identities: BTreeMap::new(),
             kept,
@@ -138,10 +139,21 @@ impl SecretVault {
     }
 
     /// Called when secrets or configs in desired state have changed.
-    pub fn set_items(&self, items: &Arc<Items>) {
-        let mut state = self.state();
-        if !Arc::ptr_eq(&state.items, items) {
-            state.items = Arc::clone(items);
+    pub fn set_desired(&self, desired: &Arc<Desired>) {
+        self.state().desired = Arc::clone(desired);
+    }
+
+    /// The state, if it has no file that this replica must not get. The engine has checked that before the start, but a
+    /// file may have changed since.
+    fn state_for(
+        &self,
+        service: &ServiceKey,
+        spec: &ServiceSpec,
+    ) -> Result<MutexGuard<'_, State>, Lacking> {
+        let state = self.state();
+        match state.desired.withheld_item(service, spec, self.me()) {
+            Some(missing) => Err(Lacking::Withheld(missing.to_string())),
+            None => Ok(state),
         }
     }
 
@@ -228,6 +240,7 @@ impl SecretVault {
     fn seal_key(&self, to: NodeId, secret: &ItemKey, content: ContentId) -> Option<Bytes> {
         let state = self.state();
         let item = state
+            .desired
             .items
             .secrets
             .get(secret)
@@ -281,16 +294,24 @@ impl SecretVault {
     }
 
     /// The keys that a reference names, with their values. The error quotes no value.
-    pub(crate) fn keys(&self, namespace: &str, wanted: &ItemRef) -> Result<Keys, String> {
+    pub(crate) fn keys(
+        &self,
+        service: &ServiceKey,
+        spec: &ServiceSpec,
+        wanted: &ItemRef,
+    ) -> Result<Keys, String> {
         let ItemRef {
             kind,
             name,
             key,
             optional,
         } = wanted;
-        let item = ItemKey::new(namespace, name).map_err(|bad| bad.to_string())?;
-        let content = read(&self.state(), *kind, &item);
-        let content = content.ok_or_else(|| Lacking { kind: *kind, item }.to_string())?;
+        let item = ItemKey::new(service.namespace(), name).map_err(|bad| bad.to_string())?;
+        let state = self
+            .state_for(service, spec)
+            .map_err(|lacking| lacking.to_string())?;
+        let content = read(&state, *kind, &item);
+        let content = content.ok_or_else(|| Lacking::Unread { kind: *kind, item }.to_string())?;
         let mut keys = Keys::unpack(&content).ok_or_else(|| format!("{kind} '{name}' has no keys; write it with `dunlin {kind} update {name} --from-literal KEY=VALUE`"))?;
         if let Some(key) = key {
             keys.0.retain(|known, _| known == key);
@@ -304,7 +325,7 @@ impl SecretVault {
     /// The registry login for an image and namespace, with its version, if there is one that this node can decrypt.
     pub fn login(&self, image: &str, namespace: &str) -> Option<(ContentId, RegistryLogin)> {
         let state = self.state();
-        let secrets = &state.items.secrets;
+        let secrets = &state.desired.items.secrets;
         let mut keys = RegistryLogin::keys_for(image, namespace);
         keys.find_map(|key| {
             let (item, name) = (secrets.get(&key)?, key.to_string());
@@ -333,7 +354,7 @@ impl SecretVault {
         spec: &ServiceSpec,
         service: &ServiceKey,
     ) -> Result<Vec<Content>, Lacking> {
-        let state = self.state();
+        let state = self.state_for(service, spec)?;
         let secrets = spec.secrets.iter().map(|m| (ItemKind::Secret, m));
         let configs = spec.configs.iter().map(|m| (ItemKind::Config, m));
         let mut contents = Vec::new();
@@ -345,7 +366,7 @@ impl SecretVault {
             let mount = mount.clone();
             match read(&state, kind, &item) {
                 Some(bytes) => contents.push(Content { kind, mount, bytes }),
-                None => return Err(Lacking { kind, item }),
+                None => return Err(Lacking::Unread { kind, item }),
             }
         }
         Ok(contents)
@@ -353,7 +374,7 @@ impl SecretVault {
 }
 
 fn read(state: &State, kind: ItemKind, key: &ItemKey) -> Option<Vec<u8>> {
-    let item = state.items.of(kind).get(key)?;
+    let item = state.desired.items.of(kind).get(key)?;
     match kind {
         ItemKind::Config => Some(item.stored.to_vec()),
         ItemKind::Secret => {

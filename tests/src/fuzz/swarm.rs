@@ -105,6 +105,7 @@ fn store_item(
         boxes: BTreeMap::new(),
         labels: request.labels.unwrap_or_default(),
         updated: cluster.now,
+        signer: None,
     });
     let items = Arc::make_mut(&mut Arc::make_mut(&mut cluster.desired).items);
     match kind {

@@ -35,7 +35,10 @@ pub(super) fn check(
             }
             _ => continue,
         };
-        if current.items.of(kind).get(item).map(|known| &known.stored) == new {
+        // Writing a file again would approve what a host with less access has signed.
+        let known = current.items.of(kind).get(item);
+        let approves = writer.is_none() && known.is_some_and(|known| known.signer.is_some());
+        if known.map(|known| &known.stored) == new && !approves {
             continue;
         }
         if template_namespace(item.namespace()) != item.namespace() {

@@ -104,6 +104,8 @@ impl Desired {
                     .configs
                     .get(&ImageRef::pushed_key(namespace, image).ok()?)
             });
-        push.is_some_and(|push| push.labels.contains_key(ImageRef::PUSHED_CONFINED))
+        push.is_some_and(|push| {
+            push.signer.is_some() || push.labels.contains_key(ImageRef::PUSHED_CONFINED)
+        })
     }
 }

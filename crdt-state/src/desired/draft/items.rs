@@ -63,8 +63,11 @@ impl Draft {
         let content = ContentId::of(&new.stored);
         // Only a write records that its author has seen the concurrent versions.
         let is_alone = kind == ItemKind::Config || !self.desired.items.concurrent.contains_key(key);
+        let approves = !self.is_confined && old.as_ref().is_some_and(|old| old.signer.is_some());
         let version = match &old {
-            Some(old) if is_alone && old.content == content && old.labels == labels => {
+            Some(old)
+                if is_alone && !approves && old.content == content && old.labels == labels =>
+            {
                 return Ok(());
             }
             Some(old) if old.content == content => old.version,
@@ -87,6 +90,7 @@ impl Draft {
             boxes,
             labels,
             updated: 0,
+            signer: None,
         };
         let items = Arc::make_mut(&mut self.desired.items).of_mut(kind);
         items.insert(key.clone(), Arc::new(item));

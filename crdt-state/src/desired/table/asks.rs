@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::Table;
 use crate::desired::register::{Stamp, newest};
-use crate::desired::rules::is_confined;
+use crate::desired::rules::confined_signer;
 use crate::desired::{Ask, Asks, Aspect, Command, PastRun, Rejection, TOMBSTONE_AGE_MS};
 use crate::model::{MAX_OUTPUT_BYTES, RunId, ServiceKey, share};
 
@@ -135,6 +135,6 @@ impl Table {
 fn past(values: Vec<Bytes>) -> Option<PastRun> {
     let (bytes, register) = newest(values)?;
     let mut past: PastRun = serde_json::from_value(register.ok()?.past).ok()?;
-    Arc::make_mut(&mut past.ask).confined = is_confined(&bytes);
+    Arc::make_mut(&mut past.ask).confined = confined_signer(&bytes).is_some();
     past.state.result.is_some().then_some(past)
 }

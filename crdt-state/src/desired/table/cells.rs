@@ -100,6 +100,47 @@ impl ServiceCells {
         Some(service)
     }
 
+    /// The newest specification, and the one that it replaces until the rollout is complete.
+    pub(super) fn specs_in_use(&self, namespace: &str) -> Vec<&ServiceSpec> {
+        let is_underway = self
+            .service(namespace)
+            .is_some_and(|known| known.rollout.previous.is_some() && !known.rollout.done);
+        let rollout = self
+            .rollout
+            .iter()
+            .flat_map(|cell| &cell.value)
+            .filter(|_| is_underway);
+        let previous = rollout
+            .flat_map(|value| &value.rollout.previous)
+            .map(|version| &*version.spec);
+        let newest = self
+            .spec
+            .iter()
+            .flat_map(|cell| &cell.value)
+            .map(|value| &*value.spec);
+        previous.chain(newest).collect()
+    }
+
+    /// Whether a confined host has signed a specification that joins another container.
+    pub(super) fn has_confined_joiner(&self) -> bool {
+        let own = self.spec.iter().filter(|cell| cell.signer.is_some());
+        let own = own.flat_map(|cell| &cell.value).map(|value| &value.spec);
+        let rollouts = self
+            .rollout
+            .iter()
+            .chain(&self.hold)
+            .filter(|cell| cell.signer.is_some());
+        let earlier = rollouts
+            .flat_map(|cell| &cell.value)
+            .flat_map(|value| value.rollout.previous.iter().chain(&value.rollout.proven));
+        let containers = own
+            .chain(earlier.map(|version| &version.spec))
+            .flat_map(|spec| spec.containers());
+        containers
+            .flat_map(|one| &one.container)
+            .any(|options| options.joined().next().is_some())
+    }
+
     /// The state of an instance with these registers. Of the instance and its template, the later write counts.
     pub(super) fn instance_of(&self, template: &Self) -> InstanceState {
         let is_later = |aspect| self.stamp(aspect) > template.stamp(aspect);

@@ -94,7 +94,7 @@ impl Table {
         let cells = self.concurrent_cells::<ItemValue>(all, &Key::Item(kind, item.clone()));
         let items = cells
             .into_iter()
-            .filter_map(|cell| cell.value?.item(all, &self.voids, (kind, item), cell.time));
+            .filter_map(|cell| cell.item(all, &self.voids, (kind, item)));
         let differs =
             |other: &Arc<Item>| current.is_some_and(|own| own.item.content != other.content);
         match is_files {

@@ -21,10 +21,13 @@ impl Table {
         {
             self.derive_instance(instance, changes);
         }
-        let new = self
+        let mut new = self
             .services
             .get(&key)
             .and_then(|cells| cells.service(key.namespace()));
+        if let Some(service) = &mut new {
+            self.confine_joiner(&key, service);
+        }
         let old = self.desired.services.get(&key);
         let before = changes.len();
         DesiredChange::of_service(&key, old, new.as_ref(), changes);
@@ -95,11 +98,7 @@ impl Table {
         changes: &mut Vec<DesiredChange>,
     ) {
         let cell = self.items.get(&(kind, key.clone()));
-        let new = cell.and_then(|cell| {
-            cell.value
-                .clone()?
-                .item(all, &self.voids, (kind, &key), cell.time)
-        });
+        let new = cell.and_then(|cell| cell.item(all, &self.voids, (kind, &key)));
         let others = Some(self.concurrent_items(all, kind, &key)).filter(|all| !all.is_empty());
         // A removal does not take objects that its writer has not seen.
         let new = new.or_else(|| others.as_ref()?.first().cloned());
@@ -174,7 +173,13 @@ impl Table {
             .services
             .get(&key)
             .zip(self.services.get(&key.template()));
-        let new = cells.map(|(own, template)| own.instance_of(template));
+        let mut new = cells.map(|(own, template)| own.instance_of(template));
+        if let Some(state) = new.as_mut().filter(|_| self.joiners.contains(&key)) {
+            state
+                .hold
+                .version
+                .take_if(|held| self.check_partners(&key, &held.spec).is_err());
+        }
         if self.desired.instances.get(&key) == new.as_ref() {
             return;
         }

@@ -101,7 +101,9 @@ impl Reconciler {
         for kind in ItemKind::ALL {
             let (old, new) = (old.items.of(kind), view.desired.items.of(kind));
             let changed = |key: &&ItemKey| {
-                let content = |item: Option<&Arc<Item>>| item.map(|item| item.content);
+                let content = |item: Option<&Arc<Item>>| {
+                    item.map(|item| (item.content, item.signer.is_some()))
+                };
                 content(old.get(*key)) != content(new.get(*key))
             };
             let all: BTreeSet<&ItemKey> = old.keys().chain(new.keys()).collect();

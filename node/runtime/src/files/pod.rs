@@ -64,11 +64,16 @@ fn make_below(root: &Path, relative: &Path) -> io::Result<()> {
 }
 
 impl Files {
-    pub(crate) fn keys(&self, namespace: &str, item: &ItemRef) -> Result<Keys, String> {
+    pub(crate) fn keys(
+        &self,
+        id: &WorkloadId,
+        spec: &ServiceSpec,
+        item: &ItemRef,
+    ) -> Result<Keys, String> {
         self.vault
             .as_ref()
             .ok_or("this daemon holds no secrets or configs")?
-            .keys(namespace, item)
+            .keys(&id.slot.service, spec, item)
     }
 
     /// The folder for scratch volumes in memory. With `make`, its parent is created and checked.
@@ -99,9 +104,7 @@ impl Files {
         let Some(pod) = &spec.pod else { return Ok(()) };
         let owner = Ownership::new(None).of_file(None, pod.fs_group);
         for (folder, mount, entries) in folders(directory, spec) {
-            let mut files = self
-                .files_of(id.slot.service.namespace(), entries)
-                .map_err(io::Error::other)?;
+            let mut files = self.files_of(id, spec, entries).map_err(io::Error::other)?;
             files.retain(|path, _| path.starts_with(&mount.subpath));
             make_below(&folder, Path::new(""))?;
             for (path, (bytes, mode)) in &files {
@@ -143,7 +146,8 @@ impl Files {
 
     fn files_of(
         &self,
-        namespace: &str,
+        id: &WorkloadId,
+        spec: &ServiceSpec,
         entries: &[Entry],
     ) -> Result<BTreeMap<PathBuf, (Vec<u8>, u32)>, String> {
         let mut files = BTreeMap::new();
@@ -154,7 +158,7 @@ impl Files {
                     drop(files.insert(name.into(), (text.clone().into_bytes(), mode)))
                 }
                 EntryValue::Item(item) => {
-                    for (key, bytes) in self.keys(namespace, item)?.0 {
+                    for (key, bytes) in self.keys(id, spec, item)?.0 {
                         let path = if item.key.is_some() {
                             name.into()
                         } else {

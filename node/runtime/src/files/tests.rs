@@ -3,7 +3,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::sync::atomic::{AtomicU8, Ordering};
 
 use dunlin_core::secrets::Order;
-use dunlin_state::desired::{Item, Items};
+use dunlin_state::desired::{Desired, Item, Items};
 use dunlin_state::model::{ContentId, ItemKey, Slot, SlotId};
 use dunlin_trust::SecretKey;
 
@@ -48,6 +48,7 @@ impl Lab {
                 boxes,
                 labels: BTreeMap::new(),
                 updated: 0,
+                signer: None,
             })
         };
         let mut items = Items::default();
@@ -55,7 +56,10 @@ impl Lab {
         items.secrets.insert(name.clone(), Arc::clone(&secret));
         let config = item(config.as_bytes().to_vec().into(), BTreeMap::new());
         items.configs.insert("shop/cfg".parse().unwrap(), config);
-        self.vault.set_items(&Arc::new(items));
+        self.vault.set_desired(&Arc::new(Desired {
+            items: items.into(),
+            ..Desired::default()
+        }));
         let order = Order::Open {
             secret: name,
             item: secret,

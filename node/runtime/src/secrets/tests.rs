@@ -1,4 +1,5 @@
 use dunlin_core::secrets::{Answer, Order};
+use dunlin_state::desired::{ConfinedSigner, Items};
 use tempfile::tempdir;
 use tokio_util::sync::CancellationToken;
 
@@ -26,13 +27,17 @@ fn stored(new: &NewItem) -> Arc<Item> {
         boxes: new.boxes.clone(),
         labels: BTreeMap::new(),
         updated: 0,
+        signer: None,
     })
 }
 
-fn items(item: &Arc<Item>) -> Arc<Items> {
+fn items(item: &Arc<Item>) -> Arc<Desired> {
     let mut items = Items::default();
     items.secrets.insert(name(), Arc::clone(item));
-    Arc::new(items)
+    Arc::new(Desired {
+        items: items.into(),
+        ..Desired::default()
+    })
 }
 
 fn opens(vault: &SecretVault, item: &Arc<Item>, sealed: Option<Bytes>) -> bool {
@@ -74,7 +79,7 @@ fn a_secret_reaches_its_recipients_only() {
     let text = [&item.stored[..], &item.boxes[&node(1)]].concat();
     assert!(!text.windows(MARK.len()).any(|w| w == MARK));
     for vault in [&writer, &other, &third] {
-        vault.set_items(&items(&item));
+        vault.set_desired(&items(&item));
         assert_eq!(read_by(vault), None, "nothing is open by itself");
     }
     assert!(opens(&writer, &item, None));
@@ -184,7 +189,10 @@ fn a_login_opens_its_registry_for_its_namespace_alone() {
         let item = stored(&vault.seal(&name, &value, &BTreeSet::new()).unwrap());
         items.secrets.insert(name, item);
     }
-    vault.set_items(&Arc::new(items));
+    vault.set_desired(&Arc::new(Desired {
+        items: items.into(),
+        ..Desired::default()
+    }));
     let user = |image: &str, namespace: &str| {
         let found = vault.login(image, namespace);
         found.map(|(_, login)| login.username)
@@ -194,4 +202,20 @@ fn a_login_opens_its_registry_for_its_namespace_alone() {
     assert_eq!(user("ghcr.io/a", "blog").as_deref(), Some("bob"));
     assert_eq!(user("ghcr.io/a", "shop").as_deref(), Some("bob"));
     assert_eq!(user("nginx", "shop"), None, "another registry");
+}
+
+#[test]
+fn a_process_gets_no_file_that_another_host_with_less_access_has_signed() {
+    let vault = SecretVault::in_memory(key(1));
+    let mut item = Item::clone(&stored(
+        &vault.seal(&name(), b"id", &BTreeSet::new()).unwrap(),
+    ));
+    for (node, is_given) in [(vault.me(), true), (node(9), false)] {
+        let namespaces = BTreeSet::from(["shop".to_owned()]);
+        item.signer = Some(Arc::new(ConfinedSigner { node, namespaces }));
+        let item = Arc::new(item.clone());
+        vault.set_desired(&items(&item));
+        assert!(opens(&vault, &item, item.boxes.get(&vault.me()).cloned()));
+        assert_eq!(read_by(&vault).is_some(), is_given);
+    }
 }

@@ -11,7 +11,7 @@ use dunlin_runtime::{
     BorrowedImage, FoundImage, ImageDescription, ImagePeers, ImagePiles, LentImage, LookAtImage,
     RegistryAccess, SecretVault, SharedImage,
 };
-use dunlin_state::desired::{Item, Items};
+use dunlin_state::desired::{Desired, Item, Items};
 use dunlin_state::model::{
     ContentId, ImageRef, NodeId, RegistryLogin, RuntimeKind, ServiceSpec, SlotId,
 };
@@ -50,7 +50,7 @@ fn push(registry: &Registry, from: &str) -> String {
     image
 }
 
-fn logins(own: &SecretKey, registry: &str, namespaces: &[&str]) -> Arc<Items> {
+fn logins(own: &SecretKey, registry: &str, namespaces: &[&str]) -> Arc<Desired> {
     let mut items = Items::default();
     for (nth, namespace) in (0..).zip(namespaces) {
         let name = RegistryLogin::key(namespace, registry).unwrap();
@@ -72,10 +72,14 @@ fn logins(own: &SecretKey, registry: &str, namespaces: &[&str]) -> Arc<Items> {
             boxes: BTreeMap::from([(node, boxed.unwrap().into())]),
             labels: BTreeMap::new(),
             updated: 0,
+            signer: None,
         };
         items.secrets.insert(name, Arc::new(item));
     }
-    Arc::new(items)
+    Arc::new(Desired {
+        items: items.into(),
+        ..Desired::default()
+    })
 }
 
 /// Starts a replica in a namespace, and returns why it did not start.
@@ -143,13 +147,13 @@ async fn a_private_image_is_for_namespaces_with_a_login_also_when_it_is_here() {
     let remedy = format!("`dunlin -n shop login {}`", registry.name);
     assert!(refused.contains(&remedy), "{refused}");
 
-    vault.set_items(&logins(&own, &registry.name, &["shop"]));
+    vault.set_desired(&logins(&own, &registry.name, &["shop"]));
     assert_eq!(start(&mut lab, "shop", 1, &spec).await, None);
 
     // The image is in the engine now, but still private.
     let refused = start(&mut lab, "blog", 0, &spec).await.unwrap();
     assert!(refused.contains("is private"), "{refused}");
-    vault.set_items(&logins(&own, &registry.name, &["shop", "blog"]));
+    vault.set_desired(&logins(&own, &registry.name, &["shop", "blog"]));
     assert_eq!(start(&mut lab, "blog", 1, &spec).await, None);
     let asked = registry.asked("/manifests/");
     lab.stop_all().await;

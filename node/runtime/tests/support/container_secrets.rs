@@ -6,7 +6,7 @@ use std::sync::Arc;
 use dunlin_core::io::RuntimeCommand;
 use dunlin_core::secrets::Order;
 use dunlin_runtime::SecretVault;
-use dunlin_state::desired::{Item, Items};
+use dunlin_state::desired::{Desired, Item, Items};
 use dunlin_state::model::{ContentId, FileMount, ItemKey, NodeId, RuntimeKind};
 use dunlin_trust::{ContentKey, SealedKey, SecretKey};
 
@@ -27,13 +27,17 @@ fn set(vault: &SecretVault, own: &SecretKey, secret: &[u8], config: &str) {
         boxes: BTreeMap::new(),
         labels: BTreeMap::new(),
         updated: 0,
+        signer: None,
     };
     let mut items = Items::default();
     let secret = Arc::new(item(sealed));
     items.secrets.insert(name.clone(), Arc::clone(&secret));
     let config = Arc::new(item(config.as_bytes().to_vec()));
     items.configs.insert("default/cfg".parse().unwrap(), config);
-    vault.set_items(&Arc::new(items));
+    vault.set_desired(&Arc::new(Desired {
+        items: items.into(),
+        ..Desired::default()
+    }));
     let order = Order::Open {
         secret: name,
         item: secret,

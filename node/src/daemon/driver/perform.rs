@@ -25,7 +25,7 @@ impl Driver {
                 },
                 Effect::Secret(order) => {
                     let vault = &self.outbox.vault;
-                    vault.set_items(&self.engine.desired().items);
+                    vault.set_desired(self.engine.desired());
                     let answer = vault.perform(order);
                     if let Some(keys) = answer
                         .as_ref()
@@ -99,7 +99,7 @@ impl Driver {
             }
             Effect::Runtime(command) => {
                 // Update the vault first: a start or a refresh is about to read it.
-                out.vault.set_items(&self.engine.desired().items);
+                out.vault.set_desired(self.engine.desired());
                 let stuck = out.runtime.max_capacity();
                 out.runtime
                     .try_send(command)
@@ -118,7 +118,7 @@ impl Driver {
                 }
                 if changed.desired {
                     // The HTTP proxy reads its settings from the vault.
-                    out.vault.set_items(&self.engine.desired().items);
+                    out.vault.set_desired(self.engine.desired());
                     let followed = measuring::followed(&self.engine);
                     out.followed.send_if_modified(|old| {
                         let differs = *old != followed;

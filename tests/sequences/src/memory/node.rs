@@ -289,7 +289,7 @@ pub(super) async fn start(
     };
     context.authority.open(unused.net.trust.clone());
     let (engine, first) = engine(node, (seed, index), (boot, recovered), world.lock().now);
-    context.vault.set_items(&engine.desired().items);
+    context.vault.set_desired(engine.desired());
     let daemon = Daemon::new(&context, unused);
     let host = Host {
         engine,

@@ -375,14 +375,14 @@ impl State {
             }
             Effect::Runtime(command) => node.run(command).map(|event| (at, Input::Runtime(event))),
             Effect::Secret(order) => {
-                node.context.vault.set_items(&node.engine.desired().items);
+                node.context.vault.set_desired(node.engine.desired());
                 node.context
                     .vault
                     .perform(order)
                     .map(|answer| (at, Input::Secret(answer)))
             }
             Effect::Changed(changed) if changed.desired => {
-                node.context.vault.set_items(&node.engine.desired().items);
+                node.context.vault.set_desired(node.engine.desired());
                 Some((at, Input::Report(node.loaded_rules())))
             }
             Effect::Handover(task) => {

@@ -177,3 +177,127 @@ fn what_leads_out_of_a_namespace_counts_for_nothing_when_its_operators_sign_it()
     }
     assert_reads_the_same_from_disk(&honest);
 }
+
+/// The register that a host with this role would write if its program skipped the checks of commands.
+fn lie(honest: &mut Document, (n, role): (u8, &str), key: &str, value: serde_json::Value) {
+    let signed = sign(
+        &with_role(5, role),
+        cluster(),
+        key,
+        &register(honest, value),
+    );
+    let change = put(&mut lying(n, honest), key, signed.into());
+    feed(honest, &[change]);
+}
+
+// docs/operate/security.md: wrong scope
+#[test]
+fn a_file_that_a_confined_host_has_signed_reaches_no_service_with_more_access() {
+    use crate::model::{FileMount, ItemKind};
+    let reading = |spec: ServiceSpec| ServiceSpec {
+        configs: vec![FileMount {
+            source: "script".to_owned(),
+            ..FileMount::default()
+        }],
+        ..spec
+    };
+    let item: crate::model::ItemKey = "shop/script".parse().unwrap();
+    let put_script = |content: &'static str| Command::PutItem {
+        kind: ItemKind::Config,
+        item: item.clone(),
+        new: NewItem {
+            stored: Bytes::from(content),
+            boxes: [].into(),
+            labels: None,
+            existing: None,
+        },
+    };
+    let (strong, usual) = (reading(bound("x")), reading(spec("x")));
+    let mut honest = signed(1, admin());
+    write(&mut honest, put_script("true"), NOW);
+    write(&mut honest, deploy("shop/strong", strong.clone()), NOW);
+    let (liar, other) = (
+        NodeId::from_bytes(secret(5).public().0),
+        NodeId::from_bytes([9; 32]),
+    );
+    let withheld = |document: &Document, spec, node| {
+        document
+            .snapshot()
+            .withheld_item(&key("shop/strong"), spec, node)
+    };
+    assert_eq!(withheld(&honest, &strong, other), None);
+
+    let name = Key::Item(ItemKind::Config, item.clone()).to_string();
+    lie(
+        &mut honest,
+        (20, "operator:shop"),
+        &name,
+        serde_json::json!({"version": 2, "content": "aWQ="}),
+    );
+    let missing = withheld(&honest, &strong, other).unwrap();
+    assert!(
+        missing
+            .fix
+            .contains("dunlin -n shop config update script FILE"),
+        "{missing}"
+    );
+    assert_eq!(withheld(&honest, &usual, other), None);
+    assert_eq!(withheld(&honest, &strong, liar), None);
+    assert!(
+        honest
+            .snapshot()
+            .configs_of(&key("shop/strong"), &strong)
+            .is_empty()
+    );
+    assert_reads_the_same_from_disk(&honest);
+
+    // The same role cannot get it signed again by an admin's node.
+    let again = put_script("id");
+    let bounds = Permit::preset("operator:shop".parse().unwrap())
+        .bounds()
+        .unwrap();
+    let refused = bounds.check(&honest.snapshot(), std::slice::from_ref(&again));
+    assert!(
+        matches!(refused, Err(Rejection::Forbidden(_))),
+        "{refused:?}"
+    );
+    write(&mut honest, again, NOW);
+    assert_eq!(withheld(&honest, &strong, other), None);
+}
+
+// docs/operate/security.md: wrong scope
+#[test]
+fn a_confined_host_runs_nothing_inside_a_container_with_more_access() {
+    let mut joining = spec("x");
+    let options: ContainerOptions =
+        serde_json::from_value(serde_json::json!({"pid": "service:strong"})).unwrap();
+    options.put_into(&mut joining);
+    let joining = serde_json::to_value(joining).unwrap();
+    let mut honest = signed(1, admin());
+    write(&mut honest, deploy("shop/strong", spec("x")), NOW);
+    lie(
+        &mut honest,
+        (20, "operator:shop"),
+        "svc/shop/spy/spec",
+        joining.clone(),
+    );
+    assert!(service(&honest, "shop/spy").unwrap().running);
+
+    write(&mut honest, deploy("shop/strong", bound("x")), NOW);
+    assert!(!service(&honest, "shop/spy").unwrap().running);
+    assert_eq!(honest.invalid()[0].key, "svc/shop/spy/spec");
+    assert_reads_the_same_from_disk(&honest);
+
+    // A rollback by an admin's node would sign the forged version.
+    write(&mut honest, deploy("shop/spy", spec("x:2")), NOW);
+    assert!(service(&honest, "shop/spy").unwrap().running && honest.invalid().is_empty());
+    let revision = service(&honest, "shop/spy").unwrap().revision;
+    let rollout = serde_json::json!({"revision": revision, "previous": joining, "paused": true});
+    lie(
+        &mut honest,
+        (21, "operator:shop"),
+        "svc/shop/spy/rollout",
+        rollout,
+    );
+    assert_eq!(service(&honest, "shop/spy").unwrap().rollout.previous, None);
+}

@@ -50,7 +50,7 @@ impl Inner {
         variables::resolve(
             &mut spec,
             &pod,
-            &|item| self.files.keys(whole.id.slot.service.namespace(), item),
+            &|item| self.files.keys(&whole.id, &whole.spec, item),
             &|value| self.fact(whole, value),
         )
         .map_err(StartError::transient)?;

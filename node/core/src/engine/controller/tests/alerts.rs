@@ -20,6 +20,7 @@ pub(super) fn add(cluster: &mut TestCluster, receiver: &ItemKey) {
         boxes: Default::default(),
         labels: [(Receiver::SHOWN.to_owned(), "webhook".to_owned())].into(),
         updated: 0,
+        signer: None,
     };
     cluster.edit(|desired| {
         let secrets = &mut Arc::make_mut(&mut desired.items).secrets;

@@ -276,6 +276,7 @@ impl TestCluster {
             boxes: boxes.map(|n| (*n, n.as_bytes().to_vec().into())).collect(),
             labels: BTreeMap::new(),
             updated: 0,
+            signer: None,
         };
         let name: ItemKey = name.parse().unwrap();
         self.edit(|d| {

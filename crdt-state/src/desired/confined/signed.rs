@@ -1,0 +1,78 @@
+//! Checks the effect of what a host with a role for single namespaces has signed.
+//!
+//! Such a host may run a modified program that skips the [checks of commands](super::effects). Its registers are valid by
+//! themselves, so each node checks them where they meet a service with more access.
+
+use std::collections::BTreeSet;
+
+use super::{Escape, Extent, check_joined, without_common};
+use crate::desired::items::mounted_items;
+use crate::desired::missing::Missing;
+use crate::desired::snapshot::Desired;
+use crate::model::{ItemKind, NodeId, ServiceKey, ServiceSpec, names_namespace};
+
+/// The signer of a register, if its role is limited to namespaces.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ConfinedSigner {
+    pub node: NodeId,
+    pub namespaces: BTreeSet<String>,
+}
+
+impl Desired {
+    /// The first secret or config that `node` must not give to a replica, since its signer could not deploy that replica.
+    pub fn withheld_item(
+        &self,
+        key: &ServiceKey,
+        spec: &ServiceSpec,
+        node: NodeId,
+    ) -> Option<Missing> {
+        let mut mounted = ItemKind::ALL.into_iter().flat_map(|kind| {
+            mounted_items(spec, key.namespace(), kind).map(move |item| (kind, item))
+        });
+        let (kind, item) = mounted.find(|(kind, item)| {
+            let signer = self
+                .items
+                .of(*kind)
+                .get(item)
+                .and_then(|known| known.signer.as_deref());
+            // A host gains nothing from its own replicas.
+            signer.is_some_and(|signer| signer.node != node && !self.may_feed(signer, key, spec))
+        })?;
+        Some(Missing {
+            what: format!(
+                "an admin to approve {kind} '{item}', which a host with less access has written"
+            ),
+            fix: format!(
+                "write it again with `dunlin -n {} {kind} update {} FILE`",
+                item.namespace(),
+                item.name()
+            ),
+        })
+    }
+
+    fn may_feed(&self, signer: &ConfinedSigner, key: &ServiceKey, spec: &ServiceSpec) -> bool {
+        let template = key.template();
+        let project = template.namespace();
+        // The hosts of a site have the project's secrets that its instance uses.
+        let has_secrets = key.is_instance()
+            && (names_namespace(&signer.namespaces, project)
+                || self.fleet.is_tied_to(spec, signer.node));
+        match has_secrets {
+            true => {
+                self.extent(key, &without_common(spec, project, ItemKind::Secret))
+                    == Extent::Namespace
+            }
+            false => self.extent(key, spec) == Extent::Namespace,
+        }
+    }
+}
+
+/// Checks that a specification from such a host joins no container with more access. `known` gives the specifications
+/// that a service has in use.
+pub(in crate::desired) fn check_partners<'a>(
+    service: &ServiceKey,
+    spec: &'a ServiceSpec,
+    known: impl Fn(&ServiceKey) -> Vec<&'a ServiceSpec>,
+) -> Result<(), Escape> {
+    check_joined(service, spec, Extent::Namespace, known)
+}

@@ -1,0 +1,90 @@
+//! Keeps specifications that a host with a role for single namespaces has signed out of containers with more access.
+//!
+//! That depends on the service that is joined, so a change of any service checks those of its namespace again.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use super::{ServiceCells, Table};
+use crate::desired::confined::{Escape, check_partners};
+use crate::desired::keys::{Aspect, Key};
+use crate::desired::snapshot::Service;
+use crate::model::{ServiceKey, ServiceSpec, template_namespace};
+
+impl Table {
+    /// Adds the services that may join one of these.
+    pub(super) fn with_joiners(
+        &mut self,
+        mut changed: BTreeSet<ServiceKey>,
+    ) -> BTreeSet<ServiceKey> {
+        for key in &changed {
+            match self
+                .services
+                .get(key)
+                .is_some_and(ServiceCells::has_confined_joiner)
+            {
+                true => self.joiners.insert(key.clone()),
+                false => self.joiners.remove(key),
+            };
+        }
+        let namespaces = BTreeSet::from_iter(changed.iter().map(|key| key.namespace().to_owned()));
+        let near = self
+            .joiners
+            .iter()
+            .filter(|key| namespaces.contains(template_namespace(key.namespace())));
+        changed.extend(near.cloned());
+        self.stopped_joiners.retain(|key, _| !changed.contains(key));
+        changed
+    }
+
+    pub(super) fn check_partners(
+        &self,
+        key: &ServiceKey,
+        spec: &ServiceSpec,
+    ) -> Result<(), Escape> {
+        check_partners(&key.template(), spec, |other| {
+            self.services
+                .get(other)
+                .map_or_else(Vec::new, |cells| cells.specs_in_use(other.namespace()))
+        })
+    }
+
+    /// Stops the service if its specification escapes, and drops earlier versions that do.
+    pub(super) fn confine_joiner(&mut self, key: &ServiceKey, service: &mut Service) {
+        let Some(cells) = self
+            .services
+            .get(key)
+            .filter(|_| self.joiners.contains(key))
+        else {
+            return;
+        };
+        if cells
+            .rollout
+            .as_ref()
+            .is_some_and(|cell| cell.signer.is_some())
+        {
+            let rollout = Arc::make_mut(&mut service.rollout);
+            for version in [&mut rollout.previous, &mut rollout.proven] {
+                version.take_if(|version| self.check_partners(key, &version.spec).is_err());
+            }
+        }
+        if cells.spec.as_ref().is_none_or(|cell| cell.signer.is_none()) {
+            return;
+        }
+        if let Err(escape) = self.check_partners(key, &service.spec) {
+            service.running = false;
+            self.stopped_joiners.insert(key.clone(), escape);
+        }
+    }
+
+    /// The registers of the services that this check has stopped, with the reason.
+    pub(super) fn escaping(&self) -> impl Iterator<Item = (String, String)> {
+        self.stopped_joiners.iter().map(|(key, escape)| {
+            let register = Key::Service(key.clone(), Aspect::Spec).to_string();
+            (
+                register,
+                format!("its author is an operator of single namespaces: {escape}"),
+            )
+        })
+    }
+}
