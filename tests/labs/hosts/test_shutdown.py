@@ -4,13 +4,15 @@ import json
 import os
 import signal
 import subprocess
+import time
 from pathlib import Path
 
 import pytest
 
-from harness.checks import require, until
-from harness.hosts import found, output, public
+from harness.checks import require, run, until
+from harness.hosts import Host, all_alive, found, output, public
 from harness.images import form
+from harness.losses import risks
 from harness.options import OPTIONS
 from harness.services import replicas
 
@@ -105,6 +107,67 @@ def test_slow_stop() -> None:
     until("both run elsewhere", lambda: {name for name, node, _ in two.replicas() if node != "one"} == set(stops))
     for name, node, _ in two.replicas():
         require((OPTIONS.work / node / f"volumes/p/p_{name}/last").exists(), f"{name} lacks its last write")
+
+
+def with_standby() -> tuple[Host, Host, Host]:
+    """The first host runs a service that writes one file at its end. The others have been told to take over."""
+    one, two, three = public("one"), public("two"), public("three")
+    ticket = found(one)
+    script = "trap 'sleep 5; touch $$DUNLIN_VOLUME_DATA/last; exit' TERM; sleep 999 & wait"
+    service = {"command": ["sh", "-c", script], "volumes": ["data:/data"], "x-dunlin": {"runtime": "process"}}
+    volume = {"x-dunlin": {"standby": {"copies": 1, "every": "1h", "failover": "auto"}}}
+    for host in two, three:
+        host.start("--join", ticket)
+    all_alive(one, two, three)
+    for host in two, three:
+        one.ask("cordon", host.name)
+    one.compose(json.dumps({"services": {"db": service}, "volumes": {"data": volume}}))
+    for host in two, three:
+        one.ask("uncordon", host.name)
+    until("there is a copy", lambda: json.loads(two.ask("volume", "ls", "--json"))[0].get("standbys"))
+    return one, two, three
+
+
+def shut_down_alone(host: Host, *, is_heard: bool) -> None:
+    """The link breaks before the service's last write."""
+    if not is_heard:
+        host.uplink.cut()
+    with subprocess.Popen([OPTIONS.binary, "--host", host.api, "systemd", "shutdown"]) as shutdown:
+        if is_heard:
+            until("the service is stopping", lambda: "stopping" in host.ask("ps").lower())
+            # Its report has reached the others after one round of gossip.
+            time.sleep(1)
+            host.uplink.cut()
+        shutdown.wait(300)
+    require((OPTIONS.work / "one/volumes/p/p_data/last").exists(), "the service was not stopped in order")
+    host.power_off()
+    host.uplink.cut(False)
+
+
+@pytest.mark.long
+@pytest.mark.also("data")
+def test_failed_handover() -> None:
+    """the failover waits for a host that has announced its shutdown and then lost its link"""
+    one, two, _ = with_standby()
+    shut_down_alone(one, is_heard=True)
+    until("the failover waits", lambda: "before it could hand over" in output(two, "ps") + output(two, "status"), 180)
+    one.start()
+    until("the service runs with its last write", lambda: {node for _, node, _ in two.replicas()} == {"one"}, 120)
+    require("older-copy" not in risks(two), "a copy without the last write was used")
+
+
+@pytest.mark.long
+@pytest.mark.also("data")
+def test_unheard_shutdown() -> None:
+    """a host whose shutdown no voter has heard of keeps its last writes, and `status` says how to get them"""
+    one, two, _ = with_standby()
+    shut_down_alone(one, is_heard=False)
+    until("the service has failed over", lambda: {node for _, node, _ in two.replicas()} - {"one"}, 180)
+    one.start()
+    until("the older copy is named", lambda: "older-copy" in risks(two), 120)
+    require("dunlin volume export p/p_data --node one" in (said := output(two, "status")), said)
+    two.ask("volume", "export", "p/p_data", "--node", "one", "-o", saved := str(OPTIONS.work / "saved.tar"))
+    require("last" in run("tar", "-tf", saved), "the last write is lost")
 
 
 @pytest.mark.long
