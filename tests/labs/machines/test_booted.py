@@ -8,9 +8,11 @@ import subprocess
 import time
 from collections.abc import Callable
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 
+from harness import machine, upgrades
 from harness.checks import Failure, report, require, run, until
 from harness.hosts import public
 from harness.network import internet
@@ -28,7 +30,7 @@ pytestmark = [
 
 GUESTS = Path(__file__).with_name("guests")
 # Raise the number when `guests make` changes.
-DISK = CACHE / "guest-2"
+DISKS = {"amd64": CACHE / "guest-2", "arm64": CACHE / "guest-arm64-1"}
 PATIENCE = 900
 
 # The image has only links into the host's /usr. The writer's last row needs the database's name during the shutdown,
@@ -84,15 +86,36 @@ ORDERS = {
     },
     "volumes": {"data": {"x-dunlin": {"standby": {"copies": 1, "every": "1h", "failover": "auto"}}}},
 }
+OUTSIDE = "nsenter", "--net=/run/netns/dunlin-guests"
 TUNNEL, BOX = "203.0.113.1", "203.0.113.2"
+
+
+def processor() -> str:
+    return os.environ.get("PROCESSOR", "amd64")
+
+
+def make_disk() -> Path:
+    disk = DISKS[processor()]
+    if (disk / "root").exists() or not (disk / "disk").exists():
+        shutil.rmtree(disk, ignore_errors=True)
+        subprocess.run(["unshare", "--mount", GUESTS, "make", disk], check=True)
+    return disk
 
 
 @pytest.fixture(scope="session")
 def disk() -> None:
     subprocess.run(["cargo", "fetch", "--locked", "--quiet"], cwd=TOP, check=True)
-    if (DISK / "root").exists() or not (DISK / "disk").exists():
-        shutil.rmtree(DISK, ignore_errors=True)
-        subprocess.run(["unshare", "--mount", GUESTS, "make", DISK], check=True)
+    make_disk()
+
+
+@pytest.fixture(scope="session")
+def arm_program() -> str:
+    target = "aarch64-unknown-linux-gnu"
+    machine.skip_unless(f'test -d "$(rustc --print target-libdir --target {target})"', f"needs Rust's target {target}")
+    subprocess.run(["cargo", "fetch", "--locked", "--quiet"], cwd=TOP, check=True)
+    with patch.dict(os.environ, PROCESSOR="arm64"):
+        make_disk()
+    return machine.build("dist", "arm64")
 
 
 def guests(order: str, *words: str, seconds: int = PATIENCE) -> str:
@@ -129,19 +152,19 @@ def boot() -> None:
     wait_for_boot()
 
 
-def first_boot() -> None:
+def first_boot(program: str = "") -> None:
     for name in "disk", "kernel", "initrd":
-        (OPTIONS.work / name).symlink_to(DISK / name)
+        (OPTIONS.work / name).symlink_to(DISKS[processor()] / name)
     (files := OPTIONS.work / "files").mkdir()
     (files / "compose.yaml").write_text(SHOP)
     for version in "1", "2":
-        words = ["--binary", OPTIONS.binary, "--out", files, "--version", version, "--fast", "deb"]
+        words = ["--binary", program or OPTIONS.binary, "--native", OPTIONS.binary]
+        words += ["--out", str(files), "--version", version, "--fast", "deb"]
         subprocess.run([TOP / "scripts/package", *words], check=True, stdout=subprocess.DEVNULL)
     boot()
-    subprocess.run(["nsenter", "--net=/run/netns/dunlin-guests", "busybox", "httpd", "-h", files], check=True)
-    sh(
-        "curl -fsS --retry 9 --retry-all-errors -O 'http://10.77.0.1/{compose.yaml,dunlin_1_amd64.deb,dunlin_2_amd64.deb}'"
-    )
+    subprocess.run([*OUTSIDE, "busybox", "httpd", "-h", files], check=True)
+    names = f"compose.yaml,dunlin_1_{processor()}.deb,dunlin_2_{processor()}.deb"
+    sh(f"curl -fsS --retry 9 --retry-all-errors -O 'http://10.77.0.1/{{{names}}}'")
 
 
 def use_podman() -> None:
@@ -151,22 +174,27 @@ def use_podman() -> None:
         ln -s /usr/bin/podman /usr/local/bin/docker; systemctl enable --now podman.socket firewalld""")
 
 
-def use_wireguard() -> None:
-    """The guest reaches the lab's other hosts only through the tunnel."""
-    near, far = (run("wg", "genkey").strip() for _ in range(2))
-    outside = ["nsenter", "--net=/run/netns/dunlin-guests"]
-    os.makedirs("/run/wireguard", exist_ok=True)
-    run("mount", "-t", "tmpfs", "tmpfs", "/run/wireguard")
-    subprocess.run([*outside, "wireguard-go", "wg0"], check=True, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
-    peer = "peer", run("wg", "pubkey", stdin=far).strip(), "allowed-ips", BOX
-    run(*outside, "wg", "set", "wg0", "listen-port", "51820", "private-key", "/dev/stdin", *peer, stdin=near)
+def connect_to_lab() -> None:
+    """Routes the guest's public address from the lab's other hosts to the network of the guests."""
     internet().ip(
         "link add guests up type veth peer name lab netns dunlin-guests", "address add 192.0.2.1/30 dev guests"
     )
-    script = f"""ip address add {TUNNEL}/24 dev wg0; ip address add 192.0.2.2/30 dev lab; ip link set wg0 up
-        ip link set lab up; ip route add 198.51.100.0/24 via 192.0.2.1; echo 1 >/proc/sys/net/ipv4/ip_forward"""
-    run(*outside, "sh", "-ec", script)
+    script = """ip address add 192.0.2.2/30 dev lab; ip link set lab up; ip route add 198.51.100.0/24 via 192.0.2.1
+        echo 1 >/proc/sys/net/ipv4/ip_forward"""
+    run(*OUTSIDE, "sh", "-ec", script)
     internet().ip(f"route add {BOX} via 192.0.2.2 dev guests onlink")
+
+
+def use_wireguard() -> None:
+    """The guest reaches the lab's other hosts only through the tunnel."""
+    near, far = (run("wg", "genkey").strip() for _ in range(2))
+    os.makedirs("/run/wireguard", exist_ok=True)
+    run("mount", "-t", "tmpfs", "tmpfs", "/run/wireguard")
+    subprocess.run([*OUTSIDE, "wireguard-go", "wg0"], check=True, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+    peer = "peer", run("wg", "pubkey", stdin=far).strip(), "allowed-ips", BOX
+    run(*OUTSIDE, "wg", "set", "wg0", "listen-port", "51820", "private-key", "/dev/stdin", *peer, stdin=near)
+    run(*OUTSIDE, "sh", "-ec", f"ip address add {TUNNEL}/24 dev wg0; ip link set wg0 up")
+    connect_to_lab()
     settings = f"""[Interface]
         Address = {BOX}/24
         PrivateKey = {far}
@@ -304,6 +332,41 @@ def purge() -> None:
         test -e clean; test ! -e /etc/dunlin; test ! -L /usr/local/bin/dunlin; test -d /srv/disk/volumes/shop""")
 
 
+def masked_unit() -> None:
+    sh("""systemctl mask dunlin; dpkg --install dunlin_2_amd64.deb
+        test "$(systemctl is-enabled dunlin)" = masked; test "$(systemctl is-active dunlin)" != active""")
+
+
+def demo() -> None:
+    sh(f"""mkdir /etc/dunlin; echo 'DUNLIN_FLAGS=--advertise {BOX}' >/etc/dunlin/environment
+        ip address add {BOX} dev lo; ip route add 198.51.100.0/24 via 10.77.0.1 src {BOX}
+        dpkg --install dunlin_1_arm64.deb; dunlin demo --json""")
+
+
+def both_processors() -> None:
+    """An x86 node reaches a container on ARM before and after one upgrade of both."""
+    connect_to_lab()
+    run(*OUTSIDE, "ip", "route", "add", BOX, "dev", "bridge0")
+    new = upgrades.install(peer := public("two"))
+    peer.start("--join", sh("dunlin ticket --role admin").split()[-1])
+    until("both are alive", lambda: peer.alive() == {"box", "two"}, 120)
+    sh("""tar -C /usr/bin -c busybox | docker import - local/busybox; mkdir www; uname -m >www/index.html
+        dunlin run --detach --name web --publish 8000:80 --constraint node.platform.arch==arm64 \\
+            -v /root/www:/www local/busybox /busybox httpd -f -h /www""")
+
+    def answers() -> bool:
+        return peer.sh("curl -fsS -m 20 http://127.0.0.1:8000/").strip() == "aarch64"
+
+    until("the container answers", answers, 300)
+    before = sh(started := "docker inspect --format '{{.Id}} {{.State.StartedAt}}' $(docker ps --quiet)")
+    peer.ask("upgrade", "--detach", new, str(OPTIONS.work / "files/dunlin_2_arm64.deb"))
+    until("both are upgraded", lambda: list(upgrades.phases(peer).values()) == ["done"] * 2, PATIENCE)
+    require(upgrades.runs(peer, new), "the x86 node runs the previous program")
+    sh("dpkg-query --show dunlin | grep -w 2")
+    until("the container answers again", answers, 120)
+    require(sh(started) == before, "the upgrade has restarted the container")
+
+
 def take(*steps: Callable[[], None]) -> None:
     for step in steps:
         begun = time.monotonic()
@@ -319,11 +382,19 @@ def take(*steps: Callable[[], None]) -> None:
 def test_booted(optimized: None, disk: None) -> None:
     """a virtual machine with the package, Docker and PostgreSQL: reboot, power cut, firewalls, OOM, upgrade, removal"""
     take(first_boot, install, out_of_memory, reboot, power_cut, ignored_limit)
-    take(networkd, nftables, ufw, upgrade, reinstall, purge)
+    take(networkd, nftables, ufw, upgrade, reinstall, purge, masked_unit)
 
 
 @pytest.mark.packages("wg:wireguard-tools", "wireguard-go:wireguard-go")
 def test_booted_podman(optimized: None, disk: None) -> None:
     """the same with Podman, firewalld and WireGuard: a reboot hands over every row, and stops the rest in order"""
     take(first_boot, use_podman, use_wireguard, install, firewalld)
-    take(upgrade, reinstall, handover, out_of_memory, purge)
+    take(upgrade, reinstall, handover, out_of_memory, power_cut, purge)
+
+
+@pytest.mark.packages("qemu-system-aarch64:qemu-system-arm", "qemu-aarch64-static:qemu-user-static")
+def test_booted_arm(arm_program: str) -> None:
+    """the optimized package in an arm64 Debian: the demo, a container, and an upgrade together with an x86 node"""
+    os.environ["PROCESSOR"] = "arm64"
+    first_boot(arm_program)
+    take(demo, both_processors)
