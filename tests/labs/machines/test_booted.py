@@ -328,7 +328,7 @@ def reinstall() -> None:
 
 
 def purge() -> None:
-    sh("""rm clean; systemctl stop dunlin; pgrep postgres; dpkg --purge dunlin; test -z "$(docker ps --quiet)"
+    sh("""rm -f clean; systemctl stop dunlin; pgrep postgres; dpkg --purge dunlin; test -z "$(docker ps --quiet)"
         test -e clean; test ! -e /etc/dunlin; test ! -L /usr/local/bin/dunlin; test -d /srv/disk/volumes/shop""")
 
 
