@@ -50,7 +50,7 @@ pub fn default_data_dir() -> PathBuf {
     )
 }
 
-fn is_root() -> bool {
+pub(crate) fn is_root() -> bool {
     #[cfg(unix)]
     return rustix::process::geteuid().is_root();
     #[cfg(not(unix))]

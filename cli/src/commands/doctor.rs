@@ -13,7 +13,7 @@ use clap::Args;
 use dunlin_api::client::{Client, ClientError, Host};
 use dunlin_api::{Check, CheckStatus, Exit, RouteQuery};
 
-use crate::context::Context;
+use crate::context::{Context, is_root};
 use crate::failure::Failure;
 use crate::output::{Cell, Table, Tone};
 
@@ -37,7 +37,11 @@ pub async fn run(args: &DoctorArgs, context: &mut Context) -> Result<Exit, Failu
             checks.extend(report.checks);
             // The other checks have already reported any error here.
             let found = firewall(&context.client).await.ok().flatten();
-            checks.extend(found.map(|found| found.check()));
+            checks.extend(
+                found
+                    .map(|found| found.check())
+                    .or_else(|| unread(&context.client)),
+            );
             let failed = checks.iter().any(|c| c.status == CheckStatus::Fail);
             (checks, if failed { Exit::Failed } else { Exit::Ok })
         }
@@ -61,11 +65,22 @@ async fn firewall(client: &Client) -> Result<Option<firewall::Findings>, ClientE
             let status = client.node().await?;
             let routes = client.routes(&RouteQuery::default()).await?;
             let private = client.private_networks().await.unwrap_or_default();
-            Ok(firewall::look(&status, &routes, &private))
+            let nodes = client.nodes().await.unwrap_or_default();
+            Ok(firewall::look(&status, &routes, &private, &nodes))
         }
         // The daemon, and so the firewall, is on another host.
         Host::Tcp(_) | Host::Https(_) | Host::Ssh { .. } => Ok(None),
     }
+}
+
+/// The row of the firewall for a user who may not read it.
+fn unread(client: &Client) -> Option<Check> {
+    (matches!(client.host(), Host::Unix(_)) && !is_root()).then(|| Check {
+        name: "firewall".to_owned(),
+        status: CheckStatus::Warn,
+        detail: "was not checked: only root can read it".to_owned(),
+        fix: Some("run `dunlin doctor` as root".to_owned()),
+    })
 }
 
 async fn mend(context: &mut Context) -> Result<(), Failure> {

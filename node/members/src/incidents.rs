@@ -54,7 +54,12 @@ pub(crate) fn checks(engine: &Engine) -> Vec<Check> {
         .iter()
         .all(|incident| incident.rule() != rule::PORT_CLOSED)
     {
-        checks.push(row(ports, Level::Ok, "all are open".to_owned(), None));
+        checks.push(row(
+            ports,
+            Level::Ok,
+            "all have a listener".to_owned(),
+            None,
+        ));
     }
     checks
 }

@@ -11,6 +11,7 @@ import pytest
 from harness.checks import require, run, until
 from harness.hosts import Host, found, public
 from harness.images import IMAGE, form
+from harness.leaves import join
 from harness.network import internet
 from harness.options import OPTIONS
 
@@ -70,7 +71,12 @@ def test_fix(firewall: str) -> None:
         rules = "policy drop; iif lo accept; ct state established accept"
         host.nft(f"table inet own {{ chain in {{ type filter hook input priority 0; {rules}; }}; }}")
 
+    user = f"setpriv --reuid=nobody --inh-caps=+dac_override --ambient-caps=+dac_override {OPTIONS.binary}"
+    require("only root can read it" in (said := host.sh(f"{user} --host {host.api} doctor 2>&1 || true")), said)
     said = doctor(host, "--fix")
+    if firewall == "firewalld":
+        last = [line for line in said.splitlines() if line.startswith("done:")][-1]
+        require("--permanent" not in last, f"an interrupted run would leave rules that a reload removes: {said}")
     require(f"no longer keeps containers (device {BRIDGE})" in said, said)
     listed = {int(port) for port in re.findall(r"(?:tcp dport |--add-port=(?=\d+/tcp))(\d+)", said)}
     require(reached(host, ports) == listed == ports - {*OWN_PORTS, 53}, f"{reached(host, ports)} after: {said}")
@@ -78,6 +84,19 @@ def test_fix(firewall: str) -> None:
     require("veth" not in host.sh("ip -brief link | cut -d' ' -f1"), "a test device is left")
     if firewall == "firewalld":
         require("10.93" not in host.sh("firewall-cmd --permanent --list-rich-rules"), "the wide rule returns at a boot")
+
+
+@pytest.mark.also("sites")
+def test_lone_leaf() -> None:
+    """a leaf needs no open port for members, until its site has a second one"""
+    hub, first, second = public("hub"), public("first"), public("second")
+    found(hub)
+    join(hub, first, "a")
+    rules = "policy drop; iif lo accept; ct state established accept"
+    first.nft(f"table inet own {{ chain in {{ type filter hook input priority 0; {rules}; }}; }}")
+    require("other members from" not in (said := doctor(first)), said)
+    join(hub, second, "a")
+    until("doctor asks for the ports", lambda: "other members from port 7401/tcp" in doctor(first))
 
 
 @pytest.mark.docker

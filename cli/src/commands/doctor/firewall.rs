@@ -9,8 +9,8 @@ use std::io;
 use std::net::Ipv4Addr;
 use std::process::Command;
 
-use dunlin_api::{Check, CheckStatus, NodeStatus, PrivateNetworks, RouteList};
-use dunlin_state::model::{Cidr, DIRECT_PORT, Protocol};
+use dunlin_api::{Check, CheckStatus, Node, NodeStatus, PrivateNetworks, RouteList};
+use dunlin_state::model::{Cidr, DIRECT_PORT, LEAF_LABEL, Protocol};
 
 use super::bridges::{self, Bridge, INTERNAL};
 use super::engine_rules;
@@ -75,10 +75,11 @@ pub(super) fn look(
     status: &NodeStatus,
     routes: &RouteList,
     private: &PrivateNetworks,
+    nodes: &[Node],
 ) -> Option<Findings> {
     let (mut rules, tools) = (Rules::read()?, Tools::find());
     tools.device().clone_into(&mut rules.native.way_out);
-    let mut needs = needs(status, routes);
+    let mut needs = needs(status, routes, nodes);
     needs.extend(direct_path(status, private, &tools));
     let mut found = judge(&rules, &tools, needs, Need::passes);
     found.closing = resolver(status)
@@ -188,7 +189,16 @@ fn opening(rules: &Rules, tools: &Tools, need: &Need) -> Vec<Step> {
     steps
 }
 
-fn needs(status: &NodeStatus, routes: &RouteList) -> BTreeSet<Need> {
+/// A leaf calls its hubs itself. Only the other leaves of its site call it.
+fn is_lone_leaf(nodes: &[Node]) -> bool {
+    let mut leaves = nodes
+        .iter()
+        .filter(|node| node.labels.contains_key(LEAF_LABEL));
+    let this = leaves.clone().find(|node| node.this);
+    this.is_some_and(|this| leaves.all(|other| other.this || other.site() != this.site()))
+}
+
+fn needs(status: &NodeStatus, routes: &RouteList, nodes: &[Node]) -> BTreeSet<Need> {
     let mut needs = BTreeSet::new();
     if let Some(first) = resolver(status) {
         let all = bridges::of_host();
@@ -200,7 +210,10 @@ fn needs(status: &NodeStatus, routes: &RouteList) -> BTreeSet<Need> {
             }
         }
     }
-    let own = status.node.address.filter(|own| !own.ip().is_loopback());
+    let own = status
+        .node
+        .address
+        .filter(|own| !own.ip().is_loopback() && !is_lone_leaf(nodes));
     if let Some(own) = own {
         let base = own.port();
         for (protocol, port) in [

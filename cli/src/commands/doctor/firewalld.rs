@@ -119,7 +119,8 @@ fn change(zone: Option<&str>, option: &str) -> Vec<Step> {
             is_kept: permanent.is_some(),
         }
     };
-    vec![step(None), step(Some("--permanent"))]
+    // Only the runtime rules are checked. So they come last, and a run that was interrupted is repeated whole.
+    vec![step(Some("--permanent")), step(None)]
 }
 
 #[cfg(test)]
@@ -139,7 +140,7 @@ mod tests {
 
     #[test]
     fn a_rule_for_containers_goes_only_to_a_zone_without_neighbours() {
-        let first = |bridge| zones().open(&services(bridge), "eth0")[0].to_string();
+        let first = |bridge| zones().open(&services(bridge), "eth0")[1].to_string();
         assert!(first("br-1").starts_with("firewall-cmd --zone=own '--add-rich-rule="));
         for bridge in ["br-2", "br-3", "br-4"] {
             assert_eq!(
@@ -150,7 +151,7 @@ mod tests {
         let closing = zones().close(FIRST);
         assert!(
             closing.len() == 2
-                && closing[1]
+                && closing[0]
                     .to_string()
                     .contains("--permanent --zone=home '--remove")
         );
@@ -158,10 +159,10 @@ mod tests {
 
     #[test]
     fn only_options_of_one_kind_share_a_call() {
-        let [mut now, for_good] = zones().open(&port("udp", 53), "eth0").try_into().unwrap();
+        let [for_good, mut now] = zones().open(&port("udp", 53), "eth0").try_into().unwrap();
         assert!(!now.absorb(&for_good));
-        assert!(!now.absorb(&change(Some("home"), "--add-rich-rule=rule")[0]));
-        assert!(now.absorb(&zones().open(&port("tcp", 80), "eth0")[0]));
+        assert!(!now.absorb(&change(Some("home"), "--add-rich-rule=rule")[1]));
+        assert!(now.absorb(&zones().open(&port("tcp", 80), "eth0")[1]));
         assert_eq!(
             now.to_string(),
             "firewall-cmd --zone=home --add-port=53/udp --add-port=80/tcp"

@@ -72,6 +72,13 @@ impl Step {
                 let words: Vec<&str> = words.iter().map(String::as_str).collect();
                 output(&words).map(drop)
             }
+            Self::Append(line)
+                if fs::read_to_string(NFT_FILE)?
+                    .lines()
+                    .any(|known| known == line) =>
+            {
+                Ok(())
+            }
             Self::Append(line) => {
                 let mut file = OpenOptions::new().append(true).open(NFT_FILE)?;
                 writeln!(file, "{line}")
@@ -204,9 +211,13 @@ impl Tools {
         let line = format!("insert rule {chain} {what} accept comment \"{MARK}\"");
         let table = chain.rsplit_once(' ').map_or("", |(table, _)| table);
         let is_from_file = self.nft_file.contains(&format!("table {table}"));
-        let mut steps = vec![Step::new(&format!("nft {line}"), false)];
-        steps.extend(is_from_file.then_some(Step::Append(line)));
-        steps
+        // The file comes first: only the kernel's rules are checked, so an interrupted run is repeated.
+        let now = Step::new(&format!("nft {line}"), false);
+        is_from_file
+            .then_some(Step::Append(line))
+            .into_iter()
+            .chain([now])
+            .collect()
     }
 }
 
@@ -253,7 +264,7 @@ mod tests {
         assert!(steps.len() == 1 && !steps[0].is_kept());
         tools.nft_file = "flush ruleset\ntable inet filter {\n}\n".to_owned();
         let steps = tools.open_chain("inet filter input", &services("br-1"));
-        assert_eq!(steps[1], Step::Append(line.to_owned()));
+        assert_eq!(steps[0], Step::Append(line.to_owned()));
     }
 
     #[test]
