@@ -10,11 +10,26 @@ pub fn dependency_cycle<'a>(
     start: &ServiceKey,
     spec: impl Fn(&ServiceKey) -> Option<&'a ServiceSpec>,
 ) -> Option<Vec<ServiceKey>> {
-    let of = |key: &ServiceKey| {
-        let found = spec(key);
-        let dependencies = found.into_iter().flat_map(|s| &s.depends_on);
-        dependencies.map(|d| d.service.clone()).collect::<Vec<_>>()
-    };
+    cycle(start, |key| {
+        let dependencies = spec(key).into_iter().flat_map(|s| &s.depends_on);
+        dependencies.map(|d| d.service.clone()).collect()
+    })
+}
+
+/// A cycle of services of which each may start only where the next one runs.
+pub(super) fn affinity_cycle<'a>(
+    start: &ServiceKey,
+    spec: impl Fn(&ServiceKey) -> Option<&'a ServiceSpec>,
+) -> Option<Vec<ServiceKey>> {
+    cycle(start, |key| {
+        spec(key).map_or_else(Vec::new, |spec| spec.placement.affinity.clone())
+    })
+}
+
+fn cycle(
+    start: &ServiceKey,
+    of: impl Fn(&ServiceKey) -> Vec<ServiceKey>,
+) -> Option<Vec<ServiceKey>> {
     // Uses an explicit stack, because user input determines the depth.
     let mut path = vec![(start.clone(), of(start))];
     let mut done: BTreeSet<ServiceKey> = BTreeSet::new();

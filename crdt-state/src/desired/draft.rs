@@ -20,7 +20,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::command::Command;
-use super::depend::dependency_cycle;
+use super::depend::{affinity_cycle, dependency_cycle};
 use super::hosts::HostIndex;
 use super::in_place;
 use super::keys::{Aspect, Key, NodeAspect};
@@ -514,8 +514,11 @@ impl Draft {
             return Ok(());
         };
         let spec = |key: &ServiceKey| self.desired.services.get(key).map(|s| &*s.spec);
-        match dependency_cycle(service, spec) {
-            Some(cycle) => Err(Rejection::DependencyCycle(cycle)),
+        if let Some(cycle) = dependency_cycle(service, spec) {
+            return Err(Rejection::DependencyCycle(cycle));
+        }
+        match affinity_cycle(service, spec) {
+            Some(cycle) => Err(Rejection::AffinityCycle(cycle)),
             None => Ok(()),
         }
     }

@@ -104,6 +104,10 @@ pub enum Rejection {
         "these services would wait for each other for ever: {}; remove one of these dependencies", arrows(.0)
     )]
     DependencyCycle(Vec<ServiceKey>),
+    #[error(
+        "none of these services can start, since each needs the next one on its node: {}; remove the 'affinity' of one", arrows(.0)
+    )]
+    AffinityCycle(Vec<ServiceKey>),
     /// A job has no replicas to scale.
     #[error("service '{0}' is a job: its runs have as many replicas as 'completions' says")]
     JobHasNoScale(ServiceKey),

@@ -141,6 +141,7 @@ fn rejection_code(rejection: &Rejection) -> ErrorCode {
         | Rejection::InvalidSpec { .. }
         | Rejection::BadJobName { .. }
         | Rejection::DependencyCycle(_)
+        | Rejection::AffinityCycle(_)
         | Rejection::InvalidItemLabels { .. }
         | Rejection::InvalidLabels { .. } => ErrorCode::Invalid,
         Rejection::ValueTooLarge { .. }
