@@ -1,7 +1,7 @@
-//! Checks the effect of what a host with a role for single namespaces has signed.
+//! Checks what a confined host has signed. A host is confined if its role is limited to namespaces.
 //!
-//! Such a host may run a modified program that skips the [checks of commands](super::effects). Its registers are valid by
-//! themselves, so each node checks them where they meet a service with more access.
+//! Such a host may run a modified program that skips the [checks of commands](super::effects). Each of its registers looks
+//! valid alone, so every node checks whether it affects a service with more access.
 
 use std::collections::BTreeSet;
 
@@ -19,7 +19,7 @@ pub struct ConfinedSigner {
 }
 
 impl Desired {
-    /// The first secret or config that `node` must not give to a replica, since its signer could not deploy that replica.
+    /// The first secret or config that `node` must not give to a replica, because its signer may not deploy that replica.
     pub fn withheld_item(
         &self,
         key: &ServiceKey,
@@ -35,15 +35,15 @@ impl Desired {
                 .of(*kind)
                 .get(item)
                 .and_then(|known| known.signer.as_deref());
-            // A host gains nothing from its own replicas.
+            // The signer already controls the replicas on its own host.
             signer.is_some_and(|signer| signer.node != node && !self.may_feed(signer, key, spec))
         })?;
         Some(Missing {
             what: format!(
-                "an admin to approve {kind} '{item}', which a host with less access has written"
+                "an admin to rewrite {kind} '{item}', whose writer may not deploy this service"
             ),
             fix: format!(
-                "write it again with `dunlin -n {} {kind} update {} FILE`",
+                "check its content, then on an admin's node run `dunlin -n {} {kind} update {} FILE`",
                 item.namespace(),
                 item.name()
             ),
@@ -53,7 +53,7 @@ impl Desired {
     fn may_feed(&self, signer: &ConfinedSigner, key: &ServiceKey, spec: &ServiceSpec) -> bool {
         let template = key.template();
         let project = template.namespace();
-        // The hosts of a site have the project's secrets that its instance uses.
+        // A site's hosts already hold the project's secrets that its instance uses, so those are no further access.
         let has_secrets = key.is_instance()
             && (names_namespace(&signer.namespaces, project)
                 || self.fleet.is_tied_to(spec, signer.node));
@@ -67,8 +67,8 @@ impl Desired {
     }
 }
 
-/// Checks that a specification from such a host joins no container with more access. `known` gives the specifications
-/// that a service has in use.
+/// Checks that a specification from a confined host joins no container with more access. `known` returns the
+/// specifications that a service currently uses.
 pub(in crate::desired) fn check_partners<'a>(
     service: &ServiceKey,
     spec: &'a ServiceSpec,

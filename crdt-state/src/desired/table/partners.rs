@@ -1,6 +1,6 @@
-//! Keeps specifications that a host with a role for single namespaces has signed out of containers with more access.
+//! Prevents a service that a confined host has signed from joining a container with more access.
 //!
-//! That depends on the service that is joined, so a change of any service checks those of its namespace again.
+//! The result depends on the joined service too. So when a service changes, the joiners in its namespace are checked again.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use crate::desired::snapshot::Service;
 use crate::model::{ServiceKey, ServiceSpec, template_namespace};
 
 impl Table {
-    /// Adds the services that may join one of these.
+    /// Returns `changed` and the services that may join one of them, and updates the index of joiners.
     pub(super) fn with_joiners(
         &mut self,
         mut changed: BTreeSet<ServiceKey>,
@@ -49,7 +49,7 @@ impl Table {
         })
     }
 
-    /// Stops the service if its specification escapes, and drops earlier versions that do.
+    /// Stops the service if it joins a container with more access, and drops earlier versions that would.
     pub(super) fn confine_joiner(&mut self, key: &ServiceKey, service: &mut Service) {
         let Some(cells) = self
             .services
@@ -83,7 +83,9 @@ impl Table {
             let register = Key::Service(key.clone(), Aspect::Spec).to_string();
             (
                 register,
-                format!("its author is an operator of single namespaces: {escape}"),
+                format!(
+                    "it was deployed from a host whose role is limited to namespaces: {escape}"
+                ),
             )
         })
     }

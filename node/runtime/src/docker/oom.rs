@@ -1,4 +1,5 @@
-//! Reads from the kernel's log which containers have run out of memory. With cgroups v2, Podman 4.3 reports only the signal.
+//! Reads from the kernel's log which containers have run out of memory. Podman 4.3 with cgroups v2 reports the
+//! signal, but not its cause.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -7,10 +8,10 @@ use std::sync::{Mutex, PoisonError};
 
 use rustix::fs::{Mode, OFlags};
 
-/// Kills that no exit has been matched with, such as those of other programs, are forgotten beyond this number.
+/// How many unmatched kills are kept, such as those of other programs. The oldest go first.
 const MAX_KILLS: usize = 256;
 
-/// The kernel refuses a read that is shorter than its record.
+/// A read of `/dev/kmsg` fails if the buffer is smaller than the next record.
 const RECORD_BYTES: usize = 8 << 10;
 
 struct KernelLog {
