@@ -3,21 +3,26 @@
 //! A specification names such an image by its content, so a forged archive cannot take its place.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use dunlin_api::{ErrorBody, SavedService};
 use dunlin_backup::{Backup as Snapshot, Subject};
-use dunlin_runtime::ImagePiles;
 use dunlin_runtime::archive::scratch;
+use dunlin_runtime::{ImageNotLent, ImagePiles, LentImage};
 use dunlin_state::model::{ImageRef, Slot, SlotId};
 use futures::{StreamExt, TryStreamExt};
 use tokio::fs::File;
 use tokio::io::AsyncWriteExt;
+use tokio::time::{Instant, sleep};
 use tokio_util::io::ReaderStream;
 
 use super::catalog::{CLUSTER, Listing, cluster_of, tagged};
 use super::restore::Scratch;
 use crate::Data;
 use crate::volume::failed;
+
+const EXPORT_PATIENCE: Duration = Duration::from_secs(300);
+const EXPORT_AGAIN: Duration = Duration::from_secs(2);
 
 pub(super) const NAME: &str = "/.dunlin/image";
 /// The tag of an image, and of each state that needs it.
@@ -88,13 +93,7 @@ async fn save_one(
         .keep_image(image, slot)
         .await
         .map_err(|why| failed(&why))?;
-    let lent = server
-        .runtimes
-        .lend_image(image, slot.service.namespace(), (&ImagePiles::default(), 0))
-        .await;
-    let mut pieces = lent
-        .map_err(|_busy| failed(&"the container engine does not export it now"))?
-        .pieces;
+    let mut pieces = export(server, image, slot).await?.pieces;
     let spooled = async {
         let folder = Scratch(scratch(server.volumes.root())?);
         let mut file = File::create(folder.0.join(ARCHIVE)).await?;
@@ -124,6 +123,30 @@ async fn save_one(
         })
         .await
         .map(drop)
+}
+
+/// Right after a build, other nodes fetch the image and take all places for exports.
+async fn export(server: &Data, image: &str, slot: &SlotId) -> Result<LentImage, ErrorBody> {
+    let until = Instant::now() + EXPORT_PATIENCE;
+    loop {
+        let from_start = (&ImagePiles::default(), 0);
+        match server
+            .runtimes
+            .lend_image(image, slot.service.namespace(), from_start)
+            .await
+        {
+            Ok(lent) => return Ok(lent),
+            Err(ImageNotLent::Busy) if Instant::now() < until => sleep(EXPORT_AGAIN).await,
+            Err(ImageNotLent::Busy) => {
+                return Err(failed(
+                    &"other nodes keep the container engine busy with exports",
+                ));
+            }
+            Err(ImageNotLent::No) => {
+                return Err(failed(&"the container engine does not export it"));
+            }
+        }
+    }
 }
 
 /// The snapshots of this cluster's images that none of these states needs.
