@@ -282,10 +282,14 @@ impl Daemon {
     }
 
     pub(crate) fn deploy(&self, text: &str, more: &[&str]) -> Said {
+        self.deploy_in("default", text, more)
+    }
+
+    pub(crate) fn deploy_in(&self, namespace: &str, text: &str, more: &[&str]) -> Said {
         let file = tempfile::NamedTempFile::new().expect("a file");
         fs::write(file.path(), text).expect("it is written");
         let path = file.path().display().to_string();
-        self.ask(&[&["deploy", "-p", "p", "-n", "default", &path], more].concat())
+        self.ask(&[&["deploy", "-p", "p", "-n", namespace, &path], more].concat())
     }
 
     pub(crate) fn ticket(&self) -> String {

@@ -10,6 +10,7 @@ use dunlin_api::{
     ClusterStatus, ConvergenceQuery, DeployRequest, Exit, Finding, Level, ServiceVerdict,
 };
 use dunlin_state::model::ServiceKey;
+use dunlin_state::windows::in_words;
 use tokio::time::{Instant, sleep};
 
 use crate::context::Context;
@@ -114,14 +115,7 @@ fn print(status: &ClusterStatus, all: bool, out: &mut Output) -> Result<(), Fail
         .operations
         .iter()
         .try_for_each(|one| out.line(unfinished(one)))?;
-    for incident in status.incidents.iter().take(incidents) {
-        out.line(format!("\n{incident}"))?;
-        details(incident).try_for_each(|line| out.line(line))?;
-    }
-    for risk in status.risks.iter().take(incidents) {
-        out.line(format!("\nrisk: {risk}"))?;
-        details(risk).try_for_each(|line| out.line(line))?;
-    }
+    print_findings(status, incidents, out)?;
     let mut table = Table::new(["SERVICE", "VERDICT", "REASON"]).prose(&["REASON"]);
     for verdict in status.services.iter().take(services) {
         let tone = match verdict.level {
@@ -148,6 +142,25 @@ fn print(status: &ClusterStatus, all: bool, out: &mut Output) -> Result<(), Fail
     Ok(())
 }
 
+fn print_findings(status: &ClusterStatus, most: usize, out: &mut Output) -> Result<(), Failure> {
+    for finding in status.expected.iter().take(most) {
+        let until = in_words(finding.expected_until.unwrap_or_default());
+        out.line(format!("Expected until {until}: {}.", finding.title))?;
+    }
+    for incident in status.incidents.iter().take(most) {
+        out.line(format!("\n{incident}"))?;
+        details(incident).try_for_each(|line| out.line(line))?;
+    }
+    for risk in status.risks.iter().take(most) {
+        out.line(format!("\nrisk: {risk}"))?;
+        details(risk).try_for_each(|line| out.line(line))?;
+    }
+    for remark in &status.remarks {
+        out.line(format!("\nnote: {remark}"))?;
+    }
+    Ok(())
+}
+
 fn unfinished(one: &dunlin_state::model::ListedOperation) -> String {
     let state = if one.is_waiting {
         "waits for"
@@ -160,7 +173,12 @@ fn unfinished(one: &dunlin_state::model::ListedOperation) -> String {
 /// The program's last lines and the next step, indented.
 pub(super) fn details(finding: &Finding) -> impl Iterator<Item = String> {
     let lines = finding.last_lines.iter().map(|line| format!("  | {line}"));
-    lines.chain(finding.next.iter().map(|next| format!("  next: {next}")))
+    lines.chain(
+        finding
+            .advice()
+            .into_iter()
+            .map(|(label, next)| format!("  {label}: {next}")),
+    )
 }
 
 /// Ends a deploy with the verdicts on its services and their addresses. `waited` is the outcome of the wait, unless
@@ -266,15 +284,12 @@ pub(super) async fn until_up(
                 .iter()
                 .any(|key| key.namespace() == verdict.service.namespace())
         });
-        let is_outage = |finding: &&Finding| {
-            ["service-unready", "crash-loop", "requests-failing"].contains(&finding.rule())
-        };
         awaited.extend(
             near.filter(|verdict| {
                 verdict
                     .findings
                     .iter()
-                    .filter(is_outage)
+                    .filter(|finding| is_outage(finding))
                     .filter_map(|finding| finding.cause.as_ref()?.split_once('/'))
                     .any(|(_, cause)| services.iter().any(|key| key.to_string() == cause))
             })
@@ -297,8 +312,7 @@ pub(super) async fn until_up(
         let open = Vec::from_iter(status.services.iter().filter(|verdict| {
             awaited.contains(&verdict.service)
                 && verdict.level != Level::Stopped
-                && (verdict.findings.iter().any(|finding| is_outage(&finding))
-                    || lingers(&verdict.service))
+                && (verdict.findings.iter().any(is_outage) || lingers(&verdict.service))
         }));
         if open.is_empty() {
             break;
@@ -307,7 +321,7 @@ pub(super) async fn until_up(
         for verdict in open.iter().filter(|_| is_over || began.elapsed() > QUIET) {
             if shown.insert(verdict.service.clone()) || is_over {
                 // The summary may name a lesser matter, such as a missing standby copy.
-                let why = match verdict.findings.iter().any(|finding| is_outage(&finding)) {
+                let why = match verdict.findings.iter().any(is_outage) {
                     true => verdict.summary.as_str(),
                     false => "its only ready replicas are on a node that it has left",
                 };
@@ -322,6 +336,10 @@ pub(super) async fn until_up(
         sleep(ASK_EVERY).await;
     }
     Ok(Exit::Ok)
+}
+
+pub(super) fn is_outage(finding: &Finding) -> bool {
+    ["service-unready", "crash-loop", "requests-failing"].contains(&finding.rule())
 }
 
 fn is_of_requests(finding: &Finding) -> bool {

@@ -172,7 +172,7 @@ pub use traffic::{
 };
 pub use unfinished::{ListedOperation, UnfinishedOperation};
 pub use upgrade::{Upgrade, UpgradeFile, UpgradePhase, UpgradeReport};
-pub use verdict::{ClusterStatus, Finding, Level, ServiceVerdict, SiteCounts};
+pub use verdict::{ClusterStatus, Finding, Level, ProjectStep, ServiceVerdict, SiteCounts};
 pub use vip::{Vip, VipIndex, VipRange};
 pub use volume::{
     BadVolumeName, Given, HeldVolume, HostVolume, MAX_VOLUME_NAME, MAX_VOLUMES, Succession,

@@ -88,11 +88,44 @@ pub struct Finding {
     pub affects: Vec<ServiceKey>,
     /// The name of the finding that causes this one.
     pub cause: Option<String>,
+    /// Set if a person has caused it on purpose: until when it raises no alert, in milliseconds since the Unix epoch.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub expected_until: Option<u64>,
+    /// For a lost node with the data of several projects: the step that brings each back, worst first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub steps: Vec<ProjectStep>,
+}
+
+/// What brings one project back.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct ProjectStep {
+    /// The project's namespace.
+    pub namespace: String,
+    /// The user's next step.
+    pub next: String,
 }
 
 impl Finding {
     pub fn rule(&self) -> &str {
         self.name.split('/').next().unwrap_or_default()
+    }
+
+    /// Whether it is a risk of losing data for good.
+    pub fn endangers_data(&self) -> bool {
+        ["no-backup", "unsaved-data", "older-copy", "started-empty"].contains(&self.rule())
+    }
+
+    /// The next steps, each with its label: `next`, or `next for shop`.
+    pub fn advice(&self) -> Vec<(String, &str)> {
+        match self.steps.is_empty() {
+            true => Vec::from_iter(self.next.as_deref().map(|next| ("next".to_owned(), next))),
+            false => Vec::from_iter(
+                self.steps
+                    .iter()
+                    .map(|step| (format!("next for {}", step.namespace), &*step.next)),
+            ),
+        }
     }
 
     /// The description for a reader who knows the subject.
@@ -177,6 +210,12 @@ pub struct ClusterStatus {
     /// The operations of several steps that have not ended.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub operations: Vec<crate::ListedOperation>,
+    /// What a person has caused on purpose, and harms no service. After its deadline it is an incident.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub expected: Vec<Finding>,
+    /// What is no fault, but worth knowing.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub remarks: Vec<String>,
 }
 
 /// The sites of a fleet, by whether any of their nodes answers.

@@ -7,6 +7,8 @@
 mod causes;
 mod concurrent;
 mod data;
+mod drift;
+mod expected;
 mod failover;
 mod git;
 mod groups;
@@ -42,6 +44,7 @@ pub mod rule {
     pub const ADDRESS_LOST: &str = "address-lost";
     pub const UPGRADE_FAILED: &str = "upgrade-failed";
     pub const UNREADY: &str = "service-unready";
+    pub const DOWN: &str = "service-down";
     pub const CRASH_LOOP: &str = "crash-loop";
     pub const REQUESTS: &str = "requests-failing";
     pub const UNHEALTHY: &str = "check-failing";
@@ -104,6 +107,8 @@ pub(crate) struct Fault {
     /// For an outage: the service, the services that it needs, and their nodes as `ID`, `NAME` and `NAME/NAMESPACE`.
     pub(crate) upstream: BTreeSet<String>,
     pub(crate) is_risk: bool,
+    /// Whether its next step brings back data that a lost node has.
+    pub(crate) recovers_data: bool,
 }
 
 impl Fault {
@@ -230,6 +235,7 @@ pub(crate) fn faults(view: &ClusterView, scope: Scope<'_>, now: Now) -> Faults {
     // The remaining reports are about services that no longer run.
     faults.retain(|name, _| split(name).0 != rule::REQUESTS);
     causes::link(view, &replicas, &outages, &mut faults);
+    expected::mark(view, now, &mut faults);
     groups::gather(&view.desired, &mut faults);
     sites::gather_instances(&mut faults);
     for (cause, absent) in absences {
@@ -248,22 +254,7 @@ pub(crate) fn status(view: &ClusterView, scope: Scope<'_>, now: Now) -> ClusterS
     groups::gather_pulls(&view.desired, &mut faults);
     let sees = |namespace: &str| scope.is_none_or(|scope| names_namespace(scope, namespace));
     faults.retain(|_, fault| fault.namespace.as_deref().map_or(scope.is_none(), sees));
-    let risks = Vec::from_iter(
-        faults
-            .extract_if(.., |_, fault| fault.is_risk)
-            .map(|(_, fault)| fault.finding),
-    );
-    // Services that a recovery or rollback has left stopped look as if a person had stopped them.
-    let best = if risks.iter().any(|risk| {
-        matches!(
-            risk.rule(),
-            rule::RECOVERY | rule::ROLLBACK | rule::OPERATION | rule::CONCURRENT
-        )
-    }) {
-        Level::Warning
-    } else {
-        Level::Ok
-    };
+    let (risks, best) = take_risks(&mut faults);
     let unchecked = hosts::unchecked(view, services(view, scope));
     let findings = faults
         .values()
@@ -290,6 +281,9 @@ pub(crate) fn status(view: &ClusterView, scope: Scope<'_>, now: Now) -> ClusterS
         let cause = finding.cause.as_ref().and_then(|cause| faults.get(cause));
         finding.level.is_wrong() && !cause.is_some_and(|cause| cause.finding.level.is_wrong())
     };
+    let is_expected = |finding: &&&Finding| {
+        finding.expected_until.is_some() && !finding.level.is_wrong() && finding.cause.is_none()
+    };
     let members = view
         .cluster
         .nodes()
@@ -314,7 +308,36 @@ pub(crate) fn status(view: &ClusterView, scope: Scope<'_>, now: Now) -> ClusterS
             .map(|finding| (*finding).clone())
             .collect(),
         services,
+        expected: findings
+            .iter()
+            .filter(is_expected)
+            .map(|finding| (*finding).clone())
+            .collect(),
+        remarks: Vec::from_iter(scope.is_none().then(|| drift::remark(view)).flatten()),
     }
+}
+
+/// The risks, and the best level that the cluster can have with them.
+fn take_risks(faults: &mut Faults) -> (Vec<Finding>, Level) {
+    let risks = faults.extract_if(.., |_, fault| fault.is_risk);
+    let mut risks = Vec::from_iter(risks.map(|(_, fault)| fault.finding));
+    risks.sort_by_key(|risk| !risk.endangers_data());
+    // Services that a recovery or rollback has left stopped look as if a person had stopped them.
+    let is_unfinished = |risk: &Finding| {
+        [
+            rule::RECOVERY,
+            rule::ROLLBACK,
+            rule::OPERATION,
+            rule::CONCURRENT,
+        ]
+        .contains(&risk.rule())
+    };
+    let best = if risks.iter().any(is_unfinished) {
+        Level::Warning
+    } else {
+        Level::Ok
+    };
+    (risks, best)
 }
 
 fn verdict(key: &ServiceKey, service: &Service, findings: Vec<Finding>) -> ServiceVerdict {

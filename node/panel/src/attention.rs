@@ -1,7 +1,7 @@
 //! The list of problems that need attention, worst first. Each has a reason, a suggested action and the equivalent CLI
 //! command.
 
-use dunlin_api::{Finding, Level, Node, NodeState, Replica};
+use dunlin_api::{ClusterStatus, Finding, Level, Node, NodeState, Replica};
 use dunlin_model::PanelSite;
 use maud::{Markup, Render as _, html};
 
@@ -40,7 +40,16 @@ pub(crate) fn find(of: &Overview, frame: &Frame) -> Vec<Item> {
         .nodes
         .iter()
         .filter(|node| away.iter().all(|lost| lost.node != node.id));
-    let nodes = others.filter_map(|node| lost(node, of, frame.at));
+    let is_expected = |node: &Node| {
+        let name = format!("node-lost/{}", node.id);
+        of.status
+            .expected
+            .iter()
+            .any(|finding| finding.name == name)
+    };
+    let nodes = others
+        .filter(|node| !is_expected(node))
+        .filter_map(|node| lost(node, of, frame.at));
     // The item of a host stands for the services that wait for its data.
     let waiting = Vec::from_iter(away.iter().flat_map(LostData::users));
     let has_item = |incident: &Finding| {
@@ -81,6 +90,16 @@ pub(crate) fn section(items: &[Item]) -> Markup {
     }
 }
 
+/// What needs no action.
+pub(crate) fn notes(status: &ClusterStatus) -> Markup {
+    html! {
+        @for finding in status.expected.iter().take(MOST) {
+            p.note.soft { "Expected until " (words::clock(finding.expected_until.unwrap_or_default())) ": " (finding.title) "." }
+        }
+        @for remark in &status.remarks { p.note.soft { (linked(remark)) "." } }
+    }
+}
+
 pub(crate) fn risks(risks: &[Finding]) -> Markup {
     html! {
         section aria-labelledby="risks" {
@@ -88,7 +107,7 @@ pub(crate) fn risks(risks: &[Finding]) -> Markup {
             ul.todo {
                 @for risk in risks.iter().take(MOST) {
                     li {
-                        h3 class={ "s " (of_level(risk.level).class()) } { span { (sentence(&risk.title).trim_end_matches('.')) } }
+                        h3 class={ "s " (if risk.endangers_data() { State::Fail } else { of_level(risk.level) }.class()) } { span { (sentence(&risk.title).trim_end_matches('.')) } }
                         p { @if !risk.reason.is_empty() { (prose(&risk.reason)) " " } (details(risk)) }
                     }
                 }
@@ -127,8 +146,9 @@ pub(crate) fn details(finding: &Finding) -> Markup {
         @if !finding.last_lines.is_empty() {
             samp.last { @for line in &finding.last_lines { (words::plain(line)) "\n" } }
         }
-        @if let Some(next) = &finding.next {
-            "Next: "
+        @for (at, (label, next)) in finding.advice().into_iter().enumerate() {
+            @if at > 0 { br; }
+            (sentence(&label).trim_end_matches('.')) ": "
             (linked(&words::plain(next)))
             "."
         }

@@ -76,6 +76,7 @@ impl Overview {
         let content = html! {
             h1 { (title) }
             p.lead { (self.lead(&glances)) }
+            (attention::notes(&self.status))
             @if !items.is_empty() { (attention::section(&items)) }
             @if !self.status.risks.is_empty() { (attention::risks(&self.status.risks)) }
             (self.nodes(&used))

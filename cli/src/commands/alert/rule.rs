@@ -12,12 +12,13 @@ use crate::output::{Cell, Table, Tone};
 use crate::words;
 
 /// The alerts that need no user-defined rule.
-const BUILT_IN: [(&str, &str); 29] = [
+const BUILT_IN: [(&str, &str); 30] = [
     ("node-lost", "a node does not answer"),
     ("sites-lost", "sites of a fleet do not answer"),
     ("site-split", "the leaves of a site do not reach each other"),
     ("engine-lost", "a container engine does not answer"),
     ("service-unready", "a service lacks ready replicas for 60 s"),
+    ("service-down", "a degraded service has gone down"),
     ("crash-loop", "a replica crashes again and again"),
     ("requests-failing", "a fifth of a site's requests fail"),
     ("check-failing", "the health check of an image fails"),

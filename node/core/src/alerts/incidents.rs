@@ -1,12 +1,12 @@
 //! Decides when a fault opens an alert, and when that alert ends.
 //!
 //! An alert keeps the name that it was opened with. It stands for all later outages of its service, and ends only when
-//! the service has been well for a while.
+//! the service has been well for a while. Only a degraded service that goes down gets a second alert.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_state::model::{
-    Finding, Impact, ItemKey, NodeId, Notice, NoticeStage, Phrase, Receiver, ServiceKey,
+    Finding, Impact, ItemKey, Level, NodeId, Notice, NoticeStage, Phrase, Receiver, ServiceKey,
 };
 use dunlin_trust::PublicKey;
 
@@ -24,6 +24,9 @@ const RECOVERY_MS: u64 = 120_000;
 
 /// Milliseconds between evaluations while time alone can change their result.
 const RECHECK_MS: u64 = 5_000;
+
+/// Milliseconds for which a degraded service must be down until that raises its own alert.
+const WORSE_MS: u64 = 30_000;
 
 #[derive(Debug)]
 struct Firing {
@@ -43,6 +46,8 @@ pub(super) struct Incidents {
     ended: BTreeMap<ItemKey, BTreeMap<String, u64>>,
     /// The first evaluation. This node cannot know how long a fault was missing before.
     began: Option<u64>,
+    /// The services whose open alert says that they are degraded.
+    degraded: BTreeSet<String>,
 }
 
 impl Incidents {
@@ -63,8 +68,9 @@ impl Incidents {
         }
     }
 
-    pub(super) fn observe(&mut self, found: Faults, receivers: &[&ItemKey], now: u64) {
+    pub(super) fn observe(&mut self, mut found: Faults, receivers: &[&ItemKey], now: u64) {
         self.began.get_or_insert(now);
+        found.extend(self.worsened(&found));
         self.ended
             .retain(|receiver, _| receivers.contains(&receiver));
         self.firing.retain(|name, firing| {
@@ -98,6 +104,34 @@ impl Incidents {
                 },
             );
         }
+    }
+
+    /// The faults for services that were reported as degraded, and are down now.
+    fn worsened(&mut self, found: &Faults) -> Faults {
+        let firing = &self.firing;
+        self.degraded.retain(|service| {
+            rule::OUTAGES
+                .iter()
+                .any(|rule| firing.contains_key(&format!("{rule}/{service}")))
+        });
+        let down = found.iter().filter(|(name, fault)| {
+            let (rule, service) = split(name);
+            fault.finding.level == Level::Down
+                && fault.finding.cause.is_none()
+                && fault.finding.expected_until.is_none()
+                && rule::OUTAGES.contains(&rule)
+                && self.degraded.contains(service)
+        });
+        down.map(|(name, fault)| {
+            let mut fault = Fault {
+                after: Some(WORSE_MS),
+                upstream: BTreeSet::new(),
+                ..fault.clone()
+            };
+            fault.finding.name = format!("{}/{}", rule::DOWN, split(name).1);
+            (fault.finding.name.clone(), fault)
+        })
+        .collect()
     }
 
     /// When to evaluate again, even if nothing changes.
@@ -218,6 +252,12 @@ impl Incidents {
             if let Some(firing) = firing {
                 if notice.stage == NoticeStage::Sent && !firing.reported.contains(receiver) {
                     firing.reported.push(receiver.clone());
+                    let (rule, service) = split(alert);
+                    if rule::OUTAGES.contains(&rule)
+                        && firing.fault.finding.level == Level::Degraded
+                    {
+                        self.degraded.insert(service.to_owned());
+                    }
                 }
             } else if !self
                 .firing
@@ -270,8 +310,8 @@ fn text(finding: &Finding) -> String {
     if !lines.is_empty() {
         text += &format!("; its log ends with: {}", lines.join(" / "));
     }
-    if let Some(next) = &finding.next {
-        text += &format!("; next: {next}");
+    for (label, next) in finding.advice() {
+        text += &format!("; {label}: {next}");
     }
     text
 }
@@ -297,6 +337,7 @@ fn closing(notice: &Notice, view: &ClusterView) -> Option<String> {
         return None;
     }
     let others = [
+        rule::DOWN,
         rule::JOB_FAILED,
         rule::INPUT_MISSING,
         rule::UPDATE_FAILED,

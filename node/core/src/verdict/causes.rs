@@ -1,9 +1,9 @@
 //! Links each fault to the fault that causes it, so that one cause is one incident.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_state::desired::{Desired, Service};
-use dunlin_state::model::{Finding, Level, ServiceKey};
+use dunlin_state::model::{Finding, Level, ProjectStep, ServiceKey};
 
 use super::replicas::Replicas;
 use super::{Fault, Faults, add, rule, split};
@@ -84,6 +84,40 @@ pub(super) fn link(
         .collect();
     for (name, root) in effects {
         attribute(faults, &name, root);
+    }
+    add_steps(faults);
+}
+
+/// Gives a lost node one step for each project whose data it has, worst first.
+fn add_steps(faults: &mut Faults) {
+    let waiting = faults
+        .values()
+        .filter(|fault| fault.recovers_data)
+        .filter_map(|fault| {
+            let finding = &fault.finding;
+            let lost = finding
+                .cause
+                .clone()
+                .filter(|cause| split(cause).0 == rule::NODE_LOST)?;
+            Some((
+                lost,
+                finding.level,
+                fault.namespace.clone()?,
+                finding.next.clone()?,
+            ))
+        });
+    let mut steps: BTreeMap<String, Vec<ProjectStep>> = BTreeMap::new();
+    for (lost, _, namespace, next) in BTreeSet::from_iter(waiting) {
+        let known = steps.entry(lost).or_default();
+        if known.iter().all(|step| step.namespace != namespace) {
+            known.push(ProjectStep { namespace, next });
+        }
+    }
+    for (lost, steps) in steps {
+        if let Some(Fault { finding, .. }) = faults.get_mut(&lost) {
+            finding.next = steps.first().map(|step| step.next.clone());
+            finding.steps = Some(steps).filter(|all| all.len() > 1).unwrap_or_default();
+        }
     }
 }
 

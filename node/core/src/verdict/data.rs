@@ -168,7 +168,7 @@ fn left_behind<'a>(view: &ClusterView, volumes: impl Iterator<Item = &'a VolumeI
             false => (
                 rule::OLDER_COPY,
                 format!("{node} has older copies of {all}, which may have writes that the active data lacks"),
-                format!("save what you need with `dunlin volume export {first} --node {node}`, then {remove}"),
+                format!("save what you need with `dunlin volume export {first} --node {node} -o FILE`, then {remove}; or go back to that data with `dunlin volume promote {namespace} --node {node} --force`"),
             ),
         };
         Some(risk_in(namespace, (rule, &format!("{namespace}/{node}")), title, next))

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use dunlin_state::Now;
 use dunlin_state::desired::Service;
 use dunlin_state::model::{
-    Availability, Claim, Finding, Level, MAX_PROBLEMS, NodeId, NodeReport, Phrase, Problem,
-    ServiceKey,
+    Availability, Finding, Level, MAX_PROBLEMS, NodeId, NodeReport, Phrase, Problem, ServiceKey,
+    Slot,
 };
 use dunlin_state::windows::in_words;
 
@@ -14,6 +14,9 @@ use super::{Fault, Faults, LATER_MS, add, rule, split};
 use crate::cluster::ClusterView;
 use crate::cluster::liveness::NodeHealth;
 use crate::placement::resolve_runtime;
+
+/// Milliseconds in which a volume gets a new standby copy after a move or a failover.
+const CATCH_UP_MS: u64 = 120_000;
 
 pub(super) fn faults(view: &ClusterView, now: Now) -> Faults {
     let mut faults = Faults::new();
@@ -67,7 +70,11 @@ fn reported(problem: &Problem) -> Fault {
         fault = fault.next(&impact.next);
     }
     fault.namespace.clone_from(&problem.namespace);
-    fault.after = (level < Level::Unknown).then(|| if is_of_proxy(problem) { LATER_MS } else { 0 });
+    fault.after = (level < Level::Unknown).then(|| match split(&problem.alert).0 {
+        rule::UNPROTECTED => CATCH_UP_MS,
+        _ if is_of_proxy(problem) => LATER_MS,
+        _ => 0,
+    });
     fault
 }
 
@@ -93,7 +100,7 @@ fn of_node(
                 Level::Degraded,
                 title,
             );
-            fault.finding.reason = fate(view, report);
+            fault.finding.reason = fate(view, node, report);
             Some(fault.after(0).next(format!(
                 "start {name} again; if it is gone for good, `dunlin node rm {name}`"
             )))
@@ -140,22 +147,49 @@ fn without_engine(view: &ClusterView, report: &NodeReport) -> Option<Fault> {
 }
 
 /// Says what happens to the replicas of a lost node.
-fn fate(view: &ClusterView, report: &NodeReport) -> String {
-    let has_data = |claim: &&Claim| {
+fn fate(view: &ClusterView, node: NodeId, report: &NodeReport) -> String {
+    let (mut tied, mut copied) = (BTreeSet::new(), BTreeSet::new());
+    for claim in report
+        .claims
+        .iter()
+        .filter(|claim| !claim.phase.has_ended())
+    {
         let service = view.desired.services.get(&claim.slot.service);
         let mounts = service
             .into_iter()
             .flat_map(|service| &service.spec.volumes);
-        let mut volumes = mounts.filter_map(|mount| mount.pinning(&claim.slot));
-        !claim.phase.has_ended() && volumes.any(|volume| !volume.is_anonymous())
-    };
-    let tied = report.claims.iter().filter(has_data);
-    let tied: BTreeSet<String> = tied.map(|claim| claim.slot.service.to_string()).collect();
-    match (report.replicas(), Vec::from_iter(tied).join(", ").as_str()) {
+        for volume in mounts
+            .filter_map(|mount| mount.pinning(&claim.slot))
+            .filter(|volume| !volume.is_anonymous())
+        {
+            let is_replaced = view
+                .cluster
+                .atlas()
+                .home(&volume)
+                .is_some_and(|(home, _)| home != node);
+            let services = if is_replaced && claim.slot.slot != Slot::Node(node) {
+                &mut copied
+            } else {
+                &mut tied
+            };
+            services.insert(claim.slot.service.to_string());
+        }
+    }
+    let [tied, copied] = [tied, copied].map(|names| Vec::from_iter(names).join(", "));
+    let parts = [
+        (!tied.is_empty()).then(|| format!("it has the data of {tied}")),
+        (!copied.is_empty()).then(|| {
+            format!("copies have replaced its data of {copied}, and may lack the last writes")
+        }),
+    ];
+    match (
+        report.replicas(),
+        Vec::from_iter(parts.into_iter().flatten()).join("; "),
+    ) {
         (0, _) => String::new(),
-        (1, "") => "it ran 1 replica".to_owned(),
-        (count, "") => format!("it ran {count} replicas"),
-        (_, tied) => format!("it has the data of {tied}"),
+        (1, data) if data.is_empty() => "it ran 1 replica".to_owned(),
+        (count, data) if data.is_empty() => format!("it ran {count} replicas"),
+        (_, data) => data,
     }
 }
 

@@ -222,6 +222,7 @@ impl<'a> Replicas<'a> {
         if slots.len() < wanted && (ready == 0 || !self.has_its_share(key, service)) {
             faults.push(self.vacancy(key, service, &slots, level));
         }
+        faults.extend(self.without_majority(key, service, level));
         let mut worst = faults
             .into_iter()
             .min_by_key(|fault| (fault.finding.level, fault.after.is_none(), fault.after))?;
@@ -230,6 +231,32 @@ impl<'a> Replicas<'a> {
                 format!("{}; {}", ready_count(ready, wanted), worst.finding.reason);
         }
         Some(worst)
+    }
+
+    /// A replica that waits for votes looks like one that starts, but it cannot start while most voters are lost.
+    fn without_majority(&self, key: &ServiceKey, service: &Service, level: Level) -> Option<Fault> {
+        let voters = &service.spec.policy.voters;
+        let lost = Vec::from_iter(
+            voters
+                .iter()
+                .copied()
+                .filter(|voter| self.view.cluster.health(*voter) == NodeHealth::Gone),
+        );
+        let first = lost.first().filter(|_| {
+            lost.len() * 2 >= voters.len()
+                && self.of(key).any(|one| one.claim.phase == Phase::Claimed)
+        })?;
+        let reason = format!(
+            "it needs most of its {} voters, and {} of them do not answer",
+            voters.len(),
+            lost.len()
+        );
+        let names = Vec::from_iter(lost.iter().map(|voter| self.view.name(*voter)));
+        let mut fault = Fault::of_service(rule::UNREADY, key, level, reason)
+            .after(START_MS)
+            .next(format!("start {}", names.join(" or ")));
+        fault.finding.cause = Some(format!("{}/{first}", rule::NODE_LOST));
+        Some(fault)
     }
 
     /// Whether the service lacks only room that it would have to borrow.
@@ -293,6 +320,7 @@ impl<'a> Replicas<'a> {
             |reason| reason.fix(),
         );
         let mut fault = fault(level, reason).next(next);
+        fault.recovers_data = of_data.is_some();
         fault.finding.cause = lost.map(|node| format!("{}/{node}", rule::NODE_LOST));
         fault
     }

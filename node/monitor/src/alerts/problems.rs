@@ -224,7 +224,11 @@ fn unprotected(engine: &Engine, now: u64) -> Vec<Problem> {
         } else {
             rule::UNPROTECTED
         };
-        let text = format!("{}: {}", found.loss, found.lapses.join("; "));
+        let text = format!(
+            "{volume} lacks protection: {}; {}",
+            found.lapses.join("; "),
+            found.loss
+        );
         (!found.lapses.is_empty() && !is_new).then(|| {
             problem(
                 format!("{rule}/{volume}"),

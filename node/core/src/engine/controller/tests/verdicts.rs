@@ -239,3 +239,99 @@ fn an_outage_names_the_automatic_update_that_it_follows() {
     let text = &cluster.notified[0].2.alerts[0].text;
     assert!(text.contains("after the automatic update"), "{text}");
 }
+
+fn shut_down(cluster: &mut TestCluster, index: usize) {
+    cluster.pause(node_id(index));
+    cluster.run(5_000);
+    cluster.halt(node_id(index));
+    cluster.run(5_000);
+    cluster.kill(node_id(index));
+}
+
+#[test]
+fn a_reboot_raises_no_alert_although_a_service_waits_for_it() {
+    let mut cluster = site();
+    shut_down(&mut cluster, 1);
+    cluster.run(120_000);
+    let away = status(&cluster);
+    assert_eq!(away.level, Level::Down);
+    assert!(away.incidents[0].expected_until.is_some(), "{away:?}");
+    cluster.boot(node_id(1));
+    cluster.run(900_000);
+    assert_eq!(
+        (status(&cluster).level, sent(&cluster)),
+        (Level::Ok, vec![])
+    );
+
+    shut_down(&mut cluster, 1);
+    cluster.run(240_000);
+    assert_eq!(
+        sent(&cluster),
+        [(format!("node-lost/{}", node_id(1)), false)]
+    );
+}
+
+#[test]
+fn a_host_that_was_shut_down_is_expected_back_until_a_deadline() {
+    let mut cluster = cluster(3);
+    shut_down(&mut cluster, 2);
+    cluster.run(500_000);
+    let away = status(&cluster);
+    assert!(
+        !away.level.is_wrong() && away.incidents.is_empty(),
+        "{away:?}"
+    );
+    assert_eq!((away.expected.len(), &away.expected[0].next), (1, &None));
+    assert_eq!(sent(&cluster), []);
+    cluster.run(200_000);
+    assert_eq!(
+        (
+            status(&cluster).incidents.len(),
+            status(&cluster).expected.len()
+        ),
+        (1, 0)
+    );
+    assert_eq!(
+        sent(&cluster),
+        [(format!("node-lost/{}", node_id(2)), false)]
+    );
+}
+
+#[test]
+fn a_degraded_service_that_goes_down_alerts_again() {
+    let mut cluster = site();
+    let alert = |rule: &str, solved| (format!("{rule}/default/web"), solved);
+    requests(&mut cluster, Some(Level::Degraded));
+    cluster.run(60_000);
+    requests(&mut cluster, Some(Level::Down));
+    cluster.run(60_000);
+    assert_eq!(
+        sent(&cluster),
+        [
+            alert("requests-failing", false),
+            alert("service-down", false)
+        ]
+    );
+    requests(&mut cluster, Some(Level::Degraded));
+    cluster.run(60_000);
+    requests(&mut cluster, None);
+    cluster.run(120_000);
+    assert_eq!(
+        sent(&cluster)[2..],
+        [alert("service-down", true), alert("requests-failing", true)]
+    );
+}
+
+#[test]
+fn work_that_has_drifted_onto_one_host_gets_a_remark() {
+    let mut cluster = TestCluster::new(2);
+    cluster.run(15_000);
+    cluster.deploy("web", process_spec(), 10);
+    cluster.run(20_000);
+    assert_eq!(status(&cluster).remarks, Vec::<String>::new());
+    shut_down(&mut cluster, 1);
+    cluster.run(60_000);
+    cluster.boot(node_id(1));
+    cluster.run(20_000);
+    assert!(status(&cluster).remarks[0].contains("runs 10 of 10 replicas"));
+}
