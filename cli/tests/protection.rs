@@ -299,3 +299,43 @@ fn backups_stay_with_the_first_target_when_another_is_added_or_it_is_changed() {
     one.ask(&["backup", "schedule", "nightly"])
         .expect(1, &["name one with --to"]);
 }
+
+#[test]
+fn a_lost_host_has_a_step_for_each_project() {
+    let mut one = Daemon::start("n1", &[]);
+    let file = "services:\n  db: {command: sleep 999, volumes: ['data:/data'], x-dunlin: {runtime: process}}\n\
+                volumes: {data: {x-dunlin: {standby: {copies: 1}}}}\n";
+    for namespace in ["blog", "shop"] {
+        one.deploy_in(namespace, file, &[]).expect(0, &[]);
+    }
+    let two = Daemon::start("n2", &["--join", &one.ticket()]);
+    until("both have copies", || {
+        two.ask(&["volume", "ls"])
+            .text
+            .matches("standby copy")
+            .count()
+            == 2
+    });
+    one.stop();
+    until("each project has its step", || {
+        let said = two.ask(&["status"]).text;
+        ["blog", "shop"].iter().all(|name| {
+            said.lines()
+                .any(|line| line.contains(&format!("next for {name}:")) && line.contains("promote"))
+        })
+    });
+}
+
+#[test]
+fn a_drain_ends_when_the_moved_service_answers() {
+    let one = Daemon::start("n1", &[]);
+    let file = "services:\n  db:\n    command: sh -c 'rm -f $$DUNLIN_VOLUME_DATA/up; sleep 3; touch $$DUNLIN_VOLUME_DATA/up; exec sleep 999'\n    \
+                healthcheck: {test: 'test -e $$DUNLIN_VOLUME_DATA/up', interval: 1s, start_period: 1m}\n    \
+                volumes: ['data:/data']\n    x-dunlin: {runtime: process}\nvolumes: {data: {}}\n";
+    one.deploy(file, &[]).expect(0, &[]);
+    let two = Daemon::start("n2", &["--join", &one.ticket()]);
+    until("they are two", || one.sees(2) && two.sees(2));
+    one.ask(&["drain", "n1"])
+        .expect(0, &["moving db", "n1 is empty"]);
+    one.ask(&["status"]).expect(0, &["1 ok"]);
+}

@@ -5,17 +5,23 @@ use std::time::Duration;
 
 use clap::Args;
 use dunlin_api::client::Client;
-use dunlin_api::{Exit, NodeState, Replica, ReplicaQuery, VolumeCopy, VolumeQuery};
-use dunlin_state::model::{Availability, instance_namespace, template_namespace};
+use dunlin_api::{
+    ConvergenceQuery, Exit, NodeState, Replica, ReplicaQuery, VolumeCopy, VolumeQuery,
+};
+use dunlin_state::model::{Availability, ServiceKey, Slot, instance_namespace, template_namespace};
 use tokio::time::Instant;
 
-use super::{cordon, show};
+use super::{cordon, show, status};
 use crate::context::Context;
 use crate::failure::Failure;
+use crate::progress::WaitArgs;
 use crate::words;
 
 /// The interval of polling the node: replicas move within hundreds of milliseconds.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
+
+/// After this time without progress, the replicas say what they wait for.
+const STUCK: Duration = Duration::from_secs(10);
 
 /// Arguments of `dunlin drain`.
 #[derive(Debug, Args)]
@@ -30,16 +36,83 @@ pub struct DrainArgs {
     pub timeout: Duration,
 }
 
-/// Drains a node and waits until other nodes run its replicas.
+/// Drains a node and waits until its services answer on other nodes.
 pub async fn run(args: &DrainArgs, context: &mut Context) -> Result<Exit, Failure> {
+    let serving = if args.detach {
+        BTreeSet::new()
+    } else {
+        serving(&args.node, &context.client).await
+    };
     let exit = cordon::set(&args.node, Availability::Drained, "draining", context).await?;
     if args.detach {
         return Ok(exit);
     }
+    let drained = async {
+        let started = Instant::now();
+        if !serving.is_empty() {
+            let names = Vec::from_iter(serving.iter().map(|key| context.display(key)));
+            context.out.note(format!(
+                "moving {}, with the data of their volumes",
+                names.join(", ")
+            ))?;
+        }
+        let exit = empty(args, context.client.clone(), context).await?;
+        if exit != Exit::Ok {
+            return Ok(exit);
+        }
+        let left = args
+            .timeout
+            .saturating_sub(started.elapsed())
+            .max(LOOK_EVERY);
+        let timeout = if args.timeout.is_zero() {
+            args.timeout
+        } else {
+            left
+        };
+        status::until_up(
+            &serving,
+            &[&args.node],
+            &WaitArgs {
+                detach: false,
+                timeout,
+            },
+            context,
+        )
+        .await
+    };
     tokio::select! {
-        exit = empty(args, context.client.clone(), context) => exit,
+        exit = drained => exit,
         _ = tokio::signal::ctrl_c() => Ok(Exit::Interrupted),
     }
+}
+
+/// The services that are well, and have a replica on the node that can move. The others would never end the wait.
+async fn serving(node: &str, client: &Client) -> BTreeSet<ServiceKey> {
+    let query = ReplicaQuery {
+        node: Some(node.to_owned()),
+        ..ReplicaQuery::default()
+    };
+    // The drain itself reports an unknown node, or a daemon that does not answer.
+    let (here, status) = (
+        client.replicas(&query).await,
+        client.status(&ConvergenceQuery::default()).await,
+    );
+    let (Ok(here), Ok(status)) = (here, status) else {
+        return BTreeSet::new();
+    };
+    let well = status
+        .services
+        .iter()
+        .filter(|verdict| !verdict.findings.iter().any(status::is_outage));
+    let well = BTreeSet::from_iter(well.map(|verdict| &verdict.service));
+    let moving = here
+        .replicas
+        .into_iter()
+        .filter(|replica| replica.ready && matches!(replica.slot, Slot::Replica(_)));
+    moving
+        .map(|replica| replica.service)
+        .filter(|key| well.contains(key))
+        .collect()
 }
 
 /// A drain moves only the data that replicas use.
@@ -102,7 +175,7 @@ async fn empty(args: &DrainArgs, client: Client, context: &mut Context) -> Resul
         node: Some(args.node.clone()),
         ..ReplicaQuery::default()
     };
-    let mut before = None;
+    let (mut before, mut moved) = (None, started);
     let mut shown = BTreeSet::new();
     loop {
         let mut left = client.replicas(&query).await?.replicas;
@@ -123,12 +196,13 @@ async fn empty(args: &DrainArgs, client: Client, context: &mut Context) -> Resul
         }
         check_bound(&left, &client).await?;
         if before != Some(left.len()) {
-            before = Some(left.len());
+            (before, moved) = (Some(left.len()), Instant::now());
             let left = show::replicas(left.len());
             context.out.note(format!("{left} left"))?;
         }
-        // A replica that cannot move, for example because its data is on this node, has a message that says so.
-        for replica in &left {
+        let is_over = !args.timeout.is_zero() && started.elapsed() >= args.timeout;
+        // A replica that cannot move has a message that says why. So has one that only waits for its turn.
+        for replica in left.iter().filter(|_| is_over || moved.elapsed() >= STUCK) {
             let name = show::slot_name(&context.display(&replica.service), replica.slot);
             if let Some(message) = &replica.message
                 && shown.insert((name.clone(), message.clone()))
@@ -136,7 +210,7 @@ async fn empty(args: &DrainArgs, client: Client, context: &mut Context) -> Resul
                 context.out.note(format!("{name}: {message}"))?;
             }
         }
-        if !args.timeout.is_zero() && started.elapsed() >= args.timeout {
+        if is_over {
             for replica in &left {
                 let name = show::slot_name(&context.display(&replica.service), replica.slot);
                 context.out.note(format!("still there: {name}"))?;

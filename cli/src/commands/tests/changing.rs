@@ -395,9 +395,10 @@ async fn cordon_label_and_ticket() {
 
 #[tokio::test]
 async fn drain_waits_until_the_node_is_empty() {
-    let left = AtomicU32::new(2);
+    let left = AtomicU32::new(0);
     let daemon = fake(move |line| {
         if line.starts_with("POST") {
+            left.store(2, Ordering::Relaxed);
             return Answer::json(&ChangeResponse { changed: true });
         }
         let count = left.load(Ordering::Relaxed);
