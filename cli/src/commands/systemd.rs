@@ -126,7 +126,27 @@ async fn shut_down(context: &mut Context) -> Result<Exit, Failure> {
             Err(_) => {}
         }
     }
+    name_kept_data(context).await?;
     Ok(Exit::Ok)
+}
+
+/// Names the volumes that have standby copies, but were not handed over.
+async fn name_kept_data(context: &mut Context) -> Result<(), Failure> {
+    let this = context.client.node().await?.node.id;
+    for known in context.client.volumes(&VolumeQuery::default()).await? {
+        if !known.standbys.is_empty()
+            && known
+                .copies
+                .iter()
+                .any(|copy| copy.counts && copy.node == this)
+        {
+            context.out.note(format!(
+                "warning: {} was not handed over; only this host has its last writes",
+                known.volume
+            ))?;
+        }
+    }
+    Ok(())
 }
 
 /// Finds the API socket from the daemon's command line: users can add flags in a drop-in of the unit.

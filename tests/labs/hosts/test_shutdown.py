@@ -6,6 +6,7 @@ import signal
 import subprocess
 import time
 from pathlib import Path
+from subprocess import PIPE
 
 import pytest
 
@@ -132,13 +133,14 @@ def shut_down_alone(host: Host, *, is_heard: bool) -> None:
     """The link breaks before the service's last write."""
     if not is_heard:
         host.uplink.cut()
-    with subprocess.Popen([OPTIONS.binary, "--host", host.api, "systemd", "shutdown"]) as shutdown:
+    with subprocess.Popen([OPTIONS.binary, "--host", host.api, "systemd", "shutdown"], stderr=PIPE) as shutdown:
         if is_heard:
             until("the service is stopping", lambda: "stopping" in host.ask("ps").lower())
             # Its report has reached the others after one round of gossip.
             time.sleep(1)
             host.uplink.cut()
-        shutdown.wait(300)
+        _, said = shutdown.communicate(timeout=300)
+    require(b"p/p_data was not handed over" in said, said.decode())
     require((OPTIONS.work / "one/volumes/p/p_data/last").exists(), "the service was not stopped in order")
     host.power_off()
     host.uplink.cut(False)
@@ -163,11 +165,30 @@ def test_unheard_shutdown() -> None:
     one, two, _ = with_standby()
     shut_down_alone(one, is_heard=False)
     until("the service has failed over", lambda: {node for _, node, _ in two.replicas()} - {"one"}, 180)
+    until("the failover is named", lambda: "may lack the last writes" in output(two, "status"))
     one.start()
     until("the older copy is named", lambda: "older-copy" in risks(two), 120)
     require("dunlin volume export p/p_data --node one" in (said := output(two, "status")), said)
     two.ask("volume", "export", "p/p_data", "--node", "one", "-o", saved := str(OPTIONS.work / "saved.tar"))
     require("last" in run("tar", "-tf", saved), "the last write is lost")
+    require("dunlin volume promote p --node one --force" in said, said)
+    two.ask("volume", "promote", "p", "--node", "one", "--force")
+    require({node for _, node, _ in two.replicas()} == {"one"}, "the service does not use the earlier data")
+
+
+@pytest.mark.long
+@pytest.mark.also("data")
+def test_shutdown_without_voters() -> None:
+    """a service that is handed over, but then lacks most of its voters, is down at once"""
+    one, two, three = with_standby()
+    (standby,) = json.loads(two.ask("volume", "ls", "--json"))[0]["standbys"]
+    heir, other = (two, three) if standby["node_name"] == "two" else (three, two)
+    other.power_off()
+    until("the third voter is lost", lambda: other.name not in heir.alive())
+    one.ask("systemd", "shutdown")
+    one.power_off()
+    until("status says why it is down", lambda: "2 of them do not answer" in output(heir, "status"), 45)
+    require("1 down" in (said := output(heir, "status")), said)
 
 
 @pytest.mark.long
