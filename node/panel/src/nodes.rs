@@ -325,7 +325,7 @@ impl Nodes {
             section aria-labelledby="windows" {
                 div.bar { h2 #windows { "Maintenance" } }
                 @if planned.is_empty() {
-                    (empty("No maintenance is scheduled. Dunlin drains a node for its window and gives it work again afterwards.", "dunlin maintenance add --for 2h NODE"))
+                    (empty("No maintenance is scheduled. Dunlin drains a node for its window and gives it work again afterwards.", "dunlin maintenance add --cron '0 2 * * sun' --for 2h NODE"))
                 } @else {
                     dl.facts {
                         @for node in planned { dt { (words::plain(&node.name)) } dd { "until " @if let Some(until) = node.maintenance.until { (words::date(until)) } } }

@@ -26,7 +26,7 @@ pub(crate) fn command(text: impl AsRef<str>) -> Markup {
 /// A form's button for the action `value`, which asks first. It needs no script.
 pub(crate) fn confirmed(label: &str, value: &str, question: &str) -> Markup {
     html! {
-        details.ask {
+        details.ask.removes[value == "remove"] {
             summary.button { (label) }
             p { (question) }
             button.main name="do" value=(value) { "Yes, " (label.to_lowercase()) }

@@ -274,7 +274,7 @@ impl Project {
                 @if may_deploy { li {
                     form method="post" {
                         (frame.token())
-                        details.ask {
+                        details.ask.removes {
                             summary.button { "Remove" }
                             p { "Remove " (project) " with " (words::count(self.services.len(), "service")) ", its files and its secrets? You can undo this for a day." }
                             @if !self.volumes.is_empty() { p { (Fields::default().tick("volumes", "Also delete the data in its volumes")) } }
