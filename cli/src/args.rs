@@ -162,6 +162,10 @@ pub enum Command {
     #[command(visible_alias = "node")]
     Nodes(nodes::NodesArgs),
     /// Create or update the services of a Compose file or of Kubernetes' manifests
+    #[command(after_help = "Examples:
+  dunlin deploy --dry-run    Check the Compose file of this folder
+  dunlin deploy              Deploy it
+  dunlin deploy --only web   Deploy one of its services")]
     Deploy(deploy::DeployArgs),
     /// Remove a project: its services, secrets and configs, and with --volumes its data
     Down(down::DownArgs),
@@ -176,6 +180,8 @@ pub enum Command {
     #[command(visible_alias = "services")]
     Ls(ls::LsArgs),
     /// List the replicas
+    #[command(after_help = "Examples:
+  dunlin ps web   The replicas of one service, and their nodes")]
     Ps(ps::PsArgs),
     /// Show services in full
     Inspect(inspect::InspectArgs),
@@ -209,6 +215,9 @@ pub enum Command {
     #[command(visible_alias = "plugins")]
     Plugin(plugin::PluginArgs),
     /// Show the logs of replicas
+    #[command(after_help = "Examples:
+  dunlin logs web --tail 20              The last lines of each replica
+  dunlin logs --since 10m --grep error   Search this folder's project")]
     Logs(logs::LogsArgs),
     /// Notify people when something is wrong: by webhook, mail, ntfy, Slack, Discord, Telegram or Gotify
     #[command(visible_alias = "alerts")]
@@ -218,6 +227,9 @@ pub enum Command {
     /// Show the resource usage of replicas
     Stats(stats::StatsArgs),
     /// Run a command in a replica, on any node
+    #[command(after_help = "Examples:
+  dunlin exec web env            Run a command in any replica
+  dunlin exec web.0 -- ls -l /   In the first replica, with flags of its own")]
     Exec(exec::ExecArgs),
     /// Connect to the input and output of a replica's main program
     Attach(attach::AttachArgs),
@@ -241,6 +253,8 @@ pub enum Command {
     /// Save all services, secrets and configs to an encrypted file, or restore them from one
     State(state::StateArgs),
     /// Explain a service's state and why each node can or cannot run it
+    #[command(after_help = "Examples:
+  dunlin explain web   What each node offers it, or lacks")]
     Explain(explain::ExplainArgs),
     /// Show a service's change history with authors, including edits that lost a conflict
     History(history::HistoryArgs),
@@ -249,6 +263,8 @@ pub enum Command {
     /// Show a rollout's progress, or pause, resume, promote or abort it
     Rollout(rollout::RolloutArgs),
     /// Return a service to an earlier revision, or bring back a removed service
+    #[command(after_help = "Examples:
+  dunlin rollback web   Undo its last update")]
     Rollback(rollout::RollbackArgs),
     /// Show where this node's proxies and DNS send traffic, and which replicas they skip and why
     Routes(routes::RoutesArgs),
@@ -257,6 +273,8 @@ pub enum Command {
     /// Show the events that the node has recorded
     Events(events::EventsArgs),
     /// Open the cluster's web panel in a browser, with your permissions
+    #[command(after_help = "Examples:
+  dunlin panel --no-open   Print a link that works until Ctrl-C")]
     Panel(panel::PanelArgs),
     /// Move a node's replicas to other nodes and place no new ones on it
     Drain(drain::DrainArgs),
@@ -286,6 +304,9 @@ pub enum Command {
     #[cfg(feature = "daemon")]
     Dns(dns::DnsArgs),
     /// Show what is wrong in the cluster, worst first; exit code 1 if anything is
+    #[command(after_help = "Examples:
+  dunlin status       The whole cluster
+  dunlin status web   One service")]
     Status(status::StatusArgs),
     /// Get certificates that browsers trust, from Let's Encrypt or another ACME authority
     Https(https::HttpsArgs),

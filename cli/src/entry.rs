@@ -24,6 +24,9 @@ use crate::{demo, whoami};
 /// Socket of a daemon that runs as a system service.
 const SOCKET_OF_ROOT: &str = "/run/dunlin/api.sock";
 
+/// Commands that are suggested for a mistyped one.
+const SUGGESTIONS: usize = 2;
+
 pub fn main() -> ExitCode {
     let words: Vec<OsString> = std::env::args_os().collect();
     // Before anything else: the supervisor of a process must start with a single thread, and must
@@ -66,7 +69,8 @@ pub fn main() -> ExitCode {
     let words = as_meant(words);
     let cli = match parse(&words) {
         Ok(cli) => cli,
-        Err(error) => {
+        Err(mut error) => {
+            keep_nearest(&mut error);
             // Help and version go to standard output and are a success; a closed pipe is no reason to fail.
             let _ = match instead(&error, &words) {
                 Some(answer) => Output::of_process().note(answer),
@@ -99,6 +103,21 @@ pub fn main() -> ExitCode {
 fn parse(words: &[OsString]) -> Result<Cli, clap::Error> {
     let matches = help::brief(Cli::command()).try_get_matches_from(words)?;
     Cli::from_arg_matches(&matches)
+}
+
+/// Clap suggests every command that is a little similar, the nearest last.
+fn keep_nearest(error: &mut clap::Error) {
+    if let Some(ContextValue::Strings(all)) = error.get(ContextKind::SuggestedSubcommand) {
+        let nearest = all[all.len().saturating_sub(SUGGESTIONS)..]
+            .iter()
+            .rev()
+            .cloned()
+            .collect();
+        error.insert(
+            ContextKind::SuggestedSubcommand,
+            ContextValue::Strings(nearest),
+        );
+    }
 }
 
 /// Turns `up -d` into `compose up -d`: plain `up` runs the daemon and has no such flag.

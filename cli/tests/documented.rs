@@ -13,6 +13,7 @@
 //! Pages for operators find the nodes `a` and `b` running, with the service `hello`. Guides find the node `a`. A
 //! page that shows output has a cluster of its own. A `yaml` block with services must be a valid Compose file.
 
+mod advice;
 mod fences;
 mod links;
 mod output;

@@ -1,6 +1,9 @@
 //! The program's help and version, and the commands that remove things.
 
-use crate::daemon::{Daemon, dunlin, until};
+use std::io::{BufRead as _, BufReader};
+use std::process::Stdio;
+
+use crate::daemon::{Daemon, base, dunlin, said, until};
 
 #[test]
 fn the_help_fits_one_screen() {
@@ -57,4 +60,82 @@ fn confusing_rm_and_remove_expels_no_node() {
         .ask(&["node", "rm", "db"])
         .expect(0, &["db is removed"]);
     first.ask(&["ls"]).expect(0, &["db"]);
+}
+
+#[test]
+fn each_daily_command_has_examples_that_work() {
+    let daemon = Daemon::start("n1", &[]);
+    let folder = tempfile::tempdir().expect("a folder");
+    let run = |words: &[&str]| {
+        let mut command = base(words);
+        command
+            .current_dir(folder.path())
+            .env("DUNLIN_HOST", daemon.host());
+        command
+    };
+    let write = |seconds: u32| {
+        let file = format!(
+            "name: shop\nservices:\n  web: {{command: sleep {seconds}, x-dunlin: {{runtime: process}}}}\n"
+        );
+        std::fs::write(folder.path().join("compose.yaml"), file).expect("it is written");
+    };
+    write(999);
+    said(run(&["deploy"])).expect(0, &[]);
+    write(1000);
+    let first_screen = dunlin(&["--help"]).text;
+    let daily = first_screen
+        .lines()
+        .skip_while(|line| *line != "Daily commands:")
+        .skip(1);
+    let daily = Vec::from_iter(daily.map_while(|line| line.split_whitespace().next()));
+    assert!(daily.len() >= 8, "{first_screen}");
+    for name in daily {
+        let help = dunlin(&[name, "--help"]).text;
+        let (_, examples) = help
+            .split_once("Examples:\n")
+            .unwrap_or_else(|| panic!("{help}"));
+        for line in examples.lines() {
+            let example = line.trim().split("   ").next().unwrap_or_default();
+            let words = Vec::from_iter(example.split(' ').skip(1));
+            if name != "panel" {
+                said(run(&words)).expect(0, &[]);
+                continue;
+            }
+            let mut panel = run(&words)
+                .stdout(Stdio::piped())
+                .spawn()
+                .expect("it starts");
+            let mut lines = BufReader::new(panel.stdout.take().expect("its output")).lines();
+            let has_link = lines.any(|line| line.is_ok_and(|line| line.contains("http://")));
+            panel.kill().and_then(|()| panel.wait()).expect("it ends");
+            assert!(has_link, "{example}");
+        }
+    }
+}
+
+#[test]
+fn a_slip_gets_an_answer_that_fits() {
+    let tip = dunlin(&["stauts"]).expect(2, &["'status'"]).text;
+    assert!(!tip.contains("'audit'"), "{tip}");
+    dunlin(&["init"]).expect(2, &["`dunlin up`"]);
+    let daemon = Daemon::start("n1", &[]);
+    daemon
+        .ask(&["deploy", "web"])
+        .expect(2, &["dunlin deploy --only web"]);
+    for namespace in ["blog", "shop"] {
+        let file = "services: {web: {command: sleep 999, x-dunlin: {runtime: process}}}";
+        daemon.deploy_in(namespace, file, &[]).expect(0, &[]);
+    }
+    daemon
+        .ask(&["remove", "web"])
+        .expect(6, &["`dunlin rm web`"]);
+    daemon
+        .ask(&["backup", "run", "shop"])
+        .expect(2, &["the project 'shop' has no volumes"]);
+    let follows = |other: &str| {
+        format!("{{command: sleep 9, x-dunlin: {{runtime: process, affinity: [{other}]}}}}")
+    };
+    let file = format!("services:\n  a: {}\n  b: {}\n", follows("b"), follows("a"));
+    let said = daemon.deploy(&file, &[]).text;
+    assert!(said.contains("remove the 'affinity' of one"), "{said}");
 }

@@ -168,6 +168,17 @@ pub(super) async fn named(
         let message = format!("'{text}' has no volumes or backups that you may see");
         return Err(Failure::usage(message));
     }
+    if found.is_none() && !says_more && project != exact.namespace() {
+        let services = context
+            .client
+            .services(&dunlin_api::ServiceQuery::within(Some(project)))
+            .await?;
+        if !services.is_empty() {
+            return Err(Failure::usage(format!(
+                "the project '{text}' has no volumes or backups"
+            )));
+        }
+    }
     Ok(vec![found.unwrap_or(exact)])
 }
 

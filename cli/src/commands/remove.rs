@@ -32,16 +32,19 @@ pub struct RemoveArgs {
 pub async fn unless_ambiguous(args: &RemoveArgs, context: &mut Context) -> Result<Exit, Failure> {
     let name = &args.node;
     let services = context.client.services(&ServiceQuery::default()).await?;
-    let mut keys = services.iter().map(|known| &known.service);
+    let keys = services.iter().map(|known| &known.service);
+    let keys = Vec::from_iter(keys.filter(|key| key.name().eq_ignore_ascii_case(name)));
     let namespaces = services.iter().map(|known| known.service.namespace());
     let projects = services.iter().filter_map(|known| known.project.as_deref());
     let mut projects = projects.chain(namespaces);
-    let (kind, command) = match keys.find(|key| key.name().eq_ignore_ascii_case(name)) {
-        Some(key) => ("service", format!("rm {key}")),
-        None if projects.any(|project| project.eq_ignore_ascii_case(name)) => {
+    let (kind, command) = match keys[..] {
+        [key] => ("service", format!("rm {key}")),
+        // `rm` takes that of this folder's project, or asks which.
+        [_, ..] => ("service", format!("rm {name}")),
+        [] if projects.any(|project| project.eq_ignore_ascii_case(name)) => {
             ("project", format!("down {name}"))
         }
-        None => return run(args, context).await,
+        [] => return run(args, context).await,
     };
     Err(Failure::Refused {
         message: format!("`remove` is for nodes, and '{name}' is a {kind}; nothing was removed"),

@@ -311,7 +311,14 @@ fn refuse_with(path: &Path, faults: String, count: usize, context: &mut Context)
         true => format!("has {count}"),
         false => "does not exist".to_owned(),
     };
-    Failure::usage(format!("{} {what}; nothing was changed", path.display()))
+    let name = path.to_string_lossy();
+    let hint = match !path.exists() && name != "-" && !name.contains(['.', '/']) {
+        true => {
+            format!(". For one service of this folder's file, use `dunlin deploy --only {name}`")
+        }
+        false => String::new(),
+    };
+    Failure::usage(format!("{name} {what}; nothing was changed{hint}"))
 }
 
 #[cfg(test)]

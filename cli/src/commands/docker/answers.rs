@@ -3,6 +3,10 @@
 /// Docker and kubectl commands, each with its equivalent in Dunlin.
 const ANSWERS: &[(&[&str], &str)] = &[
     (
+        &["init"],
+        "`dunlin up` starts a daemon, which founds a cluster; `dunlin install --start` does that with systemd",
+    ),
+    (
         &["pull", "compose pull"],
         "nodes fetch images when they start replicas; `dunlin deploy --pull always` or `dunlin restart SERVICE` brings in what was pushed since",
     ),
