@@ -71,8 +71,6 @@ def test_fix(firewall: str) -> None:
         rules = "policy drop; iif lo accept; ct state established accept"
         host.nft(f"table inet own {{ chain in {{ type filter hook input priority 0; {rules}; }}; }}")
 
-    user = f"setpriv --reuid=nobody --inh-caps=+dac_override --ambient-caps=+dac_override {OPTIONS.binary}"
-    require("only root can read it" in (said := host.sh(f"{user} --host {host.api} doctor 2>&1 || true")), said)
     said = doctor(host, "--fix")
     if firewall == "firewalld":
         last = [line for line in said.splitlines() if line.startswith("done:")][-1]
@@ -84,6 +82,16 @@ def test_fix(firewall: str) -> None:
     require("veth" not in host.sh("ip -brief link | cut -d' ' -f1"), "a test device is left")
     if firewall == "firewalld":
         require("10.93" not in host.sh("firewall-cmd --permanent --list-rich-rules"), "the wide rule returns at a boot")
+
+
+def test_unread_firewall() -> None:
+    """a user other than root learns that the firewall was not checked"""
+    host = public("host")
+    host.start("--api-group", "nogroup")
+    until("it answers", host.nodes)
+    # The lab's folder and the program's are root's own.
+    user = "setpriv --reuid=nobody --regid=nogroup --clear-groups --inh-caps=+dac_override --ambient-caps=+dac_override"
+    require("only root can read it" in (said := host.sh(f"{user} {OPTIONS.binary} --host {host.api} doctor")), said)
 
 
 @pytest.mark.also("sites")
