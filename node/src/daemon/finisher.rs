@@ -14,7 +14,7 @@ use dunlin_base::identity::Identity;
 use dunlin_ingress::handover::Holder;
 use dunlin_lb::FINISH;
 use rustix::event::epoll;
-use rustix::net::sockopt::{socket_acceptconn, socket_type};
+use rustix::net::sockopt::{set_socket_linger, socket_acceptconn, socket_type};
 use rustix::net::{SocketType, getsockname};
 use tokio::runtime::Runtime;
 use tokio::sync::oneshot;
@@ -82,7 +82,7 @@ impl OpenConnections {
             tokio::select! {
                 () = async { while self.proxies.join_next().await.is_some() {} } => {}
                 // The holder removes the routes that the connections need.
-                Ok(()) = no_successor => {}
+                Ok(()) = no_successor => reset_at_close(),
             }
             self.proxies.shutdown().await;
         });
@@ -90,15 +90,32 @@ impl OpenConnections {
     }
 }
 
+/// Makes the remaining connections end with a reset. The process may exit before their tasks are dropped, and a clean
+/// close would pass a part of an answer for the whole.
+#[allow(unsafe_code)]
+fn reset_at_close() {
+    for number in descriptors().unwrap_or_default() {
+        // SAFETY: a number that another thread has closed, or that is no socket, only makes the call fail.
+        let _no_socket = set_socket_linger(
+            unsafe { BorrowedFd::borrow_raw(number) },
+            Some(Duration::ZERO),
+        );
+    }
+}
+
+fn descriptors() -> io::Result<Vec<RawFd>> {
+    let entries = fs::read_dir("/proc/self/fd")?;
+    Ok(entries
+        .filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok())
+        .collect())
+}
+
 /// Closes everything that makes this process a node: its ports, devices, files and, last, its lock. Their numbers then
 /// refer to `/dev/null`, since their owners may still use them.
 #[allow(unsafe_code)]
 fn close_the_rest(quic_port: Option<u16>) -> io::Result<()> {
     let null = File::options().read(true).write(true).open("/dev/null")?;
-    let numbers = fs::read_dir("/proc/self/fd")?;
-    let numbers = numbers.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
-    let numbers: Vec<RawFd> = numbers.collect();
-    let open = numbers.into_iter().filter_map(|number| {
+    let open = descriptors()?.into_iter().filter_map(|number| {
         let kind = fs::read_link(format!("/proc/self/fd/{number}")).ok()?;
         // SAFETY: it is open, and no other thread could close it.
         let fd = unsafe { BorrowedFd::borrow_raw(number) };
