@@ -157,8 +157,10 @@ def openid(tab: Tab, node: Host) -> None:
     allow("basic", "ann@example.org=operator")
     page.reload()
     shows("ann@example.org (operator)")
+    # An open page would reload by itself when its session ends, and abort the lab's own request.
+    page.goto("about:blank")
     allow("post", "group:ops=operator:shop")
-    page.reload()
+    page.goto(SITE)
     shows("With a ticket")
     enter("ben", "ben@example.org (operator:shop)")
     tab.expect("ben@example.org" in node.ask("user", "ls"), "the user is not listed")
