@@ -131,7 +131,7 @@ fn a_slip_gets_an_answer_that_fits() {
         .expect(6, &["`dunlin rm web`"]);
     daemon
         .ask(&["backup", "run", "shop"])
-        .expect(2, &["the project 'shop' has no volumes"]);
+        .expect(5, &["the project 'shop' has no volumes"]);
     let follows = |other: &str| {
         format!("{{command: sleep 9, x-dunlin: {{runtime: process, affinity: [{other}]}}}}")
     };

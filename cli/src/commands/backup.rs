@@ -11,10 +11,11 @@ mod verify;
 use std::collections::BTreeSet;
 
 use clap::{Args, Subcommand};
+use dunlin_api::client::ClientError;
 use dunlin_api::client::ExecOutput;
 use dunlin_api::{
-    Backup, BackupCheck, BackupChecked, BackupOrder, BackupQuery, BackupRemoval, Exit, NodeState,
-    Volume, VolumeCopy, VolumeQuery, WithSet,
+    Backup, BackupCheck, BackupChecked, BackupOrder, BackupQuery, BackupRemoval, ErrorBody,
+    ErrorCode, Exit, NodeState, ServiceQuery, Volume, VolumeCopy, VolumeQuery, WithSet,
 };
 use dunlin_state::model::{INSTANCE_MARK, VolumeId};
 use serde::Serialize;
@@ -168,17 +169,6 @@ pub(super) async fn named(
         let message = format!("'{text}' has no volumes or backups that you may see");
         return Err(Failure::usage(message));
     }
-    if found.is_none() && !says_more && project != exact.namespace() {
-        let services = context
-            .client
-            .services(&dunlin_api::ServiceQuery::within(Some(project)))
-            .await?;
-        if !services.is_empty() {
-            return Err(Failure::usage(format!(
-                "the project '{text}' has no volumes or backups"
-            )));
-        }
-    }
     Ok(vec![found.unwrap_or(exact)])
 }
 
@@ -307,14 +297,41 @@ async fn to_save(
         }
     }
     if present.is_empty() && away.is_empty() {
-        present = named(
-            text,
-            &known.into_iter().map(|known| known.volume).collect(),
-            context,
-        )
-        .await?;
+        let known = known.into_iter().map(|known| known.volume).collect();
+        present = named(text, &known, context).await?;
+        check_project(text, &present, &known, context).await?;
     }
     Ok((present, away))
+}
+
+/// The daemon would answer for a volume of that name in another namespace.
+async fn check_project(
+    text: &str,
+    chosen: &[VolumeId],
+    known: &BTreeSet<VolumeId>,
+    context: &Context,
+) -> Result<(), Failure> {
+    let project = names::namespace(text);
+    if text.contains('/')
+        || chosen
+            .iter()
+            .any(|one| known.contains(one) || one.namespace() == project)
+    {
+        return Ok(());
+    }
+    if context
+        .client
+        .services(&ServiceQuery::within(Some(project)))
+        .await?
+        .is_empty()
+    {
+        return Ok(());
+    }
+    let body = ErrorBody::new(
+        ErrorCode::NoSuchItem,
+        format!("the project '{text}' has no volumes with data"),
+    );
+    Err(ClientError::Answered(body).into())
 }
 
 /// The data that the members have of global services. That of former members stays listed, and is left out.
