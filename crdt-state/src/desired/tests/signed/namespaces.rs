@@ -190,7 +190,7 @@ fn lie(honest: &mut Document, (n, role): (u8, &str), key: &str, value: serde_jso
     feed(honest, &[change]);
 }
 
-// docs/operate/security.md: wrong scope
+// docs/operate/security.md: Rights follow the effect
 #[test]
 fn a_file_that_a_confined_host_has_signed_reaches_no_service_with_more_access() {
     use crate::model::{FileMount, ItemKind};

@@ -208,7 +208,7 @@ fn go(held: &LocalReplica, service: &Service, view: &ClusterView, why: String) -
     let volume = || volumes::keeps(&view.cluster, key, spec, *slot, me);
     if let Some(volume) = held.may_run().then(volume).flatten() {
         return Decision::Leave(format!(
-            "{why}, and runs here until its volume has moved, as by `dunlin volume move {volume} --node NODE`"
+            "{why}, and runs on while the data of volume {volume} is here; `dunlin volume move {volume} --node NODE` moves both"
         ));
     }
     match held.claim.slot.slot {
