@@ -73,7 +73,8 @@ echo '{"Username": "cloud", "Secret": "expiring"}'
 
 
 def pause_of_backup(host: Host, project: str) -> str:
-    said = host.sh(f"{OPTIONS.binary} --host {host.api} backup run {project} 2>&1")
+    said = host.sh(f"{OPTIONS.binary} --host {host.api} backup run {project} 2>&1 || echo FAILED")
+    require("FAILED" not in said, said)
     return str(re.findall(r"paused for ([\d.]+ s)", said)[0])
 
 
