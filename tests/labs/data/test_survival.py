@@ -27,6 +27,25 @@ from harness.options import OPTIONS, TOP
 
 PAGE = TOP / "docs/start/production.md"
 
+COMPOSE = """x-dunlin:
+  standby: {every: 10s, failover: auto}
+  backup_before_update: true
+services:
+  web:
+    build: .
+    environment: {PGHOST: db, PGUSER: postgres, PGPASSWORD: "${PASSWORD}"}
+    volumes: ["uploads:/uploads"]
+    depends_on: [db]
+    x-dunlin: {http: "shop.example.org:8000"}
+  db:
+    image: postgres:17
+    environment: {POSTGRES_PASSWORD: "${PASSWORD}"}
+    volumes: ["rows:/var/lib/postgresql/data"]
+volumes:
+  uploads:
+  rows:
+"""
+
 # An upload is stored before its row, as applications do it.
 SHOP = r"""#!/bin/sh -e
 sql() { PGCONNECT_TIMEOUT=2 psql -qAt -c "$1"; }
@@ -331,19 +350,18 @@ def install(*names: str) -> list[Host]:
 
 
 def follow_page(forge: Forge) -> Callable[[Host, str], None]:
-    """Commits the page's site. Returns a function that runs one of the page's commands, with the lab's addresses."""
+    """Commits the shop. Returns a function that runs one of the page's commands, with the lab's addresses."""
     text = PAGE.read_text()
     (forge.folder / "shop").write_text(SHOP)
     (forge.folder / "shop").chmod(0o755)
     recipe = 'FROM postgres:17\nCOPY shop /www/cgi-bin/\nSTOPSIGNAL SIGKILL\nCMD ["httpd", "-fp8000", "-h/www"]\n'
-    forge.commit({"compose.yaml": text.split("```yaml\n")[1].split("```")[0], "Dockerfile": recipe})
+    forge.commit({"compose.yaml": COMPOSE, "Dockerfile": recipe})
     os.chdir(OPTIONS.work)
     Path("token").write_text(TOKEN)
     Path("prod.env").write_text("PASSWORD=sesame\n")
     for example, real in {
         "https://ntfy.sh/TOPIC": f"http://{ADDRESS}/alerts --acme-directory https://{ADDRESS}/acme",
         "s3:https://BUCKET.HOST/dunlin": str(OPTIONS.work / "store"),
-        "https://example.org/team/shop.git": URL,
     }.items():
         text = text.replace(example, real)
 
@@ -385,11 +403,11 @@ def fail_over(hosts: list[Host], numbers: Iterator[int], delay: float) -> tuple[
 @pytest.mark.also("git")
 @pytest.mark.packages("/usr/lib/postgresql/*/bin/initdb:postgresql")
 def test_site(forge: Forge) -> None:
-    """the site of docs/start/production.md outlasts three power cuts, and the loss of all hosts"""
+    """a shop from git, set up as in docs/start/production.md, outlasts three power cuts and the loss of all hosts"""
     command, numbers, chance = follow_page(forge), itertools.count(1), random.Random(1)
     hosts = install("one", "two", "three")
     command(hosts[0], "setup")
-    command(hosts[0], "git add")
+    hosts[0].ask("git", "add", "shop", URL, "--token-file", "token", "--env-file", "prod.env")
     require(not risks(hosts[0]), f"risks are open: {risks(hosts[0])}")
     results = [fail_over(hosts, numbers, chance.uniform(1, 10)) for _ in range(OPTIONS.times or 3)]
     for what, all_cuts in zip(("until the site answers", "of lost orders"), zip(*results, strict=True), strict=True):

@@ -1,8 +1,11 @@
 """The lab's own certificate authority."""
 
+import json
+import ssl
 from pathlib import Path
 
-from harness.checks import run
+from harness.checks import run, until
+from harness.network import internet
 from harness.options import OPTIONS
 
 
@@ -16,3 +19,17 @@ openssl x509 -req -in "$3.csr" -CA ca.pem -CAkey ca.key -copy_extensions copy -d
 """
     run("sh", "-ec", script, str(OPTIONS.work), name, str(days), str(file))
     return Path(file)
+
+
+def acme_authority(address: str) -> tuple[str, ssl.SSLContext]:
+    """Starts Pebble, which signs any name unchecked. Returns its directory, and a client that trusts only its root."""
+    key = str(certificate(f"IP:{address}"))
+    listeners = {"listenAddress": f"{address}:14000", "managementListenAddress": f"{address}:15000"}
+    (settings := OPTIONS.work / "pebble.json").write_text(
+        json.dumps({"pebble": {**listeners, "certificate": key, "privateKey": key}})
+    )
+    variables = "PEBBLE_VA_ALWAYS_VALID=1", "PEBBLE_VA_NOSLEEP=1", "PEBBLE_WFE_NONCEREJECT=0"
+    internet().spawn("pebble", "env", *variables, "pebble", "-config", str(settings))
+    fetch = f"curl -sf --noproxy '*' --cacert {OPTIONS.work}/ca.pem https://{address}:15000/roots/0"
+    until("Pebble answers", lambda: internet().sh(fetch))
+    return f"https://{address}:14000/dir", ssl.create_default_context(cadata=internet().sh(fetch))

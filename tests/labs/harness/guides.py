@@ -109,6 +109,12 @@ class Guide:
         stand_in.write_text(STAND_IN)
         stand_in.chmod(0o755)
 
+    def substitute(self, example: str, real: str) -> None:
+        """Replaces a placeholder in the page's commands, such as the address of a bucket."""
+        require(any(example in block.text for block in self.left), f"no command has '{example}'")
+        for block in self.left:
+            block.text = block.text.replace(example, real)
+
     def follow(self, until: str = "") -> None:
         """Runs the blocks before this text of the page, or all that are left."""
         require(not until or self.page.count(until) == 1, f"the page does not say '{until}' once")
@@ -127,6 +133,7 @@ class Guide:
             code = self.run(block.host, block.text)
             has_ended_well = code != TIMED_OUT and (code != 0) == (block.kind == "fails")
             if has_ended_well and (block.output is None or matches(block.output, self.printed, reads)):
+                print(f"{block.host}$ {block.text}{self.printed}", flush=True)
                 return
             if not reads or time.monotonic() - begun > PATIENCE:
                 shown = f"--- the page shows\n{block.output or ''}--- printed, with code {code}\n{self.printed}"

@@ -3,16 +3,20 @@
 import os
 import re
 import shutil
+import time
 from pathlib import Path
 
 import pytest
 
-from harness.certificates import certificate
+from harness.applications import catalog, images
+from harness.applications.gitea import Gitea
+from harness.certificates import acme_authority, certificate
 from harness.checks import require, run, until
 from harness.forge import ADDRESS, Forge
 from harness.guides import Guide
-from harness.hosts import Host, beside, cluster, home, public
+from harness.hosts import Host, beside, cluster, home, output, public, with_empty
 from harness.images import engines, installed_files, with_libraries
+from harness.losses import copied_since, cut_power, risks
 from harness.network import internet, resolve
 from harness.options import OPTIONS, TOP
 from harness.upgrades import install
@@ -43,6 +47,81 @@ def give_token(guide: Guide, name: str) -> None:
     tokens = re.findall(r"dunlin_\S+", guide.printed)
     require(tokens, f"no token in: {guide.printed}")
     guide.variables[name] |= {"DUNLIN_HOST": "https://panel.example.org", "DUNLIN_TOKEN": tokens[0]}
+
+
+@pytest.mark.long
+@pytest.mark.docker
+@pytest.mark.also("deploy")
+@pytest.mark.usefixtures("wordpress_images")
+def test_readme() -> None:
+    """follows the README's first example"""
+    hosts = [public(f"web{number}") for number in (1, 2, 3)]
+    for host in hosts:
+        host.start_engine()
+        images.load([catalog.NGINX], host.engine)
+    cluster(*hosts)
+    guide = Guide("../README.md", *hosts)
+    guide.follow("Now the host `web1` loses power")
+    cut_power(hosts[0])
+    until("the host is lost", lambda: "node web1 does not answer" in output(hosts[1], "status"))
+    until("its replica is replaced", lambda: "all 3 replicas are ready" in output(hosts[1], "status"))
+    guide.follow()
+
+
+def servers(gitea: Gitea, *names: str) -> list[Host]:
+    """Stands for the page's `install` and `add`. Each host has a /srv of its own, and the images of the page."""
+    hosts = [public(name) if name == "web1" else with_empty(name, Path("/srv")) for name in names]
+    gitea.load(*hosts)
+    for host in hosts:
+        host.docker("tag", "postgres:latest", "postgres:17")
+    cluster(*hosts)
+    return hosts
+
+
+@pytest.mark.long
+@pytest.mark.docker
+@pytest.mark.also("data")
+@pytest.mark.packages("pebble:pebble")
+def test_guide_production(gitea: Gitea, forge: Forge) -> None:
+    """follows the page 'A production site': Gitea keeps its data through a power cut and the loss of all hosts"""
+    (OPTIONS.work / "srv/gitea").mkdir(parents=True)
+    run("mount", "--bind", str(OPTIONS.work / "srv"), "/srv")
+    directory, gitea.tls = acme_authority(ADDRESS)
+    web1, web2, web3 = servers(gitea, "web1", "web2", "web3")
+    guide = Guide("start/production.md", web1, web2, web3)
+    guide.folder = Path("/srv/gitea")
+    (guide.folder / ".env").write_text("DB_PASSWORD=gitea\n")
+    guide.substitute("https://ntfy.sh/TOPIC", f"http://{ADDRESS}/alerts --acme-directory {directory}")
+    guide.substitute("s3:https://BUCKET.HOST/dunlin", str(OPTIONS.work / "store"))
+    guide.follow("Open `https://gitea.example.org`")
+    shutil.move(guide.folder / "dunlin-recovery.json", OPTIONS.work)
+    gitea.install(web1)
+    gitea.write(web1)
+    written = time.time()
+    until("the copies have the repository", lambda: copied_since(web2, written), 120)
+    guide.follow("## When a host is lost")
+
+    cut_power(web1)
+    gitea.wait(web2)
+    gitea.check(web2)
+    until("an alert names the host", lambda: "web1" in str(forge.alerts))
+    guide.follow("When `web1` is back")
+    web1.start_engine()
+    web1.start()
+    until("the older copies are named", lambda: "older-copy" in risks(web2))
+    until("they keep web1 from taking copies", lambda: "web1 takes none" in output(web2, "status"))
+    guide.follow("## When all hosts are lost")
+
+    gitea.write(web1)
+    web2.ask("backup", "run", "gitea")
+    for host in web1, web2, web3:
+        cut_power(host)
+    new, *_ = servers(gitea, "new1", "new2", "new3")
+    new.inside.append(f"--wdns={OPTIONS.work}")
+    guide.hosts[new.name] = new
+    guide.follow()
+    gitea.wait(new)
+    gitea.check(new)
 
 
 @pytest.mark.long

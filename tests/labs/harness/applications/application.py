@@ -5,6 +5,8 @@ import json
 import os
 import secrets
 import shutil
+import socket
+import ssl
 import subprocess
 from abc import ABC, abstractmethod
 from dataclasses import dataclass
@@ -77,6 +79,8 @@ class Application(ABC):
         if (example := self.folder / ".env.example").exists():
             example.rename(self.folder / ".env")
         self.acknowledged: list[Record] = []
+        # If it is set, requests go to the HTTP proxy's port 443 instead.
+        self.tls: ssl.SSLContext | None = None
 
     def load(self, *hosts: Host) -> None:
         """Puts the images into the hosts' engines, and starts an engine where there is none."""
@@ -116,6 +120,9 @@ class Application(ABC):
             headers["Content-Type"] = body.kind
         connection = http.client.HTTPConnection(host.uplink.address, self.port, timeout=120)
         try:
+            if self.tls:
+                plain = socket.create_connection((host.uplink.address, 443), connection.timeout)
+                connection.sock = self.tls.wrap_socket(plain, server_hostname=headers["Host"])
             connection.request(method, path, body.content if body else None, headers)
             response = connection.getresponse()
             content = response.read()

@@ -33,7 +33,7 @@ class Gitea(Application):
             log_root_path="/data/gitea/log",
             run_user="git",
             domain="gitea.example.org",
-            app_url="http://gitea.example.org/",
+            app_url=f"{'https' if self.tls else 'http'}://gitea.example.org/",
             ssh_port="22",
             http_port="3000",
             offline_mode="on",
