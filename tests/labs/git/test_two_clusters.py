@@ -51,7 +51,7 @@ def test_two_clusters(forge: Forge) -> None:
 
     commit = forge.commit({"www/index.html": "Open from 8 to 6.\n"}, "Open longer")
     until("both clusters have the commit", lambda: has(east, commit) and has(west, commit), 180)
-    guide.follow("## Undo a change by hand")
+    guide.follow("## Revert a manual change")
     require(all(serves(host, "Open from 8 to 6.\n") for host in hosts), "a cluster serves the old page")
 
     west.uplink.cut()
