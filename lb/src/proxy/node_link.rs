@@ -9,7 +9,6 @@
 mod acceptor;
 mod batches;
 mod dial;
-mod heap;
 mod holds;
 mod link;
 mod packets;
@@ -29,7 +28,7 @@ use std::net::{SocketAddr, UdpSocket};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use dunlin_clients::{Bridges, Transparent};
+use dunlin_clients::{Bridges, FreeHeap, Transparent};
 use dunlin_model::route::RouteTable;
 use dunlin_model::{NodeId, Protocol, SlotId};
 use quinn::{ConnectionError, Endpoint, Runtime, TokioRuntime, VarInt};
@@ -129,6 +128,7 @@ pub struct NodeLink {
     opened: mpsc::Sender<Arc<Link>>,
     /// Nodes that are to be asked to connect to this one.
     unreached: mpsc::Sender<NodeId>,
+    _free_heap: FreeHeap,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -182,7 +182,6 @@ impl NodeLink {
         let credentials = Credentials::new(node, &seed, routes.clone())
             .map_err(|error| NodeLinkSetupError::Key(error.to_string()))?;
         enlarge(&socket);
-        heap::keep_free(transport::FREE_HEAP);
         socket.set_nonblocking(true)?;
         let crypto = credentials.server().map_err(NodeLinkSetupError::Key)?;
         let mut server = quinn::ServerConfig::with_crypto(Arc::new(crypto));
@@ -211,6 +210,7 @@ impl NodeLink {
             holds: holds::Holds::default(),
             opened,
             unreached,
+            _free_heap: FreeHeap::keep(transport::FREE_HEAP),
         });
         let task = NodeLinkTask {
             node_link: Arc::clone(&node_link),

@@ -19,6 +19,7 @@ pub(super) const ALLOWED: &[(&str, &[&str])] = &[
     ("dunlin-files", &[]),
     ("dunlin-outbound", &[]),
     ("dunlin-backup", &["dunlin-outbound"]),
+    ("rustic_cdc", &[]),
     ("dunlin-panel", &["dunlin-api", "dunlin-model"]),
     ("dunlin-dns", &["dunlin-model"]),
     ("dunlin-clients", &["dunlin-model"]),

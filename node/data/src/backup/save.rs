@@ -16,6 +16,7 @@ use dunlin_api::{Backup, ErrorBody};
 use dunlin_backup::Subject;
 use dunlin_backup::remote::lend;
 use dunlin_base::clock::wall_millis;
+use dunlin_clients::FreeHeap;
 use dunlin_core::data::backups::saved_with;
 use dunlin_runtime::archive::sync;
 use dunlin_runtime::times_are_reliable;
@@ -34,6 +35,8 @@ type Hosts = BTreeMap<NodeId, BTreeSet<VolumeId>>;
 
 /// Two changes of a file within this many milliseconds may have the same timestamp.
 const UNSETTLED: u64 = 2_000;
+/// Bytes that hold two compressors. The library makes a new one for each file.
+const FREE_HEAP: u32 = 8 << 20;
 /// Maximum number of attempts while replicas start or the data is replaced.
 const ATTEMPTS: usize = 3;
 
@@ -345,6 +348,7 @@ async fn write(
             .await?;
         return link.answer().await;
     }
+    let _free_heap = FreeHeap::keep(FREE_HEAP);
     server
         .backups
         .with(
