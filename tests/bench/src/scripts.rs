@@ -300,12 +300,16 @@ pub(super) fn backup(bench: &Bench, taken: &mut Comparison) -> Result<(), LabErr
     Ok(())
 }
 
-/// `first backup, 1946 MB: 24.50 s (restic 10.70 s)`
+/// `first backup, 1946 MB: 24.50 s (restic 10.70 s; an application answers within 3.4 ms, beside restic 4.7 ms)`
 fn read_backup(line: &str, taken: &mut Comparison) {
     let (round, times) = line.split_once(", ").unwrap_or_default();
     if let Some((own, restic)) = after(times, ": ").zip(after(times, "restic ")) {
         taken.add("backup", "s", OWN, round, own);
         taken.add("backup", "s", "restic", round, restic);
+    }
+    if let Some((own, restic)) = after(times, "within ").zip(after(times, "beside restic ")) {
+        taken.add("answers meanwhile", "ms", OWN, round, own);
+        taken.add("answers meanwhile", "ms", "restic", round, restic);
     }
 }
 

@@ -29,6 +29,7 @@ const ROWS: &[Row] = &[
     ("Downtime while a container is replaced", Kind::Update, "one container is replaced", "no answer for", &["docker-compose"]),
     ("Short tasks of one job", Kind::Jobs, "tasks", "one job with many tasks", &["nomad"]),
     ("First backup of 1.9 GB", Kind::Backup, "backup", "first backup", &["restic"]),
+    ("Restore of 1.9 GB", Kind::Backup, "backup", "whole restore", &["restic"]),
     ("Backup after 1 % of the files changed", Kind::Backup, "backup", "1 % changed", &["restic"]),
     ("Redis on another host, 1 client", Kind::Across, "redis", "1 client", OVERLAY),
     ("Redis on another host, 50 clients", Kind::Across, "redis", "50 clients", OVERLAY),
