@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::str::FromStr;
+use std::sync::Arc;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -51,8 +52,9 @@ impl fmt::Display for ItemKind {
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct ItemKey {
-    namespace: String,
-    name: String,
+    // Shared, since each change of a secret copies the keys of all.
+    namespace: Arc<str>,
+    name: Arc<str>,
 }
 
 impl ItemKey {
@@ -67,8 +69,8 @@ impl ItemKey {
             return Err(BadItemName::Name(name.chars().take(80).collect()));
         }
         Ok(Self {
-            namespace: namespace.to_owned(),
-            name: name.to_owned(),
+            namespace: namespace.into(),
+            name: name.into(),
         })
     }
 

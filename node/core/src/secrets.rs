@@ -161,23 +161,29 @@ impl SecretKeys {
                 || shown.contains(key) && view.desired.trust.may_serve(self.me, key.namespace())
                 || is_common(self.me, key, view.desired)
         };
-        let needed: BTreeMap<&ItemKey, &Arc<Item>> = secrets
+        let needed = secrets
             .iter()
-            .filter(|(key, _)| is_used(key) || self.proof_for(key).is_some())
-            .collect();
-        let gone = |key: &ItemKey| !needed.contains_key(key);
-        let known = self.held.keys().chain(self.wanted.keys());
-        let forget: BTreeSet<ItemKey> = known.filter(|key| gone(key)).cloned().collect();
+            .filter(|(key, _)| self.proof_for(key).is_some() || is_used(key));
+        // This runs after every change, so it walks both sorted maps instead of looking each key up.
+        let mut held = self.held.iter().peekable();
+        let (mut forget, mut lacking) = (BTreeSet::new(), BTreeMap::new());
+        for (key, item) in needed {
+            while let Some((gone, _)) = held.next_if(|(known, _)| *known < key) {
+                forget.insert(gone.clone());
+            }
+            let known = held.next_if(|(known, _)| *known == key);
+            if known.is_none_or(|(_, content)| *content != item.content) {
+                lacking.insert(key, item);
+            }
+        }
+        let unwanted = self.wanted.keys().filter(|key| !lacking.contains_key(key));
+        forget.extend(held.map(|(key, _)| key).chain(unwanted).cloned());
         for key in forget {
             self.held.remove(&key);
             self.wanted.remove(&key);
             out.effect(Effect::Secret(Order::Forget(key)));
         }
-        for (key, item) in needed {
-            if self.opens(key, item) {
-                self.wanted.remove(key);
-                continue;
-            }
+        for (key, item) in lacking {
             self.held.remove(key);
             let known = self.wanted.get(key);
             if known.is_some_and(|wanted| wanted.content == item.content) {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use bytes::Bytes;
 use dunlin_state::model::{ContentId, ItemKey};
@@ -15,6 +16,9 @@ pub(super) const NAME: &str = "secret-keys.json";
 
 /// Maximum bytes of the file: 1,000 keys of about 300 bytes.
 const MAX_FILE: u64 = 1024 * 1024;
+
+/// The pause after a write, for each key in the file. Many new secrets then share the writes of a large file.
+const PAUSE_PER_KEY: Duration = Duration::from_micros(200);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Kept {
@@ -124,6 +128,9 @@ impl KeyWriter {
             if ended {
                 return;
             }
+            let keys = u32::try_from(self.changes.borrow().0.len()).unwrap_or(0);
+            let pause = tokio::time::sleep(PAUSE_PER_KEY * keys);
+            stop.run_until_cancelled(pause).await;
         }
     }
 
