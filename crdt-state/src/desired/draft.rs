@@ -3,6 +3,7 @@
 //! The commands of one proposal are applied in order to a working copy of the snapshot. The first refused command
 //! aborts the proposal without any effect.
 
+mod checks;
 mod ended;
 mod holds;
 mod instances;
@@ -19,8 +20,8 @@ use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use self::checks::check_replicas;
 use super::command::Command;
-use super::depend::{affinity_cycle, dependency_cycle};
 use super::hosts::HostIndex;
 use super::in_place;
 use super::keys::{Aspect, Key, NodeAspect};
@@ -28,12 +29,11 @@ use super::published::PublishedPorts;
 use super::quotas;
 use super::rejection::{Rejection, similar};
 use super::snapshot::{Desired, Service};
-use super::validate::{MAX_REPLICAS, SpecFault, check_labels, check_new_routes, check_spec};
+use super::validate::{check_labels, check_new_routes, check_spec};
 use super::value::{PORTS, SpecValue, Value as _};
 use super::vips::{MAX_SETTLED, free};
 use crate::model::{
-    Availability, HostPort, Mode, NodeId, PortRange, Quota, ServiceKey, ServiceSpec, VipIndex,
-    check_label,
+    Availability, Mode, NodeId, PortRange, Quota, ServiceKey, ServiceSpec, VipIndex, check_label,
 };
 
 /// Maximum number of services in a cluster: ten times the design size of 1,000 nodes with one service each.
@@ -508,65 +508,12 @@ impl Draft {
                 similar: near,
             })
     }
-
-    fn check_dependencies(&self, command: &Command) -> Result<(), Rejection> {
-        let Command::Deploy { service, .. } = command else {
-            return Ok(());
-        };
-        let spec = |key: &ServiceKey| self.desired.services.get(key).map(|s| &*s.spec);
-        if let Some(cycle) = dependency_cycle(service, spec) {
-            return Err(Rejection::DependencyCycle(cycle));
-        }
-        match affinity_cycle(service, spec) {
-            Some(cycle) => Err(Rejection::AffinityCycle(cycle)),
-            None => Ok(()),
-        }
-    }
-
-    fn check_hosts(&self, key: &ServiceKey, spec: &ServiceSpec) -> Result<(), Rejection> {
-        match self.host_clash(key, spec) {
-            None => Ok(()),
-            Some((host, holder)) => Err(Rejection::InvalidSpec {
-                service: key.clone(),
-                fault: SpecFault::HostTaken {
-                    host: host.to_owned(),
-                    holder: holder.clone(),
-                },
-            }),
-        }
-    }
-
-    fn check_published(&self, key: &ServiceKey, spec: &ServiceSpec) -> Result<(), Rejection> {
-        if !spec.ports.iter().any(|port| port.published.is_some()) {
-            return Ok(());
-        }
-        let ports = self.ports.get_or_init(|| PublishedPorts::of(&self.desired));
-        match ports.clash(&self.desired, (key, spec)) {
-            None => Ok(()),
-            Some((HostPort { port, protocol }, holder)) => Err(Rejection::PortTaken {
-                service: key.clone(),
-                port,
-                protocol,
-                holder: holder.clone(),
-            }),
-        }
-    }
 }
 
 /// The revision of a specification, as the table will derive it once it is written.
 pub fn revision_of(spec: &ServiceSpec) -> String {
     let value = SpecValue::read(spec_json(spec));
     value.map_or_else(|_| String::new(), |v| v.service(None, 1, true).revision)
-}
-
-fn check_replicas(service: &ServiceKey, replicas: u32) -> Result<(), Rejection> {
-    if replicas > MAX_REPLICAS {
-        return Err(Rejection::TooManyReplicas {
-            service: service.clone(),
-            replicas,
-        });
-    }
-    Ok(())
 }
 
 pub(super) fn same_but_image(a: &ServiceSpec, b: &ServiceSpec) -> bool {
