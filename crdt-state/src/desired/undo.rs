@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use super::confined::ConfinedSigner;
 use super::document::Document;
 use super::items::{Item, ItemValue, NewItem};
 use super::keys::{Aspect, Key};
@@ -39,6 +40,7 @@ pub struct RemovedItem {
     pub kind: ItemKind,
     pub item: ItemKey,
     pub new: NewItem,
+    pub signer: Option<Arc<ConfinedSigner>>,
 }
 
 impl Document {
@@ -87,11 +89,13 @@ impl Document {
             stored,
             boxes,
             labels,
+            signer,
             ..
         } = Item::clone(&whole);
         Some(RemovedItem {
             kind,
             item: item.clone(),
+            signer,
             new: NewItem {
                 stored,
                 boxes,

@@ -59,6 +59,9 @@ pub struct SavedItem {
     pub value: String,
     /// Its labels.
     pub labels: BTreeMap<String, String>,
+    /// Whether a service reads it that its writer may not deploy. It is then imported as `NAME.unchecked`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub unchecked: bool,
 }
 
 impl std::fmt::Debug for SavedItem {

@@ -33,6 +33,7 @@ pub(crate) fn gather(engine: &Engine) -> SavedState {
         replicas: service.replicas,
         running: service.running,
     });
+    let withheld = &desired.withheld_items();
     let items = ItemKind::ALL.into_iter().flat_map(|kind| {
         let items = desired.items.of(kind).iter();
         items.map(move |(name, item)| SavedItem {
@@ -43,6 +44,7 @@ pub(crate) fn gather(engine: &Engine) -> SavedState {
                 ItemKind::Secret => String::new(),
             },
             labels: item.labels.clone(),
+            unchecked: withheld.contains(&(kind, name.clone())),
         })
     });
     let queues = desired.trust.settings.queues();
@@ -89,6 +91,7 @@ pub(crate) fn items(
 ) -> Result<Vec<Command>, ErrorBody> {
     let mut commands = Vec::new();
     for item in &state.items {
+        let item = &set_aside(item).unwrap_or_else(|| item.clone());
         if !desired.items.of(item.kind).contains_key(&item.name) {
             commands.push(put(vault, item)?);
         }
@@ -119,6 +122,18 @@ pub(crate) fn items(
 }
 
 /// The options of plugins, unless the cluster has its own.
+/// Gives an unchecked file another name. Under its own, the admin's signature would approve it for the service that reads it.
+fn set_aside(item: &SavedItem) -> Option<SavedItem> {
+    let name = item
+        .unchecked
+        .then(|| format!("{:.54}.unchecked", item.name.name()))?;
+    Some(SavedItem {
+        name: ItemKey::new(item.name.namespace(), &name).ok()?,
+        labels: BTreeMap::new(),
+        ..item.clone()
+    })
+}
+
 fn plugin_options(desired: &Desired, state: &SavedState) -> Result<Vec<Setting>, ErrorBody> {
     let (settings, mut all) = (&desired.trust.settings, Vec::new());
     let invalid = |why| ErrorBody::new(ErrorCode::Invalid, why);

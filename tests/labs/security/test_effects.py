@@ -194,3 +194,29 @@ def test_buttons_of_roles() -> None:
         text = "".join(run(*curl, "/".join([*link.split("/")[:3], page])) for page in pages)
         shown = set(re.findall(r'name="do" value="(\w+)"', text))
         require(shown == buttons and 'href="/deploy' not in text, f"the verb {verb} has the buttons {shown}")
+
+
+def test_withheld_file() -> None:
+    """neither an undone removal nor an imported state approves a file that nodes withhold"""
+    hub, weak, fresh = hub_in("loose"), public("weak"), public("fresh")
+    weak.start("--join", hub.ask("ticket", "--role", "operator:p").split()[-1])
+    until("the host has joined", lambda: "hub" in weak.alive())
+    weak.ask("-n", "p", "config", "create", "start", file_with("unchecked"))
+    until("the hub has the file", lambda: "p/start" in hub.ask("config", "ls"))
+    pinned = {"deploy": {"placement": {"constraints": ["node.hostname!=weak"]}}}
+    till = PROCESS | pinned | {"command": ["sleep", "999"], "configs": ["start"]}
+    hub.compose(json.dumps({"services": {"till": till}, "configs": {"start": {"external": True}}}), "--detach")
+    until("the file is withheld", lambda: "may not deploy" in output(hub, "explain", "p/till"))
+
+    saved = [str(OPTIONS.work / "state"), "--passphrase-file", file_with("a long enough passphrase")]
+    hub.ask("state", "export", *saved)
+    fresh.start()
+    until("another cluster answers", fresh.alive)
+    print(all_output(fresh, "state", "import", *saved), flush=True)
+    names = re.findall(r"p/\S+", fresh.ask("config", "ls"))
+    require("p/start.unchecked" in names and "p/start" not in names, f"the import has made {names}")
+    until("the service waits", lambda: "p/start" in output(fresh, "status", "p/till"))
+
+    hub.ask("rm", "p/till")
+    hub.ask("config", "rm", "p/start")
+    hub.refuses("may not deploy p/till", "rollback", "p/till")

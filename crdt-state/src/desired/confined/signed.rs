@@ -9,7 +9,7 @@ use super::{Escape, Extent, check_joined, without_common};
 use crate::desired::items::mounted_items;
 use crate::desired::missing::Missing;
 use crate::desired::snapshot::Desired;
-use crate::model::{ItemKind, NodeId, ServiceKey, ServiceSpec, names_namespace};
+use crate::model::{ItemKey, ItemKind, NodeId, ServiceKey, ServiceSpec, names_namespace};
 
 /// The signer of a register, if its role is limited to namespaces.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -50,7 +50,38 @@ impl Desired {
         })
     }
 
-    fn may_feed(&self, signer: &ConfinedSigner, key: &ServiceKey, spec: &ServiceSpec) -> bool {
+    /// The secrets and configs that some host withholds from a replica. Whoever writes one again approves it.
+    pub fn withheld_items(&self) -> BTreeSet<(ItemKind, ItemKey)> {
+        let mut found = BTreeSet::new();
+        for (key, service) in self
+            .services
+            .iter()
+            .filter(|(_, service)| !service.is_template())
+        {
+            for kind in ItemKind::ALL {
+                let is_withheld = |item: &ItemKey| {
+                    let signer = self
+                        .items
+                        .of(kind)
+                        .get(item)
+                        .and_then(|known| known.signer.as_deref());
+                    signer.is_some_and(|signer| {
+                        !(key.is_instance() && self.is_only_host(signer.node, key.namespace())
+                            || self.may_feed(signer, key, &service.spec))
+                    })
+                };
+                found.extend(
+                    mounted_items(&service.spec, key.namespace(), kind)
+                        .filter(is_withheld)
+                        .map(|item| (kind, item)),
+                );
+            }
+        }
+        found
+    }
+
+    /// Whether the signer could deploy this service, and so may write the files that it reads.
+    pub fn may_feed(&self, signer: &ConfinedSigner, key: &ServiceKey, spec: &ServiceSpec) -> bool {
         let template = key.template();
         let project = template.namespace();
         // A site's hosts already hold the project's secrets that its instance uses, so those are no further access.

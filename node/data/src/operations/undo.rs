@@ -31,7 +31,10 @@ pub async fn undo(context: &Data, call: Call<op::Undo>) -> Answer<Undone> {
         return Err(Failure(found.nothing()));
     }
     let mut commands = Vec::new();
-    for RemovedItem { kind, item, new } in found.items {
+    for RemovedItem {
+        kind, item, new, ..
+    } in found.items
+    {
         undone.items.push(format!("{kind} {item}"));
         commands.push(Command::PutItem { kind, item, new });
     }
@@ -122,6 +125,9 @@ fn find(engine: &Engine, request: &UndoRequest) -> Result<Found, Failure> {
     };
     let mut items = removed.items;
     items.retain(|item| is_needed(item) && !desired.items.of(item.kind).contains_key(&item.item));
+    items
+        .iter()
+        .try_for_each(|item| check_signer(engine, item, &services))?;
     let full = match &request.namespace {
         Some(namespace) if !request.name.contains('/') => format!("{namespace}/{}", request.name),
         _ => request.name.clone(),
@@ -147,6 +153,40 @@ fn find(engine: &Engine, request: &UndoRequest) -> Result<Found, Failure> {
         volume,
         namespaces,
     })
+}
+
+/// An undo writes files anew, which would approve one that nodes have withheld from its service.
+fn check_signer(
+    engine: &Engine,
+    removed: &RemovedItem,
+    services: &[RemovedService],
+) -> Result<(), Failure> {
+    let RemovedItem {
+        kind, item, signer, ..
+    } = removed;
+    let Some(RemovedService { service, .. }) =
+        services
+            .iter()
+            .find(|RemovedService { service, spec, .. }| {
+                mounted_items(spec, service.namespace(), *kind).any(|key| key == *item)
+                    && signer
+                        .as_ref()
+                        .is_some_and(|signer| !engine.desired().may_feed(signer, service, spec))
+            })
+    else {
+        return Ok(());
+    };
+    let text = format!(
+        "{kind} '{item}' was written by a host that may not deploy {service}, so it is not brought back"
+    );
+    let hint = format!(
+        "create it with `dunlin -n {} {kind} create {} FILE`, and try again",
+        item.namespace(),
+        item.name()
+    );
+    Err(Failure(
+        ErrorBody::new(ErrorCode::Refused, text).with_hint(hint),
+    ))
 }
 
 /// Selects the service with this name, or the most recent removal from the project with this name.

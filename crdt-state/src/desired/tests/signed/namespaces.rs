@@ -242,6 +242,7 @@ fn a_file_that_a_confined_host_has_signed_reaches_no_service_with_more_access() 
         "{missing}"
     );
     assert_eq!(withheld(&honest, &usual, other), None);
+    assert_eq!(honest.snapshot().withheld_items().len(), 1);
     assert_eq!(withheld(&honest, &strong, liar), None);
     assert!(
         honest
