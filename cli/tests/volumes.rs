@@ -141,7 +141,7 @@ fn a_person_begins_a_volume() {
     fs::write(&file, COMPOSE.replace("db:", "other:")).expect("it is written");
     let path = file.to_str().expect("text");
     one.ask(&["plan", "-p", "p", path])
-        .expect(0, &["GOES WHERE THE DATA IS", "n2", "it has the only copy"]);
+        .expect(0, &["GOES WHERE THE DATA IS", "n2", "it has the data"]);
     two.end();
     until("since when it does not answer", || {
         let said = one.ask(&["explain", "db"]).text;

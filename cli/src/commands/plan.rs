@@ -1,14 +1,18 @@
 //! `dunlin plan`
 
 use clap::Args;
-use dunlin_api::{DeployPlan, Exit, PlannedChange, PlannedService, PlannedSlot, PlannedStep};
+use dunlin_api::{
+    DeployPlan, DeployedItem, Exit, PlannedChange, PlannedService, PlannedSlot, PlannedStep,
+};
 use dunlin_deploy::Options;
+use dunlin_state::desired::mounted_items;
 
 use super::deploy::ScopeArgs;
 use super::{diff, show};
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::output::{Cell, Table, Tone, counted};
+use crate::progress::printable;
 
 /// Arguments of `dunlin plan`.
 #[derive(Debug, Args)]
@@ -40,13 +44,10 @@ pub async fn run(args: &PlanArgs, context: &mut Context) -> Result<Exit, Failure
     }
     plan.services.iter_mut().for_each(pass_over_project);
     for item in &project.items {
-        let change = match (item.is_new, item.changed) {
-            (true, _) => "would be created",
-            (false, true) => "would change",
-            (false, false) => "unchanged",
-        };
-        let line = format!("{} {}: {change}", item.kind, item.name);
-        context.out.line(line)?;
+        print_item(item, context)?;
+        plan.services
+            .iter_mut()
+            .for_each(|service| pass_over_item(service, item));
     }
     for (index, service) in plan.services.iter().enumerate() {
         if index > 0 {
@@ -68,6 +69,45 @@ pub async fn run(args: &PlanArgs, context: &mut Context) -> Result<Exit, Failure
             .line(format!("the deploy would ask first: {question}"))?;
     }
     Ok(Exit::Ok)
+}
+
+fn print_item(item: &DeployedItem, context: &mut Context) -> Result<(), Failure> {
+    let change = match (&item.replaces, item.is_new, item.changed) {
+        (Some(old), ..) => format!("would replace {}", old.name()),
+        (None, true, _) => "would be created".to_owned(),
+        (None, false, true) => "would change".to_owned(),
+        (None, false, false) => "unchanged".to_owned(),
+    };
+    context
+        .out
+        .line(format!("{} {}: {change}", item.kind, item.name))?;
+    for line in &item.lines {
+        context.out.line(format!(
+            "  {}",
+            printable(line.strip_prefix('@').unwrap_or(line))
+        ))?;
+    }
+    Ok(())
+}
+
+/// Hides the hashes by which a specification follows a changed file, since the file's own lines say more.
+fn pass_over_item(plan: &mut PlannedService, item: &DeployedItem) {
+    let Some(before) = plan.before.as_mut().filter(|_| item.changed) else {
+        return;
+    };
+    if mounted_items(&plan.after, plan.service.namespace(), item.kind).all(|key| key != item.name) {
+        return;
+    }
+    before.edition.clone_from(&plan.after.edition);
+    for mount in &mut before.configs {
+        if item
+            .replaces
+            .as_ref()
+            .is_some_and(|old| old.name() == mount.source)
+        {
+            item.name.name().clone_into(&mut mount.source);
+        }
+    }
 }
 
 /// Shows a service as unchanged if only its project name changes.
@@ -163,8 +203,8 @@ fn print_data(plan: &PlannedService, name: &str, context: &mut Context) -> Resul
         .collect();
     for (slot, data) in &bound {
         let why = match (data.begins, data.unused.is_empty()) {
-            (true, _) => "no node has it yet; it would be created there".to_owned(),
-            (false, true) => "it has the only copy".to_owned(),
+            (true, _) => "the cluster does not have it yet".to_owned(),
+            (false, true) => "it has the data".to_owned(),
             (false, false) => {
                 let others = data.unused.join(", ");
                 format!("its copy is the current one; those on {others} are not used")

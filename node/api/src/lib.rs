@@ -90,7 +90,7 @@ pub use cluster::{
     NodeStatus, PathKind, RedeemRequest, RemovalResponse, RemoveQuery, Ticket, TicketRequest,
     VersionInfo,
 };
-pub use difference::{Difference, differences};
+pub use difference::{Difference, changed_lines, differences};
 pub use dunlin_model::{
     ClusterStatus, Finding, Level, PortProblem, ServiceVerdict, Upgrade, UpgradeFile, UpgradePhase,
     WaitingHost,

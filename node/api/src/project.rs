@@ -150,6 +150,12 @@ pub struct DeployedItem {
     /// Whether the item is new.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_new: bool,
+    /// In a plan: the config that is mounted in its place now. Each content of a mounted file has a name of its own.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replaces: Option<ItemKey>,
+    /// In a plan: the changed lines of a config. Each begins with `+`, `-` or a space, or with `@` for a heading.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub lines: Vec<String>,
 }
 
 /// One answer to a question: a parameter to add when repeating the request.

@@ -1,21 +1,15 @@
 //! What a deploy would change: lines of files, services, and the places of replicas.
 
-use std::time::{Duration, Instant};
-
 use dunlin_api::{
     DeployPlan, DeployedProject, PlannedChange, PlannedService, PlannedSlot, PlannedStep,
+    changed_lines,
 };
 use maud::{Markup, html};
-use similar::algorithms::{Capture, Replace, myers};
-use similar::{ChangeTag, group_diff_ops};
 
 use crate::forms::{Fields, hidden};
 use crate::parts::{command, prose, status};
 use crate::state::State;
 use crate::{spec, words};
-
-/// Maximum lines that are shown of one file.
-const MOST_LINES: usize = 200;
 
 pub struct Plan {
     pub project: DeployedProject,
@@ -105,42 +99,18 @@ fn lines(file: &ChangedFile) -> Markup {
     let Some((before, after)) = &file.texts else {
         return html! { h3 { (name) " " span { "is a secret, and changes" } } };
     };
-    let [before, after] = [before, after].map(|text| Vec::from_iter(text.lines()));
-    // `TextDiff` would link all of the crate's algorithms, which take a megabyte.
-    let mut steps = Replace::new(Capture::new());
-    let deadline = Instant::now() + Duration::from_millis(100);
-    let Ok(()) = myers::diff_deadline_raw(
-        &mut steps,
-        &before,
-        0..before.len(),
-        &after,
-        0..after.len(),
-        Some(deadline),
-    );
-    let mut shown = Vec::new();
-    for group in group_diff_ops(steps.into_inner().into_ops(), 2) {
-        shown.extend(
-            group
-                .first()
-                .map(|first| html! { span.soft { "from line " (first.new_range().start + 1) } }),
-        );
-        for change in group
-            .iter()
-            .flat_map(|step| step.iter_changes(&before, &after))
-            .take(MOST_LINES)
-        {
-            let line = words::plain(change.value().trim_end());
-            shown.push(match change.tag() {
-                ChangeTag::Insert => html! { ins { (line) } },
-                ChangeTag::Delete => html! { del { (line) } },
-                ChangeTag::Equal => html! { span { (line) } },
-            });
-        }
-    }
     html! {
         h3 { (name) }
-        code.diff { @for line in shown.iter().take(MOST_LINES) { (line) } }
-        @if shown.len() > MOST_LINES { p { "More lines change than are shown." } }
+        code.diff {
+            @for line in changed_lines(before, after) {
+                @match line.split_at(1) {
+                    ("+", text) => { ins { (words::plain(text)) } },
+                    ("-", text) => { del { (words::plain(text)) } },
+                    ("@", text) => { span.soft { (text) } },
+                    (_, text) => { span { (words::plain(text)) } },
+                }
+            }
+        }
     }
 }
 

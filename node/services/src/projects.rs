@@ -11,6 +11,7 @@ pub(crate) mod configs;
 mod decide;
 mod detached;
 pub(crate) mod hooks;
+mod lines;
 pub mod merger;
 pub(crate) mod objects;
 pub(crate) mod parts;

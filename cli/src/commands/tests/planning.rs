@@ -111,7 +111,7 @@ web.1  start    n2    -
 web.2  no node  -     -
 NAME   GOES WHERE THE DATA IS OF  NODE  WHAT DECIDES
 web.0  default/data               n1    its copy is the current one; those on n3 are not used
-web.1  default/new                n2    no node has it yet; it would be created there
+web.1  default/new                n2    the cluster does not have it yet
 NODE  TAKES NO MORE BECAUSE IT  WHAT WOULD HELP
 n1    is cordoned               uncordon it
 

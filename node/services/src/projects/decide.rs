@@ -227,6 +227,8 @@ fn decided(
             name: item.key.clone(),
             changed,
             is_new: before.is_none(),
+            replaces: None,
+            lines: Vec::new(),
         });
         let labels = Some(item.labels.clone());
         items.push((item.kind, item.key.clone(), NewItem { labels, ..new }));

@@ -19,10 +19,15 @@ use crate::{Services, changes, plan, replace};
 pub(super) async fn plan(
     context: &Services,
     caller: &Caller,
-    decided: Decided,
+    mut decided: Decided,
     removes: bool,
 ) -> Result<DeployedProject, Failure> {
     let units = units(&decided, caller)?;
+    let desired = context
+        .engine
+        .ask(|engine| std::sync::Arc::clone(engine.desired()))
+        .await?;
+    super::lines::add(&mut decided, &desired);
     let orphans = if removes {
         &decided.deployment.orphans[..]
     } else {
