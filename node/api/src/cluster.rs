@@ -146,7 +146,7 @@ pub struct NodeQuery {
 /// The kind of path between two nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = NodePathKind))]
 pub enum PathKind {
     /// Over UDP, through routers if there are any.
     #[default]
