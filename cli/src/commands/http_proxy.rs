@@ -21,10 +21,15 @@ const BETWEEN_LOOKS: Duration = Duration::from_millis(100);
 /// How many times it checks a bad certificate in a secret, which the same deploy may have replaced.
 const SECRET_LOOKS: u32 = 30;
 
+/// How many times it asks a route that answers 5xx, and the interval: a program may still be connecting to its database.
+const PROBES: u32 = 4;
+const BETWEEN_PROBES: Duration = Duration::from_secs(1);
+
 /// Reports the URLs of the deployed services, and any problem that keeps the HTTP proxy from serving them.
 /// Returns whether a site is down because of the certificate in its secret.
 pub(super) async fn report(
     request: &DeployRequest,
+    is_ready: bool,
     is_down: impl Fn(&ServiceKey) -> bool,
     context: &mut Context,
 ) -> Result<bool, Failure> {
@@ -37,7 +42,16 @@ pub(super) async fn report(
     let Some(list) = routes(request, context).await else {
         return Ok(false);
     };
-    let shown = list.http_proxy.clone().unwrap_or_default();
+    let mut shown = list.http_proxy.clone().unwrap_or_default();
+    if is_ready {
+        let is_asked = |route: &HttpProxyRoute| {
+            silence(&list, route).is_none()
+                && named
+                    .iter()
+                    .any(|one| is_of(route, one) && !is_down(&one.service))
+        };
+        probe(&mut shown.hosts, is_asked, context).await;
+    }
     let mut warned = BTreeSet::new();
     for service in named {
         let name = context.display(&service.service);
@@ -48,15 +62,12 @@ pub(super) async fn report(
             match shown.hosts.iter().find(is_it) {
                 Some(known) => {
                     if let Some(url) = url(&shown, known).map(|url| url + &rest_of_path(route)) {
-                        let is_refused =
-                            known.level == Some(Level::Down) && url.starts_with("https:");
-                        let text = match silence(&list, known) {
-                            None if is_refused || is_down(&service.service) => {
-                                format!("{name} fails at {url}")
-                            }
-                            None => format!("{name} answers at {url}"),
-                            Some(why) => format!("{name} does not answer at {url} yet: {why}"),
-                        };
+                        let text = outcome(
+                            (&name, &url),
+                            known,
+                            silence(&list, known),
+                            is_down(&service.service),
+                        );
                         context.out.note(text)?;
                     }
                     if let Some(warning) = known
@@ -80,6 +91,14 @@ pub(super) async fn report(
             }
         }
     }
+    report_closed_ports(&shown, context)?;
+    Ok(shown
+        .hosts
+        .iter()
+        .any(|route| has_bad_secret(request, route)))
+}
+
+fn report_closed_ports(shown: &HttpProxyStatus, context: &mut Context) -> Result<(), Failure> {
     for port in shown.ports.iter().filter(|port| !port.open) {
         if let Some(reason) = &port.failure {
             let scheme = port.scheme.to_ascii_uppercase();
@@ -90,10 +109,68 @@ pub(super) async fn report(
             context.out.note(text)?;
         }
     }
-    Ok(shown
-        .hosts
-        .iter()
-        .any(|route| has_bad_secret(request, route)))
+    Ok(())
+}
+
+fn outcome(
+    (name, url): (&str, &str),
+    route: &HttpProxyRoute,
+    silence: Option<&str>,
+    is_down: bool,
+) -> String {
+    let is_refused = route.level == Some(Level::Down) && url.starts_with("https:");
+    match (silence, route.probed) {
+        (Some(why), _) => format!("{name} does not answer at {url} yet: {why}"),
+        _ if is_refused || is_down => format!("{name} fails at {url}"),
+        (None, Some(status @ 500..)) => format!(
+            "warning: {name} fails at {url} with status {status}; read `dunlin logs {name}`"
+        ),
+        (None, _) => format!("{name} answers at {url}"),
+    }
+}
+
+/// Has the node request these routes, and notes the answers. A node of an earlier release gives none.
+async fn probe(
+    routes: &mut [HttpProxyRoute],
+    is_asked: impl Fn(&HttpProxyRoute) -> bool,
+    context: &Context,
+) {
+    let asked = routes.iter().filter(|route| is_asked(route));
+    let mut services = BTreeSet::from_iter(asked.map(|route| route.service.clone()));
+    for round in 1..=PROBES {
+        for service in std::mem::take(&mut services) {
+            let query = RouteQuery {
+                namespace: None,
+                service: Some(service),
+                probe: true,
+            };
+            let list = context.client.routes(&query).await.ok();
+            for answered in list
+                .and_then(|list| list.http_proxy)
+                .unwrap_or_default()
+                .hosts
+            {
+                let is_it = |route: &&mut HttpProxyRoute| {
+                    (&route.service, &route.host, &route.path)
+                        == (&answered.service, &answered.host, &answered.path)
+                };
+                routes
+                    .iter_mut()
+                    .filter(is_it)
+                    .for_each(|route| route.probed = answered.probed);
+                services.extend(
+                    answered
+                        .probed
+                        .filter(|status| *status >= 500)
+                        .map(|_| answered.service),
+                );
+            }
+        }
+        if services.is_empty() || round == PROBES {
+            return;
+        }
+        sleep(BETWEEN_PROBES).await;
+    }
 }
 
 /// Whether a route leads to the service, be it through a named endpoint with several members.

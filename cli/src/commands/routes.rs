@@ -26,6 +26,7 @@ pub struct RoutesArgs {
 pub async fn run(args: &RoutesArgs, context: &mut Context) -> Result<Exit, Failure> {
     let service = args.service.as_deref();
     let query = RouteQuery {
+        probe: false,
         service: context.service_if(service).await?,
         namespace: match service {
             Some(_) => None,

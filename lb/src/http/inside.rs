@@ -18,13 +18,17 @@ use crate::proxy::{Pool, PortKey};
 
 impl HttpProxy {
     /// Sends `GET` for a route's own path to its service, past the middlewares and counters. Returns the status, or
-    /// `None` if no replica answers.
-    pub async fn probe(self: &Arc<Self>, service: &ServiceKey) -> Option<u16> {
+    /// `None` if no replica answers. Without a host and a path, it takes the service's first route.
+    pub async fn probe(
+        self: &Arc<Self>,
+        service: &ServiceKey,
+        at: Option<(&str, &str)>,
+    ) -> Option<u16> {
         let table = self.table();
-        let entry = table
-            .router
-            .entries()
-            .find(|entry| entry.service == *service)?;
+        let entry = table.router.entries().find(|entry| {
+            entry.service == *service
+                && at.is_none_or(|at| at == (&*entry.route.host, &*entry.route.path))
+        })?;
         let pool = self.views.pools().get(entry.port.as_ref()?)?.clone();
         let host = match entry.route.host.trim_start_matches("*.") {
             "" => "localhost",

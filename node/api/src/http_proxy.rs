@@ -60,6 +60,9 @@ pub struct HttpProxyRoute {
     /// What the warning means for visitors.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub level: Option<Level>,
+    /// The status with which the service has answered the probe that the request asked for.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub probed: Option<u16>,
 }
 
 /// A certificate of the HTTP proxy.

@@ -19,6 +19,9 @@ pub struct RouteQuery {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", param(value_type = Option<String>))]
     pub service: Option<ServiceKey>,
+    /// Sends `GET` for the path of each HTTP route of `service`. It needs the right to deploy that service.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub probe: bool,
 }
 
 /// The current routes of one node's proxies and DNS server.

@@ -89,6 +89,7 @@ fn a_site_answers_when_a_replica_listens_on_its_port() {
     let list = list();
     let silence = |service: &str, port| {
         let route = HttpProxyRoute {
+            probed: None,
             https_only: false,
             warning: None,
             level: None,

@@ -162,6 +162,7 @@ impl HttpProxyView {
                     until: shown.until() * 1_000,
                     by: shown.by,
                 }),
+                probed: None,
                 https_only: route.needs_tls(),
                 level: fault.as_ref().map(|fault| fault.level),
                 warning: fault.map(|fault| match fault.level.is_wrong() {

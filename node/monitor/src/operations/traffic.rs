@@ -3,10 +3,11 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
+use std::time::Duration;
 
 use dunlin_api::{
-    CallWay, PortRoute, Replica, ReplicaRoute, RouteEnd, RouteList, RouteListener, RouteUsage,
-    ServiceRoutes, op,
+    CallWay, HttpProxyRoute, PortRoute, Replica, ReplicaRoute, RouteEnd, RouteList, RouteListener,
+    RouteUsage, ServiceRoutes, op,
 };
 use dunlin_base::{Answer, Call, Failure, views};
 use dunlin_core::engine::Engine;
@@ -17,8 +18,13 @@ use dunlin_lb::publish::Listeners;
 use dunlin_runtime::KernelPorts;
 use dunlin_state::model::{NodeId, Phase, PortSpec, Protocol, ServiceKey, Slot};
 use dunlin_state::route::{Backend, RouteTable, ServiceRoute};
+use futures::future::join_all;
+use tokio::time::timeout;
 
 use crate::Monitor;
+
+const MAX_PROBES: usize = 32;
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The engine's data on the requested services.
 struct Known {
@@ -74,15 +80,32 @@ pub async fn list(context: &Monitor, call: Call<op::Routing>) -> Answer<RouteLis
             && query.service.as_ref().is_none_or(|s| s == key)
     };
     let services = table.services.iter().filter(|(key, _)| wanted(key));
-    let http_proxy = traffic.http_proxy.as_ref();
+    let mut http_proxy = traffic
+        .http_proxy
+        .as_ref()
+        .and_then(|proxy| proxy.show(&table, wanted));
+    if let Some(service) = query.service.as_ref().filter(|_| query.probe) {
+        caller.may_write(service.namespace())?;
+        let routes = http_proxy.iter_mut().flat_map(|shown| &mut shown.hosts);
+        join_all(routes.take(MAX_PROBES).map(|route| probe(context, route))).await;
+    }
     Ok(RouteList {
-        http_proxy: http_proxy.and_then(|http_proxy| http_proxy.show(&table, wanted)),
+        http_proxy,
         node: known.node,
         node_name: known.node_name.clone(),
         services: services
             .map(|(key, route)| view.service(key, route))
             .collect(),
     })
+}
+
+async fn probe(context: &Monitor, route: &mut HttpProxyRoute) {
+    if let Some(view) = &context.traffic.http_proxy {
+        let asked = view
+            .proxy
+            .probe(&route.service, Some((&route.host, &route.path)));
+        route.probed = timeout(PROBE_TIMEOUT, asked).await.ok().flatten();
+    }
 }
 
 /// The proxy's view of its ports, with the counts of the calls that stay in the kernel added.
