@@ -109,6 +109,7 @@ pub(crate) fn risks(risks: &[Finding]) -> Markup {
                     li {
                         h3 class={ "s " (if risk.endangers_data() { State::Fail } else { of_level(risk.level) }.class()) } { span { (sentence(&risk.title).trim_end_matches('.')) } }
                         p { @if !risk.reason.is_empty() { (prose(&risk.reason)) " " } (details(risk)) }
+                        @if let Some((label, link)) = remedy(risk) { div.do { a.button href=(link) { (label) } } }
                     }
                 }
             }
@@ -117,6 +118,24 @@ pub(crate) fn risks(risks: &[Finding]) -> Markup {
             }
         }
     }
+}
+
+/// The page on which the risk can be closed or examined. `None` if only a command does that.
+fn remedy(risk: &Finding) -> Option<(&'static str, &'static str)> {
+    Some(match risk.rule() {
+        "no-backup" => ("Set up backups", "/settings/backups"),
+        "removed-node" | "leaf-has-backups" | "old-recovery-file" => {
+            ("See backup targets", "/settings/backups")
+        }
+        "older-copy" | "started-empty" | "split-data" => ("See the copies", "/volumes"),
+        "unsaved-data" | "no-failover" => ("Edit the project", "/projects"),
+        "rollback-unfinished" | "concurrent-change" | "own-namespace" => {
+            ("See projects", "/projects")
+        }
+        "one-admin" | "node-renamed" | "operation-unfinished" => ("See nodes", "/nodes"),
+        "removed-user" => ("See tokens", "/settings/tokens"),
+        _ => return None,
+    })
 }
 
 fn incident(finding: &Finding) -> Item {

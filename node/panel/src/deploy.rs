@@ -79,7 +79,7 @@ impl Deploy {
             h1 { (title) }
             p.lead {
                 @if let Some(Ok(plan)) = &self.answer { (plan.summary()) } @else { "Nothing happens before you have seen the plan." }
-                @if self.project.is_none() { " Kubernetes' manifests work too. You can also " a href="/git" { "deploy from git" } "." }
+                @if self.project.is_none() { " Kubernetes' manifests work too. You can also " a href="/git" { "deploy from git" } ", or start from " a href="/templates" { "a template" } "." }
             }
             @if let Some(project) = &self.project { (self.remarks(project, frame.at)) }
             form.cols.half.editor.planned[self.answer.is_some()] method="post" action="/deploy" {

@@ -281,6 +281,9 @@ fn memory(glance: &Glance<'_>, used: &Used<'_>) -> Option<u64> {
 
 fn replicas(glance: &Glance<'_>) -> Markup {
     let (ready, wanted) = (glance.service.ready, glance.service.wanted);
+    if glance.service.job && wanted == 0 {
+        return html! { span.soft { "a job" } };
+    }
     let living = glance.replicas.iter().filter(|replica| !replica.superseded);
     let mut states: Vec<State> = living.map(|replica| of_replica(replica).0).collect();
     let vacant = (wanted as usize).saturating_sub(states.len());

@@ -162,7 +162,7 @@ impl Project {
                 html! { a href=(path(key)) { (key.name()) } small { (words::plain(&service.image)) } },
                 status(of_level(level), level.word()),
                 html! {
-                    @if service.job { a href={ "/jobs/" (key.namespace()) "/" (key.name()) } { "Its runs" } }
+                    @if service.job { a href={ "/jobs/" (key.namespace()) "/" (key.name()) } { "See the runs of this job" } }
                     @if let Some(progress) = progress {
                         (progress.updated) " of " (progress.wanted) " ready"
                         @if progress.ready > progress.updated { ", and " (progress.ready - progress.updated) " of the version before" }

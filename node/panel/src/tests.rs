@@ -268,3 +268,41 @@ fn a_volume_without_reachable_data_is_not_healthy() {
         assert!(page.contains(title), "{page}");
     }
 }
+
+#[test]
+fn a_risk_has_a_button_and_an_expected_state_has_a_line() {
+    let finding = |name: &str, title: &str| Finding {
+        name: name.to_owned(),
+        title: title.to_owned(),
+        level: Level::Warning,
+        expected_until: Some(frame().at),
+        ..Finding::default()
+    };
+    let mut overview = Overview::default();
+    overview.status.risks = vec![finding("no-backup/shop", "there is no backup of shop/db")];
+    overview.status.expected = vec![finding("node-lost/1", "node n1 was shut down")];
+    let page = overview.page(&frame()).into_string();
+    assert!(
+        page.contains(r#"href="/settings/backups">Set up backups<"#),
+        "{page}"
+    );
+    assert!(
+        page.contains("Expected until") && page.contains("node n1 was shut down"),
+        "{page}"
+    );
+}
+
+#[test]
+fn a_volume_without_any_copy_is_not_healthy() {
+    let copy = json!({"node": NodeId::from_bytes([1; 32]), "node_name": "n1", "reachable": true, "counts": true, "used": true, "generation": 1, "since": 0});
+    let volume = json!({"volume": "shop/db", "used_by": ["shop/db"], "copies": [copy], "protection": {"loss": "all", "lapses": [], "is_copying": false}});
+    let screen = crate::Volumes {
+        volumes: vec![read("{}", volume)],
+        ..crate::Volumes::default()
+    };
+    let page = screen.page(&frame()).into_string();
+    assert!(
+        page.contains("A lost host would cost all data of 1 volume"),
+        "{page}"
+    );
+}

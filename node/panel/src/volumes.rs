@@ -36,7 +36,7 @@ pub struct Volumes {
 }
 
 impl Volumes {
-    pub fn page(&self, frame: &Frame) -> Markup {
+    fn title(&self, frame: &Frame) -> String {
         let used = self
             .volumes
             .iter()
@@ -53,17 +53,18 @@ impl Volumes {
                 .filter(|volume| counting(volume).is_some_and(|copy| !copy.reachable))
                 .count(),
         );
+        let is_bare = |volume: &&Volume| {
+            volume
+                .protection
+                .as_ref()
+                .is_some_and(|known| known.safe_at.is_none())
+        };
+        let bare = used.clone().filter(is_bare).count();
         let unsaved = used
             .filter(|volume| self.newest(volume).is_none_or(|at| at + OLD < frame.at))
             .count();
-        let lapsed = self
-            .volumes
-            .iter()
-            .filter_map(|volume| volume.protection.as_ref());
-        let lapsed: Vec<_> = lapsed
-            .filter(|protection| !protection.lapses.is_empty())
-            .collect();
-        let title = match (self.volumes.len(), lost, unsaved) {
+        let lapsed = self.lapsed().count();
+        match (self.volumes.len(), lost, unsaved) {
             (0, ..) => "There are no volumes".to_owned(),
             (_, 1.., _) => format!(
                 "The data of {} is out of reach",
@@ -73,9 +74,9 @@ impl Volumes {
                 "Services wait for {}",
                 words::count(needed, "removed volume")
             ),
-            _ if !lapsed.is_empty() => format!(
+            _ if lapsed > 0 => format!(
                 "The protection of {} has lapsed",
-                words::count(lapsed.len(), "volume")
+                words::count(lapsed, "volume")
             ),
             (1, 0, 1..) if !self.targets.is_empty() => "The volume lacks a new backup".to_owned(),
             (all, 0, 1..) if !self.targets.is_empty() => {
@@ -86,14 +87,30 @@ impl Volumes {
                 "Old copies of {} are left",
                 words::count(removed, "removed volume")
             ),
+            _ if bare > 0 => format!(
+                "A lost host would cost all data of {}",
+                words::count(bare, "volume")
+            ),
             (1, 0, _) => "The volume is healthy".to_owned(),
             (all, 0, _) => format!("All {all} volumes are healthy"),
-        };
+        }
+    }
+
+    fn lapsed(&self) -> impl Iterator<Item = &dunlin_api::VolumeProtection> {
+        let known = self
+            .volumes
+            .iter()
+            .filter_map(|volume| volume.protection.as_ref());
+        known.filter(|protection| !protection.lapses.is_empty())
+    }
+
+    pub fn page(&self, frame: &Frame) -> Markup {
+        let title = self.title(frame);
         let content = html! {
             h1 { (title) }
             @if self.targets.is_empty() && !self.volumes.is_empty() { p.lead { "Nothing is backed up. First " a href="/settings/backups" { "add a backup target" } "." } }
-            @for protection in lapsed {
-                p.gap { (status(State::Wait, words::sentence(&format!("{}: {}", protection.loss, protection.lapses.join("; "))))) }
+            @for protection in self.lapsed() {
+                p.gap { (status(State::Wait, words::sentence(&format!("{}; {}", protection.lapses.join("; "), protection.loss)))) }
             }
             div { @for lost in LostData::all(&self.volumes) { div.gap { p.say { (words::plain(lost.host)) " is lost. " (lost.reason()) } (lost.button(frame)) } } }
             (self.table(frame))
@@ -163,7 +180,8 @@ impl Volumes {
                 td data-l="At risk" { @if let Some(protection) = &volume.protection {
                     span title=(protection.loss) { @match protection.safe_at {
                         Some(at) => { "the last " (words::span(frame.at.saturating_sub(at))) },
-                        None => { "all data" },
+                        None if volume.used_by.is_empty() => { "all data" },
+                        None => { (status(State::Fail, "all data")) },
                     } }
                 } }
                 td.act {
