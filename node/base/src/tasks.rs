@@ -5,7 +5,7 @@ use std::sync::Arc;
 use dunlin_api::ErrorCode;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, oneshot};
 use tokio_util::sync::CancellationToken;
 
 use crate::handle::Unanswered;
@@ -34,6 +34,14 @@ impl Tasks {
         &self,
         work: BoxFuture<'static, Answer<T>>,
     ) -> Answer<T> {
+        let (done, answer) = oneshot::channel();
+        self.run(Box::pin(work.map(|answer| drop(done.send(answer)))))
+            .await?;
+        answer.await.map_err(|_dropped| Unanswered::Closing)?
+    }
+
+    /// Not generic, since each type of task adds 8 kB to the program.
+    async fn run(&self, work: BoxFuture<'static, ()>) -> Answer<()> {
         let busy = |_full| {
             let text =
                 format!("the daemon is busy: {MAX_RUNNING} operations are running; try again");
@@ -46,7 +54,7 @@ impl Tasks {
             work.await
         });
         match task.await {
-            Ok(answer) => answer.ok_or(Unanswered::Closing)?,
+            Ok(ended) => Ok(ended.ok_or(Unanswered::Closing)?),
             Err(panic) => Err(Failure::new(
                 ErrorCode::Internal,
                 format!("the operation failed: {panic}"),
@@ -58,7 +66,7 @@ impl Tasks {
     pub fn detach(&self, work: BoxFuture<'static, ()>) {
         let tasks = self.clone();
         tokio::spawn(async move {
-            if let Err(Failure(error)) = tasks.finish(Box::pin(work.map(Ok))).await {
+            if let Err(Failure(error)) = tasks.run(work).await {
                 tracing::warn!(%error, "an operation has not ended");
             }
         });
