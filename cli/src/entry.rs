@@ -132,6 +132,12 @@ fn as_meant(mut words: Vec<OsString>) -> Vec<OsString> {
 
 /// Suggests the replacement for a Docker command that Dunlin does not have, or a command that this build lacks.
 fn instead(error: &clap::Error, words: &[OsString]) -> Option<String> {
+    let is_compose_flag =
+        |word: &OsString| word == "-f" || word == "--file" || word == "--services" || word == "-q";
+    if words.get(1).is_some_and(|word| word == "config") && words.get(2).is_none_or(is_compose_flag)
+    {
+        return Some("dunlin: `dunlin config` manages the cluster's configs, as in `dunlin config ls`. `dunlin deploy --dry-run` checks a Compose file".to_owned());
+    }
     let kind = match error.kind() {
         ErrorKind::InvalidSubcommand => ContextKind::InvalidSubcommand,
         ErrorKind::UnknownArgument => ContextKind::InvalidArg,

@@ -118,6 +118,7 @@ fn a_slip_gets_an_answer_that_fits() {
     let tip = dunlin(&["stauts"]).expect(2, &["'status'"]).text;
     assert!(!tip.contains("'audit'"), "{tip}");
     dunlin(&["init"]).expect(2, &["`dunlin up`"]);
+    dunlin(&["config"]).expect(2, &["`dunlin deploy --dry-run`"]);
     let daemon = Daemon::start("n1", &[]);
     daemon
         .ask(&["deploy", "web"])
@@ -138,4 +139,47 @@ fn a_slip_gets_an_answer_that_fits() {
     let file = format!("services:\n  a: {}\n  b: {}\n", follows("b"), follows("a"));
     let said = daemon.deploy(&file, &[]).text;
     assert!(said.contains("remove the 'affinity' of one"), "{said}");
+    daemon
+        .deploy(
+            "{apiVersion: apps/v1, kind: Deplyoment, metadata: {name: x}}",
+            &[],
+        )
+        .expect(2, &["did you mean 'Deployment'?"]);
+    let folder = tempfile::tempdir().expect("a folder");
+    let file = folder.path().join("compose.yaml");
+    std::fs::write(&file, "services: {web: {image: '${IMAGE}'}}").expect("a file");
+    std::fs::write(folder.path().join(".env"), "TAG=1\rIMAGE=web\r").expect("a file");
+    daemon
+        .ask(&["deploy", &file.display().to_string()])
+        .expect(2, &[".env", "end with CR alone"]);
+}
+
+#[test]
+fn a_plan_shows_the_changed_lines_of_a_config_and_nothing_of_a_secret() {
+    let (daemon, folder) = (
+        Daemon::start("n1", &[]),
+        tempfile::tempdir().expect("a folder"),
+    );
+    let write =
+        |name: &str, text: &str| std::fs::write(folder.path().join(name), text).expect("a file");
+    write(
+        "compose.yaml",
+        "services: {web: {command: sleep 999, configs: [site], secrets: [pin], x-dunlin: {runtime: process}}}\n\
+         configs: {site: {file: site.conf}}\nsecrets: {pin: {file: pin}}",
+    );
+    let file = folder.path().join("compose.yaml").display().to_string();
+    write("site.conf", "listen 80;\nlimit 1m;\n");
+    write("pin", "one pin");
+    daemon.ask(&["deploy", "-p", "shop", &file]).expect(0, &[]);
+    write("site.conf", "listen 80;\nlimit 20m;\n");
+    write("pin", "other pin");
+    let lines = "  from line 1\n   listen 80;\n  -limit 1m;\n  +limit 20m;\n";
+    let said = daemon
+        .ask(&["plan", "-p", "shop", &file])
+        .expect(0, &[lines, "web: would change"])
+        .text;
+    assert!(
+        !said.contains("other pin") && !said.contains("edition"),
+        "{said}"
+    );
 }

@@ -455,6 +455,8 @@ async fn list(context: &mut Context) -> Result<(), Failure> {
     if context.json {
         return Ok(context.out.json(&all)?);
     }
+    let query = dunlin_api::ServiceQuery::within(context.namespace.clone());
+    let services = context.client.services(&query).await?;
     let mut table = Table::new([
         "PROJECT",
         "REPOSITORY",
@@ -469,13 +471,22 @@ async fn list(context: &mut Context) -> Result<(), Failure> {
             one.state(),
             one.runs.first().map_or("-", |run| run.commit.short()),
         );
+        let own = services.iter().filter(|service| {
+            service.service.namespace() == one.project.namespace
+                && service.project.as_ref() == Some(&one.project.name)
+        });
+        let state = match own.map(|service| service.running).max() {
+            None if phase == GitPhase::Deployed => "removed",
+            Some(false) if phase == GitPhase::Deployed => "stopped",
+            _ => phase.word(),
+        };
         table.row(
             [
                 one.project.to_string().as_str(),
                 &one.url,
                 or(&one.branch, "(default)"),
                 commit,
-                phase.word(),
+                state,
                 reason,
             ]
             .map(Cell::from),

@@ -405,7 +405,9 @@ fn filter(level: &str) -> String {
         "off" | "error" | "warn" | "trace" => level.to_owned(),
         // A tunnel carries no multicast, so each query of mDNS on it would log an error.
         "info" | "debug" => {
-            format!("warn,netlink_packet_route=error,libp2p_mdns=off,dunlin={level}")
+            format!(
+                "warn,netlink_packet_route=error,libp2p_mdns=off,rustic_core::commands::check=error,dunlin={level}"
+            )
         }
         filter => filter.to_owned(),
     }
@@ -484,7 +486,7 @@ mod tests {
         for (level, shown) in [
             (
                 "info",
-                "warn,netlink_packet_route=error,libp2p_mdns=off,dunlin=info",
+                "warn,netlink_packet_route=error,libp2p_mdns=off,rustic_core::commands::check=error,dunlin=info",
             ),
             ("trace", "trace"),
             ("info,quinn=debug", "info,quinn=debug"),

@@ -236,6 +236,7 @@ fn state(volume: &Volume, copy: &VolumeCopy) -> Cell {
         (true, false) => Cell::toned("its node does not answer", Tone::Bad),
         (true, true) if !copy.used => Cell::from("reserved"),
         (true, true) => Cell::toned("in use", Tone::Good),
+        (false, _) if copy.moved => Cell::toned("left by a move, not used", Tone::Dim),
         (false, _) => Cell::toned("an older copy, not used", Tone::Dim),
     }
 }
@@ -260,6 +261,7 @@ async fn inspect(args: &VolumeName, context: &mut Context) -> Result<Exit, Failu
         let what = match (copy.counts || copy.own, copy.reachable) {
             (true, true) => "the current copy",
             (true, false) => "the current copy; the node does not answer",
+            (false, _) if copy.moved => "left by a move, not used",
             (false, _) => "an older copy, not used",
         };
         let text = format!("Data on:  {} since {age}, {what}", copy.node_name);

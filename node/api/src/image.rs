@@ -45,6 +45,16 @@ pub enum ImageLook {
     RegistryFirst,
 }
 
+impl ImageLook {
+    /// Where a newer image than this digest may be. No registry knows one that was built on a node.
+    pub fn for_updates(digest: Option<&str>) -> Self {
+        match digest.is_some_and(|digest| digest.starts_with(dunlin_model::ImageRef::LOCAL)) {
+            true => Self::Node,
+            false => Self::RegistryFirst,
+        }
+    }
+}
+
 /// The response to an [`ImagesRequest`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]

@@ -168,6 +168,9 @@ pub struct VolumeCopy {
     /// Whether this node's replica of a global service uses it, whichever copy counts.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub own: bool,
+    /// Whether a move has left it behind. The active copy has all of its writes.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub moved: bool,
     /// Whether a replica may have written to the copy. Until then it is only reserved.
     pub used: bool,
     /// How many times the volume was recreated although it had data.

@@ -27,6 +27,13 @@ pub(super) fn read_env_file(
     into: &mut Variables,
 ) {
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
+    if text.trim_end().contains('\r') && !text.contains('\n') {
+        let (fault, hint) = (
+            "its lines end with CR alone, so it is one line",
+            "save the file with LF or CRLF",
+        );
+        return report.error_hint(place(text, text), "", fault.to_owned(), hint);
+    }
     if raw {
         read_raw(report, text, outside, into);
         return;

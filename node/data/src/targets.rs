@@ -236,7 +236,7 @@ pub fn target_on(engine: &Engine, vault: &SecretVault, node: NodeId) -> Option<S
     found.map(|(name, _)| name)
 }
 
-fn has_left(engine: &Engine, node: NodeId) -> bool {
+pub(crate) fn has_left(engine: &Engine, node: NodeId) -> bool {
     engine.health(node) == NodeHealth::Left
         || engine
             .desired()

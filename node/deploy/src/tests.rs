@@ -84,6 +84,7 @@ pub(crate) fn volume(name: &str, on: &str) -> Volume {
         used_by: Vec::new(),
         standbys: Vec::new(),
         copies: vec![VolumeCopy {
+            moved: false,
             own: false,
             node: id(on),
             node_name: on.to_owned(),

@@ -172,9 +172,10 @@ fn section(object: &Object<'_>) -> Option<&'static str> {
         object.root.get("apiVersion").required(),
     );
     let Some((row, section)) = support::find("Kinds", kind) else {
+        let near = support::nearest("Kinds", kind).map(|near| format!("did you mean '{near}'?"));
         field.refuse(
             format!("the kind {kind:.64} is not supported"),
-            &object.skip_hint(),
+            &near.unwrap_or_else(|| object.skip_hint()),
         );
         return None;
     };

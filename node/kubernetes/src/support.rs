@@ -75,6 +75,15 @@ pub(crate) fn find(section: &str, key: &str) -> Option<(&'static Row, &'static s
     fields(section).find_map(|(name, row, inner)| (name == key).then_some((row, inner)))
 }
 
+/// The name that differs from this one only by a typing mistake.
+pub(crate) fn nearest(section: &str, key: &str) -> Option<&'static str> {
+    let mut names = fields(section).map(|(name, ..)| name);
+    names.find(|name| {
+        name.len().abs_diff(key.len()) <= 1
+            && closest(key, [&*name.to_ascii_lowercase()].into_iter()).is_some()
+    })
+}
+
 /// Reports every field of an object that has had no effect. It runs after the readers.
 pub(crate) fn check_object(object: &Field<'_>, section: &'static str) {
     let has_spec = !matches!(section, "ConfigMap" | "Secret");

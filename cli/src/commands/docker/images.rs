@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use clap::Args;
 use dunlin_api::{Exit, ImageLook, ImageQuestion, ServiceQuery, ServiceSummary};
-use dunlin_state::model::ImageRef;
 use serde::Serialize;
 
 use crate::commands::deploy;
@@ -137,7 +136,7 @@ async fn updates(
     for of_one in with_image.chunk_by(|a, b| a.service.namespace() == b.service.namespace()) {
         let questions = of_one.iter().map(|service| ImageQuestion {
             image: service.image.clone(),
-            look: ImageLook::RegistryFirst,
+            look: ImageLook::for_updates(service.digest.as_deref()),
             known: service.digest.clone(),
             updates_of: Some(service.service.name().to_owned()),
         });
@@ -148,7 +147,9 @@ async fn updates(
             image: &service.image,
             digest: service.digest.as_deref(),
             newest: answer.digest,
-            reason: answer.reason,
+            reason: answer
+                .reason
+                .filter(|_| ImageLook::for_updates(service.digest.as_deref()) != ImageLook::Node),
             versions: answer.versions,
             skipped: answer.skipped,
         });
@@ -172,15 +173,7 @@ async fn updates(
         }
         context.out.table(&table)?;
     }
-    // No registry is expected to know an image that was built on a node.
-    let is_built = |one: &Update<'_>| {
-        one.digest
-            .is_some_and(|digest| digest.starts_with(ImageRef::LOCAL))
-    };
-    match updates
-        .iter()
-        .any(|one| one.reason.is_some() && !is_built(one))
-    {
+    match updates.iter().any(|one| one.reason.is_some()) {
         true => Ok(Exit::Failed),
         false => Ok(Exit::Ok),
     }

@@ -159,6 +159,7 @@ async fn volumes_are_called_as_in_their_file() {
 async fn data_of_a_project_that_is_on_the_node_does_not_move() {
     let daemon = fake(|line| {
         let copy = |node_name: &str, counts| VolumeCopy {
+            moved: false,
             own: false,
             node: node(node_name, 1).id,
             node_name: node_name.to_owned(),

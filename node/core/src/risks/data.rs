@@ -265,6 +265,14 @@ fn left_behind(change: &Change<'_>, old: &Mounted<'_>, new: &[Mounted<'_>]) -> O
                 true,
             )
         }
+        // The user has filled the volume, probably from that folder.
+        (Some(new), _) if old.mount.is_bind() && !new.mount.is_bind() && new.held().is_some() => (
+            format!(
+                "{key} now uses the data of {} at {target}, and no longer {left}",
+                new.name()
+            ),
+            false,
+        ),
         (Some(new), _) => {
             let is_empty = !new.mount.is_bind()
                 && new.spec.driver_of(new.mount).is_none()
@@ -331,6 +339,27 @@ fn fewer_copies(change: &Change<'_>, old: &Mounted<'_>, new: &[Mounted<'_>]) -> 
         .collect()
 }
 
+/// Whether a variable beside this password names another service, as `DB_HOST=db` does beside `DB_PASSWORD`.
+fn is_for_other_service(change: &Change<'_>, password: &str) -> bool {
+    let upper = password.to_ascii_uppercase();
+    let Some(prefix) = upper
+        .rfind("PASS")
+        .or(upper.rfind("PW"))
+        .map(|at| &upper[..at])
+    else {
+        return false;
+    };
+    change.new.spec.environment.iter().any(|(name, value)| {
+        let name = name.to_ascii_uppercase();
+        let host = value.split(':').next().unwrap_or_default();
+        matches!(
+            name.strip_prefix(prefix),
+            Some("HOST" | "HOSTNAME" | "SERVER")
+        ) && ServiceKey::new(change.key.namespace(), host)
+            .is_ok_and(|other| other != *change.key && change.after.services.contains_key(&other))
+    })
+}
+
 /// Databases take their password from the first start, and ignore later values.
 fn passwords<'a>(change: &'a Change<'a>, old: &'a ServiceSpec) -> impl Iterator<Item = Risk> {
     let Change {
@@ -347,6 +376,7 @@ fn passwords<'a>(change: &'a Change<'a>, old: &'a ServiceSpec) -> impl Iterator<
     };
     let variables = old.environment.iter().filter(move |(name, value)| {
         is_password(name)
+            && !is_for_other_service(change, name)
             && new
                 .spec
                 .environment

@@ -173,6 +173,28 @@ fn consent_covers_only_what_it_names() {
 }
 
 #[test]
+fn the_password_of_another_service_is_not_in_the_data_of_its_client() {
+    for (host, warning) in [
+        ("mysql:3306", ""),
+        ("db", "password:DB_PASSWORD"),
+        ("%", "password:DB_PASSWORD"),
+    ] {
+        let with = |password: &str| ServiceSpec {
+            environment: [("DB_HOST", host), ("DB_PASSWORD", password)]
+                .map(|(name, value)| (name.to_owned(), value.to_owned()))
+                .into(),
+            ..database("data:/db")
+        };
+        let commands = [deploy("mysql", database("")), deploy("db", with("new"))];
+        assert_eq!(
+            Cluster::with(with("old")).risks(&commands),
+            warning,
+            "{host}"
+        );
+    }
+}
+
+#[test]
 fn a_new_password_only_warns_and_ended_copies_stop_only_a_commit() {
     let with = |password: &str, copies| {
         let mut spec = database("data:/db");

@@ -26,6 +26,7 @@ use tokio::time::{Instant, sleep};
 use super::kept;
 use super::series::Series;
 use crate::Data;
+use crate::targets::has_left;
 
 /// Timeout for a node to create an empty volume or delete a volume's data. It sends pings in the meantime.
 const REMOVE: Duration = Duration::from_secs(300);
@@ -386,6 +387,7 @@ pub fn all(engine: &Engine) -> Vec<Volume> {
             node_name: copy.name,
             reachable: copy.health == NodeHealth::Alive,
             own: false,
+            moved: copy.held.given.is_some(),
             counts,
             used: copy.held.used,
             generation: copy.held.generation,
@@ -396,6 +398,11 @@ pub fn all(engine: &Engine) -> Vec<Volume> {
     for volume in volumes.values_mut() {
         let own = dunlin_core::data::is_per_node(engine, &volume.volume);
         volume.copies.iter_mut().for_each(|copy| copy.own = own);
+        if volume.copies.iter().any(|copy| copy.counts) {
+            volume
+                .copies
+                .retain(|copy| copy.counts || !has_left(engine, copy.node));
+        }
         volume.copies.sort_by_key(|copy| (!copy.counts, copy.node));
     }
     volumes.into_values().collect()

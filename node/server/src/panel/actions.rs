@@ -123,7 +123,7 @@ async fn update(api: &Api, key: &ServiceKey, change: ServiceChange) -> Done {
 fn question(service: &ServiceKey, tag: &str, known: Option<String>) -> ImageQuestion {
     ImageQuestion {
         image: tag.to_owned(),
-        look: ImageLook::RegistryFirst,
+        look: ImageLook::for_updates(known.as_deref()),
         known,
         updates_of: Some(service.name().to_owned()),
     }
