@@ -73,7 +73,11 @@ pub async fn run(args: &StatusArgs, context: &mut Context) -> Result<Exit, Failu
     }
     match context.json {
         true => context.out.json(&status)?,
-        false => print(&status, args.all, &mut context.out)?,
+        false => print(
+            &status,
+            args.all || args.service.is_some(),
+            &mut context.out,
+        )?,
     }
     Ok(if status.level.is_wrong() {
         Exit::Failed
@@ -116,8 +120,13 @@ fn print(status: &ClusterStatus, all: bool, out: &mut Output) -> Result<(), Fail
         .iter()
         .try_for_each(|one| out.line(unfinished(one)))?;
     print_findings(status, incidents, out)?;
+    let shown = || status.incidents.iter().take(incidents);
+    let rows = status
+        .services
+        .iter()
+        .filter(|verdict| all || !shown().any(|incident| is_lost_with(verdict, incident)));
     let mut table = Table::new(["SERVICE", "VERDICT", "REASON"]).prose(&["REASON"]);
-    for verdict in status.services.iter().take(services) {
+    for verdict in rows.clone().take(services) {
         let tone = match verdict.level {
             Level::Down | Level::Degraded => Tone::Bad,
             Level::Warning | Level::Unknown | Level::Changing => Tone::Warn,
@@ -134,9 +143,7 @@ fn print(status: &ClusterStatus, all: bool, out: &mut Output) -> Result<(), Fail
         out.line("")?;
         out.table(&table)?;
     }
-    if status.incidents.len().max(status.risks.len()) > incidents
-        || status.services.len() > services
-    {
+    if status.incidents.len().max(status.risks.len()) > incidents || rows.count() > services {
         out.line("`dunlin status --all` lists the rest")?;
     }
     Ok(())
@@ -148,7 +155,20 @@ fn print_findings(status: &ClusterStatus, most: usize, out: &mut Output) -> Resu
         out.line(format!("Expected until {until}: {}.", finding.title))?;
     }
     for incident in status.incidents.iter().take(most) {
-        out.line(format!("\n{incident}"))?;
+        let projects = projects_lost_with(incident, status);
+        let affects = if projects.is_empty() {
+            incident.affects.clone()
+        } else {
+            Vec::new()
+        };
+        out.line(format!(
+            "\n{}",
+            Finding {
+                affects,
+                ..incident.clone()
+            }
+        ))?;
+        projects.iter().try_for_each(|line| out.line(line))?;
         details(incident).try_for_each(|line| out.line(line))?;
     }
     for risk in status.risks.iter().take(most) {
@@ -159,6 +179,53 @@ fn print_findings(status: &ClusterStatus, most: usize, out: &mut Output) -> Resu
         out.line(format!("\nnote: {remark}"))?;
     }
     Ok(())
+}
+
+/// Whether the loss of this incident's node is the worst that has happened to the service.
+fn is_lost_with(verdict: &ServiceVerdict, incident: &Finding) -> bool {
+    let cause = verdict
+        .findings
+        .first()
+        .and_then(|worst| worst.cause.as_ref());
+    incident.rule() == "node-lost" && cause == Some(&incident.name) && verdict.level.is_wrong()
+}
+
+/// For each project that a lost node harms, one line in place of its services' rows. The worst comes first.
+fn projects_lost_with(incident: &Finding, status: &ClusterStatus) -> Vec<String> {
+    let harmed = Vec::from_iter(
+        status
+            .services
+            .iter()
+            .filter(|verdict| is_lost_with(verdict, incident)),
+    );
+    let mut seen = BTreeSet::new();
+    let namespaces = harmed
+        .iter()
+        .map(|verdict| verdict.service.namespace())
+        .filter(|namespace| seen.insert(*namespace));
+    let line = |namespace: &str| {
+        let own = Vec::from_iter(
+            harmed
+                .iter()
+                .filter(|verdict| verdict.service.namespace() == namespace),
+        );
+        let levels = own
+            .chunk_by(|one, other| one.level == other.level)
+            .map(|same| {
+                let names =
+                    Vec::from_iter(same.iter().map(|verdict| verdict.service.name())).join(", ");
+                match same[0].level {
+                    Level::Warning => format!("{names}: {}", same[0].summary),
+                    level => format!(
+                        "{names} {} {}",
+                        if same.len() == 1 { "is" } else { "are" },
+                        level.word()
+                    ),
+                }
+            });
+        format!("  {namespace}: {}", Vec::from_iter(levels).join("; "))
+    };
+    namespaces.map(line).collect()
 }
 
 fn unfinished(one: &dunlin_state::model::ListedOperation) -> String {
@@ -223,7 +290,7 @@ pub(super) async fn report(
             finding.level == Level::Down && !finding.rule().starts_with("certificate-")
         })
     };
-    fails |= super::http_proxy::report(request, is_down, context).await?;
+    fails |= super::http_proxy::report(request, is_ready, is_down, context).await?;
     Ok(match waited {
         Some(Exit::Ok) if fails => Exit::Failed,
         waited => waited.unwrap_or(Exit::Ok),

@@ -89,8 +89,24 @@ impl Problem {
             services,
             next: alert_text(next),
             last_lines: Vec::new(),
+            expected_until: None,
         });
         self
+    }
+
+    /// Marks work that the node is doing. It is no fault until this time, in milliseconds since the Unix epoch.
+    #[must_use]
+    pub fn expected(mut self, until: u64) -> Self {
+        self.impact = Some(Impact {
+            level: Level::Changing,
+            expected_until: Some(until),
+            ..Impact::default()
+        });
+        self
+    }
+
+    pub fn expected_until(&self) -> Option<u64> {
+        self.impact.as_ref()?.expected_until
     }
 
     pub fn level(&self) -> Level {
@@ -110,6 +126,8 @@ pub struct Impact {
     pub next: String,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub last_lines: Vec<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub expected_until: Option<u64>,
 }
 
 impl Impact {

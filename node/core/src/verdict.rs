@@ -252,6 +252,7 @@ pub(crate) fn faults(view: &ClusterView, scope: Scope<'_>, now: Now) -> Faults {
 pub(crate) fn status(view: &ClusterView, scope: Scope<'_>, now: Now) -> ClusterStatus {
     let mut faults = faults(view, scope, now);
     groups::gather_pulls(&view.desired, &mut faults);
+    groups::gather_lapses(&mut faults);
     let sees = |namespace: &str| scope.is_none_or(|scope| names_namespace(scope, namespace));
     faults.retain(|_, fault| fault.namespace.as_deref().map_or(scope.is_none(), sees));
     let (risks, best) = take_risks(&mut faults);

@@ -169,7 +169,7 @@ impl Elsewhere {
         }
         match self.data_node {
             DataNode::Answers => format!(
-                "make room on {name}, or move the data with `dunlin volume move {volume} --node`"
+                "make room on {name}, or move the data with `dunlin volume move {volume} --node NODE`"
             ),
             DataNode::Begins => format!("make room on {name} for all that share the volume"),
             DataNode::Silent { .. } | DataNode::Left if self.path.is_some() => format!(

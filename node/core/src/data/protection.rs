@@ -179,11 +179,9 @@ impl Protection {
                 "failover is not automatic, because {user} uses the volume without votes"
             ));
         }
-        for voter in policy
-            .voters
-            .iter()
-            .filter(|voter| engine.health(**voter) != NodeHealth::Alive)
-        {
+        for voter in policy.voters.iter().filter(|voter| {
+            **voter != engine.me().node && engine.health(**voter) != NodeHealth::Alive
+        }) {
             // Only its whole id names a node that the cluster has forgotten.
             let name = engine
                 .register(*voter)

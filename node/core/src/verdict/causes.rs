@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_state::desired::{Desired, Service};
-use dunlin_state::model::{Finding, Level, ProjectStep, ServiceKey};
+use dunlin_state::model::{Finding, Level, NodeId, NodeReport, ProjectStep, ServiceKey, VolumeId};
 
 use super::replicas::Replicas;
 use super::{Fault, Faults, add, rule, split};
@@ -179,14 +179,39 @@ fn warnings(view: &ClusterView, faults: &Faults) -> Vec<(String, String)> {
         .registers()
         .filter(|r| !view.cluster.health(r.node).holds_claims())
     {
-        let volumes = lost
-            .report
-            .copies
-            .iter()
-            .map(|copy| format!("{}/{}", rule::UNPROTECTED, copy.volume));
-        links.extend(volumes.map(|name| (name, format!("{}/{}", rule::NODE_LOST, lost.node))));
+        let lapsed = faults
+            .values()
+            .filter(|fault| lacks_node(view, fault, (lost.node, &lost.report)));
+        links.extend(lapsed.map(|fault| {
+            (
+                fault.finding.name.clone(),
+                format!("{}/{}", rule::NODE_LOST, lost.node),
+            )
+        }));
     }
     links
+}
+
+/// Whether the fault is the lapsed protection of a volume that this node had, copied or voted for.
+pub(super) fn lacks_node(
+    view: &ClusterView,
+    fault: &Fault,
+    (node, report): (NodeId, &NodeReport),
+) -> bool {
+    let (rule::UNPROTECTED, subject) = split(&fault.finding.name) else {
+        return false;
+    };
+    let copies = report.copies.iter().map(|copy| &copy.volume);
+    let mut volumes = copies.chain(report.volumes.iter().map(|held| &held.volume));
+    let mut services = fault
+        .finding
+        .services
+        .iter()
+        .filter_map(|key| view.desired.services.get(key));
+    subject
+        .parse::<VolumeId>()
+        .is_ok_and(|lapsed| volumes.any(|volume| *volume == lapsed))
+        || services.any(|service| service.spec.policy.voters.contains(&node))
 }
 
 /// The service itself, then the services of its namespace that it needs, nearest first.

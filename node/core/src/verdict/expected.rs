@@ -1,13 +1,13 @@
-//! Marks the faults that a person has caused on purpose, by a drain or a shutdown.
+//! Marks the faults that a person has caused on purpose, by a drain or a shutdown. Nodes mark their own work, such as
+//! a first standby copy, in the problems that they report.
 //!
 //! Until a deadline they raise no alert. Those that harm no service are no incident either.
-
-use std::collections::BTreeSet;
 
 use dunlin_state::Now;
 use dunlin_state::model::{Availability, Level, NodeId, NodeReport};
 
-use super::{Fault, Faults, rule, split};
+use super::causes::lacks_node;
+use super::{Fault, Faults, rule};
 use crate::cluster::ClusterView;
 use crate::cluster::liveness::NodeHealth;
 
@@ -33,14 +33,12 @@ struct Absence<'a> {
 pub(super) fn mark(view: &ClusterView, now: Now, faults: &mut Faults) {
     for absence in absences(view, now) {
         let lost = format!("{}/{}", rule::NODE_LOST, absence.node);
-        let volumes = absence.volumes();
         for fault in faults.values_mut() {
             let (name, cause) = (&fault.finding.name, &fault.finding.cause);
             let is_its = *name == lost
                 || cause.as_ref() == Some(&lost)
                 || absence.holds_back(view, fault)
-                || split(name).0 == rule::UNPROTECTED
-                    && (volumes.contains(split(name).1) || absence.votes_for(view, fault));
+                || lacks_node(view, fault, (absence.node, absence.report));
             if is_its {
                 absence.excuse(fault, now);
             }
@@ -87,21 +85,6 @@ fn absences(view: &ClusterView, now: Now) -> impl Iterator<Item = Absence<'_>> {
 }
 
 impl Absence<'_> {
-    fn volumes(&self) -> BTreeSet<String> {
-        let copies = self.report.copies.iter().map(|copy| &copy.volume);
-        let own = self.report.volumes.iter().map(|held| &held.volume);
-        copies.chain(own).map(ToString::to_string).collect()
-    }
-
-    fn votes_for(&self, view: &ClusterView, fault: &Fault) -> bool {
-        let mut services = fault
-            .finding
-            .services
-            .iter()
-            .filter_map(|key| view.desired.services.get(key));
-        services.any(|service| service.spec.policy.voters.contains(&self.node))
-    }
-
     /// Whether the service, or one that it needs, stops or starts on this host. A crash is never expected.
     fn holds_back(&self, view: &ClusterView, fault: &Fault) -> bool {
         fault.finding.rule() != rule::CRASH_LOOP

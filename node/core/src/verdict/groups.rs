@@ -1,4 +1,5 @@
-//! Gathers the faults that share a cause outside the services: a failing registry, or public HTTPS being off.
+//! Gathers the faults that share a cause outside the services: a failing registry, public HTTPS being off, or a
+//! project's backups and copies.
 //!
 //! Such a fault is caused by `RULE/SUBJECT@NAMESPACE`, and that by `RULE/SUBJECT`. So a user or receiver of one
 //! namespace gets one incident too, and learns nothing of the other namespaces.
@@ -8,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use dunlin_state::desired::Desired;
 use dunlin_state::model::{Finding, ImageRef, Phrase};
 
-use super::{Fault, Faults, rule};
+use super::{Fault, Faults, rule, split};
 use crate::services::updates::is_missing_tag;
 
 /// Bytes of a group's name, so that it fits into an alert's name together with a namespace.
@@ -55,6 +56,20 @@ pub(super) fn gather_pulls(desired: &Desired, faults: &mut Faults) {
         Some(Cause {
             name: format!("{}/{registry}", rule::PULLS),
             title: format!("images cannot be pulled from {registry}"),
+        })
+    });
+}
+
+/// Gathers the volumes of a project that lack protection, which is usually set for all of them at once.
+pub(super) fn gather_lapses(faults: &mut Faults) {
+    group(faults, 2, |finding| {
+        let (rule::UNPROTECTED, volume) = split(&finding.name) else {
+            return None;
+        };
+        let (namespace, _) = volume.split_once('/')?;
+        Some(Cause {
+            name: format!("{}/{namespace}", rule::UNPROTECTED),
+            title: format!("several volumes of {namespace} are at risk"),
         })
     });
 }

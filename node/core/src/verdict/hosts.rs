@@ -67,7 +67,8 @@ fn reported(problem: &Problem) -> Fault {
         }
         fault.finding.services.clone_from(&impact.services);
         fault.finding.last_lines.clone_from(&impact.last_lines);
-        fault = fault.next(&impact.next);
+        fault.finding.expected_until = impact.expected_until;
+        fault.finding.next = impact.expected_until.is_none().then(|| impact.next.clone());
     }
     fault.namespace.clone_from(&problem.namespace);
     fault.after = (level < Level::Unknown).then(|| match split(&problem.alert).0 {

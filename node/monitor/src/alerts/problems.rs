@@ -53,8 +53,8 @@ const HALF: u64 = 60;
 /// A disk with this many free bytes never counts as filling up: a tenth of a large disk is still plenty.
 const PLENTY: u64 = 100 << 30;
 
-/// Milliseconds in which new data gets its first standby copy without an alert.
-const FIRST_COPY_MS: u64 = 60_000;
+/// Milliseconds in which a volume is expected to get its first standby copy.
+const FIRST_COPY_MS: u64 = 15 * 60_000;
 
 pub(crate) const LIMIT_IGNORED: &str = "limit-ignored";
 const DAY_MS: u64 = 86_400_000;
@@ -144,7 +144,8 @@ async fn look(
     rules: Option<&mut Rules>,
     of_engine: Vec<PathBuf>,
 ) -> Vec<Problem> {
-    let asked = context.engine.ask(|engine| {
+    let known = before.to_vec();
+    let asked = context.engine.ask(move |engine| {
         let mut secrets = engine.desired().items.secrets.iter();
         let volumes = engine.report().volumes.into_iter().map(|held| held.volume);
         // A leaf does not know the receivers.
@@ -153,7 +154,7 @@ async fn look(
             let users = users(engine, &volume);
             (volume, users)
         });
-        let late = unprotected(engine, wall_millis());
+        let late = unprotected(engine, &known, wall_millis());
         (
             engine.report().name,
             volumes.collect::<Vec<_>>(),
@@ -209,7 +210,7 @@ async fn look(
 }
 
 /// Finds active volumes on this node that lack the standby copies or backups that they are set to have.
-fn unprotected(engine: &Engine, now: u64) -> Vec<Problem> {
+fn unprotected(engine: &Engine, before: &[Problem], now: u64) -> Vec<Problem> {
     let me = engine.me().node;
     let own = engine
         .volumes()
@@ -218,28 +219,37 @@ fn unprotected(engine: &Engine, now: u64) -> Vec<Problem> {
     let lapsed = own.filter_map(|copy| {
         let volume = &copy.held.volume;
         let found = protection::of(engine, volume, now)?;
-        let is_new = found.is_copying && now < copy.held.since.saturating_add(FIRST_COPY_MS);
         let rule = if found.is_late {
             "backup-late"
         } else {
             rule::UNPROTECTED
         };
+        let (name, namespace) = (
+            format!("{rule}/{volume}"),
+            Some(volume.namespace().to_owned()),
+        );
+        let known = before.iter().find(|known| known.alert == name);
+        let until = known.map_or(Some(now + FIRST_COPY_MS), Problem::expected_until);
+        if let Some(until) =
+            until.filter(|until| found.is_copying && found.lapses.len() == 1 && now < *until)
+        {
+            return Some(
+                problem(
+                    name,
+                    namespace,
+                    &format!("{volume} is getting its first standby copy"),
+                )
+                .expected(until),
+            );
+        }
         let text = format!(
             "{volume} lacks protection: {}; {}",
             found.lapses.join("; "),
             found.loss
         );
-        (!found.lapses.is_empty() && !is_new).then(|| {
-            problem(
-                format!("{rule}/{volume}"),
-                Some(volume.namespace().to_owned()),
-                &text,
-            )
-            .affecting(
-                users(engine, volume),
-                Level::Warning,
-                &format!("`dunlin volume inspect {volume}` shows its copies"),
-            )
+        let next = format!("`dunlin volume inspect {volume}` shows its copies");
+        (!found.lapses.is_empty()).then(|| {
+            problem(name, namespace, &text).affecting(users(engine, volume), Level::Warning, &next)
         })
     });
     lapsed.collect()

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use dunlin_core::verdict::requests::{Counts, Meter, Probe};
 use dunlin_core::verdict::rule;
@@ -21,10 +21,17 @@ use crate::operations::logs::last_lines;
 /// A slower answer counts as a failure, because few clients wait longer.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// Failures that begin this soon after an update may come from it.
+const RECENT: Duration = Duration::from_secs(3_600);
+
 #[derive(Default)]
 struct Site {
     /// The revision that got the counted requests; `None` while no replica was ready.
     revision: Option<String>,
+    /// The last revision that was seen, also without ready replicas.
+    known_revision: Option<String>,
+    /// When an update that can be rolled back was seen.
+    updated: Option<Instant>,
     meter: Meter,
     /// At most one.
     probe: JoinSet<Probe>,
@@ -84,6 +91,14 @@ impl Sites {
                 .filter(|_| serves)
                 .map(|service| service.revision.clone());
             let site = self.all.entry(key.clone()).or_default();
+            if let Some(service) = desired.services.get(&key)
+                && site
+                    .known_revision
+                    .replace(service.revision.clone())
+                    .is_some_and(|known| known != service.revision)
+            {
+                site.updated = (!service.rollout.is_rollback).then(Instant::now);
+            }
             if revision.is_none() || revision != site.revision {
                 (site.revision, site.probe) = (revision, JoinSet::new());
                 site.meter.restart(totals);
@@ -108,7 +123,7 @@ impl Site {
         if self.revision.is_some() && self.probe.is_empty() && self.meter.wants_probe(now) {
             let proxy = Arc::clone(&view.proxy);
             self.probe.spawn(async move {
-                match timeout(PROBE_TIMEOUT, proxy.probe(&key)).await {
+                match timeout(PROBE_TIMEOUT, proxy.probe(&key, None)).await {
                     Ok(Some(..500)) => Probe::Answered,
                     Ok(_) => Probe::Failed,
                     Err(_elapsed) => Probe::TimedOut,
@@ -132,10 +147,17 @@ impl Site {
         }
         let port = silent_port(context, key)
             .map(|port| format!("check that it serves HTTP on port {port}, and "));
+        let undo = self.updated.filter(|at| at.elapsed() < RECENT);
+        let undo = undo.map(|_| {
+            format!(
+                "; it was just updated, and `dunlin rollback {}` undoes that",
+                key.template()
+            )
+        });
         let next = format!(
-            "{}read `dunlin logs {key}`; if a deploy caused it, `dunlin rollback {}`",
+            "{}read `dunlin logs {key}`{}",
             port.unwrap_or_default(),
-            key.template()
+            undo.unwrap_or_default()
         );
         let found = problem(
             format!("{}/{key}", rule::REQUESTS),

@@ -335,3 +335,38 @@ fn work_that_has_drifted_onto_one_host_gets_a_remark() {
     cluster.run(20_000);
     assert!(status(&cluster).remarks[0].contains("runs 10 of 10 replicas"));
 }
+
+#[test]
+fn work_that_a_node_reports_as_expected_is_no_incident() {
+    let mut cluster = site();
+    let problem = Problem {
+        alert: "volume-unprotected/default/data".to_owned(),
+        namespace: Some("default".to_owned()),
+        text: "default/data is getting its first standby copy".to_owned(),
+        impact: None,
+    };
+    let until = cluster.now().wall + 900_000;
+    cluster.report_problems(node_id(1), vec![problem.expected(until)]);
+    cluster.run(600_000);
+    let found = status(&cluster);
+    assert_eq!(
+        (found.incidents.len(), found.expected[0].expected_until),
+        (0, Some(until))
+    );
+    assert_eq!(sent(&cluster), []);
+}
+
+#[test]
+fn the_unprotected_volumes_of_a_project_are_one_incident() {
+    let mut cluster = site();
+    let problems = ["rows", "uploads"].map(|volume| Problem {
+        alert: format!("volume-unprotected/default/{volume}"),
+        namespace: Some("default".to_owned()),
+        text: "there is no target".to_owned(),
+        impact: None,
+    });
+    cluster.report_problems(node_id(1), problems.into());
+    cluster.run(1_000);
+    let names = Vec::from_iter(status(&cluster).incidents.into_iter().map(|one| one.name));
+    assert_eq!(names, ["volume-unprotected/default"]);
+}
