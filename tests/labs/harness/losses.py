@@ -3,6 +3,8 @@
 import contextlib
 import json
 import os
+import re
+import shlex
 import signal
 from pathlib import Path
 
@@ -13,6 +15,11 @@ from harness.options import OPTIONS
 def risks(host: Host) -> set[str]:
     said = host.sh(f"{OPTIONS.binary} --host {host.api} status --json || true")
     return {risk["name"].split("/")[0] for risk in json.loads(said)["risks"]}
+
+
+def advised(text: str) -> list[list[str]]:
+    """The words of each command that a text names."""
+    return [shlex.split(line) for line in re.findall("`dunlin ([^`]*)`", text)]
 
 
 def homes(host: Host) -> set[str]:

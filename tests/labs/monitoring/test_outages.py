@@ -1,7 +1,8 @@
 """Breaks Debian's WordPress with MariaDB in 15 ways while a client calls it, each way in a project of its own.
 
 Within two minutes of the client, status, explain, doctor, deploy and the panel must show the outage and its cause, and
-later its end. Each outage must send one alert and one "solved"; a healthy site with updates and 404s sends none.
+later its end. Where status advises a command that mends it, nothing else is done. Each outage must send one
+alert and one "solved"; a healthy site with updates and 404s sends none.
 """
 
 import html
@@ -24,6 +25,7 @@ import pytest
 
 from harness.certificates import certificate
 from harness.checks import Failure, require, run
+from harness.losses import advised
 from harness.options import CACHE, OPTIONS
 from harness.outages import FLAGS, IMAGE, PLUGINS, Lab, make_image
 
@@ -116,6 +118,15 @@ class Site:
     def has_sent(self, *expected: str) -> None:
         require([alert["status"] for alert in self.alerts()] == list(expected), f"its alerts are {self.alerts()}")
 
+    def follow_advice(self) -> bool:
+        """Runs the commands of the incident's next step, in their order. Returns whether one changes something."""
+        incidents = json.loads(self.lab.ask("status", "--json").stdout)["incidents"]
+        commands = advised(next(each["next"] for each in incidents if re.search(self.subject, each["name"])))
+        for words in commands:
+            done = self.lab.ask(*words)
+            require(done.returncode == 0, f"the advice {words} fails: {done.stdout}{done.stderr}")
+        return any(words[0] not in ("logs", "explain") for words in commands)
+
     def agrees(self, level: str, cause: str) -> None:
         """Checks that every surface has this verdict, and shows the cause."""
         lab, is_wrong = self.lab, level != "ok"
@@ -178,7 +189,6 @@ def bad_push(site: Site) -> Way:
     site.lab.entry.docker("push", f"{IMAGE}:followed")
     yield "down", "update failed"
     require("Invalid command" in site.alerts()[0]["text"], f"the alert lacks the last lines: {site.alerts()}")
-    site.dunlin("rollback", "--detach", "web")
 
 
 def bad_option(site: Site) -> Way:
@@ -197,7 +207,6 @@ def stopped_database(site: Site) -> Way:
     yield None
     site.dunlin("stop", "db")
     yield "down", "db, which is stopped"
-    site.dunlin("start", "--detach", "db")
 
 
 def frozen_database(site: Site) -> Way:
@@ -276,6 +285,11 @@ WAYS = {
 }
 
 
+# The first step for these is no command of Dunlin's, or needs a file.
+BY_HAND = {"frozen-database", "full-disk", "lost-host", "broken-plugin"}
+BY_HAND |= {"expired-certificate", "foreign-certificate", "wrong-dns-record"}
+
+
 def follow_client(site: Site, level: str, cause: str, *sent: str) -> float:
     """Waits for the client to see a change. Returns the seconds until the alerts and all surfaces agree with it."""
     first, works = len(site.calls), level == "ok"
@@ -309,8 +323,12 @@ def outage(site: Site, way: Way) -> bool:
             said = site.deploy("--timeout", "5s").stderr
             require(re.search(f"is down|{cause}", said) and "answers at" not in said, f"deploy says {said}")
         site.has_sent("firing")
-        next(way, None)
+        if site.name in BY_HAND:
+            next(way, None)
+        else:
+            require(site.follow_advice(), f"no advised command mends it: {text}")
         solved = follow_client(site, "ok", "", "firing", "solved")
+        next(way, None)
     except (Failure, OSError, RuntimeError) as error:
         print(f"error: {site.name}: {error}\n{site.lab.ask('--namespace', site.name, 'status').stdout}", flush=True)
         return False
