@@ -1,7 +1,10 @@
-//! Finds the commit that `dunlin --version` names. Only this crate is compiled again after a commit.
+//! Finds the commit that `dunlin --version` names, and the linker's options. Only this crate is compiled again after a commit.
 
 use std::path::Path;
 use std::process::Command;
+
+/// Keeps one of several functions with equal code, which saves 2 MB.
+const FOLD: &str = "-Wl,--icf=all";
 
 fn main() {
     // A source archive has no repository, so its packager can name the commit.
@@ -11,6 +14,28 @@ fn main() {
     let commit = commit.or_else(checked_out);
     let commit = commit.as_deref().unwrap_or("unknown");
     println!("cargo::rustc-env=DUNLIN_BUILT_FROM={commit}");
+    if std::env::var("PROFILE").is_ok_and(|profile| profile == "release") && linker_takes(FOLD) {
+        println!("cargo::rustc-link-arg-bins={FOLD}");
+    }
+}
+
+/// Rust's own linker has more options than the one that distributions and cross compilers use.
+fn linker_takes(option: &str) -> bool {
+    let [Ok(rustc), Ok(folder), Ok(host), Ok(target)] =
+        ["RUSTC", "OUT_DIR", "HOST", "TARGET"].map(std::env::var)
+    else {
+        return false;
+    };
+    let is_default =
+        host == target && target.contains("linux") && std::env::var_os("RUSTC_LINKER").is_none();
+    let flags = std::env::var("CARGO_ENCODED_RUSTFLAGS").unwrap_or_default();
+    let mut link = Command::new(rustc);
+    link.current_dir(&folder)
+        .args(flags.split_terminator('\x1f'))
+        .args(["empty.rs", &format!("-Clink-arg={option}")]);
+    is_default
+        && std::fs::write(Path::new(&folder).join("empty.rs"), "fn main() {}").is_ok()
+        && link.output().is_ok_and(|ended| ended.status.success())
 }
 
 fn checked_out() -> Option<String> {
