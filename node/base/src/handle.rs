@@ -5,6 +5,7 @@ pub mod risks;
 mod safeguard;
 mod variables;
 
+use std::any::Any;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, OnceLock, Weak};
@@ -212,6 +213,8 @@ impl MemberAddresses for EngineHandle {
     }
 }
 
+type AnyQuestion = Box<dyn FnOnce(&Engine) -> Box<dyn Any + Send> + Send>;
+
 impl EngineHandle {
     pub fn new() -> (Self, mpsc::Receiver<Request>) {
         let (requests, queue) = mpsc::channel(QUEUE);
@@ -304,12 +307,24 @@ impl EngineHandle {
         &self,
         question: impl FnOnce(&Engine) -> T + Send + 'static,
     ) -> Result<T, Unanswered> {
+        let answer = self
+            .ask_any(Box::new(move |engine| Box::new(question(engine))))?
+            .await;
+        let answer = answer.ok().and_then(|answer| answer.downcast().ok());
+        answer.map(|answer| *answer).ok_or(Unanswered::Closing)
+    }
+
+    /// Not generic, since hundreds of types of answers would each add a channel to the program.
+    fn ask_any(
+        &self,
+        question: AnyQuestion,
+    ) -> Result<oneshot::Receiver<Box<dyn Any + Send>>, Unanswered> {
         let (reply, answer) = oneshot::channel();
         self.send(Request::Ask(Box::new(move |engine| {
             // The caller may have gone, and then the answer is not needed.
             let _gone = reply.send(question(engine));
         })))?;
-        answer.await.map_err(|_dropped| Unanswered::Closing)
+        Ok(answer)
     }
 
     async fn addresses_of_members(&self) -> Vec<IpAddr> {

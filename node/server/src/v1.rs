@@ -203,7 +203,11 @@ fn upload(request: Request) -> ByteStream {
 }
 
 fn json<O: Operation>(response: O::Response) -> Response {
-    Json(response).into_response()
+    // `Json` would add a second serializer for every type to the program.
+    match serde_json::to_vec(&response) {
+        Ok(text) => typed("application/json", text.into()),
+        Err(error) => failed(Failure::new(ErrorCode::Internal, error.to_string())),
+    }
 }
 
 fn typed(kind: &'static str, body: Body) -> Response {

@@ -435,9 +435,9 @@ fn ask<T: DeserializeOwned>(question: &Message) -> Result<T, Failure> {
 }
 
 fn send(message: &Message) -> io::Result<()> {
-    let mut out = io::BufWriter::new(io::stdout().lock());
-    serde_json::to_writer(&mut out, message)?;
-    out.write_all(b"\n")?;
+    let (mut out, mut line) = (io::stdout().lock(), serde_json::to_vec(message)?);
+    line.push(b'\n');
+    out.write_all(&line)?;
     out.flush()
 }
 
