@@ -39,7 +39,13 @@ impl Drain {
         for ((volume, _), _) in self.attempts.iter().filter(|(_, at)| now < **at + RETRY_MS) {
             volumes.remove(volume);
         }
-        let (plan, to) = volumes.iter().find_map(|v| self.best_move(engine, v))?;
+        // A program that starts while its database moves often backs off for seconds, so the database goes first.
+        let mut ordered = Vec::from_iter(&volumes);
+        ordered
+            .sort_by_cached_key(|volume| (volume.namespace(), has_dependent_user(engine, volume)));
+        let (plan, to) = ordered
+            .into_iter()
+            .find_map(|volume| self.best_move(engine, volume))?;
         let attempts = plan.volumes.iter().map(|v| ((v.clone(), to), now));
         self.attempts.extend(attempts);
         Some((plan, to))
@@ -92,6 +98,17 @@ impl Drain {
             (has_time && !has_older_data(engine, to, &plan.volumes)).then_some((plan, to))
         })
     }
+}
+
+fn has_dependent_user(engine: &Engine, volume: &VolumeId) -> bool {
+    let mut users = engine.volume_users(volume).into_iter();
+    users.any(|slot| {
+        engine
+            .desired()
+            .services
+            .get(&slot.service)
+            .is_some_and(|user| !user.spec.depends_on.is_empty())
+    })
 }
 
 /// The volumes that a shutdown waits for: a failover to their standby copies would lose the last writes.

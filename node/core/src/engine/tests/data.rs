@@ -99,6 +99,38 @@ fn a_drain_prefers_the_standby_and_then_tries_nodes_in_turn() {
 }
 
 #[test]
+fn a_drain_moves_a_database_before_its_client() {
+    let mut net = cluster();
+    let line = Lineage::begin(&volume("attachments"), node_id(0), 1, 0, Cause::Create);
+    net.input(
+        node_id(0),
+        Input::Volume(VolumeEvent::Switched(vec![(
+            volume("attachments"),
+            Some(line),
+        )])),
+    );
+    let mut client = deploy(1, "1");
+    if let Command::Deploy { service, spec, .. } = &mut client {
+        let database = std::mem::replace(service, "default/client".parse().unwrap());
+        spec.depends_on
+            .push(serde_json::from_value(serde_json::json!({"service": database})).unwrap());
+        spec.volumes.push(VolumeMount {
+            source: "attachments".into(),
+            target: "/attachments".into(),
+            ..VolumeMount::default()
+        });
+    }
+    net.propose(0, client);
+    net.run(20_000);
+    set_availability(&mut net, 0, Availability::Drained);
+    let mut drain = Drain::default();
+    for expected in ["data", "attachments"] {
+        let (plan, _) = drain.next_move(engine(&net, 0), 0).unwrap();
+        assert!(plan.volumes.contains(&volume(expected)), "{expected}");
+    }
+}
+
+#[test]
 fn a_promotion_needs_a_lost_node_and_copies_of_all_volumes() {
     let (mut net, data) = (cluster(), volume("data"));
     report_copies(&mut net, 1, &[("data", 30), ("log", 10)]);

@@ -207,8 +207,15 @@ fn go(held: &LocalReplica, service: &Service, view: &ClusterView, why: String) -
     let me = view.me();
     let volume = || volumes::keeps(&view.cluster, key, spec, *slot, me);
     if let Some(volume) = held.may_run().then(volume).flatten() {
+        let intent = view.desired.nodes.get(&me);
+        let how = match intent.is_some_and(|own| {
+            own.availability == Availability::Drained && own.maintenance.is_none()
+        }) {
+            true => "the drain moves both in their turn, if another node can take them".to_owned(),
+            false => format!("`dunlin volume move {volume} --node NODE` moves both"),
+        };
         return Decision::Leave(format!(
-            "{why}, and runs on while the data of volume {volume} is here; `dunlin volume move {volume} --node NODE` moves both"
+            "{why}, and runs on while the data of volume {volume} is here; {how}"
         ));
     }
     match held.claim.slot.slot {
