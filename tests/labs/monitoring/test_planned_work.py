@@ -16,7 +16,6 @@ from harness.checks import Failure, repeating, report, require, until
 from harness.forge import ADDRESS, URL, Forge
 from harness.hosts import Host, cluster, output, public, with_empty
 from harness.losses import advised, copied_since, cut_power
-from harness.options import OPTIONS
 from harness.upgrades import install, runs
 
 KEY = "x-dunlin: {standby: {every: 10s}}\n"
@@ -38,7 +37,7 @@ def push(forge: Forge, shop: Shop, host: Host, edition: int) -> None:
 
 
 @contextlib.contextmanager
-def visited(application: Application, host: Host, during: str) -> Iterator[None]:
+def visited(application: Application, host: Host, drained: Host) -> Iterator[None]:
     """Reports the longest time without an answer."""
     answers = [time.monotonic()]
 
@@ -51,7 +50,7 @@ def visited(application: Application, host: Host, during: str) -> Iterator[None]
         yield
     answers.append(time.monotonic())
     longest = max(after - before for before, after in zip(answers, answers[1:], strict=False))
-    report(f"longest wait for {application.name} during {during}", f"{longest:.1f} s")
+    report(f"longest wait for {application.name} during the drain of {drained.name}", f"{longest:.1f} s")
 
 
 def reboot(host: Host, hosts: list[Host]) -> None:
@@ -104,8 +103,8 @@ def test_planned_work(forge: Forge, wordpress: WordPress, gitea: Gitea, shop: Sh
         application.load(*hosts)
     cluster(*hosts, store)
     first.ask("cordon", store.name)
-    recovery = str(OPTIONS.work / "recovery.json")
-    first.ask("setup", "--admins", "one,two,three", "--backups", "node:store", "--recovery-file", recovery)
+    first.ask("backup", "target", "add", "offsite", "node:store")
+    first.ask("backup", "schedule", "nightly")
     first.ask("alert", "add", "ops", f"http://{ADDRESS}/alerts")
     wordpress.dunlin(first, "deploy")
     gitea.dunlin(first, "deploy")
@@ -118,7 +117,7 @@ def test_planned_work(forge: Forge, wordpress: WordPress, gitea: Gitea, shop: Sh
         first.ask("backup", "run", application.name)
     for host, entry in zip(hosts, hosts[1:] + hosts[:1], strict=True):
         calm(entry)
-        with visited(wordpress, entry, f"the drain of {host.name}"), visited(gitea, entry, "it"):
+        with visited(wordpress, entry, host), visited(gitea, entry, host):
             wordpress.dunlin(first, "drain", host.name)
         reboot(host, hosts)
         entry.ask("uncordon", host.name)

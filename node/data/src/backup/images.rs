@@ -7,9 +7,10 @@ use std::time::Duration;
 
 use dunlin_api::{ErrorBody, SavedService};
 use dunlin_backup::{Backup as Snapshot, Subject};
+use dunlin_core::engine::Engine;
 use dunlin_runtime::archive::scratch;
 use dunlin_runtime::{ImageNotLent, ImagePiles, LentImage};
-use dunlin_state::model::{ImageRef, Slot, SlotId};
+use dunlin_state::model::{ImageRef, NodeId, NodeReport, Slot, SlotId};
 use futures::{StreamExt, TryStreamExt};
 use tokio::fs::File;
 use tokio::io::AsyncWriteExt;
@@ -61,7 +62,7 @@ pub(super) async fn save(
     target: &str,
     mut images: BTreeMap<String, (String, SlotId)>,
 ) -> Result<(), ErrorBody> {
-    if images.is_empty() {
+    if images.is_empty() || server.engine.ask(is_left_to_others).await.unwrap_or(false) {
         return Ok(());
     }
     let listing = Listing::read(server, Some(target)).await?;
@@ -79,6 +80,22 @@ pub(super) async fn save(
         }));
     }
     result
+}
+
+/// Whether this node has no container engine, and a live admin has one. Every admin saves the images that a target lacks.
+fn is_left_to_others(engine: &Engine) -> bool {
+    let has_engine = |report: &NodeReport| report.runtimes.iter().any(|name| name == "docker");
+    let is_admin = |node: NodeId| {
+        engine
+            .desired()
+            .trust
+            .admins()
+            .any(|key| key.0 == *node.as_bytes())
+    };
+    !has_engine(&engine.report())
+        && engine
+            .live_peers()
+            .any(|peer| is_admin(peer.node) && has_engine(&peer.report))
 }
 
 async fn save_one(
