@@ -418,6 +418,8 @@ fn log_to_stderr(args: &UpArgs) -> Result<(), Failure> {
         .map_err(|error| Failure::usage(format!("--log-level: {error}")))?;
     let log = tracing_subscriber::fmt()
         .with_env_filter(filter)
+        // It would report a full disk on the same stream, and panic when that fails too.
+        .log_internal_errors(false)
         .with_writer(io::stderr);
     match args.log_format {
         LogFormat::Text => {
