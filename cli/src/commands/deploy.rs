@@ -127,7 +127,8 @@ pub async fn run(args: &DeployArgs, context: &mut Context) -> Result<Exit, Failu
         Err(Failure::Client(ClientError::Answered(mut body)))
             if body.code == ErrorCode::Forbidden && context.namespace.is_none() =>
         {
-            let text = "`-n NAMESPACE` deploys into a namespace that you may change";
+            let text =
+                "if your role is for another namespace, `-n NAMESPACE` deploys into that one";
             let more = body.hint.map(|hint| format!("; or {hint}"));
             body.hint = Some(format!("{text}{}", more.unwrap_or_default()));
             Err(ClientError::Answered(body).into())

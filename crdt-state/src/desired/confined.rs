@@ -33,12 +33,15 @@ pub(super) use signed::check_partners;
 /// Files of the host that any container may read.
 const TIME_ZONE: [&str; 2] = ["/etc/localtime", "/etc/timezone"];
 
+/// The most escapes of one kind that a refusal names.
+const MAX_ESCAPES: usize = 8;
+
 /// A part of a specification that would escape its namespace. The message suggests an alternative.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum Escape {
     #[error("it runs as a process of the host; give it an image, and 'runtime: docker'")]
     Process,
-    #[error("it mounts '{path}' of the host; {advice}", path = .0, advice = if TIME_ZONE.contains(&.0.as_str()) { "add ':ro'" } else { "take a named volume" })]
+    #[error("it mounts '{path}' of the host; {advice}", path = .0, advice = if TIME_ZONE.contains(&.0.as_str()) { "add ':ro'" } else { "take a named volume, or add ':ro' to send a file with the deploy" })]
     HostPath(String),
     #[error(
         "it names '{0}', which belongs to another namespace; create it in the namespace of the service, or have an admin deploy that"
@@ -57,6 +60,20 @@ pub enum Escape {
         "it publishes port {0}, on which the panel or other namespaces have host names; give it a host name with 'x-dunlin.http', or another port"
     )]
     ProxyPort(u16),
+    /// Of a further service in the same change.
+    #[error("service '{0}': {1}")]
+    Of(ServiceKey, Box<Self>),
+    #[error("{}", Vec::from_iter(.0.iter().map(ToString::to_string)).join("; also, "))]
+    Several(Vec<Self>),
+}
+
+/// Fails with all of these, so that a user can mend them at once.
+fn all(found: impl IntoIterator<Item = Escape>) -> Result<(), Escape> {
+    let mut found = Vec::from_iter(found.into_iter().take(MAX_ESCAPES));
+    match found.len() {
+        0 | 1 => found.pop().map_or(Ok(()), Err),
+        _ => Err(Escape::Several(found)),
+    }
 }
 
 /// How far code in a replica reaches.
@@ -187,25 +204,32 @@ fn check_one(spec: &ServiceSpec, extent: Extent) -> Result<(), Escape> {
         RuntimeKind::Auto if image.is_empty() => return Err(Escape::Process),
         RuntimeKind::Auto | RuntimeKind::Docker => {}
     }
-    if let Some(options) = container {
-        container::check_options(options)?;
-    }
+    let options = container
+        .as_ref()
+        .and_then(|options| container::check_options(options).err());
+    let files = secrets.iter().chain(configs).map(|mount| &mount.source);
+    all(options.into_iter().chain(by_mounts(volumes, files, extent)))
+}
+
+/// The escapes through volumes, and through the secrets and configs that `files` names.
+fn by_mounts<'a>(
+    volumes: &'a [VolumeMount],
+    files: impl Iterator<Item = &'a String>,
+    extent: Extent,
+) -> Vec<Escape> {
     let volumes = volumes
         .iter()
         .filter(|volume| !(volume.read_only && TIME_ZONE.contains(&volume.source.as_str())));
-    let is_of_host = |volume: &&VolumeMount| {
-        volume.is_bind() || volume.source.split('/').any(HostVolume::is_name)
-    };
-    if let Some(volume) = volumes.clone().find(is_of_host) {
-        return Err(Escape::HostPath(volume.source.clone()));
-    }
-    let files = secrets.iter().chain(configs).map(|mount| &mount.source);
-    let mut sources = files.chain(volumes.map(|volume| &volume.source));
+    let (of_host, named): (Vec<_>, Vec<_>) = volumes
+        .partition(|volume| volume.is_bind() || volume.source.split('/').any(HostVolume::is_name));
+    let paths = of_host
+        .iter()
+        .map(|volume| Escape::HostPath(volume.source.clone()));
     let is_closed = |(namespace, _)| extent == Extent::Namespace || is_own_namespace(namespace);
-    match sources.find(|source| source.split_once('/').is_some_and(is_closed)) {
-        Some(source) => Err(Escape::Foreign(source.clone())),
-        None => Ok(()),
-    }
+    let foreign = files
+        .chain(named.iter().map(|volume| &volume.source))
+        .filter(|source| source.split_once('/').is_some_and(is_closed));
+    paths.chain(foreign.cloned().map(Escape::Foreign)).collect()
 }
 
 /// Checks that a policy names no volume of another namespace. Stored specifications are not checked, so that all
@@ -390,9 +414,23 @@ impl Bounds {
             shares::check(current, commands)?;
             limits::check_bytes(current, commands)?;
         }
-        commands
+        let mut refusals = commands
             .iter()
-            .try_for_each(|command| check_command(current, command, self))
+            .filter_map(|command| check_command(current, command, self).err());
+        match refusals.next() {
+            Some(Rejection::Escapes { service, escape }) => {
+                let others = refusals.filter_map(|other| match other {
+                    Rejection::Escapes {
+                        service: other,
+                        escape,
+                    } if other != service => Some(Escape::Of(other, Box::new(escape))),
+                    _ => None,
+                });
+                let escapes = all([escape].into_iter().chain(others));
+                escapes.map_err(|escape| Rejection::Escapes { service, escape })
+            }
+            first => first.map_or(Ok(()), Err),
+        }
     }
 
     /// A service that this request replaces counts as it runs now: a canary or a window could keep it so.
@@ -407,12 +445,11 @@ impl Bounds {
             service: service.clone(),
             escape,
         };
-        current
-            .check_enclosed(service, spec, extent)
-            .map_err(escapes)?;
-        if extent != Extent::Host {
-            proxy_ports::check(current, service, spec).map_err(escapes)?;
-        }
+        let ports = (extent != Extent::Host).then(|| proxy_ports::check(current, service, spec));
+        let found = [current.check_enclosed(service, spec, extent)]
+            .into_iter()
+            .chain(ports);
+        all(found.filter_map(Result::err)).map_err(escapes)?;
         if let Namespaces::Only(own) = &self.namespaces {
             check_policy(&spec.policy).map_err(escapes)?;
             limits::check(current, service, spec, own)?;

@@ -220,3 +220,12 @@ def test_withheld_file() -> None:
     hub.ask("rm", "p/till")
     hub.ask("config", "rm", "p/start")
     hub.refuses("may not deploy p/till", "rollback", "p/till")
+
+
+def test_all_escapes_at_once() -> None:
+    """a refusal names everything in a file that exceeds the role"""
+    token = Token(hub_in("loose"), "project", "operator:p")
+    services = {"web": IMAGE | {"privileged": True, "pid": "host"}, "db": IMAGE | {"cap_add": ["SYS_ADMIN"]}}
+    (OPTIONS.work / "compose.yaml").write_text(json.dumps({"name": "p", "services": services}))
+    for words in "'privileged'", "'pid'", "'cap_add'":
+        expect(token.tries("deploy --detach"), words)

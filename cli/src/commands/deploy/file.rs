@@ -201,7 +201,7 @@ fn find(args: &FileArgs, namespace: Option<&str>) -> Result<NamedFiles, Failure>
     if paths.is_empty() {
         return Err(Failure::Usage {
             message: "there is no Compose file here".to_owned(),
-            hint: Some("name one with `-f FILE`".to_owned()),
+            hint: Some("name one with `-f FILE`; for a deployed project, `dunlin compose -p PROJECT` needs none".to_owned()),
         });
     }
     Ok(NamedFiles {

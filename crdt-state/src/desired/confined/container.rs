@@ -38,7 +38,7 @@ const LOG_OPTIONS: &[&str] = &[
     "compress", "env", "labels", "max-file", "max-size", "mode", "tag",
 ];
 
-/// Rejects the first option that gives access beyond the container.
+/// Rejects the options that give access beyond the container.
 pub(super) fn check_options(options: &ContainerOptions) -> Result<(), Escape> {
     // List every field, so that adding one forces a decision here.
     let ContainerOptions {
@@ -102,11 +102,11 @@ pub(super) fn check_options(options: &ContainerOptions) -> Result<(), Escape> {
         shm_size: _,
         ulimits: _,
     } = options;
-    let mut escapes = opens(options).into_iter().chain(weakens(options));
-    match escapes.find(|(_, leads_out)| *leads_out) {
-        Some((option, _)) => Err(Escape::Option(option)),
-        None => Ok(()),
-    }
+    let escapes = opens(options)
+        .into_iter()
+        .chain(weakens(options))
+        .filter(|(_, leads_out)| *leads_out);
+    super::all(escapes.map(|(option, _)| Escape::Option(option)))
 }
 
 /// Options that give access to the host, and whether each is set.
