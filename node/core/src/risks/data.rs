@@ -229,12 +229,17 @@ fn no_volume_any_more(old: &Mounted<'_>, new: &[Mounted<'_>]) -> Option<Risk> {
     Some(risk.needing_consent("deploy its Compose file with this release of Dunlin".to_owned()))
 }
 
+/// Whether a file of the host now comes with the deploy, as it does once it has `:ro`.
+fn is_shipped(change: &Change<'_>, old: &Mounted<'_>) -> bool {
+    let spec = &change.new.spec;
+    let mut files = spec.configs.iter().chain(&spec.secrets);
+    old.mount.is_bind() && files.any(|file| file.target == old.target())
+}
+
 fn left_behind(change: &Change<'_>, old: &Mounted<'_>, new: &[Mounted<'_>]) -> Option<Risk> {
     let (key, target, left) = (change.key, old.target(), old.name());
-    let (is_renamed, is_removed) = (
-        old.service != key,
-        !change.before.services.contains_key(old.service),
-    );
+    let is_renamed = old.service != key;
+    let is_removed = !change.before.services.contains_key(old.service);
     let is_used = || {
         users(change.after, old).any(|other| {
             other.service != key && other.is_same(old) && other.mount.scope == VolumeScope::Node
@@ -284,7 +289,9 @@ fn left_behind(change: &Change<'_>, old: &Mounted<'_>, new: &[Mounted<'_>]) -> O
             );
             (message, !old.mount.is_bind() || is_empty)
         }
-        (None, _) if old.mount.is_anonymous() || is_renamed => return None,
+        (None, _) if old.mount.is_anonymous() || is_renamed || is_shipped(change, old) => {
+            return None;
+        }
         (None, Some(kept)) => (
             format!(
                 "{key} finds its data at {} and no longer at {target}",
