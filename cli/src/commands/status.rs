@@ -56,7 +56,7 @@ pub async fn run(args: &StatusArgs, context: &mut Context) -> Result<Exit, Failu
     };
     let site = args.site.as_deref().map(|site| (site, &nodes[..]));
     super::sites::narrow(&mut status, site, args.all || context.json)?;
-    if status.nodes_up <= 1 && context.client.node().await.is_ok_and(|node| node.removed) {
+    if context.client.node().await.is_ok_and(|node| node.removed) {
         context.out.note(
             "An admin has removed this node from its cluster, so the others no longer answer it.",
         )?;
@@ -99,6 +99,8 @@ fn print(status: &ClusterStatus, all: bool, out: &mut Output) -> Result<(), Fail
                 "risks"
             }
         ),
+        0 if !status.expected.is_empty() => "No incident".to_owned(),
+        0 if status.only_site => "Nothing is wrong at this site".to_owned(),
         0 => "Nothing is wrong".to_owned(),
         1 => "1 incident".to_owned(),
         many => format!("{many} incidents"),
@@ -109,6 +111,9 @@ fn print(status: &ClusterStatus, all: bool, out: &mut Output) -> Result<(), Fail
         status.nodes,
         status.counts()
     ))?;
+    if status.only_site {
+        out.line("This leaf knows only its own site. For the whole cluster, ask a hub.")?;
+    }
     if let Some(sites) = status.sites {
         out.line(format!(
             "Sites: {} up, {} roaming, {} not answering.",

@@ -216,6 +216,9 @@ pub struct ClusterStatus {
     /// What is no fault, but worth knowing.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub remarks: Vec<String>,
+    /// Whether the answering node is a leaf, which knows only the services of its site.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub only_site: bool,
 }
 
 /// The sites of a fleet, by whether any of their nodes answers.

@@ -204,6 +204,7 @@ pub(crate) fn faults(view: &ClusterView, scope: Scope<'_>, now: Now) -> Faults {
             updates::blame(service, outage, update);
         }
         if let Some(outage) = &mut outage {
+            updates::offer_rollback(key, service, outage);
             updates::suspect(key, service, outage, replicas.of(key), now.wall);
         }
         let missing = updates::missing(key, service, view);
@@ -246,6 +247,7 @@ pub(crate) fn faults(view: &ClusterView, scope: Scope<'_>, now: Now) -> Faults {
         .chain(leftovers::risks(view, now.wall))
         .chain(concurrent::faults(&view.desired))
         .for_each(|risk| add(&mut faults, risk));
+    causes::link_older_copies(&mut faults);
     faults
 }
 
@@ -314,6 +316,7 @@ pub(crate) fn status(view: &ClusterView, scope: Scope<'_>, now: Now) -> ClusterS
             .filter(is_expected)
             .map(|finding| (*finding).clone())
             .collect(),
+        only_site: view.is_leaf(),
         remarks: Vec::from_iter(scope.is_none().then(|| drift::remark(view)).flatten()),
     }
 }

@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 
 use dunlin_state::model::{
-    BACKUP_TARGETS, Failover, HeldVolume, NodeId, ServiceKey, Slot, SlotId, Standby, VolumeId,
+    Availability, BACKUP_TARGETS, Failover, HeldVolume, NodeId, ServiceKey, Slot, SlotId, Standby,
+    VolumeId,
 };
 use dunlin_state::timetable::Timetable;
 
@@ -35,6 +36,8 @@ pub struct Protection {
     pub is_late: bool,
     /// A node is getting the first standby copy.
     pub is_copying: bool,
+    /// The name of a drained node, if copies are missing for lack of other nodes.
+    pub drained: Option<String>,
 }
 
 /// `None` for a volume without data. `wall` is the time in milliseconds since the Unix epoch.
@@ -109,16 +112,9 @@ impl Protection {
                 )
                 .len();
                 self.is_copying = copies.is_empty() && places > 0;
-                let older = cluster
-                    .atlas()
-                    .kept_on(volume)
-                    .find(|other| *other != node && cluster.health(*other) == NodeHealth::Alive);
-                let why = match older.map(|older| node_name(engine, older)) {
-                    _ if places >= wanted => "`dunlin events` names failed transfers".to_owned(),
-                    Some(name) => format!(
-                        "{name} takes none until `dunlin volume rm {volume} --node {name}` removes its older copy"
-                    ),
-                    None => format!("too few other nodes can run {service}"),
+                let why = match places >= wanted {
+                    true => "`dunlin events` names failed transfers".to_owned(),
+                    false => self.lack_of_places(engine, (node, volume), &service),
                 };
                 self.lapses.push(format!(
                     "{fresh} of {wanted} standby copies are up to date: {why}"
@@ -133,6 +129,30 @@ impl Protection {
             .map(|standby| standby.copy)
             .max_by_key(|copy| copy.at)?;
         Some((newest.at, format!("standby copy on {}", newest.place)))
+    }
+
+    fn lack_of_places(
+        &mut self,
+        engine: &Engine,
+        (home, volume): (NodeId, &VolumeId),
+        service: &ServiceKey,
+    ) -> String {
+        let is_other = |node: &NodeId| *node != home && engine.health(*node) == NodeHealth::Alive;
+        if let Some(older) = engine.cluster().atlas().kept_on(volume).find(is_other) {
+            let name = node_name(engine, older);
+            return format!(
+                "{name} gets none while it has an older copy; `dunlin status` says how to save and remove that"
+            );
+        }
+        let drained =
+            engine.desired().nodes.iter().find(|(node, intent)| {
+                is_other(node) && intent.availability == Availability::Drained
+            });
+        self.drained = drained.map(|(node, _)| node_name(engine, *node));
+        match &self.drained {
+            Some(name) => format!("{name} gets none until `dunlin uncordon {name}`"),
+            None => format!("too few other nodes can run {service}"),
+        }
     }
 
     fn check_failover(

@@ -121,6 +121,26 @@ fn add_steps(faults: &mut Faults) {
     }
 }
 
+/// A host takes no standby copy while it has an older one. The alert about that copy says how to save it first.
+pub(super) fn link_older_copies(faults: &mut Faults) {
+    let older = faults
+        .values()
+        .filter(|fault| fault.finding.rule() == rule::OLDER_COPY);
+    let older =
+        Vec::from_iter(older.map(|fault| (fault.namespace.clone(), fault.finding.name.clone())));
+    for fault in faults
+        .values_mut()
+        .filter(|fault| fault.finding.rule() == rule::UNPROTECTED)
+    {
+        if let Some((_, risk)) = older
+            .iter()
+            .find(|(namespace, _)| *namespace == fault.namespace)
+        {
+            fault.finding.cause.get_or_insert_with(|| risk.clone());
+        }
+    }
+}
+
 fn root<'a>(faults: &'a Faults, name: &str) -> Option<&'a Finding> {
     let chain = std::iter::successors(faults.get(name), |fault| {
         faults.get(fault.finding.cause.as_ref()?)

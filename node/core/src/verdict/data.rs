@@ -7,7 +7,7 @@ use std::fmt::Display;
 use dunlin_state::model::{Mode, NodeId, VolumeId, VolumeMount};
 
 use super::risks::risk_in;
-use super::{Fault, rule};
+use super::{Fault, LATER_MS, rule};
 use crate::cluster::ClusterView;
 use crate::cluster::liveness::NodeHealth;
 use crate::services::places::{Place, Protection, inventory};
@@ -171,7 +171,8 @@ fn left_behind<'a>(view: &ClusterView, volumes: impl Iterator<Item = &'a VolumeI
                 format!("save what you need with `dunlin volume export {first} --node {node} -o FILE`, then {remove}; or go back to that data with `dunlin volume promote {namespace} --node {node} --force`"),
             ),
         };
-        Some(risk_in(namespace, (rule, &format!("{namespace}/{node}")), title, next))
+        // Only a person can tell whether the lost writes matter, and soon they can no longer be merged.
+        Some(risk_in(namespace, (rule, &format!("{namespace}/{node}")), title, next).after(LATER_MS))
     });
     each.collect()
 }

@@ -42,7 +42,13 @@ pub(super) fn faults(view: &ClusterView, now: Now) -> Faults {
             )),
             NodeHealth::Gone | NodeHealth::Left => None,
         });
-        for fault in problems.chain(of_node(view, register.node, report, health)) {
+        // Nobody can know yet whether the disk has room again.
+        let was_full = (health == NodeHealth::Gone && !report.disk_ok)
+            .then(|| full_disk(&report.name, Level::Changing));
+        for fault in problems
+            .chain(was_full)
+            .chain(of_node(view, register.node, report, health))
+        {
             add(&mut faults, fault);
         }
     }
@@ -107,12 +113,7 @@ fn of_node(
             )))
         }
         NodeHealth::Alive | NodeHealth::Suspect if !report.disk_ok => {
-            let title = format!("the disk of node {name} is full or refuses writes");
-            let fault = Fault::new(
-                format!("{}/{name}", rule::DISK_FULL),
-                Level::Degraded,
-                title,
-            );
+            let fault = full_disk(name, Level::Degraded);
             Some(fault.after(0).next(format!(
                 "free space on {name}; `dunlin image prune` removes unused images"
             )))
@@ -120,6 +121,11 @@ fn of_node(
         NodeHealth::Alive => without_engine(view, report),
         _ => None,
     }
+}
+
+fn full_disk(node: &str, level: Level) -> Fault {
+    let title = format!("the disk of node {node} is full or refuses writes");
+    Fault::new(format!("{}/{node}", rule::DISK_FULL), level, title)
 }
 
 /// Containers may have ended unnoticed while their engine does not answer.

@@ -297,7 +297,13 @@ impl<'a> Replicas<'a> {
         if let Some(wait) = Gate::of(self.view).wait(key, service) {
             // Its hook needs the data too, so that wait would not end by itself.
             let Some(lack) = lack_of_data(&nodes) else {
-                let level = if wait.in_vain { level } else { Level::Changing };
+                let mut needed = service
+                    .spec
+                    .depends_on
+                    .iter()
+                    .filter_map(|one| self.view.desired.services.get(&one.service));
+                let needs_person = wait.in_vain || needed.any(|other| !other.running);
+                let level = if needs_person { level } else { Level::Changing };
                 return fault(level, format!("it {}", wait.text));
             };
             reason = Some(lack.to_string());

@@ -163,6 +163,22 @@ fn failed_hook(service: &Service) -> Option<String> {
     })
 }
 
+/// Names the way back from an unfinished update whose replicas crash. A repeated deploy resumes a paused rollout, so
+/// [`blame`] is silent until the next failure.
+pub(super) fn offer_rollback(key: &ServiceKey, service: &Service, outage: &mut Fault) {
+    let (rollout, finding) = (&service.rollout, &mut outage.finding);
+    let is_open = !(rollout.done || rollout.paused || rollout.is_rollback);
+    if is_open
+        && rollout.previous.is_some()
+        && [rule::CRASH_LOOP, rule::UNREADY].contains(&finding.rule())
+        && finding.cause.is_none()
+        && let Some(next) = &mut finding.next
+    {
+        let whole = key.template();
+        *next = format!("{next}; `dunlin rollback {whole}` undoes its update");
+    }
+}
+
 /// Names the failed update in the outage that it causes.
 pub(super) fn blame(service: &Service, outage: &mut Fault, update: &Fault) {
     let (rollout, finding) = (&service.rollout, &mut outage.finding);

@@ -53,8 +53,8 @@ const HALF: u64 = 60;
 /// A disk with this many free bytes never counts as filling up: a tenth of a large disk is still plenty.
 const PLENTY: u64 = 100 << 30;
 
-/// Milliseconds in which a volume is expected to get its first standby copy.
-const FIRST_COPY_MS: u64 = 15 * 60_000;
+/// Milliseconds for which a volume is expected to lack a standby copy: its first one, or that of a drained node.
+const EXPECTED_MS: u64 = 15 * 60_000;
 
 pub(crate) const LIMIT_IGNORED: &str = "limit-ignored";
 const DAY_MS: u64 = 86_400_000;
@@ -229,23 +229,26 @@ fn unprotected(engine: &Engine, before: &[Problem], now: u64) -> Vec<Problem> {
             Some(volume.namespace().to_owned()),
         );
         let known = before.iter().find(|known| known.alert == name);
-        let until = known.map_or(Some(now + FIRST_COPY_MS), Problem::expected_until);
-        if let Some(until) =
-            until.filter(|until| found.is_copying && found.lapses.len() == 1 && now < *until)
+        let until = known.map_or(Some(now + EXPECTED_MS), Problem::expected_until);
+        let passing = match &found.drained {
+            Some(node) => Some(format!(
+                "{volume} has fewer standby copies while {node} is drained"
+            )),
+            None => found
+                .is_copying
+                .then(|| format!("{volume} is getting its first standby copy")),
+        };
+        if let Some((text, until)) = passing
+            .zip(until)
+            .filter(|(_, until)| found.lapses.len() == 1 && now < *until)
         {
-            return Some(
-                problem(
-                    name,
-                    namespace,
-                    &format!("{volume} is getting its first standby copy"),
-                )
-                .expected(until),
-            );
+            return Some(problem(name, namespace, &text).expected(until));
         }
+        let loss = found.safe_at.is_none().then(|| format!("; {}", found.loss));
         let text = format!(
-            "{volume} lacks protection: {}; {}",
+            "{volume} lacks protection: {}{}",
             found.lapses.join("; "),
-            found.loss
+            loss.unwrap_or_default()
         );
         let next = format!("`dunlin volume inspect {volume}` shows its copies");
         (!found.lapses.is_empty()).then(|| {

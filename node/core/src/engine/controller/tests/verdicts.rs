@@ -370,3 +370,28 @@ fn the_unprotected_volumes_of_a_project_are_one_incident() {
     let names = Vec::from_iter(status(&cluster).incidents.into_iter().map(|one| one.name));
     assert_eq!(names, ["volume-unprotected/default"]);
 }
+
+#[test]
+fn a_service_that_waits_for_a_stopped_one_is_down() {
+    let mut cluster = cluster(1);
+    cluster.deploy("db", process_spec(), 1);
+    cluster.edit(|desired| desired.services.get_mut(&key("db")).unwrap().running = false);
+    let mut web = process_spec();
+    web.depends_on
+        .push(serde_json::from_value(serde_json::json!({"service": "default/db"})).unwrap());
+    cluster.deploy("web", web, 1);
+    cluster.run(20_000);
+    assert_eq!(status(&cluster).incidents[0].title, "default/web is down");
+}
+
+#[test]
+fn a_full_disk_is_not_solved_when_its_node_dies() {
+    let mut cluster = cluster(3);
+    cluster.fill_disk(node_id(2));
+    cluster.run(40_000);
+    let alert = format!("disk-full/{}", cluster.controller(2).report().name);
+    assert_eq!(sent(&cluster), [(alert.clone(), false)]);
+    cluster.kill(node_id(2));
+    cluster.run(300_000);
+    assert!(!sent(&cluster).contains(&(alert, true)));
+}

@@ -434,6 +434,18 @@ impl TestCluster {
         }
     }
 
+    pub(crate) fn fill_disk(&mut self, id: NodeId) {
+        let now = self.now();
+        let node = self.nodes.get_mut(&id).unwrap();
+        let runtimes = node.config.runtimes.clone();
+        let out = node
+            .controller
+            .as_mut()
+            .unwrap()
+            .host_changed(runtimes, false, None, now);
+        self.perform(id, out);
+    }
+
     fn describe(&self, id: &WorkloadId) -> Running {
         let service = self.desired.services.get(&id.slot.service);
         let place = service.and_then(|s| self.image_volumes.get(&s.spec.image));
