@@ -183,3 +183,38 @@ fn a_plan_shows_the_changed_lines_of_a_config_and_nothing_of_a_secret() {
         "{said}"
     );
 }
+
+#[test]
+fn the_advice_of_a_restore_works_if_a_service_has_the_name_of_its_project() {
+    let (daemon, folder) = (
+        Daemon::start("n1", &[]),
+        tempfile::tempdir().expect("a folder"),
+    );
+    let service = |volume: &str| {
+        format!(
+            "{{command: sleep 999, volumes: ['{volume}:/data'], x-dunlin: {{runtime: process}}}}"
+        )
+    };
+    let file = format!(
+        "services: {{blog: {}, db: {}}}\nvolumes: {{html: , rows: }}",
+        service("html"),
+        service("rows")
+    );
+    let path = folder.path().join("compose.yaml");
+    std::fs::write(&path, file).expect("a file");
+    daemon
+        .ask(&["deploy", "-p", "blog", &path.display().to_string()])
+        .expect(0, &[]);
+    let target = folder.path().join("target").display().to_string();
+    daemon
+        .ask(&["backup", "target", "add", "t", &target])
+        .expect(0, &[]);
+    daemon.ask(&["backup", "run", "blog"]).expect(0, &[]);
+    daemon
+        .ask(&["start", "blog"])
+        .expect(0, &["`dunlin compose -p blog start`"]);
+    let restore = || daemon.ask(&["backup", "restore", "blog"]);
+    restore().expect(6, &["`dunlin stop blog/blog blog/db`"]);
+    daemon.ask(&["stop", "blog/blog", "blog/db"]).expect(0, &[]);
+    restore().expect(0, &[]);
+}

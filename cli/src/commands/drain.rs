@@ -105,6 +105,17 @@ async fn serving(node: &str, client: &Client) -> BTreeSet<ServiceKey> {
         .iter()
         .filter(|verdict| !verdict.findings.iter().any(status::is_outage));
     let well = BTreeSet::from_iter(well.map(|verdict| &verdict.service));
+    let nodes = client.nodes().await.unwrap_or_default();
+    let is_repeated = nodes.iter().any(|known| {
+        known.name.eq_ignore_ascii_case(node) && known.availability == Availability::Drained
+    });
+    // The interrupted drain may have moved these.
+    let starting = status.services.iter().filter(|verdict| {
+        is_repeated
+            && verdict.level == dunlin_api::Level::Changing
+            && verdict.findings.iter().any(status::is_outage)
+    });
+    let starting = starting.map(|verdict| verdict.service.clone());
     let moving = here
         .replicas
         .into_iter()
@@ -112,6 +123,7 @@ async fn serving(node: &str, client: &Client) -> BTreeSet<ServiceKey> {
     moving
         .map(|replica| replica.service)
         .filter(|key| well.contains(key))
+        .chain(starting)
         .collect()
 }
 

@@ -22,6 +22,7 @@ pub struct StartArgs {
 pub async fn run(args: &StartArgs, context: &mut Context) -> Result<Exit, Failure> {
     let names = context.with_projects(&args.services, false).await?;
     let keys = context.services(&names).await?;
+    context.note_namesakes(&args.services, "start").await?;
     let mut targets = Vec::with_capacity(keys.len());
     for key in keys {
         context.client.start(&key).await?;

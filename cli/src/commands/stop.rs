@@ -29,6 +29,7 @@ pub struct StopArgs {
 pub async fn run(args: &StopArgs, context: &mut Context) -> Result<Exit, Failure> {
     let names = context.with_projects(&args.services, false).await?;
     let keys = context.services(&names).await?;
+    context.note_namesakes(&args.services, "stop").await?;
     let (report, left) = match args.detach {
         true => {
             for key in &keys {

@@ -210,6 +210,24 @@ impl Context {
         Ok(names)
     }
 
+    /// Says that a name has selected one service, if its project has the same name and further services.
+    pub async fn note_namesakes(&mut self, texts: &[String], verb: &str) -> Result<(), Failure> {
+        if self.json || texts.iter().all(|text| self.says_where(text)) {
+            return Ok(());
+        }
+        let all = self.client.services(&ServiceQuery::default()).await?;
+        for text in texts {
+            let parts = Vec::from_iter(
+                all.iter()
+                    .filter(|service| ls::project(service) == text && !service.job),
+            );
+            if parts.len() > 1 && parts.iter().any(|service| service.service.name() == text) {
+                self.out.note(format!("'{text}' selects only the service of that name; `dunlin compose -p {text} {verb}` {verb}s the whole project"))?;
+            }
+        }
+        Ok(())
+    }
+
     /// All services of the project in this folder, or of the namespace that the command line names.
     pub async fn services_here(&self) -> Result<Vec<String>, Failure> {
         let namespace = self.namespace.clone().or_else(deploy::namespace_here);

@@ -1,5 +1,7 @@
 //! `dunlin backup restore`
 
+use std::collections::BTreeSet;
+
 use clap::Args;
 use dunlin_api::{Exit, RestoreOrder, RestoredVolume, VolumeQuery};
 use dunlin_api::{ReplicaQuery, Volume, WithSet};
@@ -50,7 +52,7 @@ pub(super) async fn run(args: &RestoreArgs, context: &mut Context) -> Result<Exi
         )));
     }
     if volumes.len() > 1 {
-        check_stopped(&args.volume, &volumes, context).await?;
+        check_stopped(&volumes, context).await?;
     }
     let before = context.client.volumes(&VolumeQuery::default()).await?;
     let mut all = Vec::<RestoredVolume>::new();
@@ -134,7 +136,6 @@ async fn new_volume(saved: &VolumeId, name: &str, context: &Context) -> Result<V
 
 /// The node refuses each volume that is in use, but by then others of the project would be restored.
 async fn check_stopped(
-    project: &str,
     volumes: &[(VolumeId, Option<String>)],
     context: &Context,
 ) -> Result<(), Failure> {
@@ -145,10 +146,10 @@ async fn check_stopped(
         .replicas(&ReplicaQuery::default())
         .await?
         .replicas;
-    let used = replicas
+    let mut used = replicas
         .iter()
         .filter(|replica| replica.phase == Phase::Running)
-        .find_map(|replica| {
+        .filter_map(|replica| {
             let is_there = |known: &&Volume| {
                 known.used_by.contains(&replica.service)
                     && known
@@ -158,11 +159,13 @@ async fn check_stopped(
             };
             Some((&replica.service, &known.iter().find(is_there)?.volume))
         });
-    used.map_or(Ok(()), |(service, volume)| {
+    let users = BTreeSet::from_iter(used.clone().map(|(service, _)| service.to_string()));
+    let users = Vec::from_iter(users).join(" ");
+    used.next().map_or(Ok(()), |(service, volume)| {
         Err(Failure::Refused {
             message: format!("{service} runs with volume {volume}; nothing was restored"),
             hint: Some(format!(
-                "`dunlin stop {project}`, restore, and `dunlin start {project}`"
+                "`dunlin stop {users}`, restore, and `dunlin start {users}`"
             )),
         })
     })
