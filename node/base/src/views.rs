@@ -386,7 +386,7 @@ impl<'a> Claims<'a> {
         }
         claims
             .all
-            .sort_by(|(n, a), (m, b)| (&a.slot, n.node).cmp(&(&b.slot, m.node)));
+            .sort_by_key(|&(register, claim)| (&claim.slot, &register.report.name, register.node));
         for (at, (_, claim)) in claims.all.iter().enumerate() {
             claims
                 .by_service
