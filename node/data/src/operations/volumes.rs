@@ -132,6 +132,7 @@ pub async fn remove(context: &Data, call: Call<op::RemoveVolume>) -> Answer<Volu
             && act_there(context, &caller, &to, act_on(&volume, VolumeAct::Remove))
                 .await
                 .is_ok()
+            && !removal.removed.contains(&to.name)
         {
             removal.removed.push(to.name);
         }
