@@ -5,4 +5,5 @@ mod architecture;
 mod client_only;
 mod hostile_bytes;
 mod licences;
+mod profiles;
 mod saved_seeds;
