@@ -14,6 +14,7 @@ pub use daemon::{End, OpenConnections, UpError, run};
 pub use dunlin_base::host::data_disk;
 pub use dunlin_base::identity::IdentityError;
 pub use dunlin_core::hosts::lan::Consent;
+pub use dunlin_data::QUIET_CHECKS;
 pub use dunlin_gossip::membership::Profile;
 pub use dunlin_ingress::handover;
 pub use dunlin_ingress::http_proxy::{AccountBinding, AcmeConfig, HttpProxyConfig, ListenOn};

@@ -12,7 +12,9 @@ use dunlin_api::Exit;
 use dunlin_api::client::Host;
 use dunlin_node::handover::{HOLD, MAX_HOLD};
 use dunlin_node::runtime::KEEP_LOGS;
-use dunlin_node::{ClusterError, Consent, DnsChoice, End, Profile, UpConfig, UpError};
+use dunlin_node::{
+    ClusterError, Consent, DnsChoice, End, Profile, QUIET_CHECKS, UpConfig, UpError,
+};
 use dunlin_state::model::{Cidr, RuntimeKind};
 use dunlin_state::route::METERED_LABEL;
 use tracing_subscriber::EnvFilter;
@@ -405,9 +407,7 @@ fn filter(level: &str) -> String {
         "off" | "error" | "warn" | "trace" => level.to_owned(),
         // A tunnel carries no multicast, so each query of mDNS on it would log an error.
         "info" | "debug" => {
-            format!(
-                "warn,netlink_packet_route=error,libp2p_mdns=off,rustic_core::commands::check=error,dunlin={level}"
-            )
+            format!("warn,netlink_packet_route=error,libp2p_mdns=off,{QUIET_CHECKS},dunlin={level}")
         }
         filter => filter.to_owned(),
     }
@@ -488,7 +488,9 @@ mod tests {
         for (level, shown) in [
             (
                 "info",
-                "warn,netlink_packet_route=error,libp2p_mdns=off,rustic_core::commands::check=error,dunlin=info",
+                &*format!(
+                    "warn,netlink_packet_route=error,libp2p_mdns=off,{QUIET_CHECKS},dunlin=info"
+                ),
             ),
             ("trace", "trace"),
             ("info,quinn=debug", "info,quinn=debug"),

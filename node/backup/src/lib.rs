@@ -42,6 +42,9 @@ pub use repository::{Backup, Repository, Subject};
 pub use restore::{Restored, SQLITE_LOGS};
 pub use serve::serve;
 
+/// A directive for the log's filter. A check returns its findings, and logs even the harmless ones as warnings.
+pub const QUIET_CHECKS: &str = "rustic_core::commands::check=error";
+
 /// The credentials of a repository. They are stored as a secret.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]

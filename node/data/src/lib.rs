@@ -20,6 +20,7 @@ use dunlin_state::model::{NodeId, VolumeId};
 use std::ops::Deref;
 use std::sync::Arc;
 
+pub use dunlin_backup::QUIET_CHECKS;
 use dunlin_base::Context;
 use dunlin_core::handover::Task;
 use dunlin_runtime::VolumeRoot;
