@@ -50,7 +50,8 @@ impl Desired {
         })
     }
 
-    /// The secrets and configs that some host withholds from a replica. Whoever writes one again approves it.
+    /// The secrets and configs that a node refuses to mount, because a host with fewer rights has signed them.
+    /// Writing such an item again gives it a new signature, so an undo or import must not write it.
     pub fn withheld_items(&self) -> BTreeSet<(ItemKind, ItemKey)> {
         let mut found = BTreeSet::new();
         for (key, service) in self

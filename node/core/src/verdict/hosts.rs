@@ -42,7 +42,7 @@ pub(super) fn faults(view: &ClusterView, now: Now) -> Faults {
             )),
             NodeHealth::Gone | NodeHealth::Left => None,
         });
-        // Nobody can know yet whether the disk has room again.
+        // A lost node cannot report free space, so its alert about a full disk stays open until it returns.
         let was_full = (health == NodeHealth::Gone && !report.disk_ok)
             .then(|| full_disk(&report.name, Level::Changing));
         for fault in problems
