@@ -46,7 +46,7 @@ pub enum Rejection {
     },
     /// The voters of a running service cannot be changed.
     #[error(
-        "the voters of '{0}' cannot be changed while it runs, since the old ones and the new ones could each allow a replica to run: 'dunlin stop {0}', wait until 'dunlin ps' shows no replica of it, deploy it with the new voters, then 'dunlin start {0}'"
+        "the voters of '{0}' cannot be changed while it runs or may run on a node that is away, since the old voters and the new ones could each allow a replica; run 'dunlin stop {0}', start or remove such a node, deploy with the new voters, then run 'dunlin start {0}'"
     )]
     VotersInUse(ServiceKey),
     /// A maintenance window is invalid.
@@ -75,7 +75,7 @@ pub enum Rejection {
         template: String,
     },
     #[error(
-        "this node is a leaf, and changes only the instances and nodes of its own site; run this command on a full node"
+        "this node is a leaf, and changes only the instances and nodes of its own site; run this command on a hub"
     )]
     OnLeaf,
     #[error("a leaf knows only its site, so it cannot be an admin's node")]

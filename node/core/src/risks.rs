@@ -41,6 +41,10 @@ pub trait Before {
     fn fleet(&self, _state: &Desired) -> Fleet {
         Fleet::clone(&self.desired().fleet)
     }
+    /// Whether a stopped service has a replica that has not ended yet, or whose node is away.
+    fn may_still_run(&self, _service: &ServiceKey) -> bool {
+        false
+    }
     /// The commands with what the engine adds when it writes them, such as voters.
     fn completed(&self, commands: Vec<Command>) -> Vec<Command> {
         commands
@@ -134,6 +138,7 @@ pub fn assess(
         .iter()
         .filter_map(|key| after.services.get_key_value(key))
     {
+        writers::check_voters(cluster, key, &new.spec)?;
         let change = Change {
             before,
             after,

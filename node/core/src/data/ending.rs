@@ -118,11 +118,10 @@ fn doubt(engine: &Engine, service: Option<&Service>) -> Option<&'static str> {
             "this node reaches fewer than half of the nodes, and the others do not have the change yet",
         );
     }
-    // Users stop a strict singleton to change its voters. The new voters would then let a second replica run.
     let voters = &service.filter(|one| one.is_single())?.spec.policy.voters;
     let away = voters
         .iter()
         .filter(|voter| !engine.health(**voter).holds_claims());
     (away.count() > voters.len() / 2)
-        .then_some("most of its voters are away too, so do not change the voters yet")
+        .then_some("most of its voters are away too, so it keeps its votes")
 }

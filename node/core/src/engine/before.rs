@@ -4,6 +4,7 @@ use dunlin_state::desired::{Command, Desired, Fleet, HistoryEntry, RemovedServic
 use dunlin_state::model::{HeldVolume, ServiceKey};
 
 use super::Engine;
+use crate::cluster::liveness::NodeHealth;
 use crate::risks::Before;
 use crate::services::instances;
 
@@ -30,6 +31,18 @@ impl Before for Engine {
 
     fn fleet(&self, state: &Desired) -> Fleet {
         instances::fleet_of(state, self.controller.view())
+    }
+
+    fn may_still_run(&self, service: &ServiceKey) -> bool {
+        let known = self.desired().services.get(service);
+        let mut members = self
+            .observed()
+            .filter(|register| self.health(register.node) != NodeHealth::Left);
+        known.is_some_and(|known| !known.running)
+            && members.any(|register| {
+                let mut claims = register.report.claims.iter();
+                claims.any(|claim| claim.slot.service == *service && !claim.phase.has_ended())
+            })
     }
 
     fn completed(&self, commands: Vec<Command>) -> Vec<Command> {

@@ -1,6 +1,8 @@
 //! A second writer on data that one had to itself.
 
-use dunlin_state::desired::{Aspect, Desired, SharedData};
+use std::collections::BTreeSet;
+
+use dunlin_state::desired::{Aspect, Desired, Rejection, SharedData};
 use dunlin_state::model::{
     ImageRef, Mode, Risk, RiskKind, ServiceKey, ServiceSpec, VolumeMount, both_write,
 };
@@ -183,4 +185,21 @@ fn shared_source<'a>(one: &'a ServiceSpec, other: &ServiceSpec) -> Option<&'a st
         .iter()
         .find(|own| other.volumes.iter().any(|theirs| both_write(own, theirs)))?;
     Some(&shared.source)
+}
+
+/// The desired state lets the voters of a stopped service change, but its replica may not have received the stop.
+pub(super) fn check_voters(
+    cluster: &impl Before,
+    key: &ServiceKey,
+    new: &ServiceSpec,
+) -> Result<(), Rejection> {
+    let voters = |spec: &ServiceSpec| BTreeSet::from_iter(spec.policy.voters.iter().copied());
+    let old = cluster.desired().services.get(key);
+    let changes = old.is_some_and(|old| {
+        old.spec.policy.is_strict() && new.policy.is_strict() && voters(&old.spec) != voters(new)
+    });
+    match changes && cluster.may_still_run(key) {
+        true => Err(Rejection::VotersInUse(key.clone())),
+        false => Ok(()),
+    }
 }
