@@ -46,6 +46,12 @@ impl Inner {
         context: StartContext<'_>,
     ) -> Result<Live, StartError> {
         let engine = self.engine_to_start()?;
+        if engine.remote && workload.spec.policy.is_strict() && workload.spec.job.is_none() {
+            return Err(StartError::permanent(
+                "its container engine may be on another host, where a strict singleton could outlive its votes; \
+                 run the daemon on the engine's host, with the engine's Unix socket",
+            ));
+        }
         let shares = workload.spec.mentions("dunlin.share-data")
             || workload.spec.volumes.iter().all(|mount| mount.read_only);
         for name in self.adopted(workload).values().filter(|_| !shares) {

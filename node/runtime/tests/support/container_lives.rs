@@ -3,8 +3,13 @@
 
 use std::time::Duration;
 
-use dunlin_core::io::RuntimeCommand;
+use axum::Router;
+use axum::http::Uri;
+use dunlin_core::io::{RuntimeCommand, RuntimeEvent};
+use dunlin_state::model::RuntimeKind;
+use tokio::net::TcpListener;
 
+use super::support::{Lab, node};
 use super::{CleanUp, Way, container, containers_of, docker, lab, lab_over, wait_for_offer};
 
 /// The container's address may have changed, so the restart counts as an exit. The next attempt takes over the running
@@ -154,4 +159,30 @@ async fn a_container_dies_with_its_lease_though_no_daemon_lives() {
     let adopted = lab.adopt().await;
     let end = |id| adopted.iter().find(|a| a.running.id == id).unwrap().exited;
     assert_eq!(end(running.id), Some((137, false)));
+}
+
+#[tokio::test]
+async fn an_engine_at_a_tcp_address_gets_no_strict_singleton() {
+    let empty_engine =
+        Router::new().fallback(async |uri: Uri| match uri.path().rsplit('/').next() {
+            Some("version") => r#"{"ApiVersion": "1.41", "Version": "20.10.24"}"#,
+            Some("info" | "volumes") => "{}",
+            Some("events") => std::future::pending().await,
+            _ => "[]",
+        });
+    let listener = TcpListener::bind(("127.0.0.1", 0)).await.unwrap();
+    let address = format!("tcp://{}", listener.local_addr().unwrap());
+    tokio::spawn(async move { axum::serve(listener, empty_engine).await });
+    let mut lab = Lab::with_socket(RuntimeKind::Docker, node(), Some(address)).await;
+    wait_for_offer(&lab, true).await;
+    let mut spec = container("true");
+    spec.policy.voters = vec![lab.config.node];
+    lab.send_start(0, spec).await;
+    match lab.next().await {
+        RuntimeEvent::StartFailed { reason, .. } => {
+            let reason = reason.for_log_readers();
+            assert!(reason.contains("could outlive its votes"), "{reason}");
+        }
+        other => panic!("{other:?}"),
+    }
 }
