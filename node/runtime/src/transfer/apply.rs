@@ -10,14 +10,14 @@ use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
 use rustix::fs::{
-    AtFlags, FileType, Gid, Mode, OFlags, Uid, chownat, fchmod, fremovexattr, fstat, fstatvfs,
-    fsync, mkdirat, mkfifoat, openat, renameat, symlinkat, unlinkat,
+    AtFlags, FileType, Gid, Mode, OFlags, Uid, chownat, fchmod, fgetxattr, fremovexattr, fstat,
+    fstatvfs, fsync, mkdirat, mkfifoat, openat, renameat, symlinkat, unlinkat,
 };
 use rustix::io::Errno;
 
 use super::BLOCK;
 use super::steps::{Came, StepReader, bad, read_all};
-use crate::archive::{Attributes, MAX_DEPTH, names, sync};
+use crate::archive::{Attributes, MAX_DEPTH, is_kept, names, sync};
 use crate::snapshot::{RESERVE, clear, no_room};
 
 const DIRECTORY: OFlags = OFlags::RDONLY
@@ -197,7 +197,19 @@ fn put_on(attributes: &Attributes, file: &File) -> io::Result<()> {
             fremovexattr(file, name.as_str())?;
         }
     }
-    attributes.put_on(file)
+    attributes.put_on(file)?;
+    // A file without `security.NTACL` is open to other users of its share.
+    let mut privileged = attributes
+        .extended
+        .iter()
+        .filter(|(name, _)| !is_kept(name));
+    match privileged.find(|(name, _)| fgetxattr(file, name.as_str(), &mut [0_u8; 0]).is_err()) {
+        Some((name, _)) => Err(io::Error::other(format!(
+            "this node cannot store the file attribute {name:?}; that needs a daemon that runs as root, and a file \
+             system with extended attributes"
+        ))),
+        None => Ok(()),
+    }
 }
 
 fn enter(here: &OwnedFd, name: &CStr) -> io::Result<OwnedFd> {

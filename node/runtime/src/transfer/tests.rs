@@ -432,3 +432,27 @@ fn pipes_and_privileged_attributes_travel_unless_the_receiver_is_older() {
     fs::write(lab.at("pipe"), "now a file").unwrap();
     lab.check("a file in its place");
 }
+
+#[test]
+fn a_receiver_that_cannot_store_a_privileged_attribute_fails() {
+    use rustix::thread::{CapabilitySet, capabilities, set_capabilities};
+
+    let mut lab = Lab::new();
+    fs::write(lab.at("shared"), "one").unwrap();
+    let flags = rustix::fs::XattrFlags::empty();
+    if rustix::fs::setxattr(lab.at("shared"), "security.NTACL", b"v", flags).is_err() {
+        return println!("skipped: only root may set the attribute");
+    }
+    let mut changes = Vec::new();
+    lab.source.send(true, &mut changes).unwrap();
+    let to = lab.to.path().to_owned();
+    // Capabilities belong to a thread.
+    let receiver = std::thread::spawn(move || {
+        let mut own = capabilities(None).unwrap();
+        own.effective.remove(CapabilitySet::SYS_ADMIN);
+        set_capabilities(None, own).unwrap();
+        apply(&*changes, &to).map(drop)
+    });
+    let error = receiver.join().unwrap().unwrap_err().to_string();
+    assert!(error.contains("attribute \"security.NTACL\""), "{error}");
+}
