@@ -5,7 +5,7 @@ use dunlin_state::model::{
 };
 use dunlin_state::windows::instant;
 
-use super::recovery::{Lack, Lost, Recovery};
+use super::recovery::{Lack, Lost, Recovery, SUCCESSION_MS};
 use super::{Catalog, Stored, expired, retained};
 
 const NOW: u64 = 1_000;
@@ -239,13 +239,15 @@ fn periods_follow_the_calendar() {
 
 #[test]
 fn recovery_tells_a_successor_from_a_drill_and_from_the_new_host() {
-    let chosen = |own, states: &[DataCopy], sets: &[Vec<Stored>]| match (Recovery { own, ..NEW })
-        .state(states, &catalog(sets))
-    {
-        Choice::Nothing => Vec::new(),
-        Choice::One(state) => vec![state.id.clone()],
-        Choice::Diverged(all) => all.iter().map(|copy| copy.id.clone()).collect(),
-    };
+    let (now, until) = (2 * SUCCESSION_MS, None);
+    let chosen =
+        |own, states: &[DataCopy], sets: &[Vec<Stored>]| match (Recovery { own, until, now })
+            .state(states, &catalog(sets))
+        {
+            Choice::Nothing => Vec::new(),
+            Choice::One(state) => vec![state.id.clone()],
+            Choice::Diverged(all) => all.iter().map(|copy| copy.id.clone()).collect(),
+        };
     let states = [
         state("own", 1),
         state("own", 1 << 40),
@@ -255,8 +257,11 @@ fn recovery_tells_a_successor_from_a_drill_and_from_the_new_host() {
     let next = set("a", "next", &fork(2, 4), 7);
     assert_eq!(
         chosen("new", &states, &[own("a", 2), next.clone()]),
-        ["state5"]
+        ["a7", "a2"],
+        "the original may have been lost during a drill"
     );
+    let later = set("a", "next", &fork(2, 4), 4 + SUCCESSION_MS);
+    assert_eq!(chosen("new", &states, &[own("a", 2), later]), ["state5"]);
     assert_eq!(
         chosen("new", &states, &[own("a", 2), own("a", 6), next.clone()]),
         ["a7", "a6"]

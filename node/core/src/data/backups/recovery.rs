@@ -8,6 +8,10 @@ use thiserror::Error;
 use super::{Catalog, Stored};
 use crate::data::VolumeError;
 
+/// A restored cluster counts as its original's successor once it has saved alone for this long. An original that still
+/// ran would have made a nightly backup by then.
+pub(super) const SUCCESSION_MS: u64 = 2 * 24 * 3_600_000;
+
 /// What a recovery is asked for. Times are in milliseconds since the Unix epoch.
 #[derive(Debug, Clone, Copy)]
 pub struct Recovery<'a> {
@@ -76,11 +80,16 @@ impl<'a> Trace<'a> {
         self.began() > other.began() && self.lines().any(|line| theirs.contains(&line.identity))
     }
 
-    /// Whether this cluster has taken the other's place. A drill has not: the original went on beside it.
+    /// Whether this cluster has taken the other's place. A drill has not: the original went on beside it, or was lost
+    /// before its next backup.
     fn follows(&self, other: &Self) -> bool {
         let had_ended = other.last().at < self.began();
         match other.last().cluster {
-            Some(_) => had_ended && self.stems_from(other),
+            Some(_) => {
+                had_ended
+                    && self.stems_from(other)
+                    && self.last().at - self.began() >= SUCCESSION_MS
+            }
             // Only the upgraded cluster itself has lines that release 0.1.0 began.
             None => {
                 had_ended
