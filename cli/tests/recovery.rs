@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use dunlin_api::Backup;
 use tempfile::TempDir;
 
-use crate::daemon::{Daemon, Said, program, said, until};
+use crate::daemon::{Daemon, Said, base, program, said, until};
 
 /// Holds repositories and their passphrase.
 struct Shelf(TempDir);
@@ -204,6 +204,15 @@ fn a_recovery_is_whole_or_says_what_lacks() {
     let first = &backups(&new, "p/a")[0].id;
     run(&new, &format!("backup recover --at {first}")).expect(0, &[]);
     assert_eq!([read(&new, "p/p_a"), read(&new, "q/q_a")], ["real", "old"]);
+}
+
+#[test]
+fn a_temporary_access_key_gets_a_warning() {
+    let node = Daemon::start("n1", &[]);
+    let mut add = base(&["-H", &node.host(), "backup", "target", "add", "t", "s3:"]);
+    add.env("AWS_SESSION_TOKEN", "token");
+    let text = said(add).text;
+    assert!(text.contains("backups fail once it expires"), "{text}");
 }
 
 // docs/operate/security.md: Secrets stay secret

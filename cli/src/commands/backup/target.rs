@@ -165,6 +165,19 @@ pub(in crate::commands) fn request(
     }
 }
 
+pub(in crate::commands) fn warn_if_temporary(
+    request: &BackupTargetRequest,
+    context: &mut Context,
+) -> Result<(), Failure> {
+    if !request.session_token.is_empty() {
+        context.out.note(
+            "warning: AWS_SESSION_TOKEN belongs to a temporary key, so backups fail once it expires; \
+             set a permanent key and run `dunlin backup target update`",
+        )?;
+    }
+    Ok(())
+}
+
 async fn update(name: &str, address: Option<&str>, context: &mut Context) -> Result<Exit, Failure> {
     let known = context
         .client
@@ -183,6 +196,7 @@ async fn update(name: &str, address: Option<&str>, context: &mut Context) -> Res
             "there are no new credentials: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or give the address with its password",
         ));
     }
+    warn_if_temporary(&request, context)?;
     let updated = crate::commands::operation::perform(&context.client, async |client| {
         client.update_backup_target(name, &request).await
     })
@@ -192,10 +206,9 @@ async fn update(name: &str, address: Option<&str>, context: &mut Context) -> Res
 }
 
 async fn replace(name: &str, address: &str, context: &mut Context) -> Result<Exit, Failure> {
-    let done = context
-        .client
-        .replace_backup_target(name, &request(address, None))
-        .await?;
+    let request = request(address, None);
+    warn_if_temporary(&request, context)?;
+    let done = context.client.replace_backup_target(name, &request).await?;
     if context.json {
         context.out.json(&done)?;
         return Ok(Exit::Ok);
@@ -225,6 +238,7 @@ async fn add(args: &AddArgs, context: &mut Context) -> Result<Exit, Failure> {
         .map(passphrase)
         .transpose()?;
     let request = request(&args.address, passphrase);
+    warn_if_temporary(&request, context)?;
     let earlier = context.client.backup_targets().await?;
     let added = context
         .client

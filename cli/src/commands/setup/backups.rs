@@ -76,6 +76,7 @@ impl Setup<'_> {
             .transpose()?;
         let mut file = before.clone().unwrap_or_default();
         let request = self.request(file.targets.get(name), known, address, path)?;
+        target::warn_if_temporary(&request, self.context)?;
         let replaced = file.targets.insert(name.to_owned(), request.clone());
         let is_left = |old: &BackupTargetRequest| {
             old.address != request.address && old.passphrase != request.passphrase
