@@ -35,9 +35,9 @@ impl NotAllowed {
         Self {
             message: format!("{me} may not {}", deed(key, is_confined)),
             hint: match engine.is_leaf() {
-                true if is_confined || !is_of_site => "do it on a full node".to_owned(),
+                true if is_confined || !is_of_site => "do it on a hub".to_owned(),
                 true => format!(
-                    "do it on a full node, or let this leaf manage its site: {}",
+                    "do it on a hub, or let this leaf manage its site: {}",
                     role_command(engine, "operator:PROJECT--at-SITE")
                 ),
                 false => hint(&me, &admins(engine)),

@@ -100,7 +100,7 @@ pub async fn create(context: &Data, call: Upload<op::CreateBundle>) -> Answer<By
         .engine
         .ask(move |engine| engine.pack(&site).filter(|_| !engine.is_leaf()))
         .await?;
-    let packing = packing.ok_or_else(|| refused(format!("this is no full node, or no leaf is at site '{:.80}'; `dunlin nodes --by site` lists the sites", order.site)))?;
+    let packing = packing.ok_or_else(|| refused(format!("this is no hub, or no leaf is at site '{:.80}'; `dunlin nodes --by site` lists the sites", order.site)))?;
     Ok(respond(async move |mut to| {
         (
             write(&context, &call.caller, order, packing, &mut to).await,
@@ -238,7 +238,7 @@ async fn fetch(context: &Data, site: &str, name: String, service: ServiceKey) ->
 pub async fn apply(context: &Data, call: Upload<op::ApplyBundle>) -> Answer<ByteStream> {
     if !context.engine.is_leaf().await {
         return Err(rejected(
-            "this is a full node, and a bundle is for the leaves of its site",
+            "this is a hub, and a bundle is for the leaves of its site",
         ));
     }
     let context = context.clone();

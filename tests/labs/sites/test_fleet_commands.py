@@ -24,7 +24,7 @@ EXCUSED = {
         "it sets up the host that it runs on; the labs of devices join and leave as leaves"
     ),
     r"(address|private-network) (add|rm)|https (enable|disable|retry)|panel (login|unpublish)|log(in|out)": (
-        "it changes a setting of full nodes, and names no service or node"
+        "it changes a setting of hubs, and names no service or node"
     ),
     r"(user|token|role|queue|alert|ship) (add|create|set|update|rm|ticket|logout|test|silence|forget)": (
         "it changes a record of the cluster, and names no service or node"
@@ -32,7 +32,7 @@ EXCUSED = {
     r"backup target (update|rekey)|backup rm|image permit|alert rule rm|swarm join-token|plugin (?!ls).*": (
         "it changes a record of the cluster, and names no service or node"
     ),
-    r"git (?!ls).*": "full nodes fetch repositories; the sequences draw commits",
+    r"git (?!ls).*": "hubs fetch repositories; the sequences draw commits",
     r"apply|delete|stack (deploy|rm)|docker check": "manifests and stacks have no projects for sites",
     r"image push|compose run|attach|port-forward|docker serve": (
         "it needs an engine, or does not end; `exec` takes the same path"
@@ -207,7 +207,7 @@ restart web
 job run report
 volume ls
 bundle apply {work}/{site}.bundle ! newer
-rollout pause p--at-{site}/web ! full node
+rollout pause p--at-{site}/web ! on a hub
 deploy ! dunlin
 """
 

@@ -147,7 +147,7 @@ def test_site_offline() -> None:
     secrets = {name: {"external": True} for name in "xy"}
     hub.compose(json.dumps({"x-dunlin": {"per": "site"}, "services": {"till": till}, "secrets": secrets}))
     hub.refuses("would keep it", "label", "a1", "store-")
-    leaf.refuses("do it on a full node\n", "label", "a1", "ring=1")
+    leaf.refuses("do it on a hub\n", "label", "a1", "ring=1")
     leaf.uplink.cut()
     put(hub, "update", "y", "hub")
     for value in "one", "two", "site":

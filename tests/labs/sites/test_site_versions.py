@@ -87,7 +87,7 @@ def test_failure_stays_at_its_site() -> None:
 def test_site_hold() -> None:
     """one site is held, rolled back and released, but not on its own leaf"""
     hub, a, _ = fleet()
-    a.refuses("full node", "rollout", "pause", "p--at-a/till")
+    a.refuses("on a hub", "rollout", "pause", "p--at-a/till")
     require("held" in hub.ask("rollout", "pause", "p--at-a"), "the hold is not shown")
     for version in "23":
         deploy(hub, version, "--accept", "unstaged", menu=f"cake{version}")

@@ -173,7 +173,7 @@ fn gather_uplinks(view: &ClusterView, faults: &mut Faults) {
         let mut fault = Fault::new(
             format!("{}/uplink", rule::SITES_LOST),
             Level::Warning,
-            "this leaf reaches no full node".to_owned(),
+            "this leaf reaches no hub".to_owned(),
         );
         "its site goes on with the state that it has".clone_into(&mut fault.finding.reason);
         fault.is_risk = true;
