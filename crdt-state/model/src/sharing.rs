@@ -31,12 +31,17 @@ const OF_SETTINGS: [&str; 16] = [
 impl ServiceSpec {
     /// The first mount that several replicas would write to while each expects exclusive access.
     pub fn shared_data(&self) -> Option<&VolumeMount> {
+        self.exclusive_mounts().next()
+    }
+
+    /// The mounts to which a replica expects exclusive access.
+    pub fn exclusive_mounts(&self) -> impl Iterator<Item = &VolumeMount> {
         let container = self.container.as_deref();
-        let is_driven = |mount: &VolumeMount| {
+        let is_driven = move |mount: &VolumeMount| {
             container.is_some_and(|options| options.volume_drivers.contains_key(&mount.source))
         };
-        let mut mounts = self.volumes.iter();
-        mounts.find(|mount| is_for_one(mount) && !is_driven(mount))
+        let mounts = self.volumes.iter();
+        mounts.filter(move |mount| is_for_one(mount) && !is_driven(mount))
     }
 }
 

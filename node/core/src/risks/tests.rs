@@ -314,6 +314,35 @@ fn a_second_database_server_is_refused_whatever_its_arguments() {
 }
 
 #[test]
+fn a_second_copy_of_a_project_does_not_write_to_the_folders_of_the_first() {
+    let spec = |project: &str, image: &str, mounts: &str, node: &str| {
+        let mut spec = database(mounts);
+        (spec.image, spec.policy.project) = (image.to_owned(), Some(project.to_owned()));
+        spec.placement.constraints = vec![format!("node.hostname == {node}").parse().unwrap()];
+        spec
+    };
+    let (rows, refused) = ("/srv/a:/var/lib/postgresql/data", "shared-data:/srv/a!");
+    for (image, first, second, node, expected) in [
+        ("postgres", rows, rows, "n1", refused),
+        ("postgres", rows, rows, "n2", ""),
+        ("wiki", "/srv/a:/data", "/srv/a:/data", "n1", refused),
+        ("wiki", "/srv/a:/data", "/srv/b:/data", "n1", ""),
+        ("wiki", "/srv/a:/data", "/srv/a:/data:ro", "n1", ""),
+        (
+            "wiki",
+            "/srv/a:/data /media:/media",
+            "/srv/b:/data /media:/media",
+            "n1",
+            "",
+        ),
+    ] {
+        let cluster = Cluster::with(spec("shop", image, first, "n1"));
+        let copy = deploy("copy", spec("staging", image, second, node));
+        assert_eq!(cluster.risks(&[copy]), expected, "{second} on {node}");
+    }
+}
+
+#[test]
 fn a_successor_without_a_file_names_the_writers_that_its_node_knows() {
     let spec = database("data:/db");
     let mut cluster = Cluster::with(spec.clone());

@@ -4,9 +4,11 @@ use std::collections::BTreeSet;
 
 use dunlin_state::desired::{Aspect, Desired, Rejection, SharedData};
 use dunlin_state::model::{
-    ImageRef, Mode, Risk, RiskKind, ServiceKey, ServiceSpec, VolumeMount, both_write,
+    Constraint, ConstraintOp, ImageRef, Mode, Risk, RiskKind, ServiceKey, ServiceSpec, VolumeMount,
+    both_write,
 };
 
+use super::successors::is_same_program;
 use super::{Before, Change, Named};
 
 pub(super) fn risks(cluster: &impl Before, change: &Change<'_>) -> Vec<Risk> {
@@ -20,6 +22,7 @@ pub(super) fn risks(cluster: &impl Before, change: &Change<'_>) -> Vec<Risk> {
     scaled
         .into_iter()
         .chain(beside_another(cluster, change).or_else(|| second_server(change)))
+        .chain(folder_of_another_project(change))
         .collect()
 }
 
@@ -46,7 +49,6 @@ fn database(spec: &ServiceSpec) -> Option<&VolumeMount> {
             .is_none_or(|word| word.starts_with('-') || word.ends_with(program));
     spec.volumes.iter().find(|mount| {
         is_server
-            && !mount.is_bind()
             && spec.mode != Mode::Global
             && matches!(
                 mount.target.strip_prefix(folder),
@@ -64,7 +66,7 @@ fn second_server(change: &Change<'_>) -> Option<Risk> {
             .get(key)
             .filter(|known| known.running && known.replicas > 0)?
             .spec;
-        let mount = database(own)?;
+        let mount = database(own).filter(|mount| !mount.is_bind())?;
         let place = |spec: &ServiceSpec| {
             (
                 spec.environment.get("PGDATA").cloned(),
@@ -94,6 +96,63 @@ fn second_server(change: &Change<'_>) -> Option<Risk> {
         Risk::warning(RiskKind::SharedData, source, message)
             .needing_consent(format!("stop or remove {other} first")),
     )
+}
+
+/// A second copy of a project gets its own named volumes, but `./data` is the same folder in both.
+fn folder_of_another_project(change: &Change<'_>) -> Option<Risk> {
+    let key = change.key;
+    let is_new = !change.before.services.contains_key(key);
+    let owner = |state: &Desired| {
+        let own = &state.services.get(key).filter(|own| own.running)?.spec;
+        own.exclusive_mounts().find(|mount| mount.is_bind())?;
+        let mut others = state
+            .services
+            .iter()
+            .filter(|(_, known)| known.running || is_new);
+        others.find_map(|(other, known)| {
+            let is_own =
+                change.is_of_project((other, &known.spec)) || other.template() == key.template();
+            let mount = disputed_folder(own, &known.spec).filter(|_| !is_own)?;
+            Some((other.clone(), mount.source.clone()))
+        })
+    };
+    let (other, path) = owner(change.after)
+        .filter(|(other, _)| !is_meant(change, other) && owner(change.before).is_none())?;
+    let message = format!("{key} would write to {path}, where {other} has its data");
+    let fix = format!(
+        "deploy a second copy from another folder; if the project was renamed, remove {other} first"
+    );
+    Some(Risk::warning(RiskKind::SharedData, path, message).needing_consent(fix))
+}
+
+/// The folder of a database, or that of a program which has no other. Two instances with a folder each may share a third.
+fn disputed_folder<'a>(own: &'a ServiceSpec, other: &ServiceSpec) -> Option<&'a VolumeMount> {
+    if is_apart(own, other) {
+        return None;
+    }
+    let is_shared = |mount: &VolumeMount| {
+        other
+            .exclusive_mounts()
+            .any(|theirs| both_write(mount, theirs))
+    };
+    let folders = || own.exclusive_mounts().filter(|mount| mount.is_bind());
+    match database(own).filter(|mount| mount.is_bind()) {
+        Some(mount) => (database(other).is_some() && is_shared(mount)).then_some(mount),
+        None if is_same_program(own, other) && folders().all(is_shared) => folders().next(),
+        None => None,
+    }
+}
+
+/// Whether constraints keep two services on different hosts, which have different folders at one path.
+fn is_apart(one: &ServiceSpec, other: &ServiceSpec) -> bool {
+    let excludes = |ours: &Constraint, theirs: &Constraint| {
+        ours.key() == theirs.key()
+            && [ours.op(), theirs.op()] == [ConstraintOp::Equal; 2]
+            && !ours.value().eq_ignore_ascii_case(theirs.value())
+    };
+    let (ours, theirs) = (&one.placement.constraints, &other.placement.constraints);
+    ours.iter()
+        .any(|own| theirs.iter().any(|their| excludes(own, their)))
 }
 
 /// A change that names both services means both to run, unless it merely restarts all that there are.
