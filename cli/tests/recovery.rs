@@ -207,6 +207,41 @@ fn a_recovery_is_whole_or_says_what_lacks() {
 }
 
 #[test]
+fn the_volumes_of_a_restored_project_stay_together_through_rollbacks() {
+    let shelf = Shelf::new();
+    let node = shelf.cluster("n1");
+    let service = |name| {
+        format!(
+            "{name}: {{command: [sleep, '1000'], volumes: ['{name}:/data'], x-dunlin: {{runtime: process}}}}"
+        )
+    };
+    let (a, b) = (service("a"), service("b"));
+    shelf.deploy(
+        &node,
+        &format!("name: p\nservices: {{{a}, {b}}}\nvolumes: {{a: {{}}, b: {{}}}}"),
+    );
+    let volumes = ["p/p_a", "p/p_b"];
+    let fill = |rows| volumes.map(|volume| write(&node, volume, rows));
+    fill("saved");
+    run(&node, "backup run p").expect(0, &[]);
+    run(&node, "stop p").expect(0, &[]);
+    for rows in ["first", "second"] {
+        fill(rows);
+        let said = run(&node, "backup restore p").expect(0, &[]).text;
+        assert_eq!(said.matches("dunlin rollback").count(), 1, "{said}");
+    }
+    for (volume, rows) in volumes
+        .iter()
+        .cycle()
+        .zip(["second", "first", "second", "first"])
+    {
+        run(&node, &format!("rollback {volume}")).expect(0, &volumes);
+        assert_eq!(volumes.map(|volume| read(&node, volume)), [rows; 2]);
+    }
+    run(&node, "backup restore p/p_a --path /data/f").expect(5, &["begin at the volume's root"]);
+}
+
+#[test]
 fn a_temporary_access_key_gets_a_warning() {
     let node = Daemon::start("n1", &[]);
     let mut add = base(&["-H", &node.host(), "backup", "target", "add", "t", "s3:"]);

@@ -111,7 +111,12 @@ impl Repository {
         let mut node = Node::new_node(OsStr::new(""), NodeType::Dir, Metadata::default());
         node.subtree = Some(snapshot.tree);
         let (mut parents, mut here, mut siblings) = (Vec::new(), PathBuf::new(), Vec::new());
-        let absent = || Fault::Unknown(format!("the backup has no '{}'", path.display()));
+        let absent = || {
+            Fault::Unknown(format!(
+                "the backup has no '{}'; paths begin at the volume's root, without the mount point",
+                path.display()
+            ))
+        };
         for (depth, name) in top.iter().chain(&names(path)?).enumerate() {
             let tree = node.subtree.filter(|_| node.is_dir()).ok_or_else(absent)?;
             siblings = match self.faults.run(|| open.get_tree(&tree)) {

@@ -87,6 +87,7 @@ pub(super) async fn run(args: &RestoreArgs, context: &mut Context) -> Result<Exi
                 Ok(())
             } else {
                 report_set(&restored, args, &before, context)
+                    .and_then(|()| report_undo(&restored, &all, context))
             };
             all.extend(restored);
             shown
@@ -110,11 +111,26 @@ fn report_set(
         report(one, args.path.as_deref(), context)?;
         report_standby(one, before, context)?;
     }
-    // One rollback undoes the whole set; a second would go a step further.
-    if let Some(RestoredVolume { volume, .. }) = restored.iter().find(|one| one.kept) {
+    Ok(())
+}
+
+/// One rollback undoes all volumes that were restored to one moment; a second would go a step further.
+fn report_undo(
+    restored: &[RestoredVolume],
+    earlier: &[RestoredVolume],
+    context: &mut Context,
+) -> Result<(), Failure> {
+    let kept = || restored.iter().filter(|one| one.kept);
+    let earlier = || earlier.iter().filter(|one| one.kept);
+    let mut moments = BTreeSet::from_iter(earlier().map(|one| one.backup.at));
+    for RestoredVolume { volume, .. } in kept().filter(|one| moments.insert(one.backup.at)) {
         context.out.note(format!(
             "the previous data is kept for a day: `dunlin rollback {volume}` brings all of it back"
         ))?;
+    }
+    let is_of_host = |one: &RestoredVolume| one.volume.is_of_host();
+    if kept().any(is_of_host) && !earlier().any(is_of_host) {
+        context.out.note("the previous folders and files stay beside the new ones as PATH.before-TIME, until you delete them")?;
     }
     Ok(())
 }

@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-use dunlin_state::model::{Cause, Choice, CopyKind, KeptData, NodeId, VolumeId, Wanted};
+use dunlin_state::model::{Cause, Choice, CopyKind, KeptData, Lineage, NodeId, VolumeId, Wanted};
 
 use super::history::{self, NodeCopy};
 use super::switch::{Content, outranks};
@@ -226,27 +226,59 @@ pub fn locally(asked: &KeptData, own: &[KeptData]) -> Vec<(KeptData, Content)> {
     .collect()
 }
 
-/// The data that a restore has replaced in other volumes of the namespace, on any node, when it brought this volume back
-/// to the same moment.
+/// The next step back of the namespace's other volumes, on any node, that a restore has brought to the same moment as this
+/// one. They stay together through further rollbacks.
 pub fn restored_with(
     engine: &Engine,
     volume: &VolumeId,
     kept: &[Kept],
 ) -> Result<Vec<Kept>, VolumeError> {
-    let moment = |volume: &VolumeId| {
-        let line = history::active(engine, volume).filter(|line| line.cause == Cause::Restore)?;
-        line.ancestors.first()?.at
-    };
-    let Some(own) = moment(volume) else {
+    let Some(own) = LastStep::of(engine, volume, kept) else {
         return Ok(Vec::new());
     };
     let others = BTreeSet::from_iter(kept.iter().map(|(_, data)| &data.volume));
     let others = others.into_iter().filter(|other| {
-        *other != volume && other.namespace() == volume.namespace() && moment(other) == Some(own)
+        *other != volume
+            && other.namespace() == volume.namespace()
+            && LastStep::of(engine, other, kept).is_some_and(|theirs| own.is_with(&theirs))
     });
     others
         .filter_map(|other| for_volume(engine, other, None, kept).transpose())
         .collect()
+}
+
+/// The restore or rollback that gave a volume its data.
+struct LastStep {
+    cause: Cause,
+    /// The time of the copy that the present data stems from.
+    to: Option<u64>,
+    /// The same for the data that a rollback has replaced.
+    from: Option<u64>,
+}
+
+impl LastStep {
+    fn of(engine: &Engine, volume: &VolumeId, kept: &[Kept]) -> Option<Self> {
+        let moment = |line: &Lineage| line.ancestors.iter().find_map(|fork| fork.at);
+        let line = history::active(engine, volume)?;
+        let (to, from) = match line.cause {
+            Cause::Restore => (line.ancestors.first()?.at, None),
+            Cause::Rollback => {
+                let all = kept.iter().map(|(_, data)| data);
+                let undone =
+                    all.filter(|data| data.volume == *volume && data.kind == CopyKind::RolledBack);
+                let last = undone.max_by_key(|data| data.at);
+                (moment(&line), last.and_then(|data| moment(&data.lineage)))
+            }
+            _ => return None,
+        };
+        let cause = line.cause;
+        Some(Self { cause, to, from })
+    }
+
+    fn is_with(&self, other: &Self) -> bool {
+        let agree = |ours: Option<u64>, theirs| ours.is_some() && ours == theirs;
+        self.cause == other.cause && (agree(self.to, other.to) || agree(self.from, other.from))
+    }
 }
 
 /// The other volumes of a service that were removed together with the chosen data, one after the other.
