@@ -242,6 +242,17 @@ fn the_volumes_of_a_restored_project_stay_together_through_rollbacks() {
 }
 
 #[test]
+fn a_recovery_names_the_constraints_that_it_drops() {
+    let shelf = Shelf::new();
+    let lost = shelf.cluster("n1");
+    let tied = "db: {deploy: {placement: {constraints: [node.hostname == n1]}}, ";
+    shelf.deploy(&lost, &project("p", IDLE, "").replace("db: {", tied));
+    run(&lost, "backup run p").expect(0, &[]);
+    run(&shelf.cluster("n2"), "backup recover")
+        .expect(0, &["p/db no longer has the constraint 'node.hostname"]);
+}
+
+#[test]
 fn a_temporary_access_key_gets_a_warning() {
     let node = Daemon::start("n1", &[]);
     let mut add = base(&["-H", &node.host(), "backup", "target", "add", "t", "s3:"]);

@@ -289,11 +289,22 @@ pub(crate) async fn propose(
     Ok(())
 }
 
-/// A plugin comes back disabled: until it runs, it would refuse the rest of the recovery.
-pub(crate) fn plugin_note(SavedService { service, spec, .. }: &SavedService) -> Option<String> {
-    spec.policy.plugin.as_ref().map(|_| {
+/// Says how a service comes back differently.
+pub(crate) fn differences(
+    SavedService { service, spec, .. }: &SavedService,
+) -> impl Iterator<Item = String> {
+    // Until a plugin runs, it would refuse the rest of the recovery.
+    let plugin = spec.policy.plugin.as_ref().map(|_| {
         format!(
             "the plugin {service} is disabled until an admin runs `dunlin plugin enable {service}`"
         )
-    })
+    });
+    // Deploys add constraints on ids by themselves.
+    let constraints = spec.placement.constraints.iter();
+    let named =
+        constraints.filter(|constraint| constraint.key().eq_ignore_ascii_case("node.hostname"));
+    let dropped = named.map(move |constraint| {
+        format!("{service} no longer has the constraint '{constraint}'; deploy its file again once the nodes are back")
+    });
+    plugin.into_iter().chain(dropped)
 }

@@ -34,7 +34,7 @@ use super::restore::restore;
 use super::state::Document;
 use super::{Listing, names, note, patiently, unknown};
 use crate::Data;
-use crate::saved_state::{adapt, deploy, items, plugin_note, propose, restore_images};
+use crate::saved_state::{adapt, deploy, differences, items, propose, restore_images};
 use crate::targets::addresses;
 use crate::volume::{failed, unanswered};
 
@@ -505,7 +505,7 @@ impl Run<'_> {
             }
             self.report.lacking.extend(absent);
             if known.is_none() {
-                self.report.notes.extend(plugin_note(&saved));
+                self.report.notes.extend(differences(&saved));
                 self.report
                     .notes
                     .extend(adapt(&self.server.engine, &mut saved).await?);

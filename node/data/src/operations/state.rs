@@ -6,7 +6,7 @@ use dunlin_base::{Answer, Call, Failure};
 use super::backups;
 use crate::Data;
 use crate::saved_state::{
-    adapt, deploy, fill, gather, items, plugin_note, propose, restore_images,
+    adapt, deploy, differences, fill, gather, items, propose, restore_images,
 };
 
 pub async fn export(context: &Data, _call: Call<op::State>) -> Answer<SavedState> {
@@ -34,7 +34,7 @@ pub async fn import(context: &Data, call: Call<op::ImportState>) -> Answer<State
     services.retain(|saved| !desired.services.contains_key(&saved.service));
     let mut notes = Vec::new();
     for saved in &mut services {
-        notes.extend(plugin_note(saved));
+        notes.extend(differences(saved));
         notes.extend(adapt(&context.engine, saved).await.map_err(Failure)?);
     }
     let mut imported = StateImported {
