@@ -195,6 +195,25 @@ fn a_large_folder_stays_a_risk_until_its_file_protects_it() {
 }
 
 #[test]
+fn a_second_copy_is_refused_the_folders_and_a_deploy_names_those_that_have_moved() {
+    let Some(disks) = Disks::new() else { return };
+    let one = Daemon::start("n1", &[]);
+    let two = disks.start_apart("n2", &["--join", &one.ticket()]);
+    until("a cluster of two", || one.sees(2) && two.sees(2));
+    let said = disks.deploy(&one, "n1/shop", &shop()).expect(0, &[]).text;
+    assert!(!said.contains("no effect"), "{said}");
+    let file = disks.at("n1/shop/compose.yaml");
+    run(&one, &format!("deploy -p staging {}", file.display()))
+        .expect(6, &["where shop/db has its data", "from another folder"]);
+
+    run(&one, "drain n1").expect(0, &[]);
+    disks.deploy(&one, "n1/shop", &shop()).expect(
+        0,
+        &["rows on this host have no effect: db uses that folder on n2"],
+    );
+}
+
+#[test]
 fn a_file_of_another_host_seeds_its_volume_once() {
     let Some(disks) = Disks::new() else { return };
     let one = Daemon::start("n1", &[]);
@@ -203,7 +222,11 @@ fn a_file_of_another_host_seeds_its_volume_once() {
     let file = format!(
         "name: shop\nservices: {{db: {{{IDLE}, volumes: ['./app.db:/app.db'], deploy: {{placement: {{constraints: [node.hostname == n2]}}}}}}}}"
     );
-    disks.deploy(&one, "n1/shop", &file).expect(0, &["sent "]);
+    let said = disks
+        .deploy(&one, "n1/shop", &file)
+        .expect(0, &["sent "])
+        .text;
+    assert!(!said.contains("is not sent"), "{said}");
     assert_eq!(disks.read("n2/shop/app.db"), "first");
     disks.write("n2/shop/app.db", "changed by the program");
     disks.write("n1/shop/app.db", "second");

@@ -379,12 +379,24 @@ impl<'a> Places<'a> {
             }
         }
         let is_local = self.is_on_this_host(whole);
-        let is_file = matches!(
-            self.facts.at(path),
-            Some(OnDisk::File(_) | OnDisk::LargeFile)
-        );
-        if is_file && !is_local && copy.is_some() && self.is_of_project(path) {
-            found.notes.push(not_sent(key, mount));
+        // The deploy that adds the mount sends the file, and then finds its copy.
+        let mut before = self
+            .snapshot
+            .service(key)
+            .into_iter()
+            .flat_map(|known| &known.spec.volumes);
+        let was_mounted = before.any(|old| old.target == mount.target);
+        if let Some(copy) = copy.filter(|_| !is_local && self.is_of_project(path)) {
+            match self.facts.at(path) {
+                Some(OnDisk::File(_) | OnDisk::LargeFile) if was_mounted => found.notes.push(not_sent(key, mount)),
+                // A move leaves the folder behind, beside the Compose file.
+                Some(OnDisk::Folder) if self.facts.is_node && !self.facts.is_detached => found.notes.push(format!(
+                    "warning: edits of {path} on this host have no effect: {} uses that folder on {}. Edit it there, or with `dunlin cp`",
+                    key.name(),
+                    copy.node_name
+                )),
+                _ => {}
+            }
         }
         // The folder of a running project may be on a disk that is not mounted.
         if is_local && (is_new || copy.is_none()) {
@@ -397,7 +409,7 @@ impl<'a> Places<'a> {
 fn not_sent(service: &ServiceKey, mount: &VolumeMount) -> String {
     let (path, name) = (&mount.source, service.name());
     format!(
-        "warning: {path} is not sent: {name} keeps the data that its node has. Only files of up to 500 KiB with ':ro' are sent by each deploy"
+        "warning: {path} is not sent, so its edits have no effect: {name} has its own copy. Each deploy sends a file of up to 500 KiB if its mount has ':ro'"
     )
 }
 
