@@ -324,6 +324,22 @@ fn a_viewers_token_reads_no_variable_and_is_not_stored() {
         );
     }
     assert!(get("/v1/services/shop/db", &token).contains(r#""PASSWORD":"(hidden)""#));
+    let folder = tempfile::tempdir().expect("a directory");
+    let file = folder.path().join("settings.php");
+    fs::write(&file, "password").expect("it is written");
+    for (name, label, is_shown) in [
+        ("mounted", "dunlin.file-of", false),
+        ("plain", "other", true),
+    ] {
+        let file = file.display();
+        admin(
+            &a,
+            &format!("config create --label {label}=db shop/{name} {file}"),
+        );
+        let answer = get(&format!("/v1/configs/shop/{name}"), &token);
+        assert_eq!(answer.contains("cGFzc3dvcmQ="), is_shown, "{answer}");
+        assert!(admin(&a, &format!("config inspect shop/{name}")).contains("cGFzc3dvcmQ="));
+    }
     assert!(get("/v1/nodes", &token[..60]).starts_with("HTTP/1.1 403"));
     until("the expiry", || {
         get("/v1/nodes", &brief).contains("has expired")

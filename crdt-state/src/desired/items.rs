@@ -48,6 +48,16 @@ pub struct Item {
     pub signer: Option<Arc<ConfinedSigner>>,
 }
 
+impl Item {
+    /// The label of a config or secret that was made from a bind-mounted file; its value is the service's name.
+    pub const FILE_OF: &str = "dunlin.file-of";
+
+    /// Such a file often holds passwords, and its owner has not chosen to publish it as a config.
+    pub fn is_mounted_file(&self) -> bool {
+        self.labels.contains_key(Self::FILE_OF)
+    }
+}
+
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Items {
     pub secrets: BTreeMap<ItemKey, Arc<Item>>,

@@ -300,13 +300,13 @@ impl Caller {
         }
     }
 
+    pub fn reads_variables(&self, namespace: &str) -> bool {
+        self.to(Verb::Variables).may_write(namespace).is_ok()
+    }
+
     /// Hides the values of variables, which often are passwords, from a caller without that verb.
     pub fn redact(&self, service: &ServiceKey, spec: &mut ServiceSpec) {
-        if self
-            .to(Verb::Variables)
-            .may_write(service.namespace())
-            .is_ok()
-        {
+        if self.reads_variables(service.namespace()) {
             return;
         }
         spec.policy.docker = None;

@@ -31,7 +31,7 @@ macro_rules! handlers {
             }
 
             pub async fn inspect(context: &Services, call: Call<$inspect>) -> Answer<ItemDetail> {
-                super::inspect($kind, context, call.target).await
+                super::inspect($kind, context, &call.caller, call.target).await
             }
 
             pub async fn put(context: &Services, call: Call<$put>) -> Answer<ChangeReport> {
@@ -143,8 +143,13 @@ async fn list(
     Ok(ItemList { items })
 }
 
-async fn inspect(kind: ItemKind, context: &Services, key: ItemKey) -> Answer<ItemDetail> {
-    let asked = key.clone();
+async fn inspect(
+    kind: ItemKind,
+    context: &Services,
+    caller: &Caller,
+    key: ItemKey,
+) -> Answer<ItemDetail> {
+    let (asked, reads_files) = (key.clone(), caller.reads_variables(key.namespace()));
     let detail = context
         .engine
         .ask(move |engine| {
@@ -153,6 +158,7 @@ async fn inspect(kind: ItemKind, context: &Services, key: ItemKey) -> Answer<Ite
                 summary: summary(engine, kind, &asked, item),
                 value: match kind {
                     ItemKind::Secret => None,
+                    ItemKind::Config if item.is_mounted_file() && !reads_files => None,
                     ItemKind::Config => Some(data_encoding::BASE64.encode(&item.stored)),
                 },
                 sealed_to: item.boxes.keys().copied().collect(),

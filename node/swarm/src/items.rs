@@ -24,6 +24,7 @@ pub struct ListedItem<'a> {
     pub item: &'a Item,
     pub id: String,
     pub name: String,
+    is_hidden: bool,
 }
 
 /// Whether Dunlin keeps a setting of its own under this name.
@@ -64,6 +65,7 @@ impl<'a> ListedItem<'a> {
             item,
             id: id_of(format!("{kind} {key} {}", item.content)),
             name,
+            is_hidden: false,
         }
     }
 
@@ -75,7 +77,7 @@ impl<'a> ListedItem<'a> {
                 .map(|name| (DockerRecord::STACK.to_owned(), name.to_owned())),
         );
         let mut spec = json!({"Name": self.name, "Labels": labels});
-        if self.kind == ItemKind::Config {
+        if self.kind == ItemKind::Config && !self.is_hidden {
             spec["Data"] = BASE64.encode(&self.item.stored).into();
         }
         let at = self.item.updated;
@@ -138,7 +140,10 @@ impl Cluster {
             .of(kind)
             .iter()
             .filter(move |(key, _)| !is_reserved(kind, key));
-        all.map(move |(key, item)| ListedItem::new(kind, key, item))
+        all.map(move |(key, item)| ListedItem {
+            is_hidden: item.is_mounted_file() && !self.writes,
+            ..ListedItem::new(kind, key, item)
+        })
     }
 
     pub fn items(&self, kind: ItemKind) -> impl Iterator<Item = ListedItem<'_>> {

@@ -9,15 +9,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_api::Snapshot;
 use dunlin_compose::{ProjectItem, RegularFile, is_named_like_secret};
+use dunlin_state::desired::Item;
 use dunlin_state::model::{
     ContainerOptions, ContentId, Feature, FileMount, ItemKey, ItemKind, MAX_ITEM_BYTES,
     MountOptions, RuntimeKind, ServiceKey, ServiceSpec, VolumeMount, is_file_name,
 };
 
 use crate::{Facts, OnDisk, Refusal};
-
-/// The label of a config or secret that was made from a bind-mounted file; its value is the service's name.
-const LABEL: &str = "dunlin.file-of";
 
 /// Maximum number of characters from the file's name in its config's name.
 const MAX_STEM: usize = 32;
@@ -125,7 +123,7 @@ pub(super) fn replace(
         kind,
         key,
         value: bytes.clone(),
-        labels: BTreeMap::from([(LABEL.to_owned(), service.name().to_owned())]),
+        labels: BTreeMap::from([(Item::FILE_OF.to_owned(), service.name().to_owned())]),
     })
 }
 
@@ -149,7 +147,7 @@ fn forget_propagation(spec: &mut ServiceSpec, target: &str) {
 /// Configs with earlier contents of these files that no revision names any more.
 pub(crate) fn outdated(items: &[ProjectItem], snapshot: &Snapshot) -> Vec<ItemKey> {
     let configs = items.iter().filter(|item| item.kind == ItemKind::Config);
-    let configs = configs.filter(|item| item.labels.contains_key(LABEL));
+    let configs = configs.filter(|item| item.labels.contains_key(Item::FILE_OF));
     let new: BTreeSet<&ItemKey> = configs.map(|item| &item.key).collect();
     let is_known = |key: &&ItemKey| snapshot.configs.iter().any(|item| item.name == **key);
     let Some(first) = new.first().filter(|_| !new.iter().all(is_known)) else {
@@ -167,7 +165,7 @@ pub(crate) fn outdated(items: &[ProjectItem], snapshot: &Snapshot) -> Vec<ItemKe
         service.is_some_and(|known| known.earlier_configs.iter().any(|config| config == name))
     };
     let outdated = unused.filter(|item| {
-        let owner = item.labels.get(LABEL);
+        let owner = item.labels.get(Item::FILE_OF);
         owner.is_some_and(|owner| !is_needed(owner, item.name.name()))
     });
     outdated.map(|item| item.name.clone()).collect()

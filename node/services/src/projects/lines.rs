@@ -1,6 +1,7 @@
 //! Compares the configs of a plan with those that are deployed.
 
 use dunlin_api::{DeployService, changed_lines};
+use dunlin_base::Caller;
 use dunlin_state::desired::Desired;
 use dunlin_state::model::{ItemKey, ItemKind};
 
@@ -9,7 +10,7 @@ use super::decide::Decided;
 /// Comparing one takes up to 100 ms.
 const MAX_FILES: usize = 16;
 
-pub(super) fn add(decided: &mut Decided, desired: &Desired) {
+pub(super) fn add(decided: &mut Decided, desired: &Desired, caller: &Caller) {
     let changed = decided.changes.iter_mut().zip(&decided.items);
     let changed = changed.filter(|(item, _)| item.changed && item.kind == ItemKind::Config);
     for (item, (_, _, new)) in changed.take(MAX_FILES) {
@@ -20,7 +21,8 @@ pub(super) fn add(decided: &mut Decided, desired: &Desired) {
         let old = desired
             .items
             .configs
-            .get(item.replaces.as_ref().unwrap_or(&item.name));
+            .get(item.replaces.as_ref().unwrap_or(&item.name))
+            .filter(|old| !old.is_mounted_file() || caller.reads_variables(item.name.namespace()));
         if let (Some(Ok(old)), Ok(new)) = (
             old.map(|old| str::from_utf8(&old.stored)),
             str::from_utf8(&new.stored),

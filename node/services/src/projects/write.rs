@@ -27,7 +27,7 @@ pub(super) async fn plan(
         .engine
         .ask(|engine| std::sync::Arc::clone(engine.desired()))
         .await?;
-    super::lines::add(&mut decided, &desired);
+    super::lines::add(&mut decided, &desired, caller);
     let orphans = if removes {
         &decided.deployment.orphans[..]
     } else {
