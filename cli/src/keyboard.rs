@@ -121,6 +121,12 @@ impl Drop for Raw {
     }
 }
 
+/// Whether a pipe or a file has bytes for this process.
+pub(crate) fn has_piped_input() -> bool {
+    !rustix::termios::isatty(io::stdin())
+        && rustix::io::ioctl_fionread(io::stdin()).is_ok_and(|bytes| bytes > 0)
+}
+
 /// The size of the terminal of this process, if it has one.
 pub(crate) fn terminal_size() -> Option<TerminalSize> {
     let sizes = [tcgetwinsize(io::stdin()), tcgetwinsize(io::stdout())];

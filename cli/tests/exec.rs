@@ -7,7 +7,7 @@ use std::process::{Child, Stdio};
 use dunlin_api::client::{Client, ExecInput, ExecOutput};
 use dunlin_api::{ExecFrame, ExecStart, Replica, TerminalSize};
 
-use crate::daemon::{Daemon, base, until};
+use crate::daemon::{Daemon, base, said, until};
 
 const COMPOSE: &str = "
 services:
@@ -343,5 +343,18 @@ networks: {{back: {{}}, front: {{}}}}
         let call = |from| node.ask(&["exec", from, "sh", "-c", &script]).text;
         until("an answer within the network", || call("api") == "200");
         assert_eq!(call("web"), "000");
+    }
+}
+
+#[test]
+fn input_that_is_not_passed_on_gets_a_warning() {
+    let node = Daemon::start("n1", &[]);
+    node.deploy(COMPOSE, &[]).expect(0, &[]);
+    let dump = node.directory.join("dump.sql");
+    std::fs::write(&dump, "the rows").expect("it is written");
+    for (flags, expected) in [(&[][..], "`dunlin exec -i` passes"), (&["-i"], "the rows")] {
+        let mut exec = base(&[&["-H", &node.host(), "exec"], flags, &["web", "cat"]].concat());
+        exec.stdin(std::fs::File::open(&dump).expect("a file"));
+        said(exec).expect(0, &[expected]);
     }
 }

@@ -70,6 +70,12 @@ pub async fn run(args: &ExecArgs, context: &mut Context) -> Result<Exit, Failure
     let mut ended = signal(SignalKind::terminate()).map_err(system)?;
     let resized = signal(SignalKind::window_change()).map_err(system)?;
     let (input, mut output) = context.client.exec(&key, start).await?;
+    #[cfg(unix)]
+    if !args.interactive && crate::keyboard::has_piped_input() {
+        context
+            .out
+            .note("warning: the command does not get your input; `dunlin exec -i` passes it on")?;
+    }
     let on_terminal = args.interactive && args.tty;
     let _raw = on_terminal.then(Raw::begin).transpose().map_err(system)?;
     let keyboard = args.interactive.then(Keyboard::open).transpose();
