@@ -402,7 +402,10 @@ fn a_site_for_https_only_is_down_without_a_certificate_and_serves_no_plain_http(
         home.path(),
         hosts,
         0,
-        &["fails at https://shop", "warning: the certificate"],
+        &[
+            "runs, but browsers refuse its certificate at https://shop",
+            "warning: the certificate",
+        ],
     );
 }
 

@@ -121,7 +121,8 @@ fn outcome(
     let is_refused = route.level == Some(Level::Down) && url.starts_with("https:");
     match (silence, route.probed) {
         (Some(why), _) => format!("{name} does not answer at {url} yet: {why}"),
-        _ if is_refused || is_down => format!("{name} fails at {url}"),
+        _ if is_refused => format!("{name} runs, but browsers refuse its certificate at {url}"),
+        _ if is_down => format!("{name} fails at {url}"),
         (None, Some(status @ 500..)) => format!(
             "warning: {name} fails at {url} with status {status}; read `dunlin logs {name}`"
         ),
