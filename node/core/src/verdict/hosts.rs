@@ -5,14 +5,15 @@ use std::collections::BTreeSet;
 use dunlin_state::Now;
 use dunlin_state::desired::Service;
 use dunlin_state::model::{
-    Availability, Finding, Level, MAX_PROBLEMS, NodeId, NodeReport, Phrase, Problem, ServiceKey,
-    Slot,
+    Availability, Failover, Finding, Level, MAX_PROBLEMS, NodeId, NodeReport, Phrase, Problem,
+    ServiceKey, Slot,
 };
 use dunlin_state::windows::in_words;
 
 use super::{Fault, Faults, LATER_MS, add, rule, split};
 use crate::cluster::ClusterView;
 use crate::cluster::liveness::NodeHealth;
+use crate::cluster::volumes::copies;
 use crate::placement::resolve_runtime;
 
 /// Milliseconds in which a volume gets a new standby copy after a move or a failover.
@@ -155,7 +156,7 @@ fn without_engine(view: &ClusterView, report: &NodeReport) -> Option<Fault> {
 
 /// Says what happens to the replicas of a lost node.
 fn fate(view: &ClusterView, node: NodeId, report: &NodeReport) -> String {
-    let (mut tied, mut copied) = (BTreeSet::new(), BTreeSet::new());
+    let [mut tied, mut awaited, mut copied] = [const { BTreeSet::new() }; 3];
     for claim in report
         .claims
         .iter()
@@ -165,10 +166,13 @@ fn fate(view: &ClusterView, node: NodeId, report: &NodeReport) -> String {
         let mounts = service
             .into_iter()
             .flat_map(|service| &service.spec.volumes);
-        for volume in mounts
-            .filter_map(|mount| mount.pinning(&claim.slot))
-            .filter(|volume| !volume.is_anonymous())
+        for (mount, volume) in mounts
+            .filter_map(|mount| Some((mount, mount.pinning(&claim.slot)?)))
+            .filter(|(_, volume)| !volume.is_anonymous())
         {
+            let standby = service.and_then(|service| service.spec.policy.standby.get(mount.name()));
+            let fails_over = standby.is_some_and(|standby| standby.failover == Failover::Auto)
+                && !copies::standbys(&view.cluster, &volume).is_empty();
             let is_replaced = view
                 .cluster
                 .atlas()
@@ -176,15 +180,22 @@ fn fate(view: &ClusterView, node: NodeId, report: &NodeReport) -> String {
                 .is_some_and(|(home, _)| home != node);
             let services = if is_replaced && claim.slot.slot != Slot::Node(node) {
                 &mut copied
+            } else if fails_over {
+                &mut awaited
             } else {
                 &mut tied
             };
             services.insert(claim.slot.service.to_string());
         }
     }
-    let [tied, copied] = [tied, copied].map(|names| Vec::from_iter(names).join(", "));
+    let [tied, awaited, copied] =
+        [tied, awaited, copied].map(|names| Vec::from_iter(names).join(", "));
     let parts = [
         (!tied.is_empty()).then(|| format!("it has the data of {tied}")),
+        // The alert is sent before the failover, and no second one follows.
+        (!awaited.is_empty()).then(|| {
+            format!("it has the data of {awaited}, whose standby copies are to take over, so the last writes may be lost")
+        }),
         (!copied.is_empty()).then(|| {
             format!("copies have replaced its data of {copied}, and may lack the last writes")
         }),

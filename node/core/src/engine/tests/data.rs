@@ -181,6 +181,20 @@ fn auto(policy: &mut Policy) {
     policy.chooses_voters = true;
 }
 
+#[test]
+fn the_loss_of_a_node_says_that_standby_copies_take_over() {
+    let mut net = cluster_with(3, auto);
+    report_copies(&mut net, 1, &[("data", 1), ("log", 1)]);
+    net.kill(0);
+    let is_said = |net: &Net| {
+        let incidents = engine(net, 2).status(None, net.time().wall).incidents;
+        incidents
+            .iter()
+            .any(|found| found.reason.contains("are to take over"))
+    };
+    net.run_until(20_000, is_said).unwrap();
+}
+
 fn voters(net: &Net) -> Vec<NodeId> {
     engine(net, 0).desired().services[&key()]
         .spec
