@@ -214,6 +214,23 @@ fn a_second_copy_is_refused_the_folders_and_a_deploy_names_those_that_have_moved
 }
 
 #[test]
+fn a_finished_run_does_not_keep_its_folder_from_moving() {
+    let Some(disks) = Disks::new() else { return };
+    let one = Daemon::start("n1", &[]);
+    let two = disks.start_apart("n2", &["--join", &one.ticket()]);
+    until("a cluster of two", || one.sees(2) && two.sees(2));
+    let job = "command: ['true'], x-dunlin: {runtime: process, schedule: '30 2 * * *'}";
+    let rows = "volumes: ['./rows:/rows']";
+    let file = format!("name: shop\nservices: {{db: {{{IDLE}, {rows}}}, cron: {{{job}, {rows}}}}}");
+    disks.deploy(&one, "n1/shop", &file).expect(0, &[]);
+    for node in ["n2", "n1"] {
+        run(&one, "job run shop/cron").expect(0, &[]);
+        run(&one, &format!("volume move shop --node {node}")).expect(0, &[]);
+        assert_eq!(disks.read(&format!("{node}/shop/rows/table")), "first");
+    }
+}
+
+#[test]
 fn a_file_of_another_host_seeds_its_volume_once() {
     let Some(disks) = Disks::new() else { return };
     let one = Daemon::start("n1", &[]);

@@ -135,11 +135,18 @@ pub fn other_user<'a>(
     let claims = engine.register(me).map(|register| &register.report.claims);
     let mut services = engine.desired().services.iter();
     let found = services.find(|(key, service)| {
-        let mut claims = claims.into_iter().flatten();
-        service.spec.mounts_part_of(path)
-            && !moving(key)
-            && (service.spec.files_node() == Some(me)
-                || claims.any(|claim| claim.slot.service == **key))
+        let own = || {
+            claims
+                .into_iter()
+                .flatten()
+                .filter(|claim| claim.slot.service == **key)
+        };
+        let is_here = || match own().next() {
+            // A run that has ended stays only for its result and its log.
+            Some(_) => service.jobs.run.is_none() || own().any(|claim| !claim.phase.has_ended()),
+            None => service.spec.files_node() == Some(me),
+        };
+        service.spec.mounts_part_of(path) && !moving(key) && is_here()
     });
     found.map(|(key, _)| key)
 }
