@@ -13,6 +13,9 @@ use crate::context::names::is_of_file;
 use crate::failure::Failure;
 use crate::output::{counted, size, timestamp};
 
+const INTERRUPTED: &str = "Not waiting any longer; a restore that has begun goes on. See `dunlin status` before you repeat \
+                           it: each restore needs a `dunlin rollback` of its own to be undone.";
+
 /// Arguments of `dunlin backup restore`.
 #[derive(Debug, Args)]
 pub struct RestoreArgs {
@@ -92,7 +95,14 @@ pub(super) async fn run(args: &RestoreArgs, context: &mut Context) -> Result<Exi
             all.extend(restored);
             shown
         };
-        each_answer(output, true, context, show).await?;
+        let ended = tokio::select! {
+            ended = each_answer(output, true, context, show) => Some(ended?),
+            _ = tokio::signal::ctrl_c() => None,
+        };
+        if ended.is_none() {
+            context.out.note(INTERRUPTED)?;
+            return Ok(Exit::Interrupted);
+        }
     }
     if is_whole && !context.json {
         warn_of_mixed_moments(&all, context).await?;
