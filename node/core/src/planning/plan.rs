@@ -288,7 +288,12 @@ impl Planner<'_, '_> {
                     }
                 }
                 Some((node, claim)) if self.after.allows(slot, &claim.revision) => {
-                    self.note(slot, Step::Keep, Some(*node), None);
+                    let step = if self.awaits_votes(claim) {
+                        Step::Update
+                    } else {
+                        Step::Keep
+                    };
+                    self.note(slot, step, Some(*node), None);
                 }
                 Some((node, claim)) => match self.stays(*node, claim) {
                     true => self.update(claim, *node),
@@ -296,6 +301,12 @@ impl Planner<'_, '_> {
                 },
             }
         }
+    }
+
+    /// A replica that becomes a strict singleton has no votes yet, so it stops and starts again.
+    fn awaits_votes(&self, claim: &Claim) -> bool {
+        let was_free = self.before.is_some_and(|before| !before.is_single());
+        was_free && self.after.is_single() && claim.phase == Phase::Running
     }
 
     /// Whether a replica that has ended for good would run again under its new restart policy.

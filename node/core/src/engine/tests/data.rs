@@ -195,6 +195,33 @@ fn the_loss_of_a_node_says_that_standby_copies_take_over() {
     net.run_until(20_000, is_said).unwrap();
 }
 
+#[test]
+fn a_plan_shows_the_restart_that_automatic_failover_begins_with() {
+    let mut net = cluster();
+    // A daemon that has just started lets replicas run without votes.
+    net.run(10_000);
+    let mut spec = Box::new((*engine(&net, 0).desired().services[&key()].spec).clone());
+    auto(&mut spec.policy);
+    spec.policy.voters = (0..3).map(node_id).collect();
+    let (service, replicas) = (key(), None);
+    let command = Command::Deploy {
+        service,
+        spec,
+        replicas,
+    };
+    let plan = engine(&net, 0)
+        .plan(std::slice::from_ref(&command))
+        .unwrap();
+    assert_eq!(
+        plan.services[0].slots[0].step,
+        crate::planning::plan::Step::Update
+    );
+    let before = net.host(0).running.clone();
+    net.propose(0, command);
+    net.run_until(20_000, |net| net.hosts[&node_id(0)].running != before)
+        .unwrap();
+}
+
 fn voters(net: &Net) -> Vec<NodeId> {
     engine(net, 0).desired().services[&key()]
         .spec
