@@ -77,6 +77,11 @@ fn what_was_lost_comes_back() {
         one.ask(&restore)
             .expect(0, &["dunlin rollback default/p_data"]);
         assert_eq!(content(&one), "one\n");
+        one.ask(&restore)
+            .expect(0, &["was also restored", "undoes this restore"]);
+        one.ask(&["rollback", VOLUME])
+            .expect(0, &["another `dunlin rollback default/p_data`"]);
+        assert_eq!(content(&one), "one\n");
         one.ask(&["rollback", VOLUME])
             .expect(0, &["has its data again"]);
         assert_eq!(content(&one), "two\n");

@@ -135,7 +135,7 @@ fn report_undo(
     let mut moments = BTreeSet::from_iter(earlier().map(|one| one.backup.at));
     for RestoredVolume { volume, .. } in kept().filter(|one| moments.insert(one.backup.at)) {
         context.out.note(format!(
-            "the previous data is kept for a day: `dunlin rollback {volume}` brings all of it back"
+            "the previous data is kept for a day: `dunlin rollback {volume}` undoes this restore"
         ))?;
     }
     let is_of_host = |one: &RestoredVolume| one.volume.is_of_host();

@@ -197,6 +197,21 @@ fn last<'a>(volume: &VolumeId, all: &'a [NodeCopy]) -> Result<Option<&'a NodeCop
     }
 }
 
+/// The newest data of a volume that was removed or replaced before this time, and that a rollback can still bring back.
+pub fn kept_before<'a>(
+    volume: &VolumeId,
+    time: u64,
+    kept: impl Iterator<Item = &'a KeptData>,
+) -> Option<&'a KeptData> {
+    let earlier = kept.filter(|data| {
+        data.volume == *volume
+            && data.at < time
+            && !data.deleted
+            && matches!(data.kind, CopyKind::Removed | CopyKind::Replaced)
+    });
+    earlier.max_by_key(|data| data.at)
+}
+
 /// The changes by which a node brings back the data that was `asked` for, and all that was replaced together with it.
 pub fn locally(asked: &KeptData, own: &[KeptData]) -> Vec<(KeptData, Content)> {
     let is_asked = |kept: &KeptData| {

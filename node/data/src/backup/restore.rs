@@ -9,9 +9,11 @@ use dunlin_backup::{Fault, Repository, Restored};
 use dunlin_base::Failure;
 use dunlin_base::streams::Restore;
 use dunlin_core::data::switch::{Content, plan};
+use dunlin_core::data::{history, rollback};
 use dunlin_runtime::archive::{discard, exact, scratch, sync};
 use dunlin_runtime::transfer::folder::copy_beside;
 use dunlin_state::model::{Cause, SlotId, VolumeId};
+use dunlin_state::windows::in_words;
 use tokio::io::AsyncWrite;
 use tokio::task::spawn_blocking;
 
@@ -67,6 +69,9 @@ pub(super) async fn restore(
         all.iter().map(|(volume, _)| (*volume).clone()).collect(),
     )
     .await?;
+    if let Some(text) = earlier_restore(server, order.volume.clone()).await {
+        note(to, text).await;
+    }
     let (mut fetched, mut restored) = (Vec::new(), Vec::new());
     for (volume, backup) in all {
         let path = order.path.as_deref().unwrap_or_default();
@@ -91,6 +96,19 @@ pub(super) async fn restore(
         }
     }
     Ok(restored)
+}
+
+/// Users repeat a restore that they have interrupted, and would expect one rollback to undo both.
+async fn earlier_restore(server: &Data, volume: VolumeId) -> Option<String> {
+    let asked = server.engine.ask(move |engine| {
+        history::active(engine, &volume).filter(|line| line.cause == Cause::Restore)?;
+        let kept = history::kept(engine).map(|(_, kept)| kept);
+        let at = in_words(rollback::kept_before(&volume, u64::MAX, kept)?.at);
+        Some(format!(
+            "note: {volume} was also restored at {at}; each restore needs a rollback of its own to be undone"
+        ))
+    });
+    asked.await.ok()?
 }
 
 /// Replaces one file or folder of the active copy, after a backup that makes a mistake harmless.

@@ -10,7 +10,9 @@ use dunlin_core::data::{history, remove, rollback};
 use dunlin_core::engine::Engine;
 use dunlin_core::risks::{TOGETHER_MS as TOGETHER, contemporaries};
 use dunlin_state::desired::{Command, RemovedItem, RemovedService, mounted_items};
-use dunlin_state::model::{CopyKind, Mode, ProjectFiles, ServiceKey, VolumeId, template_namespace};
+use dunlin_state::model::{
+    Cause, CopyKind, Mode, ProjectFiles, ServiceKey, VolumeId, template_namespace,
+};
 use dunlin_state::windows::in_words;
 
 use super::volumes::heard;
@@ -474,6 +476,13 @@ async fn put_back(context: &Data, found: &Found, caller: &Caller) -> Answer<Undo
                 .as_ref()
                 .map(|_| format!("the data that it had is kept: `dunlin volume history {volume}`")),
         );
+        let earlier = rollback::kept_before(&volume, data.at, all.iter().map(|(_, kept)| kept));
+        if let Some(earlier) = earlier.filter(|_| data.lineage.cause == Cause::Restore) {
+            undone.notes.push(format!(
+                "this data comes from an earlier restore: another `dunlin rollback {volume}` goes back to {}",
+                in_words(earlier.at)
+            ));
+        }
         // A service that is placed earlier could create the volume empty on another node.
         heard(context, move |engine| {
             history::active(engine, &volume) != before
