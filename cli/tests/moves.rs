@@ -94,6 +94,12 @@ fn a_drain_passes_over_older_data_and_explain_offers_what_the_move_left() {
     }
     one.deploy(COMPOSE, &["--timeout", "60s"]).expect(0, &[]);
     one.ask(&["drain", "n1", "--timeout", "3s"]).expect(4, &[]);
+    let obstacle = "the drain of n1 cannot move default/p_data: n2 has other data";
+    until("the obstacle", || {
+        one.ask(&["status"]).text.contains(obstacle)
+    });
+    one.ask(&["drain", "n1", "--timeout", "1s"])
+        .expect(4, &[obstacle, "dunlin volume history"]);
     let mut three = Daemon::start("n3", &["--join", &one.ticket()]);
     // After an attempt with n2, the next one would wait for a minute.
     one.ask(&["drain", "n1", "--timeout", "40s"]).expect(0, &[]);

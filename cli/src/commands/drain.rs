@@ -181,6 +181,27 @@ async fn check_bound(left: &[Replica], client: &Client) -> Result<(), Failure> {
     )))
 }
 
+/// What keeps the data of these replicas on their node, with the next step.
+async fn obstacles(left: &[Replica], client: &Client) -> Vec<String> {
+    let status = client.status(&ConvergenceQuery::default()).await;
+    let findings = status.into_iter().flat_map(|status| status.incidents);
+    let blocked = findings.filter(|finding| {
+        finding.rule() == "drain-blocked"
+            && left
+                .iter()
+                .any(|replica| finding.services.contains(&replica.service))
+    });
+    blocked
+        .map(|finding| {
+            format!(
+                "warning: {}; {}",
+                finding.title,
+                finding.next.unwrap_or_default()
+            )
+        })
+        .collect()
+}
+
 async fn empty(args: &DrainArgs, client: Client, context: &mut Context) -> Result<Exit, Failure> {
     let started = Instant::now();
     let query = ReplicaQuery {
@@ -214,12 +235,16 @@ async fn empty(args: &DrainArgs, client: Client, context: &mut Context) -> Resul
         }
         let is_over = !args.timeout.is_zero() && started.elapsed() >= args.timeout;
         // A replica that cannot move has a message that says why. So has one that only waits for its turn.
-        for replica in left.iter().filter(|_| is_over || moved.elapsed() >= STUCK) {
-            let name = show::slot_name(&context.display(&replica.service), replica.slot);
-            if let Some(message) = &replica.message
-                && shown.insert((name.clone(), message.clone()))
-            {
-                context.out.note(format!("{name}: {message}"))?;
+        if is_over || moved.elapsed() >= STUCK {
+            let blocked = obstacles(&left, &client).await;
+            let messages = left.iter().filter_map(|replica| {
+                let name = show::slot_name(&context.display(&replica.service), replica.slot);
+                Some(format!("{name}: {}", replica.message.as_ref()?))
+            });
+            for text in Vec::from_iter(messages.chain(blocked)) {
+                if shown.insert(text.clone()) {
+                    context.out.note(text)?;
+                }
             }
         }
         if is_over {

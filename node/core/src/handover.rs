@@ -41,6 +41,15 @@ pub struct Order {
     pub to: NodeId,
 }
 
+/// A move that has ended with the data still on this node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct FailedMove {
+    pub to: NodeId,
+    pub why: String,
+    /// In milliseconds since the Unix epoch.
+    pub at: u64,
+}
+
 /// The phase in which a copy round starts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Round {

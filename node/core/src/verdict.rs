@@ -60,6 +60,7 @@ pub mod rule {
     pub const DISK_FULL: &str = "disk-full";
     pub const VOLUME_FILLING: &str = "volume-filling";
     pub const VOLUME_FULL: &str = "volume-full";
+    pub const DRAIN_BLOCKED: &str = "drain-blocked";
     pub const UNPROTECTED: &str = "volume-unprotected";
     pub const CERTIFICATE_ENDING: &str = "certificate-ending";
     pub const CERTIFICATE_INVALID: &str = "certificate-invalid";

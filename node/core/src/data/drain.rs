@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_state::model::{Availability, NodeId, VolumeId};
 
-use super::{active_on, moves, remove, standby_on};
+use super::{VolumeError, active_on, moves, node_name, remove, standby_on};
 use crate::cluster::quorum;
 use crate::cluster::volumes::Together;
 use crate::engine::Engine;
@@ -25,13 +25,7 @@ impl Drain {
     pub fn next_move(&mut self, engine: &Engine, now: u64) -> Option<(Together, NodeId)> {
         self.attempts.retain(|_, at| now < *at + AVOID_MS);
         let me = engine.me().node;
-        let intent = engine.desired().nodes.get(&me)?;
-        // A node that returns after its maintenance window is not worth a move.
-        let returns = intent.maintenance.is_some() && !engine.is_pausing();
-        if intent.availability != Availability::Drained
-            || returns
-            || (engine.moves_data() && !engine.is_pausing())
-        {
+        if !gives_data_away(engine) || (engine.moves_data() && !engine.is_pausing()) {
             return None;
         }
         let mut volumes = active_on(engine, me);
@@ -92,12 +86,107 @@ impl Drain {
             )
         });
         nodes.iter().map(|candidate| candidate.node).find_map(|to| {
-            let plan = moves::plan(engine, volume, to).ok()?;
+            let plan = plan_move(engine, volume, to).ok()?;
             // A host that is shutting down only has time to update an existing standby copy.
             let has_time = !engine.is_pausing() || plan.volumes.iter().all(|v| has_copy(to, v));
-            (has_time && !has_older_data(engine, to, &plan.volumes)).then_some((plan, to))
+            has_time.then_some((plan, to))
         })
     }
+}
+
+fn gives_data_away(engine: &Engine) -> bool {
+    let intent = engine.desired().nodes.get(&engine.me().node);
+    intent.is_some_and(|intent| {
+        // A node that returns after its maintenance window is not worth a move.
+        let returns = intent.maintenance.is_some() && !engine.is_pausing();
+        intent.availability == Availability::Drained && !returns
+    })
+}
+
+/// Like [`moves::plan`], but also fails if the destination has data that the move would overwrite.
+fn plan_move(engine: &Engine, volume: &VolumeId, to: NodeId) -> Result<Together, VolumeError> {
+    let plan = moves::plan(engine, volume, to)?;
+    let copies = engine.volumes().into_iter();
+    let mut there = copies.filter(|copy| copy.node == to).map(|copy| copy.held);
+    match there
+        .find(|held| plan.volumes.contains(&held.volume) && held.used && held.given.is_none())
+    {
+        Some(held) => Err(VolumeError::Occupied(held.volume, node_name(engine, to))),
+        None => Ok(plan),
+    }
+}
+
+/// The reason why a volume and its replicas stay on a drained node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Obstacle {
+    pub volume: VolumeId,
+    pub reason: String,
+    pub next: String,
+}
+
+/// The volumes in use that the drain of this node cannot move; one of each set that moves together.
+pub fn obstacles(engine: &Engine, wall: u64) -> Vec<Obstacle> {
+    if !gives_data_away(engine) || engine.is_pausing() {
+        return Vec::new();
+    }
+    let here = active_on(engine, engine.me().node);
+    let (mut found, mut covered) = (Vec::new(), BTreeSet::new());
+    for volume in &here {
+        if !covered.contains(volume)
+            && let Some((reason, next)) = obstacle(engine, volume, wall)
+        {
+            covered.extend(Together::find(engine.desired(), volume, &here).volumes);
+            let volume = volume.clone();
+            found.push(Obstacle {
+                volume,
+                reason,
+                next,
+            });
+        }
+    }
+    found
+}
+
+/// The reason, and what the user can do about it.
+fn obstacle(engine: &Engine, volume: &VolumeId, wall: u64) -> Option<(String, String)> {
+    let users = engine.volume_users(volume);
+    // A replica that waits for its quorum says so itself.
+    if engine.is_moving(volume) || users.iter().any(|slot| engine.awaits_quorum(slot)) {
+        return None;
+    }
+    let service = &users.first()?.service;
+    let others = engine
+        .reachable()
+        .filter(|other| other.node != engine.me().node);
+    let mut refusals = Vec::new();
+    for other in others {
+        match plan_move(engine, volume, other.node) {
+            Err(VolumeError::AllowsEmpty(..) | VolumeError::Quorum(_)) => return None,
+            Err(refusal) => refusals.push(refusal),
+            Ok(_) => {
+                let failed = engine.failed_move(volume)?;
+                let reason = format!(
+                    "the move to {} failed: {}",
+                    node_name(engine, failed.to),
+                    failed.why
+                );
+                let next = "remove the cause; the drain tries again every minute".to_owned();
+                return (wall.abs_diff(failed.at) < 2 * RETRY_MS).then_some((reason, next));
+            }
+        }
+    }
+    // A node that cannot run the service hides the reasons that would apply to every node.
+    let refusal = refusals.into_iter().min_by_key(|refusal| {
+        matches!(
+            refusal,
+            VolumeError::Placement(..) | VolumeError::OtherSite(..) | VolumeError::NoReport(_)
+        )
+    });
+    let stop = format!("`dunlin stop {service}` stops it here");
+    Some(match refusal {
+        Some(refusal) => (refusal.to_string(), refusal.hint().unwrap_or(stop)),
+        None => ("no other node answers".to_owned(), stop),
+    })
 }
 
 fn has_dependent_user(engine: &Engine, volume: &VolumeId) -> bool {
@@ -121,11 +210,4 @@ pub fn awaited(engine: &Engine) -> BTreeSet<VolumeId> {
             && (engine.is_moving(volume) || Drain::default().best_move(engine, volume).is_some())
     });
     volumes
-}
-
-/// Whether a node would refuse one of these volumes, since it has data of it that a move would overwrite.
-fn has_older_data(engine: &Engine, node: NodeId, volumes: &BTreeSet<VolumeId>) -> bool {
-    let copies = engine.volumes().into_iter();
-    let mut there = copies.filter(|copy| copy.node == node).map(|c| c.held);
-    there.any(|held| volumes.contains(&held.volume) && held.used && held.given.is_none())
 }

@@ -79,7 +79,7 @@ pub enum VolumeError {
     CopyAway(VolumeId, NodeName),
     #[error("the removed data of volume {0} has been deleted for good")]
     Deleted(VolumeId),
-    #[error("{1} has other data of volume {0} in the place of that copy")]
+    #[error("{1} has other data of volume {0}, which would be overwritten")]
     Occupied(VolumeId, NodeName),
     #[error("{0} has the data of {MAX_VOLUMES} volumes, and takes no further one")]
     Full(NodeName),

@@ -23,6 +23,7 @@ use super::{Engine, VolumeCopy};
 use crate::cluster::liveness::NodeHealth;
 use crate::cluster::majority::Majority;
 use crate::cluster::{Cluster, quorum};
+use crate::handover::FailedMove;
 use crate::io::{NodeConfig, WorkloadId};
 use crate::planning::explain::Explanation;
 use crate::planning::plan::Plan;
@@ -332,6 +333,11 @@ impl Engine {
 
     pub fn is_moving(&self, volume: &VolumeId) -> bool {
         self.controller.is_moving(volume)
+    }
+
+    /// The last attempt to move a volume away, if it has failed.
+    pub fn failed_move(&self, volume: &VolumeId) -> Option<&FailedMove> {
+        self.controller.failed_move(volume)
     }
 
     /// This node's volumes that should have standby copies on other nodes.

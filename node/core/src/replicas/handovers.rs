@@ -7,7 +7,7 @@ use dunlin_state::model::{Given, NodeId, VolumeId};
 
 use super::volumes::Volumes;
 use crate::cluster::ClusterView;
-use crate::handover::{Action, Change, Event, Handover, Order, Round, Step, Task};
+use crate::handover::{Action, Change, Event, FailedMove, Handover, Order, Round, Step, Task};
 use crate::io::{Effect, Outbox};
 
 /// Maximum concurrent handovers of one node: they all copy from the same disk.
@@ -18,6 +18,8 @@ pub(crate) struct Handovers {
     all: BTreeMap<u64, Handover>,
     /// Whether handovers from before a restart have been resumed.
     resumed: bool,
+    /// The last attempt to move each volume, if it has failed.
+    failed: BTreeMap<VolumeId, FailedMove>,
 }
 
 /// The action that a handover step requires of replicas.
@@ -79,20 +81,22 @@ impl Handovers {
 
     fn begin(&mut self, order: Order, view: &ClusterView, out: &mut Outbox) {
         let (me, atlas) = (view.me(), view.cluster.atlas());
-        let is_here = |volume| atlas.home(volume).is_some_and(|(home, _)| home == me);
+        let is_here = |volume: &VolumeId| atlas.home(volume).is_some_and(|(home, _)| home == me);
         let busy = |other: &Handover| !other.order.volumes.is_disjoint(&order.volumes);
         let why = if self.all.values().any(busy) {
             Some("the data is being moved already".to_owned())
         } else if self.all.len() >= MAX_HANDOVERS {
             Some(format!("{MAX_HANDOVERS} moves are under way; try again"))
         } else {
-            let away = order.volumes.iter().find(|volume| !is_here(*volume));
+            let away = order.volumes.iter().find(|volume| !is_here(volume));
             away.map(|volume| format!("the data of volume {volume} is not here"))
         };
         if let Some(why) = why {
             let (id, result) = (order.id, Err(why));
             return out.effect(Effect::Handover(Task::End { id, result }));
         }
+        self.failed
+            .retain(|volume, _| is_here(volume) && !order.volumes.contains(volume));
         let (copied, round) = (order.clone(), Round::Live);
         self.all.insert(order.id, Handover::new(order));
         let order = copied;
@@ -141,6 +145,10 @@ impl Handovers {
             Action::Return(why) => {
                 self.all.remove(&id);
                 volumes.mark_given(&order.volumes, None);
+                for volume in order.volumes {
+                    let (to, why, at) = (order.to, why.clone(), now.wall);
+                    self.failed.insert(volume, FailedMove { to, why, at });
+                }
                 let result = Err(why);
                 out.effect(Effect::Handover(Task::End { id, result }));
                 return ForReplicas::Start;
@@ -211,6 +219,10 @@ impl Handovers {
     pub(super) fn stops(&self, volume: &VolumeId) -> bool {
         let mut stopped = self.all.values().filter(|handover| !handover.lets_run());
         stopped.any(|handover| handover.order.volumes.contains(volume))
+    }
+
+    pub(crate) fn failed(&self, volume: &VolumeId) -> Option<&FailedMove> {
+        self.failed.get(volume)
     }
 
     /// Whether any data is on its way to another node.

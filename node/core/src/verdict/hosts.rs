@@ -79,7 +79,7 @@ fn reported(problem: &Problem) -> Fault {
     }
     fault.namespace.clone_from(&problem.namespace);
     fault.after = (level < Level::Unknown).then(|| match split(&problem.alert).0 {
-        rule::UNPROTECTED => CATCH_UP_MS,
+        rule::UNPROTECTED | rule::DRAIN_BLOCKED => CATCH_UP_MS,
         _ if is_of_proxy(problem) => LATER_MS,
         _ => 0,
     });

@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use dunlin_base::clock::wall_millis;
-use dunlin_core::data::protection;
 use dunlin_core::data::remove::users;
+use dunlin_core::data::{drain, protection};
 use dunlin_core::engine::Engine;
 use dunlin_core::verdict::rule;
 use dunlin_runtime::VolumeRoot;
@@ -122,10 +122,11 @@ pub(crate) async fn watch(context: Monitor, stop: CancellationToken) {
 /// Keeps the previous text of ongoing problems. Otherwise every change of a number would be gossiped to all nodes.
 pub(super) fn as_before(mut found: Vec<Problem>, before: &[Problem]) -> Vec<Problem> {
     for problem in &mut found {
-        // This alert has several causes, and advice for one that is over would mislead.
+        // These alerts have several causes, and advice for one that is over would mislead.
         let words = |one: &Problem| {
-            one.alert
-                .starts_with(rule::UNPROTECTED)
+            [rule::UNPROTECTED, rule::DRAIN_BLOCKED]
+                .iter()
+                .any(|rule| one.alert.starts_with(rule))
                 .then(|| one.text.replace(|letter: char| letter.is_ascii_digit(), ""))
         };
         if let Some(known) = before
@@ -189,6 +190,7 @@ async fn look(
     });
     let mut found = disks.await.unwrap_or_default();
     found.extend(context.engine.ask(unverified).await.unwrap_or_default());
+    found.extend(context.engine.ask(undrained).await.unwrap_or_default());
     found.extend(context.engine.ask(forbidden).await.unwrap_or_default());
     found.extend(
         context
@@ -281,6 +283,30 @@ fn unverified(engine: &Engine) -> Vec<Problem> {
         )
     });
     failed.collect()
+}
+
+/// Finds volumes that keep their replicas on this node although it is drained.
+fn undrained(engine: &Engine) -> Vec<Problem> {
+    let obstacles = drain::obstacles(engine, wall_millis()).into_iter();
+    let problems = obstacles.map(
+        |drain::Obstacle {
+             volume,
+             reason,
+             next,
+         }| {
+            let text = format!(
+                "the drain of {} cannot move {volume}: {reason}",
+                engine.report().name
+            );
+            problem(
+                format!("{}/{volume}", rule::DRAIN_BLOCKED),
+                Some(volume.namespace().to_owned()),
+                &text,
+            )
+            .affecting(users(engine, &volume), Level::Warning, &next)
+        },
+    );
+    problems.collect()
 }
 
 /// Finds services on this node that the list of permitted images would keep from healing.

@@ -17,6 +17,7 @@ use super::Controller;
 use crate::cluster::liveness::NodeHealth;
 use crate::cluster::majority::Majority;
 use crate::cluster::{Cluster, voters};
+use crate::handover::FailedMove;
 use crate::io::NodeConfig;
 use crate::io::WorkloadId;
 use crate::planning::explain::{Explanation, Sources, explain};
@@ -351,6 +352,10 @@ impl Controller {
 
     pub fn is_moving(&self, volume: &VolumeId) -> bool {
         self.replicas.handovers().concern(volume)
+    }
+
+    pub fn failed_move(&self, volume: &VolumeId) -> Option<&FailedMove> {
+        self.replicas.handovers().failed(volume)
     }
 
     /// This node's volumes that should have standby copies on other nodes.

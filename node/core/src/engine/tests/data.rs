@@ -10,10 +10,11 @@ use dunlin_state::model::{
 
 use super::net::{Net, deploy, key, node_id};
 use crate::data::create::{self, Creation};
-use crate::data::drain::Drain;
+use crate::data::drain::{self, Drain};
 use crate::data::promote::{self, Pick};
 use crate::data::{VolumeError, history, moves, protection, refresh, rollback};
 use crate::engine::Engine;
+use crate::handover::{Change, Order};
 use crate::io::{Input, VolumeEvent};
 
 fn volume(name: &str) -> VolumeId {
@@ -96,6 +97,48 @@ fn a_drain_prefers_the_standby_and_then_tries_nodes_in_turn() {
         let next = drain.next_move(engine(&net, 0), now);
         assert_eq!(next.map(|(_, to)| to), to.map(node_id), "at {now}");
     }
+}
+
+#[test]
+fn a_drain_names_what_keeps_a_volume_on_its_node() {
+    let mut net = cluster_with(2, |_| {});
+    let reasons = |net: &Net, wall| {
+        Vec::from_iter(
+            drain::obstacles(engine(net, 0), wall)
+                .into_iter()
+                .map(|found| found.reason),
+        )
+    };
+    set_availability(&mut net, 1, Availability::Cordoned);
+    assert!(reasons(&net, 0).is_empty());
+    set_availability(&mut net, 0, Availability::Drained);
+    let refused = reasons(&net, 0);
+    assert!(
+        matches!(&refused[..], [one] if one.contains("cordoned")),
+        "{refused:?}"
+    );
+
+    set_availability(&mut net, 1, Availability::Active);
+    assert!(reasons(&net, 0).is_empty());
+    let (plan, to) = Drain::default().next_move(engine(&net, 0), 0).unwrap();
+    let (id, volumes, why) = (1, plan.volumes, "its disk is full".to_owned());
+    for change in [
+        Change::Begin(Order { id, volumes, to }),
+        Change::Failed { id, why },
+    ] {
+        net.input(node_id(0), Input::Handover(change));
+    }
+    let at = engine(&net, 0).failed_move(&volume("log")).unwrap().at;
+    let failed = reasons(&net, at + 60_000);
+    assert!(
+        matches!(&failed[..], [one] if one.ends_with("failed: its disk is full")),
+        "{failed:?}"
+    );
+    assert!(reasons(&net, at + 3_600_000).is_empty());
+
+    net.kill(1);
+    net.run(60_000);
+    assert_eq!(reasons(&net, at), ["no other node answers"]);
 }
 
 #[test]
