@@ -211,7 +211,7 @@ impl<'n> Top<'n> {
         };
         let namespace = namespace.unwrap_or_else(|| ServiceKey::namespace_of(&name));
         let volumes = match &self.volumes {
-            Some(view) if !view.is_null() => declared(report, &name, view),
+            Some(view) if !view.is_null() => declared(report, context, &name, view),
             Some(_) | None => Declared::new(),
         };
         rename_volumes(&mut passed, &node_names(&volumes));

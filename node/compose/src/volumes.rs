@@ -12,12 +12,12 @@ use dunlin_state::model::{
 
 pub(super) use self::backup::assign_commands;
 use self::backup::{Backup, backup};
-use super::Scope;
 use super::deploy::labels;
 use super::read::View;
 use super::report::Report;
 use super::suggest::closest;
 use super::support::{BIND_DUNLIN, STANDBY, TOP_VOLUME, VOLUME, VOLUME_DUNLIN};
+use super::{Context, Scope};
 use crate::units::{bytes, duration_ms};
 
 /// Short-syntax options that control how the engine treats a mount. The relevant ones are read as container options.
@@ -84,7 +84,12 @@ const SCOPES: &[(&str, VolumeScope)] = &[
     ("replica", VolumeScope::Replica),
 ];
 
-pub(super) fn declared(report: &mut Report, project: &str, view: &View<'_>) -> Declared {
+pub(super) fn declared(
+    report: &mut Report,
+    context: &Context<'_>,
+    project: &str,
+    view: &View<'_>,
+) -> Declared {
     let mut declared = Declared::new();
     for (key, field) in report.mapping(view) {
         if key.starts_with("x-") {
@@ -95,7 +100,7 @@ pub(super) fn declared(report: &mut Report, project: &str, view: &View<'_>) -> D
             continue;
         }
         let mut volume = Volume::default();
-        let name = describe(report, &field, key, &mut volume);
+        let name = describe(report, context, &field, key, &mut volume);
         let usual = format!("{project}_{key}");
         if let Some(bound) = volume.bound.as_mut().filter(|bound| bound.name.is_empty()) {
             usual.clone_into(&mut bound.name);
@@ -109,6 +114,7 @@ pub(super) fn declared(report: &mut Report, project: &str, view: &View<'_>) -> D
 /// Reads a volume's declaration. Returns the name that it gives, if any.
 fn describe(
     report: &mut Report,
+    context: &Context<'_>,
     view: &View<'_>,
     key: &str,
     volume: &mut Volume,
@@ -138,7 +144,7 @@ fn describe(
             "driver_opts" if value.is_null() => {}
             "driver_opts" => {
                 driver.options = labels(report, &value);
-                device = device_of(&driver.options);
+                device = device_of(report, context, &value, &mut driver.options);
             }
             "driver" => {
                 let named = report.given(&value).filter(|driver| *driver != "local");
@@ -190,14 +196,23 @@ fn without_templates(text: &str) -> (String, bool) {
 
 /// The path that the engine's own driver would mount for `{type: none, o: bind, device: PATH}`, which
 /// makes the volume a bind mount.
-fn device_of(options: &BTreeMap<String, String>) -> Option<String> {
-    let of = |name: &str| options.get(name).map_or("", String::as_str);
-    let binds = of("o")
-        .split(',')
-        .any(|option| matches!(option, "bind" | "rbind"));
-    let device = of("device");
-    let is_path = binds && device.starts_with('/');
-    is_path.then(|| normal(Path::new(device)))
+fn device_of(
+    report: &mut Report,
+    context: &Context<'_>,
+    view: &View<'_>,
+    options: &mut BTreeMap<String, String>,
+) -> Option<String> {
+    let mut flags = options.get("o")?.split(',');
+    let binds = flags.any(|flag| matches!(flag, "bind" | "rbind"));
+    let device = options
+        .get_mut("device")
+        .filter(|device| binds && !device.is_empty())?;
+    let path = host_path(report, (context.directory, context.variables), view, device)?;
+    // The engine would look for a relative path in its own directory.
+    if !device.starts_with('/') {
+        device.clone_from(&path);
+    }
+    Some(path)
 }
 
 /// The driver settings of the mounted volumes that the engine creates.
@@ -506,9 +521,22 @@ fn volume(report: &mut Report, scope: &Scope<'_>, view: &View<'_>, name: &str) -
 }
 
 fn bind(report: &mut Report, scope: &Scope<'_>, view: &View<'_>, path: &str) -> Option<Volume> {
+    Some(Volume {
+        name: host_path(report, (scope.directory, scope.variables), view, path)?,
+        ..Volume::default()
+    })
+}
+
+/// Makes a path absolute, with the project's directory or with `HOME`.
+fn host_path(
+    report: &mut Report,
+    (directory, variables): (Option<&Path>, &BTreeMap<String, String>),
+    view: &View<'_>,
+    path: &str,
+) -> Option<String> {
     let full = match path.strip_prefix('~') {
         Some(rest) if rest.is_empty() || rest.starts_with('/') => {
-            let Some(home) = scope.variables.get("HOME") else {
+            let Some(home) = variables.get("HOME") else {
                 report.fault_hint(
                     view,
                     "HOME is not set, so '~' cannot be expanded",
@@ -518,7 +546,7 @@ fn bind(report: &mut Report, scope: &Scope<'_>, view: &View<'_>, path: &str) -> 
             };
             PathBuf::from(format!("{home}{rest}"))
         }
-        Some(_) | None => match scope.directory {
+        Some(_) | None => match directory {
             _ if path.starts_with('/') => PathBuf::from(path),
             Some(directory) => directory.join(path),
             None => {
@@ -533,10 +561,7 @@ fn bind(report: &mut Report, scope: &Scope<'_>, view: &View<'_>, path: &str) -> 
             }
         },
     };
-    Some(Volume {
-        name: normal(&full),
-        ..Volume::default()
-    })
+    Some(normal(&full))
 }
 
 fn is_path(source: &str) -> bool {

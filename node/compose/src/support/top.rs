@@ -109,7 +109,7 @@ pub const TOP_VOLUME: Section = Section {
         ),
         yes(
             "driver_opts",
-            "`{type: none, o: bind, device: /path}` is a bind mount; with others, such as those of NFS and CIFS, each node opens the volume, so replicas run anywhere",
+            "`{type: none, o: bind, device: PATH}` is a bind mount, also with a relative path; with others, such as those of NFS and CIFS, each node opens the volume, so replicas run anywhere",
         ),
         pass("labels", ""),
         yes("x-dunlin", ""),

@@ -104,6 +104,25 @@ services:
 }
 
 #[test]
+fn a_relative_device_is_a_folder_of_the_project() {
+    let text = "
+volumes:
+  data: {name: kept, driver: local, driver_opts: {type: none, o: bind, device: ./data}}
+services:
+  a: {image: a, volumes: ['data:/a', './data:/b']}
+";
+    let project = good(text);
+    let [named, plain] = &project.services[0].spec.volumes[..] else {
+        panic!("{project:?}")
+    };
+    assert_eq!(*named, mount(&plain.source, "/a", false));
+    assert_eq!(
+        project.bound_volumes[&plain.source].options["device"],
+        plain.source
+    );
+}
+
+#[test]
 fn a_volume_can_be_a_path_and_a_path_be_everywhere() {
     let text = "
 volumes:
