@@ -125,6 +125,46 @@ fn a_service_that_has_started_with_an_empty_anonymous_volume_can_go_back_to_its_
 }
 
 #[test]
+fn a_named_volume_takes_the_place_and_the_data_of_an_anonymous_one() {
+    let (one, two) = pair();
+    let (old, new) = ("default/anonymous.data@db.0", "default/p_data");
+    let file = |mount| {
+        format!("services: {{db: {{{IDLE}, volumes: ['{mount}']}}}}\nvolumes: {{data: {{}}}}")
+    };
+    one.deploy(&file("/data"), &[]).expect(0, &[]);
+    fs::write(
+        one.directory.join("volumes").join(old).join("rows"),
+        "order",
+    )
+    .expect("it is written");
+    until("the risk", || risks(&one, "unsaved-data").contains(old));
+    let advice = format!("dunlin volume export {old} | dunlin volume import {new}");
+    one.deploy(&file("data:/data"), &[]).expect(6, &[&advice]);
+
+    let place = tempfile::tempdir().expect("a folder");
+    let archive = place.path().join("data.tar").display().to_string();
+    one.ask(&["stop", "db"]).expect(0, &[]);
+    one.ask(&["volume", "export", old, "-o", &archive])
+        .expect(0, &[]);
+    one.ask(&["volume", "import", new, "-i", &archive])
+        .expect(0, &[]);
+    one.deploy(&file("data:/data"), &["--accept", "other-data"])
+        .expect(0, &[]);
+    assert_eq!(risks(&one, "unsaved-data"), "");
+
+    // The old volume neither moves along nor holds the service back.
+    one.ask(&["uncordon", "n2"]).expect(0, &[]);
+    one.ask(&["volume", "move", new, "--node", "n2"])
+        .expect(0, &["runs on n2"]);
+    assert_eq!(
+        read(two.directory.join("volumes").join(new).join("rows")),
+        "order"
+    );
+    one.ask(&["volume", "rm", old])
+        .expect(0, &["removed from n1"]);
+}
+
+#[test]
 fn a_project_with_standby_copies_learns_what_would_not_start_elsewhere() {
     let (one, two) = pair();
     let settings = tempfile::NamedTempFile::new().expect("a file");

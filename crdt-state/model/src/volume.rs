@@ -240,6 +240,13 @@ impl VolumeId {
             && (path == "/" || rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('.')))
     }
 
+    /// Whether the volume is anonymous, and one of these mounts has taken its place.
+    pub fn is_displaced_by(&self, mounts: &[VolumeMount]) -> bool {
+        let mut others = mounts.iter().filter(|mount| !mount.is_anonymous());
+        self.is_anonymous()
+            && others.any(|mount| VolumeMount::anonymous(&mount.target).source == self.name)
+    }
+
     /// The name with its slot but without the namespace. It is unique within the namespace and valid as a file name.
     pub fn local_name(&self) -> String {
         match &self.replica {
@@ -250,17 +257,18 @@ impl VolumeId {
 
     pub fn is_used_by(&self, service: &ServiceKey, mounts: &[VolumeMount]) -> bool {
         let owner = self.replica().map(|(owner, _)| owner);
-        let mut mounts = mounts.iter();
         let namespace = service.namespace();
         if mounts
-            .clone()
+            .iter()
             .any(|mount| mount.borrowed(namespace).as_ref() == Some(self))
         {
             return true;
         }
         owner.is_none_or(|owner| owner == service.name())
-            && ((self.is_anonymous() && namespace == self.namespace)
-                || mounts.any(|mount| {
+            && ((self.is_anonymous()
+                && namespace == self.namespace
+                && !self.is_displaced_by(mounts))
+                || mounts.iter().any(|mount| {
                     let own = mount.scope == VolumeScope::Replica;
                     ServiceKey::place_of(namespace, mount.name()) == (&self.namespace, &self.name)
                         && (own || owner.is_none())

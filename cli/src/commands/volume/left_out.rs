@@ -1,7 +1,6 @@
 //! The data of a project that is in no named volume, and that backups therefore leave out.
 
-use dunlin_api::{KnownService, SnapshotQuery};
-use dunlin_state::model::VolumeId;
+use dunlin_api::{KnownService, SnapshotQuery, Volume};
 
 use crate::context::{Context, names};
 use crate::failure::Failure;
@@ -41,20 +40,21 @@ pub(in crate::commands) async fn report(
             ))?;
         }
     }
-    let volumes = snapshot.volumes.iter().map(|known| &known.volume);
-    anonymous(volumes, &namespace, "saved", context)?;
+    anonymous(snapshot.volumes.iter(), &namespace, "saved", context)?;
     Ok(has_folders)
 }
 
 /// Names the anonymous volumes of a project that are not `done` ("saved", "moved").
 pub(super) fn anonymous<'a>(
-    volumes: impl Iterator<Item = &'a VolumeId>,
+    volumes: impl Iterator<Item = &'a Volume>,
     namespace: &str,
     done: &str,
     context: &mut Context,
 ) -> Result<(), Failure> {
-    for volume in volumes.filter(|volume| volume.is_anonymous() && volume.namespace() == namespace)
-    {
+    let used = volumes
+        .filter(|known| !known.used_by.is_empty())
+        .map(|known| &known.volume);
+    for volume in used.filter(|volume| volume.is_anonymous() && volume.namespace() == namespace) {
         context.out.note(format!(
             "note: the anonymous volume {volume} is not {done} by the project's name; name it in the Compose file"
         ))?;

@@ -61,9 +61,7 @@ pub(super) async fn run(args: &MoveArgs, context: &mut Context) -> Result<Exit, 
     }
     if is_bare(&args.volume, context) {
         let left = known.iter().filter(|known| !is_on(known, &args.node));
-        let left = left
-            .map(|known| &known.volume)
-            .filter(|volume| !came_along(&all, volume));
+        let left = left.filter(|known| !came_along(&all, &known.volume));
         super::left_out::anonymous(left, &names::namespace(&args.volume), "moved", context)?;
     }
     if all.is_empty() && !context.json {

@@ -250,7 +250,8 @@ fn binding<'a>(
             NodeHealth::Alive | NodeHealth::Suspect => true,
             NodeHealth::Gone | NodeHealth::Left => false,
         };
-        (held.used && lives).then(|| (volume.clone(), home))
+        (held.used && lives && !volume.is_displaced_by(&spec.volumes))
+            .then(|| (volume.clone(), home))
     });
     named.chain(unnamed)
 }

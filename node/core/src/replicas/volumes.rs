@@ -317,6 +317,7 @@ impl Volumes {
             };
             named.contains(&held.volume)
                 || volumes::is_unnamed_of(&held.volume, slot)
+                    && !held.volume.is_displaced_by(&spec.volumes)
                 || files::are_written_by(&held.volume, spec, slot) && home() == Some(view.me())
         });
         own.find_map(|held| match held.given {

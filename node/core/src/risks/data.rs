@@ -307,10 +307,28 @@ fn left_behind(change: &Change<'_>, old: &Mounted<'_>, new: &[Mounted<'_>]) -> O
     };
     let risk = Risk::warning(RiskKind::OtherData, &old.mount.source, message);
     Some(if is_grave {
-        risk.needing_consent(format!("keep {left} at {target}"))
+        risk.needing_consent(how_to_keep(old, new))
     } else {
         risk
     })
+}
+
+fn how_to_keep(old: &Mounted<'_>, new: &[Mounted<'_>]) -> String {
+    let empty_volume = new.iter().find(|new| {
+        new.target() == old.target()
+            && !new.mount.is_bind()
+            && new.mount.scope == VolumeScope::Node
+            && new.spec.driver_of(new.mount).is_none()
+            && new.held().is_none()
+    });
+    match (old.held(), empty_volume.map(Mounted::place)) {
+        // `status` advises a named volume in place of an anonymous one.
+        (Some(from), Some((namespace, name))) if old.mount.is_anonymous() => format!(
+            "copy the data first with `dunlin stop {}` and `dunlin volume export {} | dunlin volume import {namespace}/{name}`",
+            old.service, from.volume
+        ),
+        _ => format!("keep {} at {}", old.name(), old.target()),
+    }
 }
 
 fn fewer_copies(change: &Change<'_>, old: &Mounted<'_>, new: &[Mounted<'_>]) -> Vec<Risk> {

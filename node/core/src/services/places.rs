@@ -111,6 +111,7 @@ pub(crate) fn inventory<'a>(
     let lasts = keeps_data(service) && spec.job.is_none() && !spec.is_of_kubernetes();
     let is_in_use = move |volume: &&VolumeId| {
         lasts
+            && !volume.is_displaced_by(&spec.volumes)
             && volume
                 .replica()
                 .is_some_and(|(_, slot)| slot < service.replicas.max(1))

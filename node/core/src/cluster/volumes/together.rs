@@ -108,7 +108,11 @@ fn needed(service: &Service, slot: &SlotId, here: &BTreeSet<VolumeId>) -> BTreeS
             })
     });
     let mut needed: BTreeSet<VolumeId> = named.filter(|volume| here.contains(volume)).collect();
-    needed.extend(unnamed.cloned());
+    needed.extend(
+        unnamed
+            .filter(|volume| !volume.is_displaced_by(&spec.volumes))
+            .cloned(),
+    );
     needed
 }
 
