@@ -203,7 +203,12 @@ fn choose(
         let key = &removed.service;
         key.to_string() == *name || key.name() == name && is_here(key)
     };
-    let named: Vec<_> = removed.iter().filter(is_it).cloned().collect();
+    let mut named: Vec<_> = removed.iter().filter(is_it).cloned().collect();
+    // A project is often named after its main service, and a copy of the project has that service too.
+    let is_main = |one: &RemovedService| one.spec.policy.project.as_ref() == Some(name);
+    if named.iter().any(is_main) {
+        named.retain(is_main);
+    }
     if named.len() > 1 {
         let names: Vec<String> = named.iter().map(|n| n.service.to_string()).collect();
         let text = format!(
@@ -213,11 +218,7 @@ fn choose(
         let body = ErrorBody::new(ErrorCode::Ambiguous, text);
         return Err(Failure(body.with_hint("write the name in full")));
     }
-    // A project is often named after its main service.
-    if let Some(other) = named
-        .iter()
-        .find(|one| one.spec.policy.project.as_ref() != Some(name))
-    {
+    if let Some(other) = named.iter().find(|one| !is_main(one)) {
         let is_part = |one: &&RemovedService| {
             one.spec.policy.project.as_ref() == Some(name)
                 && one.service.namespace() != other.service.namespace()
@@ -521,6 +522,9 @@ mod tests {
                 removed("shop/db", "shop", 100 * TOGETHER + 5),
                 removed("shop/old", "shop", 5),
                 removed("blog/web", "blog", 7),
+                removed("wiki/wiki", "wiki", 9),
+                removed("wiki/cache", "wiki", 8),
+                removed("staging/wiki", "staging", 6),
             ]
         };
         let find = |name: &str, namespace: Option<&str>| {
@@ -539,6 +543,7 @@ mod tests {
         assert_eq!(find("web", Some("blog")).as_deref(), Some("blog/web"));
         assert_eq!(find("web", None), None, "there are two");
         assert_eq!(find("shop", None).as_deref(), Some("shop/db shop/web"));
+        assert_eq!(find("wiki", None).as_deref(), Some("wiki/wiki wiki/cache"));
         assert_eq!(find("other", None).as_deref(), Some(""));
     }
 }
