@@ -228,3 +228,26 @@ fn a_ticket_neither_raises_nor_lowers_a_member_in_silence() {
     });
     all[1].deploy(ONE, &[]).expect(0, &[]);
 }
+
+#[test]
+fn a_leaf_says_that_it_does_not_know_what_its_hub_runs() {
+    let hub = Daemon::start("hub", &[]);
+    hub.deploy(ONE, &[]).expect(0, &[]);
+    let ticket = hub.ask(&["ticket", "--leaf"]).expect(0, &[]).text;
+    let ticket = ticket
+        .split_whitespace()
+        .find(|word| word.starts_with("dunlin2-"));
+    let leaf = Daemon::start("leaf", &["--join", ticket.expect("a ticket")]);
+    until("a cluster of two", || hub.sees(2) && leaf.sees(2));
+    let note = ["This leaf knows only its own site"];
+    leaf.ask(&["ls"]).expect(0, &note);
+    leaf.ask(&["ps"]).expect(0, &note);
+    leaf.ask(&["logs", "default/one"]).expect(5, &note);
+    let nodes = leaf.ask(&["nodes"]).expect(0, &[]).text;
+    let counts_none = |name| {
+        nodes
+            .lines()
+            .any(|line| line.starts_with(name) && line.contains("  0  "))
+    };
+    assert!(counts_none("leaf") && !counts_none("hub"), "{nodes}");
+}

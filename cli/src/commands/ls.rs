@@ -21,6 +21,9 @@ pub struct LsArgs {
 pub async fn run(args: &LsArgs, context: &mut Context) -> Result<Exit, Failure> {
     let query = ServiceQuery::within(context.namespace.clone());
     let services = context.client.services(&query).await?;
+    if services.is_empty() && !context.json && !args.quiet && context.is_on_leaf().await {
+        context.out.note(super::status::ONLY_SITE)?;
+    }
     print(services, args, context)
 }
 

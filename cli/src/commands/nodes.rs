@@ -298,6 +298,7 @@ fn table(nodes: &[Node]) -> Table {
         "CPU",
         "ROLE",
     ]);
+    let is_on_leaf = nodes.iter().any(|node| node.this && node.is_leaf());
     for node in nodes {
         let name = format!("{}{}", node.name, if node.this { "*" } else { "" });
         let used = |used: String, of: String| Cell::from(format!("{used}/{of}"));
@@ -309,7 +310,7 @@ fn table(nodes: &[Node]) -> Table {
             show::node_availability(node),
             Cell::from(node.address.map(|a| a.to_string()).unwrap_or_default()),
             path(node),
-            Cell::from(node.replicas.to_string()),
+            replicas(node, is_on_leaf),
             used(
                 cores(node.reserved.cpu_millis),
                 cores(node.capacity.cpu_millis),
@@ -334,6 +335,14 @@ fn table(nodes: &[Node]) -> Table {
         ]);
     }
     without_unused(table, nodes)
+}
+
+/// A leaf does not learn what its hubs run.
+fn replicas(node: &Node, is_on_leaf: bool) -> Cell {
+    match is_on_leaf && !node.is_leaf() {
+        true => Cell::from(""),
+        false => Cell::from(node.replicas.to_string()),
+    }
 }
 
 fn without_unused(mut table: Table, nodes: &[Node]) -> Table {

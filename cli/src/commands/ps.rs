@@ -104,6 +104,9 @@ pub async fn run(args: &PsArgs, context: &mut Context) -> Result<Exit, Failure> 
         for note in &list.notes {
             context.out.note(note)?;
         }
+        if list.replicas.is_empty() && context.is_on_leaf().await {
+            context.out.note(super::status::ONLY_SITE)?;
+        }
     }
     Ok(Exit::Ok)
 }

@@ -17,6 +17,9 @@ use crate::context::Context;
 use crate::failure::Failure;
 use crate::output::{Cell, Output, Table, Tone};
 
+pub(crate) const ONLY_SITE: &str =
+    "This leaf knows only its own site. For the whole cluster, ask a hub.";
+
 /// What fits on a screen.
 const MAX_INCIDENTS: usize = 5;
 const MAX_SERVICES: usize = 15;
@@ -112,7 +115,7 @@ fn print(status: &ClusterStatus, all: bool, out: &mut Output) -> Result<(), Fail
         status.counts()
     ))?;
     if status.only_site {
-        out.line("This leaf knows only its own site. For the whole cluster, ask a hub.")?;
+        out.line(ONLY_SITE)?;
     }
     if let Some(sites) = status.sites {
         out.line(format!(

@@ -14,7 +14,7 @@ use dunlin_compose::{closest, label};
 use dunlin_state::model::{BadVolumeName, INSTANCE_MARK, ItemKey, ItemKind, ServiceKey, VolumeId};
 
 use super::Context;
-use crate::commands::{deploy, ls};
+use crate::commands::{deploy, ls, status};
 use crate::failure::Failure;
 use crate::words::service_and_slot;
 
@@ -132,6 +132,7 @@ impl Context {
         let near = near.into_iter();
         let near: Vec<String> = near.map(|key| format!("'{key}'")).collect();
         let hint = match (near.is_empty(), body.hint) {
+            (true, _) if self.is_on_leaf().await => status::ONLY_SITE.to_owned(),
             (true, Some(hint)) => hint,
             (true, None) => "`dunlin ls` lists the services of all namespaces".to_owned(),
             (false, _) => format!("did you mean {}?", near.join(" or ")),
@@ -140,6 +141,11 @@ impl Context {
         let message = format!("no service is named '{text}'");
         let body = ErrorBody::new(ErrorCode::NoSuchService, message);
         ClientError::Answered(body.with_hint(hint)).into()
+    }
+
+    /// Whether the connected node is a leaf, which lacks the services of other sites.
+    pub async fn is_on_leaf(&self) -> bool {
+        self.client.node().await.is_ok_and(|own| own.node.is_leaf())
     }
 
     /// A hint for the name of a sidecar, or the host name of a pod.

@@ -39,9 +39,13 @@ impl Node {
         self.labels.get(ZONE_LABEL).map_or("", String::as_str)
     }
 
+    pub fn is_leaf(&self) -> bool {
+        self.labels.contains_key(LEAF_LABEL)
+    }
+
     /// Whether it is a leaf, or expected to be away often.
     pub fn is_device(&self) -> bool {
-        self.labels.contains_key(LEAF_LABEL) || roams(|name| self.labels.get(name))
+        self.is_leaf() || roams(|name| self.labels.get(name))
     }
 
     pub fn is_up(&self) -> bool {
