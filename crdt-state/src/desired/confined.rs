@@ -44,7 +44,7 @@ pub enum Escape {
     #[error("it mounts '{path}' of the host; {advice}", path = .0, advice = if TIME_ZONE.contains(&.0.as_str()) { "add ':ro'" } else { "take a named volume, or add ':ro' to send a file with the deploy" })]
     HostPath(String),
     #[error(
-        "it names '{0}', which belongs to another namespace; create it in the namespace of the service, or have an admin deploy that"
+        "it names '{0}', which belongs to another namespace; create it in the namespace of the service with `dunlin -n NAMESPACE …`, or have an admin deploy that"
     )]
     Foreign(String),
     #[error(

@@ -183,7 +183,7 @@ async fn save_state(context: &Data, target: &str) -> Option<String> {
     }
     match timeout(STATE, state::save(context, target)).await {
         Ok(saved) => saved.err().map(|body| body.message),
-        Err(_elapsed) => Some("that takes longer".to_owned()),
+        Err(_elapsed) => Some(format!("they take more than {} s to save", STATE.as_secs())),
     }
 }
 

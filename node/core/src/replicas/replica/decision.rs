@@ -211,7 +211,7 @@ fn go(held: &LocalReplica, service: &Service, view: &ClusterView, why: String) -
         let how = match intent.is_some_and(|own| {
             own.availability == Availability::Drained && own.maintenance.is_none()
         }) {
-            true => "the drain moves both in their turn, if another node can take them".to_owned(),
+            true => "the drain will move both, if another node can take them".to_owned(),
             false => format!("`dunlin volume move {volume} --node NODE` moves both"),
         };
         return Decision::Leave(format!(
