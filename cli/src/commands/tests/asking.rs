@@ -173,7 +173,9 @@ web.2  default  -     vacant                   -    -         -               - 
         lines,
         [
             "GET /v1/replicas?namespace=shop&node=n1",
-            "GET /v1/replicas?service=shop%2Fweb"
+            "GET /v1/replicas?service=shop%2Fweb",
+            // The hint for an unknown service differs on a leaf.
+            "GET /v1/node"
         ]
     );
 }

@@ -153,6 +153,7 @@ web.0  10.93.0.20  8080->80/tcp  n0    10.0.0.0:31000  yes   3     1.25 ms  prox
         lines,
         [
             "GET /v1/routes?service=shop%2Fwob",
+            "GET /v1/node",
             "GET /v1/routes?namespace=shop"
         ]
     );
