@@ -34,7 +34,9 @@ class WordPress(Application):
         return cookies | {"X-WP-Nonce": nonce.content.decode()}
 
     def is_listed(self, host: Host, record: Record) -> bool:
-        return bool(self.find(host, f"{API}/posts/{record.key}"))
+        # After a failover, the next post gets the id of the first lost one.
+        post = self.find(host, f"{API}/posts/{record.key}")
+        return bool(post and post["title"]["rendered"] == record.title)
 
     def store(self, host: Host, title: str, upload: bytes) -> str:
         session = self.log_in(host)
