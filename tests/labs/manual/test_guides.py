@@ -93,7 +93,7 @@ def test_guide_production(gitea: Gitea, forge: Forge) -> None:
     (guide.folder / ".env").write_text("DB_PASSWORD=gitea\n")
     guide.substitute("https://ntfy.sh/TOPIC", f"http://{ADDRESS}/alerts --acme-directory {directory}")
     guide.substitute("s3:https://BUCKET.HOST/dunlin", str(OPTIONS.work / "store"))
-    guide.follow("Open `https://gitea.example.org`")
+    guide.follow("Gitea now shows its setup form")
     shutil.move(guide.folder / "dunlin-recovery.json", OPTIONS.work)
     gitea.install(web1)
     gitea.write(web1)
