@@ -21,7 +21,7 @@ def require(holds: object, problem: str) -> None:
 
 def until(what: str, holds: Callable[[], object], seconds: float = 60) -> float:
     """Returns the seconds it waited."""
-    begun, error = time.monotonic(), ""
+    begun, first, error = time.monotonic(), "", ""
     while (asked := time.monotonic()) - begun < seconds:
         try:
             if holds():
@@ -29,9 +29,12 @@ def until(what: str, holds: Callable[[], object], seconds: float = 60) -> float:
             error = ""
         except (Failure, OSError) as problem:
             error = f": {problem}"
+            first = first or error
         # A check that starts a command would otherwise take a whole core from the daemons.
         time.sleep(min(max(2 * (time.monotonic() - asked), 0.05), 0.5))
-    raise Failure(f"timed out after {seconds} s waiting until {what}{error}")
+    # A command that fails after it has acted makes every later attempt fail for another reason.
+    earlier = f"\nthe first error was{first}" if first != error else ""
+    raise Failure(f"timed out after {seconds} s waiting until {what}{error}{earlier}")
 
 
 def run(*words: str, stdin: str = "") -> str:
