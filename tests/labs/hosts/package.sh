@@ -120,7 +120,8 @@ grep -q 'three may administer (3 of 3)' "$work/added" || fail "the added hosts m
 kill -9 "$(cat "$work/one/pid")"
 dunlin=/usr/local/bin/dunlin
 on two $dunlin run --name again -- dunlin whoami 2>/dev/null || fail "the second host cannot deploy"
-on three $dunlin remove one || fail "the third host cannot remove the first"
+# In the long run, it has made a lasting ticket, which is to end with it.
+on three $dunlin remove one ${long:+--force} || fail "the third host cannot remove the first"
 on two $dunlin scale hello=2 2>/dev/null || fail "the second host cannot go on"
 on three $dunlin scale hello=3 2>/dev/null || fail "the third host cannot go on"
 echo "passed after $SECONDS s"
