@@ -40,6 +40,8 @@ use super::counters::Counters;
 pub use self::frames::reread as reread_frames;
 pub use self::lan::{Lan, Visit};
 pub use self::messages::{MAX_MESSAGE, Place};
+#[cfg(test)]
+pub(super) use self::peers::REPLACED;
 pub use self::rpc::{MAX_REQUEST, MAX_RESPONSE, MAX_RPC_TIME, PROBE_TIME};
 pub use self::streams::PeerStream;
 pub(super) use self::task::ControlTask;

@@ -36,7 +36,6 @@ use self::queue::Bound;
 use self::wire::Budget;
 pub use self::wire::Place;
 use super::identity;
-use super::peers::{self, Opener};
 use crate::net::counters::Counters;
 
 /// Bytes of the largest message: a saved document of 8 MiB and its envelope.
@@ -87,7 +86,6 @@ pub(super) enum MessagesEvent {
 /// The queues of one connection.
 #[derive(Debug)]
 struct Connection {
-    opener: Opener,
     small: queue::Sender,
     large: queue::Sender,
 }
@@ -95,7 +93,6 @@ struct Connection {
 /// libp2p's half of this module: one [`Handler`] per connection.
 #[derive(Debug)]
 pub(super) struct Behaviour {
-    local: NodeId,
     connections: BTreeMap<NodeId, BTreeMap<ConnectionId, Connection>>,
     /// Connections with closed queues that the peer has not finished reading.
     finishing: BTreeSet<ConnectionId>,
@@ -106,9 +103,8 @@ pub(super) struct Behaviour {
 }
 
 impl Behaviour {
-    pub(super) fn new(local: NodeId, counters: Arc<Counters>) -> Self {
+    pub(super) fn new(counters: Arc<Counters>) -> Self {
         Self {
-            local,
             connections: BTreeMap::new(),
             finishing: BTreeSet::new(),
             events: VecDeque::new(),
@@ -117,13 +113,9 @@ impl Behaviour {
         }
     }
 
-    /// Queues a message for `to`. Of two connections, uses the one that will be kept. Returns false if there is no
-    /// connection or its queue is full.
-    pub(super) fn send(&self, to: &NodeId, bytes: Bytes) -> bool {
-        let kept_side = peers::kept_side(&self.local, to);
-        let connections = self.connections.get(to);
-        let best = connections.and_then(|all| all.values().min_by_key(|c| c.opener != kept_side));
-        let Some(connection) = best else {
+    /// Queues a message. Returns false if the connection has ended or its queue is full.
+    pub(super) fn send(&self, to: &NodeId, id: ConnectionId, bytes: Bytes) -> bool {
+        let Some(connection) = self.connections.get(to).and_then(|all| all.get(&id)) else {
             return false;
         };
         match Lane::of(&bytes) {
@@ -143,23 +135,12 @@ impl Behaviour {
         self.finishing.is_empty()
     }
 
-    fn handler(
-        &mut self,
-        id: ConnectionId,
-        peer: PeerId,
-        address: &Multiaddr,
-        opener: Opener,
-    ) -> Handler {
+    fn handler(&mut self, id: ConnectionId, peer: PeerId, address: &Multiaddr) -> Handler {
         let (small, small_out) = queue::queue(SMALL_BOUND);
         let (large, large_out) = queue::queue(LARGE_BOUND);
         if let Some(node) = identity::node_id(&peer) {
             let connections = self.connections.entry(node).or_default();
-            let connection = Connection {
-                opener,
-                small,
-                large,
-            };
-            connections.insert(id, connection);
+            connections.insert(id, Connection { small, large });
         }
         let tcp = identity::socket_address(address).is_some_and(|(_, tcp)| tcp);
         Handler::new([small_out, large_out], tcp, self.budget.clone())
@@ -188,7 +169,7 @@ impl NetworkBehaviour for Behaviour {
         _local: &Multiaddr,
         remote: &Multiaddr,
     ) -> Result<THandler<Self>, ConnectionDenied> {
-        Ok(self.handler(id, peer, remote, Opener::Them))
+        Ok(self.handler(id, peer, remote))
     }
 
     fn handle_established_outbound_connection(
@@ -199,7 +180,7 @@ impl NetworkBehaviour for Behaviour {
         _role: Endpoint,
         _port: PortUse,
     ) -> Result<THandler<Self>, ConnectionDenied> {
-        Ok(self.handler(id, peer, address, Opener::Us))
+        Ok(self.handler(id, peer, address))
     }
 
     fn on_swarm_event(&mut self, event: FromSwarm<'_>) {

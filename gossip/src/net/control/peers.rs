@@ -1,6 +1,6 @@
 //! Tracks connected peers, dials in progress, and items that wait for a connection. Pure: the caller passes the time.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -26,10 +26,10 @@ const MAX_ON_DEMAND: usize = 64;
 /// Age at which a duplicate connection closes. By then both sides send on the other one.
 const SETTLED: Duration = Duration::from_secs(5);
 
-/// Age from which a connection counts as dead when its peer opens another. A connected peer does not dial, so it must
-/// have lost the connection, for example by being killed and restarted. Younger connections may have been opened
+/// Age from which a connection is probably dead when its peer opens another, for example after a crash. It may also be
+/// alive: a dial that began while this node was down can succeed seconds later. Younger connections may have been opened
 /// simultaneously, within a few round trips of each other.
-const REPLACED: Duration = Duration::from_secs(1);
+pub(in crate::net) const REPLACED: Duration = Duration::from_secs(1);
 
 /// Backoff after a failed dial, during which a plain message does not trigger a new dial.
 const PAUSE: Duration = Duration::from_millis(500);
@@ -68,15 +68,17 @@ pub(super) enum Route {
 
 #[derive(Debug)]
 pub(super) struct Up {
-    /// Whether this is the first connection, not counting those that it replaces.
+    /// Whether this is the first connection, not counting those that it replaces or makes suspect.
     pub(super) first: bool,
     pub(super) waited: Vec<Waiting>,
-    /// Connections that the peer has silently lost. They are already forgotten, and the caller must close them.
+    /// Older connections without an operation. They are already forgotten, and the caller must close them.
     pub(super) replaced: Vec<ConnectionId>,
+    /// Whether an older connection carries an operation. The caller must check it.
+    pub(super) has_suspects: bool,
 }
 
 /// If both sides have dialed, the connection opened by the smaller node id is kept. Both sides compute the same result.
-pub(super) fn kept_side(local: &NodeId, remote: &NodeId) -> Opener {
+fn kept_side(local: &NodeId, remote: &NodeId) -> Opener {
     if local < remote {
         Opener::Us
     } else {
@@ -90,6 +92,8 @@ struct Connection {
     since: Instant,
     /// When it was opened, or last brought the answer to a probe.
     answered: Instant,
+    /// The peer has opened another connection, and this one has answered no probe since.
+    is_suspect: bool,
 }
 
 #[derive(Debug)]
@@ -203,6 +207,20 @@ impl Peers {
         peer.flat_map(|peer| peer.connections.keys().copied())
     }
 
+    /// The connection for messages and streams: of two that work, the one that will be kept.
+    pub(super) fn preferred(&self, node: NodeId) -> Option<ConnectionId> {
+        let kept = kept_side(&self.local, &node);
+        let all = self.peers.get(&node)?.connections.iter();
+        let best = all.min_by_key(|(_, open)| (open.is_suspect, open.opener != kept));
+        best.map(|(id, _)| *id)
+    }
+
+    pub(super) fn is_suspect(&self, node: NodeId, id: ConnectionId) -> bool {
+        let peer = self.peers.get(&node);
+        let open = peer.and_then(|peer| peer.connections.get(&id));
+        open.is_some_and(|open| open.is_suspect)
+    }
+
     pub(super) fn answered(&mut self, node: NodeId, id: ConnectionId, now: Instant) {
         if let Some(open) = self
             .peers
@@ -210,6 +228,7 @@ impl Peers {
             .and_then(|peer| peer.connections.get_mut(&id))
         {
             open.answered = now;
+            open.is_suspect = false;
         }
     }
 
@@ -232,11 +251,13 @@ impl Peers {
         self.peer(node, now).dialing = Some(id);
     }
 
+    /// `busy` holds the connections that carry operations.
     pub(super) fn connected(
         &mut self,
         node: NodeId,
         id: ConnectionId,
         opener: Opener,
+        busy: &BTreeSet<ConnectionId>,
         now: Instant,
     ) -> Up {
         let peer = self.peer(node, now);
@@ -248,9 +269,15 @@ impl Peers {
         let lost = |open: &Connection| {
             opener == Opener::Them && now.duration_since(open.since) >= REPLACED
         };
-        let old = peer.connections.extract_if(.., |_, open| lost(open));
+        let first = peer.connections.values().all(lost);
+        let idle = |id: &ConnectionId, open: &mut Connection| lost(open) && !busy.contains(id);
+        let old = peer.connections.extract_if(.., idle);
         let replaced = old.map(|(id, _)| id).collect();
-        let first = peer.connections.is_empty();
+        let mut has_suspects = false;
+        for open in peer.connections.values_mut().filter(|open| lost(open)) {
+            open.is_suspect = true;
+            has_suspects = true;
+        }
         let since = now;
         peer.connections.insert(
             id,
@@ -258,12 +285,14 @@ impl Peers {
                 opener,
                 since,
                 answered: now,
+                is_suspect: false,
             },
         );
         Up {
             first,
             waited: peer.take_waiting(),
             replaced,
+            has_suspects,
         }
     }
 
@@ -344,6 +373,7 @@ mod tests {
 
     const LOCAL: NodeId = NodeId::from_bytes([100; 32]);
     const A: NodeId = NodeId::from_bytes([1; 32]);
+    const NONE: &BTreeSet<ConnectionId> = &BTreeSet::new();
 
     fn id(n: usize) -> ConnectionId {
         ConnectionId::new_unchecked(n)
@@ -359,7 +389,7 @@ mod tests {
         assert!(matches!(peers.route(A, message(1), now), Route::Dial));
         peers.dialing(A, id(1), now);
         assert!(matches!(peers.route(A, message(1), now), Route::Waits));
-        let up = peers.connected(A, id(1), Opener::Us, now);
+        let up = peers.connected(A, id(1), Opener::Us, NONE, now);
         assert!(up.first);
         assert_eq!(up.waited.len(), 2);
         assert!(matches!(peers.route(A, message(1), now), Route::Now(_)));
@@ -400,7 +430,7 @@ mod tests {
         let (mut peers, now) = (Peers::new(LOCAL), Instant::now());
         let _ = peers.route(A, message(1), now);
         peers.dialing(A, id(1), now);
-        let up = peers.connected(A, id(2), Opener::Them, now);
+        let up = peers.connected(A, id(2), Opener::Them, NONE, now);
         assert!(up.first && up.waited.len() == 1);
         assert!(peers.dial_failed(A, id(1), now).is_none());
     }
@@ -408,8 +438,8 @@ mod tests {
     #[test]
     fn only_the_first_and_the_last_connection_are_reported() {
         let (mut peers, now) = (Peers::new(LOCAL), Instant::now());
-        assert!(peers.connected(A, id(1), Opener::Us, now).first);
-        assert!(!peers.connected(A, id(2), Opener::Them, now).first);
+        assert!(peers.connected(A, id(1), Opener::Us, NONE, now).first);
+        assert!(!peers.connected(A, id(2), Opener::Them, NONE, now).first);
         assert!(!peers.disconnected(A, id(1)));
         assert!(
             !peers.disconnected(A, id(1)),
@@ -423,12 +453,12 @@ mod tests {
     fn a_peer_that_dials_again_has_lost_its_older_connections() {
         for opener in [Opener::Us, Opener::Them] {
             let (mut peers, now) = (Peers::new(LOCAL), Instant::now());
-            peers.connected(A, id(1), opener, now);
-            let young = peers.connected(A, id(2), Opener::Them, now + REPLACED / 2);
+            peers.connected(A, id(1), opener, NONE, now);
+            let young = peers.connected(A, id(2), Opener::Them, NONE, now + REPLACED / 2);
             assert!(!young.first && young.replaced.is_empty(), "dialed at once");
-            let up = peers.connected(A, id(3), Opener::Them, now + REPLACED);
+            let up = peers.connected(A, id(3), Opener::Them, NONE, now + REPLACED);
             assert_eq!((up.first, up.replaced), (false, vec![id(1)]));
-            let up = peers.connected(A, id(4), Opener::Them, now + 3 * REPLACED);
+            let up = peers.connected(A, id(4), Opener::Them, NONE, now + 3 * REPLACED);
             assert_eq!((up.first, up.replaced), (true, vec![id(2), id(3)]));
             assert!(!peers.disconnected(A, id(3)), "it was forgotten");
             assert!(peers.disconnected(A, id(4)));
@@ -436,10 +466,22 @@ mod tests {
     }
 
     #[test]
+    fn an_older_connection_with_an_operation_stays_and_is_avoided_until_it_answers() {
+        let (mut peers, now) = (Peers::new(LOCAL), Instant::now());
+        let (larger, later) = (NodeId::from_bytes([200; 32]), now + REPLACED);
+        peers.connected(larger, id(1), Opener::Us, NONE, now);
+        let up = peers.connected(larger, id(2), Opener::Them, &[id(1)].into(), later);
+        assert!(up.first && up.has_suspects && up.replaced.is_empty());
+        assert_eq!(peers.preferred(larger), Some(id(2)));
+        peers.answered(larger, id(1), later);
+        assert_eq!(peers.preferred(larger), Some(id(1)));
+    }
+
+    #[test]
     fn what_this_node_dials_replaces_nothing() {
         let (mut peers, now) = (Peers::new(LOCAL), Instant::now());
-        peers.connected(A, id(1), Opener::Them, now);
-        let up = peers.connected(A, id(2), Opener::Us, now + REPLACED);
+        peers.connected(A, id(1), Opener::Them, NONE, now);
+        let up = peers.connected(A, id(2), Opener::Us, NONE, now + REPLACED);
         assert!(!up.first && up.replaced.is_empty());
     }
 
@@ -447,9 +489,9 @@ mod tests {
     fn idle_connections_close_unless_wanted_or_dialed_by_the_peer() {
         let (mut peers, now) = (Peers::new(LOCAL), Instant::now());
         let nodes = [1, 2, 3].map(|n| NodeId::from_bytes([n; 32]));
-        peers.connected(nodes[0], id(1), Opener::Us, now);
-        peers.connected(nodes[1], id(2), Opener::Us, now);
-        peers.connected(nodes[2], id(3), Opener::Them, now);
+        peers.connected(nodes[0], id(1), Opener::Us, NONE, now);
+        peers.connected(nodes[1], id(2), Opener::Us, NONE, now);
+        peers.connected(nodes[2], id(3), Opener::Them, NONE, now);
         assert!(!peers.want(nodes[1], now));
         assert!(peers.sweep(now + IDLE / 2).is_empty());
         assert_eq!(peers.sweep(now + IDLE), [id(1)]);
@@ -463,7 +505,7 @@ mod tests {
         for n in 0..MAX_ON_DEMAND + 2 {
             let node = NodeId::from_bytes([n as u8; 32]);
             let at = now + Duration::from_millis(n as u64);
-            peers.connected(node, id(n), Opener::Us, at);
+            peers.connected(node, id(n), Opener::Us, NONE, at);
         }
         let later = now + Duration::from_secs(1);
         assert_eq!(peers.sweep(later), [id(0), id(1)]);
@@ -474,8 +516,8 @@ mod tests {
         let (mut peers, now) = (Peers::new(LOCAL), Instant::now());
         let larger = NodeId::from_bytes([200; 32]);
         for (node, n) in [(A, 0), (larger, 10)] {
-            peers.connected(node, id(n + 1), Opener::Us, now);
-            peers.connected(node, id(n + 2), Opener::Them, now);
+            peers.connected(node, id(n + 1), Opener::Us, NONE, now);
+            peers.connected(node, id(n + 2), Opener::Them, NONE, now);
             assert!(!peers.want(node, now));
         }
         assert!(peers.sweep(now).is_empty(), "not settled yet");
@@ -490,7 +532,7 @@ mod tests {
     #[test]
     fn unwanted_peers_are_forgotten_once_they_are_gone() {
         let (mut peers, now) = (Peers::new(LOCAL), Instant::now());
-        peers.connected(A, id(1), Opener::Us, now);
+        peers.connected(A, id(1), Opener::Us, NONE, now);
         assert!(peers.disconnected(A, id(1)));
         peers.sweep(now);
         assert!(peers.peers.is_empty());

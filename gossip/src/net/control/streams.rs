@@ -28,7 +28,6 @@ use tokio::sync::oneshot;
 use tokio_util::compat::{Compat, FuturesAsyncReadCompatExt as _};
 
 use self::handler::{Handler, Open};
-use super::peers::{self, Opener};
 use super::{RpcError, identity};
 
 pub(super) type Reply = oneshot::Sender<Result<PeerStream, RpcError>>;
@@ -79,42 +78,23 @@ impl AsyncWrite for PeerStream {
 
 #[derive(Debug)]
 struct Connection {
-    opener: Opener,
     /// The connection's handler and every open stream hold a reference.
     open: Weak<()>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Behaviour {
-    local: NodeId,
     connections: BTreeMap<NodeId, BTreeMap<ConnectionId, Connection>>,
     /// Bounded by the events of one poll of the swarm and the commands before it.
     events: VecDeque<ToSwarm<(NodeId, PeerStream), Open>>,
 }
 
 impl Behaviour {
-    pub(super) fn new(local: NodeId) -> Self {
-        Self {
-            local,
-            connections: BTreeMap::new(),
-            events: VecDeque::new(),
-        }
-    }
-
-    /// Opens a stream to `to`. Of two connections, uses the one that will be kept.
-    pub(super) fn open(&mut self, to: &NodeId, reply: Reply) {
-        let kept_side = peers::kept_side(&self.local, to);
-        let connections = self.connections.get(to);
-        let best =
-            connections.and_then(|all| all.iter().min_by_key(|(_, c)| c.opener != kept_side));
-        let Some((id, _)) = best else {
-            // The caller may have stopped waiting.
-            let _ = reply.send(Err(RpcError::Disconnected));
-            return;
-        };
+    /// If the connection has ended, the swarm drops `reply`.
+    pub(super) fn open(&mut self, to: &NodeId, id: ConnectionId, reply: Reply) {
         self.events.push_back(ToSwarm::NotifyHandler {
             peer_id: identity::peer_id(to),
-            handler: NotifyHandler::One(*id),
+            handler: NotifyHandler::One(id),
             event: Open(reply),
         });
     }
@@ -126,11 +106,10 @@ impl Behaviour {
         busy.map(|(id, _)| *id).collect()
     }
 
-    fn handler(&mut self, id: ConnectionId, peer: PeerId, opener: Opener) -> Handler {
+    fn handler(&mut self, id: ConnectionId, peer: PeerId) -> Handler {
         let open = Arc::new(());
         if let Some(node) = identity::node_id(&peer) {
             let connection = Connection {
-                opener,
                 open: Arc::downgrade(&open),
             };
             let connections = self.connections.entry(node).or_default();
@@ -160,7 +139,7 @@ impl NetworkBehaviour for Behaviour {
         _local: &Multiaddr,
         _remote: &Multiaddr,
     ) -> Result<THandler<Self>, ConnectionDenied> {
-        Ok(self.handler(id, peer, Opener::Them))
+        Ok(self.handler(id, peer))
     }
 
     fn handle_established_outbound_connection(
@@ -171,7 +150,7 @@ impl NetworkBehaviour for Behaviour {
         _role: Endpoint,
         _port: PortUse,
     ) -> Result<THandler<Self>, ConnectionDenied> {
-        Ok(self.handler(id, peer, Opener::Us))
+        Ok(self.handler(id, peer))
     }
 
     fn on_swarm_event(&mut self, event: FromSwarm<'_>) {

@@ -2,6 +2,7 @@
 
 mod moving;
 mod requests;
+mod suspects;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::net::{SocketAddr, UdpSocket};
@@ -11,6 +12,8 @@ use std::time::Duration;
 
 use dunlin_state::model::NodeId;
 use futures::StreamExt;
+use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
 use libp2p::core::ConnectedPoint;
 use libp2p::core::transport::ListenerId;
 use libp2p::swarm::dial_opts::{DialOpts, PeerCondition};
@@ -23,6 +26,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use self::requests::Requests;
+use self::suspects::Checked;
 use super::gate::Gate;
 use super::messages::MessagesEvent;
 use super::peers::{Opener, Peers, Route, Waiting};
@@ -69,6 +73,7 @@ pub(in crate::net) struct ControlTask {
     tunnelled: BTreeSet<ConnectionId>,
     is_connected: Arc<AtomicBool>,
     requests: Requests,
+    checks: FuturesUnordered<BoxFuture<'static, Checked>>,
     counters: Arc<Counters>,
     warnings: WarningLimiter,
 }
@@ -118,6 +123,7 @@ impl ControlTask {
             tunnelled: BTreeSet::new(),
             is_connected,
             requests: Requests::default(),
+            checks: FuturesUnordered::new(),
             counters,
             warnings: WarningLimiter::default(),
         };
@@ -141,6 +147,7 @@ impl ControlTask {
                 }
                 Some(command) = self.commands.recv() => self.on_command(command),
                 Some(answer) = self.requests.answers.next() => self.on_answer(answer),
+                Some(checked) = self.checks.next() => self.on_checked(&checked),
                 event = self.swarm.select_next_some(), if self.outbox.len() < OUTBOX => {
                     self.on_swarm_event(event);
                 }
@@ -180,9 +187,8 @@ impl ControlTask {
                 reply,
             } => {
                 let probe = Request::Probe {
-                    address,
                     reply,
-                    retry: true,
+                    retry: Some(address),
                 };
                 self.submit(node, address, Waiting::Request(probe));
             }
@@ -215,7 +221,8 @@ impl ControlTask {
     fn deliver(&mut self, node: NodeId, what: Waiting) {
         match what {
             Waiting::Message(bytes) => {
-                if self.swarm.behaviour().messages.send(&node, bytes) {
+                let (messages, id) = (&self.swarm.behaviour().messages, self.peers.preferred(node));
+                if id.is_some_and(|id| messages.send(&node, id, bytes)) {
                     self.counters.messages_sent.add_one();
                 } else {
                     self.counters.messages_dropped.add_one();
@@ -294,7 +301,7 @@ impl ControlTask {
         }
     }
 
-    /// Closing takes a moment, in which a retry must not choose the connection again.
+    /// Closing takes a moment, in which the connection must count neither as usable nor as busy.
     fn abandon(&mut self, node: NodeId, id: ConnectionId) {
         self.swarm.behaviour_mut().messages.forget(node, id);
         self.swarm.behaviour_mut().streams.forget(node, id);
@@ -393,12 +400,18 @@ impl ControlTask {
         if tunnelled::is_member(endpoint.get_remote_address()) {
             self.tunnelled.insert(id);
         }
-        let up = self.peers.connected(node, id, opener, Instant::now());
+        let busy = self.busy();
+        let up = self
+            .peers
+            .connected(node, id, opener, &busy, Instant::now());
         for old in &up.replaced {
-            tracing::debug!(%node, "its older connection is dead: it has opened another");
+            tracing::debug!(%node, "it has opened another connection, which replaces the older one");
             self.abandon(node, *old);
         }
-        if up.first && !up.replaced.is_empty() {
+        if up.has_suspects {
+            self.check_suspects(node);
+        }
+        if up.first && (up.has_suspects || !up.replaced.is_empty()) {
             // Recently sent messages may not have arrived.
             self.outbox.push_back(ControlEvent::Disconnected(node));
         }
@@ -480,9 +493,9 @@ impl ControlTask {
         self.follow_paths();
     }
 
-    /// Connections that carry streams stay open until a later sweep.
+    /// Connections that carry operations stay open until a later sweep.
     fn close_unless_busy(&mut self, ids: Vec<ConnectionId>) {
-        let busy = self.swarm.behaviour().streams.busy();
+        let busy = self.busy();
         for id in ids.into_iter().filter(|id| !busy.contains(id)) {
             self.swarm.close_connection(id);
         }

@@ -68,10 +68,10 @@ impl Behaviour {
         Self {
             limits: connection_limits::Behaviour::new(limits()),
             admission: admission::Behaviour::new(),
-            messages: messages::Behaviour::new(local, counters),
+            messages: messages::Behaviour::new(counters),
             rpc: rpc::rpc_behaviour(),
             probe: rpc::probe_behaviour(),
-            streams: streams::Behaviour::new(local),
+            streams: streams::Behaviour::default(),
             mdns: discovery(with_mdns, identity::peer_id(&local)),
         }
     }

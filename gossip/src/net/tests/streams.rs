@@ -2,7 +2,8 @@
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use super::super::control::PeerStream;
+use super::super::control::testing::Bare;
+use super::super::control::{PROBE_TIME, PeerStream, REPLACED};
 use super::*;
 
 async fn pair(a: &Node, b: &mut Node) -> (PeerStream, PeerStream) {
@@ -78,6 +79,59 @@ async fn dropping_one_end_ends_the_other() {
     let ended = timeout(PATIENCE, there.read_to_end(&mut rest)).await;
     assert!(matches!(ended, Ok(Ok(0) | Err(_))), "{ended:?}");
     assert!(rest.is_empty());
+}
+
+/// Makes `from` open another connection to `to`, as a dial does that began while `to` was down.
+async fn dial_late(from: &Node, to: &mut Node) {
+    // A younger connection would count as opened simultaneously.
+    tokio::time::sleep(REPLACED).await;
+    from.net.control.knock(to.address);
+    assert_eq!(to.disconnected().await, from.net.node);
+}
+
+#[tokio::test]
+async fn a_stream_outlasts_a_late_dial() {
+    let (a, mut b) = (start(1, 1), start(2, 1));
+    let (mut here, mut there) = pair(&a, &mut b).await;
+    dial_late(&a, &mut b).await;
+    let ended = timeout(2 * PROBE_TIME, there.read_u8()).await;
+    assert!(ended.is_err(), "the stream has ended: {ended:?}");
+    there.write_all(b"?").await.unwrap();
+    there.flush().await.unwrap();
+    assert_eq!(here.read_u8().await.unwrap(), b'?');
+}
+
+#[tokio::test]
+async fn a_request_outlasts_a_late_dial() {
+    let (a, mut b) = (start(1, 1), start(2, 1));
+    let (control, node, address) = (a.net.control.clone(), b.net.node, b.address);
+    let asked =
+        tokio::spawn(async move { control.rpc(node, address, Bytes::new(), PATIENCE).await });
+    let request = |event| match event {
+        ControlEvent::RpcRequest { reply, .. } => Some(reply),
+        _ => None,
+    };
+    let reply = b.wait(request).await;
+    dial_late(&a, &mut b).await;
+    reply.send("done".into()).unwrap();
+    assert_eq!(asked.await.unwrap(), Ok("done".into()));
+}
+
+/// The bare connection stands for a killed daemon: it answers nothing. It never times out, since QUIC keeps it alive.
+#[tokio::test]
+async fn a_request_to_a_killed_peer_fails_once_the_peer_is_back() {
+    let mut node = start(1, 1);
+    let _killed = Bare::dial([2; 32], node.address)
+        .await
+        .prove(gatekeeper(2, 1))
+        .await;
+    let peer = node.connected().await;
+    let (control, mut back) = (node.net.control.clone(), start(2, 1));
+    let asked = control.rpc(peer, back.address, Bytes::new(), PATIENCE);
+    let (answer, ()) = tokio::join!(asked, dial_late(&back, &mut node));
+    assert_eq!(answer, Err(RpcError::Disconnected));
+    node.send(&back, "again");
+    assert_eq!(back.message().await.1, "again");
 }
 
 #[tokio::test]

@@ -21,7 +21,10 @@ impl ControlTask {
                     self.swarm.close_connection(id);
                 }
             } else if !inside.is_empty() {
-                self.close_unless_busy(outside);
+                // A request must not keep a connection whose path may be gone.
+                for id in outside.into_iter().filter(|id| !busy.contains(id)) {
+                    self.swarm.close_connection(id);
+                }
             } else if !outside.is_empty()
                 && !outside.iter().any(|id| busy.contains(id))
                 && self.peers.may_dial(node, Instant::now())

@@ -1,6 +1,6 @@
 //! Outgoing and incoming requests and probes.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::net::SocketAddr;
 
 use bytes::Bytes;
@@ -9,8 +9,10 @@ use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use libp2p::PeerId;
 use libp2p::request_response::{
-    Event as RpcEvent, Message as RpcMessage, OutboundFailure, OutboundRequestId, ResponseChannel,
+    Event as RpcEvent, InboundRequestId, Message as RpcMessage, OutboundFailure, OutboundRequestId,
+    ResponseChannel,
 };
+use libp2p::swarm::ConnectionId;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 
@@ -32,11 +34,9 @@ pub(in crate::net::control) enum Request {
         reply: oneshot::Sender<Result<Bytes, RpcError>>,
     },
     Probe {
-        address: SocketAddr,
         reply: oneshot::Sender<bool>,
-        /// Whether the probe may be retried on a new connection. A restarted peer resets the old connection but is
-        /// alive.
-        retry: bool,
+        /// Where the probe may be retried on a new connection. A restarted peer resets the old connection but is alive.
+        retry: Option<SocketAddr>,
     },
     Stream(streams::Reply),
 }
@@ -64,12 +64,24 @@ pub(super) type Answer = (ResponseChannel<Bytes>, Option<Bytes>);
 
 #[derive(Default)]
 pub(super) struct Requests {
-    rpcs: HashMap<OutboundRequestId, oneshot::Sender<Result<Bytes, RpcError>>>,
+    rpcs: HashMap<OutboundRequestId, (NodeId, oneshot::Sender<Result<Bytes, RpcError>>)>,
+    /// The requests of other nodes whose answer has not been sent.
+    incoming: HashMap<InboundRequestId, ConnectionId>,
     probes: HashMap<OutboundRequestId, Request>,
     pub(super) answers: FuturesUnordered<BoxFuture<'static, Answer>>,
 }
 
 impl ControlTask {
+    /// The connections that may carry a stream or a request. libp2p does not tell which one it has chosen for a request.
+    pub(super) fn busy(&self) -> BTreeSet<ConnectionId> {
+        let mut busy = self.swarm.behaviour().streams.busy();
+        busy.extend(self.requests.incoming.values());
+        for (node, _) in self.requests.rpcs.values() {
+            busy.extend(self.peers.connections(*node));
+        }
+        busy
+    }
+
     pub(super) fn ask(&mut self, node: NodeId, request: Request) {
         let asked = self.requests.rpcs.len() + self.requests.probes.len();
         if asked >= MAX_ASKED {
@@ -81,13 +93,16 @@ impl ControlTask {
         match request {
             Request::Rpc { bytes, reply } => {
                 let id = behaviour.rpc.send_request(&peer, bytes);
-                self.requests.rpcs.insert(id, reply);
+                self.requests.rpcs.insert(id, (node, reply));
             }
             probe @ Request::Probe { .. } => {
                 let id = behaviour.probe.send_request(&peer, Bytes::new());
                 self.requests.probes.insert(id, probe);
             }
-            Request::Stream(reply) => behaviour.streams.open(&node, reply),
+            Request::Stream(reply) => match self.peers.preferred(node) {
+                Some(id) => behaviour.streams.open(&node, id, reply),
+                None => Request::Stream(reply).fail(RpcError::Disconnected),
+            },
         }
     }
 
@@ -97,10 +112,15 @@ impl ControlTask {
                 peer,
                 message:
                     RpcMessage::Request {
-                        request, channel, ..
+                        request_id,
+                        request,
+                        channel,
                     },
-                ..
-            } => self.on_request(&peer, request, channel),
+                connection_id,
+            } => {
+                self.requests.incoming.insert(request_id, connection_id);
+                self.on_request(&peer, request, channel);
+            }
             RpcEvent::Message {
                 message:
                     RpcMessage::Response {
@@ -112,15 +132,23 @@ impl ControlTask {
             RpcEvent::OutboundFailure {
                 request_id, error, ..
             } => self.finish_rpc(request_id, Err(rpc_error(error))),
-            RpcEvent::InboundFailure { peer, error, .. } => {
+            RpcEvent::InboundFailure {
+                peer,
+                request_id,
+                error,
+                ..
+            } => {
+                self.requests.incoming.remove(&request_id);
                 tracing::debug!(%peer, %error, "a request was not answered");
             }
-            RpcEvent::ResponseSent { .. } => {}
+            RpcEvent::ResponseSent { request_id, .. } => {
+                self.requests.incoming.remove(&request_id);
+            }
         }
     }
 
     fn finish_rpc(&mut self, id: OutboundRequestId, answer: Result<Bytes, RpcError>) {
-        if let Some(reply) = self.requests.rpcs.remove(&id) {
+        if let Some((_, reply)) = self.requests.rpcs.remove(&id) {
             // The caller may have stopped waiting.
             let _ = reply.send(answer);
         }
@@ -187,27 +215,18 @@ impl ControlTask {
     }
 
     fn finish_probe(&mut self, peer: &PeerId, id: OutboundRequestId, alive: bool) {
-        let Some(Request::Probe {
-            address,
-            reply,
-            retry,
-        }) = self.requests.probes.remove(&id)
-        else {
+        let Some(Request::Probe { reply, retry }) = self.requests.probes.remove(&id) else {
             return;
         };
         let Some(node) = identity::node_id(peer) else {
             return;
         };
-        if alive || !retry || reply.is_closed() {
+        let Some(address) = retry.filter(|_| !alive && !reply.is_closed()) else {
             // The caller may have stopped waiting.
             let _ = reply.send(alive);
             return;
-        }
-        let again = Request::Probe {
-            address,
-            reply,
-            retry: false,
         };
+        let again = Request::Probe { reply, retry: None };
         self.submit(node, address, Waiting::Request(again));
     }
 }
