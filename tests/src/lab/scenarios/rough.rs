@@ -48,8 +48,10 @@ async fn restarts(lab: &mut Lab) -> Result<(), LabError> {
     exactly(lab, "many", 6, 20).await?;
     let before = workloads(lab).await?;
     let mut slowest = Duration::ZERO;
-    let client = connected(&lab.network.address(0));
-    let client = client.map_err(|e| LabError::new("connect to a published port", e))?;
+    // A daemon waits only for connections to other hosts. Of this many, some reach one.
+    let clients = (0..16).map(|_| connected(&lab.network.address(0)));
+    let clients: io::Result<Vec<TcpStream>> = clients.collect();
+    let clients = clients.map_err(|e| LabError::new("connect to a published port", e))?;
     for at in 0..lab.hosts.len() {
         let asked = Instant::now();
         lab.hosts[at].stop_daemon()?;
@@ -66,7 +68,7 @@ async fn restarts(lab: &mut Lab) -> Result<(), LabError> {
         .await?;
         slowest = slowest.max(begun.elapsed());
     }
-    drop(client);
+    drop(clients);
     exactly(lab, "single", 1, 60).await?;
     exactly(lab, "many", 6, 30).await?;
     match (workloads(lab).await? == before, slowest < UNNOTICED) {
