@@ -31,7 +31,8 @@ class Shop(Application):
         """The shop acknowledges an order once it is queued, so this waits for the worker."""
         path = f"/orders/{record.key}"
         require(self.request(host, path).json()["title"] == record.title, "the order has another title")
-        until("the worker completes the order", lambda: self.request(host, path).json()["completed"])
+        # Celery looks for the tasks of a lost worker only every 100 s.
+        until("the worker completes the order", lambda: self.request(host, path).json()["completed"], 150)
         receipt = self.request(host, f"{path}/receipt").content.decode()
         require(hashlib.sha256(record.upload).hexdigest() in receipt, f"the receipt is {receipt!r}")
         return self.request(host, f"{path}/artwork").content

@@ -7,7 +7,7 @@ from shop import app
 from shop.models import Order
 
 
-@app.task(autoretry_for=[OperationalError], max_retries=None, default_retry_delay=2)
+@app.task(autoretry_for=[OperationalError, Order.DoesNotExist], max_retries=None, default_retry_delay=2)
 def complete(number: int) -> None:
     order = Order.objects.get(id=number)
     with order.artwork.open() as artwork:

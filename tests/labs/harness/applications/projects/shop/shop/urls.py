@@ -1,3 +1,4 @@
+from django.db import transaction
 from django.http import FileResponse, HttpRequest, JsonResponse
 from django.shortcuts import get_object_or_404
 from django.urls import path
@@ -13,7 +14,9 @@ def home(request: HttpRequest) -> JsonResponse:
     return JsonResponse({"release": RELEASE, "orders": Order.objects.count()})
 
 
+# The task is queued before the commit, so that no copy of the volumes has an order without its task.
 @require_POST
+@transaction.atomic
 def place(request: HttpRequest) -> JsonResponse:
     order = Order.objects.create(title=request.GET["title"], artwork=request.FILES["artwork"])
     complete.delay(order.id)
