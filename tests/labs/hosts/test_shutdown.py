@@ -5,6 +5,7 @@ import os
 import signal
 import subprocess
 import time
+from itertools import permutations
 from pathlib import Path
 from subprocess import PIPE
 
@@ -187,8 +188,9 @@ def test_shutdown_without_voters() -> None:
     until("the third voter is lost", lambda: other.name not in heir.alive())
     one.ask("systemd", "shutdown")
     one.power_off()
-    until("status says why it is down", lambda: "2 of them do not answer" in output(heir, "status"), 45)
-    require("1 down" in (said := output(heir, "status")), said)
+    until("status says why it is down", lambda: "2 of them do not answer" in output(heir, "status", "--json"), 45)
+    said = output(heir, "status")
+    require("1 down" in said and any(f"start {a} or {b}" in said for a, b in permutations(["one", other.name])), said)
 
 
 @pytest.mark.long
