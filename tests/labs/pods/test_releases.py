@@ -251,7 +251,8 @@ def test_kept_claims(host: Host) -> None:
     require(said("seed") == ["seed"], f"the Job ran as {said('seed')}")
 
     guest = pod("guest", box("c", STAY))
-    guest["spec"]["volumes"][1]["persistentVolumeClaim"] = {"claimName": "files"}
+    # With the shop's file of the host, it would count as a second copy of that project.
+    guest["spec"]["volumes"] = [{"name": "said"}, {"name": "work", "persistentVolumeClaim": {"claimName": "files"}}]
     host.ask("delete", "job", "seed")
     host.ask("apply", "-p", "guest", "-f", write(guest))
     require("another project declares" in told(host, "down", "guest", "-v", "-y"), "a mounted claim is not kept")
