@@ -123,11 +123,16 @@ fn outcome(
         (Some(why), _) => format!("{name} does not answer at {url} yet: {why}"),
         _ if is_refused => format!("{name} runs, but browsers refuse its certificate at {url}"),
         _ if is_down => format!("{name} fails at {url}"),
-        (None, Some(status @ 500..)) => format!(
+        (None, Some(status)) if is_failed_probe(status) => format!(
             "warning: {name} fails at {url} with status {status}; read `dunlin logs {name}`"
         ),
         (None, _) => format!("{name} answers at {url}"),
     }
+}
+
+/// With 501, a service says that it takes only other methods than the probe's `GET`.
+fn is_failed_probe(status: u16) -> bool {
+    status >= 500 && status != 501
 }
 
 /// Has the node request these routes, and notes the answers. A node of an earlier release gives none.
@@ -162,7 +167,7 @@ async fn probe(
                 services.extend(
                     answered
                         .probed
-                        .filter(|status| *status >= 500)
+                        .filter(|status| is_failed_probe(*status))
                         .map(|_| answered.service),
                 );
             }

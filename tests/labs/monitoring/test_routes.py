@@ -13,11 +13,13 @@ def test_deploy_asks_its_routes() -> None:
     found(hub := public("hub"))
     server = """import http.server as h, os
 class Page(h.BaseHTTPRequestHandler):
-    def do_GET(self): self.send_error(500 if self.path == '/api' else 404)
+    def do_GET(self): self.send_error({'/api': 500, '/hook': 501}.get(self.path, 404))
 h.HTTPServer(('', int(os.environ['PORT'])), Page).serve_forever()"""
-    routes = [{"host": "shop.test", "port": 80}, {"host": "shop.test", "path": "/api", "port": 80}]
+    routes = [{"host": "shop.test", "port": 80}]
+    routes += [{"host": "shop.test", "path": path, "port": 80} for path in ("/api", "/hook")]
     web = {"command": ["python3", "-c", server], "expose": [80], "x-dunlin": {"runtime": "process", "http": routes}}
     (file := OPTIONS.work / "compose.yaml").write_text(json.dumps({"name": "shop", "services": {"web": web}}))
     said = all_output(hub, "deploy", str(file))
     require(re.search(r"web answers at \S+shop.test\n", said), said)
     require(re.search(r"warning: web fails at \S+/api with status 500", said), said)
+    require(re.search(r"web answers at \S+/hook\n", said), said)

@@ -124,7 +124,8 @@ impl Site {
             let proxy = Arc::clone(&view.proxy);
             self.probe.spawn(async move {
                 match timeout(PROBE_TIMEOUT, proxy.probe(&key, None)).await {
-                    Ok(Some(..500)) => Probe::Answered,
+                    // With 501, a service says that it takes only other methods.
+                    Ok(Some(..=499 | 501)) => Probe::Answered,
                     Ok(_) => Probe::Failed,
                     Err(_elapsed) => Probe::TimedOut,
                 }
