@@ -16,6 +16,9 @@ use crate::lab::{Figures, Lab, eventually};
 /// The other nodes do not mark a daemon down if it is back within this time.
 const UNNOTICED: Duration = Duration::from_millis(1_500);
 
+/// Pause after a restart, in which the holder of a strict singleton renews that voter's vote. An upgrade pauses for longer.
+const RENEWED: Duration = Duration::from_secs(4);
+
 /// Published port with an open connection while a daemon stops.
 const PORT: u16 = 8_091;
 
@@ -67,6 +70,7 @@ async fn restarts(lab: &mut Lab) -> Result<(), LabError> {
         })
         .await?;
         slowest = slowest.max(begun.elapsed());
+        tokio::time::sleep(RENEWED).await;
     }
     drop(clients);
     exactly(lab, "single", 1, 60).await?;
