@@ -2,6 +2,7 @@
 //! to other files there.
 
 use std::fs;
+use std::io::{self, Read as _};
 use std::path::PathBuf;
 use std::process::Stdio;
 
@@ -200,6 +201,39 @@ fn services_move_with_their_folders_and_back() {
             .relocate("shop", "n2")
             .expect(6, &["was changed after its files moved away"]);
         assert!(hosts.two.sees(2));
+    });
+}
+
+#[test]
+fn an_interrupted_move_back_can_be_repeated() {
+    with_each_kind(|hosts| {
+        hosts.deploy(ALONE).expect(0, &[]);
+        hosts.relocate("db", "n2").expect(0, &["runs on n2"]);
+        let mut noise = fs::File::open("/dev/urandom")
+            .expect("it opens")
+            .take(4 << 20);
+        let mut file = fs::File::create(hosts.at("n2/data/noise")).expect("a file");
+        io::copy(&mut noise, &mut file).expect("it is written");
+
+        let host = hosts.one.host();
+        let mut slow = base(&["-H", &host, "volume", "move", "db", "--node", "n1"]);
+        let slow = slow.args(["--limit", "10kb"]).stdout(Stdio::null());
+        let mut slow = slow.spawn().expect("it runs");
+        let copies = hosts.one.directory.join("volumes/.copies/shop");
+        until("the start of the copy", || {
+            let mut copies = fs::read_dir(&copies).into_iter().flatten().flatten();
+            copies.any(|copy| copy.path().join("state").exists())
+        });
+        slow.kill().expect("it is killed");
+        slow.wait().expect("it ends");
+        until("the end of the move", || {
+            hosts.two.log().contains("it was cancelled")
+        });
+
+        hosts.relocate("db", "n1").expect(0, &["runs on n1"]);
+        assert_eq!(hosts.read("n1/data/inner/rows"), "rows");
+        let read = |name| fs::read(hosts.at(name)).expect("the file is there");
+        assert!(read("n1/data/noise") == read("n2/data/noise"));
     });
 }
 

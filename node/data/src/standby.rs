@@ -224,14 +224,8 @@ async fn list(
         patiently(to, folders::receive(server, &volume, order.from)).await?;
     }
     patiently(to, crate::removed::keep_last_copies(server)).await?;
-    if has_given && place.is_symlink() {
-        // A standby copy must not be written into the container engine's volume, or into a folder of the host.
-        std::fs::remove_file(&place).map_err(|error| failed(&error))?;
-    }
-    if has_given {
-        // The old data becomes the standby copy.
-        let event = VolumeEvent::Dropped(volume.clone());
-        server.engine.volume(event).map_err(unanswered)?;
+    if let Some(moved) = given.as_ref().and_then(|held| held.given) {
+        release_moved(server, &volume, moved.at).await?;
     }
     let seed: Option<PathBuf> = has_given.then_some(place);
     let (sender, mut list) = pieces();
@@ -281,6 +275,24 @@ async fn list(
     frames::write(to, &last)
         .await
         .map_err(|error| failed(&error))
+}
+
+/// Drops the record of data that moved away at this time, so that a standby copy can take its place.
+async fn release_moved(server: &Data, volume: &VolumeId, at: u64) -> Result<(), ErrorBody> {
+    if volume.is_of_host() {
+        // The outdated files stay at their path. Later rounds and attempts must tell them from files of the host.
+        let (copies, volume) = (server.copies.clone(), volume.clone());
+        let saved = spawn_blocking(move || copies.save_left_at(&volume, at)).await;
+        let saved = saved.map_err(|panic| failed(&panic))?;
+        saved.map_err(|error| refusal(&error))?;
+    }
+    let place = server.volumes.place(volume);
+    if place.is_symlink() {
+        // A standby copy must not be written into the container engine's volume, or into a folder of the host.
+        std::fs::remove_file(&place).map_err(|error| failed(&error))?;
+    }
+    let event = VolumeEvent::Dropped(volume.clone());
+    server.engine.volume(event).map_err(unanswered)
 }
 
 fn refusal(error: &CopyError) -> ErrorBody {

@@ -188,13 +188,14 @@ fn note_aside(server: &Data, aside: &Path) {
 
 /// When this node gave these files away.
 async fn given(server: &Data, files: &VolumeId) -> Result<Option<u64>, ErrorBody> {
-    let (files, me) = (files.clone(), server.node);
+    let (volume, me) = (files.clone(), server.node);
     let asked = server.engine.ask(move |engine| {
         let mut copies = engine.data().into_iter();
-        let own = copies.find(|copy| copy.node == me && copy.held.volume == files)?;
+        let own = copies.find(|copy| copy.node == me && copy.held.volume == volume)?;
         Some(own.held.given?.at)
     });
-    asked.await.map_err(unanswered)
+    let recorded = asked.await.map_err(unanswered)?;
+    Ok(recorded.or_else(|| server.copies.left_at(files)))
 }
 
 /// Checks that the files may be put in their place on this host.

@@ -8,6 +8,7 @@
 //! | `staged` | such differences, until those of all volumes of the set have arrived |
 //! | `outside` | a link to the directory that has `data/` instead, if the copy is [of a host's folder](super::folder) |
 //! | `given` | the hashes and timestamps of this node's old data, after the volume has moved away |
+//! | `left` | when the volume moved away, if its outdated files are still at their path on this host |
 //!
 //! A complete copy stays complete, because all differences are on disk before the first is applied.
 
@@ -40,6 +41,7 @@ const STAGED: &str = "staged";
 const NEXT: &str = "next";
 const OUTSIDE: &str = "outside";
 const GIVEN: &str = "given";
+const LEFT: &str = "left";
 
 /// The metadata of a copy.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -238,6 +240,23 @@ impl Copies {
         // Most volumes have no such state, and the directory may hold a copy.
         let _absent = fs::remove_file(held.path.join(GIVEN));
         let _kept = fs::remove_dir(&held.path);
+    }
+
+    /// Stores when the data of a host's folder or file moved away, for as long as its copy exists.
+    ///
+    /// # Errors
+    /// When the time cannot be written.
+    pub fn save_left_at(&self, volume: &VolumeId, at: u64) -> Result<(), CopyError> {
+        let held = self.hold(volume)?;
+        let mut make = DirBuilder::new();
+        make.recursive(true).mode(0o700).create(&held.path)?;
+        let written = write_durably(&held.path.join(LEFT), at.to_string().as_bytes());
+        Ok(written.map_err(io::Error::other)?)
+    }
+
+    pub fn left_at(&self, volume: &VolumeId) -> Option<u64> {
+        let text = fs::read_to_string(self.path(volume).join(LEFT));
+        text.ok()?.parse().ok()
     }
 
     /// Writes a listing of the copy, and assigns an identifier to this content. If there is no copy, creates an empty
