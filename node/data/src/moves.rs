@@ -279,8 +279,8 @@ fn in_words(body: &ErrorBody) -> String {
     }
 }
 
-/// Deletes the old data of volumes that moved away a day ago.
-async fn clean(server: &Data) {
+/// The volumes that moved away a day ago, and whose old data is still here.
+async fn expired(server: &Data) -> Vec<VolumeId> {
     let (me, now) = (server.node, wall_millis());
     let old = server.engine.ask(move |engine| {
         let copies = engine.volumes().into_iter();
@@ -293,7 +293,15 @@ async fn clean(server: &Data) {
         });
         old.map(|copy| copy.held.volume).collect::<Vec<_>>()
     });
-    for volume in old.await.unwrap_or_default() {
+    old.await.unwrap_or_default()
+}
+
+async fn clean(server: &Data) {
+    for volume in expired(server).await {
+        // Deleting takes long, and the next volume may have moved back meanwhile.
+        if !expired(server).await.contains(&volume) {
+            continue;
+        }
         match volume::erase(server, &volume).await {
             Ok(()) => {
                 tracing::info!("deleted the data of volume {volume}, which was moved a day ago")
