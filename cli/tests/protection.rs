@@ -160,6 +160,8 @@ fn a_named_volume_takes_the_place_and_the_data_of_an_anonymous_one() {
         read(two.directory.join("volumes").join(new).join("rows")),
         "order"
     );
+    one.ask(&["volume", "prune", "--force"])
+        .expect(0, &[&format!("{old} stays"), "no other volume"]);
     one.ask(&["volume", "rm", old])
         .expect(0, &["removed from n1"]);
 }

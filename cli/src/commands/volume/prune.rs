@@ -1,7 +1,7 @@
 //! `dunlin volume prune`
 
 use clap::Args;
-use dunlin_api::{Exit, Volume, VolumeQuery};
+use dunlin_api::{Exit, ServiceQuery, ServiceSummary, Volume, VolumeQuery};
 use dunlin_state::model::VolumeId;
 
 use super::{RmArgs, remove};
@@ -24,15 +24,26 @@ pub struct PruneArgs {
 pub(super) async fn run(args: &PruneArgs, context: &mut Context) -> Result<Exit, Failure> {
     let namespace = context.namespace.clone();
     let volumes = context.client.volumes(&VolumeQuery { namespace }).await?;
-    let unused = volumes.iter().filter(|volume| is_unused(volume, args.all));
-    let names: Vec<String> = unused.map(|volume| in_full(&volume.volume)).collect();
+    let services = context.client.services(&ServiceQuery::default()).await?;
+    let (kept, unused): (Vec<_>, Vec<_>) = volumes
+        .iter()
+        .filter(|volume| is_unused(volume, args.all))
+        .map(|volume| &volume.volume)
+        .partition(|volume| !args.all && is_displaced(volume, &services));
+    for volume in &kept {
+        context.out.note(format!(
+            "{volume} stays: another mount has taken its place, and may lack its data; `dunlin volume rm {volume}` deletes it"
+        ))?;
+    }
+    let names: Vec<String> = unused.into_iter().map(in_full).collect();
     if names.is_empty() {
         let more = if args.all {
             ""
         } else {
             "; --all includes named volumes"
         };
-        let text = format!("no volume is unused{more}");
+        let other = if kept.is_empty() { "" } else { "other " };
+        let text = format!("no {other}volume is unused{more}");
         context.out.note(text)?;
         return Ok(Exit::Ok);
     }
@@ -63,6 +74,14 @@ fn in_full(volume: &VolumeId) -> String {
         true => text,
         false => format!("{}/{text}", volume.namespace()),
     }
+}
+
+/// An anonymous volume outlives its use in a service only if another mount takes its place.
+fn is_displaced(unused: &VolumeId, services: &[ServiceSummary]) -> bool {
+    unused.replica().is_some_and(|(owner, _)| {
+        let mut keys = services.iter().map(|known| &known.service);
+        keys.any(|key| (key.namespace(), key.name()) == (unused.namespace(), owner))
+    })
 }
 
 /// The files of bind mounts belong to their hosts and are never pruned.
