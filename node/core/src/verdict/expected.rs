@@ -114,7 +114,8 @@ impl Absence<'_> {
         if is_harmless {
             finding.level = finding.level.max(Level::Changing);
             finding.next = None;
-            if finding.rule() == rule::UNPROTECTED {
+            let is_away = self.since.is_some() || self.report.stopping;
+            if is_away && finding.rule() == rule::UNPROTECTED {
                 finding.reason = format!(
                     "its data has fewer copies or voters until {} is back",
                     self.report.name

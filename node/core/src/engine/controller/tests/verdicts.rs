@@ -357,6 +357,31 @@ fn work_that_a_node_reports_as_expected_is_no_incident() {
 }
 
 #[test]
+fn a_host_that_is_back_is_not_waited_for() {
+    let mut cluster = site();
+    cluster.edit(|desired| {
+        let web = desired.services.get_mut(&key("web")).unwrap();
+        std::sync::Arc::make_mut(&mut web.spec).policy.voters = vec![node_id(1)];
+    });
+    let problem = Problem {
+        alert: "volume-unprotected/default/data".to_owned(),
+        namespace: Some("default".to_owned()),
+        text: "a voter is lost".to_owned(),
+        impact: None,
+    };
+    let problem = problem.affecting(vec![key("web")], Level::Warning, "bring it back");
+    cluster.report_problems(node_id(0), vec![problem]);
+    shut_down(&mut cluster, 1);
+    cluster.run(30_000);
+    let said = |cluster: &TestCluster| format!("{:?}", status(cluster));
+    assert!(said(&cluster).contains("is back"), "{}", said(&cluster));
+    cluster.boot(node_id(1));
+    cluster.run(20_000);
+    assert!(!said(&cluster).contains("is back"), "{}", said(&cluster));
+    assert!(said(&cluster).contains("a voter is lost"));
+}
+
+#[test]
 fn the_unprotected_volumes_of_a_project_are_one_incident() {
     let mut cluster = site();
     let problems = ["rows", "uploads"].map(|volume| Problem {
