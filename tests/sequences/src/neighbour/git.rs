@@ -3,6 +3,7 @@
 use std::os::fd::OwnedFd;
 use std::path::Path;
 use std::process::Command;
+use std::time::{Duration, Instant};
 
 use dunlin_api::op;
 use dunlin_services::git;
@@ -10,10 +11,13 @@ use serde_json::{Value, json};
 use tokio::net::TcpListener;
 
 use super::{Found, Neighbour, PROJECT, both_read, file, plain, until, works, write};
-use crate::cluster::NODES;
+use crate::cluster::{Cluster as _, NODES};
 use crate::fronts::call;
 use crate::interruption::Interruption;
+use crate::memory::Memory;
 use crate::rules::Verdict;
+
+const FETCH: Duration = Duration::from_secs(90);
 
 fn commit(folder: &Path, file: &Value) {
     std::fs::create_dir_all(folder).expect("the folder is made");
@@ -52,6 +56,24 @@ async fn serve(folder: &Path) -> String {
     url
 }
 
+/// Waits until this many commits are fetched. Git runs in real time, so it must not use up the simulated seconds that
+/// [`until`] counts.
+async fn fetched(cluster: &Memory, commits: usize) {
+    let deadline = Instant::now() + FETCH;
+    while Instant::now() < deadline {
+        let listed = call::<op::Repositories>(cluster, git::list, "", json!({})).await;
+        if listed.is_ok_and(|list| {
+            list.repositories
+                .iter()
+                .any(|one| one.runs.len() >= commits)
+        }) {
+            return;
+        }
+        cluster.wait().await;
+        cluster.pause().await;
+    }
+}
+
 impl Neighbour<'_> {
     pub(super) async fn deploy_from_git(&mut self) -> Verdict {
         let (cluster, folder, key) = (
@@ -63,6 +85,7 @@ impl Neighbour<'_> {
         cluster.follow_git().await;
         let request = json!({"url": serve(&folder).await, "branch": "main"});
         works(call::<op::SetRepository>(cluster, git::set, &key, request).await)?;
+        fetched(cluster, 1).await;
         write(
             &until(cluster, "a commit is deployed", both_read("")).await?,
             "old",
@@ -76,7 +99,10 @@ impl Neighbour<'_> {
         let is_new = |found: &[Found]| {
             both_read("old")(found) && found.iter().all(|(one, ..)| one.version == "2")
         };
-        let deployed = || until(cluster, "a commit is deployed", is_new);
+        let deployed = async || {
+            fetched(cluster, 2).await;
+            until(cluster, "a commit is deployed", is_new).await
+        };
         let stop = Interruption {
             node,
             ..self.draw(8)
