@@ -280,7 +280,8 @@ async fn list(
 /// Drops the record of data that moved away at this time, so that a standby copy can take its place.
 async fn release_moved(server: &Data, volume: &VolumeId, at: u64) -> Result<(), ErrorBody> {
     if volume.is_of_host() {
-        // The outdated files stay at their path. Later rounds and attempts must tell them from files of the host.
+        // The old files stay on this host. Without the time at which they moved away, the next copy round or a
+        // repeated move would take them for unrelated files, and refuse to continue.
         let (copies, volume) = (server.copies.clone(), volume.clone());
         let saved = spawn_blocking(move || copies.save_left_at(&volume, at)).await;
         let saved = saved.map_err(|panic| failed(&panic))?;
