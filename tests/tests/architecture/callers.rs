@@ -11,69 +11,69 @@ const CALLERS: &[(&str, &[&str])] = &[
         "Caller::local(",
         &[
             // Writes a backup to a target of the cluster, and gives the deployer no data.
-            "node/data/src/operations/backups/updates.rs",
-            "node/docker/src/migration.rs",
+            "node/operations/data/src/operations/backups/updates.rs",
+            "node/fronts/docker/src/migration.rs",
             // Publishes the authority with which an admin's node signs identities, and withdraws those of former admins.
-            "node/ingress/src/identities/signer.rs",
+            "node/operations/ingress/src/identities/signer.rs",
             // Binds the names of new nodes, with the rights of an admin's node.
-            "node/members/src/names.rs",
-            "node/members/src/rights.rs",
-            "node/server/src/local.rs",
+            "node/operations/members/src/names.rs",
+            "node/operations/members/src/rights.rs",
+            "node/fronts/server/src/local.rs",
             // Writes a secret again with the value that all of its concurrent versions have.
-            "node/services/src/disputes.rs",
+            "node/operations/services/src/disputes.rs",
             // Adds and removes previews. Their files are deployed with the owner's rights, within one namespace.
-            "node/services/src/git/previews.rs",
+            "node/operations/services/src/git/previews.rs",
             // Renews a stored registry login.
-            "node/services/src/helpers.rs",
+            "node/operations/services/src/helpers.rs",
             // Writes a rollback that the engine has decided, with configs that the service's own project has made.
-            "node/services/src/projects/automatic.rs",
+            "node/operations/services/src/projects/automatic.rs",
             // Deploys objects that were applied at the same time, as an operator of their namespace.
-            "node/services/src/projects/merger.rs",
+            "node/operations/services/src/projects/merger.rs",
         ],
     ),
-    ("Caller::absent(", &["node/base/src/owner.rs"]),
+    ("Caller::absent(", &["node/operations/base/src/owner.rs"]),
     (
         "Caller::git_records(",
-        &["node/services/src/git/records.rs"],
+        &["node/operations/services/src/git/records.rs"],
     ),
     (
         "Caller::permitted(",
         &[
-            "node/base/src/access.rs",
-            "node/members/src/access/roles.rs",
+            "node/operations/base/src/access.rs",
+            "node/operations/members/src/access/roles.rs",
         ],
     ),
     (
         "Caller::certified(",
-        &["node/base/src/streams/admission.rs"],
+        &["node/operations/base/src/streams/admission.rs"],
     ),
     (
         ".key_holder(",
         &[
-            "node/base/src/authority.rs",
-            "node/plugins/src/replicas/token.rs",
+            "node/operations/base/src/authority.rs",
+            "node/operations/plugins/src/replicas/token.rs",
         ],
     ),
     (
         "Caller::image_trigger(",
         &[
-            "node/base/src/streams/admission.rs",
-            "node/services/src/tags.rs",
+            "node/operations/base/src/streams/admission.rs",
+            "node/operations/services/src/tags.rs",
         ],
     ),
     (
         "Caller::login(",
         &[
-            "node/members/src/access/logins.rs",
-            "node/members/src/access/upkeep.rs",
-            "node/members/src/access/users.rs",
+            "node/operations/members/src/access/logins.rs",
+            "node/operations/members/src/access/upkeep.rs",
+            "node/operations/members/src/access/users.rs",
         ],
     ),
     (
         "Caller::viewer(",
         &[
-            "node/monitor/src/alerts/rules.rs",
-            "node/server/src/scrape.rs",
+            "node/operations/monitor/src/alerts/rules.rs",
+            "node/fronts/server/src/scrape.rs",
         ],
     ),
 ];

@@ -132,24 +132,43 @@ const OWNERS: &[(&str, &str, &[&str])] = &[
     ("automerge", "dunlin-state", &["crdt-state/src/desired"]),
     ("foca", "dunlin-gossip", &["gossip/src/membership"]),
     ("libp2p", "dunlin-gossip", &["gossip/src/net/control"]),
-    ("bollard", "dunlin-runtime", &["node/runtime/src/docker"]),
+    (
+        "bollard",
+        "dunlin-runtime",
+        &["node/host/runtime/src/docker"],
+    ),
     ("redb", "dunlin-node", &["node/src/store"]),
     (
         "axum",
         "dunlin-server",
-        &["node/server/src", "node/runtime/src/docker/execute/tests"],
+        &[
+            "node/fronts/server/src",
+            "node/host/runtime/src/docker/execute/tests",
+        ],
     ),
     (
         "quinn",
         "dunlin-gossip dunlin-lb",
         &["gossip/src/net", "lb/src/proxy", "lb/src/http"],
     ),
-    ("saphyr-parser", "dunlin-compose", &["node/compose/src"]),
-    ("rustic_core", "dunlin-backup", &["node/backup/src"]),
-    ("reqwest", "dunlin-outbound", &["node/outbound/src"]),
-    ("openidconnect", "dunlin-server", &["node/server/src/panel"]),
-    ("lettre", "dunlin-monitor", &["node/monitor/src/alerts"]),
-    ("maud", "dunlin-panel", &["node/panel/src"]),
+    (
+        "saphyr-parser",
+        "dunlin-compose",
+        &["node/formats/compose/src"],
+    ),
+    ("rustic_core", "dunlin-backup", &["node/host/backup/src"]),
+    ("reqwest", "dunlin-outbound", &["node/host/outbound/src"]),
+    (
+        "openidconnect",
+        "dunlin-server",
+        &["node/fronts/server/src/panel"],
+    ),
+    (
+        "lettre",
+        "dunlin-monitor",
+        &["node/operations/monitor/src/alerts"],
+    ),
+    ("maud", "dunlin-panel", &["node/fronts/panel/src"]),
 ];
 
 #[test]

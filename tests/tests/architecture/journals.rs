@@ -4,11 +4,11 @@ use super::releases::files_with;
 use super::{assert_same, set};
 
 const JOURNALS: &[&str] = &[
-    "node/base/src/operations/journal.rs",
+    "node/operations/base/src/operations/journal.rs",
     // The exchange of volumes is undone before anything else reads them.
-    "node/runtime/src/archive/exchange.rs",
+    "node/host/runtime/src/archive/exchange.rs",
     // Two releases read the record of an upgrade's trial.
-    "node/members/src/upgrade/record.rs",
+    "node/operations/members/src/upgrade/record.rs",
 ];
 
 /// Files that save keys, settings, programs, or the state of a thing. None of them saves a list of steps.
@@ -17,25 +17,25 @@ const STATES: &[&str] = &[
     "cli/src/commands/install.rs",
     "cli/src/commands/volume/backup.rs",
     "cli/src/contexts.rs",
-    "node/base/src/commands.rs",
-    "node/base/src/host/data_disk.rs",
-    "node/base/src/identity.rs",
-    "node/data/src/adoption.rs",
-    "node/files/src/durable.rs",
-    "node/ingress/src/http_proxy/certificates/store.rs",
-    "node/ingress/src/identities/store.rs",
-    "node/members/src/access/upkeep.rs",
-    "node/members/src/clones.rs",
-    "node/members/src/cluster.rs",
-    "node/members/src/cluster/earlier_tickets.rs",
-    "node/members/src/lan/search.rs",
-    "node/members/src/rejoin.rs",
-    "node/members/src/upgrade/files.rs",
-    "node/members/src/upgrade/installation.rs",
-    "node/runtime/src/archive/removed.rs",
-    "node/runtime/src/docker/kept.rs",
-    "node/runtime/src/secrets/keyfile.rs",
-    "node/runtime/src/transfer/copies.rs",
+    "node/operations/base/src/commands.rs",
+    "node/operations/base/src/host/data_disk.rs",
+    "node/operations/base/src/identity.rs",
+    "node/operations/data/src/adoption.rs",
+    "node/host/files/src/durable.rs",
+    "node/operations/ingress/src/http_proxy/certificates/store.rs",
+    "node/operations/ingress/src/identities/store.rs",
+    "node/operations/members/src/access/upkeep.rs",
+    "node/operations/members/src/clones.rs",
+    "node/operations/members/src/cluster.rs",
+    "node/operations/members/src/cluster/earlier_tickets.rs",
+    "node/operations/members/src/lan/search.rs",
+    "node/operations/members/src/rejoin.rs",
+    "node/operations/members/src/upgrade/files.rs",
+    "node/operations/members/src/upgrade/installation.rs",
+    "node/host/runtime/src/archive/removed.rs",
+    "node/host/runtime/src/docker/kept.rs",
+    "node/host/runtime/src/secrets/keyfile.rs",
+    "node/host/runtime/src/transfer/copies.rs",
     "node/src/store/database.rs",
 ];
 

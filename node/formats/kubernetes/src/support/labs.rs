@@ -8,7 +8,7 @@ use super::*;
 use crate::field::Findings;
 
 macro_rules! labs {
-    ($($name:literal),*) => { [$(include_str!(concat!("../../../../tests/labs/", $name))),*] };
+    ($($name:literal),*) => { [$(include_str!(concat!("../../../../../tests/labs/", $name))),*] };
 }
 
 /// The manifests of `tests/labs/pods/test_fields.py`.

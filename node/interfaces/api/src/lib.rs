@@ -11,7 +11,7 @@
 //! JSON object per line.
 
 /// The OpenAPI document as it is served and checked in: indented JSON.
-pub const OPENAPI_JSON: &str = include_str!("../../../docs/openapi.json");
+pub const OPENAPI_JSON: &str = include_str!("../../../../docs/openapi.json");
 
 mod access;
 mod alert;

@@ -561,7 +561,7 @@ fn every_honoured_key_is_read_and_every_other_is_named() {
 fn documentation_is_up_to_date() {
     let path = concat!(
         env!("CARGO_MANIFEST_DIR"),
-        "/../../docs/reference/compose.md"
+        "/../../../docs/reference/compose.md"
     );
     let wanted = documentation();
     if std::env::var_os("UPDATE").is_some() {

@@ -152,7 +152,7 @@ fn check_field(key: &str, field: &Field<'_>, section: &'static str, must_be_read
 
 /// The reference page.
 pub fn documentation() -> String {
-    let mut page = "# Kubernetes' fields\n\n<!-- Generated from node/kubernetes/src/fields.txt: UPDATE=1 cargo test -p dunlin-kubernetes documentation -->\n\n\
+    let mut page = "# Kubernetes' fields\n\n<!-- Generated from node/formats/kubernetes/src/fields.txt: UPDATE=1 cargo test -p dunlin-kubernetes documentation -->\n\n\
         How a deploy treats each part of [a manifest](../start/from-kubernetes.md). A kind or field that is not listed is refused.\n\
         A test with real containers runs each honoured field. For a field that is passed on, the effect depends on the host.\n\n\
         | in | fields | treatment |\n|---|---|---|\n".to_owned();

@@ -7,7 +7,7 @@ use dunlin_api::{OPENAPI_JSON, openapi};
 
 #[test]
 fn the_checked_in_description_is_current() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/openapi.json");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../docs/openapi.json");
     let mut current = serde_json::to_string_pretty(&openapi()).unwrap();
     current.push('\n');
     if std::env::var_os("UPDATE").is_some() {

@@ -7,7 +7,7 @@ use super::support::{SECTIONS, Section, Support};
 const INTRODUCTION: &str = "\
 # Compose files
 
-Generated from `node/compose/src/support/`; `UPDATE=1 cargo test -p dunlin-compose` regenerates it.
+Generated from `node/formats/compose/src/support/`; `UPDATE=1 cargo test -p dunlin-compose` regenerates it.
 
 `dunlin deploy` reads [Compose](https://compose-spec.io) files. This page has every key of the specification. Honoured keys mean what the specification says, except for the
 remarks here. The others are

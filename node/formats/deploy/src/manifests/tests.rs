@@ -11,7 +11,7 @@ use super::*;
 use crate::tests::{known_service, node, volume};
 use crate::{Kept, services_of};
 
-const SHOP: &str = include_str!("../../../../examples/kubernetes/shop.yaml");
+const SHOP: &str = include_str!("../../../../../examples/kubernetes/shop.yaml");
 
 fn read(text: &str) -> Project {
     let kept = Kept::of_text("/shop/a.yaml".as_ref(), text);

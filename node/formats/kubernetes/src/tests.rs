@@ -10,7 +10,7 @@ mod meaning;
 mod policies;
 mod settings;
 
-const SHOP: &str = include_str!("../../../examples/kubernetes/shop.yaml");
+const SHOP: &str = include_str!("../../../../examples/kubernetes/shop.yaml");
 
 fn read_files(all: &[(&str, &str)], skip: &[String]) -> Result<Project, String> {
     let mut files = PackedFiles::new("/store");
@@ -286,7 +286,7 @@ fn any_value_of_another_type_is_read_or_refused_with_its_place() {
 fn documentation_is_current() {
     let path = concat!(
         env!("CARGO_MANIFEST_DIR"),
-        "/../../docs/reference/kubernetes.md"
+        "/../../../docs/reference/kubernetes.md"
     );
     if std::env::var_os("UPDATE").is_some() {
         std::fs::write(path, documentation()).unwrap();

@@ -11,11 +11,11 @@ pub(super) const FILES: &[(&str, &str)] = &[
     ("swarm", include_str!("real/swarm.yaml")),
     (
         "hello",
-        include_str!("../../../../examples/hello/compose.yaml"),
+        include_str!("../../../../../examples/hello/compose.yaml"),
     ),
     (
         "docker",
-        include_str!("../../../../examples/docker/compose.yaml"),
+        include_str!("../../../../../examples/docker/compose.yaml"),
     ),
 ];
 
