@@ -26,6 +26,8 @@ const PURE_PLACES: &[&str] = &[
     "node/formats/deploy/src",
     "node/formats/kubernetes/src",
     "node/formats/swarm/src",
+    "node/host/runtime/src/network/direct/plan",
+    "node/host/runtime/src/network/translation/plan",
     "gossip/src/membership",
     "gossip/src/replication",
     "gossip/src/overlay",

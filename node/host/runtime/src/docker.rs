@@ -40,6 +40,8 @@ use super::select::Choice;
 use super::usage::Usage;
 use super::{Found, Live, Resolver, Runtime, RuntimesConfig, StartContext, StartError, VolumeRoot};
 use crate::deadline::Deadline;
+use crate::network::translation::Translation;
+use crate::network::{marks, rules};
 use crate::supervisor::freezer::Target;
 
 mod adopt;
@@ -54,7 +56,6 @@ mod drivers;
 mod exec;
 mod execute;
 mod fence;
-mod flushes;
 mod follow;
 mod foreign;
 mod freeze;
@@ -66,15 +67,12 @@ mod health;
 mod hooks;
 mod image_volumes;
 pub(super) mod images;
-mod interlock;
-mod iptables;
 mod join;
 mod keeper;
 mod kept;
 pub(super) mod listening;
 mod log_files;
 mod lost;
-mod marks;
 mod mount_test;
 mod naming;
 mod networks;
@@ -89,7 +87,6 @@ mod read_log;
 mod resize;
 mod resolv;
 mod restarted;
-mod rules;
 mod segments;
 mod selinux;
 mod setting;
@@ -97,7 +94,6 @@ mod sources;
 mod start;
 mod stop;
 mod subnets;
-mod tap;
 mod translation;
 mod trial;
 mod usage;
@@ -120,7 +116,6 @@ use reach::Reach;
 use restarted::Restarted;
 use sources::Sources;
 pub use subnets::MemberAddresses;
-pub use translation::{Detour, KernelCalls, KernelPorts, ServicePort};
 use waiters::Waiters;
 
 /// Number of containers that are created and started concurrently, per CPU and in total. A start keeps a CPU busy for
@@ -198,7 +193,7 @@ struct Inner {
     /// Held while GPUs are chosen for a container.
     gpus: Mutex<()>,
     guarding: guard::Guarding,
-    translation: translation::Translation,
+    translation: Translation,
 }
 
 impl Engine {
@@ -280,7 +275,7 @@ impl DockerRuntime {
                 front: front::Front::default(),
                 gpus: Mutex::default(),
                 guarding: guard::Guarding::new(&config.data_dir),
-                translation: translation::Translation::new(&config.data_dir),
+                translation: Translation::new(&config.data_dir),
             }),
         };
         // Load the networks before any container connects, so that its source address can be identified.

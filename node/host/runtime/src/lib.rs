@@ -58,6 +58,7 @@ mod images;
 mod kept_logs;
 mod kernel_calls;
 mod logs;
+mod network;
 pub mod ooms;
 mod origins;
 mod outputs;
@@ -94,10 +95,8 @@ pub use registry::Access as RegistryAccess;
 
 pub use usage::Usage;
 
-pub use docker::{
-    Detour, HIDDEN_ADVICE, KernelCalls, KernelPorts, MemberAddresses, RoutingRules, ServicePort,
-    engines_of_users, forget_rules,
-};
+pub use docker::{HIDDEN_ADVICE, MemberAddresses, RoutingRules, engines_of_users, forget_rules};
+pub use network::translation::{Detour, KernelCalls, KernelPorts, ServicePort};
 
 pub use secrets::SecretVault;
 pub use snapshot::{

@@ -22,6 +22,7 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio::task::{AbortHandle, Id, JoinError, JoinSet};
 
 use super::Shared;
+use crate::network::CHECK_PORTS;
 
 /// Connections and requests under way at the same time. Each holds a descriptor; a healthy replica
 /// answers in milliseconds.
@@ -32,10 +33,6 @@ const PARALLEL_COMMANDS: usize = 8;
 
 /// The pause before a command is tried again that the container engine has not run.
 const ENGINE_PAUSE: Duration = Duration::from_secs(1);
-
-/// The first of 256 ports of the host whose packets bypass limits of bandwidth. They lie above the usual ephemeral
-/// ports.
-pub(crate) const CHECK_PORTS: u16 = 0xef00;
 
 type Key = (WorkloadId, u8);
 

@@ -4,7 +4,7 @@
 //! A bridge is created on first use and removed when it has no containers, not even stopped ones, which may be started
 //! again. It has the subnet of its network ([`segments`](super::segments)), or else one for this host alone
 //! ([`subnets`](super::subnets)); for `default/default` that is Docker's default bridge. An internal bridge can
-//! reach only this host ([`rules`](super::rules)).
+//! reach only this host ([`rules`](crate::network::rules)).
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::Ipv4Addr;
@@ -29,7 +29,8 @@ use super::super::StartError;
 use super::naming::{INTERNAL, Owner};
 use super::start::{message, refused, status};
 use super::subnets::{self, MemberAddresses, UsedSubnets};
-use super::{Engine, Inner, podman, rules, segments};
+use super::{Engine, Inner, podman, segments};
+use crate::network::{has_ipv6, rules};
 
 const OWN_BRIDGE: &str = "bridge";
 
@@ -314,7 +315,7 @@ impl Inner {
         };
         let mut wanted = free(options.subnet)?;
         let v6 = match &options.ipv6 {
-            Some(_) if !engine.remote && !subnets::has_ipv6() => {
+            Some(_) if !engine.remote && !has_ipv6() => {
                 warn!(
                     network,
                     "this host has no IPv6, so the network's containers have none"

@@ -15,7 +15,8 @@ use tokio::sync::RwLock;
 use tracing::debug;
 
 use super::create::port_name;
-use super::{Engine, Inner, marks, rules};
+use super::{Engine, Inner};
+use crate::network::{marks, rules};
 
 /// Maximum number of rules on one host, for each IP version. Each rule adds a few nanoseconds to every forwarded packet.
 const MAX_RETURNS: usize = 256;

@@ -10,8 +10,9 @@ use rtnetlink::packet_route::route::{RouteProtocol, RouteScope};
 use rtnetlink::{LinkUnspec, RouteMessageBuilder};
 use tracing::debug;
 
-use super::rules::{added, to_io};
-use super::{Engine, Inner, bridges, tap};
+use super::{Engine, Inner, bridges};
+use crate::network::rules::{added, to_io};
+use crate::network::tap;
 
 impl Inner {
     pub(super) async fn restore_gateways(&self, engine: &Engine, found: &ContainerInspectResponse) {

@@ -3,35 +3,25 @@
 //! The kernel keeps both while no daemon runs. Each pass computes the whole filter from the containers that run or are
 //! starting, and loads it in one transaction if it has changed. A cluster without guards costs no pass.
 
-mod filter;
-mod interlocks;
-mod links;
-mod names;
-mod opened;
-mod shaping;
-#[cfg(test)]
-mod tests;
-pub(super) mod tools;
-
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{Ipv4Addr, Ipv6Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 use bollard::models::ContainerInspectResponse;
 use dunlin_state::model::rules::Guard;
-use dunlin_state::model::{Cidr, Networks, ServiceKey};
+use dunlin_state::model::{Cidr, ServiceKey};
 use dunlin_state::route::RouteTable;
-use futures::future::OptionFuture;
+use futures::future::{BoxFuture, FutureExt as _, OptionFuture};
 use tokio::sync::{Notify, watch};
 use tracing::warn;
 
-use self::filter::Filter;
-use self::links::Port;
-use super::flushes::Flushes;
 use super::follow::is_alive;
 use super::{DockerRuntime, Engine, Inner, segments};
+use crate::network::flushes::Flushes;
+use crate::network::guard::{Depth, Filter, Guest, KernelRules, Names, links};
+use crate::network::tools;
 use crate::rules::{Digests, Routes};
 
 /// Interval at which the kernel's state is compared with the filter. The deletion of a table is noticed at once.
@@ -43,33 +33,6 @@ const PAUSE: Duration = Duration::from_millis(20);
 /// How long a container may run without its present rules. A busy host can fail to load them once.
 const GRACE: Duration = Duration::from_secs(30);
 
-/// A container with a network of its own.
-#[derive(Debug, Clone, PartialEq, Eq)]
-struct Guest {
-    service: ServiceKey,
-    networks: Networks,
-    /// Its IPv4 addresses with their subnets. Before the start, only own addresses are known.
-    addresses: BTreeMap<Ipv4Addr, Cidr>,
-    /// Its IPv6 addresses with their subnets, once it runs.
-    ipv6: BTreeMap<Ipv6Addr, Cidr>,
-    /// Its interfaces, once it runs.
-    ports: Vec<Port>,
-    /// While it starts: the highest interface index from before. Its own interfaces get higher ones.
-    starts_above: Option<u32>,
-    guard: Guard,
-}
-
-impl Guest {
-    /// A container that outlives its service keeps its last rules.
-    fn follow(&mut self, table: &RouteTable) {
-        match table.guards.services.get(&self.service) {
-            Some(guard) if *guard != self.guard => self.guard = guard.clone(),
-            None if table.services.contains_key(&self.service) => self.guard = Guard::default(),
-            _ => {}
-        }
-    }
-}
-
 pub(super) struct Guarding {
     routes: OnceLock<Routes>,
     /// Exists while the kernel may have rules, so that the next daemon looks for them only then.
@@ -79,7 +42,7 @@ pub(super) struct Guarding {
     state: tokio::sync::Mutex<State>,
     /// Notified when a container has started or ended.
     changed: Notify,
-    names: names::Names,
+    names: Names,
     /// The last route table whose rules the kernel has got.
     applied: Mutex<Option<Arc<RouteTable>>>,
     /// The digests of that table's rules.
@@ -90,14 +53,7 @@ struct State {
     /// The running containers by id.
     guests: BTreeMap<String, Guest>,
     is_listed: bool,
-    /// The loaded filter, and the number of its rules in the kernel.
-    loaded: Option<(Filter, usize)>,
-    shaped: shaping::Shaped,
-    interlocks: interlocks::Interlocks,
-    opened: opened::Opened,
-    /// The guard with which each container is known to run.
-    enforced: BTreeMap<String, Guard>,
-    failing_since: Option<Instant>,
+    kernel: KernelRules,
 }
 
 impl Guarding {
@@ -109,17 +65,12 @@ impl Guarding {
             state: tokio::sync::Mutex::new(State {
                 guests: BTreeMap::new(),
                 is_listed: false,
-                loaded: None,
-                shaped: shaping::Shaped::default(),
-                interlocks: interlocks::Interlocks::default(),
-                opened: opened::Opened::new(data_dir.join("rules-names")),
-                enforced: BTreeMap::new(),
-                failing_since: None,
+                kernel: KernelRules::new(data_dir),
             }),
             applied: Mutex::default(),
             digests: watch::Sender::default(),
             changed: Notify::new(),
-            names: names::Names::default(),
+            names: Names::default(),
         }
     }
 
@@ -177,14 +128,6 @@ impl Drop for Gate<'_> {
     }
 }
 
-/// How much a pass reads from the engine and the kernel.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Depth {
-    Table,
-    Containers,
-    Kernel,
-}
-
 impl DockerRuntime {
     pub(crate) fn follow_rules(&self, routes: Routes) {
         let _set_before = self.inner.guarding.routes.set(routes);
@@ -205,6 +148,30 @@ impl DockerRuntime {
 
     pub(crate) fn enforced_digests(&self) -> watch::Receiver<Digests> {
         self.inner.guarding.digests.subscribe()
+    }
+
+    pub(crate) fn calls_names(&self, client: IpAddr) -> bool {
+        self.inner.guarding.names.has_patterns(client)
+    }
+
+    pub(crate) fn permit_name(
+        &self,
+        client: IpAddr,
+        name: &str,
+        addresses: &[IpAddr],
+    ) -> Option<BoxFuture<'static, ()>> {
+        let names = &self.inner.guarding.names;
+        if names.missing(client, name, addresses).is_empty() {
+            return None;
+        }
+        let place = names.enqueue()?;
+        let (inner, name, addresses) = (self.inner.clone(), name.to_owned(), addresses.to_vec());
+        let permitting = async move {
+            let (_place, state) = (place, inner.guarding.state.lock().await);
+            let names = &inner.guarding.names;
+            names.open(&state.kernel, client, &name, &addresses).await;
+        };
+        Some(permitting.boxed())
     }
 
     /// Keeps the kernel's rules current, forever.
@@ -243,7 +210,7 @@ impl Inner {
                 flushes.get_or_insert_with(Flushes::watch);
                 let mut state = guarding.state.lock().await;
                 match self.pass(&mut state, depth).await {
-                    Ok(()) => state.failing_since = None,
+                    Ok(()) => state.kernel.failing_since = None,
                     Err(why) => self.fail(&mut state, &why).await,
                 }
                 is_used = guarding.has_guards() || guarding.mark.exists();
@@ -269,16 +236,16 @@ impl Inner {
 
     /// Stops the containers that run without their rules. Their next start is refused, with the reason.
     async fn fail(&self, state: &mut State, why: &str) {
-        if state.failing_since.is_none() {
+        if state.kernel.failing_since.is_none() {
             warn!(why, "the rules of containers cannot be loaded");
         }
-        let since = *state.failing_since.get_or_insert_with(Instant::now);
+        let since = *state.kernel.failing_since.get_or_insert_with(Instant::now);
         if since.elapsed() < GRACE {
             return;
         }
         for (container, guest) in &state.guests {
             let has_rules = guest.guard != Guard::default();
-            if has_rules && !state.enforced.contains_key(container) {
+            if has_rules && !state.kernel.enforced.contains_key(container) {
                 warn!(service = %guest.service, why, "stopping a container that runs without its rules");
                 let _goes_on =
                     tokio::time::timeout(GRACE, self.stop_surely(container, 10_000)).await;
@@ -354,8 +321,8 @@ impl Inner {
         }
         for (container, guest) in &mut state.guests {
             guest.follow(&table);
-            if state.enforced.get(container) != Some(&guest.guard) {
-                state.enforced.remove(container);
+            if state.kernel.enforced.get(container) != Some(&guest.guard) {
+                state.kernel.enforced.remove(container);
             }
         }
         obstacle.map_or(Ok(()), Err)?;
@@ -375,71 +342,16 @@ impl Inner {
         if !is_marked {
             std::fs::write(&guarding.mark, "").map_err(|error| error.to_string())?;
         }
-        self.install(state, filter, (&guests, &table), depth)
+        state
+            .kernel
+            .install(&guarding.names, filter, (&guests, &table), depth)
             .await?;
         guarding.note_applied(table);
         let enforced = guests.into_iter();
-        state.enforced = enforced.map(|(id, guest)| (id, guest.guard)).collect();
+        state.kernel.enforced = enforced.map(|(id, guest)| (id, guest.guard)).collect();
         if !is_needed {
             let _tried_again = std::fs::remove_file(&guarding.mark);
         }
-        Ok(())
-    }
-
-    async fn install(
-        &self,
-        state: &mut State,
-        filter: Filter,
-        (guests, table): (&BTreeMap<String, Guest>, &RouteTable),
-        depth: Depth,
-    ) -> Result<(), String> {
-        let is_same = (state.loaded.as_ref()).is_some_and(|(known, _)| *known == filter);
-        let may_differ = !is_same || depth > Depth::Table || state.failing_since.is_some();
-        if may_differ {
-            state.interlocks.release(guests, table).await?;
-        }
-        self.load(state, filter, depth).await?;
-        self.guarding.names.follow(guests.values());
-        if depth == Depth::Kernel {
-            state.shaped.review().await;
-        }
-        let shaped = state.shaped.follow(guests).await;
-        let all = shaped != Ok(false);
-        // A device may have gone while `tc` ran.
-        if (may_differ || all) && state.interlocks.engage(guests, table, all).await.is_err() {
-            state.interlocks.engage(guests, table, true).await?;
-        }
-        if depth == Depth::Kernel {
-            state.opened.renew().await;
-        }
-        shaped.map(drop)
-    }
-
-    async fn load(&self, state: &mut State, filter: Filter, depth: Depth) -> Result<(), String> {
-        let same = state.loaded.as_ref().filter(|(known, _)| *known == filter);
-        let rules = same.map(|(_, rules)| *rules);
-        if rules.is_some() && depth < Depth::Kernel {
-            return Ok(());
-        }
-        let present = filter::present().await?;
-        match rules {
-            Some(rules) if rules == present.rules() => return Ok(()),
-            Some(_) => {
-                warn!("another program has removed the rules of containers; they are restored");
-                state.enforced.clear();
-            }
-            None => {}
-        }
-        let mut script = filter.script(&present);
-        if !filter.is_empty() && (rules.is_some() || present.lacks_a_table()) {
-            tools::nft(&["-f", "-"], &filter.script_without_marks(&present)).await?;
-            script = filter.script(&filter::present().await?);
-        }
-        tools::nft(&["-f", "-"], &script).await?;
-        self.guarding.names.forget();
-        state.opened.restore(&filter.sets(), &present.sets()).await;
-        let rules = filter.rules();
-        state.loaded = Some((filter, rules));
         Ok(())
     }
 

@@ -1,6 +1,6 @@
 //! Detects the ports that a container listens on, regardless of what its specification declares.
 //!
-//! The runtime queries the kernel in the container's network namespace ([`window`]), because an image's `EXPOSE` only
+//! The runtime queries the kernel in the container's network namespace ([`Window`]), because an image's `EXPOSE` only
 //! says which ports might be open, and most Compose files declare none. A poll costs two small reads if nothing has
 //! changed, and 0.1 ms otherwise. Ports bound only to loopback are ignored, and so are the ephemeral ports of UDP
 //! clients.
@@ -11,7 +11,6 @@
 
 mod changes;
 pub(super) mod process_handle;
-mod window;
 
 use std::future::pending;
 use std::net::{IpAddr, SocketAddr};
@@ -27,18 +26,8 @@ use tracing::debug;
 
 use self::changes::{Changes, Ports};
 use self::process_handle::ProcessHandle;
-use self::window::{Count, Socket, Window};
 use super::{DockerRuntime, Inner, create, sources};
-
-/// Whether a program in the network namespace of this process accepts TCP connections at the address. Blocks briefly.
-pub(super) fn accepts(pid: i64, at: std::net::SocketAddrV4) -> std::io::Result<bool> {
-    let sockets = Window::open(pid, (*at.ip()).into())?.sockets()?;
-    Ok(sockets.iter().any(|socket| {
-        let has_address = socket.address.is_unspecified() || socket.address == *at.ip();
-        let port = (socket.protocol, socket.port);
-        has_address && !socket.only_v6 && port == (dunlin_state::model::Protocol::Tcp, at.port())
-    }))
-}
+use crate::network::window::{Count, Socket, Window};
 
 /// Polling interval for a container that has just started, so that waiting clients can connect as soon as possible.
 const QUICK: Duration = Duration::from_millis(50);

@@ -12,8 +12,9 @@ use bollard::models::Network;
 use tracing::{debug, warn};
 
 use super::bridges::device_of;
-use super::rules::Installed;
-use super::{Engine, Inner, rules};
+use super::{Engine, Inner};
+use crate::network::rules;
+use crate::network::rules::Installed;
 
 /// How long the loss of rules is reported to users.
 const MEMORY: Duration = Duration::from_secs(24 * 3_600);

@@ -17,10 +17,11 @@ use tokio::sync::Mutex;
 use tokio::time::timeout;
 use tokio_util::either::Either;
 
+use super::Engine;
 use super::bridges::{DEVICE, MTU};
 use super::execute::INSPECT_LIMIT;
 use super::start::message;
-use super::{Engine, iptables};
+use crate::network::iptables;
 
 const MAX_ANSWER_BYTES: usize = 4 << 20;
 

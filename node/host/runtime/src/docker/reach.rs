@@ -25,8 +25,8 @@ use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use tracing::{debug, info, warn};
 
 use super::super::StartError;
-use super::guard::tools;
-use super::{Engine, Inner, iptables};
+use super::{Engine, Inner};
+use crate::network::{iptables, tools};
 
 /// Timeout for connecting to the DNS server. It is longer than the retransmission of a lost packet takes.
 const PATIENCE: Duration = Duration::from_millis(2_500);

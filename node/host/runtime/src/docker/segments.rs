@@ -14,8 +14,9 @@ use super::follow::is_alive;
 use super::naming::segment_of;
 use super::start::refused;
 use super::subnets::{self, Holder};
-use super::{DockerRuntime, Engine, Inner, bridges, tap};
+use super::{DockerRuntime, Engine, Inner, bridges};
 use crate::StartError;
+use crate::network::tap;
 
 impl DockerRuntime {
     /// The device of each segment's bridge; none while the engine does not answer.

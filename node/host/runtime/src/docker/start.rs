@@ -21,7 +21,7 @@ use super::join::Joined;
 use super::naming::{Labelled, setting_label};
 use super::previous::PreviousContainer;
 use super::setting::Setting;
-use super::{Engine, Inner, create, health, hooks, join, segments, sources};
+use super::{Engine, Inner, create, health, hooks, join, segments, sources, translation};
 
 const MAX_MESSAGE: usize = 300;
 
@@ -315,7 +315,9 @@ impl Inner {
         let addresses = ends.flat_map(|(_name, end)| sources::addresses(end));
         let networks = slot.service.calls_from(networks.clone());
         self.sources.note(container, addresses, &networks);
-        self.translation.note(found, (slot, networks), is_adopted);
+        if let Some(started) = translation::started(found, slot, networks) {
+            self.translation.note(started, is_adopted);
+        }
     }
 
     /// The address at which a container's own ports are reachable from this host, if any.

@@ -135,12 +135,6 @@ pub(super) fn unique_local(bridge: &str) -> Option<Cidr> {
     Cidr::new(octets.into(), 64)
 }
 
-/// Whether this host's network devices get IPv6 addresses.
-pub(super) fn has_ipv6() -> bool {
-    let disabled = std::fs::read_to_string("/proc/sys/net/ipv6/conf/default/disable_ipv6");
-    disabled.is_ok_and(|text| text.trim() == "0")
-}
-
 /// Whether the engine refuses a subnet because another network has it.
 pub(super) fn is_taken(message: &str) -> bool {
     // The error texts of Docker and Podman.

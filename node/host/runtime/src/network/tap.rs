@@ -22,7 +22,7 @@ fn name(segment: &Segment) -> String {
     format!("tap-{}", &hash.to_hex()[..11])
 }
 
-pub(super) fn driver() -> io::Result<OwnedFd> {
+pub(crate) fn driver() -> io::Result<OwnedFd> {
     Ok(rustix::fs::open(
         "/dev/net/tun",
         OFlags::RDWR | OFlags::NONBLOCK | OFlags::CLOEXEC,
@@ -30,7 +30,7 @@ pub(super) fn driver() -> io::Result<OwnedFd> {
     )?)
 }
 
-pub(super) fn open(segment: &Segment) -> io::Result<OwnedFd> {
+pub(crate) fn open(segment: &Segment) -> io::Result<OwnedFd> {
     let (device, name) = (driver()?, name(segment));
     // SAFETY: zeros are valid for all fields of the request.
     let mut request: libc::ifreq = unsafe { std::mem::zeroed() };
@@ -54,7 +54,7 @@ pub(super) fn open(segment: &Segment) -> io::Result<OwnedFd> {
     Ok(device)
 }
 
-pub(super) async fn attach(segment: &Segment, bridge: &str) -> io::Result<()> {
+pub(crate) async fn attach(segment: &Segment, bridge: &str) -> io::Result<()> {
     let (handle, _connection) = connect()?;
     let (tap, bridge) = (
         find(&handle, &name(segment)).await?,
@@ -85,18 +85,18 @@ pub(super) async fn attach(segment: &Segment, bridge: &str) -> io::Result<()> {
     handle.link().set(change).execute().await.map_err(to_io)
 }
 
-pub(super) async fn delete(device: &str) -> io::Result<()> {
+pub(crate) async fn delete(device: &str) -> io::Result<()> {
     let (handle, _connection) = connect()?;
     let index = find(&handle, device).await?.header.index;
     handle.link().del(index).execute().await.map_err(to_io)
 }
 
-pub(super) fn connect() -> io::Result<(Handle, AbortOnDropHandle<()>)> {
+pub(crate) fn connect() -> io::Result<(Handle, AbortOnDropHandle<()>)> {
     let (connection, handle, _messages) = rtnetlink::new_connection()?;
     Ok((handle, AbortOnDropHandle::new(tokio::spawn(connection))))
 }
 
-pub(super) async fn find(handle: &Handle, name: &str) -> io::Result<LinkMessage> {
+pub(crate) async fn find(handle: &Handle, name: &str) -> io::Result<LinkMessage> {
     let mut found = handle.link().get().match_name(name.to_owned()).execute();
     Ok(found
         .try_next()

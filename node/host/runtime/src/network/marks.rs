@@ -10,7 +10,7 @@ use std::net::Ipv4Addr;
 use super::iptables;
 
 /// The packet mark. It is only checked on packets from the same containers.
-pub(super) const MARK: u32 = 93;
+pub(crate) const MARK: u32 = 93;
 
 /// Identifies these rules, both to administrators and to the daemon.
 const COMMENT: &str = "dunlin: answers to clients";
@@ -19,7 +19,7 @@ const TABLE: &str = "mangle";
 const CHAIN: &str = "PREROUTING";
 
 /// Adds the rule that marks a container's replies, unless it exists. Returns `false` if this host cannot do that.
-pub(super) async fn add(container: Ipv4Addr) -> bool {
+pub(crate) async fn add(container: Ipv4Addr) -> bool {
     let (source, mark) = (container.to_string(), MARK.to_string());
     let rule = rule(&source, &mark);
     let with = |verb: &'static str| [&["-t", TABLE, verb, CHAIN][..], &rule].concat();
@@ -28,7 +28,7 @@ pub(super) async fn add(container: Ipv4Addr) -> bool {
 
 /// Removes the rules of all other containers, and restores missing rules for these. Some firewalls flush the whole
 /// packet filter when they restart.
-pub(super) async fn keep(containers: &BTreeSet<Ipv4Addr>) {
+pub(crate) async fn keep(containers: &BTreeSet<Ipv4Addr>) {
     let rules = iptables::list(TABLE, CHAIN, COMMENT).await;
     let is_of = |rule: &str, container: &Ipv4Addr| rule.contains(&format!("-s {container}/32 "));
     for rule in &rules {

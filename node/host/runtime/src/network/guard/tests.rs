@@ -1,5 +1,6 @@
 //! Draws rules, and compares the proxy, the packet filter and `explain` with an oracle that shares no code with them.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use dunlin_state::desired::{Command, Desired, Setting, TrustCommand, preview};
@@ -371,10 +372,7 @@ fn all_deciders_agree_with_the_oracle_on_calls_to_the_outside() {
         let all = draw(&mut ChaCha8Rng::seed_from_u64(seed));
         let desired = desired(&all);
         let (table, guests) = host(&all, &desired);
-        let (chains, names) = (
-            Chains::of(&Filter::of(&guests, &table)),
-            names::Names::default(),
-        );
+        let (chains, names) = (Chains::of(&Filter::of(&guests, &table)), Names::default());
         names.follow(guests.values());
         for (index, caller) in all.iter().enumerate().filter(|(_, one)| one.is_local) {
             let rules = desired.rules_in_force(&caller.key).unwrap();
@@ -449,7 +447,7 @@ fn rules_that_set_marks_never_create_their_tables() {
     let all = draw(&mut ChaCha8Rng::seed_from_u64(1));
     let (table, guests) = host(&all, &desired(&all));
     let (filter, nothing) = (Filter::of(&guests, &table), filter::Present::default());
-    let mark = crate::docker::interlock::RULES_MARK.to_string();
+    let mark = crate::network::interlock::RULES_MARK.to_string();
     let sets_mark = |script: &str| script.contains(&format!("meta mark set {mark}"));
     let (first, second) = (
         filter.script_without_marks(&nothing),

@@ -36,7 +36,7 @@ const TABLE: u32 = 93;
 
 /// Restricts traffic from this device, which need not exist yet, to this host. `has_ipv6` says whether its containers
 /// have IPv6 addresses.
-pub(super) async fn seal(device: &str, has_ipv6: bool) -> io::Result<()> {
+pub(crate) async fn seal(device: &str, has_ipv6: bool) -> io::Result<()> {
     let rules = Rules::open()?;
     let new = || {
         let rule = rules.new_rule(SEALS, RuleAction::Unreachable);
@@ -44,7 +44,7 @@ pub(super) async fn seal(device: &str, has_ipv6: bool) -> io::Result<()> {
     };
     // A host without IPv6 forwards no IPv6 traffic anyway.
     match added(new().v6().execute().await) {
-        Err(error) if has_ipv6 && super::subnets::has_ipv6() => return Err(error),
+        Err(error) if has_ipv6 && super::has_ipv6() => return Err(error),
         Err(error) => tracing::debug!(%error, device, "no rule for IPv6"),
         Ok(()) => {}
     }
@@ -67,7 +67,7 @@ async fn filter(program: &str, verb: &str, device: &str) -> bool {
     super::iptables::run_with(program, &rule).await.is_some()
 }
 
-pub(super) async fn unseal(device: &str) {
+pub(crate) async fn unseal(device: &str) {
     for program in FILTERS {
         filter(program, "-D", device).await;
     }
@@ -83,7 +83,7 @@ pub(super) async fn unseal(device: &str) {
 }
 
 /// Routes a container's TCP packets from this port back to the proxy.
-pub(super) async fn bring_back(container: impl Into<IpAddr>, port: u16) -> io::Result<()> {
+pub(crate) async fn bring_back(container: impl Into<IpAddr>, port: u16) -> io::Result<()> {
     let (container, rules) = (container.into(), Rules::open()?);
     let mut rule = rules.new_rule(RETURNS, RuleAction::ToTable).table_id(TABLE);
     let range = RulePortRange {
@@ -106,7 +106,7 @@ pub(super) async fn bring_back(container: impl Into<IpAddr>, port: u16) -> io::R
 }
 
 /// Routes a container's packets that are marked as UDP replies back to the proxy.
-pub(super) async fn bring_back_marked(container: Ipv4Addr) -> io::Result<()> {
+pub(crate) async fn bring_back_marked(container: Ipv4Addr) -> io::Result<()> {
     let rules = Rules::open()?;
     rules.add_table().await?;
     let rule = rules.new_rule(RETURNS, RuleAction::ToTable).table_id(TABLE);
@@ -115,7 +115,7 @@ pub(super) async fn bring_back_marked(container: Ipv4Addr) -> io::Result<()> {
 }
 
 /// Removes the return rules of all other containers.
-pub(super) async fn keep_returns(containers: &BTreeSet<IpAddr>) -> io::Result<()> {
+pub(crate) async fn keep_returns(containers: &BTreeSet<IpAddr>) -> io::Result<()> {
     let is_kept = |rule: &RuleMessage| {
         let mut attributes = rule.attributes.iter();
         attributes.any(|attribute| match attribute {
@@ -129,20 +129,20 @@ pub(super) async fn keep_returns(containers: &BTreeSet<IpAddr>) -> io::Result<()
 
 /// The containers and bridges that currently have rules.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Installed {
+pub(crate) struct Installed {
     /// Containers that have their replies routed back.
-    pub(super) returns: BTreeSet<Ipv4Addr>,
+    pub(crate) returns: BTreeSet<Ipv4Addr>,
     /// Devices of sealed bridges.
-    pub(super) seals: BTreeSet<String>,
+    pub(crate) seals: BTreeSet<String>,
 }
 
 impl Installed {
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.returns.is_empty() && self.seals.is_empty()
     }
 }
 
-pub(super) async fn installed() -> io::Result<Installed> {
+pub(crate) async fn installed() -> io::Result<Installed> {
     let rules = Rules::open()?;
     let found = rules.handle.rule().get(IpVersion::V4).execute();
     let found: Vec<RuleMessage> = found.try_collect().await.map_err(to_io)?;
@@ -239,14 +239,14 @@ fn loopback() -> u32 {
 }
 
 /// Treats an already existing rule as success.
-pub(super) fn added(result: Result<(), Error>) -> io::Result<()> {
+pub(crate) fn added(result: Result<(), Error>) -> io::Result<()> {
     match result.map_err(to_io) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
         other => other,
     }
 }
 
-pub(super) fn to_io(error: Error) -> io::Error {
+pub(crate) fn to_io(error: Error) -> io::Error {
     match error {
         Error::NetlinkError(message) => message.to_io(),
         other => io::Error::other(other.to_string()),
@@ -254,7 +254,7 @@ pub(super) fn to_io(error: Error) -> io::Error {
 }
 
 #[cfg(test)]
-pub(super) mod tests {
+pub(crate) mod tests {
     use tokio::sync::Mutex;
 
     use super::*;

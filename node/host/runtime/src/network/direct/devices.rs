@@ -5,7 +5,6 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use dunlin_clients::mac_of;
-use dunlin_core::hosts::direct::{Plan, proxy_address};
 use dunlin_state::model::{DIRECT_PORT, PrivateRoutes, Segment};
 use futures::TryStreamExt as _;
 use rtnetlink::packet_route::AddressFamily;
@@ -18,10 +17,11 @@ use rtnetlink::packet_route::route::{RouteScope, RouteType};
 use rtnetlink::{Handle, LinkBridgePort, LinkUnspec, LinkVxlan, RouteMessageBuilder};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::super::guard::tools;
 use super::super::interlock::Interlock;
 use super::super::rules::to_io;
 use super::super::tap;
+use super::plan::{Plan, proxy_address};
+use crate::network::tools;
 
 pub(super) const PREFIX: &str = "vx-";
 /// Only privileged programs can send from these ports.

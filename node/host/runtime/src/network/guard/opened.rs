@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use tracing::warn;
 
 use super::filter::INET;
-use super::tools;
+use crate::network::tools;
 
 const RENEWAL: Duration = Duration::from_secs(300);
 

@@ -14,9 +14,10 @@ use dunlin_state::model::rules::{Destination, EgressRule, Guard, Ports};
 use dunlin_state::model::{Cidr, Networks, ServiceKey, VipRange, share_network};
 use dunlin_state::route::RouteTable;
 
+use super::Guest;
 use super::interlocks::UPLINKS;
-use super::{Guest, tools};
-use crate::docker::interlock::RULES_MARK;
+use crate::network::interlock::RULES_MARK;
+use crate::network::tools;
 
 const BRIDGE: &str = "bridge dunlin-rules";
 pub(super) const INET: &str = "inet dunlin-rules";
@@ -28,7 +29,7 @@ const NO_FIRST_SEGMENT: &str = "tcp flags & (syn | ack) != syn return";
 const PROXIES: &str = "240.0.0.0/8";
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(super) struct Filter {
+pub(crate) struct Filter {
     /// By table and name. A load keeps their elements.
     sets: BTreeMap<(&'static str, String), String>,
     /// The hook and the rules of each chain, by table and name.
@@ -129,7 +130,7 @@ fn ports<'a>(guests: impl Iterator<Item = &'a Guest>) -> Option<String> {
 }
 
 impl Filter {
-    pub(super) fn of(guests: &BTreeMap<String, Guest>, table: &RouteTable) -> Self {
+    pub(crate) fn of(guests: &BTreeMap<String, Guest>, table: &RouteTable) -> Self {
         let mut filter = Self::default();
         let is_watched = |guest: &&Guest| {
             guest.guard.filters() || share_network(&guest.networks, &table.guards.networks)
@@ -374,7 +375,7 @@ impl Filter {
         rules.collect()
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.chains.is_empty()
     }
 

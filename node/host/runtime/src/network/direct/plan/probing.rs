@@ -11,18 +11,18 @@ const IN_A_ROW: u8 = 3;
 const AT_ONCE: usize = 32;
 
 /// A segment, and a peer that has it too.
-pub type Pair = (Segment, NodeId);
+pub(crate) type Pair = (Segment, NodeId);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Probe {
-    pub pair: Pair,
-    pub token: u64,
+pub(crate) struct Probe {
+    pub(crate) pair: Pair,
+    pub(crate) token: u64,
     /// Whether to send a small probe beside the large one, to learn why the path fails.
-    pub also_small: bool,
+    pub(crate) also_small: bool,
 }
 
 #[derive(Debug)]
-pub struct Probing {
+pub(crate) struct Probing {
     paths: BTreeMap<Pair, Path>,
     token: u64,
 }
@@ -40,7 +40,7 @@ struct Path {
 
 impl Probing {
     /// Tokens count up from `seed`, which must be random so that no container can forge an answer.
-    pub fn new(seed: u64) -> Self {
+    pub(crate) fn new(seed: u64) -> Self {
         Self {
             paths: BTreeMap::new(),
             token: seed,
@@ -48,7 +48,7 @@ impl Probing {
     }
 
     /// Sets the pairs to probe, each with whether the previous daemon has left it working.
-    pub fn follow(&mut self, pairs: BTreeMap<Pair, bool>) {
+    pub(crate) fn follow(&mut self, pairs: BTreeMap<Pair, bool>) {
         self.paths.retain(|pair, _| pairs.contains_key(pair));
         for (pair, works) in pairs {
             self.paths.entry(pair).or_insert(Path {
@@ -66,7 +66,7 @@ impl Probing {
     }
 
     /// The probes to send now. The previous probe of each counts as lost unless it has returned.
-    pub fn due(&mut self, now: u64) -> Vec<Probe> {
+    pub(crate) fn due(&mut self, now: u64) -> Vec<Probe> {
         let paths = self.paths.iter_mut();
         let mut due: Vec<_> = paths.filter(|(_, path)| path.due <= now).collect();
         due.sort_by_key(|(_, path)| path.due);
@@ -93,7 +93,7 @@ impl Probing {
         probes
     }
 
-    pub fn returned(&mut self, token: u64, is_large: bool) {
+    pub(crate) fn returned(&mut self, token: u64, is_large: bool) {
         let mut paths = self.paths.values_mut();
         let Some(path) = paths.find(|path| path.awaited == Some(token)) else {
             return;
@@ -109,7 +109,7 @@ impl Probing {
         }
     }
 
-    pub fn states(&self) -> impl Iterator<Item = (&Pair, DirectState)> {
+    pub(crate) fn states(&self) -> impl Iterator<Item = (&Pair, DirectState)> {
         self.paths.iter().map(|(pair, path)| (pair, path.state))
     }
 }

@@ -1,4 +1,4 @@
-//! Puts [interlocks](crate::docker::interlock) where a packet would break a rule if the tables were gone.
+//! Puts [interlocks](crate::network::interlock) where a packet would break a rule if the tables were gone.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -6,9 +6,10 @@ use std::net::Ipv4Addr;
 use dunlin_state::model::{Cidr, VipRange, share_network};
 use dunlin_state::route::RouteTable;
 
+use super::Guest;
 use super::links::{self, Links};
-use super::{Guest, tools};
-use crate::docker::interlock::{Interlock, RULES_MARK};
+use crate::network::interlock::{Interlock, RULES_MARK};
+use crate::network::tools;
 
 /// The prefixes of the ports that lead to other hosts.
 pub(super) const UPLINKS: [&str; 2] = ["tap-", "vx-"];

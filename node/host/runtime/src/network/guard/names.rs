@@ -7,14 +7,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use dunlin_state::model::rules::{Destination, matches_name};
-use futures::FutureExt as _;
-use futures::future::BoxFuture;
-use tokio::sync::Semaphore;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tracing::warn;
 
 use super::filter::{INET, set_of_name};
-use super::{Guest, tools};
-use crate::docker::DockerRuntime;
+use super::{Guest, KernelRules};
+use crate::network::tools;
 
 /// The kernel keeps an address for an hour. An answer within this time does not renew it, which saves a run of `nft`.
 const FRESH: Duration = Duration::from_secs(600);
@@ -27,7 +25,7 @@ const MAX_WAITING: usize = 256;
 /// Addresses taken from one answer.
 const MAX_ADDRESSES: usize = 64;
 
-pub(super) struct Names {
+pub(crate) struct Names {
     /// The patterns of each container that has some, by its addresses.
     patterns: Mutex<BTreeMap<IpAddr, BTreeSet<String>>>,
     fresh: Mutex<BTreeMap<(String, IpAddr), Instant>>,
@@ -66,7 +64,7 @@ impl Names {
     }
 
     /// The sets and addresses that an answer adds.
-    pub(super) fn missing(
+    pub(crate) fn missing(
         &self,
         client: IpAddr,
         name: &str,
@@ -83,50 +81,43 @@ impl Names {
             .filter(|entry| fresh.get(entry).is_none_or(|at| at.elapsed() > FRESH))
             .collect()
     }
-}
 
-impl DockerRuntime {
-    pub(crate) fn calls_names(&self, client: IpAddr) -> bool {
-        lock(&self.inner.guarding.names.patterns).contains_key(&client)
+    pub(crate) fn has_patterns(&self, client: IpAddr) -> bool {
+        lock(&self.patterns).contains_key(&client)
     }
 
-    pub(crate) fn permit_name(
+    /// A place among the answers that wait for [`Self::open`]; `None` if all are taken.
+    pub(crate) fn enqueue(&self) -> Option<OwnedSemaphorePermit> {
+        Arc::clone(&self.waiting).try_acquire_owned().ok()
+    }
+
+    pub(crate) async fn open(
         &self,
+        kernel: &KernelRules,
         client: IpAddr,
         name: &str,
         addresses: &[IpAddr],
-    ) -> Option<BoxFuture<'static, ()>> {
-        let names = &self.inner.guarding.names;
-        if names.missing(client, name, addresses).is_empty() {
-            return None;
+    ) {
+        let missing = self.missing(client, name, addresses);
+        let mut script = String::new();
+        for (set, address) in &missing {
+            // Older kernels do not renew an element that is added again.
+            for verb in ["add", "delete", "add"] {
+                let _never = writeln!(script, "{verb} element {INET} {set} {{ {address} }}");
+            }
         }
-        let place = Arc::clone(&names.waiting).try_acquire_owned().ok()?;
-        let (inner, name, addresses) = (self.inner.clone(), name.to_owned(), addresses.to_vec());
-        let permitting = async move {
-            let (_place, state) = (place, inner.guarding.state.lock().await);
-            let names = &inner.guarding.names;
-            let missing = names.missing(client, &name, &addresses);
-            let mut script = String::new();
-            for (set, address) in &missing {
-                // Older kernels do not renew an element that is added again.
-                for verb in ["add", "delete", "add"] {
-                    let _never = writeln!(script, "{verb} element {INET} {set} {{ {address} }}");
-                }
-            }
-            if script.is_empty() {
-                return;
-            }
-            if let Err(why) = tools::nft(&["-f", "-"], &script).await {
-                return warn!(name, why, "the addresses of a name stay closed");
-            }
-            state.opened.add(&missing);
-            let mut fresh = lock(&names.fresh);
-            if fresh.len() >= MAX_FRESH {
-                fresh.clear();
-            }
-            fresh.extend(missing.into_iter().map(|entry| (entry, Instant::now())));
-        };
-        Some(permitting.boxed())
+        if script.is_empty() {
+            return;
+        }
+        if let Err(why) = tools::nft(&["-f", "-"], &script).await {
+            return warn!(name, why, "the addresses of a name stay closed");
+        }
+        kernel.opened.add(&missing);
+        let mut fresh = lock(&self.fresh);
+        if fresh.len() >= MAX_FRESH {
+            fresh.clear();
+        }
+        fresh.extend(missing.into_iter().map(|entry| (entry, Instant::now())));
     }
 }
 

@@ -17,11 +17,11 @@ pub type ServicePort = (ServiceKey, u16);
 
 /// A running container with own addresses.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Container {
-    pub(super) slot: SlotId,
+pub(crate) struct Container {
+    pub(crate) slot: SlotId,
     /// The networks by which the proxy would judge its calls.
-    pub(super) origin: Origin,
-    pub(super) addresses: BTreeMap<Segment, Ipv4Addr>,
+    pub(crate) origin: Origin,
+    pub(crate) addresses: BTreeMap<Segment, Ipv4Addr>,
 }
 
 /// Why the calls of a port go through the proxy.

@@ -44,7 +44,7 @@ pub(super) async fn collect(caller: &Caller, ports: &mut KernelPorts) {
 }
 
 impl Translation {
-    pub(in crate::docker) async fn tally(&self) -> KernelPorts {
+    pub(crate) async fn tally(&self) -> KernelPorts {
         let mut totals = self.totals.lock().await;
         let (callers, containers) = (self.callers(), self.containers());
         for caller in callers.values() {

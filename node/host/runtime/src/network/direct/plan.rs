@@ -8,31 +8,31 @@ use std::net::Ipv4Addr;
 use dunlin_state::model::route::{RouteTable, segments::segments};
 use dunlin_state::model::{NodeId, Segment};
 
-pub use self::probing::{Pair, Probe, Probing};
+pub(crate) use self::probing::Probing;
 
 /// A restarted daemon reports its address a moment after its claims, and its packets must flow meanwhile.
 const REMEMBERED_MS: u64 = 10_000;
 
 /// The segments that this host shares with others of its private network.
-pub type Plan = BTreeMap<Segment, SharedSegment>;
+pub(crate) type Plan = BTreeMap<Segment, SharedSegment>;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct SharedSegment {
+pub(crate) struct SharedSegment {
     /// With the container that runs there, if any.
-    pub local: BTreeMap<Ipv4Addr, Option<String>>,
-    pub peers: BTreeMap<NodeId, Peer>,
+    pub(crate) local: BTreeMap<Ipv4Addr, Option<String>>,
+    pub(crate) peers: BTreeMap<NodeId, Peer>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Peer {
+pub(crate) struct Peer {
     /// Its address in the private network.
-    pub host: Ipv4Addr,
-    pub containers: BTreeMap<Ipv4Addr, Reach>,
+    pub(crate) host: Ipv4Addr,
+    pub(crate) containers: BTreeMap<Ipv4Addr, Reach>,
 }
 
 /// What may go directly to a container of a peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Reach {
+pub(crate) enum Reach {
     /// It has a hardware address that this node does not know.
     Nothing,
     /// It has several networks, and may answer a proxy through another one.
@@ -42,20 +42,25 @@ pub enum Reach {
 
 /// The address from which a host's proxy connects to containers of other hosts. The range 240.0.0.0/8 is reserved, so
 /// no container has it. A private network is at most a /8, so no other host of it does.
-pub fn proxy_address(host: Ipv4Addr) -> Ipv4Addr {
+pub(crate) fn proxy_address(host: Ipv4Addr) -> Ipv4Addr {
     let [_, b, c, d] = host.octets();
     Ipv4Addr::new(240, b, c, d)
 }
 
 #[derive(Debug, Default)]
-pub struct Planner {
+pub(crate) struct Planner {
     /// The private address of each node, and since when its report has lacked it.
     hosts: BTreeMap<NodeId, (Ipv4Addr, Option<u64>)>,
 }
 
 impl Planner {
     /// `own` is the address of the node `me` in a private network, and `now` is in milliseconds.
-    pub fn plan(&mut self, table: &RouteTable, (me, own): (NodeId, Ipv4Addr), now: u64) -> Plan {
+    pub(crate) fn plan(
+        &mut self,
+        table: &RouteTable,
+        (me, own): (NodeId, Ipv4Addr),
+        now: u64,
+    ) -> Plan {
         let private = &table.private;
         self.hosts
             .retain(|_, (_, missing)| now < *missing.get_or_insert(now) + REMEMBERED_MS);

@@ -12,17 +12,17 @@ use rtnetlink::Handle;
 use rtnetlink::packet_route::link::{InfoKind, LinkAttribute, LinkInfo};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
-use crate::docker::tap;
+use crate::network::tap;
 
 /// A port of a bridge that leads to a container.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Port {
-    pub(super) index: u32,
-    pub(super) name: String,
+pub(crate) struct Port {
+    pub(crate) index: u32,
+    pub(crate) name: String,
     /// The index of its bridge.
-    pub(super) bridge: u32,
+    pub(crate) bridge: u32,
     /// The hardware address of the container's end.
-    pub(super) mac: String,
+    pub(crate) mac: String,
 }
 
 #[derive(Default)]
@@ -36,7 +36,7 @@ struct Link {
 }
 
 /// The interfaces of one namespace, by index.
-pub(super) struct Links(BTreeMap<u32, Link>);
+pub(crate) struct Links(BTreeMap<u32, Link>);
 
 impl Links {
     async fn read(handle: &Handle) -> Result<Self, String> {
@@ -64,16 +64,16 @@ impl Links {
         Ok(Self(links.collect()))
     }
 
-    pub(super) fn highest(&self) -> u32 {
+    pub(crate) fn highest(&self) -> u32 {
         self.0.keys().next_back().copied().unwrap_or(0)
     }
 
-    pub(super) fn has(&self, port: &Port) -> bool {
+    pub(crate) fn has(&self, port: &Port) -> bool {
         self.0.contains_key(&port.index)
     }
 
     /// The ports of a bridge whose names begin with one of the prefixes.
-    pub(super) fn ports_of(&self, bridge: u32, prefixes: &[&str]) -> impl Iterator<Item = u32> {
+    pub(crate) fn ports_of(&self, bridge: u32, prefixes: &[&str]) -> impl Iterator<Item = u32> {
         let ports = self.0.iter().filter(move |(_, link)| {
             link.bridge == Some(bridge) && prefixes.iter().any(|one| link.name.starts_with(one))
         });
@@ -81,7 +81,7 @@ impl Links {
     }
 
     /// The names of bridges and of their ports, with the hook of `tc` at which packets leave the bridge.
-    pub(super) fn bridged(&self) -> BTreeMap<u32, (&str, &'static str)> {
+    pub(crate) fn bridged(&self) -> BTreeMap<u32, (&str, &'static str)> {
         let mut all = BTreeMap::new();
         for (index, link) in &self.0 {
             if link.is_bridge {
@@ -95,17 +95,17 @@ impl Links {
         all
     }
 
-    pub(super) fn names(&self) -> impl Iterator<Item = &str> {
+    pub(crate) fn names(&self) -> impl Iterator<Item = &str> {
         self.0.values().map(|link| link.name.as_str())
     }
 }
 
-pub(super) async fn of_host() -> Result<Links, String> {
+pub(crate) async fn of_host() -> Result<Links, String> {
     let (handle, _connection) = tap::connect().map_err(|error| error.to_string())?;
     Links::read(&handle).await
 }
 
-pub(super) async fn of_container(
+pub(crate) async fn of_container(
     pid: i64,
     addresses: &BTreeMap<Ipv4Addr, Cidr>,
 ) -> Result<Vec<Port>, String> {

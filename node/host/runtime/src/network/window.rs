@@ -47,27 +47,37 @@ const CLIENT_PORTS: std::ops::RangeInclusive<u16> = 32_768..=60_999;
 
 /// Socket counters, in total and per kind. Almost every socket event changes them.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Count(Vec<u32>);
+pub(crate) struct Count(Vec<u32>);
 
 /// A TCP or UDP socket that accepts any client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Socket {
-    pub(super) protocol: Protocol,
-    pub(super) address: IpAddr,
-    pub(super) port: u16,
-    pub(super) only_v6: bool,
+pub(crate) struct Socket {
+    pub(crate) protocol: Protocol,
+    pub(crate) address: IpAddr,
+    pub(crate) port: u16,
+    pub(crate) only_v6: bool,
 }
 
 #[derive(Debug)]
-pub(super) struct Window {
+pub(crate) struct Window {
     counters: Vec<File>,
     kernel: OwnedFd,
+}
+
+/// Whether a program in the network namespace of this process accepts TCP connections at the address. Blocks briefly.
+pub(crate) fn accepts(pid: i64, at: std::net::SocketAddrV4) -> io::Result<bool> {
+    let sockets = Window::open(pid, (*at.ip()).into())?.sockets()?;
+    Ok(sockets.iter().any(|socket| {
+        let has_address = socket.address.is_unspecified() || socket.address == *at.ip();
+        let port = (socket.protocol, socket.port);
+        has_address && !socket.only_v6 && port == (Protocol::Tcp, at.port())
+    }))
 }
 
 impl Window {
     /// Opens a window into the network namespace of a process. The namespace must have `address`, because the PID may
     /// refer to another process if the engine uses a different PID namespace. Blocks briefly.
-    pub(super) fn open(pid: i64, address: IpAddr) -> io::Result<Self> {
+    pub(crate) fn open(pid: i64, address: IpAddr) -> io::Result<Self> {
         let namespace = File::open(format!("/proc/{pid}/ns/net"))?;
         let counters = ["sockstat", "sockstat6"].into_iter();
         // A host without IPv6 has only one of these files.
@@ -87,7 +97,7 @@ impl Window {
     }
 
     /// Reads the socket counters; cheap enough for frequent polling.
-    pub(super) fn count(&self) -> io::Result<Count> {
+    pub(crate) fn count(&self) -> io::Result<Count> {
         let mut numbers = Vec::with_capacity(12);
         for file in &self.counters {
             let mut text = [0; 1_024];
@@ -98,7 +108,7 @@ impl Window {
     }
 
     /// All sockets that accept clients: listening TCP and unconnected UDP.
-    pub(super) fn sockets(&self) -> io::Result<Vec<Socket>> {
+    pub(crate) fn sockets(&self) -> io::Result<Vec<Socket>> {
         let mut all = Vec::new();
         for family in FAMILIES {
             self.list((family, TCP, TCP_LISTENS), &mut all)?;

@@ -9,15 +9,15 @@ use std::net::Ipv4Addr;
 use std::process::Stdio;
 use std::time::Duration;
 
-use dunlin_core::hosts::direct::{Plan, proxy_address};
 use dunlin_state::model::{DIRECT_PORT, hardware_address};
 use tokio::io::AsyncWriteExt as _;
 use tokio::process::Command;
 
 use super::devices::{PREFIX, SOURCE_PORTS, mac_of_host, vni};
+use super::plan::{Plan, proxy_address};
 use super::prober::ETHER_TYPE;
-use crate::docker::guard::tools;
-use crate::docker::interlock::DIRECT_MARK;
+use crate::network::interlock::DIRECT_MARK;
+use crate::network::tools;
 
 const PATIENCE: Duration = Duration::from_secs(10);
 

@@ -12,7 +12,7 @@ use tokio::net::TcpSocket;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
-use crate::docker::guard::tools;
+use crate::network::tools;
 
 /// Timeout for a test packet, which only crosses a bridge.
 const PATIENCE: Duration = Duration::from_secs(1);

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use super::AT_ONCE;
 use super::namespace::Namespace;
 use super::plan::{Detour, Target};
-use crate::docker::listening;
+use crate::network::window;
 
 /// The pause after a failed test doubles from the first value to the second. A passed test lasts for the second.
 const FIRST_PAUSE: Duration = Duration::from_millis(250);
@@ -81,7 +81,7 @@ impl Proofs {
 impl Test {
     async fn run(self, address: SocketAddrV4, has_passed: bool) -> Result<(), Detour> {
         let pid = self.replica.pid;
-        let listens = tokio::task::spawn_blocking(move || listening::accepts(pid, address));
+        let listens = tokio::task::spawn_blocking(move || window::accepts(pid, address));
         if !matches!(listens.await, Ok(Ok(true))) {
             return Err(Detour::NotListening(address));
         }

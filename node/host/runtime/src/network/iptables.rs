@@ -10,11 +10,11 @@ use tokio::process::Command;
 const PATIENCE: Duration = Duration::from_secs(10);
 
 /// Runs `iptables` and returns its output, or `None` if it fails or is not installed.
-pub(super) async fn run(words: &[&str]) -> Option<String> {
+pub(crate) async fn run(words: &[&str]) -> Option<String> {
     run_with("iptables", words).await
 }
 
-pub(super) async fn run_with(program: &str, words: &[&str]) -> Option<String> {
+pub(crate) async fn run_with(program: &str, words: &[&str]) -> Option<String> {
     let mut command = Command::new(program);
     command.arg("-w").arg("5").args(words);
     let command = command.stdin(Stdio::null()).kill_on_drop(true).output();
@@ -25,14 +25,14 @@ pub(super) async fn run_with(program: &str, words: &[&str]) -> Option<String> {
 }
 
 /// The rules of a chain with this comment: `-A INPUT …`.
-pub(super) async fn list(table: &str, chain: &str, comment: &str) -> Vec<String> {
+pub(crate) async fn list(table: &str, chain: &str, comment: &str) -> Vec<String> {
     let rules = run(&["-t", table, "-S", chain]).await.unwrap_or_default();
     let ours = rules.lines().filter(|line| line.contains(comment));
     ours.map(str::to_owned).collect()
 }
 
 /// Removes a rule that was listed.
-pub(super) async fn remove(table: &str, line: &str) {
+pub(crate) async fn remove(table: &str, line: &str) {
     let words = words(line);
     let rule = words.iter().skip(1).map(String::as_str);
     let removal: Vec<&str> = ["-t", table, "-D"].into_iter().chain(rule).collect();

@@ -8,8 +8,6 @@ use std::time::Duration;
 use tokio::io::AsyncWriteExt as _;
 use tokio::process::{Child, Command};
 
-use crate::docker::start::cut;
-
 const PATIENCE: Duration = Duration::from_secs(20);
 
 fn find(program: &str) -> Result<PathBuf, String> {
@@ -19,20 +17,20 @@ fn find(program: &str) -> Result<PathBuf, String> {
     found.ok_or_else(|| format!("it lacks the program {program}; install nftables and iproute2"))
 }
 
-pub(super) fn missing() -> Option<String> {
+pub(crate) fn missing() -> Option<String> {
     ["nft", "tc", "ip"].iter().find_map(|name| find(name).err())
 }
 
-pub(in crate::docker) async fn nft(words: &[&str], input: &str) -> Result<String, String> {
+pub(crate) async fn nft(words: &[&str], input: &str) -> Result<String, String> {
     run("nft", words, input).await
 }
 
-pub(super) async fn tc(words: &[&str], input: &str) -> Result<String, String> {
+pub(crate) async fn tc(words: &[&str], input: &str) -> Result<String, String> {
     run("tc", words, input).await
 }
 
 /// Runs lines of `tc` or `ip`, up to the first that fails.
-pub(in crate::docker) async fn batch(program: &str, lines: &[String]) -> Result<(), String> {
+pub(crate) async fn batch(program: &str, lines: &[String]) -> Result<(), String> {
     if !lines.is_empty() {
         run(program, &["-batch", "-"], &(lines.join("\n") + "\n")).await?;
     }
@@ -40,7 +38,7 @@ pub(in crate::docker) async fn batch(program: &str, lines: &[String]) -> Result<
 }
 
 /// Runs all lines, for changes that fail when they are already made.
-pub(in crate::docker) async fn batch_each(program: &str, lines: &[String]) {
+pub(crate) async fn batch_each(program: &str, lines: &[String]) {
     if !lines.is_empty() {
         let input = lines.join("\n") + "\n";
         let _some_were_made = run(program, &["-force", "-batch", "-"], &input).await;
@@ -51,7 +49,7 @@ async fn run(program: &str, words: &[&str], input: &str) -> Result<String, Strin
     finish(program, command(program, words)?.spawn(), input).await
 }
 
-pub(in crate::docker) fn command(program: &str, words: &[&str]) -> Result<Command, String> {
+pub(crate) fn command(program: &str, words: &[&str]) -> Result<Command, String> {
     let mut command = Command::new(find(program)?);
     command.args(words).kill_on_drop(true).stdin(Stdio::piped());
     command.stdout(Stdio::piped()).stderr(Stdio::piped());
@@ -59,7 +57,7 @@ pub(in crate::docker) fn command(program: &str, words: &[&str]) -> Result<Comman
 }
 
 /// Gives a started [`command`] its input, and returns its output.
-pub(in crate::docker) async fn finish(
+pub(crate) async fn finish(
     program: &str,
     child: io::Result<Child>,
     input: &str,
@@ -80,7 +78,7 @@ pub(in crate::docker) async fn finish(
         Ok(Ok(done)) => {
             let said = String::from_utf8_lossy(&done.stderr);
             let said = Vec::from_iter(said.lines().take(2).map(str::trim)).join(": ");
-            Err(format!("{program} failed: {}", cut(&said)))
+            Err(format!("{program} failed: {:.300}", said.trim()))
         }
         Ok(Err(error)) => Err(format!("{program} could not be run: {error}")),
         Err(_late) => Err(format!("{program} did not end in time")),

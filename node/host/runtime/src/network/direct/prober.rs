@@ -6,10 +6,10 @@ use std::collections::BTreeMap;
 use std::io;
 use std::os::fd::{AsRawFd as _, FromRawFd as _, OwnedFd};
 
-use dunlin_core::hosts::direct::{Plan, Probing};
 use dunlin_state::model::Segment;
 
 use super::devices::{Device, mac_of_host};
+use super::plan::{Plan, Probing};
 
 /// IEEE 802 leaves this type to local use.
 pub(super) const ETHER_TYPE: u16 = 0x88b5;

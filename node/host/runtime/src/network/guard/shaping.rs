@@ -10,9 +10,10 @@ use dunlin_state::model::rules::Bandwidth;
 use serde_json::Value;
 use tracing::warn;
 
+use super::Guest;
 use super::links::{self, Port};
-use super::{Guest, tools};
-use crate::probe::CHECK_PORTS;
+use crate::network::CHECK_PORTS;
+use crate::network::tools;
 
 const PREFIX: &str = "dlbw";
 

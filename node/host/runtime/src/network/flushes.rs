@@ -12,10 +12,10 @@ const TABLE_DELETED: u16 = 0x0a02;
 const OURS: &[u8] = b"dunlin-";
 
 /// Without a socket it notices nothing, and the periodic review restores the tables.
-pub(super) struct Flushes(Option<TokioSocket>);
+pub(crate) struct Flushes(Option<TokioSocket>);
 
 impl Flushes {
-    pub(super) fn watch() -> Self {
+    pub(crate) fn watch() -> Self {
         let open = || {
             let mut socket = TokioSocket::new(NETLINK_NETFILTER)?;
             let groups = SocketAddr::new(0, CHANGES_OF_TABLES);
@@ -26,7 +26,7 @@ impl Flushes {
     }
 
     /// Returns when a table may have been deleted, also by this daemon.
-    pub(super) async fn next(&mut self) {
+    pub(crate) async fn next(&mut self) {
         while let Some(socket) = &self.0 {
             match socket.recv_from_full().await {
                 Ok((messages, _)) if deletes_ours(&messages) => return,
