@@ -34,7 +34,7 @@ use dunlin_base::host;
 use dunlin_base::host::data_disk::{self, DiskError};
 use dunlin_base::identity::{Identity, IdentityError};
 use dunlin_core::hosts::lan::Consent;
-use dunlin_core::io::Effect;
+use dunlin_core::io::{Effect, Event};
 use dunlin_dns::{DnsServer, Suffix};
 use dunlin_gossip::net::{NetError, NetTasks};
 use dunlin_ingress::handover::Handover;
@@ -43,6 +43,7 @@ use dunlin_members::cluster::{Belonging, ClusterError};
 use dunlin_members::{clones, rejoin};
 use dunlin_monitor::{Monitor, alerts};
 use dunlin_plugins::offers;
+use dunlin_runtime::ooms::Kill;
 use dunlin_runtime::secrets::{KeyWriter, SecretVault};
 use dunlin_runtime::{OpenError, RuntimesError};
 use dunlin_server::listener::{ApiServer, BindError};
@@ -451,7 +452,7 @@ impl Node {
         let context = &subjects.monitor;
         let notifying = notify(context, &mut driver, &stop_rest);
         let (events_shown, stop) = (context.events.clone(), stop_rest.clone());
-        let record = move |event| record_event(&events_shown, event);
+        let record = move |kill| record_event(&events_shown, warning_of(kill));
         let (handle, told) = (context.runtimes.clone(), events.downgrade());
         let ooms = dunlin_runtime::ooms::watch(data_dir.to_owned(), handle, record, told, stop);
         let own = (context.node, &context.traffic);
@@ -557,5 +558,14 @@ fn report(ended: Result<Part, JoinError>) {
         Ok(Ok(_part)) => {}
         Ok(Err(error)) => tracing::warn!(%error, "a part failed while it stopped"),
         Err(panic) => tracing::error!("a task of the node failed: {panic}"),
+    }
+}
+
+fn warning_of(kill: Kill) -> Event {
+    Event {
+        warning: true,
+        text: kill.text,
+        slot: Some(kill.slot),
+        node: None,
     }
 }

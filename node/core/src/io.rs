@@ -2,7 +2,6 @@
 
 pub(crate) mod alerts;
 pub(crate) mod grants;
-mod runtime;
 pub(crate) mod schedulers;
 pub(crate) mod secrets;
 
@@ -20,6 +19,10 @@ use dunlin_state::model::{
     NodeId, NodeReport, Notice, PacketFacts, Problem, Resources, ServiceKey, SlotId, StandbyCopy,
     UncheckedTag, UpgradeReport, VipRange, VolumeId, WaitingHost,
 };
+pub use dunlin_workloads::{
+    Adopted, Expected, NeededFiles, Obstacle, Probe, ProbeId, ProbeOrder, Running, RuntimeCommand,
+    RuntimeEvent, SidecarProbe, Workload, WorkloadId,
+};
 
 use crate::cluster::contact::Echo;
 use crate::cluster::liveness::NodeHealth;
@@ -28,10 +31,6 @@ use crate::handover;
 use crate::placement::Sample;
 use crate::wire::{PeerMessage, auction};
 use grants::Memory;
-pub use runtime::{
-    Adopted, Expected, NeededFiles, Obstacle, Probe, ProbeId, ProbeOrder, Running, RuntimeCommand,
-    RuntimeEvent, SidecarProbe, Workload, WorkloadId,
-};
 use secrets::{Answer, IdentityStates, Order};
 
 #[derive(Debug, Clone)]

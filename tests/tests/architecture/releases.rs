@@ -33,6 +33,7 @@ const FOREIGN_WORDS: &[&str] = &[
     "node/host/backup/src/store/s3.rs",
     "node/core/src/replicas/replica/end.rs",
     "node/core/src/services/updates.rs",
+    "node/interfaces/workloads/src/images.rs",
     "node/operations/ingress/src/http_proxy/certificates/faults.rs",
     "node/operations/members/src/upgrade/installation.rs",
     "node/host/runtime/src/docker/images/borrow.rs",

@@ -11,42 +11,12 @@ use dunlin_state::model::{
     Cause, DockerRecord, Feature, Lineage, Mode, NodeId, Risk, RiskKind, ServiceKey, ServiceSpec,
     Slot, SlotId, VolumeId, VolumeScope,
 };
-use serde::{Deserialize, Serialize};
+pub use dunlin_workloads::volumes::{EngineVolume, EngineVolumes};
 
 use super::{history, node_name};
 use crate::engine::Engine;
 use crate::liveness::NodeHealth;
 use crate::placement::{NodeView, matches_constraints};
-
-/// What a node's container engine has of the names that it was asked about.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub struct EngineVolumes {
-    pub is_in_swarm: bool,
-    pub volumes: BTreeMap<String, EngineVolume>,
-}
-
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub struct EngineVolume {
-    pub stack: Option<String>,
-    /// Whether it is a plain folder that the daemon can read.
-    pub is_folder: bool,
-    /// A running container that writes to it, and is none of the cluster's.
-    pub writer: Option<String>,
-    /// Whether the cluster has taken it over before.
-    pub was_adopted: bool,
-    /// When a file in it was last written, in milliseconds since the Unix epoch.
-    pub written: u64,
-}
-
-impl EngineVolume {
-    fn is_newer_than(&self, line: &Lineage) -> bool {
-        /// The last write before a move and the move itself have the times of two clocks.
-        const SKEW_MS: u64 = 5_000;
-        self.written > line.since.saturating_add(SKEW_MS)
-    }
-}
 
 /// `None` for a node that did not answer.
 pub type Answers = BTreeMap<NodeId, Option<EngineVolumes>>;

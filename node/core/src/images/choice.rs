@@ -4,17 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_state::desired::Service;
 use dunlin_state::model::{ImageRef, ServiceKey, ServiceSpec, pin};
+pub use dunlin_workloads::images::Manifest;
 
 use crate::engine::Engine;
-
-/// What a tag or a digest resolves to.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Manifest {
-    pub digest: String,
-    /// The architectures that can run the image, each with the digests of its own manifests. Either may be unknown,
-    /// and is then empty.
-    pub archs: BTreeMap<String, BTreeSet<String>>,
-}
 
 #[derive(Debug, Clone, Default)]
 pub struct NodeArchs {

@@ -11,10 +11,10 @@ use dunlin_state::model::{
     ImageRef, NodeId, RegistryLogin, RuntimeKind, ServiceKey, ServiceSpec, UncheckedTag, alert_text,
 };
 use dunlin_trust::PublicKey;
+pub use dunlin_workloads::images::TagError;
 
 use super::rendezvous;
 use crate::engine::Engine;
-use crate::services::updates::is_rate_limit;
 
 /// Delay before the first poll of a tag. The deploy has just resolved it and is waiting for its own rollout.
 const FIRST_POLL_MS: u64 = 60_000;
@@ -102,40 +102,6 @@ pub fn poller(engine: &Engine, namespace: &str, image: &str) -> Option<NodeId> {
             && role.is_some_and(|record| record.role.may_write_in(namespace))
     });
     rendezvous(&format!("{namespace} {image}"), able.map(|r| r.node))
-}
-
-/// Why a tag could not be resolved.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct TagError {
-    pub reason: String,
-    /// Whether the registry denied the access or the image's existence.
-    pub is_final: bool,
-}
-
-impl TagError {
-    pub fn is_rate_limit(&self) -> bool {
-        is_rate_limit(&self.reason)
-    }
-
-    /// Ignores words with digits, such as ports and request IDs, which differ from poll to poll.
-    fn is_like(&self, other: &Self) -> bool {
-        let is_stable = |word: &&str| !word.contains(|c: char| c.is_ascii_digit());
-        let [one, two] = [self, other].map(|error| error.reason.split(' ').filter(is_stable));
-        self.is_final == other.is_final && one.eq(two)
-    }
-
-    fn is_refusal(&self) -> bool {
-        self.is_final || self.is_rate_limit()
-    }
-}
-
-impl<T: Into<String>> From<T> for TagError {
-    fn from(reason: T) -> Self {
-        Self {
-            reason: reason.into(),
-            is_final: false,
-        }
-    }
 }
 
 /// Times are in milliseconds of the caller's monotonic clock.

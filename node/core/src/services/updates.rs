@@ -2,9 +2,8 @@
 
 use dunlin_state::desired::Service;
 use dunlin_state::model::{ImageRef, NodeReport, Outcome, ServiceKey};
+use dunlin_workloads::images::is_rate_limit;
 
-/// Phrases with which registries report a rate limit.
-const RATE_LIMITS: [&str; 3] = ["toomanyrequests", "too many requests", "rate limit"];
 /// Phrases with which a working registry reports that it lacks an image.
 const MISSING_TAGS: [&str; 4] = [
     "manifest unknown",
@@ -132,10 +131,6 @@ pub(crate) fn unchecked<'a>(
         hint,
         since: Some(tag.since),
     })
-}
-
-pub(crate) fn is_rate_limit(reason: &str) -> bool {
-    has_any(reason, &RATE_LIMITS)
 }
 
 pub(crate) fn is_missing_tag(reason: &str) -> bool {

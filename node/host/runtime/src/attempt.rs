@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dunlin_core::io::{Running, RuntimeEvent, Workload, WorkloadId};
 use dunlin_state::desired::ProgramText;
 use dunlin_state::model::{BadOutputs, MAX_LAST_WORDS, Outputs, RunId, ServiceSpec};
+use dunlin_workloads::{Running, RuntimeEvent, Workload, WorkloadId};
 use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream, StreamExt as _};
 use tokio::sync::mpsc;

@@ -5,7 +5,7 @@
 use std::fs;
 use std::path::Path;
 
-use dunlin_core::io::{NeededFiles, Workload};
+use dunlin_workloads::{NeededFiles, Workload};
 
 use super::StartError;
 

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use dunlin_core::io::{Adopted, RuntimeCommand, RuntimeEvent, Workload, WorkloadId};
+use dunlin_workloads::{Adopted, RuntimeCommand, RuntimeEvent, Workload, WorkloadId};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;

@@ -25,8 +25,8 @@ use bollard::Docker;
 use bollard::errors::Error;
 use bollard::models::{ContainerInspectResponse, ContainerSummary};
 use bollard::query_parameters::ListContainersOptions;
-use dunlin_core::io::{Workload, WorkloadId};
 use dunlin_state::model::{self, ServiceKey, ServiceSpec, SlotId};
+use dunlin_workloads::{Workload, WorkloadId};
 use futures::future::{BoxFuture, FutureExt as _};
 use tokio::sync::{Mutex, Notify, Semaphore, broadcast, watch};
 

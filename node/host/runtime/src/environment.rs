@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use dunlin_core::io::Workload;
 use dunlin_state::model::Task;
+use dunlin_workloads::Workload;
 
 /// The `PATH` of a replica when the daemon has none: Docker's default.
 const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
@@ -72,8 +72,8 @@ mod tests {
     use std::collections::BTreeSet;
     use std::sync::Arc;
 
-    use dunlin_core::io::WorkloadId;
     use dunlin_state::model::{NodeId, ServiceSpec, SlotId};
+    use dunlin_workloads::WorkloadId;
 
     use dunlin_state::model::Slot;
 

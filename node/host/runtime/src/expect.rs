@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use dunlin_core::io::{Expected, RuntimeEvent, Workload, WorkloadId};
 use dunlin_state::model::NodeId;
+use dunlin_workloads::{Expected, RuntimeEvent, Workload, WorkloadId};
 use futures::StreamExt as _;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;

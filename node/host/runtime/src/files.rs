@@ -28,8 +28,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use dunlin_core::io::{Workload, WorkloadId};
 use dunlin_state::model::{FileMount, ItemKind, NodeId, ServiceSpec};
+use dunlin_workloads::{Workload, WorkloadId};
 use tracing::warn;
 
 use super::StartError;

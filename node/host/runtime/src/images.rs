@@ -5,9 +5,8 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use dunlin_core::images::choice::Manifest;
-use dunlin_core::images::tags::TagError;
 use dunlin_state::model::{RegistryLogin, SlotId};
+use dunlin_workloads::images::{Manifest, TagError};
 use futures::stream::BoxStream;
 
 use super::RuntimesHandle;

@@ -11,8 +11,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use dunlin_core::io::WorkloadId;
 use dunlin_state::model::{ServiceKey, Slot};
+use dunlin_workloads::WorkloadId;
 
 use crate::logs::{LogFilter, LogLine, LogQuery, LogStream};
 use crate::{Runtime, RuntimesHandle, Shared};

@@ -11,9 +11,9 @@
 //! Dropping [`Runtimes::run`] stops no replica. Replicas outlive the daemon, and [`RuntimeCommand::Adopt`] finds them
 //! again.
 //!
-//! [`RuntimeCommand`]: dunlin_core::io::RuntimeCommand
-//! [`RuntimeCommand::Adopt`]: dunlin_core::io::RuntimeCommand::Adopt
-//! [`RuntimeEvent`]: dunlin_core::io::RuntimeEvent
+//! [`RuntimeCommand`]: dunlin_workloads::RuntimeCommand
+//! [`RuntimeCommand::Adopt`]: dunlin_workloads::RuntimeCommand::Adopt
+//! [`RuntimeEvent`]: dunlin_workloads::RuntimeEvent
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -22,9 +22,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dunlin_core::io::{Adopted, Running, RuntimeEvent, WorkloadId};
 use dunlin_state::desired::ProgramText;
 use dunlin_state::model::{BadOutputs, Outputs, PacketFacts, RuntimeKind, SlotId, VolumeId};
+use dunlin_workloads::{Adopted, Running, RuntimeEvent, WorkloadId};
 use futures::future::BoxFuture;
 use thiserror::Error;
 use tokio::sync::{mpsc, watch};

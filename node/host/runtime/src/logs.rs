@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dunlin_core::io::WorkloadId;
 use dunlin_state::model::{LogPattern, SlotId};
+use dunlin_workloads::WorkloadId;
 use thiserror::Error;
 
 use crate::supervisor::{Stream, parse_record};

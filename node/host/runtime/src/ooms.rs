@@ -10,8 +10,8 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use dunlin_core::io::{Event, RuntimeEvent, WorkloadId};
 use dunlin_state::model::SlotId;
+use dunlin_workloads::{RuntimeEvent, WorkloadId};
 use tokio::sync::mpsc::WeakSender;
 use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
@@ -52,11 +52,19 @@ impl OomKills {
     }
 }
 
+/// The kernel has killed processes of a replica that keeps running.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Kill {
+    pub slot: SlotId,
+    /// The warning for users.
+    pub text: String,
+}
+
 /// Reports out-of-memory kills to users and to the engine until `stop` is cancelled.
 pub async fn watch(
     data_dir: PathBuf,
     runtimes: RuntimesHandle,
-    report: impl Fn(Event),
+    report: impl Fn(Kill),
     engine: WeakSender<RuntimeEvent>,
     stop: CancellationToken,
 ) {
@@ -85,8 +93,8 @@ pub async fn watch(
         let containers = runtimes.oom_kills().await.into_iter();
         let containers = containers.map(|(slot, count)| killed(&slot, count, None));
         for event in event.into_iter().chain(containers) {
-            if let (Some(engine), Some(slot)) = (engine.upgrade(), event.slot.clone()) {
-                let _full = engine.try_send(RuntimeEvent::OutOfMemory(slot));
+            if let Some(engine) = engine.upgrade() {
+                let _full = engine.try_send(RuntimeEvent::OutOfMemory(event.slot.clone()));
             }
             report(event);
         }
@@ -94,7 +102,7 @@ pub async fn watch(
 }
 
 /// Out-of-memory kills since the last call.
-fn look(root: &Path, seen: &mut BTreeMap<PathBuf, Seen>) -> Vec<Event> {
+fn look(root: &Path, seen: &mut BTreeMap<PathBuf, Seen>) -> Vec<Kill> {
     let below = |folders: Vec<PathBuf>| folders.iter().flat_map(|f| children(f)).collect();
     let attempts: Vec<PathBuf> = below(below(children(root)));
     seen.retain(|path, _| attempts.contains(path));
@@ -123,20 +131,18 @@ fn look(root: &Path, seen: &mut BTreeMap<PathBuf, Seen>) -> Vec<Event> {
     event
 }
 
-fn killed(slot: &SlotId, count: u64, limit: Option<u64>) -> Event {
+fn killed(slot: &SlotId, count: u64, limit: Option<u64>) -> Kill {
     let (who, were) = match count {
         1 => ("one process".to_owned(), "was"),
         more => (format!("{more} processes"), "were"),
     };
     let limit = limit.map_or(String::new(), |bytes| format!(" of {} MiB", bytes >> 20));
-    Event {
-        warning: true,
+    Kill {
         text: format!(
             "{slot} ran out of memory: {who} of it {were} killed at its limit{limit}, and the \
              rest goes on; raise its memory limit, or have it start fewer workers"
         ),
-        slot: Some(slot.clone()),
-        node: None,
+        slot: slot.clone(),
     }
 }
 

@@ -10,8 +10,8 @@ use std::io::{self, Read as _};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
-use dunlin_core::io::{Workload, WorkloadId};
 use dunlin_state::model::{BadOutputs, MAX_OUTPUT_BYTES, Outputs};
+use dunlin_workloads::{Workload, WorkloadId};
 use rustix::fs::OFlags;
 use tracing::warn;
 

@@ -7,8 +7,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use dunlin_core::io::{Obstacle, RuntimeEvent, Workload, WorkloadId};
 use dunlin_state::model::SlotId;
+use dunlin_workloads::{Obstacle, RuntimeEvent, Workload, WorkloadId};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 

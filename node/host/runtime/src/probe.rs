@@ -14,9 +14,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
 
-use dunlin_core::io::{Probe, ProbeOrder, RuntimeEvent, SidecarProbe, WorkloadId};
 use dunlin_state::desired::ProgramText;
 use dunlin_state::model::{HttpScheme, HttpTest, ServiceKey};
+use dunlin_workloads::{Probe, ProbeOrder, RuntimeEvent, SidecarProbe, WorkloadId};
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::{AbortHandle, Id, JoinError, JoinSet};

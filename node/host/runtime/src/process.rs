@@ -29,8 +29,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dunlin_clients::Peer;
-use dunlin_core::io::{Running, Workload, WorkloadId};
 use dunlin_state::model::{Endpoint, Networks, ServiceKey, ServiceSpec};
+use dunlin_workloads::{Running, Workload, WorkloadId};
 use futures::future::{BoxFuture, FutureExt as _};
 use tokio::sync::Semaphore;
 use tracing::warn;

@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use data_encoding::BASE64;
-use dunlin_core::images::tags::TagError;
 use dunlin_outbound::{Body, Client};
 use dunlin_state::model::{DEFAULT_REGISTRY, ImageRef, RegistryLogin};
+use dunlin_workloads::images::TagError;
 use http_body_util::{BodyDataStream, BodyExt as _};
 use hyper::header::{
     ACCEPT, AUTHORIZATION, CONTENT_TYPE, HeaderName, LINK, LOCATION, RANGE, WWW_AUTHENTICATE,

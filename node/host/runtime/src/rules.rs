@@ -5,9 +5,9 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dunlin_core::io::Workload;
 use dunlin_state::model::{ServiceKey, template_namespace};
 use dunlin_state::route::RouteTable;
+use dunlin_workloads::Workload;
 use futures::future::BoxFuture;
 use tokio::sync::watch;
 

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use dunlin_core::io::{Workload, WorkloadId};
 use dunlin_state::model::{ServiceKey, ServiceSpec, VolumeId};
+use dunlin_workloads::{Workload, WorkloadId};
 use futures::future::BoxFuture;
 
 use crate::deadline::Deadline;

@@ -15,7 +15,6 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
-use dunlin_core::secrets::{Answer, Order};
 use dunlin_state::desired::VariableKeys;
 use dunlin_state::desired::{Desired, Item, NewItem};
 use dunlin_state::model::{
@@ -23,6 +22,7 @@ use dunlin_state::model::{
     ServiceSpec,
 };
 use dunlin_trust::{BadSecret, ContentKey, PublicKey, SealedKey, SecretKey};
+use dunlin_workloads::secrets::{Answer, Order};
 use thiserror::Error;
 
 use crate::durable::{FileError, io_error};

@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
-use dunlin_core::io::WorkloadId;
+use dunlin_workloads::WorkloadId;
 use futures::future::BoxFuture;
 use thiserror::Error;
 use tokio::task::spawn_blocking;

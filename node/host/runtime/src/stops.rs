@@ -9,7 +9,7 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use dunlin_core::io::WorkloadId;
+use dunlin_workloads::WorkloadId;
 use tokio::task::spawn_blocking;
 use tracing::warn;
 

@@ -5,9 +5,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dunlin_core::io::{Workload, WorkloadId};
 use dunlin_state::desired::ProgramText;
 use dunlin_state::model::{ServiceSpec, SlotId, VolumeId, VolumeMount};
+use dunlin_workloads::{Workload, WorkloadId};
 
 use crate::RuntimesHandle;
 use crate::select::Choice;

@@ -8,8 +8,8 @@ use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
-use dunlin_core::io::Workload;
 use dunlin_state::model::{VolumeId, VolumeMount};
+use dunlin_workloads::Workload;
 
 use super::{OpenError, StartError};
 use crate::archive::{recover, sweep};

@@ -33,10 +33,10 @@ use std::process::Command;
 use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
-use dunlin_core::io::{Probe, RuntimeCommand, RuntimeEvent};
 use dunlin_state::model::{
     NodeId, PortSpec, PublishMode, Resources, RuntimeKind, ServiceSpec, VolumeMount,
 };
+use dunlin_workloads::{Probe, RuntimeCommand, RuntimeEvent};
 use support::{Lab, shell};
 use way::Way;
 

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bollard::models::ContainerSummary;
-use dunlin_core::io::Adopted;
 use dunlin_state::model::Outputs;
+use dunlin_workloads::Adopted;
 use tracing::warn;
 
 use super::super::{Ending, Found};

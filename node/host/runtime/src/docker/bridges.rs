@@ -18,10 +18,10 @@ use bollard::models::{
 };
 use bollard::query_parameters::ListNetworksOptions;
 use dunlin_clients::mac_of;
-use dunlin_core::io::Workload;
 use dunlin_state::model::{
     Cidr, DEFAULT_NETWORK, Ipv6Options, NetworkOptions, OwnAddress, ServiceKey,
 };
+use dunlin_workloads::Workload;
 use tokio::sync::{Mutex, RwLock, RwLockReadGuard};
 use tracing::{debug, warn};
 

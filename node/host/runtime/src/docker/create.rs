@@ -8,8 +8,8 @@ use bollard::models::{
     ContainerCreateBody, HostConfig, HostConfigLogConfig, Mount, MountBindOptions, MountType,
     PortBinding, PortMap,
 };
-use dunlin_core::io::Workload;
 use dunlin_state::model::{PortSpec, Protocol, PublishMode, Resources, VolumeId, VolumeMount};
+use dunlin_workloads::Workload;
 
 use super::super::files::Bind;
 use super::super::{LOG_FILE_BYTES, Resolver, environment, outputs};
@@ -248,8 +248,8 @@ mod tests {
     use std::collections::BTreeSet;
     use std::sync::Arc;
 
-    use dunlin_core::io::WorkloadId;
     use dunlin_state::model::{NodeId, ServiceSpec, Slot, SlotId, VolumeScope};
+    use dunlin_workloads::WorkloadId;
 
     use super::*;
     use std::path::Path;

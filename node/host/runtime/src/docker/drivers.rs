@@ -12,8 +12,8 @@ use std::time::Duration;
 use std::{fs, io};
 
 use bytes::Bytes;
-use dunlin_core::io::Workload;
 use dunlin_state::model::is_volume_name;
+use dunlin_workloads::Workload;
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::Request;
 use hyper::client::conn::http1;

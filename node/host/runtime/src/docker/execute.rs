@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bollard::errors::Error;
 use bollard::exec::{CreateExecOptions, StartExecOptions, StartExecResults};
-use dunlin_core::io::WorkloadId;
+use dunlin_workloads::WorkloadId;
 use futures::StreamExt as _;
 use rustix::process::{Pid, PidfdFlags, Signal};
 

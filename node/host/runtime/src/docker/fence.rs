@@ -10,8 +10,8 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::sync::{Mutex, PoisonError};
 
-use dunlin_core::io::WorkloadId;
 use dunlin_state::model::SlotId;
+use dunlin_workloads::WorkloadId;
 use tokio::io::AsyncWriteExt as _;
 use tokio::process::Command;
 

@@ -7,8 +7,8 @@ use std::time::UNIX_EPOCH;
 use bollard::errors::Error;
 use bollard::models::{LocalNodeState, Volume};
 use bollard::query_parameters::ListContainersOptions;
-use dunlin_core::data::adoption::{EngineVolume, EngineVolumes};
 use dunlin_state::model::{DockerRecord, is_volume_name};
+use dunlin_workloads::volumes::{EngineVolume, EngineVolumes};
 
 use super::Engine;
 use crate::RuntimesHandle;

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use dunlin_core::io::WorkloadId;
+use dunlin_workloads::WorkloadId;
 
 use super::Inner;
 use super::execute::{INSPECT_LIMIT, SILENT};

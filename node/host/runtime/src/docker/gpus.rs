@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use bollard::models::{ContainerCreateBody, ContainerSummaryStateEnum, DeviceRequest};
-use dunlin_core::io::Workload;
+use dunlin_workloads::Workload;
 use tokio::sync::MutexGuard;
 use tracing::warn;
 

@@ -9,8 +9,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bollard::models::{ContainerCreateBody, ContainerInspectResponse, Mount, MountType};
-use dunlin_core::io::Workload;
 use dunlin_state::model::{RunId, VolumeId, VolumeMount};
+use dunlin_workloads::Workload;
 
 use super::super::StartError;
 use super::create::volume_mount;

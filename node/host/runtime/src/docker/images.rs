@@ -15,10 +15,9 @@ use std::time::{Duration, Instant};
 
 use bollard::query_parameters::ListImagesOptions;
 use bytes::Bytes;
-use dunlin_core::images::choice::Manifest;
-use dunlin_core::images::tags::TagError;
-use dunlin_core::io::{RuntimeEvent, Workload};
 use dunlin_state::model::{ContentId, ImageRef, PullPolicy, RegistryLogin, SlotId};
+use dunlin_workloads::images::{Manifest, TagError};
+use dunlin_workloads::{RuntimeEvent, Workload};
 use futures::stream::BoxStream;
 use tokio::sync::Notify;
 

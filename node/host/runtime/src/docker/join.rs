@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 
 use bollard::models::{ContainerCreateBody, ContainerInspectResponse, EndpointSettings};
 use bollard::query_parameters::StopContainerOptions;
-use dunlin_core::io::Workload;
 use dunlin_state::model::{ContainerOptions, NetworkMode, ServiceKey, ServiceSpec, SlotId};
+use dunlin_workloads::Workload;
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, select_all};
 use tracing::info;

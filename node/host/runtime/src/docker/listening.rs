@@ -18,8 +18,8 @@ use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use bollard::models::ContainerInspectResponse;
-use dunlin_core::io::{Running, RuntimeEvent};
 use dunlin_state::model::Endpoint;
+use dunlin_workloads::{Running, RuntimeEvent};
 use futures::stream::{self, BoxStream, StreamExt as _};
 use tokio::time::{Instant, sleep, sleep_until};
 use tracing::debug;

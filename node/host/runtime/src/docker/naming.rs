@@ -5,11 +5,11 @@
 
 use std::collections::HashMap;
 
-use dunlin_core::io::{Workload, WorkloadId};
 use dunlin_state::model::{
     Cidr, NetworkOptions, Networks, NodeId, PublishMode, Segment, ServiceKey, Slot, SlotId,
     VolumeId, networks_of,
 };
+use dunlin_workloads::{Workload, WorkloadId};
 
 use super::create::port_name;
 

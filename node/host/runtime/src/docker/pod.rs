@@ -23,9 +23,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use bollard::models::ContainerSummary;
-use dunlin_core::io::{Running, Workload, WorkloadId};
 use dunlin_state::desired::ProgramText;
 use dunlin_state::model::{CompanionRole, LifecycleHook, Phrase, ServiceKey, ServiceSpec};
+use dunlin_workloads::{Running, Workload, WorkloadId};
 use futures::future::{BoxFuture, join_all};
 use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;

@@ -6,7 +6,7 @@
 use std::path::Path;
 
 use bollard::models::ImageInspect;
-use dunlin_core::io::Workload;
+use dunlin_workloads::Workload;
 
 use super::super::{StartContext, StartError};
 use super::previous::PreviousContainer;

@@ -18,8 +18,8 @@ use bollard::models::{
     NetworkDisconnectRequest,
 };
 use bollard::query_parameters::RenameContainerOptions;
-use dunlin_core::io::{Workload, WorkloadId};
 use dunlin_state::model::{RunId, ServiceSpec, SlotId};
+use dunlin_workloads::{Workload, WorkloadId};
 use tracing::{info, warn};
 
 use super::super::{Live, StartContext, StartError};

@@ -19,8 +19,8 @@ use std::time::Instant;
 use bollard::container::LogOutput;
 use bollard::models::ContainerInspectResponse;
 use bollard::query_parameters::LogsOptions;
-use dunlin_core::io::WorkloadId;
 use dunlin_state::model::ServiceKey;
+use dunlin_workloads::WorkloadId;
 use futures::StreamExt as _;
 
 use super::super::logs::{LogChunk, LogError, LogFilter, LogLine, LogQuery, LogStream, SEARCH};

@@ -1,8 +1,8 @@
 //! Changes the limits of a running container.
 
 use bollard::models::{ContainerUpdateBody, HostConfig};
-use dunlin_core::io::WorkloadId;
 use dunlin_state::model::ServiceSpec;
+use dunlin_workloads::WorkloadId;
 
 use super::Inner;
 use super::create::limits;

@@ -6,10 +6,10 @@ use std::sync::Arc;
 use bollard::errors::Error;
 use bollard::models::ContainerInspectResponse;
 use bollard::query_parameters::{CreateContainerOptions, RemoveContainerOptions};
-use dunlin_core::io::{Running, Workload, WorkloadId};
 use dunlin_state::model::{
     Endpoint, Networks, PortSpec, Protocol, PublishMode, SlotId, networks_of,
 };
+use dunlin_workloads::{Running, Workload, WorkloadId};
 use tokio::sync::RwLockReadGuard;
 use tracing::warn;
 

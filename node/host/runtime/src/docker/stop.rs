@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bollard::query_parameters::{KillContainerOptions, RemoveContainerOptions};
-use dunlin_core::io::WorkloadId;
 use dunlin_state::model::RunId;
+use dunlin_workloads::WorkloadId;
 use tracing::warn;
 
 use super::Inner;

@@ -8,7 +8,7 @@ use bollard::query_parameters::{
     CreateContainerOptions, LogsOptions, RemoveContainerOptions, StartContainerOptions,
     WaitContainerOptions,
 };
-use dunlin_core::io::Workload;
+use dunlin_workloads::Workload;
 use futures::StreamExt as _;
 use tokio::sync::mpsc;
 use tokio::time::timeout;

@@ -2,7 +2,7 @@
 
 use bollard::models::ContainerStatsResponse;
 use bollard::query_parameters::StatsOptions;
-use dunlin_core::io::WorkloadId;
+use dunlin_workloads::WorkloadId;
 use futures::StreamExt as _;
 
 use super::super::usage::Usage;

@@ -8,10 +8,10 @@ use std::path::{Path, PathBuf};
 
 use bollard::models::{Volume, VolumeCreateRequest};
 use bollard::query_parameters::RemoveVolumeOptions;
-use dunlin_core::io::Workload;
 use dunlin_state::model::{
     DockerRecord, ServiceSpec, Slot, VolumeDriver, VolumeId, VolumeMount, VolumeScope,
 };
+use dunlin_workloads::Workload;
 use tracing::debug;
 
 use super::super::{StartError, bound};

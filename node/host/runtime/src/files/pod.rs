@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use dunlin_core::io::WorkloadId;
 use dunlin_state::model::{Entry, EntryValue, ItemRef, Keys, PodMount, PodVolume, ServiceSpec};
+use dunlin_workloads::WorkloadId;
 
 use super::write::{self, Ownership, put};
 use super::{Bind, Files};

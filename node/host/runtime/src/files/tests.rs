@@ -2,10 +2,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::MetadataExt as _;
 use std::sync::atomic::{AtomicU8, Ordering};
 
-use dunlin_core::secrets::Order;
 use dunlin_state::desired::{Desired, Item, Items};
 use dunlin_state::model::{ContentId, ItemKey, Slot, SlotId};
 use dunlin_trust::SecretKey;
+use dunlin_workloads::secrets::Order;
 
 use super::*;
 

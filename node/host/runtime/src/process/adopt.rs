@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use dunlin_core::io::{Adopted, Running, WorkloadId};
 use dunlin_state::model::Outputs;
+use dunlin_workloads::{Adopted, Running, WorkloadId};
 use tracing::warn;
 
 use super::super::{Ending, Found};

@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use dunlin_core::io::WorkloadId;
 use dunlin_state::model::{ServiceKey, Slot, SlotId};
+use dunlin_workloads::WorkloadId;
 use tracing::warn;
 
 use super::{Inner, is_held};

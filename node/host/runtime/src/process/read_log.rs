@@ -5,7 +5,7 @@ use std::io::{self, Read as _, Seek as _, SeekFrom};
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
-use dunlin_core::io::WorkloadId;
+use dunlin_workloads::WorkloadId;
 
 use super::super::logs::{LogChunk, LogFilter, LogLine, LogQuery, SEARCH};
 use super::Inner;

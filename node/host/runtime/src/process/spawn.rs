@@ -11,10 +11,10 @@ use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
 
-use dunlin_core::io::Workload;
 use dunlin_state::model::{
     PortSpec, PublishMode, ServiceKey, VolumeMount, networks_of, variable_part,
 };
+use dunlin_workloads::Workload;
 use rustix::process::{Pid, PidfdFlags};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader};
 use tokio::net::unix::pipe;

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use dunlin_core::io::WorkloadId;
+use dunlin_workloads::WorkloadId;
 
 use super::super::usage::Usage;
 use super::{Inner, blocking, is_held};

@@ -4,8 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Mutex, PoisonError};
 
 use data_encoding::HEXLOWER;
-use dunlin_core::images::choice::Manifest;
-use dunlin_core::images::tags::TagError;
+use dunlin_workloads::images::{Manifest, TagError};
 use hyper::Method;
 use hyper::header::ACCEPT;
 use serde_json::Value;

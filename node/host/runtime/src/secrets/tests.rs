@@ -1,5 +1,5 @@
-use dunlin_core::secrets::{Answer, Order};
 use dunlin_state::desired::{ConfinedSigner, Items};
+use dunlin_workloads::secrets::{Answer, Order};
 use tempfile::tempdir;
 use tokio_util::sync::CancellationToken;
 

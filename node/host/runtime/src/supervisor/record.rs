@@ -7,8 +7,8 @@ use std::net::IpAddr;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
-use dunlin_core::io::WorkloadId;
 use dunlin_state::model::{Networks, Protocol, SlotId};
+use dunlin_workloads::WorkloadId;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 

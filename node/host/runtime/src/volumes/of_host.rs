@@ -12,8 +12,8 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
-use dunlin_core::io::Workload;
 use dunlin_state::model::{HostVolume, VolumeId};
+use dunlin_workloads::Workload;
 
 use super::{VolumeRoot, make};
 use crate::archive::{discard, kept, kept_path, put_in_place, scratch};

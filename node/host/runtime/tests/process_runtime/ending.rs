@@ -1,9 +1,9 @@
 //! How replicas end, and what they leave behind.
 
 use crate::support::{self, Lab, shell};
-use dunlin_core::io::{RuntimeCommand, RuntimeEvent};
 use dunlin_runtime::{LogQuery, LogStream};
 use dunlin_state::model::{Resources, VolumeMount};
+use dunlin_workloads::{RuntimeCommand, RuntimeEvent};
 
 #[tokio::test]
 async fn reports_the_last_lines_of_a_failure() {

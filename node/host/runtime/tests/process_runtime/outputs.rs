@@ -1,9 +1,9 @@
 //! Outputs that job runs report, and that other replicas receive.
 
 use crate::support::{Lab, shell};
-use dunlin_core::io::{RuntimeCommand, RuntimeEvent};
 use dunlin_runtime::{LogQuery, LogStream};
 use dunlin_state::model::{BadOutputs, Outputs};
+use dunlin_workloads::{RuntimeCommand, RuntimeEvent};
 
 /// Runs a script to completion as a job run.
 async fn outputs_of(lab: &mut Lab, slot: u32, script: &str) -> Result<Outputs, BadOutputs> {

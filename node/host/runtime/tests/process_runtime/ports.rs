@@ -3,8 +3,8 @@
 use std::time::{Duration, Instant};
 
 use crate::support::{Lab, shell};
-use dunlin_core::io::{Probe, RuntimeEvent};
 use dunlin_state::model::{PortSpec, Protocol, PublishMode};
+use dunlin_workloads::{Probe, RuntimeEvent};
 
 #[tokio::test]
 async fn ports_are_given_and_answer() {

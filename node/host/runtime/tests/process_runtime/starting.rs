@@ -1,9 +1,9 @@
 //! Starting: the environment of a replica, and why one cannot start.
 
 use crate::support::{self, Lab, shell};
-use dunlin_core::io::RuntimeEvent;
 use dunlin_runtime::{ExecOrder, ExecOutput, ExecStdio, LogQuery, LogStream, Names};
 use dunlin_state::model::{PortSpec, ServiceSpec, VolumeMount};
+use dunlin_workloads::RuntimeEvent;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 

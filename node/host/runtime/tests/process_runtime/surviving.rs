@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use crate::support::{self, Lab, shell};
-use dunlin_core::io::{RuntimeCommand, RuntimeEvent};
 use dunlin_state::model::PortSpec;
+use dunlin_workloads::{RuntimeCommand, RuntimeEvent};
 
 #[tokio::test]
 async fn replicas_survive_the_daemon_and_are_adopted() {

@@ -2,8 +2,8 @@
 
 use std::io::Read as _;
 
-use dunlin_core::io::{Running, WorkloadId};
 use dunlin_runtime::{ExecInput, ExecOrder, FileAct};
+use dunlin_workloads::{Running, WorkloadId};
 
 use super::exec::{Ended, run};
 use super::support::Lab;

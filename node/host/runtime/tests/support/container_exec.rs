@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use dunlin_core::io::WorkloadId;
 use dunlin_runtime::{ExecInput, ExecOrder, ExecOutput, ExecStdio, Trial};
 use dunlin_state::model::VolumeMount;
+use dunlin_workloads::WorkloadId;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 

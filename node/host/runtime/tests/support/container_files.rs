@@ -1,7 +1,7 @@
 //! Files that containers write outlive them.
 
-use dunlin_core::io::{RuntimeCommand, RuntimeEvent};
 use dunlin_state::model::{PortSpec, PublishMode, ServiceSpec, VolumeMount};
+use dunlin_workloads::{RuntimeCommand, RuntimeEvent};
 
 use super::{CleanUp, IMAGE, container, containers_of, docker, lab, support};
 

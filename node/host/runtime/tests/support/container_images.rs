@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
-use dunlin_core::io::{RuntimeCommand, RuntimeEvent, Workload, WorkloadId};
 use dunlin_runtime::{
     BorrowedImage, FoundImage, ImageDescription, ImagePeers, ImagePiles, LentImage, LookAtImage,
     RegistryAccess, SecretVault, SharedImage,
@@ -16,6 +15,7 @@ use dunlin_state::model::{
     ContentId, ImageRef, NodeId, RegistryLogin, RuntimeKind, ServiceSpec, SlotId,
 };
 use dunlin_trust::{ContentKey, SealedKey, SecretKey};
+use dunlin_workloads::{RuntimeCommand, RuntimeEvent, Workload, WorkloadId};
 use futures::future::{BoxFuture, FutureExt as _};
 use futures::stream::{self, StreamExt as _};
 

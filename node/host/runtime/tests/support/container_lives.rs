@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::http::Uri;
-use dunlin_core::io::{RuntimeCommand, RuntimeEvent};
 use dunlin_state::model::RuntimeKind;
+use dunlin_workloads::{RuntimeCommand, RuntimeEvent};
 use tokio::net::TcpListener;
 
 use super::support::{Lab, node};

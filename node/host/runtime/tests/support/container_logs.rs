@@ -1,8 +1,8 @@
 //! The environment and logs of containers.
 
-use dunlin_core::io::RuntimeCommand;
 use dunlin_runtime::{LogLine, LogQuery, LogStream};
 use dunlin_state::model::PortSpec;
+use dunlin_workloads::RuntimeCommand;
 
 use super::{CleanUp, container, containers_of, lab, support};
 

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use dunlin_clients::{Origin, Origins as _, Peer};
-use dunlin_core::io::{Probe, RuntimeCommand};
 use dunlin_state::model::{PortSpec, Protocol, RuntimeKind, ServiceSpec};
+use dunlin_workloads::{Probe, RuntimeCommand};
 
 use super::support::Lab;
 use super::{CleanUp, container, docker, lab, networks_of};

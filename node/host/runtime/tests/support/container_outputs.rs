@@ -1,7 +1,7 @@
 //! Outputs of containers of jobs.
 
-use dunlin_core::io::RuntimeEvent;
 use dunlin_state::model::Outputs;
+use dunlin_workloads::RuntimeEvent;
 
 use super::{CleanUp, container, lab};
 

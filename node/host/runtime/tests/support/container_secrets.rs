@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use dunlin_core::io::RuntimeCommand;
-use dunlin_core::secrets::Order;
 use dunlin_runtime::SecretVault;
 use dunlin_state::desired::{Desired, Item, Items};
 use dunlin_state::model::{ContentId, FileMount, ItemKey, NodeId, RuntimeKind};
 use dunlin_trust::{ContentKey, SealedKey, SecretKey};
+use dunlin_workloads::RuntimeCommand;
+use dunlin_workloads::secrets::Order;
 
 use super::support::{self, Lab};
 use super::{CleanUp, container, lab};

@@ -1,7 +1,7 @@
 //! An update is prepared before the old container stops, and a failover before the old host counts as gone.
 
-use dunlin_core::io::{Expected, RuntimeCommand};
 use dunlin_state::model::{ServiceSpec, VolumeMount};
+use dunlin_workloads::{Expected, RuntimeCommand};
 
 use super::images::publish;
 use super::registry::Registry;

@@ -12,14 +12,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use dunlin_core::io::{
-    Adopted, Obstacle, Probe, ProbeId, ProbeOrder, Running, RuntimeCommand, RuntimeEvent, Workload,
-    WorkloadId,
-};
 use dunlin_runtime::{
     LogChunk, LogQuery, LogStream, Names, Runtimes, RuntimesConfig, RuntimesHandle,
 };
 use dunlin_state::model::{NodeId, RuntimeKind, ServiceSpec, Slot, SlotId};
+use dunlin_workloads::{
+    Adopted, Obstacle, Probe, ProbeId, ProbeOrder, Running, RuntimeCommand, RuntimeEvent, Workload,
+    WorkloadId,
+};
 use tempfile::TempDir;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;

@@ -3,9 +3,8 @@
 //! Docker knows its proxies, mirrors and client certificates, but it always downloads the manifest and does not name the
 //! image of each architecture. Podman cannot ask at all.
 
-use dunlin_core::images::choice::Manifest;
-use dunlin_core::images::tags::TagError;
 use dunlin_state::model::{ImageRef, RegistryLogin};
+use dunlin_workloads::images::{Manifest, TagError};
 use tokio::time::timeout;
 
 use super::super::Engine;

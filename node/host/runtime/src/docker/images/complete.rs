@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use bollard::query_parameters::{ImportImageOptions, ListImagesOptions};
 use bytes::Bytes;
-use dunlin_core::images::tags::TagError;
 use dunlin_state::model::ImageRef;
+use dunlin_workloads::images::TagError;
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt as _, TryStreamExt as _};
 use serde_json::{Value, json};

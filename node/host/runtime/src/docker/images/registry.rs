@@ -6,9 +6,8 @@ use std::time::Duration;
 use bollard::auth::DockerCredentials;
 use bollard::errors::Error;
 use bollard::query_parameters::{CreateImageOptions, RemoveImageOptions};
-use dunlin_core::images::choice::Manifest;
-use dunlin_core::images::tags::TagError;
 use dunlin_state::model::{DEFAULT_REGISTRY, ImageRef, Phrase, RegistryLogin};
+use dunlin_workloads::images::{Manifest, TagError};
 use futures::StreamExt as _;
 
 use super::super::super::StartError;

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
-use dunlin_core::io::{RuntimeEvent, WorkloadId};
+use dunlin_workloads::{RuntimeEvent, WorkloadId};
 use tokio::sync::mpsc;
 
 /// Each report of progress changes the node's register, which gossip then spreads.

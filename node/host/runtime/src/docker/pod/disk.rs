@@ -10,8 +10,8 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use dunlin_core::io::{Workload, WorkloadId};
 use dunlin_state::model::{PodVolume, SlotId};
+use dunlin_workloads::{Workload, WorkloadId};
 use rustix::fs::{Mode, OFlags};
 use rustix::mount::{UnmountFlags, mount_bind, unmount};
 

@@ -4,8 +4,8 @@
 
 use std::sync::Arc;
 
-use dunlin_core::io::{Workload, WorkloadId};
 use dunlin_state::model::{ContainerOptions, RunId, ServiceSpec, VolumeMount};
+use dunlin_workloads::{Workload, WorkloadId};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use dunlin_core::io::{Running, RuntimeEvent, Workload, WorkloadId};
 use dunlin_state::desired::ProgramText;
 use dunlin_state::model::{HealthCheck, HealthTest, Phrase, Protocol, ServiceSpec};
+use dunlin_workloads::{Running, RuntimeEvent, Workload, WorkloadId};
 use tokio::time::sleep;
 
 use super::super::Inner;

@@ -3,10 +3,10 @@
 use std::net::{IpAddr, Ipv4Addr, UdpSocket};
 use std::sync::Arc;
 
-use dunlin_core::io::{Workload, WorkloadId};
 use dunlin_state::model::{
     ContainerOptions, EntryValue, NetworkMode, Pod, PodVolume, ServiceSpec, VolumeMount,
 };
+use dunlin_workloads::{Workload, WorkloadId};
 
 use super::super::volumes::Opened;
 use super::disk::{self, Place};

@@ -4,8 +4,8 @@ use std::fs::{self, OpenOptions};
 use std::io;
 use std::path::Path;
 
-use dunlin_core::io::Workload;
 use dunlin_state::model::{PathKind, RunId, ServiceSpec};
+use dunlin_workloads::Workload;
 
 /// Sets the host name of an indexed job, and the variables with the node's size.
 pub(super) fn complete(spec: &mut ServiceSpec, whole: &Workload) {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dunlin_core::io::WorkloadId;
+use dunlin_workloads::WorkloadId;
 
 use super::super::execute::SILENT;
 use super::super::start::{cut, message};
