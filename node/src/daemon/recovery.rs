@@ -8,9 +8,10 @@ use dunlin_base::clock::{Clock, wall_millis};
 use dunlin_base::host;
 use dunlin_core::engine::{Engine, StartError};
 use dunlin_core::io::{Effect, NodeConfig, Recovered};
-use dunlin_runtime::archive::Exchange;
-use dunlin_runtime::{OpenError, RuntimesHandle, VolumeRoot};
+use dunlin_runtime::{OpenError, RuntimesHandle};
 use dunlin_state::model::{Facts, NodeId, VipRange};
+use dunlin_storage::VolumeRoot;
+use dunlin_storage::archive::Exchange;
 use tokio::sync::mpsc;
 
 use super::UpError;

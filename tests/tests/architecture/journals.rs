@@ -6,7 +6,7 @@ use super::{assert_same, set};
 const JOURNALS: &[&str] = &[
     "node/operations/base/src/operations/journal.rs",
     // The exchange of volumes is undone before anything else reads them.
-    "node/host/runtime/src/archive/exchange.rs",
+    "node/host/storage/src/archive/exchange.rs",
     // Two releases read the record of an upgrade's trial.
     "node/operations/members/src/upgrade/record.rs",
 ];
@@ -32,10 +32,10 @@ const STATES: &[&str] = &[
     "node/operations/members/src/rejoin.rs",
     "node/operations/members/src/upgrade/files.rs",
     "node/operations/members/src/upgrade/installation.rs",
-    "node/host/runtime/src/archive/removed.rs",
+    "node/host/storage/src/archive/removed.rs",
     "node/host/runtime/src/docker/kept.rs",
     "node/host/runtime/src/secrets/keyfile.rs",
-    "node/host/runtime/src/transfer/copies.rs",
+    "node/host/storage/src/transfer/copies.rs",
     "node/src/store/database.rs",
 ];
 

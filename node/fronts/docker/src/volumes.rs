@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use dunlin_api::Volume;
 use dunlin_base::Answer;
-use dunlin_runtime::VolumeRoot;
 use dunlin_state::model::{Feature, NodeId, VolumeId, is_volume_name};
+use dunlin_storage::VolumeRoot;
 use dunlin_swarm::{Cluster, Found, Json, Volumes, conflict, is_managed};
 use futures::{FutureExt, StreamExt, stream};
 use serde_json::{Value, json};

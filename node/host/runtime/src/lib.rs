@@ -17,6 +17,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::io;
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -24,6 +25,10 @@ use std::time::Duration;
 
 use dunlin_state::desired::ProgramText;
 use dunlin_state::model::{BadOutputs, Outputs, PacketFacts, RuntimeKind, SlotId, VolumeId};
+use dunlin_storage::transfer::{self, Source, Spool};
+use dunlin_storage::{
+    Barrier, Freezes, MountError, NoSnapshot, Paused, Snapshot, VolumeRoot, Writers, take_snapshots,
+};
 use dunlin_workloads::{Adopted, Running, RuntimeEvent, WorkloadId};
 use futures::future::BoxFuture;
 use thiserror::Error;
@@ -33,16 +38,14 @@ use tokio_util::sync::CancellationToken;
 use deadline::Deadline;
 use docker::DockerRuntime;
 use files::Files;
+use freeze::Freezer;
 use kept_logs::KeptLogs;
 use outputs::OutputFiles;
 use process::ProcessRuntime;
 use runtime::Runtime;
-use snapshot::{Freezer, Freezes};
 use stops::Stops;
 use supervisor::freezer::Target;
-use transfer::{Source, Spool};
 
-pub mod archive;
 mod attempt;
 mod bound;
 mod config;
@@ -54,6 +57,7 @@ mod exec;
 mod execute;
 mod expect;
 mod files;
+mod freeze;
 mod images;
 mod kept_logs;
 mod kernel_calls;
@@ -72,13 +76,10 @@ mod runtime;
 pub mod secrets;
 mod select;
 mod signal;
-mod snapshot;
 mod stops;
 pub mod supervisor;
-pub mod transfer;
 mod trial;
 mod usage;
-mod volumes;
 
 pub use config::{ImageSettings, Names, Resolver, RuntimesConfig};
 pub use dunlin_files::durable;
@@ -99,12 +100,7 @@ pub use docker::{HIDDEN_ADVICE, MemberAddresses, RoutingRules, engines_of_users,
 pub use network::translation::{Detour, KernelCalls, KernelPorts, ServicePort};
 
 pub use secrets::SecretVault;
-pub use snapshot::{
-    Barrier, NoSnapshot, Snapshot, Writers, disk_usage, has_room, snapshots_fit,
-    times_are_reliable, wait_out_pause,
-};
 pub use trial::Trial;
-pub use volumes::VolumeRoot;
 
 /// Size in bytes at which a replica's log file is rotated. Two files are kept, so a replica uses at most twice this
 /// much disk space.
@@ -129,10 +125,7 @@ pub struct Offer {
 #[derive(Debug, Error)]
 pub enum OpenError {
     #[error("cannot use {path}: {source}; choose a data directory that this user may write to")]
-    DataDir {
-        path: PathBuf,
-        source: std::io::Error,
-    },
+    DataDir { path: PathBuf, source: io::Error },
     /// No supervisor was named.
     #[error("the supervisor command is empty: it must name the executable of the daemon")]
     NoSupervisor,
@@ -215,6 +208,16 @@ impl StartError {
     }
 }
 
+impl From<MountError> for StartError {
+    fn from(error: MountError) -> Self {
+        let reason = error.to_string();
+        match error {
+            MountError::OfDriver(_) | MountError::BadName(_) => Self::permanent(reason),
+            MountError::Missing { .. } | MountError::Io { .. } => Self::transient(reason),
+        }
+    }
+}
+
 /// The event channel, cancellation token and deadline of a start.
 #[derive(Clone, Copy)]
 struct StartContext<'a> {
@@ -257,7 +260,11 @@ impl fmt::Debug for RuntimesHandle {
 impl Runtimes {
     /// Finds out what this node can run. Starts nothing.
     pub async fn open(config: RuntimesConfig) -> Result<(Self, RuntimesHandle), OpenError> {
-        VolumeRoot::below(&config.data_dir).prepare()?;
+        let volumes = VolumeRoot::below(&config.data_dir);
+        volumes.prepare().map_err(|source| OpenError::DataDir {
+            path: volumes.root().to_owned(),
+            source,
+        })?;
         let freezer = Arc::new(Freezer::new(&config.supervisor_command, &config.data_dir));
         freezer.recover();
         let files = Files::new(config.vault.clone(), config.node);
@@ -431,7 +438,7 @@ impl RuntimesHandle {
         others: Option<&dyn Barrier>,
     ) -> Result<Vec<Snapshot>, NoSnapshot> {
         let volumes = VolumeRoot::below(&self.shared.config.data_dir);
-        snapshot::take(
+        take_snapshots(
             (volumes.root(), directories),
             writers,
             others,
@@ -491,32 +498,42 @@ impl RuntimesHandle {
 }
 
 impl Freezes for Shared {
-    fn freezer(&self) -> &Arc<Freezer> {
-        &self.freezer
-    }
-
-    fn companions<'a>(&'a self, id: &'a WorkloadId) -> BoxFuture<'a, Vec<WorkloadId>> {
+    fn freeze<'a>(
+        &'a self,
+        ids: &'a [WorkloadId],
+        limit: Duration,
+    ) -> BoxFuture<'a, io::Result<Box<dyn Paused>>> {
         Box::pin(async move {
-            match &self.docker {
-                Some(docker) => docker.running_companions(id).await,
-                None => Vec::new(),
-            }
-        })
-    }
-
-    fn target<'a>(&'a self, id: &'a WorkloadId) -> BoxFuture<'a, Result<Target, String>> {
-        Box::pin(async move {
-            for runtime in self.all() {
-                if let Some(target) = runtime.target(id).await {
-                    return target;
+            let mut targets = Vec::new();
+            for id in ids {
+                for id in self.companions(id).await.iter().chain([id]) {
+                    targets.push(self.target(id).await.map_err(io::Error::other)?);
                 }
             }
-            Err(format!("{} does not run any more", id.slot))
+            let frozen = self.freezer.freeze(ids, targets, limit).await?;
+            Ok(Box::new(frozen) as Box<dyn Paused>)
         })
     }
 }
 
 impl Shared {
+    /// The other containers of a replica that run.
+    async fn companions(&self, id: &WorkloadId) -> Vec<WorkloadId> {
+        match &self.docker {
+            Some(docker) => docker.running_companions(id).await,
+            None => Vec::new(),
+        }
+    }
+
+    async fn target(&self, id: &WorkloadId) -> Result<Target, String> {
+        for runtime in self.all() {
+            if let Some(target) = runtime.target(id).await {
+                return target;
+            }
+        }
+        Err(format!("{} does not run any more", id.slot))
+    }
+
     fn all(&self) -> Vec<Arc<dyn Runtime>> {
         let process = self.process.clone().map(|r| r as Arc<dyn Runtime>);
         let docker = self.docker.clone().map(|r| r as Arc<dyn Runtime>);

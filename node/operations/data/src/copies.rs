@@ -1,6 +1,6 @@
 //! Consistent snapshots of volumes that this node's replicas write to.
 
-use dunlin_runtime::Barrier;
+use dunlin_storage::Barrier;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::slice::from_ref;
@@ -10,8 +10,8 @@ use dunlin_api::{ErrorBody, ErrorCode, ExecFrame, PING_EVERY};
 use dunlin_base::handle::EngineHandle;
 use dunlin_base::streams::frames;
 use dunlin_core::io::WorkloadId;
-use dunlin_runtime::{NoSnapshot, Snapshot};
 use dunlin_state::model::VolumeId;
+use dunlin_storage::{NoSnapshot, Snapshot};
 use tokio::io::AsyncWrite;
 use tokio::time::{Instant, sleep, timeout};
 

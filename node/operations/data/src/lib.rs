@@ -23,8 +23,8 @@ use std::sync::Arc;
 pub use dunlin_backup::QUIET_CHECKS;
 use dunlin_base::Context;
 use dunlin_core::handover::Task;
-use dunlin_runtime::VolumeRoot;
-use dunlin_runtime::transfer::Copies;
+use dunlin_storage::VolumeRoot;
+use dunlin_storage::transfer::Copies;
 use tokio::sync::{Mutex, mpsc};
 use tokio_util::sync::CancellationToken;
 

@@ -9,8 +9,8 @@ use dunlin_base::clock::wall_millis;
 use dunlin_core::data::leftovers::{self, KEEP_MS, is_remembered};
 use dunlin_core::data::rollback;
 use dunlin_core::io::VolumeEvent;
-use dunlin_runtime::archive::{delete_kept, kept, kept_path, put_in_place, record_kept};
 use dunlin_state::model::{KeptData, VolumeId};
+use dunlin_storage::archive::{delete_kept, kept, kept_path, put_in_place, record_kept};
 use tokio::time::sleep;
 
 use crate::switch::{self, Change};

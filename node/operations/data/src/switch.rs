@@ -12,9 +12,9 @@ use dunlin_base::handle::Unanswered;
 use dunlin_core::data::switch::{Content, Switch, plan};
 use dunlin_core::engine::Engine;
 use dunlin_core::io::VolumeEvent;
-use dunlin_runtime::VolumeRoot;
-use dunlin_runtime::archive::{Exchange, kept_path, record_kept};
 use dunlin_state::model::{Cause, CopyKind, KeptData, Lineage, VolumeId};
+use dunlin_storage::VolumeRoot;
+use dunlin_storage::archive::{Exchange, kept_path, record_kept};
 use tokio::time::{Instant, sleep};
 
 use crate::standby::folders;

@@ -13,11 +13,11 @@ use dunlin_base::streams::frames::{self, Frames};
 use dunlin_base::streams::{Stream, VolumeAct};
 use dunlin_core::data::switch::Content;
 use dunlin_core::io::VolumeEvent;
-use dunlin_runtime::archive::{
+use dunlin_state::model::{Cause, HostVolume, MAX_VOLUMES, VolumeId};
+use dunlin_storage::archive::{
     PIECE, Piece, PieceReader, PieceWriter, discard, pack_as, pieces, scratch, set_aside, sync,
     unpack,
 };
-use dunlin_state::model::{Cause, HostVolume, MAX_VOLUMES, VolumeId};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;

@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 
 use dunlin_base::clock::wall_millis;
 use dunlin_core::io::Recovered;
-use dunlin_runtime::VolumeRoot;
 use dunlin_state::model::{HeldVolume, MAX_VOLUMES, VolumeId};
+use dunlin_storage::VolumeRoot;
 
 /// Notes which reserved volumes hold data, and adds the directories below `volumes/` if the list was lost. `returns`
 /// says whether other nodes may know more about these volumes and must be asked.

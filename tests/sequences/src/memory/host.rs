@@ -9,9 +9,9 @@ use dunlin_core::handover::Task;
 use dunlin_core::io::{
     Adopted, ReportPart, Running, RuntimeCommand, RuntimeEvent, Workload, WorkloadId,
 };
-use dunlin_runtime::VolumeRoot;
 use dunlin_sim::disk::Disk;
 use dunlin_state::route::digest_of_calls;
+use dunlin_storage::VolumeRoot;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 

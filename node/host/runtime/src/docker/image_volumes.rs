@@ -72,8 +72,8 @@ impl Inner {
     ) -> Result<VolumeId, StartError> {
         let (root, wanted, mount) = (self.volumes.clone(), workload.clone(), mount.clone());
         let opened = tokio::task::spawn_blocking(move || root.open(&wanted, &mount)).await;
-        let panicked = |_panic| Err(StartError::transient("making its volumes failed"));
-        let opened = opened.unwrap_or_else(panicked)?;
+        let panicked = |_panic| StartError::transient("making its volumes failed");
+        let opened = opened.map_err(panicked)??;
         let opened = opened.ok_or_else(|| StartError::permanent("its volume has no name"))?;
         self.declare_volume(engine, &opened).await?;
         Ok(opened.0)

@@ -1,8 +1,8 @@
 //! The requests that open a stream, and the closed table of the rights that they need.
 
 use dunlin_api::{Backup, ExecStart, RecoverOrder, Right};
-use dunlin_runtime::transfer::CopyState;
 use dunlin_state::model::{KeptData, NodeId, Parameters, ServiceKey, SlotId, VolumeId};
+use dunlin_storage::transfer::CopyState;
 use serde::{Deserialize, Serialize};
 
 use crate::Caller;

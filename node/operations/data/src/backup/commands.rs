@@ -12,8 +12,8 @@ use dunlin_base::operations::{Entry, Left, Recorded, left};
 use dunlin_core::engine::Engine;
 use dunlin_core::io::WorkloadId;
 use dunlin_core::services::backups::commands_in;
-use dunlin_runtime::Snapshot;
 use dunlin_state::model::{SlotId, UnfinishedOperation, VolumeId};
+use dunlin_storage::Snapshot;
 use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 use tokio::io::AsyncWrite;
@@ -69,7 +69,7 @@ fn declared(
 pub(super) async fn take_between(
     server: &Data,
     set: &[VolumeId],
-    others: Option<&dyn dunlin_runtime::Barrier>,
+    others: Option<&dyn dunlin_storage::Barrier>,
     to: &mut (impl AsyncWrite + Unpin),
 ) -> Result<Vec<Snapshot>, ErrorBody> {
     let mut all: Vec<(&VolumeId, Commands)> = Vec::new();

@@ -7,8 +7,8 @@ use dunlin_api::{Check, CheckStatus};
 use dunlin_base::Context;
 use dunlin_core::data::backups::ProjectSet;
 use dunlin_core::engine::Engine;
-use dunlin_runtime::{VolumeRoot, snapshots_fit};
 use dunlin_state::model::VolumeId;
+use dunlin_storage::{VolumeRoot, snapshots_fit};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 

@@ -11,9 +11,9 @@ use dunlin_backup::remote::{PIECE, dismiss, receive, send};
 use dunlin_backup::{Backup as Snapshot, Subject};
 use dunlin_base::clock::wall_millis;
 use dunlin_base::streams::Stream;
-use dunlin_runtime::archive::exact;
 use dunlin_state::desired::Desired;
 use dunlin_state::model::{NodeId, VolumeId};
+use dunlin_storage::archive::exact;
 use serde_json::{Value, json};
 
 use super::catalog::{CLUSTER, DUE, LINEAGE, NODE, PROJECT, REVISION, WHY, WITH, shown};

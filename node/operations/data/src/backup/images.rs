@@ -8,9 +8,9 @@ use std::time::Duration;
 use dunlin_api::{ErrorBody, SavedService};
 use dunlin_backup::{Backup as Snapshot, Subject};
 use dunlin_core::engine::Engine;
-use dunlin_runtime::archive::scratch;
 use dunlin_runtime::{ImageNotLent, ImagePiles, LentImage};
 use dunlin_state::model::{ImageRef, NodeId, NodeReport, Slot, SlotId};
+use dunlin_storage::archive::scratch;
 use futures::{StreamExt, TryStreamExt};
 use tokio::fs::File;
 use tokio::io::AsyncWriteExt;
@@ -115,7 +115,7 @@ async fn save_one(
         let folder = Scratch(scratch(server.volumes.root())?);
         let mut file = File::create(folder.0.join(ARCHIVE)).await?;
         while let Some(piece) = pieces.try_next().await? {
-            if !dunlin_runtime::has_room(&folder.0, piece.len() as u64) {
+            if !dunlin_storage::has_room(&folder.0, piece.len() as u64) {
                 return Err(std::io::ErrorKind::StorageFull.into());
             }
             file.write_all(&piece).await?;

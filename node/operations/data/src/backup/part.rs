@@ -7,7 +7,7 @@ use std::os::fd::OwnedFd;
 use std::path::{Component, Path};
 
 use dunlin_backup::SQLITE_LOGS;
-use dunlin_runtime::archive::discard;
+use dunlin_storage::archive::discard;
 use rustix::fs::{
     AtFlags, CWD, FileType, Mode, OFlags, RenameFlags, fchmod, openat, renameat_with, statat,
     syncfs, unlinkat,

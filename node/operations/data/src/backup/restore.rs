@@ -10,10 +10,10 @@ use dunlin_base::Failure;
 use dunlin_base::streams::Restore;
 use dunlin_core::data::switch::{Content, plan};
 use dunlin_core::data::{history, rollback};
-use dunlin_runtime::archive::{discard, exact, scratch, sync};
-use dunlin_runtime::transfer::folder::copy_beside;
 use dunlin_state::model::{Cause, SlotId, VolumeId};
 use dunlin_state::windows::in_words;
+use dunlin_storage::archive::{discard, exact, scratch, sync};
+use dunlin_storage::transfer::folder::copy_beside;
 use tokio::io::AsyncWrite;
 use tokio::task::spawn_blocking;
 

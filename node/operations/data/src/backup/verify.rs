@@ -11,10 +11,11 @@ use dunlin_base::clock::wall_millis;
 use dunlin_base::streams::Verify;
 use dunlin_core::io::VolumeEvent;
 use dunlin_core::services::backups::declared;
-use dunlin_runtime::archive::scratch;
-use dunlin_runtime::{Trial, has_room};
+use dunlin_runtime::Trial;
 use dunlin_state::desired::Desired;
 use dunlin_state::model::{Slot, SlotId, Verification, VolumeId};
+use dunlin_storage::archive::scratch;
+use dunlin_storage::has_room;
 use tokio::io::AsyncWrite;
 
 use super::restore::{Scratch, fetch};

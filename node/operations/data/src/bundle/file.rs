@@ -97,7 +97,7 @@ pub(super) async fn spool(
         while let length @ 1.. = from.read_u16().await.map_err(cut)? {
             chunk.resize(length.into(), 0);
             bytes += from.read_exact(&mut chunk).await.map_err(cut)?;
-            if !dunlin_runtime::has_room(folder, length.into()) {
+            if !dunlin_storage::has_room(folder, length.into()) {
                 return Err(io::ErrorKind::StorageFull.into());
             }
             hasher.update(&chunk);

@@ -13,9 +13,9 @@ use dunlin_core::data::moves::other_user;
 use dunlin_core::data::{active_on, has_standby};
 use dunlin_core::engine::Engine;
 use dunlin_core::{Together, path_of_files, path_of_volume};
-use dunlin_runtime::VolumeRoot;
-use dunlin_runtime::transfer::folder::Folder;
 use dunlin_state::model::{NodeId, ServiceKey, VolumeId};
+use dunlin_storage::VolumeRoot;
+use dunlin_storage::transfer::folder::Folder;
 use tokio::task::spawn_blocking;
 
 use super::refusal;

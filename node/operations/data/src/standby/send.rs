@@ -14,10 +14,11 @@ use dunlin_base::handle::EngineHandle;
 use dunlin_base::streams::frames::{self, Frames};
 use dunlin_base::streams::{CopyAct, Destination, Stream, StreamRequest, Streams};
 use dunlin_core::engine::Engine;
-use dunlin_runtime::archive::{PIECE, Piece, PieceReader, PieceWriter, pieces};
-use dunlin_runtime::transfer::{Copies, CopyState, Source};
-use dunlin_runtime::{Rate, RuntimesHandle, VolumeRoot};
+use dunlin_runtime::{Rate, RuntimesHandle};
 use dunlin_state::model::{HeldVolume, NodeId, VolumeId};
+use dunlin_storage::VolumeRoot;
+use dunlin_storage::archive::{PIECE, Piece, PieceReader, PieceWriter, pieces};
+use dunlin_storage::transfer::{Copies, CopyState, Source};
 use tokio::io::{AsyncRead, AsyncWrite, ReadHalf, WriteHalf};
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
@@ -388,7 +389,7 @@ impl Sender {
         volumes: &[VolumeId],
         sources: Vec<Source>,
         pace: Pace,
-        others: Option<&dyn dunlin_runtime::Barrier>,
+        others: Option<&dyn dunlin_storage::Barrier>,
     ) -> Result<(Vec<(Source, Option<File>)>, u64), ErrorBody> {
         if pace != Pace::Paused {
             return Ok((

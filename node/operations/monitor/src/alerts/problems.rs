@@ -9,10 +9,10 @@ use dunlin_core::data::remove::users;
 use dunlin_core::data::{drain, protection};
 use dunlin_core::engine::Engine;
 use dunlin_core::verdict::rule;
-use dunlin_runtime::VolumeRoot;
 use dunlin_state::model::{
     Level, LogTarget, MAX_ALERT_NAME, Problem, Receiver, ServiceKey, VolumeId, alert_text,
 };
+use dunlin_storage::VolumeRoot;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 use tokio_util::sync::CancellationToken;
 

@@ -11,8 +11,8 @@ use dunlin_compose::{
 };
 use dunlin_deploy::{Editable, Facts, Kept, OnDisk, Refusal};
 use dunlin_kubernetes::{Given, Stored};
-use dunlin_runtime::archive::{explain, finish, open};
 use dunlin_state::model::MAX_LARGE_ITEM_BYTES;
+use dunlin_storage::archive::{explain, finish, open};
 use tar::{Entry, EntryType};
 
 use super::detached;

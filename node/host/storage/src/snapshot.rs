@@ -6,14 +6,12 @@
 
 mod changes;
 mod copy;
-mod freeze;
 mod room;
 #[cfg(test)]
 mod tests;
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use dunlin_workloads::WorkloadId;
@@ -26,12 +24,10 @@ pub use self::changes::times_are_reliable;
 pub(crate) use self::changes::{Evidence, Look, Stamp};
 use self::copy::LiveCopy;
 pub(crate) use self::copy::{Limit, clear, is_gone, next_data, read_at};
-pub(crate) use self::freeze::Freezer;
 use self::room::FreeSpace;
 pub(crate) use self::room::{Guarded, RESERVE, no_room};
 pub use self::room::{disk_usage, has_room, snapshots_fit};
 use crate::archive::{discard, scratch};
-use crate::supervisor::freezer::Target;
 
 /// Maximum time for which replicas are frozen. Their clients wait meanwhile, and most give up after 30 s.
 const PAUSE: Duration = Duration::from_secs(10);
@@ -131,12 +127,22 @@ pub async fn wait_out_pause(others: Option<&dyn Barrier>) -> Result<(), NoSnapsh
 }
 
 /// The runtimes' interface for freezing replicas.
-pub(crate) trait Freezes: Sync {
-    fn freezer(&self) -> &Arc<Freezer>;
+pub trait Freezes: Sync {
+    /// Freezes all processes of these replicas for at most `limit`.
+    fn freeze<'a>(
+        &'a self,
+        ids: &'a [WorkloadId],
+        limit: Duration,
+    ) -> BoxFuture<'a, io::Result<Box<dyn Paused>>>;
+}
 
-    fn target<'a>(&'a self, id: &'a WorkloadId) -> BoxFuture<'a, Result<Target, String>>;
-    /// The other containers of a replica that run.
-    fn companions<'a>(&'a self, id: &'a WorkloadId) -> BoxFuture<'a, Vec<WorkloadId>>;
+/// Frozen replicas. Dropping this thaws them too.
+pub trait Paused: Send + Sync {
+    /// Cancelled when one of the replicas must be thawed at once.
+    fn cut(&self) -> &CancellationToken;
+
+    /// Thaws the replicas. Returns how long they were frozen.
+    fn thaw(self: Box<Self>) -> BoxFuture<'static, io::Result<Duration>>;
 }
 
 /// A copy of a directory that is updated incrementally, in rounds.
@@ -151,7 +157,7 @@ pub(crate) trait Follows: Send + 'static {
 }
 
 /// Copies directories, as they are at one moment, to new ones beside the volumes, below `root`.
-pub(crate) async fn take(
+pub async fn take(
     (root, from): (&Path, &[PathBuf]),
     writers: &Writers<'_>,
     others: Option<&dyn Barrier>,
@@ -278,14 +284,9 @@ pub(crate) async fn follow<F: Follows>(
 async fn freeze(
     ids: Result<Vec<WorkloadId>, String>,
     runtimes: &impl Freezes,
-) -> Result<(Vec<WorkloadId>, freeze::Frozen), NoSnapshot> {
-    let (ids, mut targets) = (ids.map_err(NoSnapshot::Writers)?, Vec::new());
-    for id in &ids {
-        for id in runtimes.companions(id).await.iter().chain([id]) {
-            targets.push(runtimes.target(id).await.map_err(io::Error::other)?);
-        }
-    }
-    let frozen = runtimes.freezer().freeze(&ids, targets, PAUSE).await?;
+) -> Result<(Vec<WorkloadId>, Box<dyn Paused>), NoSnapshot> {
+    let ids = ids.map_err(NoSnapshot::Writers)?;
+    let frozen = runtimes.freeze(&ids, PAUSE).await?;
     Ok((ids, frozen))
 }
 
@@ -325,7 +326,7 @@ impl<F: Follows> Work<F> {
     /// Copies the remaining changes while the replicas are frozen. Returns whether it finished in time.
     async fn finish(
         mut self,
-        frozen: freeze::Frozen,
+        frozen: Box<dyn Paused>,
         others: Option<&dyn Barrier>,
         cut: &CancellationToken,
     ) -> Result<(Self, bool), NoSnapshot> {

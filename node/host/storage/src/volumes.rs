@@ -10,9 +10,27 @@ use std::path::{Path, PathBuf};
 
 use dunlin_state::model::{VolumeId, VolumeMount};
 use dunlin_workloads::Workload;
+use thiserror::Error;
 
-use super::{OpenError, StartError};
 use crate::archive::{recover, sweep};
+
+/// Why a mount has no directory.
+#[derive(Debug, Error)]
+pub enum MountError {
+    #[error("only a container can mount {0}, which is the volume of a driver")]
+    OfDriver(String),
+    #[error(
+        "'{0}' cannot be the name of a volume: use up to 128 letters, digits, '_', '-' and '.'"
+    )]
+    BadName(String),
+    #[error(
+        "the data of volume {volume} is not where it was, in {path}: mount that again, or bring a \
+         copy with `dunlin volume import`"
+    )]
+    Missing { volume: VolumeId, path: PathBuf },
+    #[error("cannot use {path}: {source}")]
+    Io { path: PathBuf, source: io::Error },
+}
 
 #[derive(Debug, Clone)]
 pub struct VolumeRoot(PathBuf);
@@ -27,14 +45,12 @@ impl VolumeRoot {
     }
 
     /// Creates the volumes' root directory, and completes operations that a crash interrupted.
-    pub(super) fn prepare(&self) -> Result<(), OpenError> {
-        let prepared = make(&self.0).and_then(|()| recover(&self.0));
-        let path = self.0.clone();
-        prepared.map_err(|source| OpenError::DataDir { path, source })
+    pub fn prepare(&self) -> io::Result<()> {
+        make(&self.0).and_then(|()| recover(&self.0))
     }
 
     /// Deletes the leftovers of an earlier daemon.
-    pub(super) async fn sweep(self) {
+    pub async fn sweep(self) {
         let swept = tokio::task::spawn_blocking(move || sweep(&self.0)).await;
         if !matches!(swept, Ok(Ok(()))) {
             tracing::warn!(
@@ -70,39 +86,29 @@ impl VolumeRoot {
     }
 
     /// The directory of a mount. It is created for a new volume, and must exist otherwise. `None` for a bind mount.
-    pub(super) fn open(
+    pub fn open(
         &self,
         workload: &Workload,
         mount: &VolumeMount,
-    ) -> Result<Option<(VolumeId, PathBuf)>, StartError> {
+    ) -> Result<Option<(VolumeId, PathBuf)>, MountError> {
         if mount.is_bind() {
             return Ok(None);
         }
         if workload.spec.driver_of(mount).is_some() {
-            return Err(StartError::permanent(format!(
-                "only a container can mount {}, which is the volume of a driver",
-                mount.source
-            )));
+            return Err(MountError::OfDriver(mount.source.clone()));
         }
         let Some(volume) = mount.volume(&workload.replica().slot) else {
-            return Err(StartError::permanent(format!(
-                "'{}' cannot be the name of a volume: use up to 128 letters, digits, '_', '-' and \
-                 '.'",
-                mount.source
-            )));
+            return Err(MountError::BadName(mount.source.clone()));
         };
         let path = self.path(&volume);
-        let failed = |error: io::Error| {
-            StartError::transient(format!("cannot use {}: {error}", path.display()))
+        let failed = |source| MountError::Io {
+            path: path.clone(),
+            source,
         };
         if workload.volumes.contains(&volume) || self.in_engine(&volume).is_some() {
             // A file system that is not mounted must not look like a volume that is empty.
             if !fs::exists(&path).map_err(failed)? {
-                return Err(StartError::transient(format!(
-                    "the data of volume {volume} is not where it was, in {}: mount that again, or \
-                     bring a copy with `dunlin volume import`",
-                    path.display()
-                )));
+                return Err(MountError::Missing { volume, path });
             }
         } else {
             make(&path).map_err(failed)?;

@@ -20,6 +20,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
 
+use dunlin_files::durable::write_durably;
 use dunlin_state::model::{Lineage, NodeId, VolumeId};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
@@ -29,7 +30,6 @@ use super::known::{Directory, Stamps};
 use super::source::{Source, list};
 use super::steps::read_all;
 use crate::archive::{Tee, discard, sync};
-use crate::durable::write_durably;
 use crate::snapshot::Guarded;
 
 /// Starts with a dot, so that no namespace can have this name.

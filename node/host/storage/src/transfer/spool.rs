@@ -49,7 +49,7 @@ impl Follows for Spool {
 
 /// Writes the differences for the copies of directories to unlinked files below `root`. Returns them with their common
 /// time, in milliseconds since the Unix epoch.
-pub(crate) async fn spool(
+pub async fn spool(
     root: &Path,
     sources: Vec<Source>,
     writers: &Writers<'_>,

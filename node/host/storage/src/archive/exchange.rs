@@ -7,10 +7,9 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
+use dunlin_files::durable::write_durably;
 use dunlin_state::model::{HeldVolume, VolumeId};
 use serde::{Deserialize, Serialize};
-
-use crate::durable::write_durably;
 
 /// Starts with a dot, so that no namespace can have this name.
 const JOURNAL: &str = ".exchange";

@@ -9,10 +9,10 @@ use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
+use dunlin_files::durable::write_durably;
 use dunlin_state::model::{CopyKind, KeptData, Lineage, VolumeId};
 
 use super::shelf::{discard, list};
-use crate::durable::write_durably;
 
 /// Starts with a dot, so that no namespace can have this name.
 const REMOVED: &str = ".removed";

@@ -11,7 +11,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use dunlin_storage::Paused;
 use dunlin_workloads::WorkloadId;
+use futures::future::BoxFuture;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Lines};
 use tokio::process::{ChildStdin, ChildStdout, Command};
 use tokio::sync::watch;
@@ -174,14 +176,18 @@ pub(crate) struct Frozen {
     held: Pause,
 }
 
-impl Frozen {
-    /// Cancelled when one of the replicas must be thawed at once.
-    pub(crate) fn cut(&self) -> &CancellationToken {
+impl Paused for Frozen {
+    fn cut(&self) -> &CancellationToken {
         &self.held.cut
     }
 
-    /// Thaws the replicas. Returns how long they were frozen.
-    pub(crate) async fn thaw(mut self) -> io::Result<Duration> {
+    fn thaw(self: Box<Self>) -> BoxFuture<'static, io::Result<Duration>> {
+        Box::pin(self.end())
+    }
+}
+
+impl Frozen {
+    async fn end(mut self) -> io::Result<Duration> {
         drop(self.input.take());
         match self.answer(Duration::ZERO).await {
             Ok(Answer::Thawed(time)) => Ok(Duration::from_millis(time)),

@@ -1,0 +1,14 @@
+//! Keeps the data of volumes on this host's disk: its places, archives, snapshots, and transfers to other nodes.
+//!
+//! This crate runs no replica. To copy data that is in use, it asks a runtime to pause the writers ([`Freezes`]).
+
+pub mod archive;
+mod snapshot;
+pub mod transfer;
+mod volumes;
+
+pub use snapshot::{
+    Barrier, Freezes, NoSnapshot, Paused, Snapshot, Writers, disk_usage, has_room, snapshots_fit,
+    take as take_snapshots, times_are_reliable, wait_out_pause,
+};
+pub use volumes::{MountError, VolumeRoot};
