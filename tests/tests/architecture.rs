@@ -7,6 +7,7 @@
 
 mod callers;
 mod crates;
+mod folders;
 mod journals;
 mod layers;
 mod modules;
@@ -19,44 +20,6 @@ use std::fs;
 use std::path::Path;
 
 use self::workspace::root;
-
-/// The source folders of each crate. Integration tests may use any library.
-const CRATE_FOLDERS: &[&str] = &[
-    "crdt-state/trust/src",
-    "crdt-state/model/src",
-    "crdt-state/src",
-    "gossip/src",
-    "node/core/src",
-    "node/formats/compose/src",
-    "node/host/backup/src",
-    "node/formats/deploy/src",
-    "node/formats/kubernetes/src",
-    "node/interfaces/api/src",
-    "node/fronts/panel/src",
-    "node/host/runtime/src",
-    "dns/src",
-    "lb/clients/src",
-    "lb/src",
-    "node/host/files/src",
-    "node/host/outbound/src",
-    "node/operations/base/src",
-    "node/operations/images/src",
-    "node/operations/data/src",
-    "node/operations/ingress/src",
-    "node/operations/plugins/src",
-    "node/operations/monitor/src",
-    "node/operations/services/src",
-    "node/operations/members/src",
-    "node/formats/swarm/src",
-    "node/fronts/docker/src",
-    "node/fronts/server/src",
-    "node/src",
-    "cli/src",
-    "tests/sim/src",
-    "tests/bench/src",
-    "tests/sequences/src",
-    "tests/src",
-];
 
 /// The functions that docs/internals/architecture.md lists for a deploy exist in the files that it names.
 #[test]

@@ -2,21 +2,32 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::workspace::{cargo, manifests, root, sources};
-use super::{CRATE_FOLDERS, assert_same, set};
+use super::workspace::{Crate, all_sources, cargo, crates, root};
+use super::{assert_same, set};
 
-/// Workspace crates that each crate may depend on.
-pub(super) const ALLOWED: &[(&str, &[&str])] = &[
+/// Workspace crates that each crate may depend on. Operations, fronts and the daemon need no entry: their layer limits
+/// them.
+const ALLOWED: &[(&str, &[&str])] = &[
     ("dunlin-trust", &[]),
     ("dunlin-model", &[]),
     ("dunlin-state", &["dunlin-trust", "dunlin-model"]),
     ("dunlin-gossip", &["dunlin-trust", "dunlin-state"]),
     (
         "dunlin-core",
-        &["dunlin-trust", "dunlin-state", "dunlin-gossip"],
+        &[
+            "dunlin-trust",
+            "dunlin-state",
+            "dunlin-gossip",
+            "dunlin-workloads",
+        ],
     ),
     ("dunlin-api", &["dunlin-trust", "dunlin-model"]),
+    ("dunlin-workloads", &["dunlin-state"]),
     ("dunlin-files", &[]),
+    (
+        "dunlin-storage",
+        &["dunlin-files", "dunlin-state", "dunlin-workloads"],
+    ),
     ("dunlin-outbound", &[]),
     ("dunlin-backup", &["dunlin-outbound"]),
     ("rustic_cdc", &[]),
@@ -29,7 +40,8 @@ pub(super) const ALLOWED: &[(&str, &[&str])] = &[
         &[
             "dunlin-trust",
             "dunlin-state",
-            "dunlin-core",
+            "dunlin-storage",
+            "dunlin-workloads",
             "dunlin-clients",
             "dunlin-files",
             "dunlin-outbound",
@@ -100,6 +112,7 @@ pub(super) const ALLOWED: &[(&str, &[&str])] = &[
             "dunlin-services",
             "dunlin-sim",
             "dunlin-state",
+            "dunlin-storage",
             "dunlin-trust",
         ],
     ),
@@ -110,21 +123,6 @@ const ALLOWED_IN_TESTS: &[(&str, &[&str])] = &[
     ("dunlin-api", &["dunlin-api"]),
     ("dunlin", &["dunlin-dns"]),
     ("dunlin-deploy", &["dunlin-kubernetes"]),
-];
-
-/// The daemon's crates, from the bottom. Each uses only lower layers, so no cycle between subjects can form.
-const LAYERS: &[&[&str]] = &[
-    &["dunlin-base"],
-    &[
-        "dunlin-images",
-        "dunlin-data",
-        "dunlin-ingress",
-        "dunlin-plugins",
-    ],
-    &["dunlin-monitor", "dunlin-services"],
-    &["dunlin-members", "dunlin-docker"],
-    &["dunlin-server"],
-    &["dunlin-node"],
 ];
 
 /// For each special-purpose library, the only crates that depend on it and the folders that use it.
@@ -175,8 +173,16 @@ const OWNERS: &[(&str, &str, &[&str])] = &[
 fn crates_use_those_that_they_are_said_to_use() {
     for (kind, listed) in [(None, ALLOWED), (Some("dev"), ALLOWED_IN_TESTS)] {
         let mut listed = table(listed);
-        for (name, dependencies) in manifests(kind) {
-            if layer(&name).is_some() {
+        for Crate {
+            name,
+            folder,
+            dependencies,
+        } in crates(kind)
+        {
+            let is_upper = folder == "node"
+                || folder.starts_with("node/operations/")
+                || folder.starts_with("node/fronts/");
+            if is_upper && !listed.contains_key(&name) {
                 continue;
             }
             assert!(
@@ -192,49 +198,25 @@ fn crates_use_those_that_they_are_said_to_use() {
     }
 }
 
-fn layer(name: &str) -> Option<usize> {
-    LAYERS.iter().position(|layer| layer.contains(&name))
-}
-
-#[test]
-fn subjects_use_only_lower_layers() {
-    let mut seen = 0;
-    for (name, dependencies) in manifests(None) {
-        let Some(own) = layer(&name) else {
-            continue;
-        };
-        seen += 1;
-        for used in dependencies {
-            assert!(
-                layer(&used).is_none_or(|other| other < own),
-                "{name} uses {used}"
-            );
-        }
-    }
-    assert_eq!(seen, LAYERS.concat().len());
-}
-
 #[test]
 fn each_library_with_a_job_has_one_owner() {
-    let manifests = manifests(None);
+    let (crates, sources) = (crates(None), all_sources());
     for (library, owner, folders) in OWNERS {
-        let users = manifests
+        let users = crates
             .iter()
-            .filter(|(_, used)| used.iter().any(|d| d == library));
-        let users: Vec<&str> = users.map(|(name, _)| name.as_str()).collect();
+            .filter(|one| one.dependencies.iter().any(|d| d == library));
+        let users: Vec<&str> = users.map(|one| one.name.as_str()).collect();
         assert_eq!(users.join(" "), *owner, "who depends on {library}");
         let word = format!("{}::", library.replace('-', "_"));
         let mut unused: BTreeSet<&str> = folders.iter().copied().collect();
-        for crate_folder in CRATE_FOLDERS {
-            for (path, text) in sources(crate_folder) {
-                if !names(&text, &word) {
-                    continue;
-                }
-                let module = path.with_extension("");
-                let place = folders.iter().find(|f| module.starts_with(root().join(f)));
-                let place = place.unwrap_or_else(|| panic!("{} names {library}", path.display()));
-                unused.remove(place);
+        for (path, text) in &sources {
+            if !names(text, &word) {
+                continue;
             }
+            let module = path.with_extension("");
+            let place = folders.iter().find(|f| module.starts_with(root().join(f)));
+            let place = place.unwrap_or_else(|| panic!("{} names {library}", path.display()));
+            unused.remove(place);
         }
         assert!(unused.is_empty(), "{library} is not named in {unused:?}");
     }

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::PathBuf;
 
-use super::workspace::{root, sources};
-use super::{CRATE_FOLDERS, assert_same, code, of_tests, set};
+use super::workspace::{all_sources, root, sources};
+use super::{assert_same, code, of_tests, set};
 
 /// The other modules of its crate that each module uses, excluding tests. Unlisted modules use none.
 const MODULES: &str = include_str!("../architecture.txt");
@@ -40,7 +40,7 @@ fn modules_use_those_that_they_are_said_to_use() {
 
 #[test]
 fn a_module_is_in_a_file_of_its_name() {
-    for (path, _) in CRATE_FOLDERS.iter().flat_map(|folder| sources(folder)) {
+    for (path, _) in all_sources() {
         assert!(!path.ends_with("mod.rs"), "{}", path.display());
     }
 }

@@ -22,6 +22,7 @@ const PURE_PLACES: &[&str] = &[
     "crdt-state/trust/src",
     "crdt-state/model/src",
     "crdt-state/src",
+    "node/interfaces/workloads/src",
     "node/core/src",
     "node/formats/deploy/src",
     "node/formats/kubernetes/src",

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use super::workspace::{root, sources};
-use super::{CRATE_FOLDERS, assert_same, code, of_tests, set};
+use super::workspace::{crates, root, sources};
+use super::{assert_same, code, of_tests, set};
 
 /// Files that read the sentences of other programs: engines, git, the kernel, libraries.
 const FOREIGN_WORDS: &[&str] = &[
@@ -52,7 +52,11 @@ const REPETITIONS: &[&str] = &[
 const RELEASED_WORDS: &[&str] = &["crdt-state/model/src/phrase.rs", "node/src/daemon/trust.rs"];
 
 pub(super) fn files_with(is_found: impl Fn(&str) -> bool) -> BTreeSet<String> {
-    let product = CRATE_FOLDERS
+    let folders: Vec<String> = crates(None)
+        .into_iter()
+        .map(|one| one.folder + "/src")
+        .collect();
+    let product = folders
         .iter()
         .filter(|folder| !folder.starts_with("tests/"));
     let files = product.flat_map(|folder| sources(folder));

@@ -6,10 +6,16 @@ use std::process::Command;
 
 use serde_json::Value;
 
-use super::crates::ALLOWED;
+/// A crate of the workspace.
+pub(super) struct Crate {
+    pub(super) name: String,
+    /// Relative to the root.
+    pub(super) folder: String,
+    pub(super) dependencies: Vec<String>,
+}
 
-/// Each workspace crate with the names of its dependencies of one kind. Normal dependencies have the kind `None`.
-pub(super) fn manifests(kind: Option<&str>) -> Vec<(String, Vec<String>)> {
+/// Each crate with its dependencies of one kind. Normal dependencies have the kind `None`.
+pub(super) fn crates(kind: Option<&str>) -> Vec<Crate> {
     let metadata = cargo(&[
         "metadata",
         "--format-version",
@@ -20,23 +26,27 @@ pub(super) fn manifests(kind: Option<&str>) -> Vec<(String, Vec<String>)> {
     let metadata: Value = serde_json::from_str(&metadata).expect("cargo prints JSON");
     let text = |v: &Value| v.as_str().unwrap_or_default().to_owned();
     let packages = metadata["packages"].as_array().expect("a list of packages");
-    assert!(
-        packages.len() >= ALLOWED.len(),
-        "cargo lists all crates of the workspace"
-    );
-    packages
-        .iter()
-        .map(|package| {
-            let dependencies = package["dependencies"]
-                .as_array()
-                .into_iter()
-                .flatten()
+    let top = text(&metadata["workspace_root"]) + "/";
+    let read = |package: &Value| {
+        let manifest = text(&package["manifest_path"]);
+        let below = manifest.strip_prefix(&top).expect("a path below the root");
+        let dependencies = package["dependencies"].as_array().into_iter().flatten();
+        Crate {
+            name: text(&package["name"]),
+            folder: below.trim_end_matches("/Cargo.toml").to_owned(),
+            dependencies: dependencies
                 .filter(|d| d["kind"].as_str() == kind)
                 .map(|d| text(&d["name"]))
-                .collect();
-            (text(&package["name"]), dependencies)
-        })
-        .collect()
+                .collect(),
+        }
+    };
+    packages.iter().map(read).collect()
+}
+
+/// The sources of all crates, without their integration tests, which may use any library.
+pub(super) fn all_sources() -> Vec<(PathBuf, String)> {
+    let folders = crates(None).into_iter().map(|one| one.folder + "/src");
+    folders.flat_map(|folder| sources(&folder)).collect()
 }
 
 /// All sources in a folder, or the one file.
