@@ -71,6 +71,8 @@ pub(in crate::net) struct ControlTask {
     reaches: watch::Receiver<Reaches>,
     /// The connections with members through the tunnel.
     tunnelled: BTreeSet<ConnectionId>,
+    /// Members whose connection this node has closed while no path led to them.
+    severed: BTreeSet<NodeId>,
     is_connected: Arc<AtomicBool>,
     requests: Requests,
     checks: FuturesUnordered<BoxFuture<'static, Checked>>,
@@ -121,6 +123,7 @@ impl ControlTask {
             reaches: tunnel.reaches(),
             tunnel,
             tunnelled: BTreeSet::new(),
+            severed: BTreeSet::new(),
             is_connected,
             requests: Requests::default(),
             checks: FuturesUnordered::new(),
@@ -491,6 +494,7 @@ impl ControlTask {
         let ids = self.peers.sweep(now);
         self.close_unless_busy(ids);
         self.follow_paths();
+        self.redial_severed(now);
     }
 
     /// Connections that carry operations stay open until a later sweep.

@@ -109,7 +109,13 @@ fn of_node(
                 title,
             );
             fault.finding.reason = fate(view, node, report);
-            Some(fault.after(0).next(format!(
+            // A leaf whose router has forgotten its flow is gone only until its next keep-alive.
+            let patience = if report.is_leaf() && !view.is_leaf() {
+                LATER_MS
+            } else {
+                0
+            };
+            Some(fault.after(patience).next(format!(
                 "start {name} again; if it is gone for good, `dunlin node rm {name}`"
             )))
         }

@@ -18,6 +18,7 @@ impl ControlTask {
             let (inside, outside) = self.connections_with(node);
             if reach == Reach::Lost {
                 for id in inside {
+                    self.severed.insert(node);
                     self.swarm.close_connection(id);
                 }
             } else if !inside.is_empty() {
@@ -30,6 +31,25 @@ impl ControlTask {
                 && self.peers.may_dial(node, Instant::now())
             {
                 self.dial_at(node, vec![tunnelled::address(&node)]);
+            }
+        }
+    }
+
+    /// Dials a member once when its path is back. It has not heard that its connection was closed, and a leaf would rely
+    /// on that connection until a heartbeat fails.
+    pub(super) fn redial_severed(&mut self, now: Instant) {
+        for node in std::mem::take(&mut self.severed) {
+            let reach = self.reaches.borrow().get(&node).copied();
+            let is_connected = self.peers.connections(node).next().is_some();
+            match reach {
+                None | Some(Reach::Plain) => {}
+                Some(Reach::Local | Reach::Remote) if is_connected => {}
+                Some(Reach::Local | Reach::Remote) if self.peers.may_dial(node, now) => {
+                    self.dial_at(node, vec![tunnelled::address(&node)]);
+                }
+                Some(Reach::Local | Reach::Remote | Reach::Lost) => {
+                    self.severed.insert(node);
+                }
             }
         }
     }
