@@ -30,6 +30,9 @@ struct Args {
     /// Total number of seeds, divided among the scenarios.
     #[arg(long, default_value_t = 90)]
     seeds: u64,
+    /// The first of those seeds.
+    #[arg(long, default_value_t = 1)]
+    first: u64,
     /// Only this seed.
     #[arg(long)]
     seed: Option<u64>,
@@ -140,7 +143,7 @@ fn run_all(args: &Args, scenario: Scenario, seeds: &[u64]) -> BTreeMap<u64, (Out
 fn seeds(args: &Args, turn: u64, scenarios: u64) -> Vec<u64> {
     match args.seed {
         Some(seed) => vec![seed],
-        None => (1..=args.seeds)
+        None => (args.first..args.first.saturating_add(args.seeds))
             .filter(|seed| seed % scenarios == turn)
             .collect(),
     }
