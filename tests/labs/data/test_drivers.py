@@ -124,9 +124,9 @@ def test_driver_mounts() -> None:
 @pytest.mark.long
 @pytest.mark.docker
 @pytest.mark.also("upgrade")
-def test_driver_names(older: str) -> None:
+def test_driver_names(oldest: str) -> None:
     """all nodes get the same data from a driver that goes by name, and a volume of the former release keeps its data"""
-    one, share = prepare(older)
+    one, share = prepare(oldest)
     engines(two := with_own_folders("b"))
     (script := OPTIONS.work / "folders.py").write_text(FOLDERS)
     drivers = [
@@ -146,7 +146,7 @@ def test_driver_names(older: str) -> None:
     def written(name: str) -> list[str]:
         return [file.read_text().replace("\n", "") for file in share.glob(f"*/{name}")]
 
-    require((said := output(one, "deploy", on("a", "old"), binary=older)).endswith("exit 0"), said)
+    require((said := output(one, "deploy", on("a", "old"), binary=oldest)).endswith("exit 0"), said)
     one.stop()
     start(one, OPTIONS.binary)
     start(two, OPTIONS.binary, "--join", one.ask("ticket").split()[-1])
@@ -164,15 +164,15 @@ def test_driver_names(older: str) -> None:
 @pytest.mark.docker
 @pytest.mark.also("upgrade")
 @pytest.mark.packages("rclone:rclone", "fusermount3:fuse3")
-def test_driver_data(older: str) -> None:
+def test_driver_data(oldest: str) -> None:
     """no command takes a driver's volume for a node's data, also if the former release has recorded it so"""
-    host, share = prepare(older)
+    host, share = prepare(oldest)
     host.spawn("rclone", *RCLONE)
     memory = {"driver_opts": {"type": "tmpfs", "device": "tmpfs"}}
     saved = {**bucket(share), "x-dunlin": {"backup": {"schedule": "0 3 1 1 *"}}}
     old = writer("web", files=saved, memory=memory, own={}, moved={})
     for step in ("backup", "target", "add", "store", str(OPTIONS.work / "store")), ("deploy", old):
-        require((said := output(host, *step, binary=older)).endswith("exit 0"), said)
+        require((said := output(host, *step, binary=oldest)).endswith("exit 0"), said)
     require("web/web_files" in stored(host), "the former release has not recorded the volume")
     container = host.docker("ps", "--quiet")
 

@@ -265,10 +265,10 @@ def test_stack_removal() -> None:
 @pytest.mark.long
 @pytest.mark.docker
 @pytest.mark.also("upgrade")
-def test_former_stack(older: str) -> None:
+def test_former_stack(oldest: str) -> None:
     """an engine's volume that the former release has used becomes an ordinary one, without a restart"""
     hosts = one, two = [public("one"), public("two")]
-    one.binary = two.binary = older
+    one.binary = two.binary = oldest
     form(hosts, hosts)
     two.docker("volume", "create", "--label", "com.docker.stack.namespace=shop", "shop_data")
     prepare(front(one), "two")

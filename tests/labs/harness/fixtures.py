@@ -4,6 +4,8 @@ Fixtures with `scope="session"` come first, and have the machine's network to do
 lab's own network, in the order of the parameters.
 """
 
+from pathlib import Path
+
 import pytest
 
 from harness import engines, isolation, machine
@@ -71,6 +73,13 @@ def older() -> str:
 
 
 @pytest.fixture(scope="session")
+def oldest() -> str:
+    """The same for the release before that."""
+    return machine.release("oldest")
+
+
+@pytest.fixture(scope="session")
 def optimized() -> None:
     """The lab tests a release build, since a debug build is too slow on its hosts."""
-    OPTIONS.binary = machine.build("release")
+    if Path(OPTIONS.binary).parent.name == "debug":
+        OPTIONS.binary = machine.build("release")

@@ -196,6 +196,6 @@ def test_shutdown_without_voters() -> None:
 @pytest.mark.long
 @pytest.mark.docker
 @pytest.mark.also("upgrade")
-def test_former_stop(older: str) -> None:
+def test_former_stop(oldest: str) -> None:
     """a shutdown gives containers of the former release their grace too"""
-    shut_down(older)
+    shut_down(oldest)

@@ -17,10 +17,8 @@ from harness.options import OPTIONS, TOP
 
 Schema = dict[str, Any]
 
-RELEASED = "05c390c2"
+RELEASED = "2e98f62a"
 DESCRIPTION: Schema = json.loads((TOP / "docs/openapi.json").read_text())
-# That release described a node's path with the values of another type of the same name.
-CORRECTED = re.compile(r"\.path\.kind=(file|folder)$")
 
 PROJECT = """services:
   web:
@@ -112,7 +110,7 @@ def test_released_description() -> None:
     machine.skip_unless(f"git -C {TOP} cat-file -e {RELEASED}", f"needs the commit {RELEASED}")
     released = set(operations(json.loads(run("git", "-C", str(TOP), "show", f"{RELEASED}:docs/openapi.json"))))
     require(len(released) > 5_000, f"only {len(released)} promises were found")
-    lost = sorted(one for one in released - set(operations(DESCRIPTION)) if not CORRECTED.search(one))
+    lost = sorted(released - set(operations(DESCRIPTION)))
     require(not lost, f"{len(lost)} are lost: {lost[:20]}")
 
 

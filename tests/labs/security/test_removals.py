@@ -172,10 +172,10 @@ def test_recovery_stays_closed() -> None:
 
 @pytest.mark.long
 @pytest.mark.also("upgrade")
-def test_former_leaf(former: str) -> None:
-    """a leaf of the former release keeps its key and its backups, and is a risk until the repository changes"""
+def test_former_leaf(older: str) -> None:
+    """a leaf of an older release keeps its key and its backups, and is a risk until the repository changes"""
     hub, leaf = public("hub"), public("a1")
-    hub.binary = leaf.binary = former
+    hub.binary = leaf.binary = older
     found(hub)
     add_target(hub)
     join(hub, leaf, "a")

@@ -317,10 +317,10 @@ def test_builds(forge: Forge, host: Host) -> None:
 
 @pytest.mark.long
 @pytest.mark.also("upgrade")
-def test_former_rights(older: str) -> None:
+def test_former_rights(oldest: str) -> None:
     """tokens of the former release keep their hosts, priorities and subnets until the cluster is tightened"""
     host = public("a")
-    host.binary = older
+    host.binary = oldest
     operator, blog = Token(listening(host), "op", "operator"), Token(host, "blog", "operator:blog")
     (OPTIONS.work / "compose.yaml").write_text(project(web={"networks": ["office"], "x-dunlin": {"priority": 5}}))
     expect(blog.tries("deploy --detach -p blog"))
@@ -336,7 +336,7 @@ def test_former_rights(older: str) -> None:
     require(host.replicas() == before, "a replica has changed")
 
     late = public("late")
-    late.binary = older
+    late.binary = oldest
     late.start("--join", host.ask("ticket").split()[-1])
     all_alive(host, late)
     each: Fields = {"command": ["sleep", "999"], "deploy": {"mode": "global"}, "x-dunlin": {"runtime": "process"}}

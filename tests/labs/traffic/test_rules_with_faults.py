@@ -186,7 +186,7 @@ def test_unconfirmed() -> None:
 @pytest.mark.long
 @pytest.mark.docker
 @pytest.mark.also("upgrade")
-def test_former_rules(older: str) -> None:
+def test_former_rules(oldest: str) -> None:
     """a node of the former release that joins later runs no replica of a namespace with rules"""
     one, two = public("one"), public("two")
     form([one], [one, two])
@@ -199,7 +199,7 @@ def test_former_rules(older: str) -> None:
     deploy(one, "p", services | {"after": everywhere})
     deploy(one, "q", {"free": everywhere})
 
-    two.binary = shutil.copy(older, str(OPTIONS.work / "older"))
+    two.binary = shutil.copy(oldest, str(OPTIONS.work / "older"))
     two.start("--join", one.ask("ticket").split()[-1])
 
     def on_two() -> set[str]:
