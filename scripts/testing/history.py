@@ -7,7 +7,7 @@ import subprocess
 from dataclasses import asdict, dataclass
 from pathlib import Path
 
-from parts import Problem
+from parts import Part, Problem
 from results import Result
 
 # The revision of sources outside git, or that changed during the run. No later run relies on such a result.
@@ -47,6 +47,7 @@ class Record:
     revision: str
     seconds: int
     result: Result
+    is_optimized: bool = False
 
 
 @dataclass
@@ -62,7 +63,7 @@ class History:
     def get(self, name: str) -> Record | None:
         try:
             stored = json.loads(self.file(name, "json").read_text())
-            return Record(stored["revision"], stored["seconds"], Result(**stored["result"]))
+            return Record(stored["revision"], stored["seconds"], Result(**stored["result"]), stored["is_optimized"])
         except (FileNotFoundError, ValueError, KeyError, TypeError):
             # A record that a power cut has torn only makes its part run again.
             return None
@@ -70,7 +71,10 @@ class History:
     def put(self, name: str, record: Record) -> None:
         self.file(name, "json").write_text(json.dumps(asdict(record)))
 
-    def passed_on(self, name: str, revisions: set[str]) -> Record | None:
-        record = self.get(name)
-        counts = record and record.result.outcome == "passed" and record.revision in revisions - {UNKNOWN}
+    def passed_on(self, part: Part, revisions: set[str]) -> Record | None:
+        record = self.get(part.name)
+        # A lab that has passed with the debug program has not tested the one that is released.
+        if not record or record.is_optimized != part.is_optimized:
+            return None
+        counts = record.result.outcome == "passed" and record.revision in revisions - {UNKNOWN}
         return record if counts else None

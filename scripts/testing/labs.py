@@ -8,14 +8,16 @@ import sys
 import tempfile
 from pathlib import Path
 
-from parts import Part, Problem
+from parts import Part, Problem, When
 
 LABS = Path("tests/labs")
+SUBJECTS = tuple(sorted({file.parent.name for file in LABS.glob("*/test_*.py")}))
 # Stands for all labs where pytest cannot list them.
-UNLISTED = Part("labs", tuple(sorted({file.parent.name for file in LABS.glob("*/test_*.py")})), False, ("lab",), (), "")
+UNLISTED = Part("labs", SUBJECTS, When.QUICK, ("lab",), (), "")
 
 
-def collect() -> list[Part]:
+def collect(optimized: bool) -> list[Part]:
+    program = "$OPTIMIZED/dunlin" if optimized else "$DUNLIN"
     if not UNLISTED.subjects:
         return []
     installed = subprocess.run(["scripts/install", "pypi", "pytest>=8.4"], stdout=subprocess.PIPE, text=True)
@@ -38,10 +40,10 @@ def collect() -> list[Part]:
         Part(
             lab["name"],
             tuple(dict.fromkeys([lab["name"].partition("/")[0], *lab["also"]])),
-            "long" in lab["markers"],
+            next((when for when in reversed(When) if when in lab["markers"]), When.CI),
             ("lab", "alone") if "alone" in lab["markers"] else ("lab",),
             (),
-            f"{shlex.join([*pytest, lab['id']])} --binary=$DUNLIN",
+            f"{shlex.join([*pytest, lab['id']])} --binary={program}",
         )
         for lab in labs
     ]

@@ -16,6 +16,7 @@ from parts import Problem
 
 PACKAGES = """labs dig:bind9-dnsutils pebble:pebble restic:restic curl:curl
     /usr/lib/openssh/sftp-server:openssh-sftp-server"""
+PACKAGES_OF_LONG_PARTS = "/usr/lib/postgresql/*/bin/initdb:postgresql"
 
 # For each need, the lines of sh that have to succeed, with the reason for skipping a part if one fails. A lab checks
 # its further needs itself.
@@ -36,8 +37,9 @@ def lacks(need: str) -> str:
     return next((reason for line, reason in CHECKS.get(need, {}).items() if not succeeds(line)), "")
 
 
-def install() -> None:
-    subprocess.run(["scripts/install", *PACKAGES.split()], check=True)
+def install(long: bool) -> None:
+    further = PACKAGES_OF_LONG_PARTS.split() if long else []
+    subprocess.run(["scripts/install", *PACKAGES.split(), *further], check=True)
 
 
 @contextlib.contextmanager

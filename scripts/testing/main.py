@@ -1,12 +1,15 @@
 """Runs the parts of tests/list.txt and the labs, and ends with a summary: passed, failed, skipped and why.
 
-  scripts/test             the parts that CI runs
-  scripts/test data pods   these subjects with their long parts; a name selects one part or lab
-  scripts/test --all       all parts that have not yet passed on these sources, so it continues a stopped run
+  scripts/test             the Rust tests, and a few labs that show the main job
+  scripts/test --ci        the further parts that CI runs
+  scripts/test --gate      what a release must pass: every lab once with the optimized program; nothing may be skipped
+  scripts/test --all       also fresh seeds, planted faults, further engines and emulated machines
+  scripts/test data pods   all parts of these subjects; a name selects one part or lab
   scripts/test --list      the parts and their subjects, and what has passed on which commit in what time
 
 As root on Debian, it installs missing packages and starts a Docker engine for the run. A test that lacks root, an
-engine or a program is skipped. Logs and results are in target/test-logs; delete that folder to start --all anew.
+engine or a program is skipped. --gate and --all leave out what has passed on these sources, so they continue a stopped
+run. Logs and results are in target/test-logs; delete that folder to start anew.
 The exit code is 1 if a test failed or none passed, 2 if the run could not start, and 130 if it was stopped.
 """
 
@@ -17,13 +20,14 @@ import os
 import signal
 import subprocess
 import sys
+import time
 from pathlib import Path
 
 import labs
 import machine
 import report
 from history import History, Record, commits_since, revision
-from parts import LIST, Part, Problem, assign, parse, select
+from parts import LIST, Part, Problem, When, assign, parse, select
 from results import Result
 from runner import Runner
 
@@ -31,8 +35,11 @@ from runner import Runner
 def arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser("scripts/test", description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("words", nargs="*", metavar="SUBJECT")
-    parser.add_argument("--all", action="store_true", help="run what has not passed; with subjects, only theirs")
-    parser.add_argument("--since", metavar="COMMIT", help="as --all, and keep what passed on this or a later commit")
+    size = parser.add_mutually_exclusive_group()
+    for flag in "--ci", "--gate", "--all":
+        size.add_argument(flag, action="store_true", help="see above; with subjects, only their parts")
+    parser.add_argument("--no-skip", action="store_true", help="fail if a test is skipped, as --gate does")
+    parser.add_argument("--since", metavar="COMMIT", help="keep what passed on this or a later commit")
     parser.add_argument("--list", action="store_true", help="run nothing")
     # A lab mostly waits, but takes a core while its daemons and containers start.
     jobs = max(2, len(os.sched_getaffinity(0)) // 2)
@@ -47,8 +54,22 @@ def arguments() -> argparse.Namespace:
         parser.error("--jobs must be at least 1")
     if options.list and (options.no_lab or options.since is not None):
         parser.error("--list takes only subjects")
-    options.all |= options.since is not None
+    options.all |= options.since is not None and not (options.ci or options.gate)
+    options.resumes = options.gate or options.all or options.since is not None
+    options.no_skip |= options.gate
     return options
+
+
+def choose(listed: list[Part], options: argparse.Namespace) -> list[Part]:
+    if options.ci:
+        wanted = {When.CI}
+    elif options.gate:
+        wanted = set(When) - {When.NIGHTLY}
+    else:
+        wanted = set(When) if options.all or options.list or options.words else {When.QUICK}
+    if not (chosen := [part for part in select(listed, options.words) or listed if part.when in wanted]):
+        raise Problem("this size of the suite has none of these parts; --list shows when each part runs")
+    return chosen
 
 
 def reason_to_skip(part: Part, options: argparse.Namespace) -> str:
@@ -72,12 +93,12 @@ def run(listed: list[Part], chosen: list[Part], history: History, options: argpa
     earlier = set() if options.since is None else commits_since(options.since)
     lock(history.folder)
     now = revision()
-    valid = {now, *earlier} if options.all else set()
-    records = {part: record for part in chosen if (record := history.passed_on(part.name, valid))}
+    valid = {now, *earlier} if options.resumes else set()
+    records = {part: record for part in chosen if (record := history.passed_on(part, valid))}
     if len(records) == len(chosen):
         print("all parts have passed before")
-        return report.summary(chosen, records, history)
-    machine.install()
+        return report.summary(chosen, records, history, may_skip=not options.no_skip)
+    machine.install(long=any(part.when == When.LONG and part.prefixes for part in chosen))
     programs = machine.build()
     machine.build_optimized([part.command for part in chosen if part not in records])
     tests = assign(listed, (f"{name}::{test}" for name in sorted(programs) for test in programs[name].tests()))
@@ -90,10 +111,12 @@ def run(listed: list[Part], chosen: list[Part], history: History, options: argpa
                 if not history.get(part.name):
                     history.put(part.name, records[part])
         runner = Runner(history, now, programs, tests, records)
+        begun = time.monotonic()
         try:
             asyncio.run(runner.run_all([part for part in chosen if part not in records], options.jobs))
         finally:
-            succeeded = report.summary(chosen, records, history)
+            succeeded = report.summary(chosen, records, history, may_skip=not options.no_skip)
+            print(f"the run took {time.monotonic() - begun:.0f} s after its build")
     return succeeded
 
 
@@ -107,8 +130,8 @@ def main() -> int:
     history = History(Path(os.environ.get("CARGO_TARGET_DIR", "target"), "test-logs"))
     os.environ["PYTHONUNBUFFERED"] = "1"
     try:
-        listed = parse(LIST.read_text()) + labs.collect()
-        chosen = select(listed, options.words) or [p for p in listed if options.all or options.list or not p.is_long]
+        listed = parse(LIST.read_text()) + labs.collect(optimized=options.gate or options.all)
+        chosen = choose(listed, options)
         if options.list:
             signal.signal(signal.SIGPIPE, signal.SIG_DFL)
             report.listing(chosen, history)
@@ -118,7 +141,7 @@ def main() -> int:
         print(f"error: {error}", file=sys.stderr)
         return 2
     except KeyboardInterrupt:
-        print("stopped; the same command continues" if options.all else "stopped", file=sys.stderr)
+        print("stopped; the same command continues" if options.resumes else "stopped", file=sys.stderr)
         return 130
 
 

@@ -3,6 +3,7 @@
 import shlex
 from collections.abc import Iterable
 from dataclasses import dataclass
+from enum import StrEnum
 from pathlib import Path
 
 LIST = Path("tests/list.txt")
@@ -13,16 +14,29 @@ class Problem(Exception):
     """Keeps a run from starting."""
 
 
+class When(StrEnum):
+    """The smallest run that has a part."""
+
+    QUICK = "quick"
+    CI = "ci"
+    LONG = "long"
+    NIGHTLY = "nightly"
+
+
 @dataclass(frozen=True)
 class Part:
     name: str
     subjects: tuple[str, ...]
-    is_long: bool
+    when: When
     needs: tuple[str, ...]
     # Of the Rust tests that belong to this part.
     prefixes: tuple[str, ...]
     # Empty if the runner starts those tests itself.
     command: str
+
+    @property
+    def is_optimized(self) -> bool:
+        return "$OPTIMIZED/" in self.command
 
 
 def parse(text: str) -> list[Part]:
@@ -32,10 +46,10 @@ def parse(text: str) -> list[Part]:
             continue
         place = f"{LIST}, line {number}"
         match line.split(None, 4):
-            case [name, subjects, "ci" | "long" as when, needs, command]:
+            case [name, subjects, when, needs, command] if when in set(When):
                 needed = () if needs == "-" else tuple(needs.split(","))
             case _:
-                raise Problem(f"{place}: expected a name, subjects, ci or long, needs and a command")
+                raise Problem(f"{place}: expected a name, subjects, {' or '.join(When)}, needs and a command")
         if unknown := set(needed) - NEEDS:
             raise Problem(f"{place}: unknown need '{unknown.pop()}'; the needs are {', '.join(sorted(NEEDS))}")
         if any(part.name == name for part in parts):
@@ -45,7 +59,7 @@ def parse(text: str) -> list[Part]:
         if {";", "&", "&&", "|", "||"} & set(shlex.shlex(command, posix=True, punctuation_chars=True)):
             raise Problem(f"{place}: expected one command; put several into `sh -ec '...'`")
         prefixes = tuple(tests.split()[1:])
-        parts.append(Part(name, tuple(subjects.split(",")), when == "long", needed, prefixes, command))
+        parts.append(Part(name, tuple(subjects.split(",")), When(when), needed, prefixes, command))
     return parts
 
 

@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import os
+import random
 import re
 import signal
 import time
@@ -81,7 +82,7 @@ class Runner:
             by_program[name].append(path)
         if part.command:
             # Without IFS, a space in the path of a program splits no word.
-            words = [*nice, "sh", "-c", f"IFS=; exec {part.command}"]
+            words = [*nice, "sh", "-c", f"IFS= FRESH={random.randrange(1 << 40)}; exec {part.command}"]
             expected = [test for tests in by_program.values() for test in tests]
             return results.read(part.name, *await execute(words, Path(), log), expected)
         result = Result()
@@ -97,7 +98,8 @@ class Runner:
         if revision() != self.revision != UNKNOWN:
             print("note: the sources have changed, so further results are recorded without a commit")
             self.revision = UNKNOWN
-        self.finished[part] = record = Record(self.revision, round(time.monotonic() - begun), result)
+        seconds = round(time.monotonic() - begun)
+        self.finished[part] = record = Record(self.revision, seconds, result, part.is_optimized)
         self.history.put(part.name, record)
         counts = f"  ({result})" if part.prefixes else ""
         print(f"{part.name:<39} {result.outcome:<8}{record.seconds:>5} s{counts}")

@@ -7,11 +7,15 @@ import tempfile
 import unittest
 from pathlib import Path
 
+from history import History, Record
+from parts import When, parse
+from results import Result
+
 MAIN = [sys.executable, str(Path(__file__).resolve().with_name("main.py"))]
 LIST = """
-first  one ci   -    sh -c 'echo first >>target/ran'
-second two long -    sh -c 'echo second >>target/ran; . target/second'
-lab    one long root false
+first  one quick -    sh -c 'echo first >>target/ran'
+second two long  -    sh -c 'echo second >>target/ran; . target/second'
+lab    one long  root false
 """
 
 
@@ -46,6 +50,34 @@ class Runs(unittest.TestCase):
         self.expect("two", 0, "second")
         self.expect("two", 0, "second")
         self.assertIn("one, two", self.expect("three", 2, ""))
+
+    def test_each_size_has_its_parts(self) -> None:
+        lines = (f"{when} one {when} - sh -c 'echo {when} >>target/ran'\n" for when in When)
+        (self.top / "tests/list.txt").write_text("".join(lines))
+        sizes = {"": "quick", "--ci": "ci", "--gate": "quick ci long", "--all": "quick ci long nightly"}
+        for size, parts in sizes.items():
+            self.commit()
+            self.expect(size, 0, parts)
+        self.assertIn("none of these parts", self.expect("--gate nightly", 2, ""))
+
+    def test_a_skipped_part_fails_the_gate(self) -> None:
+        self.assertIn("may skip nothing", self.expect("--gate", 1, "first second"))
+        self.expect("--gate", 1, "")
+        self.expect("one", 0, "first")
+        self.expect("one --no-skip", 1, "first")
+
+    def test_a_pass_of_the_debug_program_does_not_count_for_the_optimized_one(self) -> None:
+        history = History(self.top / "target")
+        history.put("lab", Record("commit", 1, Result(passed=1)))
+        [debug], [optimized] = (parse(f"lab one ci - {program}") for program in ("$DUNLIN", "$OPTIMIZED/dunlin"))
+        self.assertIsNotNone(history.passed_on(debug, {"commit"}))
+        self.assertIsNone(history.passed_on(optimized, {"commit"}))
+
+    def test_each_run_draws_a_fresh_seed(self) -> None:
+        self.sh("echo 'drawn three nightly - mkdir target/seed-$FRESH' >>tests/list.txt")
+        for _ in range(2):
+            self.expect("drawn", 0, "")
+        self.assertEqual(len(list(self.top.glob("target/seed-[0-9]*"))), 2)
 
     def test_a_stopped_run_ends_its_part_and_continues_with_it(self) -> None:
         self.sh("echo 'echo $$ >target/pid; kill $PPID; exec sleep 600' >target/second")

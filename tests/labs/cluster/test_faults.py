@@ -8,11 +8,13 @@ from harness.options import OPTIONS, seeds
 from harness.scenarios import scenario
 
 
+@pytest.mark.quick
 def test_kill() -> None:
     """a host loses power or its network cable, and its replicas move"""
     scenario("kill")
 
 
+@pytest.mark.quick
 def test_partition() -> None:
     """both sides of a partition take edits, and merge"""
     scenario("partition")

@@ -11,6 +11,7 @@ pytestmark = pytest.mark.docker
 
 
 @pytest.mark.packages("docker-compose:docker-compose")
+@pytest.mark.quick
 def test_wordpress_takeover(wordpress: WordPress) -> None:
     """WordPress keeps the posts and uploads that it got under Docker Compose, and takes new ones"""
     host = public("one")

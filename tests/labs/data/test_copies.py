@@ -17,6 +17,8 @@ from harness.options import OPTIONS, seeds
 
 # Together, these draw each step with both kinds of failover. In 65, two voters leave within seconds.
 SEEDS = 4, 6, 17, 23, 30, 32, 38, 43, 65, 81
+# The gate of a release runs each lab once.
+FIRST, *FURTHER = seeds(*SEEDS)
 
 
 def play(seed: int, steps: list[str]) -> None:
@@ -38,7 +40,7 @@ def test_choice_of_copy(seed: int) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("seed", seeds(*SEEDS))
+@pytest.mark.parametrize("seed", [FIRST, *(pytest.param(seed, marks=pytest.mark.nightly) for seed in FURTHER)])
 def test_copies(seed: int) -> None:
     """ten drawn steps"""
     play(seed, plan(seed, 10))

@@ -125,6 +125,7 @@ def last_row(files: Host, rows: Host, before: float = float("inf")) -> float:
     return max(written) / 1e9
 
 
+@pytest.mark.quick
 def test_split() -> None:
     """a project on two hosts is saved, rolled back, promoted and recovered as of one moment"""
     (helper := OPTIONS.work / "docker-credential-cloud").write_text(HELPER)

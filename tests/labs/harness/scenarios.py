@@ -10,8 +10,8 @@ from harness.options import OPTIONS
 
 
 def built(name: str) -> Path:
-    """A program of the tests, from the build of the program under test."""
-    program = Path(OPTIONS.binary).with_name(name)
+    """A program of the tests: the one that `scripts/test` names, or else from the build of the program under test."""
+    program = Path(os.environ.get(name.upper()) or Path(OPTIONS.binary).with_name(name))
     require(program.exists(), f"there is no {program}; build it with `cargo build --workspace`")
     return program
 

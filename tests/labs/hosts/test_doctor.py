@@ -95,6 +95,7 @@ def test_unread_firewall() -> None:
 
 
 @pytest.mark.also("sites")
+@pytest.mark.quick
 def test_lone_leaf() -> None:
     """a leaf needs no open port for members, until its site has a second one"""
     hub, first, second = public("hub"), public("first"), public("second")

@@ -20,7 +20,7 @@ from harness.options import CACHE, OPTIONS, TOP
 from harness.services import READER
 
 pytestmark = [
-    pytest.mark.long,
+    pytest.mark.nightly,
     pytest.mark.debian,
     pytest.mark.alone,
     pytest.mark.packages(

@@ -81,7 +81,7 @@ def program(request: pytest.FixtureRequest) -> str:
     return machine.build("dev", request.param)
 
 
-@pytest.mark.long
+@pytest.mark.nightly
 @pytest.mark.debian
 @pytest.mark.packages("qemu-aarch64-static:qemu-user-static")
 def test_arm(program: str, former: str) -> None:

@@ -71,6 +71,7 @@ class Requests:
             report(f"{event}: longest gap on {kind}", f"{gap:.2f} s")
 
 
+@pytest.mark.quick
 def test_join() -> None:
     """two homes join through a public host; logs, exec, zones"""
     hosts = hub, one, two = public("hub"), home("one", "symmetric"), home("two", "port-restricted")

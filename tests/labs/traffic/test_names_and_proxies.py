@@ -6,6 +6,7 @@ from harness import engines
 from harness.scenarios import scenario
 
 
+@pytest.mark.quick
 def test_names() -> None:
     """names follow changes, and come back after a host has lost its network"""
     scenario("names")

@@ -12,8 +12,8 @@ HERE = Path(__file__).parent
 
 
 def each(*names: str) -> pytest.MarkDecorator:
-    """Repeats a lab that has the fixture `engine`. Only the run on the machine's own Docker can be a short one."""
-    others = [pytest.mark.long, pytest.mark.debian, pytest.mark.also("runtimes")]
+    """Repeats a lab that has the fixture `engine`. The runs on other engines than the machine's are nightly."""
+    others = [pytest.mark.nightly, pytest.mark.debian, pytest.mark.also("runtimes")]
     runs = [pytest.param(name, marks=[pytest.mark.docker, *(others if name != "docker" else [])]) for name in names]
     return pytest.mark.parametrize("engine", runs, indirect=True)
 
