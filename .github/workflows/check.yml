@@ -12,11 +12,5 @@ concurrency:
   cancel-in-progress: true
 jobs:
   check:
-    runs-on: ubuntu-24.04
-    timeout-minutes: 180
-    steps:
-      # One lab builds the former release from the history.
-      - uses: actions/checkout@v4
-        with: { fetch-depth: 0, persist-credentials: false }
-      # The labs need root.
-      - run: sudo env "PATH=$PATH" "HOME=$HOME" .ci/run
+    uses: ./.github/workflows/debian.yml
+    with: { name: check, command: .ci/run --no-skip }

@@ -8,17 +8,37 @@ permissions:
   contents: read
 jobs:
   all:
-    runs-on: ubuntu-24.04
-    timeout-minutes: 360
-    steps:
-      # The tests of upgrades build the former release from the history.
-      - uses: actions/checkout@v4
-        with: { fetch-depth: 0, persist-credentials: false }
-      # The labs need root.
-      - run: sudo env "PATH=$PATH" "HOME=$HOME" scripts/test --all
-      - uses: actions/upload-artifact@v4
-        if: failure()
-        with: { name: test-logs, path: target/test-logs }
+    strategy:
+      fail-fast: false
+      matrix:
+        subject:
+          - cluster
+          - core
+          - data
+          - deploy
+          - docker
+          - git
+          - hosts
+          - images
+          - jobs
+          - machines
+          - manual
+          - monitoring
+          - panel
+          - plugins
+          - pods
+          - project
+          - runtimes
+          - security
+          - sites
+          - traffic
+          - upgrade
+    uses: ./.github/workflows/debian.yml
+    with:
+      name: ${{ matrix.subject }}
+      command: |
+        rustup target add aarch64-unknown-linux-gnu armv7-unknown-linux-gnueabihf
+        scripts/test --all ${{ matrix.subject }}
   advisories:
     runs-on: ubuntu-24.04
     timeout-minutes: 30

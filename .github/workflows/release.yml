@@ -11,6 +11,9 @@ env:
 jobs:
   check:
     uses: ./.github/workflows/check.yml
+  gate:
+    uses: ./.github/workflows/debian.yml
+    with: { name: gate, command: scripts/test --gate }
   build:
     strategy:
       matrix:
@@ -68,7 +71,7 @@ jobs:
         with: { name: "files-${{ matrix.runner }}", path: target/files }
   publish:
     if: github.ref_type == 'tag'
-    needs: [check, linux, client]
+    needs: [check, gate, linux, client]
     runs-on: ubuntu-24.04
     permissions:
       contents: write

@@ -9,7 +9,7 @@ import tomllib
 import unittest
 from pathlib import Path
 
-from labs import LABS
+from labs import LABS, SUBJECTS
 from parts import LIST, Problem, parse
 
 BENCHMARKS = {"idle", "images", "spread"}
@@ -32,6 +32,11 @@ class ListIsComplete(unittest.TestCase):
 
     def test_each_scenario_of_the_simulator_is_listed(self) -> None:
         self.assertEqual(scenarios("SIM"), set(re.findall(r"--scenario (\S+)", LIST.read_text())))
+
+    def test_each_subject_has_a_nightly_job(self) -> None:
+        listed = {subject for part in parse(LIST.read_text()) for subject in part.subjects}
+        jobs = re.findall(r"(?m)^ +- (\w+)$", Path(".github/workflows/nightly.yml").read_text())
+        self.assertEqual(jobs, sorted({*listed, *SUBJECTS}))
 
     def test_labs_import_only_the_harness(self) -> None:
         allowed = {*sys.stdlib_module_names, "pytest", "harness"}
