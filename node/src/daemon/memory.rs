@@ -84,6 +84,8 @@ fn trim() {}
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::FileExt as _;
+
     use super::*;
 
     #[test]
@@ -124,8 +126,23 @@ mod tests {
             let kb = line.and_then(|line| line.split_whitespace().nth(1)?.parse::<u64>().ok());
             kb.expect("how much of files is mapped")
         };
+        // A process this young has few pages, and the measuring itself may map as many as are released.
+        let program = std::env::current_exe().unwrap();
+        let maps = std::fs::read_to_string("/proc/self/maps").unwrap();
+        let memory = std::fs::File::open("/proc/self/mem").unwrap();
+        let mut touched = 0;
+        for (start, length) in unwritten(&program.to_string_lossy(), &maps) {
+            memory
+                .read_exact_at(&mut vec![0; length], start as u64)
+                .unwrap();
+            touched += length as u64 / 1024;
+        }
         let before = mapped();
         unmap_program().expect("code that can be unmapped");
-        assert!(mapped() < before, "{before} kB were mapped");
+        let released = before.saturating_sub(mapped());
+        assert!(
+            released > touched / 2,
+            "{released} of {touched} kB were released"
+        );
     }
 }
