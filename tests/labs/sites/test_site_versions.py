@@ -169,12 +169,16 @@ def run_jobs_offline(hub: Host, leaf: Host) -> None:
     require(set(results(hub)[:12]) == {"succeeded"}, f"the hub lists {results(hub)}")
 
 
+@pytest.fixture(scope="session")
+def postgres() -> None:
+    database.install()
+
+
 @pytest.mark.long
 @pytest.mark.docker
 @pytest.mark.also("upgrade")
-def test_shop_tasks(former: str) -> None:
+def test_shop_tasks(former: str, postgres: None) -> None:
     """shops of the former release with PostgreSQL are upgraded, held and rolled back, and report offline jobs"""
-    database.install()
     hub, a1, b1 = public("hub"), home("a1", "port-restricted"), home("b1", "port-restricted")
     leaves = [a1, beside(a1, "a2"), b1]
     new = install(hub, *leaves)
