@@ -17,7 +17,7 @@ use dunlin_api::{
     Backup, BackupCheck, BackupChecked, BackupOrder, BackupQuery, BackupRemoval, ErrorBody,
     ErrorCode, Exit, NodeState, ServiceQuery, Volume, VolumeCopy, VolumeQuery, WithSet,
 };
-use dunlin_state::model::{INSTANCE_MARK, VolumeId};
+use dunlin_state::model::{INSTANCE_MARK, VolumeId, VolumeKind};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -134,7 +134,9 @@ pub(super) async fn named(
     if !says_more && !known.iter().any(|volume| volume.local_name() == name) {
         let project = names::namespace(text);
         let own = known.iter().filter(|volume| volume.namespace() == project);
-        let own = own.filter(|volume| !volume.is_anonymous()).cloned();
+        let own = own
+            .filter(|volume| volume.kind() != VolumeKind::Anonymous)
+            .cloned();
         let own: Vec<VolumeId> = own.collect();
         let volumes = context.client.volumes(&VolumeQuery::default()).await?;
         let is_used = |own: &&VolumeId| {
@@ -287,7 +289,9 @@ async fn to_save(
     context: &Context,
 ) -> Result<(Vec<VolumeId>, Vec<VolumeId>), Failure> {
     let at_site = |known: &&Volume| {
-        is_at_site(&known.volume, text) && !known.used_by.is_empty() && !known.volume.is_anonymous()
+        is_at_site(&known.volume, text)
+            && !known.used_by.is_empty()
+            && known.volume.kind() != VolumeKind::Anonymous
     };
     let (mut present, mut away) = (Vec::new(), Vec::new());
     for known in known.iter().filter(at_site) {

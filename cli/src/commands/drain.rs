@@ -8,7 +8,9 @@ use dunlin_api::client::Client;
 use dunlin_api::{
     ConvergenceQuery, Exit, NodeState, Replica, ReplicaQuery, VolumeCopy, VolumeQuery,
 };
-use dunlin_state::model::{Availability, ServiceKey, Slot, instance_namespace, template_namespace};
+use dunlin_state::model::{
+    Availability, ServiceKey, Slot, VolumeKind, instance_namespace, template_namespace,
+};
 use tokio::time::Instant;
 
 use super::{cordon, show, status};
@@ -139,7 +141,9 @@ async fn warn_of_data(node: &str, context: &mut Context) -> Result<(), Failure> 
         .volumes(&VolumeQuery::default())
         .await
         .unwrap_or_default();
-    left.retain(|known| !known.volume.is_anonymous() && known.copies.iter().any(is_here));
+    left.retain(|known| {
+        known.volume.kind() != VolumeKind::Anonymous && known.copies.iter().any(is_here)
+    });
     for known in left {
         context.out.note(format!(
             "warning: {node} still has the data of volume {}",

@@ -175,8 +175,9 @@ pub use upgrade::{Upgrade, UpgradeFile, UpgradePhase, UpgradeReport};
 pub use verdict::{ClusterStatus, Finding, Level, ProjectStep, ServiceVerdict, SiteCounts};
 pub use vip::{Vip, VipIndex, VipRange};
 pub use volume::{
-    BadVolumeName, Given, HeldVolume, HostVolume, MAX_VOLUME_NAME, MAX_VOLUMES, Succession,
-    VolumeId, VolumeMount, VolumeScope, is_system_path, is_volume_name, overlap,
+    BadVolumeName, DataOperation, Given, HeldVolume, HostVolume, MAX_VOLUME_NAME, MAX_VOLUMES,
+    MountKind, Succession, VolumeId, VolumeKind, VolumeMount, VolumeScope, is_system_path,
+    is_volume_name, overlap,
 };
 pub use waiting::WaitingHost;
 pub use window::{Opens, Window};

@@ -49,7 +49,7 @@ fn is_for_one(mount: &VolumeMount) -> bool {
     if mount.read_only {
         return false;
     }
-    if !mount.is_bind() {
+    if !mount.kind().is_bind() {
         return mount.scope == VolumeScope::Node;
     }
     let path = Path::new(&mount.source);
@@ -66,7 +66,7 @@ pub fn both_write(one: &VolumeMount, other: &VolumeMount) -> bool {
     let is_shared = |mount: &VolumeMount| {
         mount.read_only || mount.scope == VolumeScope::Replica || mount.source.ends_with(".sock")
     };
-    let same_use = !one.is_bind() || one.target == other.target;
+    let same_use = !one.kind().is_bind() || one.target == other.target;
     one.source == other.source && same_use && !is_shared(one) && !is_shared(other)
 }
 

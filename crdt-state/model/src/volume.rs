@@ -4,6 +4,7 @@
 //! derives the authoritative copy from these reports alone ([`HeldVolume::precedence`]), with the same result.
 
 mod files;
+mod kind;
 mod of_host;
 
 use std::cmp::{Ordering, Reverse};
@@ -15,6 +16,8 @@ use thiserror::Error;
 
 use super::{BackupMark, Cause, Lineage, NodeId, RunId, ServiceKey, Slot, SlotId, check_label};
 pub use files::{is_system_path, overlap};
+use kind::ANONYMOUS;
+pub use kind::{DataOperation, MountKind, VolumeKind};
 pub use of_host::HostVolume;
 
 /// Maximum number of volumes on a node. It equals the limit for claims, because images declare volumes of their own.
@@ -23,9 +26,6 @@ pub const MAX_VOLUMES: usize = 2_000;
 
 /// In bytes.
 pub const MAX_VOLUME_NAME: usize = 128;
-
-/// Name prefix of anonymous volumes.
-const ANONYMOUS: &str = "anonymous.";
 
 /// Bytes of the path that an anonymous volume's name keeps; the rest is replaced by a hash.
 const MAX_READABLE: usize = 80;
@@ -85,20 +85,6 @@ impl VolumeMount {
         }
     }
 
-    pub fn is_anonymous(&self) -> bool {
-        self.scope == VolumeScope::Replica && self.source.starts_with(ANONYMOUS)
-    }
-
-    /// Whether the source is a path of the host.
-    pub fn is_bind(&self) -> bool {
-        self.source.starts_with('/')
-    }
-
-    /// Whether this is a bind mount whose data is no volume of the cluster.
-    pub fn is_plain_bind(&self) -> bool {
-        self.is_bind() && self.part_of.is_none()
-    }
-
     /// The name of its volume, as policies have it. A plain bind mount has only its path.
     pub fn name(&self) -> &str {
         self.part_of
@@ -116,7 +102,7 @@ impl VolumeMount {
 
     /// The volume that this slot gets; `None` for a plain bind mount or an invalid name.
     pub fn volume(&self, slot: &SlotId) -> Option<VolumeId> {
-        if self.is_plain_bind() {
+        if !self.kind().has_volume() {
             return None;
         }
         let service = &slot.service;
@@ -131,7 +117,7 @@ impl VolumeMount {
                 Some((name, index))
             }
             // Services of one namespace do not share anonymous volumes.
-            (VolumeScope::Replica, Slot::Node(_)) if self.is_anonymous() => {
+            (VolumeScope::Replica, Slot::Node(_)) if self.kind() == MountKind::Anonymous => {
                 Some((service.name().to_owned(), 0))
             }
             // A node has one replica of a daemon service.
@@ -228,22 +214,19 @@ impl VolumeId {
         Some((service, *slot))
     }
 
-    /// Whether the volume is anonymous. It then belongs to its slot, even if the specification does not list it.
-    pub fn is_anonymous(&self) -> bool {
-        self.replica.is_some() && self.name.starts_with(ANONYMOUS)
-    }
-
     /// Whether the volume is anonymous, and mounted at this path or below it. Only its name records that.
     pub fn is_anonymous_within(&self, path: &str) -> bool {
         let rest = self.name.strip_prefix(&VolumeMount::anonymous(path).source);
-        self.is_anonymous()
+        self.kind() == VolumeKind::Anonymous
             && (path == "/" || rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('.')))
     }
 
     /// Whether the volume is anonymous, and one of these mounts has taken its place.
     pub fn is_displaced_by(&self, mounts: &[VolumeMount]) -> bool {
-        let mut others = mounts.iter().filter(|mount| !mount.is_anonymous());
-        self.is_anonymous()
+        let mut others = mounts
+            .iter()
+            .filter(|mount| mount.kind() != MountKind::Anonymous);
+        self.kind() == VolumeKind::Anonymous
             && others.any(|mount| VolumeMount::anonymous(&mount.target).source == self.name)
     }
 
@@ -265,7 +248,7 @@ impl VolumeId {
             return true;
         }
         owner.is_none_or(|owner| owner == service.name())
-            && ((self.is_anonymous()
+            && ((self.kind() == VolumeKind::Anonymous
                 && namespace == self.namespace
                 && !self.is_displaced_by(mounts))
                 || mounts.iter().any(|mount| {
@@ -510,10 +493,10 @@ mod tests {
     fn what_has_no_name_is_named_after_its_slot_and_place() {
         let name = |path: &str, slot: &SlotId| {
             let mount = VolumeMount::anonymous(path);
-            assert!(mount.is_anonymous() && !mount.is_bind());
+            assert!(mount.kind() == MountKind::Anonymous && !mount.kind().is_bind());
             assert_eq!(mount.pinning(slot), None);
             let volume = mount.volume(slot).unwrap();
-            assert!(volume.is_anonymous());
+            assert!(volume.kind() == VolumeKind::Anonymous);
             assert!(volume.is_used_by(&slot.service, &[]));
             assert!(!volume.is_used_by(&"shop/other".parse().unwrap(), &[]));
             assert_eq!(volume.to_string().parse(), Ok(volume.clone()));
@@ -536,7 +519,7 @@ mod tests {
             odd.iter().map(|path| name(path, &db)).collect();
         assert_eq!(names.len(), odd.len(), "{names:?}");
         let named: VolumeId = "shop/data@db.1".parse().unwrap();
-        assert!(!named.is_anonymous() && !named.is_used_by(&db.service, &[]));
+        assert!(named.kind() != VolumeKind::Anonymous && !named.is_used_by(&db.service, &[]));
     }
 
     #[test]

@@ -23,7 +23,7 @@ use super::rejection::Rejection;
 use super::settings::Settings;
 use super::snapshot::Desired;
 use crate::model::{
-    HostVolume, ItemKind, NodeId, PodVolume, Policy, RuntimeKind, ServiceKey, ServiceSpec,
+    ItemKind, NodeId, PodVolume, Policy, RuntimeKind, ServiceKey, ServiceSpec, VolumeKind,
     VolumeMount,
 };
 
@@ -220,8 +220,13 @@ fn by_mounts<'a>(
     let volumes = volumes
         .iter()
         .filter(|volume| !(volume.read_only && TIME_ZONE.contains(&volume.source.as_str())));
-    let (of_host, named): (Vec<_>, Vec<_>) = volumes
-        .partition(|volume| volume.is_bind() || volume.source.split('/').any(HostVolume::is_name));
+    let (of_host, named): (Vec<_>, Vec<_>) = volumes.partition(|volume| {
+        volume.kind().is_bind()
+            || volume
+                .source
+                .split('/')
+                .any(|name| VolumeKind::of_shared(name).is_host_volume())
+    });
     let paths = of_host
         .iter()
         .map(|volume| Escape::HostPath(volume.source.clone()));

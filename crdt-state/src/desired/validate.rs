@@ -493,7 +493,7 @@ fn check_volumes(spec: &ServiceSpec) -> Result<(), SpecFault> {
         check_text("the source of a volume", &volume.source)?;
         check_text("the target of a volume", &volume.target)?;
         let (_, name) = ServiceKey::place_of(ServiceKey::DEFAULT_NAMESPACE, &volume.source);
-        let named = volume.is_bind()
+        let named = volume.kind().is_bind()
             || is_volume_name(name)
             || volume.borrowed(ServiceKey::DEFAULT_NAMESPACE).is_some();
         let fits = volume.part_of.iter().all(|whole| whole.fits(volume));

@@ -21,7 +21,7 @@ pub mod switch;
 
 use std::collections::BTreeSet;
 
-use dunlin_state::model::{Failover, NodeId, ServiceKey, StandbyCopy, VolumeId};
+use dunlin_state::model::{Failover, NodeId, ServiceKey, StandbyCopy, VolumeId, VolumeKind};
 
 pub use crate::cluster::volumes::sets;
 use crate::cluster::voters;
@@ -75,7 +75,7 @@ pub fn lost_with(engine: &Engine, node: NodeId) -> impl Iterator<Item = VolumeId
         .filter(move |copy| copy.node == node && copy.counts && copy.held.used)
         .map(|copy| copy.held.volume)
         .filter(move |volume| {
-            !volume.is_anonymous()
+            volume.kind() != VolumeKind::Anonymous
                 && !crate::services::backups::is_of_global(desired, volume)
                 && drivers::check(desired, volume).is_ok()
         })

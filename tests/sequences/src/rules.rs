@@ -199,7 +199,7 @@ impl Outcome<'_> {
         // The deploy warns that a folder that is no volume does not keep its readers on its node.
         let source = |service: &str| {
             let mount = services.get(service)?.spec.volumes.first()?;
-            (!mount.is_plain_bind()).then_some(&mount.source)
+            (mount.kind().has_volume()).then_some(&mount.source)
         };
         for writer in replicas.iter().filter(|one| one.data.is_some()) {
             let readers = replicas.iter().filter(|one| one.shared.is_some());

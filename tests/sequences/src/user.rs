@@ -323,7 +323,7 @@ impl<C: Cluster> User<'_, C> {
         let mount = known.spec.volumes.first()?;
         let name = match &mount.part_of {
             Some(whole) => &whole.name,
-            None if mount.is_bind() => return None,
+            None if mount.kind().is_bind() => return None,
             None => mount.source.trim_start_matches("docker-volume."),
         };
         Some(self.file.key(name))

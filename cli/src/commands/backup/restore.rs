@@ -138,7 +138,7 @@ fn report_undo(
             "the previous data is kept for a day: `dunlin rollback {volume}` undoes this restore"
         ))?;
     }
-    let is_of_host = |one: &RestoredVolume| one.volume.is_of_host();
+    let is_of_host = |one: &RestoredVolume| one.volume.kind().is_host_volume();
     if kept().any(is_of_host) && !earlier().any(is_of_host) {
         context.out.note("the previous folders and files stay beside the new ones as PATH.before-TIME, until you delete them")?;
     }

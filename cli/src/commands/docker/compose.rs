@@ -6,7 +6,7 @@ use std::io::{IsTerminal as _, stdin, stdout};
 use clap::{Args, Subcommand};
 use dunlin_api::{Exit, KnownService};
 use dunlin_compose::Project;
-use dunlin_state::model::ImageRef;
+use dunlin_state::model::{ImageRef, MountKind};
 
 use super::selection::{self, With};
 use super::{Words, enter, enter_existing, run_as, words};
@@ -338,7 +338,7 @@ impl ConfigArgs {
             }
             Self { volumes: true, .. } => {
                 let mounts = services.flat_map(|s| &s.spec.volumes);
-                let named = mounts.filter(|mount| !mount.is_bind() && !mount.is_anonymous());
+                let named = mounts.filter(|mount| mount.kind() == MountKind::Named);
                 let names = named.map(|mount| {
                     let own = mount.source.strip_prefix(&of_project);
                     own.unwrap_or(&mount.source).to_owned()

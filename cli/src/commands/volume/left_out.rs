@@ -1,6 +1,7 @@
 //! The data of a project that is in no named volume, and that backups therefore leave out.
 
 use dunlin_api::{KnownService, SnapshotQuery, Volume};
+use dunlin_state::model::VolumeKind;
 
 use crate::context::{Context, names};
 use crate::failure::Failure;
@@ -54,7 +55,9 @@ pub(super) fn anonymous<'a>(
     let used = volumes
         .filter(|known| !known.used_by.is_empty())
         .map(|known| &known.volume);
-    for volume in used.filter(|volume| volume.is_anonymous() && volume.namespace() == namespace) {
+    for volume in used
+        .filter(|volume| volume.kind() == VolumeKind::Anonymous && volume.namespace() == namespace)
+    {
         context.out.note(format!(
             "note: the anonymous volume {volume} is not {done} by the project's name; name it in the Compose file"
         ))?;
@@ -69,7 +72,7 @@ fn folders(known: &KnownService) -> impl Iterator<Item = &str> {
     let mounts = known.spec.volumes.iter();
     let written = mounts.filter(move |mount| {
         is_tied
-            && mount.is_plain_bind()
+            && !mount.kind().has_volume()
             && !mount.read_only
             && !known.spec.policy.is_disposable(mount)
     });

@@ -2,7 +2,7 @@
 
 use clap::Args;
 use dunlin_api::{Exit, ServiceQuery, ServiceSummary, Volume, VolumeQuery};
-use dunlin_state::model::VolumeId;
+use dunlin_state::model::{VolumeId, VolumeKind};
 
 use super::{RmArgs, remove};
 use crate::context::Context;
@@ -87,6 +87,6 @@ fn is_displaced(unused: &VolumeId, services: &[ServiceSummary]) -> bool {
 /// The files of bind mounts belong to their hosts and are never pruned.
 fn is_unused(volume: &Volume, with_named: bool) -> bool {
     volume.used_by.is_empty()
-        && !volume.volume.is_files()
-        && (with_named || volume.volume.is_anonymous())
+        && volume.volume.kind() != VolumeKind::PlainBind
+        && (with_named || volume.volume.kind() == VolumeKind::Anonymous)
 }

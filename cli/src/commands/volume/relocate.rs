@@ -3,7 +3,7 @@
 use clap::Args;
 use dunlin_api::{Exit, Snapshot, SnapshotQuery, Volume, VolumeMove, VolumeMoved, VolumeQuery};
 use dunlin_compose::units;
-use dunlin_state::model::{Constraint, ServiceKey, Slot, SlotId, VolumeId};
+use dunlin_state::model::{Constraint, ServiceKey, Slot, SlotId, VolumeId, VolumeKind};
 
 use crate::commands::backup;
 use crate::context::{Context, names};
@@ -30,7 +30,9 @@ pub(super) async fn run(args: &MoveArgs, context: &mut Context) -> Result<Exit, 
     let came_along =
         |all: &[VolumeMoved], volume| all.iter().any(|moved| moved.volumes.contains(volume));
     // For a single volume that is already there, the daemon reports that itself.
-    let stays = |volume: &VolumeId| chosen.len() > 1 || volume.is_files() || volume.is_of_host();
+    let stays = |volume: &VolumeId| {
+        chosen.len() > 1 || volume.kind() == VolumeKind::PlainBind || volume.kind().is_host_volume()
+    };
     let left = chosen
         .iter()
         .filter(|(volume, is_there)| !(*is_there && stays(volume)));
@@ -187,7 +189,7 @@ fn report(moved: &VolumeMoved, context: &mut Context) -> Result<(), Failure> {
     let volumes = moved
         .volumes
         .iter()
-        .filter(|volume| !volume.is_files() && !volume.is_of_host());
+        .filter(|volume| volume.kind() != VolumeKind::PlainBind && !volume.kind().is_host_volume());
     let mut volumes: Vec<String> = volumes.map(ToString::to_string).collect();
     volumes.extend_from_slice(&moved.paths);
     context

@@ -5,11 +5,10 @@
 
 use std::path::{Component, Path};
 
+use super::MountKind;
+use super::kind::PLAIN_BIND;
 use super::{HostVolume, VolumeId, VolumeMount, name_of_place};
 use crate::{Constraint, ConstraintOp, NodeId, RunId, ServiceSpec, Slot, SlotId};
-
-/// Name prefix of such reports. No volume of a Compose file has this prefix.
-const FILES: &str = "bind-mount.";
 
 /// Paths that exist on every host and describe the host itself: a replica needs those of the node that it runs on.
 const OF_EVERY_HOST: [&str; 16] = [
@@ -78,6 +77,12 @@ pub fn is_system_path(path: &Path) -> bool {
         || in_home.is_some_and(|entry| entry.is_none_or(is_hidden))
 }
 
+pub(super) fn is_of_every_host(path: &str) -> bool {
+    OF_EVERY_HOST
+        .iter()
+        .any(|known| Path::new(path).starts_with(known))
+}
+
 /// Whether two paths are the same, or one is below the other.
 pub fn overlap(one: impl AsRef<Path>, other: impl AsRef<Path>) -> bool {
     let (one, other) = (one.as_ref(), other.as_ref());
@@ -119,13 +124,13 @@ impl ServiceSpec {
     /// Whether a new version can change data that outlives it: in a mount, or by a hook that migrates a database.
     pub fn may_migrate_data(&self) -> bool {
         let mut written = self.volumes.iter().filter(|mount| !mount.read_only);
-        written.any(|mount| !mount.is_bind() || !mount.is_of_every_host())
+        written.any(|mount| mount.kind() != MountKind::EveryHost)
             || self.hooks.iter().any(|hooks| hooks.pre_deploy.is_some())
     }
 
     /// The bind mounts of files that only one host may have, and that are no volumes.
     pub fn host_files(&self) -> impl Iterator<Item = &VolumeMount> {
-        self.own_binds().filter(|mount| mount.is_plain_bind())
+        self.own_binds().filter(|mount| !mount.kind().has_volume())
     }
 
     /// The folders and files that it mounts as volumes, once for each mount.
@@ -135,9 +140,14 @@ impl ServiceSpec {
             .filter_map(|mount| mount.part_of.as_deref())
     }
 
-    fn own_binds(&self) -> impl Iterator<Item = &VolumeMount> {
-        let binds = self.volumes.iter().filter(|mount| mount.is_bind());
-        binds.filter(|mount| !mount.allow_empty && !mount.is_of_every_host())
+    /// The bind mounts of files that only one host may have.
+    pub fn own_binds(&self) -> impl Iterator<Item = &VolumeMount> {
+        self.volumes.iter().filter(|mount| match mount.kind() {
+            MountKind::HostVolume | MountKind::HostPath => true,
+            MountKind::Named | MountKind::Anonymous | MountKind::Shared | MountKind::EveryHost => {
+                false
+            }
+        })
     }
 
     /// Whether the service mounts this path, a part of it, or a folder around it. Programs that only read the whole
@@ -151,33 +161,20 @@ impl ServiceSpec {
 }
 
 impl VolumeMount {
-    /// Whether the source is a path of which every host has its own version.
-    pub fn is_of_every_host(&self) -> bool {
-        let path = Path::new(&self.source);
-        OF_EVERY_HOST.iter().any(|known| path.starts_with(known))
-    }
-
     /// The name under which a node reports the files that a slot writes through a bind mount; `None` if the mount has
     /// no host-specific data.
     pub fn files(&self, slot: &SlotId) -> Option<VolumeId> {
         let Slot::Replica(index) = slot.slot else {
             return None;
         };
-        if !self.is_plain_bind() || self.read_only || self.allow_empty || self.is_of_every_host() {
+        if self.kind() != MountKind::HostPath || self.read_only {
             return None;
         }
         let job = RunId::of_service(&slot.service).map(|(job, _)| job);
         let service = job.as_ref().unwrap_or(&slot.service);
         let own = Some((service.name().to_owned(), index));
-        let name = format!("{FILES}{}", name_of_place(&self.source));
+        let name = format!("{PLAIN_BIND}{}", name_of_place(&self.source));
         VolumeId::new(service.namespace(), &name, own).ok()
-    }
-}
-
-impl VolumeId {
-    /// Whether these are files of a bind mount, which are not below the data directory.
-    pub fn is_files(&self) -> bool {
-        self.replica.is_some() && self.name.starts_with(FILES)
     }
 }
 
@@ -211,7 +208,7 @@ mod tests {
         };
         let files = mount("/srv/pg", false).files(&slot).unwrap();
         assert_eq!(files.to_string(), "shop/bind-mount.srv.pg@db.1");
-        assert!(files.is_files() && !files.is_anonymous());
+        assert!(files.kind() == crate::VolumeKind::PlainBind);
         assert_eq!(files.to_string().parse(), Ok(files));
         for (source, read_only) in [
             ("/srv/pg", true),

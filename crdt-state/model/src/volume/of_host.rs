@@ -6,11 +6,10 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-use super::{VolumeId, VolumeMount, VolumeScope, is_system_path, name_of_place};
+use super::VolumeKind;
+use super::kind::{FILE, FOLDER};
+use super::{VolumeMount, VolumeScope, is_system_path, name_of_place};
 use crate::NodeId;
-
-const FOLDER: &str = "host-folder.";
-const FILE: &str = "host-file.";
 
 /// A folder or file of a host that is backed up, copied and moved like a named volume.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -33,13 +32,8 @@ impl HostVolume {
         format!("{kind}{}", name_of_place(path))
     }
 
-    /// Whether a named volume of this name would show a folder or file of the host.
-    pub fn is_name(name: &str) -> bool {
-        name.starts_with(FILE) || name.starts_with(FOLDER)
-    }
-
     pub fn is_file(&self) -> bool {
-        self.name.starts_with(FILE)
+        VolumeKind::of_shared(&self.name) == VolumeKind::File
     }
 
     /// Whether the mount may be a part of it.
@@ -49,16 +43,5 @@ impl HostVolume {
             && Path::new(&mount.source).starts_with(&self.path)
             && mount.scope == VolumeScope::Node
             && !mount.allow_empty
-    }
-}
-
-impl VolumeId {
-    /// Whether this is a [`HostVolume`].
-    pub fn is_of_host(&self) -> bool {
-        self.replica.is_none() && HostVolume::is_name(&self.name)
-    }
-
-    pub fn is_host_file(&self) -> bool {
-        self.replica.is_none() && self.name.starts_with(FILE)
     }
 }

@@ -129,7 +129,7 @@ impl Draft {
         match spec
             .containers()
             .flat_map(|one| &one.volumes)
-            .find(|mount| !mount.is_bind() && mount.source.contains('/'))
+            .find(|mount| !mount.kind().is_bind() && mount.source.contains('/'))
         {
             Some(mount) => refused(
                 key,

@@ -23,7 +23,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use dunlin_state::model::{
-    BackupMark, NodeId, ServiceKey, ServiceSpec, Slot, SlotId, VolumeId, VolumeScope,
+    BackupMark, NodeId, ServiceKey, ServiceSpec, Slot, SlotId, VolumeId, VolumeKind, VolumeScope,
 };
 use dunlin_state::windows::in_words;
 use serde::{Deserialize, Serialize};
@@ -142,7 +142,7 @@ impl Elsewhere {
 
     fn usual_fix(&self) -> String {
         let Self { volume, name, .. } = self;
-        if volume.is_files() {
+        if volume.kind() == VolumeKind::PlainBind {
             return files::fix(self);
         }
         // A device that has left the site no longer gets new copies.
@@ -213,7 +213,9 @@ impl fmt::Display for Elsewhere {
 
 /// The slot that owns an anonymous volume. On each node, the slot of a daemon service counts as the first.
 fn owner(volume: &VolumeId) -> Option<SlotId> {
-    let (service, slot) = volume.replica().filter(|_| volume.is_anonymous())?;
+    let (service, slot) = volume
+        .replica()
+        .filter(|_| volume.kind() == VolumeKind::Anonymous)?;
     let service = ServiceKey::new(volume.namespace(), service).ok()?;
     Some(slot_id(&service, Slot::Replica(slot)))
 }
@@ -224,7 +226,7 @@ pub(crate) fn is_unnamed_of(volume: &VolumeId, slot: &SlotId) -> bool {
         Slot::Replica(index) => index,
         Slot::Node(_) => 0,
     };
-    volume.is_anonymous()
+    volume.kind() == VolumeKind::Anonymous
         && volume.namespace() == slot.service.namespace()
         && volume.replica() == Some((slot.service.name(), index))
 }

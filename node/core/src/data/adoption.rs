@@ -8,8 +8,8 @@ use std::ops::Range;
 
 use dunlin_state::desired::Command;
 use dunlin_state::model::{
-    Cause, DockerRecord, Feature, Lineage, Mode, NodeId, Risk, RiskKind, ServiceKey, ServiceSpec,
-    Slot, SlotId, VolumeId, VolumeScope,
+    Cause, DockerRecord, Feature, Lineage, Mode, MountKind, NodeId, Risk, RiskKind, ServiceKey,
+    ServiceSpec, Slot, SlotId, VolumeId, VolumeScope,
 };
 pub use dunlin_workloads::volumes::{EngineVolume, EngineVolumes};
 
@@ -146,7 +146,9 @@ pub fn wanted(engine: &Engine, commands: &[Command]) -> Vec<Wanted> {
         let plain = spec
             .volumes
             .iter()
-            .filter(|mount| mount.scope == VolumeScope::Node || !mount.is_anonymous())
+            .filter(|mount| {
+                mount.scope == VolumeScope::Node || mount.kind() != MountKind::Anonymous
+            })
             .filter(|mount| spec.driver_of(mount).is_none());
         for volume in plain.filter_map(|mount| mount.volume(&slot)) {
             let mounting = known.filter(|known| volume.is_used_by(service, &known.spec.volumes));

@@ -13,7 +13,7 @@ mod sets;
 use std::collections::BTreeMap;
 
 use dunlin_state::desired::Command;
-use dunlin_state::model::{BackupPolicy, ProjectKey, Slot, SlotId, VolumeId};
+use dunlin_state::model::{BackupPolicy, ProjectKey, Slot, SlotId, VolumeId, VolumeKind};
 
 use super::VolumeError;
 pub use crate::cluster::rollback::{RollbackRecord, RollbackState};
@@ -79,7 +79,10 @@ pub fn new_volumes(
         let (service, slot) = (service.clone(), Slot::Replica(0));
         let first = SlotId { service, slot };
         for mount in &spec.volumes {
-            if let Some(volume) = mount.pinning(&first).filter(|v| !v.is_anonymous()) {
+            if let Some(volume) = mount
+                .pinning(&first)
+                .filter(|v| v.kind() != VolumeKind::Anonymous)
+            {
                 let known = new.entry(name(&volume)).or_default();
                 *known = known.take().or(policies.get(&mount.source).cloned());
             }

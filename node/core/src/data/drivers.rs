@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::slice::from_ref;
 
 use dunlin_state::desired::Desired;
-use dunlin_state::model::{ServiceKey, ServiceSpec, VolumeId, VolumeMount};
+use dunlin_state::model::{ServiceKey, ServiceSpec, VolumeId, VolumeKind, VolumeMount};
 
 use super::VolumeError;
 
@@ -55,7 +55,9 @@ fn mounts_of<'a>(
     spec: &'a ServiceSpec,
 ) -> impl Iterator<Item = &'a VolumeMount> {
     let mounts = spec.volumes.iter();
-    mounts.filter(move |mount| !volume.is_anonymous() && volume.is_used_by(key, from_ref(*mount)))
+    mounts.filter(move |mount| {
+        volume.kind() != VolumeKind::Anonymous && volume.is_used_by(key, from_ref(*mount))
+    })
 }
 
 /// Whether a service gets a driver's data for this name, and not a node's.

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_gossip::membership::MemberState;
 use dunlin_state::desired::Service;
-use dunlin_state::model::{Claim, NodeRegister, RunId, ServiceKey, Slot};
+use dunlin_state::model::{Claim, NodeRegister, RunId, ServiceKey, Slot, VolumeKind};
 
 use super::remove;
 use crate::engine::Engine;
@@ -92,7 +92,8 @@ pub fn pending_stop(
     )];
     let held = register.report.volumes.iter().filter(|held| held.used);
     let volumes = held.map(|held| &held.volume).filter(|volume| {
-        let is_named = !volume.is_anonymous() && !volume.is_files();
+        let is_named =
+            volume.kind() != VolumeKind::Anonymous && volume.kind() != VolumeKind::PlainBind;
         // The specification of a removed service is no longer at hand.
         let is_its = || match service {
             Some(service) => volume.is_used_by(key, &service.spec.volumes),

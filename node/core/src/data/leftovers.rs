@@ -1,6 +1,6 @@
 //! Finds the copies on this node that have outlived their purpose. A copy of unknown origin is never among them.
 
-use dunlin_state::model::{CopyKind, KeptData, VolumeId};
+use dunlin_state::model::{CopyKind, KeptData, VolumeId, VolumeKind};
 
 use super::{drivers, history, remove};
 use crate::cluster::liveness::NodeHealth;
@@ -56,7 +56,7 @@ pub fn find(engine: &Engine, wall: u64) -> Leftovers {
     });
     let moved = own.report.volumes.iter().filter(|held| {
         held.given.is_some()
-            && !held.volume.is_files()
+            && held.volume.kind() != VolumeKind::PlainBind
             && atlas.has_ended(&held.volume, &held.lineage_on(me))
     });
     let named = drivers::all(engine.desired());
@@ -123,6 +123,6 @@ pub fn is_remembered(engine: &Engine, kept: &KeptData, wall: u64) -> bool {
     };
     kept.kind == CopyKind::Removed
         && !kept.lineage.is_unknown()
-        && !kept.volume.is_anonymous()
+        && kept.volume.kind() != VolumeKind::Anonymous
         && (wall < kept.at.saturating_add(REMEMBER_MS) || has_leftover())
 }

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use dunlin_state::desired::Service;
 use dunlin_state::model::{
-    NodeId, ServiceKey, ServiceSpec, Slot, SlotId, VolumeId, is_system_path,
+    NodeId, ServiceKey, ServiceSpec, Slot, SlotId, VolumeId, VolumeKind, is_system_path,
 };
 
 use super::{VolumeError, active_on, node_name};
@@ -54,7 +54,11 @@ pub fn plan(engine: &Engine, volume: &VolumeId, to: NodeId) -> Result<Together> 
     if let Some(slot) = plan.slots.iter().find(|slot| engine.awaits_quorum(slot)) {
         return Err(VolumeError::Quorum(slot.service.clone()));
     }
-    for files in plan.volumes.iter().filter(|volume| volume.is_files()) {
+    for files in plan
+        .volumes
+        .iter()
+        .filter(|volume| volume.kind() == VolumeKind::PlainBind)
+    {
         check_users(engine, files, &moving)?;
     }
     for path in plan

@@ -5,7 +5,7 @@ use crate::planning::standby::{copied_sets, setting};
 use dunlin_state::model::Failover;
 use std::collections::BTreeSet;
 
-use dunlin_state::model::{Cause, Choice, CopyKind, DataCopy, NodeId, VolumeId};
+use dunlin_state::model::{Cause, Choice, CopyKind, DataCopy, NodeId, VolumeId, VolumeKind};
 
 use super::switch::Content;
 use super::{VolumeError, active_on, history, node_name, standby_on};
@@ -161,7 +161,9 @@ pub fn others(engine: &Engine, promoted: &BTreeSet<VolumeId>) -> Vec<VolumeId> {
     let all = engine
         .volumes()
         .into_iter()
-        .filter(|copy| copy.counts && copy.held.used && !copy.held.volume.is_anonymous())
+        .filter(|copy| {
+            copy.counts && copy.held.used && copy.held.volume.kind() != VolumeKind::Anonymous
+        })
         .map(|copy| copy.held.volume)
         .collect();
     let sets = project_sets(engine.desired(), &all, |policy| {
@@ -176,10 +178,10 @@ pub fn others(engine: &Engine, promoted: &BTreeSet<VolumeId>) -> Vec<VolumeId> {
 /// The volume, and all others on its node that its services need.
 fn set(engine: &Engine, volume: &VolumeId, home: NodeId) -> BTreeSet<VolumeId> {
     let mut there = active_on(engine, home);
-    there.retain(|volume| !volume.is_files());
+    there.retain(|volume| volume.kind() != VolumeKind::PlainBind);
     let mut volumes = Together::find(engine.desired(), volume, &there).volumes;
     // The slot recreates anonymous volumes.
-    volumes.retain(|other| !other.is_anonymous() || other == volume);
+    volumes.retain(|other| other.kind() != VolumeKind::Anonymous || other == volume);
     volumes
 }
 

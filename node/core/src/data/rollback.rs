@@ -3,7 +3,9 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-use dunlin_state::model::{Cause, Choice, CopyKind, KeptData, Lineage, NodeId, VolumeId, Wanted};
+use dunlin_state::model::{
+    Cause, Choice, CopyKind, KeptData, Lineage, NodeId, VolumeId, VolumeKind, Wanted,
+};
 
 use super::history::{self, NodeCopy};
 use super::switch::{Content, outranks};
@@ -26,7 +28,9 @@ pub fn for_service(
     }
     match for_volume(engine, volume, None, kept) {
         // The slot recreates an anonymous volume.
-        Err(VolumeError::Deleted(_) | VolumeError::CopyAway(..)) if volume.is_anonymous() => {
+        Err(VolumeError::Deleted(_) | VolumeError::CopyAway(..))
+            if volume.kind() == VolumeKind::Anonymous =>
+        {
             Ok(None)
         }
         chosen => chosen,

@@ -7,7 +7,7 @@ use dunlin_state::desired::Desired;
 use dunlin_state::desired::TrustRecords;
 use dunlin_state::model::{
     Availability, Claim, DailyUse, Facts, HeldVolume, HostPort, NodeId, NodeReport, Resources,
-    ServiceKey, ServiceSpec,
+    ServiceKey, ServiceSpec, VolumeKind,
 };
 
 use crate::cluster::liveness::NodeHealth;
@@ -207,7 +207,7 @@ impl NodeView {
 fn files(volumes: &[HeldVolume]) -> BTreeSet<ServiceKey> {
     let files = volumes.iter().map(|held| &held.volume);
     let owners = files
-        .filter(|volume| volume.is_files())
+        .filter(|volume| volume.kind() == VolumeKind::PlainBind)
         .filter_map(|volume| {
             let (service, _) = volume.replica()?;
             ServiceKey::new(volume.namespace(), service).ok()

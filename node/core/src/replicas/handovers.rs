@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_state::Now;
-use dunlin_state::model::{Given, NodeId, VolumeId};
+use dunlin_state::model::{Given, NodeId, VolumeId, VolumeKind};
 
 use super::volumes::Volumes;
 use crate::cluster::ClusterView;
@@ -42,7 +42,9 @@ impl Handovers {
         {
             // No command promotes these, and the slot would wait for them.
             let mut unnamed = handover.order.volumes;
-            unnamed.retain(|volume| volume.is_anonymous() || volume.is_files());
+            unnamed.retain(|volume| {
+                volume.kind() == VolumeKind::Anonymous || volume.kind() == VolumeKind::PlainBind
+            });
             volumes.mark_given(&unnamed, None);
             let result = Err(format!(
                 "the data of volume {volume} was replaced or removed meanwhile"

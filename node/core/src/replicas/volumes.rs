@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use dunlin_state::Now;
 use dunlin_state::model::{
     BackupMark, Cause, Feature, Given, HeldVolume, Lineage, MAX_VOLUMES, NodeId, ServiceKey,
-    ServiceSpec, Slot, SlotId, VolumeId,
+    ServiceSpec, Slot, SlotId, VolumeId, VolumeKind,
 };
 
 use super::handovers::Handovers;
@@ -196,7 +196,7 @@ impl Volumes {
         let generation = match slot.slot {
             Slot::Replica(_) => {
                 let left = volumes::left_by(&view.cluster, &volume, view.me());
-                if let Some(left) = left.filter(|_| volume.is_anonymous()) {
+                if let Some(left) = left.filter(|_| volume.kind() == VolumeKind::Anonymous) {
                     let text = format!("begins with an empty volume: {left}");
                     self.left_behind.entry(slot.clone()).or_default().push(text);
                 }
@@ -206,7 +206,7 @@ impl Volumes {
             Slot::Node(_) => 1,
         };
         let settled_at = now.mono.saturating_add(settles_ms);
-        let cause = if volume.is_anonymous() {
+        let cause = if volume.kind() == VolumeKind::Anonymous {
             Cause::Unknown
         } else {
             Cause::Create
@@ -321,12 +321,16 @@ impl Volumes {
                 || files::are_written_by(&held.volume, spec, slot) && home() == Some(view.me())
         });
         own.find_map(|held| match held.given {
-            Some(_) if held.volume.is_files() => Some("its files are being moved".to_owned()),
+            Some(_) if held.volume.kind() == VolumeKind::PlainBind => {
+                Some("its files are being moved".to_owned())
+            }
             Some(given) => Some(given_away(&held.volume, given.to, view)),
-            None if handovers.stops(&held.volume) => Some(match held.volume.is_files() {
-                true => "its files are being moved".to_owned(),
-                false => format!("its volume {} is being moved", held.volume),
-            }),
+            None if handovers.stops(&held.volume) => {
+                Some(match held.volume.kind() == VolumeKind::PlainBind {
+                    true => "its files are being moved".to_owned(),
+                    false => format!("its volume {} is being moved", held.volume),
+                })
+            }
             None => None,
         })
     }
@@ -383,7 +387,10 @@ impl Volumes {
         }
         let before = self.own.len();
         self.own.retain(|volume, _| {
-            let (service, _) = volume.replica().filter(|_| volume.is_files()).unzip();
+            let (service, _) = volume
+                .replica()
+                .filter(|_| volume.kind() == VolumeKind::PlainBind)
+                .unzip();
             let key = service.map(|name| ServiceKey::new(volume.namespace(), name));
             !matches!(key, Some(Ok(key)) if !view.desired.services.contains_key(&key))
         });

@@ -2,7 +2,7 @@
 
 use dunlin_state::desired::{Desired, mounted_items};
 use dunlin_state::model::{
-    Cause, DockerRecord, HeldVolume, ItemKind, Keys, Policy, Risk, RiskKind, ServiceKey,
+    Cause, DockerRecord, HeldVolume, ItemKind, Keys, MountKind, Policy, Risk, RiskKind, ServiceKey,
     ServiceSpec, VolumeId, VolumeMount, VolumeScope,
 };
 
@@ -27,7 +27,7 @@ impl<'a> Mounted<'a> {
     }
 
     fn place(&self) -> (&str, &str) {
-        match self.mount.is_bind() {
+        match self.mount.kind().is_bind() {
             true => ("", &self.mount.source),
             false => ServiceKey::place_of(self.service.namespace(), &self.mount.source),
         }
@@ -95,14 +95,18 @@ impl<'a> Mounted<'a> {
     /// Whether the service keeps data here. A host's folder may be empty, but that is not known.
     fn has_data(&self) -> bool {
         let mount = self.mount;
-        let is_cache =
-            mount.allow_empty && !mount.is_anonymous() && self.spec.driver_of(mount).is_none();
+        let is_cache = mount.allow_empty
+            && mount.kind() != MountKind::Anonymous
+            && self.spec.driver_of(mount).is_none();
         !mount.read_only
-            && match mount.is_bind() {
-                true => !mount.is_of_every_host(),
+            && match mount.kind() {
+                MountKind::EveryHost => false,
+                MountKind::HostVolume | MountKind::HostPath | MountKind::Shared => true,
                 // No node knows whether a driver has data.
-                false if self.spec.is_left_to_driver(mount) => true,
-                false => self.in_engine().is_some() || (!is_cache && self.held().is_some()),
+                MountKind::Named if self.spec.is_left_to_driver(mount) => true,
+                MountKind::Named | MountKind::Anonymous => {
+                    self.in_engine().is_some() || (!is_cache && self.held().is_some())
+                }
             }
     }
 
@@ -119,7 +123,7 @@ impl<'a> Mounted<'a> {
         let whole = match (self.spec.driver_of(self.mount), self.in_engine()) {
             (Some(_), Some(name)) => format!("Docker's volume {name}"),
             (Some(_), None) => format!("a driver's volume {source}"),
-            _ if self.mount.is_anonymous() => "an anonymous volume".to_owned(),
+            _ if self.mount.kind() == MountKind::Anonymous => "an anonymous volume".to_owned(),
             _ if self.mount.scope == VolumeScope::Replica => {
                 format!("{source}@{}", self.service.name())
             }
@@ -153,8 +157,8 @@ pub(super) fn risks(change: &Change<'_>, old: Named<'_>, stored: &[HeldVolume]) 
             && old.service == change.key
             && !(old.mount.read_only
                 || old.mount.allow_empty
-                || old.mount.is_bind()
-                || old.mount.is_anonymous());
+                || old.mount.kind().is_bind()
+                || old.mount.kind() == MountKind::Anonymous);
         if old.has_data() || may_have_data {
             has_data |= new.iter().any(|new| new.is_same(&old));
             risks
@@ -219,7 +223,7 @@ fn no_volume_any_more(old: &Mounted<'_>, new: &[Mounted<'_>]) -> Option<Risk> {
     let whole = old.mount.part_of.as_ref()?;
     let new = new
         .iter()
-        .find(|new| new.is_same(old) && new.mount.is_plain_bind())?;
+        .find(|new| new.is_same(old) && !new.mount.kind().has_volume())?;
     let (key, path) = (new.service, &old.mount.source);
     let message = format!(
         "{key} gets whatever its node has at {path}, and no longer the volume {}",
@@ -233,7 +237,7 @@ fn no_volume_any_more(old: &Mounted<'_>, new: &[Mounted<'_>]) -> Option<Risk> {
 fn is_shipped(change: &Change<'_>, old: &Mounted<'_>) -> bool {
     let spec = &change.new.spec;
     let mut files = spec.configs.iter().chain(&spec.secrets);
-    old.mount.is_bind() && files.any(|file| file.target == old.target())
+    old.mount.kind().is_bind() && files.any(|file| file.target == old.target())
 }
 
 fn left_behind(change: &Change<'_>, old: &Mounted<'_>, new: &[Mounted<'_>]) -> Option<Risk> {
@@ -250,7 +254,7 @@ fn left_behind(change: &Change<'_>, old: &Mounted<'_>, new: &[Mounted<'_>]) -> O
         is_renamed
             && is_removed
             && old.mount.scope == VolumeScope::Replica
-            && !old.mount.is_anonymous()
+            && old.mount.kind() != MountKind::Anonymous
             && new.held().is_none()
     };
     let kept = new.iter().find(|new| new.is_same(old));
@@ -271,15 +275,21 @@ fn left_behind(change: &Change<'_>, old: &Mounted<'_>, new: &[Mounted<'_>]) -> O
             )
         }
         // The user has filled the volume, probably from that folder.
-        (Some(new), _) if old.mount.is_bind() && !new.mount.is_bind() && new.held().is_some() => (
-            format!(
-                "{key} now uses the data of {} at {target}, and no longer {left}",
-                new.name()
-            ),
-            false,
-        ),
+        (Some(new), _)
+            if old.mount.kind().is_bind()
+                && !new.mount.kind().is_bind()
+                && new.held().is_some() =>
+        {
+            (
+                format!(
+                    "{key} now uses the data of {} at {target}, and no longer {left}",
+                    new.name()
+                ),
+                false,
+            )
+        }
         (Some(new), _) => {
-            let is_empty = !new.mount.is_bind()
+            let is_empty = !new.mount.kind().is_bind()
                 && new.spec.driver_of(new.mount).is_none()
                 && new.held().is_none();
             let message = format!(
@@ -287,9 +297,13 @@ fn left_behind(change: &Change<'_>, old: &Mounted<'_>, new: &[Mounted<'_>]) -> O
                 new.name(),
                 if is_empty { ", which is empty," } else { "" }
             );
-            (message, !old.mount.is_bind() || is_empty)
+            (message, !old.mount.kind().is_bind() || is_empty)
         }
-        (None, _) if old.mount.is_anonymous() || is_renamed || is_shipped(change, old) => {
+        (None, _)
+            if old.mount.kind() == MountKind::Anonymous
+                || is_renamed
+                || is_shipped(change, old) =>
+        {
             return None;
         }
         (None, Some(kept)) => (
@@ -302,7 +316,7 @@ fn left_behind(change: &Change<'_>, old: &Mounted<'_>, new: &[Mounted<'_>]) -> O
         ),
         (None, None) => (
             format!("{key} has no mount at {target} any more, and its data stays behind in {left}"),
-            !old.mount.is_bind() && !is_used(),
+            !old.mount.kind().is_bind() && !is_used(),
         ),
     };
     let risk = Risk::warning(RiskKind::OtherData, &old.mount.source, message);
@@ -316,17 +330,19 @@ fn left_behind(change: &Change<'_>, old: &Mounted<'_>, new: &[Mounted<'_>]) -> O
 fn how_to_keep(old: &Mounted<'_>, new: &[Mounted<'_>]) -> String {
     let empty_volume = new.iter().find(|new| {
         new.target() == old.target()
-            && !new.mount.is_bind()
+            && !new.mount.kind().is_bind()
             && new.mount.scope == VolumeScope::Node
             && new.spec.driver_of(new.mount).is_none()
             && new.held().is_none()
     });
     match (old.held(), empty_volume.map(Mounted::place)) {
         // `status` advises a named volume in place of an anonymous one.
-        (Some(from), Some((namespace, name))) if old.mount.is_anonymous() => format!(
-            "copy the data first with `dunlin stop {}` and `dunlin volume export {} | dunlin volume import {namespace}/{name}`",
-            old.service, from.volume
-        ),
+        (Some(from), Some((namespace, name))) if old.mount.kind() == MountKind::Anonymous => {
+            format!(
+                "copy the data first with `dunlin stop {}` and `dunlin volume export {} | dunlin volume import {namespace}/{name}`",
+                old.service, from.volume
+            )
+        }
         _ => format!("keep {} at {}", old.name(), old.target()),
     }
 }

@@ -32,7 +32,7 @@ fn own_volume(spec: &ServiceSpec) -> Option<&str> {
         && policy.quorum.is_none()
         && policy.per != Some(Per::Node);
     let mut mounts = spec.volumes.iter().filter(|_| is_separate);
-    let mount =
-        mounts.find(|mount| !mount.is_bind() && !mount.read_only && !mount.source.is_empty())?;
+    let mount = mounts
+        .find(|mount| !mount.kind().is_bind() && !mount.read_only && !mount.source.is_empty())?;
     Some(&mount.source)
 }

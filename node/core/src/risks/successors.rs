@@ -68,7 +68,7 @@ pub fn co_writers(
             && other.namespace() == key.namespace()
             && theirs.policy.project == spec.policy.project
             && spec.volumes.iter().any(|own| {
-                !own.is_bind() && theirs.volumes.iter().any(|mount| both_write(own, mount))
+                !own.kind().is_bind() && theirs.volumes.iter().any(|mount| both_write(own, mount))
             })
     };
     let services = &cluster.desired().services;

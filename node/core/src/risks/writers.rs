@@ -66,7 +66,7 @@ fn second_server(change: &Change<'_>) -> Option<Risk> {
             .get(key)
             .filter(|known| known.running && known.replicas > 0)?
             .spec;
-        let mount = database(own).filter(|mount| !mount.is_bind())?;
+        let mount = database(own).filter(|mount| !mount.kind().is_bind())?;
         let place = |spec: &ServiceSpec| {
             (
                 spec.environment.get("PGDATA").cloned(),
@@ -104,7 +104,8 @@ fn folder_of_another_project(change: &Change<'_>) -> Option<Risk> {
     let is_new = !change.before.services.contains_key(key);
     let owner = |state: &Desired| {
         let own = &state.services.get(key).filter(|own| own.running)?.spec;
-        own.exclusive_mounts().find(|mount| mount.is_bind())?;
+        own.exclusive_mounts()
+            .find(|mount| mount.kind().is_bind())?;
         let mut others = state
             .services
             .iter()
@@ -135,8 +136,11 @@ fn disputed_folder<'a>(own: &'a ServiceSpec, other: &ServiceSpec) -> Option<&'a 
             .exclusive_mounts()
             .any(|theirs| both_write(mount, theirs))
     };
-    let folders = || own.exclusive_mounts().filter(|mount| mount.is_bind());
-    match database(own).filter(|mount| mount.is_bind()) {
+    let folders = || {
+        own.exclusive_mounts()
+            .filter(|mount| mount.kind().is_bind())
+    };
+    match database(own).filter(|mount| mount.kind().is_bind()) {
         Some(mount) => (database(other).is_some() && is_shared(mount)).then_some(mount),
         None if is_same_program(own, other) && folders().all(is_shared) => folders().next(),
         None => None,

@@ -2,8 +2,8 @@
 
 use dunlin_state::desired::{Desired, Service};
 use dunlin_state::model::{
-    BACKUP_TARGETS, ItemKey, Mode, NodeId, ServiceKey, ServiceSpec, Slot, SlotId, VolumeId,
-    VolumeMount,
+    BACKUP_TARGETS, ItemKey, Mode, MountKind, NodeId, ServiceKey, ServiceSpec, Slot, SlotId,
+    VolumeId, VolumeMount,
 };
 
 use crate::cluster::volumes::Atlas;
@@ -37,21 +37,16 @@ pub(crate) enum Protection {
 
 /// The place of a mount; `None` if no data is written there, or only nodes know its volume.
 fn of_mount<'a>(spec: &ServiceSpec, mount: &'a VolumeMount, slot: &SlotId) -> Option<Place<'a>> {
-    if mount.is_anonymous() {
-        return None;
-    }
-    // Another service, or an import, may fill a volume that this one only reads.
-    if let Some(volume) = mount.pinning(slot) {
-        return Some(Place::Named(volume));
-    }
-    Some(match (mount.is_bind(), mount.allow_empty) {
+    Some(match (mount.kind(), mount.pinning(slot)) {
+        (MountKind::Anonymous | MountKind::EveryHost, _) => return None,
+        // Another service, or an import, may fill a volume that this one only reads.
+        (MountKind::Named | MountKind::HostVolume, Some(volume)) => Place::Named(volume),
         _ if mount.read_only => return None,
-        (true, _) if mount.is_of_every_host() => return None,
-        (true, true) => Place::Shared(mount),
-        (true, false) => Place::Host(mount),
-        _ if spec.driver_of(mount).is_some() => Place::Driver(mount),
-        (false, true) => Place::Cache,
-        (false, false) => Place::PerNode(mount.volume(slot)?),
+        (MountKind::Shared, _) => Place::Shared(mount),
+        (MountKind::HostPath, _) | (MountKind::HostVolume, None) => Place::Host(mount),
+        (MountKind::Named, None) if spec.driver_of(mount).is_some() => Place::Driver(mount),
+        (MountKind::Named, None) if mount.allow_empty => Place::Cache,
+        (MountKind::Named, None) => Place::PerNode(mount.volume(slot)?),
     })
 }
 

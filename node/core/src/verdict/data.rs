@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 
-use dunlin_state::model::{Mode, NodeId, VolumeId, VolumeMount};
+use dunlin_state::model::{Mode, NodeId, VolumeId, VolumeKind, VolumeMount};
 
 use super::risks::risk_in;
 use super::{Fault, LATER_MS, rule};
@@ -134,7 +134,7 @@ fn left_behind<'a>(view: &ClusterView, volumes: impl Iterator<Item = &'a VolumeI
             continue;
         };
         // An anonymous volume gets a lineage only with data from another copy.
-        let began_empty = volume.is_anonymous() && held.lineage.is_none();
+        let began_empty = volume.kind() == VolumeKind::Anonymous && held.lineage.is_none();
         // The atlas remembers the copies of former members, which no command reaches.
         let counts = |node: &NodeId| {
             let health = view.cluster.health(*node);

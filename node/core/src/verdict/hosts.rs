@@ -6,7 +6,7 @@ use dunlin_state::Now;
 use dunlin_state::desired::Service;
 use dunlin_state::model::{
     Availability, Failover, Finding, Level, MAX_PROBLEMS, NodeId, NodeReport, Phrase, Problem,
-    ServiceKey, Slot,
+    ServiceKey, Slot, VolumeKind,
 };
 use dunlin_state::windows::in_words;
 
@@ -174,7 +174,7 @@ fn fate(view: &ClusterView, node: NodeId, report: &NodeReport) -> String {
             .flat_map(|service| &service.spec.volumes);
         for (mount, volume) in mounts
             .filter_map(|mount| Some((mount, mount.pinning(&claim.slot)?)))
-            .filter(|(_, volume)| !volume.is_anonymous())
+            .filter(|(_, volume)| volume.kind() != VolumeKind::Anonymous)
         {
             let standby = service.and_then(|service| service.spec.policy.standby.get(mount.name()));
             let fails_over = standby.is_some_and(|standby| standby.failover == Failover::Auto)

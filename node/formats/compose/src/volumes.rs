@@ -339,7 +339,7 @@ pub(super) fn add_standbys(spec: &mut ServiceSpec, standby: Standby) {
     let needed = spec
         .volumes
         .iter()
-        .filter(|m| !m.is_bind() && !m.allow_empty);
+        .filter(|m| !m.kind().is_bind() && !m.allow_empty);
     for mount in needed {
         spec.policy
             .standby

@@ -32,7 +32,7 @@ use paths::{Tie, is_meant_as_file, tie};
 /// A message that says where the files of a service's bind mounts are, and how to move them.
 pub fn files_of(service: &ServiceDetail) -> Option<String> {
     let ServiceDetail { spec, replicas, .. } = service;
-    let binds = spec.volumes.iter().filter(|mount| mount.is_bind());
+    let binds = spec.volumes.iter().filter(|mount| mount.kind().is_bind());
     let tied = binds.filter(|mount| tie(mount, &[]) != Tie::None);
     let paths: Vec<&str> = tied.map(|mount| mount.source.as_str()).collect();
     let Some(said) = home::naming(spec).map(Constraint::value) else {
@@ -64,7 +64,13 @@ pub(crate) fn place(
     snapshot: &Snapshot,
     notes: &mut Vec<String>,
 ) -> Result<(Vec<PathBuf>, Vec<Seed>), Refusal> {
-    let is_bound = |service: &ProjectService| service.spec.volumes.iter().any(VolumeMount::is_bind);
+    let is_bound = |service: &ProjectService| {
+        service
+            .spec
+            .volumes
+            .iter()
+            .any(|mount| mount.kind().is_bind())
+    };
     if !project.services.iter().any(is_bound) {
         return Ok(Default::default());
     }
@@ -95,7 +101,7 @@ pub(crate) fn place(
             if mount.part_of.is_some() {
                 places.check(service, &mount, home, &mut found)?;
             }
-            if !mount.is_plain_bind() || tie(&mount, &own) == Tie::None {
+            if mount.kind().has_volume() || tie(&mount, &own) == Tie::None {
                 continue;
             }
             // With a remote daemon, an absolute path refers to the daemon's host. Beside folders of that host it is
@@ -161,7 +167,7 @@ fn is_tied(service: &ProjectService, (facts, own): (&Facts, &[&Path])) -> bool {
     let binds = spec
         .volumes
         .iter()
-        .filter(|mount| mount.is_plain_bind() || is_named && mount.is_bind());
+        .filter(|mount| !mount.kind().has_volume() || is_named && mount.kind().is_bind());
     let mut ties = binds.filter(|mount| tie(mount, own) == Tie::Host);
     has_one_host(service) && ties.any(|mount| carry::file(spec, mount, facts).is_none())
 }
@@ -256,7 +262,7 @@ fn has_written(old: &ServiceSpec, new: &ServiceSpec) -> bool {
 
 fn share_files(one: &ServiceSpec, other: &ServiceSpec) -> bool {
     let paths = |spec: &ServiceSpec| {
-        let binds = spec.volumes.iter().filter(|mount| mount.is_bind());
+        let binds = spec.volumes.iter().filter(|mount| mount.kind().is_bind());
         let tied = binds.filter(|mount| tie(mount, &[]) != Tie::None);
         let paths: Vec<PathBuf> = tied.map(|mount| PathBuf::from(&mount.source)).collect();
         paths
@@ -318,7 +324,11 @@ impl Found {
         let Some(home) = home.filter(|home| home.new && home.constraint.is_some()) else {
             return;
         };
-        let binds = service.spec.volumes.iter().filter(|mount| mount.is_bind());
+        let binds = service
+            .spec
+            .volumes
+            .iter()
+            .filter(|mount| mount.kind().is_bind());
         let tied = binds.filter(|mount| tie(mount, own) == Tie::Host);
         let kept = tied.filter(|mount| {
             mount.part_of.is_some() || carry::file(&service.spec, mount, facts).is_none()

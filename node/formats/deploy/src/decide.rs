@@ -293,7 +293,7 @@ fn consent(project: &Project, options: &Options, snapshot: &Snapshot) -> String 
         .filter_map(|own| snapshot.service(&own.key));
     let folders = known
         .flat_map(|known| &known.spec.volumes)
-        .filter(|mount| options.is_fresh && mount.is_bind());
+        .filter(|mount| options.is_fresh && mount.kind().is_bind());
     let risks = folders
         .map(|mount| Risk::warning(RiskKind::OtherData, &mount.source, String::new()).name());
     risks.fold(options.accept.clone(), |all, risk| format!("{all},{risk}"))

@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 
 use dunlin_api::{DeployService, Snapshot};
 use dunlin_state::model::{
-    FileMount, ItemKind, Protocol, PublishMode, RuntimeKind, ServiceKey, ServiceSpec, VolumeMount,
-    networks_of,
+    FileMount, ItemKind, MountKind, Protocol, PublishMode, RuntimeKind, ServiceKey, ServiceSpec,
+    VolumeMount, networks_of,
 };
 
 use crate::contents::{Contents, mounts as files};
@@ -102,7 +102,10 @@ fn ports(spec: &ServiceSpec) -> BTreeSet<Port<'_>> {
 /// and earlier releases ignored anonymous volumes.
 fn has_same_mounts(known: &ServiceSpec, ours: &ServiceSpec) -> bool {
     let volumes = |spec: &ServiceSpec| -> BTreeSet<(String, String, bool)> {
-        let named = spec.volumes.iter().filter(|mount| !mount.is_anonymous());
+        let named = spec
+            .volumes
+            .iter()
+            .filter(|mount| mount.kind() != MountKind::Anonymous);
         let place = |m: &VolumeMount| (m.target.clone(), m.source.clone(), m.read_only);
         named.map(place).collect()
     };

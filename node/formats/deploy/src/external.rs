@@ -8,7 +8,7 @@ mod tests;
 
 use dunlin_api::{ItemSummary, Snapshot};
 use dunlin_compose::Project;
-use dunlin_state::model::{FileMount, ItemKey, ItemKind, ServiceKey, VolumeMount};
+use dunlin_state::model::{FileMount, ItemKey, ItemKind, MountKind, ServiceKey, VolumeMount};
 
 fn is_brought(project: &Project, kind: ItemKind, mount: &FileMount) -> bool {
     let mut items = project.items.iter();
@@ -19,7 +19,7 @@ fn is_brought(project: &Project, kind: ItemKind, mount: &FileMount) -> bool {
 fn has_own_name(project: &Project, mount: &VolumeMount) -> bool {
     let of_project = mount.source.strip_prefix(&project.name);
     let of_project = of_project.is_some_and(|rest| rest.starts_with('_'));
-    !mount.is_bind() && !mount.is_anonymous() && !of_project
+    mount.kind() == MountKind::Named && !of_project
 }
 
 /// Points services to objects that exist in `default` but not in their own namespace.

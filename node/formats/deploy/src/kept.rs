@@ -305,7 +305,7 @@ pub(crate) fn item<'a>(
 fn mounts(project: &Project, path: &str) -> usize {
     let mounts = project.services.iter().flat_map(|s| &s.spec.volumes);
     mounts
-        .filter(|mount| mount.is_bind() && mount.source == path)
+        .filter(|mount| mount.kind().is_bind() && mount.source == path)
         .count()
 }
 

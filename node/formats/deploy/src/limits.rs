@@ -2,7 +2,7 @@
 
 use dunlin_api::Snapshot;
 use dunlin_compose::{Project, ProjectService};
-use dunlin_state::model::{ServiceSpec, VolumeMount};
+use dunlin_state::model::{MountKind, ServiceSpec, VolumeMount};
 
 pub(crate) fn note(project: &Project, snapshot: &Snapshot, notes: &mut Vec<String>) {
     let newly = |holds: fn(&ServiceSpec) -> bool| {
@@ -44,13 +44,13 @@ fn is_member_without_data(spec: &ServiceSpec) -> bool {
         && spec
             .volumes
             .iter()
-            .all(|mount| mount.read_only || mount.is_anonymous())
+            .all(|mount| mount.read_only || mount.kind() == MountKind::Anonymous)
 }
 
 fn is_left_out_of_update_backups(spec: &ServiceSpec) -> bool {
     let is_left_out = |mount: &VolumeMount| {
-        let is_elsewhere =
-            spec.is_left_to_driver(mount) || mount.is_plain_bind() && !mount.is_of_every_host();
+        let is_elsewhere = spec.is_left_to_driver(mount)
+            || !mount.kind().has_volume() && mount.kind() != MountKind::EveryHost;
         is_elsewhere && !mount.read_only && !spec.policy.is_disposable(mount)
     };
     spec.policy.backup_before_update && spec.volumes.iter().any(is_left_out)

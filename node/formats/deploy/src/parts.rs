@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use dunlin_api::{ItemSummary, ServiceSummary, Volume};
 use dunlin_state::model::DockerRecord;
-use dunlin_state::model::{ItemKey, Keys, ServiceKey, VolumeId, template_namespace};
+use dunlin_state::model::{ItemKey, Keys, ServiceKey, VolumeId, VolumeKind, template_namespace};
 use serde::Serialize;
 
 use crate::PROJECT_LABEL;
@@ -69,7 +69,7 @@ impl ProjectParts {
             ..Self::default()
         };
         // As under Compose, the folders of hosts outlive their project.
-        let volumes = volumes.iter().filter(|v| !v.volume.is_of_host());
+        let volumes = volumes.iter().filter(|v| !v.volume.kind().is_host_volume());
         for volume in volumes.filter(|v| is_here(v.volume.namespace())) {
             sort(
                 name,
@@ -138,7 +138,7 @@ fn sort(name: &str, own: &str, (volume, listed): (&Volume, Listed), parts: &mut 
         .any(|key| services.contains(&key.template()));
     // An anonymous volume belongs to its service, and is left over once the service is gone.
     let is_left = template_namespace(id.namespace()) == own && volume.used_by.is_empty();
-    let of_service = (id.is_anonymous() && (is_used || is_left))
+    let of_service = (id.kind() == VolumeKind::Anonymous && (is_used || is_left))
         || (is_used && id.name().starts_with(VolumeId::CLAIM));
     let is_free = volume
         .used_by

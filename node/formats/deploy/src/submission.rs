@@ -108,8 +108,8 @@ impl Submission {
     /// The sources of the project's bind mounts that [`Self::paths`] lacks.
     pub fn unknown_paths(&self, project: &dunlin_compose::Project) -> Vec<String> {
         let mounts = project.services.iter().flat_map(|one| &one.spec.volumes);
-        let unknown =
-            mounts.filter(|mount| mount.is_bind() && !self.paths.contains_key(&mount.source));
+        let unknown = mounts
+            .filter(|mount| mount.kind().is_bind() && !self.paths.contains_key(&mount.source));
         unknown.map(|mount| mount.source.clone()).collect()
     }
 

@@ -122,7 +122,7 @@ fn volumes(workloads: &[Workload<'_>]) -> String {
         let mounts = workload
             .containers()
             .flat_map(|one| &one.volumes)
-            .filter(|mount| !mount.is_bind());
+            .filter(|mount| !mount.kind().is_bind());
         mounts.map(|mount| match mount.scope {
             VolumeScope::Node => mount.source.clone(),
             VolumeScope::Replica => format!("{}@{}", mount.source, workload.service.key.name()),

@@ -157,7 +157,7 @@ impl Cluster {
             (true, health) => ("running", format!("Up {age} ({health})")),
         };
         let mounts = spec.volumes.iter().map(|mount| {
-            let (kind, field) = if mount.is_bind() { ("bind", "Source") } else { ("volume", "Name") };
+            let (kind, field) = if mount.kind().is_bind() { ("bind", "Source") } else { ("volume", "Name") };
             json!({"Type": kind, field: crate::volumes::source(mount), "Destination": mount.target, "RW": !mount.read_only})
         });
         shown.set(&["Names"], [format!("/{}", task.name())]);

@@ -4,7 +4,8 @@ use dunlin_compose::stack::role_constraint;
 use dunlin_state::desired::MAX_REPLICAS;
 use dunlin_state::model::{
     Constraint, ContainerOptions, DockerRecord, FileMount, HealthTest, ImageRef, ItemKind, Mode,
-    NetworkMode, Resources, RestartCondition, ServiceKey, ServiceSpec, UpdateOrder, UpdatePolicy,
+    MountKind, NetworkMode, Resources, RestartCondition, ServiceKey, ServiceSpec, UpdateOrder,
+    UpdatePolicy,
 };
 use serde_json::{Value, json};
 
@@ -210,8 +211,8 @@ fn mounts(spec: &ServiceSpec, options: &ContainerOptions) -> Value {
     let volumes = spec.volumes.iter().map(|mount| {
         let driver = options.volume_drivers.get(&mount.source).filter(|one| one.driver != DockerRecord::ENGINE_VOLUME);
         json!({
-            "Type": if mount.is_bind() { "bind" } else { "volume" }, "Target": mount.target, "ReadOnly": mount.read_only,
-            "Source": (!mount.is_anonymous()).then(|| crate::volumes::source(mount)),
+            "Type": if mount.kind().is_bind() { "bind" } else { "volume" }, "Target": mount.target, "ReadOnly": mount.read_only,
+            "Source": (mount.kind() != MountKind::Anonymous).then(|| crate::volumes::source(mount)),
             "VolumeOptions": driver.map(|one| json!({"DriverConfig": {"Name": one.driver, "Options": one.options}})),
         })
     });

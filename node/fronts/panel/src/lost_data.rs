@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_api::Verb;
 use dunlin_api::{Volume, VolumeCopy, VolumeStandby};
-use dunlin_model::{NodeId, ServiceKey};
+use dunlin_model::{NodeId, ServiceKey, VolumeKind};
 use maud::{Markup, html};
 
 use crate::forms::hidden;
@@ -60,7 +60,7 @@ fn older(volume: &Volume) -> Option<(&VolumeCopy, u64)> {
 /// A promotion takes all volumes of a service, so each of them needs a standby copy.
 fn remedy<'a>(volume: &'a Volume, lost: &[&Volume]) -> Remedy<'a> {
     let together = lost.iter().filter(|other| {
-        !other.volume.is_anonymous()
+        other.volume.kind() != VolumeKind::Anonymous
             && other
                 .used_by
                 .iter()
@@ -105,7 +105,7 @@ impl<'a> LostData<'a> {
                 .map(|volume| (*volume, remedy(volume, &lost)));
             let volumes = each
                 .filter(|(volume, remedy)| {
-                    !volume.volume.is_anonymous() || !matches!(remedy, Remedy::None)
+                    volume.volume.kind() != VolumeKind::Anonymous || !matches!(remedy, Remedy::None)
                 })
                 .collect();
             Self {

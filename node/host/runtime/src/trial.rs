@@ -28,7 +28,7 @@ impl Trial {
         self.spec
             .volumes
             .iter()
-            .filter(|mount| !mount.is_bind())
+            .filter(|mount| !mount.kind().is_bind())
             .filter_map(|mount| Some((mount, self.folders.get(&mount.volume(&self.slot)?)?)))
     }
 }

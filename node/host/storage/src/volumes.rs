@@ -8,7 +8,7 @@ use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
-use dunlin_state::model::{VolumeId, VolumeMount};
+use dunlin_state::model::{VolumeId, VolumeKind, VolumeMount};
 use dunlin_workloads::Workload;
 use thiserror::Error;
 
@@ -61,9 +61,11 @@ impl VolumeRoot {
 
     /// The path of a volume's data, which need not exist. It is a regular file for a mounted file of the host.
     pub fn path(&self, volume: &VolumeId) -> PathBuf {
-        let linked = match volume.is_of_host() {
-            true => fs::canonicalize(self.place(volume)).ok(),
-            false => self.in_engine(volume),
+        let linked = match volume.kind() {
+            VolumeKind::Folder | VolumeKind::File => fs::canonicalize(self.place(volume)).ok(),
+            VolumeKind::Named | VolumeKind::Anonymous | VolumeKind::PlainBind => {
+                self.in_engine(volume)
+            }
         };
         linked.unwrap_or_else(|| self.place(volume))
     }
@@ -91,7 +93,7 @@ impl VolumeRoot {
         workload: &Workload,
         mount: &VolumeMount,
     ) -> Result<Option<(VolumeId, PathBuf)>, MountError> {
-        if mount.is_bind() {
+        if mount.kind().is_bind() {
             return Ok(None);
         }
         if workload.spec.driver_of(mount).is_some() {

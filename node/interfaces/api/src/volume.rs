@@ -38,7 +38,7 @@ impl VolumeList {
         let own = self
             .volumes
             .iter()
-            .filter(|one| one.volume.is_of_host() && one.used_by.iter().any(is_removed));
+            .filter(|one| one.volume.kind().is_host_volume() && one.used_by.iter().any(is_removed));
         let of_hosts = own.filter_map(|Volume { volume, copies, .. }| {
             let node = &copies.iter().find(|copy| copy.counts)?.node_name;
             Some(format!(

@@ -102,7 +102,7 @@ fn within(
     let mounts = spec.volumes.iter().map(|mount| {
         let volume = mount
             .volume(&id.slot)
-            .filter(|_| !mount.is_bind() && spec.driver_of(mount).is_none());
+            .filter(|_| !mount.kind().is_bind() && spec.driver_of(mount).is_none());
         let own = volume.as_ref().and_then(&place);
         (own.unwrap_or_else(|| PathBuf::from(&mount.target)), volume)
     });

@@ -14,7 +14,7 @@ use dunlin_base::streams::CopyAct;
 use dunlin_core::data::drain::Drain;
 use dunlin_core::data::leftovers::KEEP_MS;
 use dunlin_core::handover::{Change, Order, Round, Task};
-use dunlin_state::model::VolumeId;
+use dunlin_state::model::{VolumeId, VolumeKind};
 use tokio::sync::{Mutex as Turn, mpsc};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
@@ -324,8 +324,9 @@ async fn clean_folders(server: &Data) {
     let cleaning = tokio::task::spawn_blocking(move || {
         for (files, state) in copies.all() {
             let is_old = copies.idle(&files) > Some(Duration::from_millis(KEEP_MS));
-            let is_left =
-                (files.is_files() || state.at.is_none()) && is_old && !handed.contains(&files);
+            let is_left = (files.kind() == VolumeKind::PlainBind || state.at.is_none())
+                && is_old
+                && !handed.contains(&files);
             if is_left && let Err(error) = copies.remove(&files) {
                 tracing::warn!(%error, "cannot delete the unused copy of {files}");
             }

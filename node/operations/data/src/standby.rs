@@ -22,7 +22,7 @@ use dunlin_core::data::promote::locally;
 use dunlin_core::data::switch::Content;
 use dunlin_core::engine::Engine;
 use dunlin_core::io::{Expected, VolumeEvent};
-use dunlin_state::model::{HeldVolume, NodeId, Slot, SlotId, VolumeId};
+use dunlin_state::model::{HeldVolume, NodeId, Slot, SlotId, VolumeId, VolumeKind};
 use dunlin_storage::archive::{PieceReader, PieceWriter, discard, pieces, put_in_place, set_aside};
 use dunlin_storage::transfer::{CopyError, CopyState, InUse};
 use serde::{Deserialize, Serialize};
@@ -119,7 +119,7 @@ async fn allows(server: &Data, order: &Order) -> Result<Option<HeldVolume>, Erro
         match own {
             None => Ok(None),
             // The files of the host show whether their place is free.
-            Some(_) if volume.is_files() => Ok(None),
+            Some(_) if volume.kind() == VolumeKind::PlainBind => Ok(None),
             Some(own) if own.held.given.is_some() => Ok(Some(own.held.clone())),
             Some(own) if !own.held.used => Ok(None),
             Some(_) => {
@@ -183,9 +183,11 @@ async fn prepare(
 
 /// One slot of each running service that uses the volume.
 fn users(engine: &Engine, volume: &VolumeId, from: NodeId) -> Vec<Expected> {
-    let of_files = match volume.is_files() {
-        true => folders::users(engine, volume, from),
-        false => BTreeSet::new(),
+    let of_files = match volume.kind() {
+        VolumeKind::PlainBind => folders::users(engine, volume, from),
+        VolumeKind::Named | VolumeKind::Anonymous | VolumeKind::Folder | VolumeKind::File => {
+            BTreeSet::new()
+        }
     };
     let services = engine.desired().services.iter();
     let slots = services
@@ -220,7 +222,7 @@ async fn list(
     let volume = order.volume.clone();
     let place = server.volumes.place(&volume);
     let has_given = given.is_some();
-    if volume.is_files() {
+    if volume.kind() == VolumeKind::PlainBind {
         patiently(to, folders::receive(server, &volume, order.from)).await?;
     }
     patiently(to, crate::removed::keep_last_copies(server)).await?;
@@ -279,7 +281,7 @@ async fn list(
 
 /// Drops the record of data that moved away at this time, so that a standby copy can take its place.
 async fn release_moved(server: &Data, volume: &VolumeId, at: u64) -> Result<(), ErrorBody> {
-    if volume.is_of_host() {
+    if volume.kind().is_host_volume() {
         // The old files stay on this host. Without the time at which they moved away, the next copy round or a
         // repeated move would take them for unrelated files, and refuse to continue.
         let (copies, volume) = (server.copies.clone(), volume.clone());
@@ -423,7 +425,7 @@ async fn check_copy(
             "the copy of volume {volume} on {name} is incomplete"
         )));
     }
-    if volume.is_files() && server.copies.has_data(volume) {
+    if volume.kind() == VolumeKind::PlainBind && server.copies.has_data(volume) {
         folders::check_free(server, volume).await?;
     }
     Ok(())
@@ -516,9 +518,11 @@ pub(crate) async fn take_over(server: &Data, volume: &VolumeId, generation: u64)
 
 /// Makes the copy of a move the volume's active data, in place of an original of this generation.
 async fn put_moved(server: &Data, volume: &VolumeId, generation: u64) -> Result<(), ErrorBody> {
-    match volume.is_files() {
-        true => folders::put(server, volume).await?,
-        false => put_volume(server, volume).await?,
+    match volume.kind() {
+        VolumeKind::PlainBind => folders::put(server, volume).await?,
+        VolumeKind::Named | VolumeKind::Anonymous | VolumeKind::Folder | VolumeKind::File => {
+            put_volume(server, volume).await?
+        }
     }
     // The sender has given the data up, so the move must end. The next start tries again, and reports the reason.
     if let Err(body) = folders::publish(server, volume, "move-").await {

@@ -12,7 +12,7 @@ use dunlin_base::handle::Unanswered;
 use dunlin_core::data::switch::{Content, Switch, plan};
 use dunlin_core::engine::Engine;
 use dunlin_core::io::VolumeEvent;
-use dunlin_state::model::{Cause, CopyKind, KeptData, Lineage, VolumeId};
+use dunlin_state::model::{Cause, CopyKind, KeptData, Lineage, VolumeId, VolumeKind};
 use dunlin_storage::VolumeRoot;
 use dunlin_storage::archive::{Exchange, kept_path, record_kept};
 use tokio::time::{Instant, sleep};
@@ -51,7 +51,9 @@ pub(crate) async fn activate(
         content: Content::Active(cause, new.parent.clone()),
         data: Some(new.data.clone()),
     });
-    let files = all.iter().filter(|new| new.volume.is_host_file());
+    let files = all
+        .iter()
+        .filter(|new| new.volume.kind() == VolumeKind::File);
     let files = Vec::from_iter(files.map(|new| (new.data.clone(), new.volume.clone())));
     let check = move || {
         let mut files = files.iter();
@@ -167,7 +169,7 @@ fn renames(
         return Err(io::Error::other(format!(
             "the data of {} was in {}, which has been deleted",
             switch.volume,
-            if switch.volume.is_of_host() {
+            if switch.volume.kind().is_host_volume() {
                 "a path of the host"
             } else {
                 "a volume of Docker"

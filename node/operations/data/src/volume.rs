@@ -13,7 +13,7 @@ use dunlin_base::streams::frames::{self, Frames};
 use dunlin_base::streams::{Stream, VolumeAct};
 use dunlin_core::data::switch::Content;
 use dunlin_core::io::VolumeEvent;
-use dunlin_state::model::{Cause, HostVolume, MAX_VOLUMES, VolumeId};
+use dunlin_state::model::{Cause, HostVolume, MAX_VOLUMES, VolumeId, VolumeKind};
 use dunlin_storage::archive::{
     PIECE, Piece, PieceReader, PieceWriter, discard, pack_as, pieces, scratch, set_aside, sync,
     unpack,
@@ -152,7 +152,7 @@ async fn export(
 ) -> Result<(), ErrorBody> {
     let path = server.volumes.path(volume);
     // Only its snapshot gives a single file a folder of its own.
-    if !volume.is_host_file()
+    if volume.kind() != VolumeKind::File
         && copies::writers(&server.engine, from_ref(volume))
             .await?
             .is_empty()
@@ -270,10 +270,10 @@ async fn create(server: &Data, volume: &VolumeId) -> Result<(), ErrorBody> {
         use std::os::unix::fs::PermissionsExt as _;
         let new = scratch(&root)?;
         std::fs::set_permissions(&new, std::fs::Permissions::from_mode(0o755))?;
-        if id.is_host_file() {
-            std::fs::write(new.join(HostVolume::SEED), "")?;
-        } else if id.is_of_host() {
-            std::fs::create_dir(new.join(HostVolume::SEED))?;
+        match id.kind() {
+            VolumeKind::File => std::fs::write(new.join(HostVolume::SEED), "")?,
+            VolumeKind::Folder => std::fs::create_dir(new.join(HostVolume::SEED))?,
+            VolumeKind::Named | VolumeKind::Anonymous | VolumeKind::PlainBind => {}
         }
         sync(&new)?;
         Ok::<_, io::Error>(new)

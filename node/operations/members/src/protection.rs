@@ -4,6 +4,7 @@ use dunlin_api::{Check, CheckStatus};
 use dunlin_base::clock::wall_millis;
 use dunlin_core::data::{drivers, protection, remove};
 use dunlin_core::engine::Engine;
+use dunlin_state::model::VolumeKind;
 
 /// More rows would hide the other checks.
 const MAX_ROWS: usize = 10;
@@ -14,8 +15,9 @@ pub(crate) fn checks(engine: &Engine) -> Vec<Check> {
         .into_iter()
         .filter(|copy| copy.counts)
         .map(|copy| copy.held.volume);
-    let used =
-        active.filter(|volume| !volume.is_anonymous() && !remove::users(engine, volume).is_empty());
+    let used = active.filter(|volume| {
+        volume.kind() != VolumeKind::Anonymous && !remove::users(engine, volume).is_empty()
+    });
     let mut all: Vec<_> = used
         .filter_map(|volume| protection::of(engine, &volume, wall_millis()))
         .collect();

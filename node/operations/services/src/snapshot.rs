@@ -121,7 +121,7 @@ pub(crate) fn former(engine: &Engine, namespace: &str) -> Vec<KnownService> {
     for key in keys.filter(|key| key.namespace() == namespace) {
         let past = rollouts::trace(engine.history(key), None).into_iter();
         all.extend(
-            past.filter(|old| old.spec.volumes.iter().any(|mount| mount.is_bind()))
+            past.filter(|old| old.spec.volumes.iter().any(|mount| mount.kind().is_bind()))
                 .map(|old| KnownService {
                     service: key.clone(),
                     spec: old.spec,

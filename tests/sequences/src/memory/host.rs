@@ -109,11 +109,13 @@ impl Host {
         let folder = match driver {
             Some(driver) => docker_engine::volume(self.folder(), driver.options.get("name")?),
             // All nodes see the first one's disk, so a replica that has left it gets an empty folder.
-            None if mount.is_bind() && !self.folder().ends_with(NODES[0]) => {
+            None if mount.kind().is_bind() && !self.folder().ends_with(NODES[0]) => {
                 self.folder().join("disk")
             }
-            None if mount.is_bind() && mount.target == target => PathBuf::from(&mount.source),
-            None if mount.is_bind() => Path::new(&mount.source).parent()?.to_owned(),
+            None if mount.kind().is_bind() && mount.target == target => {
+                PathBuf::from(&mount.source)
+            }
+            None if mount.kind().is_bind() => Path::new(&mount.source).parent()?.to_owned(),
             None => VolumeRoot::below(self.folder()).path(&mount.volume(&id.slot)?),
         };
         std::fs::create_dir_all(&folder).ok().map(|()| folder)

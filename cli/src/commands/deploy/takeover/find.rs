@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_compose::{Project, ProjectService};
-use dunlin_state::model::{Mode, NodeId, ServiceKey, Slot, SlotId, VolumeId, VolumeMount};
+use dunlin_state::model::{
+    Mode, MountKind, NodeId, ServiceKey, Slot, SlotId, VolumeId, VolumeMount,
+};
 use serde::Deserialize;
 
 use super::docker::{docker, first};
@@ -114,7 +116,7 @@ pub(super) async fn find(
         }
     };
     let mut mounts = project.services.iter().flat_map(|s| &s.spec.volumes);
-    let volumes = match mounts.any(|mount| !mount.is_bind()) {
+    let volumes = match mounts.any(|mount| !mount.kind().is_bind()) {
         // Includes the volumes of containers that `docker compose down` has removed.
         true => docker(&["volume", "ls", "--quiet"]).await?,
         false => String::new(),
@@ -265,7 +267,7 @@ pub(super) fn moves(
             .volumes
             .iter()
             .filter(|mount| !service.spec.is_left_to_driver(mount));
-        for mount in named.filter(|mount| !mount.is_bind() && !mount.is_anonymous()) {
+        for mount in named.filter(|mount| mount.kind() == MountKind::Named) {
             let prefix = format!("{}_", project.name);
             let theirs = mount.source.strip_prefix(&prefix);
             let theirs = theirs.map(|key| format!("{docker_name}_{key}"));
@@ -288,7 +290,7 @@ pub(super) fn moves(
             for (target, from) in &container.volumes {
                 let mut mounts = service.spec.volumes.iter();
                 let said = mounts.find(|mount| place(&mount.target) == target);
-                if said.is_some_and(|mount| !mount.is_anonymous()) {
+                if said.is_some_and(|mount| mount.kind() != MountKind::Anonymous) {
                     continue;
                 }
                 let mount = VolumeMount::anonymous(said.map_or(target, |mount| &mount.target));

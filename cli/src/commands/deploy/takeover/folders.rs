@@ -9,7 +9,7 @@ use std::path::Path;
 
 use dunlin_api::{KnownService, Snapshot};
 use dunlin_compose::{Project, ProjectService};
-use dunlin_state::model::VolumeMount;
+use dunlin_state::model::{MountKind, VolumeMount};
 
 use super::find::{Found, Move, place, slot};
 use crate::context::Context;
@@ -41,7 +41,11 @@ pub(super) fn find(
         return Ok(None);
     }
     let writes = |known: &&KnownService| {
-        let mut binds = known.spec.volumes.iter().filter(|mount| mount.is_bind());
+        let mut binds = known
+            .spec
+            .volumes
+            .iter()
+            .filter(|mount| mount.kind().is_bind());
         known.running
             && binds.any(|mount| {
                 let path = Path::new(&mount.source);
@@ -63,10 +67,14 @@ fn moves_of<'s>(
     before: &'s KnownService,
     snapshot: &'s Snapshot,
 ) -> impl Iterator<Item = Move> + 's {
-    let is_named = |mount: &&VolumeMount| !mount.is_bind() && !mount.is_anonymous();
+    let is_named = |mount: &&VolumeMount| mount.kind() == MountKind::Named;
     let named = service.spec.volumes.iter().filter(is_named);
     named.filter_map(move |mount| {
-        let mut binds = before.spec.volumes.iter().filter(|mount| mount.is_bind());
+        let mut binds = before
+            .spec
+            .volumes
+            .iter()
+            .filter(|mount| mount.kind().is_bind());
         let folder = binds.find(|bind| place(&bind.target) == place(&mount.target))?;
         let to = mount.volume(&slot(service, 1))?;
         let is_new = !snapshot.volumes.iter().any(|known| known.volume == to);
@@ -87,7 +95,9 @@ fn is_on(service: &KnownService, snapshot: &Snapshot) -> bool {
         let mut copies = snapshot
             .volumes
             .iter()
-            .filter(|one| one.volume.is_of_host() && one.used_by.contains(&service.service))
+            .filter(|one| {
+                one.volume.kind().is_host_volume() && one.used_by.contains(&service.service)
+            })
             .flat_map(|one| &one.copies);
         service.nodes.contains(&this.id)
             || copies.any(|copy| copy.counts && copy.node == this.id)

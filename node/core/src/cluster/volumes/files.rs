@@ -9,7 +9,7 @@
 
 use dunlin_state::desired::Desired;
 use dunlin_state::model::{
-    Constraint, Given, NodeId, ServiceKey, ServiceSpec, Slot, SlotId, VolumeId,
+    Constraint, Given, NodeId, ServiceKey, ServiceSpec, Slot, SlotId, VolumeId, VolumeKind,
 };
 
 use super::{DataNode, Elsewhere};
@@ -29,7 +29,7 @@ pub(crate) fn of_slot<'a>(
 
 /// Whether a slot writes to these files. All slots of a service write to the same ones, each under its own name.
 pub(crate) fn are_written_by(files: &VolumeId, spec: &ServiceSpec, slot: &SlotId) -> bool {
-    files.is_files()
+    files.kind() == VolumeKind::PlainBind
         && of_slot(spec, slot).any(|(own, _)| {
             let service = |volume: &'_ VolumeId| volume.replica().map(|(name, _)| name.to_owned());
             (own.namespace(), own.name()) == (files.namespace(), files.name())
@@ -42,7 +42,9 @@ pub fn path_of_files<'a>(
     desired: &'a Desired,
     files: &VolumeId,
 ) -> Option<(&'a str, &'a ServiceSpec)> {
-    let (name, index) = files.replica().filter(|_| files.is_files())?;
+    let (name, index) = files
+        .replica()
+        .filter(|_| files.kind() == VolumeKind::PlainBind)?;
     let slot = SlotId {
         service: ServiceKey::new(files.namespace(), name).ok()?,
         slot: Slot::Replica(index),
@@ -55,7 +57,10 @@ pub fn path_of_files<'a>(
 
 /// The path of a folder or file that is a volume, if a service mounts it.
 pub fn path_of_volume<'a>(desired: &'a Desired, volume: &VolumeId) -> Option<&'a str> {
-    let services = desired.services.iter().take_while(|_| volume.is_of_host());
+    let services = desired
+        .services
+        .iter()
+        .take_while(|_| volume.kind().is_host_volume());
     let near = services.filter(|(key, _)| key.namespace() == volume.namespace());
     let mut all = near.flat_map(|(_, service)| service.spec.host_volumes());
     Some(&all.find(|whole| whole.name == volume.name())?.path)
@@ -73,7 +78,7 @@ pub(crate) fn moved_to(cluster: &Cluster, desired: &Desired, key: &ServiceKey) -
     let (pinned, atlas) = (spec.files_node()?, cluster.atlas());
     let is_used = |volume: &&VolumeId| match path_of_files(desired, volume) {
         Some((path, _)) => volume.namespace() == key.namespace() && spec.mounts_part_of(path),
-        None => !volume.is_files() && volume.is_used_by(key, &spec.volumes),
+        None => volume.kind() != VolumeKind::PlainBind && volume.is_used_by(key, &spec.volumes),
     };
     let there = atlas.nodes.get(&pinned)?.volumes.iter();
     there
@@ -100,8 +105,8 @@ pub(crate) fn moved_to(cluster: &Cluster, desired: &Desired, key: &ServiceKey) -
 /// Whether the service runs only where this data is.
 fn binds(volume: &VolumeId, key: &ServiceKey, spec: &ServiceSpec) -> bool {
     let mut mounts = spec.volumes.iter().filter(|mount| !mount.allow_empty);
-    volume.is_files()
-        || volume.is_anonymous()
+    volume.kind() == VolumeKind::PlainBind
+        || volume.kind() == VolumeKind::Anonymous
         || mounts.any(|mount| volume.is_used_by(key, std::slice::from_ref(mount)))
 }
 

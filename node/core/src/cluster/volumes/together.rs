@@ -1,7 +1,7 @@
 //! Finds the slots and volumes that must be on one node: a slot needs all its data on its node, and all slots that
 //! share a volume run on that volume's node. The same holds for the files of bind mounts, which services share by path.
 
-use dunlin_state::model::{Policy, ProjectKey};
+use dunlin_state::model::{Policy, ProjectKey, VolumeKind};
 use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_state::desired::{Desired, Service};
@@ -101,7 +101,9 @@ fn needed(service: &Service, slot: &SlotId, here: &BTreeSet<VolumeId>) -> BTreeS
     let (_, spec) = service.target(slot.slot);
     let named = spec.volumes.iter().filter_map(|mount| mount.pinning(slot));
     let unnamed = here.iter().filter(|volume| {
-        let owner = volume.replica().filter(|_| volume.is_anonymous());
+        let owner = volume
+            .replica()
+            .filter(|_| volume.kind() == VolumeKind::Anonymous);
         volume.namespace() == slot.service.namespace()
             && owner.is_some_and(|(name, index)| {
                 name == slot.service.name() && slot.slot == Slot::Replica(index)

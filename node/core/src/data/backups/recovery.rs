@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dunlin_state::model::{Cause, Choice, DataCopy, Lineage, VolumeId, Wanted};
+use dunlin_state::model::{Cause, Choice, DataCopy, Lineage, VolumeId, VolumeKind, Wanted};
 use thiserror::Error;
 
 use super::{Catalog, Stored};
@@ -171,7 +171,12 @@ impl Recovery<'_> {
     ) -> Plan<'c> {
         let existed = |backup: &&Stored| match lost.active {
             Some(active) if active.contains_key(&backup.volume) => true,
-            Some(_) if backup.copy.at < lost.state.at && !backup.volume.is_anonymous() => false,
+            Some(_)
+                if backup.copy.at < lost.state.at
+                    && backup.volume.kind() != VolumeKind::Anonymous =>
+            {
+                false
+            }
             _ => backup.copy.cluster == lost.state.cluster,
         };
         let saved = catalog

@@ -7,7 +7,7 @@ use crate::data::node_name;
 use crate::services::places::needed_volumes;
 use dunlin_gossip::membership::Distance;
 use dunlin_state::desired::{Command, Desired, Service, revision_of};
-use dunlin_state::model::{Feature, ProjectKey, ServiceSpec};
+use dunlin_state::model::{Feature, ProjectKey, ServiceSpec, VolumeKind};
 use std::collections::BTreeSet;
 
 use dunlin_state::model::{BackupPolicy, HeldVolume, NodeId, VolumeId};
@@ -28,7 +28,7 @@ fn joining(engine: &Engine, namespace: &str) -> BTreeSet<VolumeId> {
     };
     let joins = |other: &VolumeId| {
         other.namespace() == namespace
-            && !other.is_anonymous()
+            && other.kind() != VolumeKind::Anonymous
             && !is_per_node(engine, other)
             && engine
                 .backup_policy(other)
@@ -56,7 +56,7 @@ pub fn saved_with(engine: &Engine, node: NodeId, volume: &VolumeId) -> BTreeSet<
             .map(|held| &held.volume);
         let joins = |other: &&VolumeId| {
             other.namespace() == volume.namespace()
-                && !other.is_anonymous()
+                && other.kind() != VolumeKind::Anonymous
                 && is_per_node(engine, other)
                 && engine
                     .backup_policy(other)

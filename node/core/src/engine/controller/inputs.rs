@@ -12,6 +12,7 @@ use dunlin_state::desired::{Desired, PublishedPorts, Rules};
 use dunlin_state::model::{
     BackupMark, ClosedPort, HostPort, KeptData, Lineage, Load, MAX_KEPT, NodeId, NodeRegister,
     NodeReport, PacketFacts, ServiceKey, ServiceSpec, SlotId, StandbyCopy, UncheckedTag, VolumeId,
+    VolumeKind,
 };
 use dunlin_state::route::{ZONE_DETECTED_LABEL, ZONE_LABEL};
 
@@ -50,7 +51,7 @@ impl Controller {
         let mut out = self.outbox();
         kept.sort_by_cached_key(|kept| {
             (
-                kept.volume.is_anonymous(),
+                kept.volume.kind() == VolumeKind::Anonymous,
                 Reverse(kept.at),
                 kept.volume.clone(),
             )

@@ -9,7 +9,7 @@ use dunlin_state::model::Mode;
 use dunlin_state::model::{
     BackupPolicy, Claim, Feature, HeldVolume, ItemKey, NodeId, NodeRegister, NodeReport,
     QueueStatus, Resources, ScaleDecision, ServiceKey, ServiceSpec, SlotId, Trial, VipRange,
-    VolumeId,
+    VolumeId, VolumeKind,
 };
 use dunlin_state::route::{self, Contact, RouteTable};
 
@@ -274,7 +274,7 @@ impl Controller {
     /// Every copy of every volume, by volume and node. Bind-mounted host files are not included.
     pub fn volumes(&self) -> Vec<VolumeCopy> {
         let mut copies = self.data();
-        copies.retain(|copy| !copy.held.volume.is_files());
+        copies.retain(|copy| copy.held.volume.kind() != VolumeKind::PlainBind);
         copies
     }
 

@@ -189,7 +189,7 @@ impl Named {
                 .spec
                 .volumes
                 .iter()
-                .filter(|mount| !mount.is_plain_bind())
+                .filter(|mount| mount.kind().has_volume())
             {
                 let (namespace, name) = ServiceKey::place_of(service.namespace(), mount.name());
                 let names = named.0.entry(namespace.to_owned()).or_default();

@@ -171,7 +171,7 @@ fn may_move(key: &ServiceKey, service: &Service, desired: &Desired) -> Result<()
 }
 
 fn is_bound(mount: &VolumeMount) -> bool {
-    !mount.is_plain_bind() && !mount.allow_empty
+    mount.kind().has_volume() && !mount.allow_empty
 }
 
 /// Whether a replica's data moves with it: the service opts in, and no other replica needs that data on its current

@@ -160,7 +160,7 @@ impl LocalReplica {
             return false;
         }
         let mounts = self.spec.iter().flat_map(|spec| &spec.volumes);
-        let mut written = mounts.filter(|mount| !mount.read_only && !mount.is_plain_bind());
+        let mut written = mounts.filter(|mount| !mount.read_only && mount.kind().has_volume());
         if written.next().is_some() || !self.own_volumes.is_empty() {
             health.set_holds_data();
         }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use dunlin_state::model::{FileMount, ItemKind, VolumeMount};
+use dunlin_state::model::{FileMount, ItemKind, MountKind, VolumeMount};
 use serde_json::{Map, Value, json};
 
 use super::super::{Project, ProjectService};
@@ -51,10 +51,14 @@ pub(super) fn mounts(one: &ProjectService, project: &Project) -> Value {
 }
 
 fn mount(mount: &VolumeMount) -> Value {
-    let kind = if mount.is_bind() { "bind" } else { "volume" };
+    let kind = if mount.kind().is_bind() {
+        "bind"
+    } else {
+        "volume"
+    };
     let mut out = Map::new();
     put(&mut out, "type", json!(kind));
-    let source = (!mount.is_anonymous()).then_some(&mount.source);
+    let source = (mount.kind() != MountKind::Anonymous).then_some(&mount.source);
     put(&mut out, "source", json!(source));
     put(&mut out, "target", json!(mount.target));
     put(&mut out, "read_only", json!(mount.read_only));
@@ -67,7 +71,7 @@ pub(super) fn volumes(project: &Project) -> Value {
     for one in &project.services {
         let drivers = one.spec.container.as_ref().map(|o| &o.volume_drivers);
         let mounts = one.spec.volumes.iter();
-        for mount in mounts.filter(|mount| !mount.is_bind() && !mount.is_anonymous()) {
+        for mount in mounts.filter(|mount| mount.kind() == MountKind::Named) {
             let mut out = Map::new();
             put(&mut out, "name", json!(mount.source));
             if let Some(driver) = drivers.and_then(|drivers| drivers.get(&mount.source)) {

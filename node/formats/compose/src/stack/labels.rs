@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use dunlin_state::model::ServiceSpec;
+use dunlin_state::model::{MountKind, ServiceSpec};
 use serde_json::{Value, json};
 
 use crate::{Context, PackedFiles, parse};
@@ -77,7 +77,7 @@ pub fn apply_labels(
         "volumes": {"v": {"x-dunlin": of_volumes}},
     }))?;
     let written = spec.volumes.iter().filter(|mount| {
-        !(mount.read_only || mount.is_bind() || mount.is_anonymous())
+        !(mount.read_only || mount.kind().is_bind() || mount.kind() == MountKind::Anonymous)
             && spec.driver_of(mount).is_none()
     });
     let written: Vec<String> = written.map(|mount| mount.source.clone()).collect();

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use dunlin_state::model::VolumeMount;
+use dunlin_state::model::{MountKind, VolumeMount};
 
 /// Certificate folders; mounted read-only, they do not tie a service to a node.
 const CERTIFICATES: [&str; 3] = ["/etc/ssl/certs", "/etc/pki", "/usr/share/ca-certificates"];
@@ -36,7 +36,7 @@ fn is_of_every_host(mount: &VolumeMount) -> bool {
     let path = Path::new(&mount.source);
     let below = |known: &&str| path.starts_with(known);
     // Monitoring programs mount the root directory.
-    mount.is_of_every_host()
+    mount.kind() == MountKind::EveryHost
         || mount.read_only && (path == Path::new("/") || CERTIFICATES.iter().any(below))
 }
 

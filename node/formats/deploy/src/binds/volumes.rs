@@ -11,8 +11,8 @@ use dunlin_api::Seed;
 use dunlin_api::{KnownService, Snapshot, VolumeCopy};
 use dunlin_compose::{Project, ProjectService};
 use dunlin_state::model::{
-    ContainerOptions, Feature, HostVolume, ServiceKey, Standby, VolumeId, VolumeMount, VolumeScope,
-    is_system_path, overlap,
+    ContainerOptions, Feature, HostVolume, MountKind, ServiceKey, Standby, VolumeId, VolumeMount,
+    VolumeScope, is_system_path, overlap,
 };
 
 use super::home::Home;
@@ -158,7 +158,7 @@ impl<'a> Places<'a> {
     ) -> Vec<Seed> {
         let plain = self
             .users(project)
-            .filter(|user| user.1.is_plain_bind() && !self.is_carried(*user));
+            .filter(|user| !user.1.kind().has_volume() && !self.is_carried(*user));
         let sources = BTreeSet::from_iter(plain.map(|(_, mount)| PathBuf::from(&mount.source)));
         let outermost = sources.iter().filter(|path| {
             !path
@@ -316,8 +316,8 @@ impl<'a> Places<'a> {
             .iter()
             .flat_map(|one| one.spec.volumes.iter().map(move |mount| (one, mount)));
         all.filter(|(_, mount)| {
-            mount.is_bind()
-                && !mount.is_of_every_host()
+            mount.kind().is_bind()
+                && mount.kind() != MountKind::EveryHost
                 && !(mount.read_only && is_system_path(Path::new(&mount.source)))
         })
     }
@@ -327,7 +327,7 @@ impl<'a> Places<'a> {
     }
 
     fn mark(&self, project: &mut Project, whole: &HostVolume) {
-        let is_part = |mount: &VolumeMount| mount.is_plain_bind() && whole.fits(mount);
+        let is_part = |mount: &VolumeMount| !mount.kind().has_volume() && whole.fits(mount);
         for service in project.services.iter_mut().filter(|one| can_follow(one)) {
             // A small file alone travels as a config, and leaves its service free.
             let mut parts = service.spec.volumes.iter().filter(|mount| is_part(mount));

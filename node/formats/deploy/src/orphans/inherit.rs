@@ -4,11 +4,11 @@
 //! nodes. The old volumes stay until a user removes them.
 
 use dunlin_api::{Volume, VolumeInheritance};
-use dunlin_state::model::{ServiceKey, Slot, SlotId, VolumeMount, VolumeScope};
+use dunlin_state::model::{MountKind, ServiceKey, Slot, SlotId, VolumeMount, VolumeScope};
 
 /// Whether the mount is a named per-replica volume.
 pub(super) fn is_own(mount: &VolumeMount) -> bool {
-    mount.scope == VolumeScope::Replica && !mount.is_bind() && !mount.is_anonymous()
+    mount.scope == VolumeScope::Replica && mount.kind() == MountKind::Named
 }
 
 /// The copies for one mount: each slot's data.

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_api::{KnownService, Snapshot};
 use dunlin_compose::{Project, ProjectService};
-use dunlin_state::model::{ServiceKey, ServiceSpec, VolumeMount};
+use dunlin_state::model::{MountKind, ServiceKey, ServiceSpec, VolumeMount};
 
 use super::has_made;
 use crate::Refusal;
@@ -94,7 +94,7 @@ impl DeployContext<'_> {
     /// The key in the file of a volume that is named after the project.
     fn own_key<'m>(&self, mount: &'m VolumeMount) -> Option<&'m str> {
         let rest = mount.source.strip_prefix(&self.project.name)?;
-        rest.strip_prefix('_').filter(|_| !mount.is_bind())
+        rest.strip_prefix('_').filter(|_| !mount.kind().is_bind())
     }
 
     /// The other project that owns a deployed service's volumes: they have the same keys as the file's volumes, with
@@ -270,7 +270,7 @@ impl DeployContext<'_> {
 
 /// Names of the service's volumes, without the project's prefix.
 fn keys<'s>(spec: &'s ServiceSpec, project: &str) -> BTreeSet<&'s str> {
-    let volumes = spec.volumes.iter().filter(|mount| !mount.is_bind());
+    let volumes = spec.volumes.iter().filter(|mount| !mount.kind().is_bind());
     let key = |source: &'s str| {
         let own = source.strip_prefix(project)?;
         own.strip_prefix('_')
@@ -284,7 +284,10 @@ fn keys<'s>(spec: &'s ServiceSpec, project: &str) -> BTreeSet<&'s str> {
 fn is_same(known: &ServiceSpec, ours: &ProjectService) -> bool {
     let data = |spec: &ServiceSpec| -> BTreeSet<String> {
         // Earlier releases ignored anonymous volumes.
-        let named = spec.volumes.iter().filter(|mount| !mount.is_anonymous());
+        let named = spec
+            .volumes
+            .iter()
+            .filter(|mount| mount.kind() != MountKind::Anonymous);
         named.map(|mount| mount.source.clone()).collect()
     };
     runs_same(ours, known) && data(known) == data(&ours.spec)

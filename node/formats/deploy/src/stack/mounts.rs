@@ -5,7 +5,8 @@ use std::path::Path;
 use dunlin_compose::stack::ENGINE_SOCKETS;
 use dunlin_compose::{Project, ProjectService};
 use dunlin_state::model::{
-    ConstraintOp, DockerRecord, ServiceKey, ServiceSpec, VolumeDriver, VolumeMount, VolumeScope,
+    ConstraintOp, DockerRecord, MountKind, ServiceKey, ServiceSpec, VolumeDriver, VolumeMount,
+    VolumeScope,
 };
 
 use crate::Facts;
@@ -21,7 +22,7 @@ pub(super) fn as_swarm(
     for mount in spec
         .volumes
         .iter_mut()
-        .filter(|mount| !mount.is_anonymous())
+        .filter(|mount| mount.kind() != MountKind::Anonymous)
     {
         let known = present
             .volumes
@@ -34,7 +35,7 @@ pub(super) fn as_swarm(
                 options: bound.options.clone(),
             };
             options.volume_drivers.insert(bound.name.clone(), driver);
-        } else if mount.is_bind() {
+        } else if mount.kind().is_bind() {
             // The files of an archive or a commit are on no host, so they travel as in any project.
             let is_sent = !facts.is_node
                 && project
@@ -90,7 +91,7 @@ fn is_named_alike(mount: &VolumeMount, known: &VolumeMount) -> bool {
         .trim_start_matches(DockerRecord::OF_ENGINE);
     // It writes a word for `{{.Task.Slot}}`, which the reader of files leaves out.
     let bare = |name: &str| name.replace("slot", "").replace(['-', '_', '.'], "");
-    !mount.is_bind()
+    !mount.kind().is_bind()
         && mount.scope == known.scope
         && (name == mount.source
             || (mount.scope == VolumeScope::Replica

@@ -57,7 +57,7 @@ fn decided(
     let project = read(text, "/p", Some("p"), Some("p"));
     let mounts = project.services.iter().flat_map(|one| &one.spec.volumes);
     let paths = mounts
-        .filter(|mount| mount.is_bind())
+        .filter(|mount| mount.kind().is_bind())
         .map(|mount| (mount.source.clone(), on_disk(&mount.source)));
     let mut facts = Facts {
         is_node: true,

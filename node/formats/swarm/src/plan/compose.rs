@@ -128,7 +128,7 @@ fn mounts(spec: &mut ServiceSpec, present: &ServiceSpec) -> Vec<String> {
         let is_same = |known: &&VolumeMount| match mount.source == DockerRecord::NODE_SOCKET {
             true => ENGINE_SOCKETS.contains(&known.source.as_str()),
             false => {
-                known.is_bind()
+                known.kind().is_bind()
                     && Path::new(&known.source) == Path::new(device.unwrap_or(&mount.source))
             }
         };
@@ -156,7 +156,7 @@ fn mounts(spec: &mut ServiceSpec, present: &ServiceSpec) -> Vec<String> {
                 own,
                 known
                     .iter()
-                    .find(|file| mount.is_bind() && file.target == mount.target)?,
+                    .find(|file| mount.kind().is_bind() && file.target == mount.target)?,
             ))
         }) {
             Some((own, file)) => {

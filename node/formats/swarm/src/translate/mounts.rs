@@ -52,7 +52,7 @@ impl Translation<'_> {
                 }
                 "volume" if mount.source.is_empty() && volume["DriverConfig"].is_blank() => mount = VolumeMount { read_only, ..VolumeMount::anonymous(&mount.target) },
                 "volume" => self.volume(&mut mount, &volume["DriverConfig"], service),
-                _ if !mount.is_bind() || mount.source.contains("{{") => self.refuse(FIELD, format!("the Source of a bind mount is an absolute path without templates, not '{}'", mount.source)),
+                _ if !mount.kind().is_bind() || mount.source.contains("{{") => self.refuse(FIELD, format!("the Source of a bind mount is an absolute path without templates, not '{}'", mount.source)),
                 _ => {
                     if dunlin_compose::stack::ENGINE_SOCKETS.contains(&mount.source.as_str()) {
                         DockerRecord::NODE_SOCKET.clone_into(&mut mount.source);

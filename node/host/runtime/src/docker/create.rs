@@ -195,7 +195,7 @@ pub(super) fn own_targets(mounts: &[Mount], volumes: &[Option<Opened>]) -> Vec<O
     let is_own = |index: usize| match volumes.get(index) {
         Some(opened) => opened
             .as_ref()
-            .is_some_and(|(volume, _)| !volume.is_of_host()),
+            .is_some_and(|(volume, _)| !volume.kind().is_host_volume()),
         None => true,
     };
     let own = mounts

@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bollard::models::{ContainerCreateBody, ContainerInspectResponse, Mount, MountType};
-use dunlin_state::model::{RunId, VolumeId, VolumeMount};
+use dunlin_state::model::{RunId, VolumeId, VolumeKind, VolumeMount};
 use dunlin_workloads::Workload;
 
 use super::super::StartError;
@@ -103,7 +103,9 @@ impl Inner {
         let mounts = found.mounts.iter().flatten();
         let names = mounts.filter_map(|mount| mount.name.as_deref());
         let volumes = names.filter_map(|name| self.owner.volume_of(name));
-        let own: BTreeSet<VolumeId> = volumes.filter(VolumeId::is_anonymous).collect();
+        let own: BTreeSet<VolumeId> = volumes
+            .filter(|volume| volume.kind() == VolumeKind::Anonymous)
+            .collect();
         own.into_iter().collect()
     }
 }

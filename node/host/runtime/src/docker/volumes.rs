@@ -178,7 +178,7 @@ impl Inner {
 /// Creates the directory of a writable bind mount, as `docker run -v` does. If that fails, the engine refuses the mount
 /// and reports why.
 fn make_bound(spec: &ServiceSpec, mount: &VolumeMount) {
-    if mount.is_bind() && !must_exist(spec, mount) && !is_front(mount) {
+    if mount.kind().is_bind() && !must_exist(spec, mount) && !is_front(mount) {
         let _missing = std::fs::create_dir_all(&mount.source);
     }
 }
@@ -188,7 +188,7 @@ fn check_bound(spec: &ServiceSpec) -> Result<(), StartError> {
     let mut needed = spec
         .volumes
         .iter()
-        .filter(|mount| mount.is_bind() && must_exist(spec, mount) && !is_front(mount));
+        .filter(|mount| mount.kind().is_bind() && must_exist(spec, mount) && !is_front(mount));
     match needed.find(|mount| matches!(std::fs::exists(&mount.source), Ok(false))) {
         None => Ok(()),
         Some(VolumeMount { source, target, .. }) => Err(StartError::permanent(format!(

@@ -12,7 +12,7 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
-use dunlin_state::model::{HostVolume, VolumeId};
+use dunlin_state::model::{HostVolume, VolumeId, VolumeKind};
 use dunlin_workloads::Workload;
 
 use super::{VolumeRoot, make};
@@ -53,7 +53,7 @@ impl VolumeRoot {
         let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
         let place = self.place(volume);
         // A file system that is not mounted must not look like a folder that is empty.
-        let fault = match (fs::exists(path)?, volume.is_host_file()) {
+        let fault = match (fs::exists(path)?, volume.kind() == VolumeKind::File) {
             (true, true) if Path::new(path).is_dir() => {
                 "is a folder, but was deployed as a file: run `dunlin deploy` on this host"
             }
@@ -184,7 +184,7 @@ fn data_in(place: &Path, volume: &VolumeId) -> io::Result<Option<PathBuf>> {
     let entries = fs::read_dir(place)?
         .take(2)
         .collect::<io::Result<Vec<_>>>()?;
-    match (&entries[..], volume.is_host_file()) {
+    match (&entries[..], volume.kind() == VolumeKind::File) {
         ([], true) => Ok(None),
         // A link could give the service any path of this host.
         ([only], true) if only.file_type()?.is_file() => Ok(Some(only.path())),

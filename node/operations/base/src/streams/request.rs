@@ -338,12 +338,12 @@ impl StreamRequest {
             Self::Volume {
                 volume,
                 act: VolumeAct::Import { .. } | VolumeAct::Create,
-            } => Some(volume).filter(|volume| volume.is_of_host()),
+            } => Some(volume).filter(|volume| volume.kind().is_host_volume()),
             Self::Backup(BackupRequest::Restore(restore)) => {
                 let others = restore.with.iter().map(|backup| &backup.volume);
                 others
                     .chain([&restore.volume])
-                    .find(|volume| volume.is_of_host())
+                    .find(|volume| volume.kind().is_host_volume())
             }
             _ => None,
         }

@@ -10,7 +10,7 @@ use dunlin_base::Failure;
 use dunlin_base::streams::Restore;
 use dunlin_core::data::switch::{Content, plan};
 use dunlin_core::data::{history, rollback};
-use dunlin_state::model::{Cause, SlotId, VolumeId};
+use dunlin_state::model::{Cause, SlotId, VolumeId, VolumeKind};
 use dunlin_state::windows::in_words;
 use dunlin_storage::archive::{discard, exact, scratch, sync};
 use dunlin_storage::transfer::folder::copy_beside;
@@ -118,7 +118,7 @@ async fn graft(
     path: &str,
     to: &mut (impl AsyncWrite + Unpin),
 ) -> Result<RestoredVolume, ErrorBody> {
-    if backup.volume.is_host_file() {
+    if backup.volume.kind() == VolumeKind::File {
         let text = format!("volume {} is a single file", backup.volume);
         return Err(ErrorBody::new(ErrorCode::Refused, text).with_hint("restore it without --path"));
     }
@@ -146,7 +146,7 @@ async fn graft(
     if needs_stop {
         check_stopped(server, &backup.volume).await?;
     }
-    let is_of_host = backup.volume.is_of_host();
+    let is_of_host = backup.volume.kind().is_host_volume();
     let put = spawn_blocking(move || match is_of_host {
         // The folder may be on another disk than the data directory.
         true => part::graft(&place, &path, &copy_beside(&new.0, &place)?),

@@ -18,7 +18,7 @@ use dunlin_backup::remote::lend;
 use dunlin_base::clock::wall_millis;
 use dunlin_clients::FreeHeap;
 use dunlin_core::data::backups::saved_with;
-use dunlin_state::model::{Lineage, VolumeId};
+use dunlin_state::model::{Lineage, VolumeId, VolumeKind};
 use dunlin_storage::archive::sync;
 use dunlin_storage::times_are_reliable;
 use tokio::io::AsyncWrite;
@@ -287,7 +287,7 @@ async fn attempt(
         .collect();
     let settled = patiently(to, settled(paths.clone())).await?;
     // Only its snapshot gives a single file a folder of its own.
-    let is_idle = !set.iter().any(VolumeId::is_host_file)
+    let is_idle = !set.iter().any(|volume| volume.kind() == VolumeKind::File)
         && patiently(to, copies::writers(&server.engine, set))
             .await?
             .is_empty();

@@ -17,7 +17,7 @@ use dunlin_core::data::backups::finished::FinishedJobs;
 use dunlin_core::data::backups::retained;
 use dunlin_core::engine::Engine;
 use dunlin_core::liveness::NodeHealth;
-use dunlin_state::model::{KeepBackups, Lineage, VolumeId};
+use dunlin_state::model::{KeepBackups, Lineage, VolumeId, VolumeKind};
 use dunlin_trust::SealedFile;
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
@@ -73,7 +73,7 @@ pub(super) struct Document {
 
 fn look(engine: &Engine) -> Document {
     let mut volumes = active_lines(engine);
-    volumes.retain(|volume, _| !volume.is_anonymous());
+    volumes.retain(|volume, _| volume.kind() != VolumeKind::Anonymous);
     Document {
         state: gather(engine),
         origin: None,

@@ -12,7 +12,7 @@ use dunlin_core::data::VolumeError;
 use dunlin_core::data::moves::plan;
 use dunlin_core::engine::Engine;
 use dunlin_core::handover::{Change, Order, Round};
-use dunlin_state::model::{NodeId, SlotId, VolumeId};
+use dunlin_state::model::{NodeId, SlotId, VolumeId, VolumeKind};
 use tokio::io::{AsyncWrite, AsyncWriteExt as _};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
@@ -175,7 +175,10 @@ async fn wait_for_quorum(server: &Data, request: &Request) -> Result<(), ErrorBo
 
 /// The name of the data in messages.
 fn shown(volume: &VolumeId) -> String {
-    match volume.replica().filter(|_| volume.is_files()) {
+    match volume
+        .replica()
+        .filter(|_| volume.kind() == VolumeKind::PlainBind)
+    {
         Some((service, _)) => format!("{}/{service}", volume.namespace()),
         None => volume.to_string(),
     }
@@ -235,7 +238,7 @@ fn record_event(server: &Data, request: &Request, last: &ExecFrame) {
         ExecFrame::Failed(body) => format!(", which failed: {}", body.message),
         _ => String::new(),
     };
-    let kind = if volume.is_files() {
+    let kind = if volume.kind() == VolumeKind::PlainBind {
         "the files of"
     } else {
         "volume"

@@ -11,7 +11,7 @@ use dunlin_core::engine::Engine;
 use dunlin_core::risks::{TOGETHER_MS as TOGETHER, contemporaries};
 use dunlin_state::desired::{Command, RemovedItem, RemovedService, mounted_items};
 use dunlin_state::model::{
-    Cause, CopyKind, Mode, ProjectFiles, ServiceKey, VolumeId, template_namespace,
+    Cause, CopyKind, Mode, ProjectFiles, ServiceKey, VolumeId, VolumeKind, template_namespace,
 };
 use dunlin_state::windows::in_words;
 
@@ -381,7 +381,7 @@ impl Found {
     }
 
     fn is_per_node(&self, volume: &VolumeId) -> bool {
-        !volume.is_anonymous()
+        volume.kind() != VolumeKind::Anonymous
             && self
                 .services
                 .iter()

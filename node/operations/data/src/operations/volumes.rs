@@ -20,7 +20,7 @@ use dunlin_core::data::promote::{self, Pick};
 use dunlin_core::data::{VolumeError, drivers, history, protection, remove};
 use dunlin_core::engine::Engine;
 use dunlin_core::liveness::NodeHealth;
-use dunlin_state::model::{NodeId, VolumeId};
+use dunlin_state::model::{NodeId, VolumeId, VolumeKind};
 use tokio::time::{Instant, sleep};
 
 use super::kept;
@@ -362,9 +362,11 @@ pub(super) async fn ends_of_move(
         if engine.desired().is_of_other_site(to, volume.namespace()) {
             return Err(VolumeError::OtherSite(volume.namespace().to_owned(), node).into());
         }
-        let from = match volume.is_files() {
-            true => source_of_files(engine, &volume)?,
-            false => source(engine, &volume, &VolumeTarget::default())?,
+        let from = match volume.kind() {
+            VolumeKind::PlainBind => source_of_files(engine, &volume)?,
+            VolumeKind::Named | VolumeKind::Anonymous | VolumeKind::Folder | VolumeKind::File => {
+                source(engine, &volume, &VolumeTarget::default())?
+            }
         };
         Ok((from, to))
     });

@@ -13,7 +13,7 @@ use dunlin_core::data::moves::other_user;
 use dunlin_core::data::{active_on, has_standby};
 use dunlin_core::engine::Engine;
 use dunlin_core::{Together, path_of_files, path_of_volume};
-use dunlin_state::model::{NodeId, ServiceKey, VolumeId};
+use dunlin_state::model::{NodeId, ServiceKey, VolumeId, VolumeKind};
 use dunlin_storage::VolumeRoot;
 use dunlin_storage::transfer::folder::Folder;
 use tokio::task::spawn_blocking;
@@ -148,7 +148,7 @@ pub(super) async fn check_volumes(
             ))
         });
         let mut volumes = plan.volumes.clone();
-        volumes.retain(|one| one.is_of_host() && !has_standby(engine, one));
+        volumes.retain(|one| one.kind().is_host_volume() && !has_standby(engine, one));
         used.map_or(Ok(volumes), Err)
     });
     let refused = |why| on_node(&server.name, ErrorBody::new(ErrorCode::Refused, why));
@@ -246,7 +246,7 @@ pub(crate) async fn check_sources(
     let checked = async {
         let mut outer: Vec<Folder> = Vec::new();
         let ordered = copied.iter().chain(all.difference(copied));
-        for files in ordered.filter(|files| files.is_files()) {
+        for files in ordered.filter(|files| files.kind() == VolumeKind::PlainBind) {
             let folder = find(&server.engine, &server.volumes, files).await?;
             let folder = on_disk(move || folder.check_source().map(|()| folder)).await?;
             let path = folder.path();

@@ -4,7 +4,7 @@ use crate::pause::{SharedPause, unknown_set};
 use crate::volume::unanswered;
 use dunlin_api::ErrorBody;
 use dunlin_base::streams::PauseWork;
-use dunlin_state::model::NodeId;
+use dunlin_state::model::{NodeId, VolumeKind};
 use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 
@@ -145,7 +145,7 @@ pub(crate) async fn report(engine: &EngineHandle, copies: &Copies) -> Result<(),
     let copies = copies.clone();
     let all = tokio::task::spawn_blocking(move || copies.all()).await;
     let all = all.unwrap_or_default().into_iter();
-    let all = all.filter(|(volume, _)| !volume.is_files());
+    let all = all.filter(|(volume, _)| volume.kind() != VolumeKind::PlainBind);
     let whole = all.filter_map(|(volume, state)| {
         Some(StandbyCopy {
             volume,

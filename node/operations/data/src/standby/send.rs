@@ -15,7 +15,7 @@ use dunlin_base::streams::frames::{self, Frames};
 use dunlin_base::streams::{CopyAct, Destination, Stream, StreamRequest, Streams};
 use dunlin_core::engine::Engine;
 use dunlin_runtime::{Rate, RuntimesHandle};
-use dunlin_state::model::{HeldVolume, NodeId, VolumeId};
+use dunlin_state::model::{HeldVolume, NodeId, VolumeId, VolumeKind};
 use dunlin_storage::VolumeRoot;
 use dunlin_storage::archive::{PIECE, Piece, PieceReader, PieceWriter, pieces};
 use dunlin_storage::transfer::{Copies, CopyState, Source};
@@ -206,7 +206,7 @@ impl Sender {
     pub(crate) async fn forget(&self, volume: &VolumeId, to: NodeId) {
         let given = self.lock().remove(&(volume.clone(), to));
         self.lock().retain(|(other, _), _| other != volume);
-        let Some(given) = given.filter(|_| !volume.is_files()) else {
+        let Some(given) = given.filter(|_| volume.kind() != VolumeKind::PlainBind) else {
             return;
         };
         let (copies, volume) = (self.copies.clone(), volume.clone());
@@ -234,17 +234,19 @@ impl Sender {
     async fn list(&self, to: &Destination, volume: &VolumeId) -> Result<Kept, ErrorBody> {
         let held = self.held(volume).await?;
         let named = self.state(&held);
-        let mut source = match volume.is_files() {
-            true => {
+        let mut source = match volume.kind() {
+            VolumeKind::PlainBind => {
                 let folder = folders::find(&self.engine, &self.volumes, volume).await?;
                 Source::of_entry(folder.path()).map_err(|error| failed(&error))?
             }
-            false => match self.volumes.path(volume) {
-                file if file.is_file() => {
-                    Source::of_entry(&file).map_err(|error| failed(&error))?
+            VolumeKind::Named | VolumeKind::Anonymous | VolumeKind::Folder | VolumeKind::File => {
+                match self.volumes.path(volume) {
+                    file if file.is_file() => {
+                        Source::of_entry(&file).map_err(|error| failed(&error))?
+                    }
+                    folder => Source::new(&folder),
                 }
-                folder => Source::new(&folder),
-            },
+            }
         };
         let (_input, mut frames) = self.open(to, volume, CopyAct::List(named)).await?;
         let (sender, list) = pieces();

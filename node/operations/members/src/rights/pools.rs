@@ -8,7 +8,7 @@ use dunlin_base::handle::Unanswered;
 use dunlin_base::{Answer, Call, Caller, nodes, views};
 use dunlin_core::engine::Engine;
 use dunlin_state::desired::{Command, Desired, Setting, TrustCommand, preview};
-use dunlin_state::model::{ANY_POOL, DEFAULT_POOL, Mode, NodeId, check_label};
+use dunlin_state::model::{ANY_POOL, DEFAULT_POOL, Mode, NodeId, VolumeKind, check_label};
 use dunlin_trust::PublicKey;
 
 use super::{invalid, refused, some};
@@ -186,7 +186,7 @@ fn check_nothing_stays(engine: &Engine, after: &Desired) -> Answer<Vec<String>> 
     let name = |node: NodeId| nodes::place(engine, node, &node.short()).name;
     // The record of a bind mount outlives its service.
     let is_wanted = |volume: &dunlin_state::model::VolumeId| {
-        !volume.is_files()
+        volume.kind() != VolumeKind::PlainBind
             || after.services.iter().any(|(key, known)| {
                 key.namespace() == volume.namespace() && !known.spec.volumes.is_empty()
             })

@@ -10,7 +10,8 @@ use dunlin_core::data::{drain, protection};
 use dunlin_core::engine::Engine;
 use dunlin_core::verdict::rule;
 use dunlin_state::model::{
-    Level, LogTarget, MAX_ALERT_NAME, Problem, Receiver, ServiceKey, VolumeId, alert_text,
+    Level, LogTarget, MAX_ALERT_NAME, Problem, Receiver, ServiceKey, VolumeId, VolumeKind,
+    alert_text,
 };
 use dunlin_storage::VolumeRoot;
 use tokio::time::{MissedTickBehavior, interval, timeout};
@@ -391,7 +392,9 @@ fn disks(
 ) -> Vec<Problem> {
     let root = VolumeRoot::below(data_dir);
     let daemon = (data_dir.to_owned(), None);
-    let volumes = volumes.iter().filter(|(volume, _)| !volume.is_files());
+    let volumes = volumes
+        .iter()
+        .filter(|(volume, _)| volume.kind() != VolumeKind::PlainBind);
     let volumes = volumes.map(|used| (root.path(&used.0), Some(used)));
     let images = of_engine.iter().map(|folder| (folder.clone(), None));
     let mut seen = BTreeSet::new();

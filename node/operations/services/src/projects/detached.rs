@@ -165,7 +165,7 @@ pub(super) fn mount_files(project: &mut Project, kept: &Kept, files: &PackedFile
             let (source, user) = (Path::new(&mount.source), &service.written.name);
             let is_own = kept.home.iter().any(|home| source.starts_with(home));
             let (is_file, name) = (
-                mount.is_bind() && files.is_file(source),
+                mount.kind().is_bind() && files.is_file(source),
                 kept.name_of(source),
             );
             let below = Vec::from_iter(
@@ -233,7 +233,12 @@ pub(super) fn check_mounts(
     };
     for service in &request.services {
         let user = service.service.name();
-        for mount in service.spec.volumes.iter().filter(|mount| mount.is_bind()) {
+        for mount in service
+            .spec
+            .volumes
+            .iter()
+            .filter(|mount| mount.kind().is_bind())
+        {
             let name = kept.name_of(Path::new(&mount.source));
             if let Some(Packed::File(file)) = files.get(Path::new(&mount.source)) {
                 let rule = match mount.target.rsplit('/').next().unwrap_or_default() {
@@ -255,7 +260,7 @@ pub(super) fn check_mounts(
                 .into_iter()
                 .flat_map(|known| &known.spec.volumes);
             if let Some(old) = before.find(|old| {
-                old.is_bind() && old.target == mount.target && is_own(mount) && !is_own(old)
+                old.kind().is_bind() && old.target == mount.target && is_own(mount) && !is_own(old)
             }) {
                 let text = format!(
                     "{user} has its files in {}, but ./{name} now means {}",

@@ -334,7 +334,7 @@ pub(super) fn gather(
 ) -> Result<Result<(Deployment, Snapshot), Undecided>, Failure> {
     let mut mounts = project.services.iter().flat_map(|one| &one.spec.volumes);
     // A caller on a node shows where the files are now. For any other, only the history knows.
-    if !facts.is_node && mounts.any(|mount| mount.is_bind() && !mount.read_only) {
+    if !facts.is_node && mounts.any(|mount| mount.kind().is_bind() && !mount.read_only) {
         facts.former = ask(&Message::Former(project.namespace.clone()))?;
     }
     if project.origin.is_manifests {

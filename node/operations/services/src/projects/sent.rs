@@ -222,7 +222,9 @@ impl Sent {
     /// Collects facts about the paths that the project bind-mounts.
     pub(super) fn facts(&self, project: &Project) -> Facts {
         let mounts = project.services.iter().flat_map(|s| &s.spec.volumes);
-        let sources = mounts.filter(|mount| mount.is_bind()).map(|m| &m.source);
+        let sources = mounts
+            .filter(|mount| mount.kind().is_bind())
+            .map(|m| &m.source);
         let paths = sources.filter_map(|path| Some((path.clone(), self.at(path)?)));
         Facts {
             paths: paths.collect(),

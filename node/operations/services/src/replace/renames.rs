@@ -27,9 +27,9 @@ pub(super) struct Rename {
 
 fn succeeds(new: &ServiceSpec, old: &ServiceSpec) -> bool {
     let has_data = new.volumes.iter().any(|a| {
-        old.volumes
-            .iter()
-            .any(|b| both_write(a, b) || !a.is_bind() && !a.read_only && a.source == b.source)
+        old.volumes.iter().any(|b| {
+            both_write(a, b) || !a.kind().is_bind() && !a.read_only && a.source == b.source
+        })
     });
     let published = |spec: &ServiceSpec| {
         Vec::from_iter(

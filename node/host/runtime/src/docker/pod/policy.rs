@@ -36,7 +36,7 @@ pub(super) fn complete(spec: &mut ServiceSpec, whole: &Workload) {
 
 /// Creates the missing sources of the container's bind mounts, if the pod asks for that.
 pub(super) fn create_paths(spec: &ServiceSpec, whole: &ServiceSpec) -> io::Result<()> {
-    for mount in spec.volumes.iter().filter(|mount| mount.is_bind()) {
+    for mount in spec.volumes.iter().filter(|mount| mount.kind().is_bind()) {
         let path = Path::new(&mount.source);
         let made = match whole.policy.pod.creates.get(&mount.source) {
             Some(_) if path.exists() => Ok(()),

@@ -26,7 +26,7 @@ impl Host {
     }
 
     fn file_in(&self, data: impl AsRef<Path>) -> PathBuf {
-        match self.volume.is_host_file() {
+        match self.volume.kind() == VolumeKind::File {
             true => data.as_ref().to_owned(),
             false => data.as_ref().join("rows"),
         }
@@ -118,8 +118,14 @@ fn a_crash_after_the_data_has_left_its_place_is_finished_by_the_next_start() {
 fn missing_data_never_becomes_an_empty_folder() {
     for host in hosts() {
         assert!(host.open(true).is_err());
-        assert_eq!(host.open(false).is_err(), host.volume.is_host_file());
-        assert_eq!(Path::new(&host.path).exists(), !host.volume.is_host_file());
+        assert_eq!(
+            host.open(false).is_err(),
+            host.volume.kind() == VolumeKind::File
+        );
+        assert_eq!(
+            Path::new(&host.path).exists(),
+            host.volume.kind() != VolumeKind::File
+        );
     }
 }
 
