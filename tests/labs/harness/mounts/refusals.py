@@ -1,0 +1,22 @@
+"""The steps that the lab takes when a refusal names them."""
+
+import re
+import shlex
+
+from harness.losses import advised
+
+# The lab takes the first row of which a refusal names every command. No row may accept a loss of data.
+FOLLOWED = [
+    (r"cp \S+ \S+:\S+", r"deploy --accept unsent-edit\S*"),
+    (r"deploy",),
+    (r"volume move \S+ --node \S+",),
+]
+
+
+def steps_named(refusal: str) -> list[str]:
+    named = dict.fromkeys(map(shlex.join, advised(refusal)))
+    for row in FOLLOWED:
+        matches = [[command for command in named if re.fullmatch(pattern, command)] for pattern in row]
+        if all(matches):
+            return [command for commands in matches for command in commands]
+    return []
