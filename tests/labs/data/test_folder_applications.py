@@ -142,7 +142,7 @@ def live_through(hosts: Hosts, checkout: Path, home: str, deploy: Callable[[], s
     write(first)
     container = first.docker("ps", "--quiet", "--filter", "name=gitea")
     edit("second")
-    first.ask("project", "rollback", "site", "--yes", TIMEOUT)
+    first.ask("project", "rollback", "site", TIMEOUT)
     check(first, "first")
     assert container and first.docker("ps", "--quiet", "--filter", "name=gitea") == container
 

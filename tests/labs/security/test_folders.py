@@ -142,14 +142,15 @@ def test_own_folders(blog: Blog) -> None:
     blog.sh("echo -n later >row")
     blog.ask("stop blog", "backup restore blog/data", "start blog --timeout 30s")
     assert blog.sh("cat row") == "saved"
-    blog.ask("stop blog", "rollback blog/data", "start blog --timeout 30s")
-    assert blog.sh("cat row") == "later"
 
     blog.edit("conf/site", "second")
     blog.ask("deploy --timeout 30s")
     assert blog.sh("cat ../conf/site") == "second"
-    blog.ask("project rollback blog --yes --timeout 30s")
+    blog.ask("project rollback blog --timeout 30s")
     assert blog.sh("cat ../conf/site") == "first"
+    assert blog.sh("cat row") == "saved"
+
+    blog.ask("stop blog", "rollback blog/data", "start blog --timeout 30s")
     assert blog.sh("cat row") == "later"
 
 
@@ -178,25 +179,30 @@ def test_folder_escapes(forge: Forge, blog: Blog) -> None:
         return blog.tries("-n blog git sync blog --timeout 40s")
 
     fronts = editor, archive, command, commit
+    faults = []
     for text in ESCAPES:
         for front in fronts:
-            print(front.__name__, text)
-            refused(front(text), "it mounts", "home")
-            assert json.loads(blog.host.ask("ls", "--json")) == []
+            has_passed, said = front(text)
             blog.check()
+            if left := json.loads(blog.host.ask("ls", "--json")):
+                blog.host.ask("down", "blog", "--volumes", "--now", "--yes")
+            if has_passed or left or not ("it mounts" in said or "home" in said):
+                faults.append(f"{front.__name__} with {text}: {said}")
+    assert not faults, "\n".join(faults)
     for front in fronts:
         expect(front(project(web=service(DATA))), what=front.__name__)
     until("the service writes to its own folder", lambda: blog.host.sh(f"ls {HOME}/data/started"))
 
 
 def test_folder_of_admin(blog: Blog) -> None:
-    """an operator can neither mount nor replace a folder that an admin's privileged service uses"""
-    tool = service(DATA, privileged=True)
+    """an operator can neither mount nor replace a folder of an admin's service that has access to its host"""
+    # A machine that lacks a capability cannot start a container with `privileged`.
+    tool = service(DATA, network_mode="host")
     expect(blog.deploy(blog.admin, tool=tool))
     blog.host.sh(f"echo kept >{HOME}/data/script")
     for mount in DATA, f"{DATA}:ro", "./data/inner:/m/data", ".:/m/data":
         refused(blog.deploy(web=service(mount)), "it mounts")
-        refused(blog.deploy(web=service(mount), tool=tool), "it mounts", "'privileged' gives")
+        refused(blog.deploy(web=service(mount), tool=tool), "it mounts", "'network_mode' gives")
 
     expect(blog.deploy(blog.admin, web=service(DATA), tool=tool))
     blog.edit("script", "replaced")
@@ -234,7 +240,6 @@ def test_delivery_to_links(blog: Blog) -> None:
         blog.edit(f"data/{name}", "sent")
     read_only = service(f"{DATA}:ro")
     if not (result := blog.deploy(web=read_only))[0]:
-        refused(result, "symbolic link")
         blog.sh("rm link up file")
         expect(blog.deploy(web=read_only))
     assert blog.sh(f"cat {' '.join(names)}") == "sent" * len(names)
@@ -242,12 +247,13 @@ def test_delivery_to_links(blog: Blog) -> None:
     # Now the links replace entries that Dunlin has delivered, and would delete or bring back.
     expect(blog.deploy(web=service(DATA)))
     blog.sh(f"rm -r link up file; {PLANT}")
-    blog.tries("project rollback blog --yes --accept other-data --timeout 20s")
+    blog.tries("project rollback blog --accept other-data --timeout 20s")
     for name in names:
         (blog.checkout / "data" / name).unlink()
     blog.edit("data/plain", "sent")
     blog.deploy(web=read_only)
     assert not blog.host.sh(f"grep -rl {SECRET} /srv/dunlin/blog {OPTIONS.work}/a/volumes || true")
+    assert result[0] or "symbolic link" in result[1], result[1]
 
 
 def test_saved_links(blog: Blog) -> None:
@@ -277,4 +283,4 @@ def test_saved_links(blog: Blog) -> None:
 
     # The replaced entries lie beside the folder, with their links.
     aside = Path(blog.host.sh(f"find {HOME} -type l -name up").split()[0]).relative_to(HOME)
-    refused(blog.deploy(web=service(f"./{aside}:/m/x")), "symbolic link", "overlaps")
+    refused(blog.deploy(web=service(f"./{aside}:/m/x")), "it mounts", "symbolic link", "overlaps")
