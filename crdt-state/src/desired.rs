@@ -64,7 +64,9 @@ pub use asks::{ASKS_PER_CHANGE, Ask, Asks, MAX_ASKS, PastRun};
 pub use audit::AuditRecord;
 pub use change::DesiredChange;
 pub use command::{Command, RolloutChange};
-pub use confined::{Bounds, ConfinedSigner, Escape, Extent, check_confined, is_own_namespace};
+pub use confined::{
+    Bounds, ConfinedSigner, Escape, Extent, check_confined, has_further_access, is_own_namespace,
+};
 pub use depend::dependency_cycle;
 pub use document::{
     COMPACT_AT, Document, DocumentId, InvalidRegister, MAX_CHANGE_BYTES, MAX_REVISIONS, Recovered,

@@ -458,8 +458,9 @@ impl ContainerOptions {
 
     /// Newest generation of container options that this release supports. Generation 3 added support for services with
     /// [many ports](ServiceSpec::has_many_ports). Generation 5 [marks pods](ServiceSpec::has_lost_pod), and nothing else.
-    /// Generation 7 added folders as volumes, and jobs on data that fails over.
-    pub const GENERATION: u32 = 7;
+    /// Generation 7 added folders as volumes, and jobs on data that fails over. Generation 8 added enclosed and
+    /// delivered folders.
+    pub const GENERATION: u32 = 8;
 
     /// The constraints that keep a service with these options on nodes that support them. There is one per generation,
     /// because an earlier release rejects a specification that lacks the constraint of its own generation.

@@ -44,11 +44,13 @@ pub enum Feature {
     /// Names that are bound to nodes, commits that keep the rights of who chose them, and leaves that save their backups
     /// through a full node.
     Bindings,
+    /// Checks of mounted paths, folders that deploys deliver, and enclosed folders.
+    Paths,
 }
 
 impl Feature {
     /// The level that this release reports.
-    pub const LEVEL: u32 = 10;
+    pub const LEVEL: u32 = 11;
 
     /// The first level that has the feature.
     fn level(self) -> u32 {
@@ -69,6 +71,7 @@ impl Feature {
             Self::HostVolumes | Self::LargeItems => 8,
             Self::Holds => 9,
             Self::Bindings => 10,
+            Self::Paths => 11,
         }
     }
 }
@@ -105,6 +108,7 @@ impl Facts {
             Feature::ManyVolumes => (ContainerOptions::FACT, 1),
             Feature::Pods => (ContainerOptions::FACT, 5),
             Feature::HostVolumes | Feature::LargeItems => (ContainerOptions::FACT, 7),
+            Feature::Paths => (ContainerOptions::FACT, 8),
             Feature::SharedImages => (ImageRef::FACT, 1),
             Feature::ImagesByContent => (ImageRef::FACT, 2),
             _ => return false,

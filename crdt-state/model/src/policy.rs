@@ -81,6 +81,9 @@ pub struct Policy {
     /// Whether the Compose file names the node of a service with bind mounts. Moves then leave the service there.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub keeps_node: bool,
+    /// Set by the deploy of a Compose file with bind mounts.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub mounts: Option<Box<super::MountRecord>>,
     /// Set once a client of Docker's API has written the service.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub docker: Option<Box<super::DockerRecord>>,

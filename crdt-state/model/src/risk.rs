@@ -1,6 +1,8 @@
 //! The harm that a change can do by mistake, and a user's consent to it.
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize,
+)]
 pub enum RiskKind {
     /// A mount's data gives way to empty or older data.
     OtherData,
@@ -22,6 +24,8 @@ pub enum RiskKind {
     RotatedSecret,
     /// A restriction does not hold on every path.
     Unenforced,
+    /// An edit of a mounted file would not reach its service.
+    UnsentEdit,
 }
 
 impl RiskKind {
@@ -41,11 +45,12 @@ impl RiskKind {
             Self::Password => "password",
             Self::RotatedSecret => "rotated-secret",
             Self::Unenforced => "unenforced",
+            Self::UnsentEdit => "unsent-edit",
         }
     }
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize)]
 pub struct Risk {
     pub kind: RiskKind,
     /// The volume, host name or secret that is at stake.

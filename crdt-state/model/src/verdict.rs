@@ -113,7 +113,14 @@ impl Finding {
 
     /// Whether it is a risk of losing data for good.
     pub fn endangers_data(&self) -> bool {
-        ["no-backup", "unsaved-data", "older-copy", "started-empty"].contains(&self.rule())
+        [
+            "no-backup",
+            "unsaved-data",
+            "partly-saved",
+            "older-copy",
+            "started-empty",
+        ]
+        .contains(&self.rule())
     }
 
     /// The next steps, each with its label: `next`, or `next for shop`.

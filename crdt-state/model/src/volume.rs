@@ -3,8 +3,11 @@
 //! A volume's data stays on the disk of a node. Each node reports the volumes it holds in its register. Every node
 //! derives the authoritative copy from these reports alone ([`HeldVolume::precedence`]), with the same result.
 
+mod checkout;
 mod files;
+mod home;
 mod kind;
+mod ledger;
 mod of_host;
 
 use std::cmp::{Ordering, Reverse};
@@ -15,9 +18,15 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use super::{BackupMark, Cause, Lineage, NodeId, RunId, ServiceKey, Slot, SlotId, check_label};
+pub use checkout::{
+    CheckoutPath, FileContent, FileState, PathComparison, PathOffer, PathSurvey, SentFile,
+    SentFolder, TrackedFile, Tracking,
+};
 pub use files::{is_system_path, overlap};
+pub use home::{HostLayout, ManagedDirectory, MountRecord};
 use kind::ANONYMOUS;
 pub use kind::{DataOperation, MountKind, VolumeKind};
+pub use ledger::{DeliveryLedger, FileChange, FolderReader};
 pub use of_host::HostVolume;
 
 /// Maximum number of volumes on a node. It equals the limit for claims, because images declare volumes of their own.

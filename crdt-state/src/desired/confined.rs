@@ -1,12 +1,15 @@
 //! Restricts what roles without access to hosts may deploy, above all operators of single namespaces.
 //!
 //! Access to a host gives access to the node's key and to every namespace with a replica there. So these operators may
-//! run only containers, without host paths. The rule is enforced in three places: on a command, before a node writes it
+//! run only containers, and mount only their own managed folders.
+//!
+//! The rule is enforced in three places: on a command, before a node writes it
 //! for such an operator; on every register that such an operator has signed, when it is read and validated; and on
 //! commands executed alongside replicas, to which an admin may have given more privileges.
 
 mod container;
 mod effects;
+mod folders;
 mod limits;
 mod proxy_ports;
 mod pushes;
@@ -27,6 +30,7 @@ use crate::model::{
     VolumeMount,
 };
 
+pub use folders::has_further_access;
 pub use signed::ConfinedSigner;
 pub(super) use signed::check_partners;
 
@@ -41,8 +45,12 @@ const MAX_ESCAPES: usize = 8;
 pub enum Escape {
     #[error("it runs as a process of the host; give it an image, and 'runtime: docker'")]
     Process,
-    #[error("it mounts '{path}' of the host; {advice}", path = .0, advice = if TIME_ZONE.contains(&.0.as_str()) { "add ':ro'" } else { "take a named volume, or add ':ro' to send a file with the deploy" })]
+    #[error("it mounts '{path}' of the host; {advice}", path = .0, advice = if TIME_ZONE.contains(&.0.as_str()) { "add ':ro'" } else { "take a named volume, or a relative path that lies within no other mount, in a project whose home is below /srv/dunlin" })]
     HostPath(String),
+    #[error(
+        "it mounts '{0}', which overlaps another mount or is shared with a service that has more access; mount a separate folder, or have an admin deploy the service"
+    )]
+    SharedFolder(String),
     #[error(
         "it names '{0}', which belongs to another namespace; create it in the namespace of the service with `dunlin -n NAMESPACE …`, or have an admin deploy that"
     )]
@@ -134,7 +142,7 @@ pub fn check_confined(spec: &ServiceSpec) -> Result<(), Escape> {
 
 fn check_within(spec: &ServiceSpec, extent: Extent) -> Result<(), Escape> {
     for one in spec.containers() {
-        check_one(one, extent)?;
+        check_one(one, spec, extent)?;
         // Such a volume is on a file system that the host needs itself.
         if one
             .pod
@@ -148,7 +156,8 @@ fn check_within(spec: &ServiceSpec, extent: Extent) -> Result<(), Escape> {
     Ok(())
 }
 
-fn check_one(spec: &ServiceSpec, extent: Extent) -> Result<(), Escape> {
+/// `spec` is one container of `replica`.
+fn check_one(spec: &ServiceSpec, replica: &ServiceSpec, extent: Extent) -> Result<(), Escape> {
     // List every field, so that adding one forces a decision here.
     let ServiceSpec {
         image,
@@ -208,18 +217,20 @@ fn check_one(spec: &ServiceSpec, extent: Extent) -> Result<(), Escape> {
         .as_ref()
         .and_then(|options| container::check_options(options).err());
     let files = secrets.iter().chain(configs).map(|mount| &mount.source);
+    let volumes = volumes
+        .iter()
+        .filter(|mount| !folders::is_enclosed(replica, mount));
     all(options.into_iter().chain(by_mounts(volumes, files, extent)))
 }
 
 /// The escapes through volumes, and through the secrets and configs that `files` names.
 fn by_mounts<'a>(
-    volumes: &'a [VolumeMount],
+    volumes: impl Iterator<Item = &'a VolumeMount>,
     files: impl Iterator<Item = &'a String>,
     extent: Extent,
 ) -> Vec<Escape> {
-    let volumes = volumes
-        .iter()
-        .filter(|volume| !(volume.read_only && TIME_ZONE.contains(&volume.source.as_str())));
+    let volumes =
+        volumes.filter(|volume| !(volume.read_only && TIME_ZONE.contains(&volume.source.as_str())));
     let (of_host, named): (Vec<_>, Vec<_>) = volumes.partition(|volume| {
         volume.kind().is_bind()
             || volume
@@ -266,6 +277,8 @@ fn check_policy(policy: &Policy) -> Result<(), Escape> {
         quorum: _,
         peers: _,
         keeps_node: _,
+        // A node applies it only within the service's own mounts.
+        mounts: _,
         docker: _,
         follow_ms: _,
         follow_tag: _,
@@ -308,6 +321,7 @@ impl Desired {
             )?,
             false => check_within(spec, extent)?,
         }
+        folders::check(self, service, spec, extent)?;
         check_joined(service, spec, extent, |other| self.specs_in_use(other))
     }
 

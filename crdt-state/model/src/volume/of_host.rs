@@ -21,11 +21,26 @@ pub struct HostVolume {
     pub path: String,
     /// The node that has the files, as long as no node reports the volume.
     pub origin: NodeId,
+    /// Whether nodes keep it apart from all other paths of their hosts, so that it needs no access to hosts.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_enclosed: bool,
 }
 
 impl HostVolume {
     /// The only entry of a volume that has just been created. It takes the path only if the host has nothing there.
     pub const SEED: &str = ".dunlin-seed";
+
+    /// The directory in a mount point that has the entries which were replaced there. No copy includes it.
+    pub const REPLACED: &str = ".dunlin-replaced";
+
+    pub fn new(path: &str, is_file: bool, origin: NodeId) -> Self {
+        Self {
+            name: Self::name_of(path, is_file),
+            path: path.to_owned(),
+            origin,
+            is_enclosed: false,
+        }
+    }
 
     pub fn name_of(path: &str, is_file: bool) -> String {
         let kind = if is_file { FILE } else { FOLDER };
@@ -43,5 +58,22 @@ impl HostVolume {
             && Path::new(&mount.source).starts_with(&self.path)
             && mount.scope == VolumeScope::Node
             && !mount.allow_empty
+    }
+}
+
+impl super::VolumeId {
+    /// Whether this is a folder or file whose path ends with `name`. Dots in `name` also stand for slashes.
+    pub fn has_path_ending(&self, name: &str) -> bool {
+        let is_hash =
+            |end: &str| end.len() == 8 && end.bytes().all(|byte| byte.is_ascii_hexdigit());
+        let readable = self
+            .name
+            .rsplit_once('.')
+            .filter(|(_, end)| is_hash(end))
+            .map_or(&*self.name, |(rest, _)| rest);
+        self.kind().is_host_volume()
+            && readable
+                .strip_suffix(name)
+                .is_some_and(|rest| rest.ends_with('.'))
     }
 }

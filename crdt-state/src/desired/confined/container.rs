@@ -70,7 +70,7 @@ pub(super) fn check_options(options: &ContainerOptions) -> Result<(), Escape> {
         userns_mode: _,
         uts: _,
         volume_drivers: _,
-        // The container's own environment. It has no bind mounts.
+        // The container's own environment. The options of bind mounts are checked with their folders.
         mounts: _,
         cap_drop: _,
         dns: _,
