@@ -143,7 +143,10 @@ impl Walk {
         for entry in Dir::read_from(&folder)? {
             let entry = entry?;
             let name = entry.file_name().to_bytes();
-            if name != b"." && name != b".." {
+            if name != b"."
+                && name != b".."
+                && name != dunlin_model::HostVolume::REPLACED.as_bytes()
+            {
                 names.push(OsString::from_vec(name.to_vec()));
             }
         }

@@ -91,6 +91,7 @@ mod segments;
 mod selinux;
 mod setting;
 mod sources;
+pub(crate) mod stale_mounts;
 mod start;
 mod stop;
 mod subnets;

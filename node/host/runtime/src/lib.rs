@@ -99,6 +99,7 @@ pub use usage::Usage;
 pub use docker::{HIDDEN_ADVICE, MemberAddresses, RoutingRules, engines_of_users, forget_rules};
 pub use network::translation::{Detour, KernelCalls, KernelPorts, ServicePort};
 
+pub use docker::stale_mounts::StaleMount;
 pub use secrets::SecretVault;
 pub use trial::Trial;
 

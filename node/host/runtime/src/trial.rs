@@ -28,7 +28,6 @@ impl Trial {
         self.spec
             .volumes
             .iter()
-            .filter(|mount| !mount.kind().is_bind())
             .filter_map(|mount| Some((mount, self.folders.get(&mount.volume(&self.slot)?)?)))
     }
 }
@@ -67,6 +66,11 @@ impl RuntimesHandle {
         let (choice, _) = shared
             .runtime_for(&workload)
             .map_err(|error| error.to_string())?;
+        if choice == Choice::Process
+            && let Some(whole) = trial.spec.host_volumes().next()
+        {
+            return Err(format!("a process would read the live data at {}, and not the backup; verify it without a command", whole.path).into());
+        }
         let ran = match (
             shared.prepare_files(&workload, choice).await,
             choice,

@@ -22,7 +22,7 @@ pub(crate) use pack::names;
 pub use pack::{pack, pack_as};
 pub use removed::{delete_kept, kept, kept_path, record_kept};
 pub use shelf::{discard, put_in_place, scratch, set_aside, sync};
-pub(crate) use shelf::{recover, sweep};
+pub(crate) use shelf::{list, recover, sweep};
 pub(crate) use tree::Attributes;
 pub use unpack::unpack;
 

@@ -11,4 +11,6 @@ pub use snapshot::{
     Barrier, Freezes, NoSnapshot, Paused, Snapshot, Writers, disk_usage, has_room, snapshots_fit,
     take as take_snapshots, times_are_reliable, wait_out_pause,
 };
-pub use volumes::{MountError, VolumeRoot};
+pub use volumes::{
+    Attachment, Gap, MountError, NewData, PathError, VolumeRoot, copy_beside, is_mount_point,
+};

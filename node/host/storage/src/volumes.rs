@@ -1,7 +1,18 @@
 //! The location of named volumes on this host. Each has one directory that both runtimes use, so a service that changes
 //! its runtime keeps its data.
 
+mod attachment;
+mod delivery;
+mod disks;
+mod edits;
+mod enclosure;
+mod fault;
+mod gaps;
 mod of_host;
+#[cfg(test)]
+mod power_cuts;
+mod records;
+mod replace;
 
 use std::fs::{self, DirBuilder};
 use std::io;
@@ -13,6 +24,11 @@ use dunlin_workloads::Workload;
 use thiserror::Error;
 
 use crate::archive::{recover, sweep};
+pub use attachment::Attachment;
+pub use fault::PathError;
+pub use gaps::Gap;
+pub use of_host::NewData;
+pub use replace::{copy_beside, is_mount_point};
 
 /// Why a mount has no directory.
 #[derive(Debug, Error)]

@@ -8,6 +8,7 @@ use bollard::query_parameters::{
     CreateContainerOptions, LogsOptions, RemoveContainerOptions, StartContainerOptions,
     WaitContainerOptions,
 };
+use dunlin_state::model::{HostVolume, VolumeMount};
 use dunlin_workloads::Workload;
 use futures::StreamExt as _;
 use tokio::sync::mpsc;
@@ -84,7 +85,15 @@ impl Inner {
                 .container
                 .as_ref()
                 .and_then(|options| options.mounts.get(&mount.target));
-            let part = options.map_or("", |options| &options.subpath);
+            let part = &match mount.part_of.as_deref() {
+                None => options
+                    .map(|options| options.subpath.clone())
+                    .unwrap_or_default(),
+                Some(whole) => match part_of(whole, mount, folder) {
+                    Some(part) => part,
+                    None => continue,
+                },
+            };
             let source = inside(folder, part)
                 .ok_or_else(|| format!("the backup of {} has no '{part}'", mount.source))?;
             mounts.push(Mount {
@@ -101,6 +110,27 @@ impl Inner {
             .await
             .map_err(|error| message(&error))
     }
+}
+
+/// What a bind mount has of its restored volume; `None` for a file that was not restored.
+fn part_of(whole: &HostVolume, mount: &VolumeMount, folder: &Path) -> Option<String> {
+    if whole.is_file() {
+        return folder
+            .read_dir()
+            .ok()?
+            .next()?
+            .ok()?
+            .file_name()
+            .into_string()
+            .ok();
+    }
+    Some(
+        Path::new(&mount.source)
+            .strip_prefix(&whole.path)
+            .ok()?
+            .display()
+            .to_string(),
+    )
 }
 
 /// Keeps of a replica's container only what cannot reach live data or other services. Without labels, it is not adopted.

@@ -10,6 +10,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use data_encoding::BASE64_NOPAD;
+use dunlin_state::model::HostVolume;
 use rustix::fs::{AtFlags, Dir, FileType, Mode, OFlags, openat, readlinkat, statat};
 use rustix::io::Errno;
 use tar::{Builder, EntryType, Header};
@@ -50,12 +51,14 @@ pub fn pack_as(name: &Path, root: &Path, out: impl Write) -> io::Result<u64> {
     })
 }
 
-/// The names in a directory, sorted.
+/// The names in a directory that belong to its data, sorted.
 pub(crate) fn names(directory: &OwnedFd) -> io::Result<BTreeSet<CString>> {
     let mut names = BTreeSet::new();
     for entry in Dir::read_from(directory)? {
         let name = entry?.file_name().to_owned();
-        if !matches!(name.to_bytes(), b"." | b"..") {
+        if !matches!(name.to_bytes(), b"." | b"..")
+            && name.to_bytes() != HostVolume::REPLACED.as_bytes()
+        {
             names.insert(name);
         }
     }

@@ -162,7 +162,7 @@ pub(crate) fn sweep(root: &Path) -> io::Result<()> {
 }
 
 /// The entries of a directory. Empty if the directory does not exist.
-pub(super) fn list(directory: &Path) -> io::Result<Vec<PathBuf>> {
+pub(crate) fn list(directory: &Path) -> io::Result<Vec<PathBuf>> {
     match fs::read_dir(directory) {
         Ok(entries) => entries.map(|entry| Ok(entry?.path())).collect(),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),

@@ -209,6 +209,11 @@ impl Copies {
         Ok(File::open(&held.path)?.sync_all()?)
     }
 
+    /// The directory with the content of a copy, which need not exist.
+    pub fn data(&self, volume: &VolumeId) -> PathBuf {
+        data(&self.path(volume))
+    }
+
     /// Whether a copy has content that was not [taken](Self::take) yet.
     pub fn has_data(&self, volume: &VolumeId) -> bool {
         !entries(&data(&self.path(volume))).is_empty()

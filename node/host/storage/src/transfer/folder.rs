@@ -6,19 +6,16 @@
 #[cfg(test)]
 mod tests;
 
-use std::ffi::OsString;
-use std::fs::{self, DirBuilder, File, Metadata};
+use std::fs::{self, File, Metadata};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::time::UNIX_EPOCH;
 
 use dunlin_state::model::{is_system_path, overlap};
 use rustix::fs::{CWD, RenameFlags, renameat_with, statfs};
 use rustix::io::Errno;
 
-use crate::archive::{MAX_DEPTH, discard, sync};
-use crate::snapshot::copy_idle;
+use crate::archive::MAX_DEPTH;
 
 /// The magic numbers of NFS, CIFS, SMB2 and Ceph.
 const NETWORK: [i128; 4] = [0x6969, 0xff53_4d42, 0xfe53_4d42, 0x00c3_6400];
@@ -33,6 +30,17 @@ impl Folder {
     /// # Errors
     /// When the path belongs to the system, overlaps the daemon's `data_dir`, or is a mount point.
     pub fn resolve(source: &str, data_dir: &Path) -> io::Result<Self> {
+        let Self(path) = Self::of_volume(source, data_dir)?;
+        let device = |path: &Path| fs::metadata(path).ok().map(|found| found.dev());
+        if device(&path).is_some_and(|own| Some(own) != path.parent().and_then(device)) {
+            let why = "is a mount point; only a folder below it can move";
+            return Err(refusal(&path, why));
+        }
+        Ok(Self(path))
+    }
+
+    /// Like [`Self::resolve`], but a volume may be a mount point.
+    pub(crate) fn of_volume(source: &str, data_dir: &Path) -> io::Result<Self> {
         let written = Path::new(source);
         let path = resolve(written)?;
         if is_system_path(written) || is_system_path(&path) {
@@ -40,11 +48,6 @@ impl Folder {
         }
         if overlap(&path, &resolve(data_dir)?) {
             return Err(refusal(&path, "overlaps the data directory of the daemon"));
-        }
-        let device = |path: &Path| fs::metadata(path).ok().map(|found| found.dev());
-        if device(&path).is_some_and(|own| Some(own) != path.parent().and_then(device)) {
-            let why = "is a mount point; only a folder below it can move";
-            return Err(refusal(&path, why));
         }
         Ok(Self(path))
     }
@@ -76,48 +79,6 @@ impl Folder {
             return Err(refusal(&self.0, why));
         }
         Ok(())
-    }
-
-    /// A name beside the path for its present files.
-    pub(crate) fn free_name(&self, reason: &str) -> io::Result<PathBuf> {
-        let mut seconds = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
-        loop {
-            let mut name = self.0.clone().into_os_string();
-            name.push(format!(".before-{reason}{seconds}"));
-            if about(name.as_ref())?.is_none() {
-                return Ok(name.into());
-            }
-            seconds += 1;
-        }
-    }
-
-    /// Frees the path. Returns whether files were renamed to `aside`.
-    pub(crate) fn clear(&self, aside: &Path, keeps_empty: bool) -> io::Result<bool> {
-        match about(&self.0)? {
-            None => Ok(false),
-            Some(_) if !keeps_empty && is_vacant(&self.0)? => {
-                fs::remove_dir(&self.0).map(|()| false)
-            }
-            Some(_) => rename_to_free(&self.0, aside).map(|()| true),
-        }
-    }
-
-    /// Moves a folder or file to the free path. From another file system it is copied.
-    pub(crate) fn receive(&self, data: &Path) -> io::Result<()> {
-        let parent = self.0.parent().unwrap_or(&self.0);
-        fs::create_dir_all(parent)?;
-        match rename_to_free(data, &self.0) {
-            Err(error) if error.kind() == io::ErrorKind::CrossesDevices => {
-                let copy = copy_beside(data, &self.0)?;
-                match data.file_name().filter(|_| data.is_file()) {
-                    Some(name) => rename_to_free(&copy.join(name), &self.0)?,
-                    None => rename_to_free(&copy, &self.0)?,
-                }
-                discard(&copy)?;
-            }
-            renamed => renamed?,
-        }
-        File::open(parent)?.sync_all()
     }
 
     /// Checks that a copy may be put here: the path is missing, is an empty folder, or is unchanged since its files
@@ -168,25 +129,8 @@ impl Folder {
     }
 }
 
-/// Copies a folder to a new one beside `path`, so that it can be renamed there. A file is copied into that folder.
-///
-/// # Errors
-/// When the disk has no room, or an entry cannot be copied. No copy is left then.
-pub fn copy_beside(data: &Path, path: &Path) -> io::Result<PathBuf> {
-    let mut name = OsString::from(".dunlin-new-");
-    name.push(path.file_name().unwrap_or_default());
-    let copy = path.with_file_name(name);
-    // A crash may have left one.
-    discard(&copy)?;
-    DirBuilder::new().mode(0o700).create(&copy)?;
-    match copy_idle(data, &copy).and_then(|()| sync(&copy)) {
-        Ok(()) => Ok(copy),
-        Err(error) => discard(&copy).and(Err(error)),
-    }
-}
-
 /// Resolves the links in the part of a path that exists.
-fn resolve(path: &Path) -> io::Result<PathBuf> {
+pub(crate) fn resolve(path: &Path) -> io::Result<PathBuf> {
     match (fs::canonicalize(path), path.parent().zip(path.file_name())) {
         (Err(error), Some((parent, name))) if error.kind() == io::ErrorKind::NotFound => {
             Ok(resolve(parent)?.join(name))
@@ -235,7 +179,7 @@ fn has_changed(path: &Path, since: u64, depth: usize) -> io::Result<bool> {
     Ok(false)
 }
 
-fn rename_to_free(from: &Path, to: &Path) -> io::Result<()> {
+pub(crate) fn rename_to_free(from: &Path, to: &Path) -> io::Result<()> {
     match renameat_with(CWD, from, CWD, to, RenameFlags::NOREPLACE) {
         // Some file systems, such as ZFS before 2.2, lack the flag.
         Err(Errno::INVAL | Errno::NOSYS | Errno::OPNOTSUPP) if about(to)?.is_none() => {

@@ -10,152 +10,304 @@ use std::fs;
 use std::io;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use dunlin_state::model::{HostVolume, VolumeId, VolumeKind};
+use dunlin_state::model::{HostLayout, HostVolume, VolumeId, VolumeKind};
 use dunlin_workloads::Workload;
 
-use super::{VolumeRoot, make};
+use super::enclosure::check_no_link;
+use super::replace::{self, Phase, Replacement, crash_point};
+use super::{PathError, VolumeRoot, make};
 use crate::archive::{discard, kept, kept_path, put_in_place, scratch};
+use crate::snapshot::disk_usage;
 use crate::transfer::folder::Folder;
 
-/// Holds the link that a place gets once its data is at the path. After a crash, it says where the data has gone.
+/// The record of a replacement that has not ended.
+const REPLACEMENT: &str = "replacement";
+
+/// Where release 0.4.0 has noted that data was on its way to its path.
 const NEXT: &str = ".publishing";
 
 /// Replicas that share a folder start at the same time.
 static TURN: Mutex<()> = Mutex::new(());
 
+pub(super) fn take_turn() -> MutexGuard<'static, ()> {
+    TURN.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// The data that is to replace the content of a path.
+#[derive(Debug, Clone)]
+pub enum NewData {
+    /// It lies in this directory, or behind this link.
+    At(PathBuf),
+    /// It has not arrived yet, and has this many bytes.
+    Expected(u64),
+}
+
+/// All these functions block.
 impl VolumeRoot {
-    /// Makes sure that each of a replica's host volumes has its active data at its path; blocking.
-    ///
-    /// # Errors
-    /// When the data is missing, or cannot be put there.
-    pub fn open_host_volumes(&self, workload: &Workload) -> io::Result<()> {
-        for mount in &workload.spec.volumes {
-            if let Some((whole, volume)) = mount
-                .part_of
-                .as_deref()
-                .zip(mount.volume(&workload.replica().slot))
+    /// Makes sure that each of a replica's host volumes has its active data at its path, with the files of its deploy.
+    pub fn open_host_volumes(&self, workload: &Workload) -> Result<(), PathError> {
+        let (spec, slot) = (&*workload.spec, &workload.replica().slot);
+        for mount in spec.volumes.iter().filter(|mount| mount.kind().is_bind()) {
+            if let Some((layout, volume)) =
+                HostLayout::of(mount.name(), [spec]).zip(mount.volume(slot))
             {
-                self.open_at_path(&volume, &whole.path, workload.volumes.contains(&volume))?;
+                self.open_at_path(&volume, &layout, workload.volumes.contains(&volume))?;
+                if let Some(version) = spec.delivered(&layout.path) {
+                    self.deliver(&volume, &slot.service, version)?;
+                }
             }
+            self.check_source(Path::new(&mount.source))?;
         }
         Ok(())
     }
 
-    fn open_at_path(&self, volume: &VolumeId, path: &str, has_data: bool) -> io::Result<()> {
-        if let Some(aside) = self.publish(volume, path, "")? {
+    pub(super) fn open_at_path(
+        &self,
+        volume: &VolumeId,
+        layout: &HostLayout,
+        has_data: bool,
+    ) -> Result<(), PathError> {
+        let (path, place) = (Path::new(&layout.path), self.place(volume));
+        if let Some(aside) = self.publish(volume, layout, "")? {
             tracing::warn!(
-                "{path} has the data of volume {volume} now; its earlier files are in {}",
+                "{} has the data of volume {volume} now; its earlier files are in {}",
+                layout.path,
                 aside.display()
             );
         }
-        let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
-        let place = self.place(volume);
-        // A file system that is not mounted must not look like a folder that is empty.
-        let fault = match (fs::exists(path)?, volume.kind() == VolumeKind::File) {
-            (true, true) if Path::new(path).is_dir() => {
-                "is a folder, but was deployed as a file: run `dunlin deploy` on this host"
+        let _turn = take_turn();
+        if !place.is_symlink() {
+            if has_data {
+                check_kind(volume, path)?;
+                // Without the link, nothing says that the files at the path are the newest.
+                return Err(PathError::Unlinked(path.to_owned()));
             }
-            (true, false) if !Path::new(path).is_dir() => {
-                "is no folder, but was deployed as one: run `dunlin deploy` on this host"
+            // Another volume may have taken its place since the last turn.
+            self.enclose(volume, layout)?;
+            self.forget_disks(volume)?;
+            if volume.kind() == VolumeKind::Folder && !fs::exists(path)? {
+                make(path)?;
             }
-            (false, true) => "is missing: create it, or restore it",
-            (false, false) if has_data => {
-                "is missing: mount it again, restore it, or make the folder to start empty"
-            }
-            // Without the link, nothing says that the files at the path are the newest.
-            _ if has_data && !place.is_symlink() => {
-                "is not linked to its volume any more: restore the volume"
-            }
-            (exists, _) => {
-                if !exists {
-                    make(Path::new(path))?;
-                }
-                if !place.is_symlink() {
-                    self.link(&place, Path::new(path))?;
-                }
-                return Ok(());
-            }
-        };
-        Err(io::Error::other(format!("{path} {fault}")))
+            check_kind(volume, path)?;
+            self.link(&place, path)?;
+        }
+        self.observe(volume, layout)
     }
 
-    /// Brings the data in a volume's place to its path, unless it is there. Other files at the path are renamed, with
-    /// `reason` in their new name, which is returned; blocking.
-    ///
-    /// # Errors
-    /// When the path cannot be replaced, as a mount point cannot. The data then stays in the place.
+    /// Fails unless a volume's path has its data, whole and on the disks that it had before. Other volumes pass.
+    pub fn check_path(&self, volume: &VolumeId) -> Result<(), PathError> {
+        if !volume.kind().is_host_volume() {
+            return Ok(());
+        }
+        if let Some(open) = self.record(volume, REPLACEMENT).read::<Replacement>()? {
+            return Err(PathError::Unfinished(open.mounted));
+        }
+        let Ok(path) = fs::read_link(self.place(volume)) else {
+            return Ok(());
+        };
+        self.check_outside_enclosures(&path)?;
+        self.check_disks(volume)?;
+        check_kind(volume, &path)
+    }
+
+    fn observe(&self, volume: &VolumeId, layout: &HostLayout) -> Result<(), PathError> {
+        if layout.has_own_mounts {
+            self.forget_disks(volume)?;
+            return self.check_path(volume);
+        }
+        self.check_path(volume)?;
+        let remembered = self
+            .remember_disks(volume, Path::new(&layout.path))
+            .and_then(|()| self.mark_in_use(volume));
+        if let Err(error) = remembered {
+            // A full disk must not stop a service. The next look tries again.
+            tracing::debug!(%volume, %error, "its disks are not recorded");
+        }
+        Ok(())
+    }
+
+    /// Looks after active data: finishes what a crash has interrupted, checks the path, and remembers new disks.
+    pub fn watch(&self, volume: &VolumeId, layout: &HostLayout) -> Result<(), PathError> {
+        // A disk that hangs must do so before this look takes the turn from all other volumes.
+        let _answers = rustix::fs::statvfs(&layout.path);
+        let _turn = take_turn();
+        self.finish(volume)?;
+        if self.is_at(volume, Path::new(&layout.path)) {
+            self.observe(volume, layout)
+        } else {
+            Ok(())
+        }
+    }
+
+    pub(super) fn is_at(&self, volume: &VolumeId, path: &Path) -> bool {
+        fs::read_link(self.place(volume)).is_ok_and(|target| target == path)
+    }
+
+    pub(super) fn folder(&self, layout: &HostLayout) -> io::Result<Folder> {
+        Folder::of_volume(&layout.path, self.0.parent().unwrap_or(&self.0))
+    }
+
+    /// Checks that [`Self::publish`] could put this data at the path, before anything is stopped or switched for it.
+    pub fn check_replacement(
+        &self,
+        volume: &VolumeId,
+        layout: &HostLayout,
+        new: &NewData,
+    ) -> Result<(), PathError> {
+        self.check_enclosure(volume, layout)?;
+        let data = match new {
+            NewData::At(place) => data_in(place, volume)?,
+            NewData::Expected(_) => None,
+        };
+        if data
+            .as_ref()
+            .is_some_and(|data| takes_what_is_there(data, layout))
+        {
+            return Ok(());
+        }
+        let (folder, path) = (self.folder(layout)?, Path::new(&layout.path));
+        let turn = take_turn();
+        self.finish(volume)?;
+        drop(turn);
+        if self.is_at(volume, path) {
+            self.check_disks(volume)?;
+        } else {
+            self.check_arrival(volume, layout)?;
+        }
+        let bytes = || match new {
+            NewData::At(place) => disk_usage(place),
+            NewData::Expected(bytes) => *bytes,
+        };
+        replace::check(
+            folder.path(),
+            &fs::canonicalize(data.as_ref().unwrap_or(&self.0))?,
+            &bytes,
+        )
+    }
+
+    fn check_arrival(&self, volume: &VolumeId, layout: &HostLayout) -> Result<(), PathError> {
+        let path = Path::new(&layout.path);
+        if self.kept_links(volume, path)?.is_empty() {
+            self.folder(layout)?.check_unshared()?;
+        }
+        self.check_mounted(volume, path)
+    }
+
+    /// Brings the data in a volume's place to its path, unless it is there. Returns where the earlier entries are now;
+    /// that name has `reason` in it. After an error, the next call continues.
     pub fn publish(
         &self,
         volume: &VolumeId,
-        path: &str,
+        layout: &HostLayout,
         reason: &str,
-    ) -> io::Result<Option<PathBuf>> {
-        let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
-        let place = self.place(volume);
-        if fs::read_link(&place).is_ok_and(|target| target == Path::new(path)) {
-            return Ok(None);
-        }
-        let next = self
-            .0
-            .join(NEXT)
-            .join(volume.namespace())
-            .join(volume.name());
-        let published = || {
-            let mut aside = None;
-            match data_in(&place, volume)? {
-                Some(data) if data.ends_with(HostVolume::SEED) && fs::exists(path)? => {}
-                Some(data) => {
-                    let folder = Folder::resolve(path, self.0.parent().unwrap_or(&self.0))?;
-                    self.link(&next, Path::new(path))?;
-                    aside = self.clear(&folder, (volume, path), reason)?;
-                    folder.receive(&data)?;
-                }
-                None if next.is_symlink() && fs::exists(path)? => {}
-                None => return Ok(None),
-            }
-            self.link(&place, Path::new(path))?;
-            discard(&next).map(|()| aside)
-        };
-        published().map_err(|error: io::Error| {
-            io::Error::other(format!(
-                "the data of volume {volume} cannot be put at {path}: {error}"
-            ))
+    ) -> Result<Option<PathBuf>, PathError> {
+        let _turn = take_turn();
+        self.enclose(volume, layout)?;
+        self.try_publish(volume, layout, reason).map_err(|error| {
+            PathError::NotPublished(volume.clone(), layout.path.clone().into(), Box::new(error))
         })
     }
 
-    /// Checks that [`Self::publish`] could put the data in this directory at the volume's path; blocking.
-    ///
-    /// # Errors
-    /// When the volume is a file, and the directory has something else.
+    fn try_publish(
+        &self,
+        volume: &VolumeId,
+        layout: &HostLayout,
+        reason: &str,
+    ) -> Result<Option<PathBuf>, PathError> {
+        let (place, path, journal) = (
+            self.place(volume),
+            Path::new(&layout.path),
+            self.record(volume, REPLACEMENT),
+        );
+        if !place.is_symlink() && place.join(HostVolume::SEED).exists() {
+            // The user accepts whatever disk the path has now.
+            journal.remove()?;
+            self.forget_disks(volume)?;
+        }
+        let aside = self.finish(volume)?;
+        if self.is_at(volume, path) {
+            return Ok(aside);
+        }
+        let next = self.0.join(NEXT).join(volume.to_string());
+        match data_in(&place, volume)? {
+            Some(data) if takes_what_is_there(&data, layout) => {}
+            Some(data) => {
+                let folder = self.folder(layout)?;
+                self.check_arrival(volume, layout)?;
+                if data.starts_with(folder.path()) {
+                    check_no_link(&data, folder.path())?;
+                }
+                replace::check(folder.path(), &fs::canonicalize(&data)?, &|| 0)?;
+                self.make_parents(volume, folder.path(), &data)?;
+                let replacement = Replacement::begin(layout, folder.path(), reason)?;
+                journal.write(&replacement)?;
+                replacement.stage(&data)?;
+                self.link(&place, path)?;
+                return self.finish(volume);
+            }
+            None if next.is_symlink() && fs::exists(path)? => {}
+            None => return Ok(None),
+        }
+        self.link(&place, path)?;
+        discard(&next)?;
+        Ok(None)
+    }
+
+    /// Takes a recorded replacement to its end.
+    fn finish(&self, volume: &VolumeId) -> Result<Option<PathBuf>, PathError> {
+        let (journal, place) = (self.record(volume, REPLACEMENT), self.place(volume));
+        let Some(mut work) = journal.read::<Replacement>()? else {
+            return Ok(None);
+        };
+        crash_point()?;
+        if !work.has_disk()? {
+            return Err(PathError::OtherDisk(work.mounted, volume.clone()));
+        }
+        if work.phase == Phase::Staging {
+            if !self.is_at(volume, &work.mounted) && data_in(&place, volume)?.is_some() {
+                // The data has not left its place, so nothing has happened yet.
+                journal.remove()?;
+                return Ok(None);
+            }
+            self.link(&place, &work.mounted)?;
+            // The data that is kept for a rollback is a link, which has to follow the old entries.
+            for link in self.kept_links(volume, &work.mounted)? {
+                self.link(&link, &work.aside)?;
+            }
+            crash_point()?;
+            work.phase = Phase::Clearing;
+            journal.write(&work)?;
+        }
+        if work.phase == Phase::Clearing {
+            work.clear(!self.kept_links(volume, &work.aside)?.is_empty())?;
+            work.phase = Phase::Filling;
+            journal.write(&work)?;
+        }
+        work.fill()?;
+        self.forget_disks(volume)?;
+        self.remember_disks(volume, &work.mounted)?;
+        crash_point()?;
+        journal.remove()?;
+        Ok(Some(work.aside).filter(|aside| aside.exists()))
+    }
+
+    /// Checks that the data in this directory has the form of its volume: a file's has only that file.
     pub fn check_incoming(data: &Path, volume: &VolumeId) -> io::Result<()> {
         data_in(data, volume)
             .map(drop)
             .map_err(|error| io::Error::other(format!("volume {volume} is a file, so {error}")))
     }
 
-    /// Renames the files at the path. The data that is kept for a rollback is a link, which has to follow them.
-    fn clear(
-        &self,
-        folder: &Folder,
-        (volume, path): (&VolumeId, &str),
-        reason: &str,
-    ) -> io::Result<Option<PathBuf>> {
+    fn kept_links(&self, volume: &VolumeId, target: &Path) -> io::Result<Vec<PathBuf>> {
         let own = kept(&self.0)?
             .into_iter()
-            .filter(|one| one.volume == *volume);
-        let mut links = Vec::from_iter(own.map(|one| kept_path(&self.0, &one)));
-        links.retain(|link| fs::read_link(link).is_ok_and(|target| target == Path::new(path)));
-        if links.is_empty() {
-            folder.check_unshared()?;
-        }
-        let aside = folder.free_name(reason)?;
-        for link in &links {
-            self.link(link, &aside)?;
-        }
-        // An empty folder is data too, if a rollback may ask for it.
-        Ok(folder.clear(&aside, !links.is_empty())?.then_some(aside))
+            .filter(|one| one.volume == *volume)
+            .map(|one| kept_path(&self.0, &one));
+        Ok(own
+            .filter(|link| fs::read_link(link).is_ok_and(|found| found == target))
+            .collect())
     }
 
     /// Replaces whatever is at `place` with a link, in one step.
@@ -170,6 +322,22 @@ impl VolumeRoot {
         fs::File::open(place.parent().unwrap_or(place))?.sync_all()?;
         discard(&within)
     }
+}
+
+fn check_kind(volume: &VolumeId, path: &Path) -> Result<(), PathError> {
+    if !fs::exists(path)? {
+        return Err(PathError::Missing(path.to_owned()));
+    }
+    match (volume.kind(), path.is_dir()) {
+        (VolumeKind::File, true) => Err(PathError::IsFolder(path.to_owned())),
+        (VolumeKind::Folder, false) => Err(PathError::IsNoFolder(path.to_owned())),
+        _ => Ok(()),
+    }
+}
+
+fn takes_what_is_there(data: &Path, layout: &HostLayout) -> bool {
+    let path = Path::new(&layout.path);
+    data == path || data.ends_with(HostVolume::SEED) && path.exists()
 }
 
 /// The folder or file in a place that belongs at the path; `None` if there is none.

@@ -63,8 +63,16 @@ impl Host {
         path
     }
 
-    fn open(&self, has_data: bool) -> io::Result<()> {
-        self.root.open_at_path(&self.volume, &self.path, has_data)
+    fn layout(&self) -> HostLayout {
+        HostLayout {
+            path: self.path.clone(),
+            ..HostLayout::default()
+        }
+    }
+
+    fn open(&self, has_data: bool) -> Result<(), PathError> {
+        self.root
+            .open_at_path(&self.volume, &self.layout(), has_data)
     }
 }
 
@@ -77,14 +85,14 @@ fn hosts() -> Vec<Host> {
 }
 
 #[test]
-fn a_restore_renames_the_files_of_the_host_and_a_rollback_brings_them_back() {
+fn a_restore_keeps_the_files_of_the_host_aside_and_a_rollback_brings_them_back() {
     for host in hosts() {
         Host::write(&host.file_in(&host.path), "own");
         host.open(false).unwrap();
         let kept = host.restore(1, "restored");
         let aside = host
             .root
-            .publish(&host.volume, &host.path, "restore-")
+            .publish(&host.volume, &host.layout(), "restore-")
             .unwrap()
             .unwrap();
         assert!(aside.display().to_string().contains("data.before-restore-"));
