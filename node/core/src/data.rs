@@ -12,6 +12,7 @@ mod error;
 pub mod history;
 pub mod leftovers;
 pub mod moves;
+pub mod paths;
 pub mod promote;
 pub mod protection;
 pub mod refresh;
@@ -46,6 +47,11 @@ pub fn node_name(engine: &Engine, node: NodeId) -> String {
         .map(|register| register.report.name.as_str());
     name.or_else(|| engine.cluster().atlas().name(node))
         .map_or_else(|| node.short(), str::to_owned)
+}
+
+/// The name of a volume in messages.
+pub fn shown(engine: &Engine, volume: &VolumeId) -> String {
+    crate::cluster::volumes::names::shown(engine.desired(), engine.cluster().atlas(), volume)
 }
 
 pub fn has_standby(engine: &Engine, volume: &VolumeId) -> bool {

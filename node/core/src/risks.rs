@@ -175,6 +175,7 @@ pub fn assess(
                 risks.extend(data::risks(&change, old, &stored));
             }
         } else {
+            risks.extend(data::beside(&change, || &stored));
             risks.extend(data::overlooked(&change, || &stored));
         }
         found.add(risks, &new.spec, consent);
@@ -284,6 +285,24 @@ impl<'a> Change<'a> {
             .map(|(key, known)| (key, &*known.spec));
         let gone = all.filter(|old| self.is_like(*old) && !self.after.services.contains_key(old.0));
         gone.max_by_key(|(_, spec)| self.shared_mounts(spec))
+    }
+
+    /// The workload that stays behind one of this new one's Services, as after a chart has renamed it.
+    fn stands_beside(&self) -> Option<Named<'a>> {
+        let own = &self.new.spec.traffic.endpoints;
+        let mut all = self
+            .before
+            .services
+            .iter()
+            .map(|(key, known)| (key, &*known.spec));
+        all.find(|old| {
+            old.1
+                .traffic
+                .endpoints
+                .keys()
+                .any(|name| own.contains_key(name))
+                && self.is_like(*old)
+        })
     }
 
     /// The removed service that this new one continues.

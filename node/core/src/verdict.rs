@@ -60,6 +60,10 @@ pub mod rule {
     pub const DISK_FULL: &str = "disk-full";
     pub const VOLUME_FILLING: &str = "volume-filling";
     pub const VOLUME_FULL: &str = "volume-full";
+    pub const DATA_MISSING: &str = "data-missing";
+    pub const EDIT_UNUSED: &str = "edit-unused";
+    pub const PARTLY_SAVED: &str = "partly-saved";
+    pub const PATH_BLOCKED: &str = "path-blocked";
     pub const DRAIN_BLOCKED: &str = "drain-blocked";
     pub const UNPROTECTED: &str = "volume-unprotected";
     pub const CERTIFICATE_ENDING: &str = "certificate-ending";

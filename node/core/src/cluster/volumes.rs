@@ -14,6 +14,7 @@ pub(crate) mod copies;
 pub(crate) mod fences;
 pub(crate) mod files;
 mod known;
+pub(crate) mod names;
 mod standby;
 #[cfg(test)]
 mod tests;

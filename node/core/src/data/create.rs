@@ -33,6 +33,14 @@ pub fn plan(
         && node.is_none_or(|node| node == home.node)
         && home.health == NodeHealth::Alive
     {
+        if force && volume.kind().is_host_volume() {
+            // The volume begins anew with what its path has, as after the replacement of a disk.
+            check_unused(engine, volume)?;
+            return Ok(Creation::Empty {
+                on: home.node,
+                superseded: Vec::new(),
+            });
+        }
         return Ok(Creation::Exists(home.name.clone()));
     }
     let removed = &engine.desired().trust.revoked;

@@ -7,11 +7,13 @@
 //! Volumes that only an image declares arrive with the event that a replica is running. If the node crashes before
 //! their record is on disk, the runtime reports them again when it finds the replica.
 
+mod needed;
 mod succession;
 pub(super) mod writers;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+pub(super) use self::needed::needed_files;
 use dunlin_state::Now;
 use dunlin_state::model::{
     BackupMark, Cause, Feature, Given, HeldVolume, Lineage, MAX_VOLUMES, NodeId, ServiceKey,
@@ -22,7 +24,7 @@ use super::handovers::Handovers;
 use super::replica::LocalReplica;
 use crate::cluster::ClusterView;
 use crate::cluster::volumes::{self, copies, files};
-use crate::io::{Effect, Event, NeededFiles, Outbox};
+use crate::io::{Effect, Event, Outbox};
 
 /// Milliseconds between reserving a volume and starting a replica that writes to it: ten times the time for a register
 /// to reach every node of a small cluster.
@@ -358,7 +360,9 @@ impl Volumes {
         let Some(service) = view.desired.services.get(&slot.service) else {
             return;
         };
-        for (volume, _) in files::of_slot(&service.spec, slot) {
+        for (volume, _) in
+            files::of_slot(&service.spec, slot).chain(files::of_bound_volumes(&service.spec, slot))
+        {
             let left = volumes::left_by(&view.cluster, &volume, view.me());
             let stays = left.is_some_and(|left| {
                 !files::is_named_instead(&view.cluster, &service.spec, view.me(), left.node)
@@ -544,26 +548,6 @@ impl Volumes {
         }
         had
     }
-}
-
-/// Files of bind mounts without which the slot must not start here.
-pub(super) fn needed_files(
-    slot: &SlotId,
-    spec: &ServiceSpec,
-    view: &ClusterView,
-) -> Vec<NeededFiles> {
-    let cluster = &view.cluster;
-    let restored = files::elsewhere(cluster, spec, slot, view.me()).map(|files| NeededFiles {
-        elsewhere: Some(format!("{files}: {}", files.fix())),
-        path: files.path.unwrap_or_default(),
-    });
-    let home = |volume: &VolumeId| cluster.atlas().home(volume).map(|(home, _)| home);
-    let own = files::of_slot(spec, slot).filter(|(volume, _)| home(volume) == Some(view.me()));
-    let own = own.map(|(_, path)| NeededFiles {
-        path: path.to_owned(),
-        elsewhere: None,
-    });
-    restored.chain(own).collect()
 }
 
 /// The maximum number of volumes that this node may report, so that all other nodes accept its register.

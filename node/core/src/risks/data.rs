@@ -1,5 +1,7 @@
 //! Data that a service would leave behind, no longer protect, or no longer open.
 
+use std::path::Path;
+
 use dunlin_state::desired::{Desired, mounted_items};
 use dunlin_state::model::{
     Cause, DockerRecord, HeldVolume, ItemKind, Keys, MountKind, Policy, Risk, RiskKind, ServiceKey,
@@ -161,6 +163,7 @@ pub(super) fn risks(change: &Change<'_>, old: Named<'_>, stored: &[HeldVolume]) 
                 || old.mount.kind() == MountKind::Anonymous);
         if old.has_data() || may_have_data {
             has_data |= new.iter().any(|new| new.is_same(&old));
+            risks.extend(new.iter().filter_map(|new| hidden(&old, new)));
             risks
                 .extend(no_volume_any_more(&old, &new).or_else(|| left_behind(change, &old, &new)));
         }
@@ -208,6 +211,32 @@ pub(super) fn overlooked<'a>(
         Some(Risk::warning(RiskKind::OtherData, source, message).needing_consent(fix))
     });
     found.collect()
+}
+
+/// Empty volumes of a new workload that answers under the same name as another, which has data at their targets.
+pub(super) fn beside<'a>(change: &Change<'_>, stored: impl Fn() -> &'a [HeldVolume]) -> Vec<Risk> {
+    let Some(old) = change.stands_beside() else {
+        return Vec::new();
+    };
+    let stored = stored();
+    let empty = Mounted::all((change.key, &change.new.spec), stored).filter(|new| {
+        new.mount.kind() == MountKind::Named && !new.mount.allow_empty && new.held().is_none()
+    });
+    let risks = empty.filter_map(|new| {
+        let old =
+            Mounted::all(old, stored).find(|old| old.target() == new.target() && old.has_data())?;
+        let message = format!(
+            "{} gets the empty volume {}, and shares a Service with {}, which has the data",
+            new.service,
+            new.name(),
+            old.service
+        );
+        Some(
+            Risk::warning(RiskKind::OtherData, &old.mount.source, message)
+                .needing_consent("keep the names of the workload and its claim"),
+        )
+    });
+    risks.collect()
 }
 
 fn users<'a>(state: &'a Desired, old: &'a Mounted<'a>) -> impl Iterator<Item = Mounted<'a>> {
@@ -263,42 +292,7 @@ fn left_behind(change: &Change<'_>, old: &Mounted<'_>, new: &[Mounted<'_>]) -> O
         // The target of a sidecar's volume is only a number.
         (_, Some(_)) if old.mount.is_of_companion() => return None,
         _ if is_renamed && is_used() => return None,
-        (Some(new), _)
-            if new.name() == left
-                && new.spec.driver_of(new.mount) != old.spec.driver_of(old.mount) =>
-        {
-            (
-                format!(
-                    "{key} gets a new volume at {target}, since the driver or its options change; the data may stay behind in {left}"
-                ),
-                true,
-            )
-        }
-        // The user has filled the volume, probably from that folder.
-        (Some(new), _)
-            if old.mount.kind().is_bind()
-                && !new.mount.kind().is_bind()
-                && new.held().is_some() =>
-        {
-            (
-                format!(
-                    "{key} now uses the data of {} at {target}, and no longer {left}",
-                    new.name()
-                ),
-                false,
-            )
-        }
-        (Some(new), _) => {
-            let is_empty = !new.mount.kind().is_bind()
-                && new.spec.driver_of(new.mount).is_none()
-                && new.held().is_none();
-            let message = format!(
-                "{key} gets {}{} at {target}, and its data stays behind in {left}",
-                new.name(),
-                if is_empty { ", which is empty," } else { "" }
-            );
-            (message, !old.mount.kind().is_bind() || is_empty)
-        }
+        (Some(new), _) => replaced(old, new),
         (None, _)
             if old.mount.kind() == MountKind::Anonymous
                 || is_renamed
@@ -324,6 +318,71 @@ fn left_behind(change: &Change<'_>, old: &Mounted<'_>, new: &[Mounted<'_>]) -> O
         risk.needing_consent(how_to_keep(old, new))
     } else {
         risk
+    })
+}
+
+/// What it means that another mount takes the same target, and whether that needs consent.
+fn replaced(old: &Mounted<'_>, new: &Mounted<'_>) -> (String, bool) {
+    let (key, target, left) = (new.service, old.target(), old.name());
+    if new.name() == left && new.spec.driver_of(new.mount) != old.spec.driver_of(old.mount) {
+        return (
+            format!(
+                "{key} gets a new volume at {target}, since the driver or its options change; the data may stay behind in {left}"
+            ),
+            true,
+        );
+    }
+    // The user has filled the volume, probably from that folder.
+    if old.mount.kind().is_bind() && !new.mount.kind().is_bind() && new.held().is_some() {
+        return (
+            format!(
+                "{key} now uses the data of {} at {target}, and no longer {left}",
+                new.name()
+            ),
+            false,
+        );
+    }
+    let is_empty = !new.mount.kind().is_bind()
+        && new.spec.driver_of(new.mount).is_none()
+        && new.held().is_none();
+    let message = format!(
+        "{key} gets {}{} at {target}, and its data stays behind in {left}",
+        new.name(),
+        if is_empty { ", which is empty," } else { "" }
+    );
+    (
+        message,
+        !old.mount.kind().is_bind() || is_empty || has_other_home(old, new),
+    )
+}
+
+/// Whether the same relative path now means another directory.
+fn has_other_home(old: &Mounted<'_>, new: &Mounted<'_>) -> bool {
+    match (old.spec.home(), new.spec.home()) {
+        (Some(before), Some(now)) => before != now,
+        (None, Some(_)) => {
+            Path::new(&old.mount.source).file_name() == Path::new(&new.mount.source).file_name()
+        }
+        (_, None) => false,
+    }
+}
+
+/// A new, empty volume that is mounted over a part of the data.
+fn hidden(old: &Mounted<'_>, new: &Mounted<'_>) -> Option<Risk> {
+    let (key, target) = (new.service, new.target());
+    let is_added =
+        Mounted::all((old.service, old.spec), old.stored).all(|known| known.target() != target);
+    let is_inside = target != old.target() && Path::new(target).starts_with(old.target());
+    let is_empty =
+        new.mount.kind() == MountKind::Named && !new.mount.allow_empty && new.held().is_none();
+    (is_added && is_inside && is_empty).then(|| {
+        let message = format!(
+            "{key} gets the empty volume {} at {target}, which hides what {} has there",
+            new.name(),
+            old.name()
+        );
+        Risk::warning(RiskKind::OtherData, &new.mount.source, message)
+            .needing_consent("fill the new volume first with `dunlin volume import`")
     })
 }
 

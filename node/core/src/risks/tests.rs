@@ -94,6 +94,8 @@ fn database(mounts: &str) -> ServiceSpec {
 fn a_service_keeps_the_data_that_it_has_written() {
     for (old, new, expected) in [
         ("data:/db", "data:/db new:/log", ""),
+        ("data:/db", "data:/db new:/db/files", "other-data:new!"),
+        ("data:/db", "data:/db older:/db/files", ""),
         ("data:/db", "new:/db", "other-data:data!"),
         ("data:/db", "older:/db", "other-data:data!"),
         ("data:/db", "/srv/db:/db", "other-data:data!"),
@@ -117,6 +119,21 @@ fn a_service_keeps_the_data_that_it_has_written() {
             "{old} to {new}"
         );
     }
+}
+
+#[test]
+fn a_renamed_workload_does_not_join_its_service_with_an_empty_volume() {
+    let [old, new] = ["data:/db", "new:/db"].map(|mounts| {
+        let mut spec = database(mounts);
+        spec.traffic
+            .endpoints
+            .insert("kuma".to_owned(), Default::default());
+        spec
+    });
+    assert_eq!(
+        Cluster::with(old).risks(&[deploy("pg", new)]),
+        "other-data:data!"
+    );
 }
 
 #[test]

@@ -4,12 +4,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 
-use dunlin_state::model::{Mode, NodeId, VolumeId, VolumeKind, VolumeMount};
+use dunlin_state::model::{Mode, NodeId, VolumeId, VolumeKind, VolumeMount, is_system_path};
 
 use super::risks::risk_in;
 use super::{Fault, LATER_MS, rule};
 use crate::cluster::ClusterView;
 use crate::cluster::liveness::NodeHealth;
+use crate::cluster::volumes::names;
 use crate::services::places::{Place, Protection, inventory};
 
 /// Places that the cluster's schedule would not save either, with the steps that protect them.
@@ -57,6 +58,10 @@ pub(super) fn risks(view: &ClusterView) -> Vec<Fault> {
                     volume.to_string(),
                     "mount a named volume in place of an anonymous one",
                 ),
+                Place::Host(mount) if is_system_path(mount.source.as_ref()) => (
+                    shown(mount),
+                    "mount a named volume in place of a folder of the system",
+                ),
                 Place::Host(mount) => (
                     shown(mount),
                     "'x-dunlin: {protect: [PATH]}' in its service adds a folder or file to the backups",
@@ -72,7 +77,7 @@ pub(super) fn risks(view: &ClusterView) -> Vec<Fault> {
     }
     named.retain(|volume, _| has_data(volume));
     let open = named.iter().filter(|(_, is_open)| **is_open);
-    let mut all = no_backup(open.map(|(volume, _)| volume));
+    let mut all = no_backup(view, open.map(|(volume, _)| volume));
     all.extend(
         unsaved
             .into_iter()
@@ -80,6 +85,13 @@ pub(super) fn risks(view: &ClusterView) -> Vec<Fault> {
     );
     all.extend(left_behind(view, named.keys().chain(&anonymous)));
     all
+}
+
+fn shown(view: &ClusterView, volumes: &BTreeSet<&VolumeId>) -> BTreeSet<String> {
+    volumes
+        .iter()
+        .map(|volume| names::shown(&view.desired, view.cluster.atlas(), volume))
+        .collect()
 }
 
 fn listed(all: &BTreeSet<impl Display>) -> String {
@@ -90,7 +102,7 @@ fn listed(all: &BTreeSet<impl Display>) -> String {
     }
 }
 
-fn no_backup<'a>(volumes: impl Iterator<Item = &'a VolumeId>) -> Vec<Fault> {
+fn no_backup<'a>(view: &ClusterView, volumes: impl Iterator<Item = &'a VolumeId>) -> Vec<Fault> {
     let mut grouped: BTreeMap<&str, BTreeSet<&VolumeId>> = BTreeMap::new();
     for volume in volumes {
         grouped
@@ -100,7 +112,7 @@ fn no_backup<'a>(volumes: impl Iterator<Item = &'a VolumeId>) -> Vec<Fault> {
     }
     let next = "`dunlin setup` saves all volumes every night; so does `dunlin backup schedule nightly` once there is a target";
     let each = grouped.iter().map(|(namespace, volumes)| {
-        let title = format!("there is no backup of {}", listed(volumes));
+        let title = format!("there is no backup of {}", listed(&shown(view, volumes)));
         risk_in(
             namespace,
             (rule::NO_BACKUP, namespace),
@@ -155,7 +167,8 @@ fn left_behind<'a>(view: &ClusterView, volumes: impl Iterator<Item = &'a VolumeI
     let each = grouped.iter().filter_map(|((namespace, node, began_empty), volumes)| {
         let node = view.name(*node);
         // Both commands name the same volume, so that none is removed unseen. The risk then names the next one.
-        let (all, first) = (listed(volumes), volumes.first()?);
+        let volumes = shown(view, volumes);
+        let (all, first) = (listed(&volumes), volumes.first()?);
         let remove = format!("`dunlin volume rm {first} --node {node}`");
         let (rule, title, next) = match began_empty {
             true => (

@@ -66,6 +66,16 @@ fn is_of_proxy(problem: &Problem) -> bool {
 }
 
 fn reported(problem: &Problem) -> Fault {
+    if let (rule @ (rule::PARTLY_SAVED | rule::PATH_BLOCKED), subject) = split(&problem.alert)
+        && let Some((namespace, impact)) = problem.namespace.as_ref().zip(problem.impact.as_ref())
+    {
+        return super::risks::risk_in(
+            namespace,
+            (rule, subject),
+            problem.text.clone(),
+            impact.next.clone(),
+        );
+    }
     let level = problem.level().min(Level::Changing);
     let mut fault = Fault::new(problem.alert.clone(), level, problem.text.clone());
     if let Some(impact) = &problem.impact {
@@ -79,7 +89,7 @@ fn reported(problem: &Problem) -> Fault {
     }
     fault.namespace.clone_from(&problem.namespace);
     fault.after = (level < Level::Unknown).then(|| match split(&problem.alert).0 {
-        rule::UNPROTECTED | rule::DRAIN_BLOCKED => CATCH_UP_MS,
+        rule::EDIT_UNUSED | rule::UNPROTECTED | rule::DRAIN_BLOCKED => CATCH_UP_MS,
         _ if is_of_proxy(problem) => LATER_MS,
         _ => 0,
     });

@@ -50,6 +50,10 @@ pub struct Origin {
     pub basis: Option<String>,
     /// The standby copies that the top of the file asks for.
     pub standby: Option<Standby>,
+    /// The home that the top of the file names.
+    pub home: Option<PathBuf>,
+    /// The sources of bind mounts that the files give as relative paths, resolved against `directory`.
+    pub relative: BTreeSet<String>,
 }
 
 /// Reads a Compose file, or finds all its faults.
@@ -127,6 +131,7 @@ fn read(
 struct Top<'n> {
     namespace: Option<String>,
     apart: bool,
+    home: Option<PathBuf>,
     backup_before_update: bool,
     per: Option<Per>,
     standby: Option<Standby>,
@@ -169,6 +174,7 @@ impl<'n> Top<'n> {
                         "backup_before_update" => {
                             self.backup_before_update = report.flag(&field) == Some(true)
                         }
+                        "home" => self.home = report.parsed(&field, home),
                         "per" => self.per = report.parsed(&field, per),
                         "standby" => self.standby = Some(standby(report, &field)),
                         "together" => self.apart = report.flag(&field) == Some(false),
@@ -206,6 +212,7 @@ impl<'n> Top<'n> {
         let namespace = self.namespace(report, context);
         let origin = Origin {
             has_namespace: namespace.is_some(),
+            home: self.home.clone(),
             standby: self.standby,
             ..Origin::of(context, &name, is_of_folder)
         };
@@ -259,6 +266,7 @@ impl<'n> Top<'n> {
             namespace,
             origin: Origin {
                 left_out: profiles.keys().cloned().collect(),
+                relative: std::mem::take(&mut report.relative),
                 profiles,
                 ..origin
             },
@@ -287,6 +295,9 @@ pub(super) fn extend<'s>(
         let hint = "write metadata.namespace, or deploy with `-n`";
         report.fault_hint(&view, "the namespace cannot be set here", hint);
     }
+    if top.home.is_some() {
+        report.fault(&view, "manifests have no relative paths, and so no home");
+    }
     if top.standby.is_some() {
         let hint = "write it into the annotation of each claim";
         report.fault_hint(&view, "standby copies cannot be set here", hint);
@@ -310,6 +321,14 @@ fn checked_namespace(text: &str) -> Result<String, String> {
     match ServiceKey::new(text, "any") {
         Ok(_) => Ok(text.to_owned()),
         Err(error) => Err(error.to_string()),
+    }
+}
+
+fn home(text: &str) -> Result<PathBuf, String> {
+    if text.starts_with('/') {
+        Ok(super::volumes::normal(Path::new(text)).into())
+    } else {
+        Err("expected an absolute path, so that all checkouts mean the same directory".to_owned())
     }
 }
 

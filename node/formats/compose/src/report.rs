@@ -25,6 +25,8 @@ pub(super) struct Report<'s> {
     pub(super) guard: Option<&'s dyn Files>,
     /// The values of the variables that included files name for their secrets and configs, by the place of the name.
     pub(super) included: std::collections::BTreeMap<Position, String>,
+    /// See [`Origin::relative`](super::Origin::relative).
+    pub(super) relative: std::collections::BTreeSet<String>,
 }
 
 impl<'s> Report<'s> {
@@ -37,6 +39,7 @@ impl<'s> Report<'s> {
             focus: None,
             guard: None,
             included: Default::default(),
+            relative: Default::default(),
         }
     }
 

@@ -561,6 +561,12 @@ fn host_path(
             }
         },
     };
+    // The paths of included files have been joined to their directory already, which leaves their dots.
+    let is_joined = directory.is_some_and(|own| own.parent().is_some() && full.starts_with(own))
+        && path.split('/').any(|part| matches!(part, "." | ".."));
+    if is_joined || !path.starts_with(['/', '~']) {
+        report.relative.insert(normal(&full));
+    }
     Some(normal(&full))
 }
 

@@ -10,8 +10,11 @@
 //! node.
 
 pub(crate) mod carry;
+mod edits;
+mod enclosure;
 mod home;
 mod paths;
+pub(crate) mod project_home;
 #[cfg(test)]
 mod tests;
 mod volumes;
@@ -20,11 +23,12 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use dunlin_api::{ServiceDetail, Snapshot};
-use dunlin_compose::{Project, ProjectService};
-use dunlin_state::model::{Constraint, Mode, ServiceKey, ServiceSpec, VolumeMount};
+use dunlin_compose::{Project, ProjectItem, ProjectService};
+use dunlin_state::model::{Constraint, Mode, MountKind, ServiceKey, ServiceSpec, VolumeMount};
 
 use crate::{Facts, Kind, OnDisk, Options, Refusal};
 use dunlin_api::Seed;
+pub use edits::{Edits, PathAnswers};
 use home::Home;
 pub(crate) use home::holds;
 use paths::{Tie, is_meant_as_file, tie};
@@ -56,14 +60,22 @@ pub fn files_of(service: &ServiceDetail) -> Option<String> {
     })
 }
 
-/// Turns the files of each service into volumes, configs and secrets, and pins it to the node with the others. Returns the
-/// folders that are missing on the caller's machine, and the files that it has to send.
+/// What the caller and the nodes have to do for the bind mounts of a deploy.
+#[derive(Default)]
+pub(crate) struct Placed {
+    /// Missing on the caller's machine.
+    pub(crate) folders: Vec<PathBuf>,
+    pub(crate) seeds: Vec<Seed>,
+    pub(crate) edits: Edits,
+}
+
+/// Turns the files of each service into volumes, configs and secrets, and pins it to the node with the others.
 pub(crate) fn place(
     project: &mut Project,
     (options, facts): (&Options, &Facts),
     snapshot: &Snapshot,
     notes: &mut Vec<String>,
-) -> Result<(Vec<PathBuf>, Vec<Seed>), Refusal> {
+) -> Result<Placed, Refusal> {
     let is_bound = |service: &ProjectService| {
         service
             .spec
@@ -72,70 +84,85 @@ pub(crate) fn place(
             .any(|mount| mount.kind().is_bind())
     };
     if !project.services.iter().any(is_bound) {
-        return Ok(Default::default());
+        return Ok(Placed::default());
     }
-    let (directory, facts) = (
+    let (directory, mut facts) = (
         project.origin.directory.clone(),
-        &carry::within_limits(facts, snapshot),
+        carry::within_limits(facts, snapshot),
     );
-    let own = facts.own(directory.as_deref());
-    let is_own = |mount: &VolumeMount| {
-        own.iter()
-            .any(|own| Path::new(&mount.source).starts_with(own))
-    };
+    edits::narrow(&mut facts, project, snapshot);
+    let facts = &facts;
+    let own = own_paths(directory.as_deref(), facts, snapshot);
     let places = volumes::Places::new(project, (facts, &own), snapshot);
-    places.recognize(project, notes);
+    places.recognize(project);
     let homes = homes(project, (facts, &own), snapshot)?;
-    let mut found = Found::default();
-    if matches!(options.kind, Kind::Project) {
-        found.seeds = places.adopt(project, &homes, notes);
+    let (mut found, is_project) = (Found::default(), matches!(options.kind, Kind::Project));
+    if is_project {
+        found.placed.seeds = places.adopt(project, &homes, notes);
     }
     for service in project.services.iter_mut().filter(|s| is_bound(s)) {
         found.note_home(service, homes.get(&service.key), (facts, &own));
         let home = homes
             .get(&service.key)
             .filter(|_| is_tied(service, (facts, &own)));
-        let stays = facts.is_node && home.is_some_and(|home| home.here);
-        let has_volumes = service.spec.host_volumes().next().is_some();
         for mount in service.spec.volumes.clone() {
-            if mount.part_of.is_some() {
-                places.check(service, &mount, home, &mut found)?;
-            }
-            if mount.kind().has_volume() || tie(&mount, &own) == Tie::None {
-                continue;
-            }
-            // With a remote daemon, an absolute path refers to the daemon's host. Beside folders of that host it is
-            // often a file that another program renews, such as a certificate.
-            let readable = is_own(&mount) || !has_volumes && (facts.is_node || facts.is_kept);
-            let file = carry::file(&service.spec, &mount, facts).filter(|_| readable && !stays);
-            match file {
-                Some(file) => {
-                    let item = carry::replace(&service.key, &mut service.spec, &mount, file)?;
-                    project.items.push(item);
-                }
-                None => match home.and_then(|home| home.moved_from.as_deref()) {
-                    Some(from) if stays && !facts.has_files(&mount.source) => {
-                        return Err(not_here(&service.key, &mount.source, from));
-                    }
-                    None if home.is_some_and(|home| home.new && !home.here)
-                        && facts.is_node
-                        && matches!(
-                            facts.at(&mount.source),
-                            Some(OnDisk::Folder | OnDisk::LargeFile | OnDisk::Other)
-                        )
-                        && is_own(&mount) =>
-                    {
-                        return Err(only_here(&service.key, &mount.source));
-                    }
-                    Some(_) | None => found.look_at(service, &mount, stays, (facts, &own)),
-                },
+            match mount.kind() {
+                MountKind::HostVolume => places.check(service, &mount, home, &mut found)?,
+                MountKind::HostPath if tie(&mount, &own) != Tie::None => project
+                    .items
+                    .extend(found.plain(service, &mount, home, (facts, &own), snapshot)?),
+                MountKind::HostPath
+                | MountKind::Shared
+                | MountKind::EveryHost
+                | MountKind::Named
+                | MountKind::Anonymous => {}
             }
         }
         if let Some(home) = home {
             home.keep(&mut service.spec);
         }
     }
-    found.finish(notes)
+    enclosure::mark(project, facts, snapshot);
+    let mut placed = found.finish(notes)?;
+    if is_project && !project.origin.is_manifests {
+        project_home::record(project, facts, snapshot);
+        placed.edits.risks = project_home::overlooked(project, facts, snapshot);
+        edits::Planner {
+            options,
+            facts,
+            snapshot,
+            notes,
+            edits: &mut placed.edits,
+        }
+        .plan(project)?;
+    } else {
+        placed.edits = Edits::default();
+    }
+    Ok(placed)
+}
+
+/// The paths that belong to the project or its user.
+fn own_paths<'a>(
+    directory: Option<&'a Path>,
+    facts: &'a Facts,
+    snapshot: &Snapshot,
+) -> Vec<&'a Path> {
+    let mut own = facts.own(directory);
+    // An earlier release took `../conf:ro` for a path of every node, and a pin would restart its service.
+    let is_unpinned = |path: &str| {
+        snapshot.services.iter().any(|known| {
+            home::naming(&known.spec).is_none()
+                && known.spec.host_files().any(|mount| mount.source == path)
+        })
+    };
+    own.extend(
+        facts
+            .sources
+            .keys()
+            .filter(|path| !is_unpinned(path))
+            .map(Path::new),
+    );
+    own
 }
 
 fn not_here(service: &ServiceKey, path: &str, from: &str) -> Refusal {
@@ -193,9 +220,13 @@ fn homes(
     }
     // A renamed or returning service finds the folder where the project has left it.
     for service in &new {
-        let mut earlier = snapshot.services.iter().chain(&facts.former).filter(|old| {
-            old.service.namespace() == project.namespace && old.project() == Some(&project.name)
-        });
+        let mut earlier = snapshot
+            .services
+            .iter()
+            .chain(facts.former_of(service.spec.own_binds()))
+            .filter(|old| {
+                old.service.namespace() == project.namespace && old.project() == Some(&project.name)
+            });
         let writer = earlier
             .find(|old| has_written(&old.spec, &service.spec) && cluster.has_node_of(&old.spec));
         if shared(project, service, &homes).is_none()
@@ -210,7 +241,15 @@ fn homes(
             continue;
         }
         let shared = shared(project, service, &homes);
-        if let Some(home) = shared.or_else(|| cluster.choose(&service.key, &service.spec)) {
+        // From another checkout, the connected node is no likelier to have the home than any other.
+        let is_remote = service
+            .spec
+            .own_binds()
+            .any(|mount| facts.sources.contains_key(&mount.source) && !facts.sees(&mount.source));
+        let near = cluster
+            .with_folders(&project.namespace)
+            .filter(|_| is_remote);
+        if let Some(home) = shared.or_else(|| cluster.choose(&service.key, &service.spec, near)) {
             homes.insert(service.key.clone(), home);
         }
     }
@@ -275,13 +314,57 @@ fn share_files(one: &ServiceSpec, other: &ServiceSpec) -> bool {
 /// Notes for the user, and the paths that are missing on this host.
 #[derive(Default)]
 struct Found {
-    folders: Vec<PathBuf>,
-    seeds: Vec<Seed>,
+    placed: Placed,
     missing: Vec<(String, String)>,
     notes: Vec<String>,
 }
 
 impl Found {
+    /// Checks a mount that is no volume, or replaces it with the config or secret that it returns.
+    fn plain(
+        &mut self,
+        service: &mut ProjectService,
+        mount: &VolumeMount,
+        home: Option<&Home>,
+        (facts, own): (&Facts, &[&Path]),
+        snapshot: &Snapshot,
+    ) -> Result<Option<ProjectItem>, Refusal> {
+        let path = &mount.source;
+        let stays = facts.sees(path) && home.is_some_and(|home| home.here);
+        let is_own = own.iter().any(|own| Path::new(path).starts_with(own));
+        let may_copy = is_own || carry::may_copy_foreign(service, mount, facts, snapshot);
+        if let Some(file) = carry::file(&service.spec, mount, facts).filter(|_| may_copy && !stays)
+        {
+            if facts.is_node && !facts.is_confined {
+                let paths =
+                    [path, facts.local(path)].map(|path| (path.to_owned(), mount.target.clone()));
+                self.placed
+                    .edits
+                    .copied
+                    .entry(service.key.clone())
+                    .or_default()
+                    .extend(paths);
+            }
+            return carry::replace(&service.key, &mut service.spec, mount, file).map(Some);
+        }
+        let is_only_here = is_own
+            && facts.sees(path)
+            && matches!(
+                facts.at(path),
+                Some(OnDisk::Folder | OnDisk::LargeFile | OnDisk::Other)
+            );
+        match home.and_then(|home| home.moved_from.as_deref()) {
+            Some(from) if stays && !facts.has_files(path) => {
+                return Err(not_here(&service.key, path, from));
+            }
+            None if is_only_here && home.is_some_and(|home| home.new && !home.here) => {
+                return Err(only_here(&service.key, path));
+            }
+            Some(_) | None => self.look_at(service, mount, stays, (facts, own)),
+        }
+        Ok(None)
+    }
+
     /// Checks a mount that remains a bind mount. `here` says whether its service will run on this host.
     fn look_at(
         &mut self,
@@ -296,9 +379,17 @@ impl Found {
         let absent = facts.at(path) == Some(&OnDisk::Missing) && !is_created;
         let is_needed = is_meant_as_file(path, &mount.target) || must_exist(&service.spec, mount);
         if absent && is_needed && (here || belongs_here) {
-            self.missing.push((path.clone(), name.to_owned()));
+            self.missing
+                .push((facts.local(path).to_owned(), name.to_owned()));
         } else if absent && here {
-            self.folders.push(PathBuf::from(path));
+            self.placed.folders.push(PathBuf::from(path));
+        } else if !mount.read_only
+            && facts.local(path) != path
+            && facts.at(path).is_some()
+            && facts.has_files(path)
+        {
+            self.notes
+                .push(volumes::not_sent(&service.key, facts.local(path)));
         } else if mount.read_only && !here {
             self.notes.push(format!(
                 "warning: {name} reads {path}, which is not copied: each node that may run it needs it"
@@ -336,7 +427,12 @@ impl Found {
         let paths: Vec<&str> = kept.map(|mount| mount.source.as_str()).collect();
         let (name, node) = (service.key.name(), &home.names);
         let paths = paths.join(", ");
-        let has = if facts.is_detached {
+        let has = if facts.is_detached
+            || service
+                .spec
+                .own_binds()
+                .any(|mount| facts.local(&mount.source) != mount.source)
+        {
             "will keep"
         } else {
             "has"
@@ -345,11 +441,11 @@ impl Found {
         self.notes.push(text);
     }
 
-    fn finish(self, notes: &mut Vec<String>) -> Result<(Vec<PathBuf>, Vec<Seed>), Refusal> {
+    fn finish(self, notes: &mut Vec<String>) -> Result<Placed, Refusal> {
         if !self.missing.is_empty() {
             return Err(Refusal::of_missing(self.missing));
         }
         notes.extend(self.notes);
-        Ok((self.folders, self.seeds))
+        Ok(self.placed)
     }
 }

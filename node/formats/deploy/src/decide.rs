@@ -26,6 +26,7 @@ pub struct Deployment {
     pub folders: Vec<PathBuf>,
     /// Files of the caller's machine with which new volumes begin.
     pub seeds: Vec<Seed>,
+    pub edits: crate::Edits,
     /// Registries for which nodes need logins.
     pub registries: BTreeSet<String>,
     /// Configs with earlier contents of files, which nothing needs any more.
@@ -95,7 +96,7 @@ pub fn decide(
         choice::ignore_idle_dependencies(&mut project, snapshot);
     }
     manifests::stored::narrow(&mut project, snapshot, &mut notes);
-    let orphans = orphans_of(&project, options, snapshot);
+    let orphans = orphans_of(&project, (options, facts), snapshot);
     if let Kind::Once(once) = &options.kind {
         once::prepare(&mut project, (once, options.number), snapshot)?;
     }
@@ -115,7 +116,9 @@ pub fn decide(
     if !builds::find(&mut project, (facts, options.is_look), snapshot) {
         return Err(Undecided::Builds(Box::new(project)));
     }
-    let (folders, seeds) = binds::place(&mut project, (options, facts), snapshot, &mut notes)?;
+    let facts =
+        &binds::project_home::resolve(&mut project, &options.kind, facts, snapshot, &mut notes);
+    let placed = binds::place(&mut project, (options, facts), snapshot, &mut notes)?;
     let registries = images::registries(&project);
     let questions = images::settle(&mut project, (facts, options.pull), snapshot, &mut notes)?;
     if !questions.is_empty() {
@@ -126,8 +129,15 @@ pub fn decide(
             project: project.name,
         }));
     }
-    let mut deployment = plan(read, project, (options, facts), (orphans, snapshot), notes)?;
-    (deployment.folders, deployment.seeds, deployment.registries) = (folders, seeds, registries);
+    let mut deployment = plan(
+        read,
+        project,
+        (options, facts),
+        (orphans, snapshot),
+        placed,
+        notes,
+    )?;
+    deployment.registries = registries;
     manifests::early::split(&mut deployment, facts, snapshot)?;
     Ok(deployment)
 }
@@ -138,6 +148,7 @@ fn plan(
     mut project: Project,
     (options, facts): (&Options, &Facts),
     (orphans, snapshot): (Orphans, &Snapshot),
+    placed: binds::Placed,
     mut notes: Vec<String>,
 ) -> Result<Deployment, Undecided> {
     project.services = folded(&project.services);
@@ -151,6 +162,7 @@ fn plan(
     label_items(&mut project);
     orphans.mark_successors(&mut project, read, snapshot);
     let mut request = request(&project, (options, facts), (&orphans, snapshot), &mut notes);
+    follow_edits(&mut request.services, &placed.edits, snapshot);
     manifests::stored::keep_state(&mut request.services, &project, snapshot)?;
     Contents::after(&project, facts, snapshot).check_stages(&request, snapshot, &mut notes)?;
     let is_project = matches!(options.kind, Kind::Project) && !options.is_look;
@@ -173,8 +185,9 @@ fn plan(
     Ok(Deployment {
         notes,
         hooks: None,
-        folders: Vec::new(),
-        seeds: Vec::new(),
+        folders: placed.folders,
+        seeds: placed.seeds,
+        edits: placed.edits,
         registries: BTreeSet::new(),
         outdated: binds::carry::outdated(&project.items, snapshot),
         stops: orphans.with_data(),
@@ -186,9 +199,24 @@ fn plan(
     })
 }
 
-fn orphans_of(project: &Project, options: &Options, snapshot: &Snapshot) -> Orphans {
+fn orphans_of(
+    project: &Project,
+    (options, facts): (&Options, &Facts),
+    snapshot: &Snapshot,
+) -> Orphans {
     match &options.kind {
-        Kind::Project => orphans::find(project, snapshot, options.remove_orphans),
+        Kind::Project => {
+            // A renamed service is known by its data, also in another checkout.
+            let mut project = project.clone();
+            binds::project_home::resolve(
+                &mut project,
+                &options.kind,
+                facts,
+                snapshot,
+                &mut Vec::new(),
+            );
+            orphans::find(&project, snapshot, options.remove_orphans)
+        }
         Kind::Once(_) | Kind::Single => Orphans::default(),
     }
 }
@@ -281,6 +309,30 @@ fn follow_steps(services: &mut [DeployService], project: &Project, snapshot: &Sn
                 .is_some_and(|known| mark(&known.spec) == mark(&own.spec))
         {
             own.spec.force(&mark(&step.spec));
+        }
+    }
+}
+
+/// Gives new containers to the services whose mounted files have changed.
+fn follow_edits(services: &mut [DeployService], edits: &crate::Edits, snapshot: &Snapshot) {
+    for one in services
+        .iter_mut()
+        .filter(|one| one.spec.policy.mounts.is_some())
+    {
+        let Some(known) = snapshot.service(&one.service) else {
+            continue;
+        };
+        if edits.restarts.contains(&one.service) {
+            let versions = one
+                .spec
+                .policy
+                .mounts
+                .iter()
+                .flat_map(|record| record.delivered.values());
+            let reason = versions.fold(known.revision.clone(), |all, version| all + version);
+            one.spec.force(&reason);
+        } else if one.spec.secret_signal.is_some() && one.spec.edition.is_none() {
+            one.spec.edition.clone_from(&known.spec.edition);
         }
     }
 }

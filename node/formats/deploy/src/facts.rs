@@ -5,7 +5,9 @@ use std::path::{Path, PathBuf};
 
 use dunlin_api::{ImageContent, ImageQuestion};
 use dunlin_compose::{ProjectItem, RegularFile};
-use dunlin_state::model::{ContentId, ItemKey, ItemKind, NodeId, ServiceKey};
+use dunlin_state::model::{
+    CheckoutPath, ContentId, ItemKey, ItemKind, NodeId, ServiceKey, VolumeMount,
+};
 
 #[derive(Debug, Clone, Default)]
 pub struct Facts {
@@ -25,6 +27,20 @@ pub struct Facts {
     pub home: Option<PathBuf>,
     /// The state of each bind mount's source. Paths without an entry are unknown.
     pub paths: BTreeMap<String, OnDisk>,
+    /// The content of the project's own paths.
+    pub checkouts: BTreeMap<String, CheckoutPath>,
+    /// The versions of folders that stored files were deployed with.
+    pub delivered: BTreeMap<String, String>,
+    /// What nodes have answered to [`Edits::offers`](crate::Edits::offers).
+    pub answers: Option<crate::PathAnswers>,
+    /// Whether the caller lacks access to hosts.
+    pub is_confined: bool,
+    /// Whether a node has the project's directory, although the caller is on another machine.
+    pub node_has_directory: bool,
+    /// Set while the deploy is decided, like the next field.
+    pub project_home: Option<PathBuf>,
+    /// For the path of each relative mount in the home, its path on the caller's machine.
+    pub sources: BTreeMap<String, String>,
     /// The images that were built for services.
     pub built: BTreeMap<ServiceKey, Built>,
     /// Image lookups and their answers; `None` from a daemon that does not support the lookup.
@@ -87,6 +103,49 @@ impl Facts {
 
     pub(crate) fn at(&self, path: &str) -> Option<&OnDisk> {
         self.paths.get(path)
+    }
+
+    /// The path on the caller's machine that stands for the source of a mount.
+    pub(crate) fn local<'s>(&'s self, path: &'s str) -> &'s str {
+        self.sources.get(path).map_or(path, String::as_str)
+    }
+
+    /// Whether the facts about this path are those of the connected node's disk.
+    pub(crate) fn sees(&self, path: &str) -> bool {
+        self.is_node && self.local(path) == path
+    }
+
+    /// A caller that sees these mounts shows where their files are now. For any other, only the history knows.
+    pub(crate) fn former_of<'m>(
+        &self,
+        mut mounts: impl Iterator<Item = &'m VolumeMount>,
+    ) -> &[dunlin_api::KnownService] {
+        if mounts.all(|mount| self.sees(&mount.source)) {
+            &[]
+        } else {
+            &self.former
+        }
+    }
+
+    pub(crate) fn delivers(&self, path: &str) -> bool {
+        self.checkouts
+            .get(path)
+            .is_some_and(|own| own.folder.is_some())
+    }
+
+    pub(crate) fn rename(&mut self, local: &str, source: &str) {
+        self.paths.extend(
+            self.paths
+                .get(local)
+                .cloned()
+                .map(|found| (source.to_owned(), found)),
+        );
+        self.checkouts.extend(
+            self.checkouts
+                .get(local)
+                .cloned()
+                .map(|found| (source.to_owned(), found)),
+        );
     }
 
     /// The answer to a question, if it was asked.

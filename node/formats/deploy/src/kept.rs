@@ -52,6 +52,9 @@ pub struct Kept {
     /// The images that were built for these files.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub built: BTreeMap<ServiceKey, Built>,
+    /// See [`Facts::delivered`].
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub delivered: BTreeMap<String, String>,
     /// See [`Facts::is_detached`].
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_detached: bool,
@@ -116,7 +119,8 @@ impl Kept {
             .collect();
         for (path, found) in &facts.paths {
             if let OnDisk::File(file) = found
-                && mounts(decided, path) < mounts(project, path)
+                && mounts(decided, path, |source| facts.local(source))
+                    < mounts(project, path, |source| source)
             {
                 let access = Some((file.mode, file.uid, file.gid));
                 let content = File::new(file.bytes.clone()).content;
@@ -141,6 +145,12 @@ impl Kept {
             home: facts.home.clone(),
             files,
             built: facts.built.clone(),
+            delivered: decided
+                .services
+                .iter()
+                .flat_map(|one| &one.spec.policy.mounts)
+                .flat_map(|record| record.delivered.clone())
+                .collect(),
             is_detached: facts.is_detached,
             adaptation: facts.adaptation.clone(),
             ..Self::default()
@@ -200,17 +210,9 @@ impl Kept {
             .unwrap_or(Path::new("/"))
     }
 
-    /// What `.` means on a node for a project that has no folder. Many published files mount `../files`, which must not
-    /// be shared between projects.
-    pub fn default_folder(project: &ProjectKey) -> PathBuf {
-        Path::new("/srv/dunlin")
-            .join(project.to_string().replace('/', "."))
-            .join("project")
-    }
-
-    /// Moves the files from the folder `from` to the project's [default folder](Self::default_folder).
+    /// Moves the files from the folder `from` to the project's [managed home](ProjectKey::managed_home).
     pub fn detach(&mut self, from: &Path, project: &ProjectKey) {
-        let to = Self::default_folder(project);
+        let to = project.managed_home();
         let moved = |path: &PathBuf| {
             path.strip_prefix(from)
                 .map_or_else(|_outside| path.clone(), |rest| to.join(rest))
@@ -302,10 +304,10 @@ pub(crate) fn item<'a>(
 }
 
 /// How many services mount this path of a host.
-fn mounts(project: &Project, path: &str) -> usize {
+fn mounts<'a>(project: &'a Project, path: &str, local: impl Fn(&'a str) -> &'a str) -> usize {
     let mounts = project.services.iter().flat_map(|s| &s.spec.volumes);
     mounts
-        .filter(|mount| mount.kind().is_bind() && mount.source == path)
+        .filter(|mount| mount.kind().is_bind() && local(&mount.source) == path)
         .count()
 }
 

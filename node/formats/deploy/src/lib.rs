@@ -14,6 +14,7 @@ pub mod builds;
 mod choice;
 mod clustered;
 mod contents;
+pub mod coverage;
 mod decide;
 mod earlier;
 mod external;
@@ -39,7 +40,8 @@ mod submission;
 mod tests;
 
 pub use adaptation::Adaptation;
-pub use binds::files_of;
+pub use binds::project_home::needs_new_home;
+pub use binds::{Edits, PathAnswers, files_of};
 pub use choice::choose;
 pub use contents::PROJECT_LABEL;
 pub use decide::{Deployment, Lookup, Undecided, decide, services_of};

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use dunlin_api::{ImageContent, ImageQuestion};
 use dunlin_compose::Recording;
-use dunlin_state::model::{ProjectKey, ServiceKey};
+use dunlin_state::model::{CheckoutPath, ProjectKey, ServiceKey};
 use serde::{Deserialize, Serialize};
 
 use crate::{Built, Facts, OnDisk, Options};
@@ -23,6 +23,8 @@ pub struct Submission {
     /// Whether the user has logins for registries, and the client has not stored them yet.
     pub has_logins: bool,
     pub paths: BTreeMap<String, OnDisk>,
+    #[serde(default)]
+    pub checkouts: BTreeMap<String, CheckoutPath>,
     pub built: BTreeMap<ServiceKey, Built>,
     pub images: Vec<(ImageQuestion, Option<ImageContent>)>,
     /// The services that an earlier decision has told the user it would stop. No other may give its data away.
@@ -87,6 +89,7 @@ impl Submission {
             home: None,
             has_logins: false,
             paths: BTreeMap::new(),
+            checkouts: BTreeMap::new(),
             built: BTreeMap::new(),
             images: Vec::new(),
             announced: None,
@@ -99,6 +102,7 @@ impl Submission {
             can_seed: true,
             home: self.home.clone(),
             paths: self.paths.clone(),
+            checkouts: self.checkouts.clone(),
             built: self.built.clone(),
             images: self.images.clone(),
             ..Facts::default()

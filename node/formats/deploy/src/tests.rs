@@ -80,6 +80,7 @@ pub(crate) fn id(name: &str) -> NodeId {
 /// A volume with data on one node.
 pub(crate) fn volume(name: &str, on: &str) -> Volume {
     Volume {
+        name: None,
         volume: name.parse().unwrap(),
         used_by: Vec::new(),
         standbys: Vec::new(),

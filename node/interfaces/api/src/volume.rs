@@ -39,8 +39,9 @@ impl VolumeList {
             .volumes
             .iter()
             .filter(|one| one.volume.kind().is_host_volume() && one.used_by.iter().any(is_removed));
-        let of_hosts = own.filter_map(|Volume { volume, copies, .. }| {
-            let node = &copies.iter().find(|copy| copy.counts)?.node_name;
+        let of_hosts = own.filter_map(|one| {
+            let volume = one.shown();
+            let node = &one.copies.iter().find(|copy| copy.counts)?.node_name;
             Some(format!(
                 "the files of {volume} stay on {node}, since Dunlin never deletes those of a host"
             ))
@@ -81,6 +82,50 @@ pub struct Volume {
     /// Absent for a volume without data.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub protection: Option<VolumeProtection>,
+    /// The short name of a folder or file, such as `shop/data`. The command line accepts it too.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub name: Option<String>,
+}
+
+impl Volume {
+    /// The name for messages and pages.
+    pub fn shown(&self) -> String {
+        self.name.clone().unwrap_or_else(|| self.volume.to_string())
+    }
+
+    /// Like [`Self::shown`], for a volume that may be among these.
+    pub fn shown_among(volume: &VolumeId, known: &[Self]) -> String {
+        known
+            .iter()
+            .find(|one| one.volume == *volume)
+            .map_or_else(|| volume.to_string(), Self::shown)
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams))]
+#[serde(default)]
+#[cfg_attr(feature = "openapi", into_params(parameter_in = Query))]
+pub struct CoverageQuery {
+    /// The operation; a backup by default.
+    #[cfg_attr(feature = "openapi", param(inline))]
+    pub operation: dunlin_model::DataOperation,
+    /// The project's namespace; all namespaces by default.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub namespace: Option<String>,
+}
+
+/// What an operation on a whole project covers.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct Coverage {
+    /// The volumes that it acts on.
+    #[cfg_attr(feature = "openapi", schema(value_type = Vec<String>))]
+    pub volumes: Vec<VolumeId>,
+    /// A sentence about each place that it leaves out.
+    pub notes: Vec<String>,
+    /// Whether it leaves out data that the user would expect it to cover.
+    pub is_partial: bool,
 }
 
 /// What a loss of the node with the data would cost now.

@@ -10,6 +10,7 @@
 use dunlin_state::desired::Desired;
 use dunlin_state::model::{
     Constraint, Given, NodeId, ServiceKey, ServiceSpec, Slot, SlotId, VolumeId, VolumeKind,
+    VolumeMount,
 };
 
 use super::{DataNode, Elsewhere};
@@ -25,6 +26,30 @@ pub(crate) fn of_slot<'a>(
     let is_tied = constraints.any(Constraint::names_nodes);
     let mounts = spec.volumes.iter().filter(move |_| is_tied);
     mounts.filter_map(move |mount| Some((mount.files(slot)?, mount.source.as_str())))
+}
+
+/// The folders behind a slot's volumes with `o: bind`. All hosts may share them, so the slot runs wherever they have files.
+pub(crate) fn of_bound_volumes<'a>(
+    spec: &'a ServiceSpec,
+    slot: &'a SlotId,
+) -> impl Iterator<Item = (VolumeId, &'a str)> {
+    spec.volumes
+        .iter()
+        .filter(|mount| !spec.policy.is_disposable(mount))
+        .filter_map(|mount| {
+            let options = &spec.driver_of(mount)?.options;
+            options
+                .get("o")?
+                .split(',')
+                .find(|flag| matches!(*flag, "bind" | "rbind"))?;
+            let path = options.get("device")?;
+            let bind = VolumeMount {
+                source: path.clone(),
+                allow_empty: false,
+                ..mount.clone()
+            };
+            Some((bind.files(slot)?, path.as_str()))
+        })
 }
 
 /// Whether a slot writes to these files. All slots of a service write to the same ones, each under its own name.

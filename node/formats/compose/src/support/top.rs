@@ -82,6 +82,10 @@ pub const TOP_DUNLIN: Section = Section {
         ),
         yes("together", "default for all services that do not set it"),
         yes(
+            "home",
+            "the [directory](mounts.md#the-home-of-a-project) that relative mounts mean on every host; default: that of the first deploy",
+        ),
+        yes(
             "standby",
             "[standby copies](standby.md#standby-copies) of all volumes and folders that do not set their own, with the keys of a volume's `standby`",
         ),

@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_api::Snapshot;
-use dunlin_compose::{ProjectItem, RegularFile, is_named_like_secret};
+use dunlin_compose::{ProjectItem, ProjectService, RegularFile, is_named_like_secret};
 use dunlin_state::desired::Item;
 use dunlin_state::model::{
     ContainerOptions, ContentId, Feature, FileMount, ItemKey, ItemKind, MAX_ITEM_BYTES,
@@ -19,6 +19,9 @@ use crate::{Facts, OnDisk, Refusal};
 
 /// Maximum number of characters from the file's name in its config's name.
 const MAX_STEM: usize = 32;
+
+/// Bytes that a namespace keeps of the contents before the previous ones. All configs of a cluster share 3 MiB.
+const MAX_EARLIER: usize = 512 * 1024;
 
 /// The mount's file, if it can be uploaded as a config or secret.
 pub(super) fn file<'f>(
@@ -32,6 +35,24 @@ pub(super) fn file<'f>(
         return None;
     };
     (container && mount.read_only && has_room(spec, &mount.target)).then_some(file)
+}
+
+/// Whether a file outside the project is uploaded. Another program often renews such a file, as it does a certificate, so
+/// a service reads it on its host if it can. With a remote daemon, the path refers to the daemon's host.
+pub(super) fn may_copy_foreign(
+    service: &ProjectService,
+    mount: &VolumeMount,
+    facts: &Facts,
+    snapshot: &Snapshot,
+) -> bool {
+    let mut deployed = snapshot
+        .service(&service.key)
+        .into_iter()
+        .flat_map(|known| crate::contents::mounts(&known.spec));
+    let has_to = facts.is_confined
+        || !super::has_one_host(service)
+        || deployed.any(|(_, file)| file.target == mount.target);
+    service.spec.host_volumes().next().is_none() && (facts.is_kept || facts.is_node && has_to)
 }
 
 /// The facts without the content of files that earlier releases did not upload, if a node has such a release. A deployed
@@ -144,7 +165,7 @@ fn forget_propagation(spec: &mut ServiceSpec, target: &str) {
     }
 }
 
-/// Configs with earlier contents of these files that no revision names any more.
+/// Configs with earlier contents of these files that no revision names any more, or that exceed [`MAX_EARLIER`].
 pub(crate) fn outdated(items: &[ProjectItem], snapshot: &Snapshot) -> Vec<ItemKey> {
     let configs = items.iter().filter(|item| item.kind == ItemKind::Config);
     let configs = configs.filter(|item| item.labels.contains_key(Item::FILE_OF));
@@ -164,9 +185,23 @@ pub(crate) fn outdated(items: &[ProjectItem], snapshot: &Snapshot) -> Vec<ItemKe
         let service = service.and_then(|service| snapshot.service(&service));
         service.is_some_and(|known| known.earlier_configs.iter().any(|config| config == name))
     };
-    let outdated = unused.filter(|item| {
+    // A snapshot has no sizes, but earlier contents of a file are about as large as its new one.
+    let stem = |name: &str| name.rsplit_once('.').map(|(stem, _)| stem.to_owned());
+    let size = |name: &str| {
+        items
+            .iter()
+            .find(|new| stem(new.key.name()) == stem(name))
+            .map_or(0, |new| new.value.len())
+    };
+    let (mut unused, mut kept) = (Vec::from_iter(unused), 0);
+    unused.sort_by_key(|item| std::cmp::Reverse(item.updated));
+    let outdated = unused.into_iter().filter(|item| {
         let owner = item.labels.get(Item::FILE_OF);
-        owner.is_some_and(|owner| !is_needed(owner, item.name.name()))
+        owner.is_some_and(|owner| {
+            let is_needed = is_needed(owner, item.name.name());
+            kept += if is_needed { size(item.name.name()) } else { 0 };
+            !is_needed || kept > MAX_EARLIER
+        })
     });
     outdated.map(|item| item.name.clone()).collect()
 }

@@ -153,18 +153,34 @@ impl Cluster<'_> {
         Err(Refusal::new(text).hint(format!("name it by its id: {}", ids.join(" or "))))
     }
 
-    /// Chooses a home for a service that has none: the node with the data of its named volumes; else the connected node
+    /// Chooses a home for a service that has none: the node with the data of its named volumes; else `near` or the connected node
     /// if it can run the service; else the first node that can. `None` if no node can.
-    pub(super) fn choose(&self, service: &ServiceKey, spec: &ServiceSpec) -> Option<Home> {
+    pub(super) fn choose(
+        &self,
+        service: &ServiceKey,
+        spec: &ServiceSpec,
+        near: Option<&Node>,
+    ) -> Option<Home> {
         if let Some(node) = self.with_data(service, spec) {
             return Some(self.at(naming_by_id(&[node]), true));
         }
         let fits = |node: &&Node| {
             meets(spec, node) && runs(spec, node) && node.availability == Availability::Active
         };
-        let asked = self.this().filter(fits);
+        let asked = near.into_iter().chain(self.this()).find(fits);
         let node = asked.or_else(|| self.0.nodes.iter().filter(fits).min_by_key(|n| &n.name))?;
         Some(self.at(naming_by_id(&[node]), true))
+    }
+
+    /// A node that has folders of this namespace.
+    pub(super) fn with_folders(&self, namespace: &str) -> Option<&Node> {
+        let own = self.0.volumes.iter().filter(|one| {
+            one.volume.namespace() == namespace
+                && one.volume.kind().is_host_volume()
+                && !one.used_by.is_empty()
+        });
+        let copy = own.flat_map(|one| &one.copies).find(|copy| copy.counts)?;
+        self.0.nodes.iter().find(|node| node.id == copy.node)
     }
 
     fn with_data(&self, service: &ServiceKey, spec: &ServiceSpec) -> Option<&Node> {

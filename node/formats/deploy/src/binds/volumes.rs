@@ -49,57 +49,12 @@ impl<'a> Places<'a> {
     }
 
     /// Marks the mounts of the volumes that the cluster has.
-    pub(super) fn recognize(&self, project: &mut Project, notes: &mut Vec<String>) {
-        for service in project.services.iter_mut().filter(|one| can_follow(one)) {
-            for index in 0..service.spec.volumes.len() {
-                if let Some(source) =
-                    self.earlier_source(service, &service.spec.volumes[index], notes)
-                {
-                    service.spec.volumes[index].source = source;
-                }
-            }
-        }
+    pub(super) fn recognize(&self, project: &mut Project) {
         let sources = self.users(project).filter(|user| !self.is_carried(*user));
         let sources = BTreeSet::from_iter(sources.map(|(_, mount)| mount.source.clone()));
         for whole in sources.iter().filter_map(|source| self.known(source)) {
             self.mark(project, &whole);
         }
-    }
-
-    /// The path under which the cluster has the data of `./data`, if the file now lies in another directory that lacks it.
-    fn earlier_source(
-        &self,
-        service: &ProjectService,
-        mount: &VolumeMount,
-        notes: &mut Vec<String>,
-    ) -> Option<String> {
-        let relative = Path::new(&mount.source)
-            .strip_prefix(self.directory.as_ref()?)
-            .ok()?;
-        let mut before = self.snapshot.service(&service.key)?.spec.volumes.iter();
-        let old = before.find(|old| {
-            old.part_of.is_some()
-                && old.target == mount.target
-                && Path::new(&old.source).ends_with(relative)
-        })?;
-        let has_files = self.facts.has_files(&mount.source);
-        if self.facts.is_detached
-            || self.facts.is_node && has_files
-            || self.is_carried((service, mount))
-        {
-            return None;
-        }
-        let name = service.key.name();
-        match self.facts.at(&mount.source) {
-            // `check` says that of a file with the same path.
-            Some(OnDisk::File(_) | OnDisk::LargeFile) if old.source == mount.source => {}
-            Some(_) if has_files => notes.push(not_sent(&service.key, mount)),
-            _ if old.source != mount.source => {
-                notes.push(format!("{name} keeps its files in {}", old.source))
-            }
-            _ => {}
-        }
-        Some(old.source.clone())
     }
 
     /// The volume of a deployed service that has this path, or the one that a removed service has left there.
@@ -112,12 +67,10 @@ impl<'a> Places<'a> {
         let mut mounted = near.flat_map(|one| one.spec.host_volumes());
         let mounted = mounted.find(|whole| Path::new(source).starts_with(&whole.path));
         let left = [false, true].into_iter().filter_map(|is_file| {
-            let name = HostVolume::name_of(source, is_file);
-            Some(HostVolume {
-                origin: self.active_copy(&name)?.node,
-                path: source.to_owned(),
-                name,
-            })
+            let origin = self
+                .active_copy(&HostVolume::name_of(source, is_file))?
+                .node;
+            Some(HostVolume::new(source, is_file, origin))
         });
         let mut all = mounted.cloned().into_iter().chain(left);
         all.find(|whole| !self.is_mistaken(whole))
@@ -138,15 +91,11 @@ impl<'a> Places<'a> {
             .active_copy(&whole.name)
             .map_or(whole.origin, |copy| copy.node);
         let mut nodes = self.snapshot.nodes.iter();
-        self.facts.is_node && nodes.any(|one| one.this && one.id == node)
+        self.facts.sees(&whole.path) && nodes.any(|one| one.this && one.id == node)
     }
 
     fn active_copy(&self, name: &str) -> Option<&VolumeCopy> {
-        let mut volumes = self.snapshot.volumes.iter();
-        let found = volumes.find(|one| {
-            one.volume.namespace() == self.namespace && one.volume.local_name() == name
-        })?;
-        found.copies.iter().find(|copy| copy.counts)
+        active_copy(self.snapshot, &self.namespace, name)
     }
 
     /// Makes volumes of the paths that are none yet.
@@ -179,13 +128,19 @@ impl<'a> Places<'a> {
             let found = self.home_of(path, &users, homes).and_then(|home| {
                 let is_file = self
                     .kind(path, &users, home.here, is_asked)
-                    .ok_or("the node may lack it")?;
+                    .ok_or("it may be large or missing, and 'x-dunlin.protect' does not list it")?;
                 Ok((home, is_file))
             });
             let (home, is_file) = match found {
                 Ok(found) if is_asked || self.is_expected(path, &users) => found,
-                Err(why) if is_asked => {
-                    notes.push(format!("warning: {path} is not protected, because {why}"));
+                Err(why)
+                    if is_asked
+                        || self.standby.is_some()
+                            && users
+                                .iter()
+                                .any(|(_, mount)| !mount.read_only && is_single(mount)) =>
+                {
+                    notes.push(format!("warning: {path} is not protected by backups or standby copies, because {why}"));
                     continue;
                 }
                 Ok(_) | Err(_) => continue,
@@ -193,22 +148,21 @@ impl<'a> Places<'a> {
             let (Some(origin), name) = (home.node, HostVolume::name_of(path, is_file)) else {
                 continue;
             };
-            if !(self.facts.is_node && home.here) && self.is_of_project(path) {
+            if !(self.facts.sees(path) && home.here) && self.is_of_project(path) {
                 match (self.facts.at(path), VolumeId::new(&self.namespace, &name, None)) {
                     (Some(OnDisk::File(_) | OnDisk::LargeFile), Ok(volume)) if self.facts.can_seed => seeds.push(Seed {
                         volume,
                         node: origin,
-                        path: path.into(),
+                        path: self.facts.local(path).into(),
                     }),
-                    (Some(OnDisk::Folder), _) if self.facts.can_seed => notes.push(format!(
-                        "warning: the files in {path} are not sent; the folder has what {} has at that path",
+                    (Some(OnDisk::Folder), _) if self.facts.can_seed && !self.facts.delivers(path) => notes.push(format!(
+                        "warning: the files in {} are not sent; the folder has what {} has at {path}", self.facts.local(path),
                         home.names
                     )),
                     _ => {}
                 }
             }
-            let path = path.to_owned();
-            self.mark(project, &HostVolume { name, path, origin });
+            self.mark(project, &HostVolume::new(path, is_file, origin));
         }
         seeds
     }
@@ -270,11 +224,20 @@ impl<'a> Places<'a> {
 
     /// Whether the path is a file; `None` if it does not become a volume. `is_here` is whether its node is the caller's.
     fn kind(&self, path: &str, users: &[User<'_>], is_here: bool, is_asked: bool) -> Option<bool> {
-        let is_local = self.facts.is_node && is_here;
+        if self.facts.delivers(path) {
+            return Some(false);
+        }
+        let is_local = self.facts.sees(path) && is_here;
         let exact = || users.iter().filter(|(_, mount)| mount.source == path);
         let is_file = exact().any(|(_, mount)| is_meant_as_file(path, &mount.target));
         if !is_local && !self.is_of_project(path) {
-            return is_asked.then_some(is_file);
+            // A project that asks for standby copies means all data, also where the caller cannot look.
+            let is_new = self
+                .snapshot
+                .services
+                .iter()
+                .all(|known| !known.spec.mounts_part_of(path));
+            return (is_asked || is_new && self.standby.is_some()).then_some(is_file);
         }
         let is_written = users.iter().any(|(_, mount)| !mount.read_only);
         match self.facts.at(path) {
@@ -285,7 +248,7 @@ impl<'a> Places<'a> {
             {
                 None
             }
-            Some(OnDisk::Folder | OnDisk::Other) if self.facts.is_node && !is_here => None,
+            Some(OnDisk::Folder | OnDisk::Other) if self.facts.sees(path) && !is_here => None,
             Some(OnDisk::Missing | OnDisk::EmptyFolder | OnDisk::Folder) => {
                 (is_local || is_written).then_some(false)
             }
@@ -296,17 +259,24 @@ impl<'a> Places<'a> {
 
     /// Whether a user who has not named the path would expect copies of it.
     fn is_expected(&self, path: &str, users: &[User<'_>]) -> bool {
-        let mut earlier = self.snapshot.services.iter().chain(&self.facts.former);
+        let mut earlier = self
+            .snapshot
+            .services
+            .iter()
+            .chain(self.facts.former_of(users.iter().map(|(_, mount)| *mount)));
         let is_disposable = |(service, mount): &User<'_>| service.spec.policy.is_disposable(mount);
         self.standby.is_some()
+            || self.facts.is_confined
             || !users.iter().all(is_disposable)
                 && !earlier.any(|known| known.spec.host_files().any(|mount| mount.source == path))
     }
 
     fn is_of_project(&self, path: &str) -> bool {
         let mut directory = self.directory.iter();
-        directory
-            .any(|directory| directory.parent().is_some() && Path::new(path).starts_with(directory))
+        self.facts.sources.contains_key(path)
+            || directory.any(|directory| {
+                directory.parent().is_some() && Path::new(path).starts_with(directory)
+            })
     }
 
     /// The bind mounts of paths that not every host has. A monitor that reads the whole system is left out.
@@ -334,8 +304,19 @@ impl<'a> Places<'a> {
             if parts.all(|mount| self.is_carried((service, mount))) {
                 continue;
             }
+            // No host has the files of a commit, so they travel as configs even into a volume.
+            let carried = service
+                .spec
+                .volumes
+                .iter()
+                .filter(|mount| self.facts.is_detached && self.is_carried((service, mount)));
+            let carried = Vec::from_iter(carried.cloned());
             let spec = &mut service.spec;
-            for mount in spec.volumes.iter_mut().filter(|mount| is_part(mount)) {
+            for mount in spec
+                .volumes
+                .iter_mut()
+                .filter(|mount| is_part(mount) && !carried.contains(mount))
+            {
                 mount.part_of = Some(Box::new(whole.clone()));
             }
             spec.require(ContainerOptions::constraint(7));
@@ -386,15 +367,25 @@ impl<'a> Places<'a> {
             .into_iter()
             .flat_map(|known| &known.spec.volumes);
         let was_mounted = before.any(|old| old.target == mount.target);
-        if let Some(copy) = copy.filter(|_| !is_local && self.is_of_project(path)) {
+        let is_compared = self.facts.checkouts.get(&whole.path).is_some_and(|own| {
+            own.folder.is_some()
+                || own
+                    .tracked
+                    .as_ref()
+                    .is_some_and(|all| !whole.is_file() || !all.is_empty())
+        });
+        if let Some(copy) = copy.filter(|_| {
+            !is_local && !is_compared && !self.facts.is_detached && self.is_of_project(path)
+        }) {
             match self.facts.at(path) {
-                Some(OnDisk::File(_) | OnDisk::LargeFile) if was_mounted => found.notes.push(not_sent(key, mount)),
+                Some(OnDisk::File(_) | OnDisk::LargeFile) if was_mounted => found.notes.push(not_sent(key, self.facts.local(path))),
                 // A move leaves the folder behind, beside the Compose file.
-                Some(OnDisk::Folder) if self.facts.is_node && !self.facts.is_detached => found.notes.push(format!(
+                Some(OnDisk::Folder) if self.facts.sees(path) => found.notes.push(format!(
                     "warning: edits of {path} on this host have no effect: {} uses that folder on {}. Edit it there, or with `dunlin cp`",
                     key.name(),
                     copy.node_name
                 )),
+                Some(OnDisk::Folder) => found.notes.push(not_sent(key, self.facts.local(path))),
                 _ => {}
             }
         }
@@ -406,10 +397,22 @@ impl<'a> Places<'a> {
     }
 }
 
-fn not_sent(service: &ServiceKey, mount: &VolumeMount) -> String {
-    let (path, name) = (&mount.source, service.name());
+pub(super) fn active_copy<'s>(
+    snapshot: &'s Snapshot,
+    namespace: &str,
+    name: &str,
+) -> Option<&'s VolumeCopy> {
+    let found = snapshot
+        .volumes
+        .iter()
+        .find(|one| one.volume.namespace() == namespace && one.volume.local_name() == name)?;
+    found.copies.iter().find(|copy| copy.counts)
+}
+
+pub(super) fn not_sent(service: &ServiceKey, path: &str) -> String {
     format!(
-        "warning: {path} is not sent, so its edits have no effect: {name} has its own copy. Each deploy sends a file of up to 500 KiB if its mount has ':ro'"
+        "warning: {path} is not sent, so its edits have no effect: {} has its own copy. Each deploy sends a small file or folder if all its mounts have ':ro'",
+        service.name()
     )
 }
 

@@ -268,6 +268,11 @@ macro_rules! service_rows { ($($before:tt)*) => { $crate::operations! { $($befor
         json(query SnapshotQuery) -> Snapshot,
         by dunlin_services::snapshot::show, client snapshot;
 
+    /// Lists the volumes that an operation on a whole project covers, and what it leaves out.
+    Coverage: GET "/v1/coverage" in "volumes" needs Read,
+        json(query CoverageQuery) -> Coverage,
+        by dunlin_services::mounts::coverage, client coverage;
+
     /// Streams the resource usage of replicas on all nodes, one record per line.
     Stats: GET "/v1/stats" in "services" needs Read,
         lines(query StatsQuery) -> StatsRecord,
