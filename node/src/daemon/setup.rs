@@ -319,6 +319,7 @@ fn assemble(
             server: incoming,
         },
         unsaved: Default::default(),
+        path_problems: Default::default(),
         engine: handle,
         runtimes: runtimes_handle,
         events: event_log,

@@ -159,7 +159,7 @@ impl Volumes {
         let may_write = frame.person.may(Verb::Data, id.namespace());
         html! {
             tr {
-                th scope="row" { a href=(volume_path(id)) { (id) } }
+                th scope="row" { a href=(volume_path(id)) { (volume.shown()) } }
                 td data-l="Data on" { span { (place(volume)) } }
                 td data-l="Standby copy" {
                     @if let Some(standby) = volume.standbys.first() {

@@ -65,6 +65,8 @@ pub struct Context {
     pub operations: crate::operations::Journal,
     /// The backup targets to which this node cannot save the desired state, each with the reason.
     pub unsaved: watch::Sender<BTreeMap<String, String>>,
+    /// What is wrong at the paths that services mount from this host.
+    pub path_problems: watch::Sender<Vec<dunlin_state::model::Problem>>,
 }
 
 impl Context {

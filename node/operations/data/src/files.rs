@@ -77,6 +77,10 @@ async fn find(server: &Data, id: &WorkloadId, path: &str) -> Option<Place> {
     let (volume, below) = within(&spec, id, path, |volume| {
         as_process.then(|| server.volumes.path(volume))
     })?;
+    // The container may have other files than the path, and its runtime then reads them.
+    crate::paths::checks::current(server, std::slice::from_ref(&volume))
+        .await
+        .ok()?;
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     let root = rustix::fs::open(server.volumes.path(&volume), flags, Mode::empty()).ok()?;
     // Do not follow symlinks: they are only meaningful inside the replica.
@@ -102,11 +106,21 @@ fn within(
     let mounts = spec.volumes.iter().map(|mount| {
         let volume = mount
             .volume(&id.slot)
-            .filter(|_| !mount.kind().is_bind() && spec.driver_of(mount).is_none());
-        let own = volume.as_ref().and_then(&place);
+            .filter(|_| spec.driver_of(mount).is_none());
+        // A bind mount may have only a part of its volume.
+        let part = mount
+            .part_of
+            .as_ref()
+            .and_then(|whole| Path::new(&mount.source).strip_prefix(&whole.path).ok())
+            .unwrap_or(Path::new(""));
+        let own = volume
+            .as_ref()
+            .and_then(&place)
+            .map(|whole| whole.join(part));
+        let volume = volume.zip(Some(part));
         (own.unwrap_or_else(|| PathBuf::from(&mount.target)), volume)
     });
-    let mounts: Vec<(PathBuf, Option<VolumeId>)> = mounts.collect();
+    let mounts: Vec<(PathBuf, Option<(VolumeId, &Path)>)> = mounts.collect();
     // A mount below the path would be part of the copy, which then spans more than one volume.
     if mounts
         .iter()
@@ -116,8 +130,8 @@ fn within(
     }
     let around = mounts.into_iter().filter(|(at, _)| path.starts_with(at));
     let (at, volume) = around.max_by_key(|(at, _)| at.components().count())?;
-    let below = path.strip_prefix(&at).ok()?.to_owned();
-    Some((volume?, below))
+    let (volume, part) = volume?;
+    Some((volume, part.join(path.strip_prefix(&at).ok()?)))
 }
 
 #[cfg(test)]

@@ -4,9 +4,11 @@ pub mod adoption;
 pub mod backup;
 pub mod bundle;
 mod copies;
+mod document;
 pub mod files;
 pub mod moves;
 pub mod operations;
+pub mod paths;
 mod pause;
 mod removed;
 mod saved_state;
@@ -89,6 +91,7 @@ impl Data {
             moves.run(stop.clone()),
             keeping,
             stop.run_until_cancelled(adoption::protect(self)),
+            stop.run_until_cancelled(Box::pin(paths::watch::follow(self))),
             backup::follow(self.clone(), stop.clone())
         );
     }

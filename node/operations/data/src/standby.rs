@@ -8,6 +8,7 @@ mod keep;
 mod send;
 mod turns;
 
+use crate::paths::checks;
 use crate::pause::lost;
 use std::collections::BTreeSet;
 use std::io;
@@ -75,7 +76,7 @@ pub async fn serve(server: &Data, stream: Stream, order: Order, stop: Cancellati
             }
         },
     };
-    if !matches!(order.act, CopyAct::Prepare)
+    if !matches!(order.act, CopyAct::Prepare | CopyAct::Attach)
         && let Err(error) = report(&server.engine, &server.copies).await
     {
         tracing::warn!(%error, "the engine could not be notified of a copy");
@@ -144,6 +145,7 @@ async fn act(
 ) -> Result<(), ErrorBody> {
     match &order.act {
         CopyAct::Prepare => prepare(server, order, to).await,
+        CopyAct::Attach => folders::attach(server, &order.volume, from).await,
         CopyAct::List(named) => list(server, order, named, given, to).await,
         CopyAct::Update { base, next } => update(server, order, (base, next), from, to).await,
         CopyAct::Take { generations } => put_all(server, order.from, generations, to).await,
@@ -316,7 +318,7 @@ async fn update(
 ) -> Result<(), ErrorBody> {
     let (sender, differences) = pieces();
     let (copies, volume) = (server.copies.clone(), order.volume.clone());
-    let (base, next) = (base.to_owned(), next.clone());
+    let (base, next, is_live) = (base.to_owned(), next.clone(), next.at.is_none());
     let mut updating =
         spawn_blocking(move || copies.update(&volume, &base, &next, PieceReader::new(differences)));
     let mut taking = std::pin::pin!(async {
@@ -340,7 +342,11 @@ async fn update(
         }
     };
     let updated = updated.map_err(|panic| failed(&panic))?;
-    updated.map_err(|error| refusal(&error))
+    updated.map_err(|error| refusal(&error))?;
+    if is_live {
+        patiently(to, folders::check_room(server, &order.volume)).await?;
+    }
+    Ok(())
 }
 
 /// Makes the copies active. Once the first is in place, any further error is reported as transient.
@@ -428,6 +434,9 @@ async fn check_copy(
     if volume.kind() == VolumeKind::PlainBind && server.copies.has_data(volume) {
         folders::check_free(server, volume).await?;
     }
+    if server.copies.has_data(volume) {
+        checks::arrival(server, volume).await?;
+    }
     Ok(())
 }
 
@@ -500,6 +509,7 @@ pub(crate) async fn take_over(server: &Data, volume: &VolumeId, generation: u64)
     // The node may have been lost in the middle of a refresh.
     let put = async {
         drop(claim(server, volume).await?);
+        folders::check_takeover(server, volume).await?;
         put_volume(server, volume).await?;
         record(
             server,

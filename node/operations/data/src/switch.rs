@@ -13,10 +13,11 @@ use dunlin_core::data::switch::{Content, Switch, plan};
 use dunlin_core::engine::Engine;
 use dunlin_core::io::VolumeEvent;
 use dunlin_state::model::{Cause, CopyKind, KeptData, Lineage, VolumeId, VolumeKind};
-use dunlin_storage::VolumeRoot;
 use dunlin_storage::archive::{Exchange, kept_path, record_kept};
+use dunlin_storage::{NewData, VolumeRoot};
 use tokio::time::{Instant, sleep};
 
+use crate::paths::checks;
 use crate::standby::folders;
 use crate::volume::{blocking, delete, failed, unanswered};
 use crate::{Data, removed};
@@ -84,6 +85,11 @@ pub(crate) async fn perform(server: &Data, changes: Vec<Change>) -> Result<bool,
             .filter(|one| matches!(one.content, Content::Active(..)));
         let active = Vec::from_iter(active.map(|change| change.volume.clone()));
         let done = async {
+            for Change { volume, data, .. } in &changes {
+                if let Some(data) = data.clone().filter(|_| active.contains(volume)) {
+                    checks::replacement(&server, volume, NewData::At(data)).await?;
+                }
+            }
             let keeps = exchange(&server, changes).await?;
             for volume in &active {
                 let hint = "the service does not start until that is mended; `dunlin rollback` of the volume goes back";

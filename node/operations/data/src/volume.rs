@@ -25,6 +25,7 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use crate::backup::patiently;
+use crate::paths::checks;
 use crate::switch::{self, Change, Incoming};
 use crate::{Data, copies, standby};
 
@@ -104,7 +105,7 @@ pub(crate) async fn allows(server: &Data, order: &Order) -> Result<(), ErrorBody
             let hint = "use --force to take the archive in its place";
             Err(ErrorBody::new(ErrorCode::Conflict, text).with_hint(hint))
         }
-        VolumeAct::Create if here => {
+        VolumeAct::Create if here && !volume.kind().is_host_volume() => {
             let text = format!("{name} has data of volume {volume} already");
             let hint = format!("`dunlin volume rm --node {name} {volume}` deletes it");
             Err(ErrorBody::new(ErrorCode::Conflict, text).with_hint(hint))
@@ -150,6 +151,7 @@ async fn export(
     volume: &VolumeId,
     to: &mut (impl AsyncWrite + Unpin),
 ) -> Result<(), ErrorBody> {
+    checks::current(server, from_ref(volume)).await?;
     let path = server.volumes.path(volume);
     // Only its snapshot gives a single file a folder of its own.
     if volume.kind() != VolumeKind::File

@@ -7,6 +7,7 @@ pub mod git;
 pub mod helpers;
 pub mod items;
 pub mod jobs;
+pub mod mounts;
 pub mod namespaces;
 pub mod one_off;
 pub mod plan;

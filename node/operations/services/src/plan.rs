@@ -39,10 +39,22 @@ pub(crate) async fn ask(
     commands: Vec<Command>,
     orphans: &[ServiceKey],
 ) -> Answer<DeployPlan> {
+    ask_with(context, caller, commands, orphans, &[]).await
+}
+
+/// Like [`ask`], with further risks that the commands do not show.
+pub(crate) async fn ask_with(
+    context: &Services,
+    caller: &Caller,
+    commands: Vec<Command>,
+    orphans: &[ServiceKey],
+    further: &[dunlin_state::model::Risk],
+) -> Answer<DeployPlan> {
     let mut plan = plan_of(context, caller, commands.clone()).await?;
     let mut caller = caller.clone();
     caller.consent = Default::default();
     let (mut found, adoptions) = changes::assess(context, &caller, commands, orphans).await?;
+    found.refused.extend(further.iter().cloned());
     let refused = std::mem::take(&mut found.refused);
     plan.question = (!refused.is_empty()).then(|| risks::refusal(&refused));
     plan.notes.extend(risks::notes(&found)?);

@@ -115,6 +115,9 @@ async fn attempt(
             rollout,
             ..
         } = present(context, key).await?;
+        if matches!(request.change, ServiceChange::Restart { .. }) {
+            Box::pin(crate::mounts::check_restart(context, caller, key, &before)).await?;
+        }
         let mut spec = ServiceSpec::clone(&before);
         notes.extend(derive(context, key, &mut spec, &request.change).await?);
         deploy = deploy.replacing(key.clone(), revision, spec);

@@ -280,6 +280,7 @@ pub(super) async fn start(
             server,
         },
         unsaved: Default::default(),
+        path_problems: Default::default(),
         engine: handle,
         runtimes,
         events: EventLog::open(folder),
@@ -386,6 +387,9 @@ async fn serve(
                 stop,
             )
             .await
+        }
+        StreamRequest::Paths { namespace } => {
+            dunlin_data::paths::serve(data, stream, &admitted.caller, &namespace).await
         }
         StreamRequest::EngineVolumes(names) => adoption::describe(data, stream, &names).await,
         StreamRequest::Backup(request) => {

@@ -22,6 +22,7 @@ pub(super) async fn show(
     let history = reader.or_trouble(api.ask::<op::VolumeHistory>(&id).await)?;
     // A deleted volume still has its history.
     let deleted = Volume {
+        name: None,
         volume: id.clone(),
         used_by: Vec::new(),
         copies: Vec::new(),

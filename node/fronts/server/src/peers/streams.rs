@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use dunlin_base::streams::BackupRequest;
 use dunlin_base::streams::{Admitted, IncomingStream, StreamRequest, admit};
-use dunlin_data::{adoption, backup, moves, standby, volume};
+use dunlin_data::{adoption, backup, moves, paths, standby, volume};
 use dunlin_images::{blobs, image, stored};
 use dunlin_ingress::http_proxy;
 use dunlin_runtime::ImagePiles;
@@ -85,6 +85,7 @@ async fn dispatch(subjects: Arc<Subjects>, incoming: IncomingStream, stop: Cance
             };
             volume::serve(data, stream, order, stop).await;
         }
+        StreamRequest::Paths { namespace } => paths::serve(data, stream, &caller, &namespace).await,
         StreamRequest::EngineVolumes(names) => adoption::describe(data, stream, &names).await,
         StreamRequest::Backup(BackupRequest::Relay { target }) => {
             stop.run_until_cancelled(backup::gateway::serve(

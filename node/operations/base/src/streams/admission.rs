@@ -83,20 +83,26 @@ async fn check(context: &Context, from: Option<NodeId>, opening: &Opening) -> An
     Ok(sender.named(author))
 }
 
-/// Refuses to create, import or restore the volume of a host's folder or file, unless the caller may mount host paths.
+/// Refuses to create, import or restore the volume of a host's folder or file, unless the caller may mount it.
 pub(super) async fn check_host_access(
     engine: &EngineHandle,
     caller: &Caller,
     request: &StreamRequest,
 ) -> Answer<()> {
-    let Some((volume, bounds)) = request.host_volume().zip(caller.bounds()) else {
+    let volumes = request.host_volumes();
+    let Some(bounds) = caller.bounds().filter(|_| !volumes.is_empty()) else {
         return Ok(());
     };
-    let namespace = volume.namespace().to_owned();
-    let extent = move |engine: &Engine| bounds.extent(&engine.desired().trust.settings, &namespace);
-    if engine.ask(extent).await? == Extent::Host {
+    let closed = engine.ask(move |engine: &Engine| {
+        let desired = engine.desired();
+        volumes.into_iter().find(|volume| {
+            let extent = bounds.extent(&desired.trust.settings, volume.namespace());
+            extent != Extent::Host && !dunlin_core::data::paths::is_open_to(desired, volume, extent)
+        })
+    });
+    let Some(volume) = closed.await? else {
         return Ok(());
-    }
+    };
     let text = format!(
         "volume {volume} is a path of a host, and you have no access to hosts; nothing was changed"
     );

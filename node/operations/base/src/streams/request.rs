@@ -29,6 +29,10 @@ pub enum StreamRequest {
     },
     /// Describe the container engine's volumes of these names.
     EngineVolumes(Vec<String>),
+    /// A question about the paths that a namespace mounts; it follows. Older releases close the stream.
+    Paths {
+        namespace: String,
+    },
     /// Load an image into the engine; its archive follows.
     LoadImage {
         /// The namespace in which services may use the image.
@@ -239,6 +243,8 @@ pub enum CopyAct {
     List(CopyState),
     /// Update the copy from content `base` to `next` with the differences that follow.
     Update { base: String, next: CopyState },
+    /// Store what accompanies the copy of a folder or file; it follows. Older releases close the stream.
+    Attach,
     /// Make the copies active. Each replaces an original of the given generation.
     Take { generations: Vec<(VolumeId, u64)> },
 }
@@ -309,7 +315,9 @@ impl StreamRequest {
                 BackupRequest::Relay { .. } => Member,
             },
             Self::GitLog(project, _) => Remotely(WriteIn, &project.namespace),
-            Self::LoadImage { namespace } => Remotely(WriteIn, namespace),
+            Self::Paths { namespace } | Self::LoadImage { namespace } => {
+                Remotely(WriteIn, namespace)
+            }
             Self::StoredImages { act } => match act {
                 StoredAct::List => Member,
                 StoredAct::Prune { .. } => Remotely(Everywhere, ""),
@@ -332,21 +340,25 @@ impl StreamRequest {
 }
 
 impl StreamRequest {
-    /// The volume with which the request takes over or replaces a path of the node's host.
-    pub(super) fn host_volume(&self) -> Option<&VolumeId> {
-        match self {
+    /// The volumes with which the request takes over or replaces paths of the node's host.
+    pub(super) fn host_volumes(&self) -> Vec<VolumeId> {
+        let all = match self {
             Self::Volume {
                 volume,
                 act: VolumeAct::Import { .. } | VolumeAct::Create,
-            } => Some(volume).filter(|volume| volume.kind().is_host_volume()),
-            Self::Backup(BackupRequest::Restore(restore)) => {
-                let others = restore.with.iter().map(|backup| &backup.volume);
-                others
-                    .chain([&restore.volume])
-                    .find(|volume| volume.kind().is_host_volume())
-            }
-            _ => None,
-        }
+            } => vec![volume],
+            Self::Backup(BackupRequest::Restore(restore)) => restore
+                .with
+                .iter()
+                .map(|backup| &backup.volume)
+                .chain([&restore.volume])
+                .collect(),
+            _ => Vec::new(),
+        };
+        all.into_iter()
+            .filter(|volume| volume.kind().is_host_volume())
+            .cloned()
+            .collect()
     }
 }
 

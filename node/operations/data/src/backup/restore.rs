@@ -13,7 +13,7 @@ use dunlin_core::data::{history, rollback};
 use dunlin_state::model::{Cause, SlotId, VolumeId, VolumeKind};
 use dunlin_state::windows::in_words;
 use dunlin_storage::archive::{discard, exact, scratch, sync};
-use dunlin_storage::transfer::folder::copy_beside;
+use dunlin_storage::{NewData, copy_beside, is_mount_point};
 use tokio::io::AsyncWrite;
 use tokio::task::spawn_blocking;
 
@@ -21,6 +21,7 @@ use super::relay::{self, Request};
 use super::save::{lines_here, save};
 use super::{mark, note, part, patiently};
 use crate::Data;
+use crate::paths::checks;
 use crate::switch::{Incoming, activate};
 use crate::volume::{failed, unanswered};
 
@@ -69,6 +70,9 @@ pub(super) async fn restore(
         all.iter().map(|(volume, _)| (*volume).clone()).collect(),
     )
     .await?;
+    for (volume, backup) in &all {
+        checks::replacement(server, volume, NewData::Expected(backup.bytes)).await?;
+    }
     if let Some(text) = earlier_restore(server, order.volume.clone()).await {
         note(to, text).await;
     }
@@ -123,11 +127,16 @@ async fn graft(
         return Err(ErrorBody::new(ErrorCode::Refused, text).with_hint("restore it without --path"));
     }
     let only = [backup.volume.clone()];
+    checks::readable(&server.volumes, &only).await?;
     lines_here(server, &only).await?;
     let (new, written) = patiently(to, fetch(server, backup, path, true)).await?;
     let (place, path) = (server.volumes.path(&backup.volume), PathBuf::from(path));
     let asked = (place.clone(), path.clone(), new.0.clone());
-    let is_single = spawn_blocking(move || part::is_single_file(&asked.0, &asked.1, &asked.2));
+    // In a mount point, the file is staged where a running container could tamper with it.
+    let is_single = spawn_blocking(move || {
+        part::is_single_file(&asked.0, &asked.1, &asked.2)
+            && matches!(is_mount_point(&asked.0), Ok(false))
+    });
     let needs_stop = !is_single.await.map_err(|panic| failed(&panic))?;
     if needs_stop {
         check_stopped(server, &backup.volume).await?;

@@ -1,6 +1,7 @@
 //! Saves the volumes of a set as they were at one moment.
 
 use super::catalog::{NODE, PROJECT, REVISION};
+use crate::paths::checks;
 use crate::pause::{SharedPause, unknown_set};
 use dunlin_api::ErrorCode;
 use dunlin_base::streams::{BackupReason as Reason, PauseWork};
@@ -281,6 +282,7 @@ async fn attempt(
         lines_here(server, set).await?,
         due(server, set, target).await?,
     );
+    patiently(to, checks::current(server, set)).await?;
     let paths: Vec<_> = set
         .iter()
         .map(|volume| server.volumes.path(volume))
@@ -324,6 +326,7 @@ async fn attempt(
         let work = write(server, target, folder, snapshot, subject);
         saved.extend(shown(&patiently(to, work).await?, target));
     }
+    checks::readable(&server.volumes, set).await?;
     let is_same = lines_here(server, set).await? == lines;
     // Data that was read in place may have been changed by a replica that started in the meantime.
     Ok(is_same

@@ -27,7 +27,9 @@ use tokio::time::timeout;
 
 pub use self::guard::{check_deploy, check_start};
 pub use self::targets::{add, rekey, remove, replace, schedule, targets, update};
-pub use self::updates::{Lines, before_undone_update, before_update, restore_first};
+pub use self::updates::{
+    Lines, before_undone_update, before_update, check_restores, restore_first,
+};
 use super::series::Series;
 use super::volumes::source;
 use crate::Data;
@@ -139,6 +141,16 @@ pub async fn delete(context: &Data, call: Call<op::RemoveBackup>) -> Answer<Back
         backups,
         ..BackupList::default()
     })
+}
+
+/// The volumes that have a backup in any target.
+pub async fn saved_volumes(context: &Data) -> Answer<std::collections::BTreeSet<VolumeId>> {
+    Ok(find(context, None)
+        .await?
+        .backups
+        .into_iter()
+        .map(|backup| backup.volume)
+        .collect())
 }
 
 /// Performs a request on this node.
@@ -276,6 +288,11 @@ pub async fn restore(context: &Data, call: Upload<op::RestoreVolume>) -> Answer<
         }
     }
     if parts.len() > 1 {
+        for (to, part) in &parts {
+            for backup in part.with.iter().chain([&part.backup]) {
+                crate::paths::check_restore(context, &caller, to.node, backup).await?;
+            }
+        }
         return Ok(Series::of_restores(context, parts)
             .await?
             .begin(context, caller, call.body));

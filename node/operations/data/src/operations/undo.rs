@@ -135,7 +135,10 @@ fn find(engine: &Engine, request: &UndoRequest) -> Result<Found, Failure> {
         _ => request.name.clone(),
     };
     let volume = match services.is_empty() && full.contains('/') {
-        true => full.parse::<VolumeId>().ok(),
+        true => full
+            .parse::<VolumeId>()
+            .ok()
+            .map(|named| by_short_name(engine, named)),
         false => None,
     };
     let spaces = services.iter().map(|removed| removed.service.namespace());
@@ -155,6 +158,15 @@ fn find(engine: &Engine, request: &UndoRequest) -> Result<Found, Failure> {
         volume,
         namespaces,
     })
+}
+
+/// The folder or file that messages call by this name, unless another volume has it.
+fn by_short_name(engine: &Engine, named: VolumeId) -> VolumeId {
+    let kept = BTreeSet::from_iter(history::kept(engine).map(|(_, kept)| &kept.volume));
+    let meant = kept.iter().find(|volume| {
+        !kept.contains(&named) && dunlin_core::data::shown(engine, volume) == named.to_string()
+    });
+    meant.map_or(named, |volume| (*volume).clone())
 }
 
 /// An undo writes files anew, which would approve one that nodes have withheld from its service.

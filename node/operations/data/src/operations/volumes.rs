@@ -379,6 +379,7 @@ pub fn all(engine: &Engine) -> Vec<Volume> {
         let volume = copy.held.volume;
         let counts = copy.counts && history::active(engine, &volume).is_some();
         let entry = volumes.entry(volume.clone()).or_insert_with(|| Volume {
+            name: short_name(engine, &volume),
             used_by: remove::users(engine, &volume),
             protection: None,
             standbys: standbys::of(engine, &volume),
@@ -409,6 +410,13 @@ pub fn all(engine: &Engine) -> Vec<Volume> {
         volume.copies.sort_by_key(|copy| (!copy.counts, copy.node));
     }
     volumes.into_values().collect()
+}
+
+fn short_name(engine: &Engine, volume: &VolumeId) -> Option<String> {
+    volume
+        .kind()
+        .is_host_volume()
+        .then(|| dunlin_core::data::shown(engine, volume))
 }
 
 fn find(engine: &Engine, volume: &VolumeId) -> Result<Volume, Failure> {
@@ -553,6 +561,7 @@ fn only_copied(engine: &Engine, held: &[Volume]) -> Vec<Volume> {
     copied
         .into_iter()
         .map(|volume| Volume {
+            name: None,
             volume: volume.clone(),
             used_by: remove::users(engine, volume),
             copies: Vec::new(),

@@ -20,7 +20,10 @@ use tokio::task::spawn_blocking;
 
 use super::refusal;
 use crate::Data;
+use crate::paths::checks;
 use crate::volume::{failed, unanswered};
+
+const TAKEN: &str = "a move never replaces files, so rename or remove them there first";
 
 /// Runs work on the disk, and turns its error into a refusal of this node.
 async fn on_disk<T: Send + 'static>(
@@ -98,9 +101,12 @@ pub(super) async fn check_read(
             .collect();
         let services = plan.slots.iter().map(|slot| &slot.service);
         let services = services.filter_map(|key| engine.desired().services.get_key_value(key));
-        let pinned = services.filter(|(_, service)| service.spec.files_node().is_some());
-        let read = pinned.flat_map(|(key, service)| {
-            let mounts = service.spec.host_files();
+        let read = services.flat_map(|(key, service)| {
+            let is_pinned = service.spec.files_node().is_some();
+            let mounts = service
+                .spec
+                .host_files()
+                .filter(move |mount| is_pinned || mount.read_only);
             mounts.map(|mount| (key.clone(), mount.source.clone()))
         });
         let is_copied = |path: &str| {
@@ -147,15 +153,65 @@ pub(super) async fn check_volumes(
                 other_user(engine, path, is_moving)?
             ))
         });
-        let mut volumes = plan.volumes.clone();
-        volumes.retain(|one| one.kind().is_host_volume() && !has_standby(engine, one));
+        let volumes = Vec::from_iter(
+            plan.volumes
+                .iter()
+                .map(|one| (one.clone(), has_standby(engine, one))),
+        );
         used.map_or(Ok(volumes), Err)
     });
     let refused = |why| on_node(&server.name, ErrorBody::new(ErrorCode::Refused, why));
-    for volume in found.await.map_err(unanswered)?.map_err(refused)? {
-        check_free(server, &volume).await?;
+    for (volume, has_standby) in found.await.map_err(unanswered)?.map_err(refused)? {
+        checks::arrival(server, &volume).await?;
+        if let Some(layout) = checks::layout(server, &volume)
+            .await?
+            .filter(|_| !has_standby)
+        {
+            let (volumes, moved) = (server.volumes.clone(), given(server, &volume).await?);
+            on_disk(move || volumes.check_vacant(&volume, &layout, moved))
+                .await
+                .map_err(|body| on_node(&server.name, body).with_hint(TAKEN))?;
+        }
     }
     Ok(())
+}
+
+/// Checks the room for a move once its data has arrived, while its services still run. A standby copy is worth keeping
+/// even without that room.
+pub(super) async fn check_room(server: &Data, volume: &VolumeId) -> Result<(), ErrorBody> {
+    let asked = volume.clone();
+    if server
+        .engine
+        .ask(move |engine| has_standby(engine, &asked))
+        .await
+        .map_err(unanswered)?
+    {
+        return Ok(());
+    }
+    checks::arrival(server, volume).await
+}
+
+/// Checks the paths of all volumes that are about to fail over with this one, so that no part of a service is switched.
+pub(super) async fn check_takeover(server: &Data, volume: &VolumeId) -> Result<(), ErrorBody> {
+    let asked = volume.clone();
+    let set = server.engine.ask(move |engine| {
+        let copies = engine.report().copies.into_iter().map(|copy| copy.volume);
+        Together::find(engine.desired(), &asked, &copies.collect()).volumes
+    });
+    for volume in set.await.map_err(unanswered)? {
+        checks::arrival(server, &volume).await?;
+    }
+    Ok(())
+}
+
+pub(super) async fn attach(
+    server: &Data,
+    volume: &VolumeId,
+    from: impl tokio::io::AsyncRead + Unpin,
+) -> Result<(), ErrorBody> {
+    let attachment = crate::document::receive(from).await?;
+    let (volumes, volume) = (server.volumes.clone(), volume.clone());
+    on_disk(move || volumes.attach(&volume, &attachment)).await
 }
 
 /// Brings the new data of a folder or file to its path. If no service mounts it yet, the first start does that.
@@ -164,15 +220,11 @@ pub(crate) async fn publish(
     volume: &VolumeId,
     reason: &'static str,
 ) -> Result<(), ErrorBody> {
-    let asked = volume.clone();
-    let path = server
-        .engine
-        .ask(move |engine| path_of_volume(engine.desired(), &asked).map(str::to_owned));
-    let Some(path) = path.await.map_err(unanswered)? else {
+    let Some(layout) = checks::layout(server, volume).await? else {
         return Ok(());
     };
     let (volumes, volume) = (server.volumes.clone(), volume.clone());
-    if let Some(aside) = on_disk(move || volumes.publish(&volume, &path, reason)).await? {
+    if let Some(aside) = on_disk(move || Ok(volumes.publish(&volume, &layout, reason)?)).await? {
         note_aside(server, &aside);
     }
     Ok(())
@@ -204,8 +256,8 @@ pub(super) async fn check_free(server: &Data, files: &VolumeId) -> Result<Folder
     let folder = found.map_err(|body| on_node(&server.name, body))?;
     let given = given(server, files).await?;
     let checked = on_disk(move || folder.check_free(given).map(|()| folder)).await;
-    let hint = "a move never replaces files, so rename or remove them there first";
-    checked.map_err(|body| on_node(&server.name, body).with_hint(hint))
+
+    checked.map_err(|body| on_node(&server.name, body).with_hint(TAKEN))
 }
 
 /// Checks that the node `from` may send these files, and prepares the directory for their copy.
@@ -244,6 +296,9 @@ pub(crate) async fn check_sources(
     copied: &BTreeSet<VolumeId>,
 ) -> Result<(), ErrorBody> {
     let checked = async {
+        for volume in all {
+            checks::movable(server, volume).await?;
+        }
         let mut outer: Vec<Folder> = Vec::new();
         let ordered = copied.iter().chain(all.difference(copied));
         for files in ordered.filter(|files| files.kind() == VolumeKind::PlainBind) {

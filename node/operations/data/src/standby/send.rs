@@ -1,5 +1,8 @@
 //! Updates standby copies on other nodes.
 
+use crate::paths::checks;
+mod attachments;
+
 use crate::pause::SharedPause;
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -77,6 +80,8 @@ pub(crate) struct Sender {
 #[derive(Default)]
 pub(crate) struct Transfers {
     kept: Mutex<BTreeMap<(VolumeId, NodeId), Kept>>,
+    /// The hash of the attachment that each copy has got.
+    attached: Mutex<BTreeMap<(VolumeId, NodeId), blake3::Hash>>,
     turns: Turns,
 }
 
@@ -144,6 +149,9 @@ impl Sender {
             let text = "another transfer is still updating this copy";
             return Err(ErrorBody::new(ErrorCode::Busy, text));
         };
+        checks::readable(&self.volumes, volumes).await?;
+        // Read first, so that no ledger is newer than the data that it describes.
+        let attachments = self.attachments(to, volumes).await?;
         let cached: Vec<_> = volumes
             .iter()
             .map(|volume| self.lock().remove(&(volume.clone(), to.node)))
@@ -177,6 +185,9 @@ impl Sender {
             // The receiver drops these differences unless all nodes have sent theirs.
             shared.step(&()).await?;
         }
+        for (volume, text) in attachments {
+            self.attach(to, volume, &text).await?;
+        }
         let mut kept = self.lock();
         for known in all.into_iter().chain(live) {
             while kept.len() >= MAX_KEPT {
@@ -206,6 +217,7 @@ impl Sender {
     pub(crate) async fn forget(&self, volume: &VolumeId, to: NodeId) {
         let given = self.lock().remove(&(volume.clone(), to));
         self.lock().retain(|(other, _), _| other != volume);
+        self.attached().retain(|(other, _), _| other != volume);
         let Some(given) = given.filter(|_| volume.kind() != VolumeKind::PlainBind) else {
             return;
         };
@@ -348,6 +360,8 @@ impl Sender {
                 shared.and_then(SharedPause::barrier),
             )
             .await?;
+        // The disk may have gone while it was read.
+        checks::readable(&self.volumes, &volumes).await?;
         let at = shared.and_then(SharedPause::moment).unwrap_or(at);
         for (next, volume, ..) in &updates {
             if next.lineage != Some(self.held(volume).await?.lineage_on(self.node)) {

@@ -72,6 +72,7 @@ pub(crate) async fn watch(context: Monitor, stop: CancellationToken) {
         let (mut host, mut before, mut folders) = (Vec::new(), Vec::new(), Vec::new());
         let (mut sites, mut routes, mut checks) =
             (Sites::default(), context.traffic.routes.clone(), 0);
+        let mut paths = context.path_problems.subscribe();
         let (mut plugins, mut raised) = (context.plugins.problems(), Vec::new());
         loop {
             let has_sites = sites.exist(&routes.borrow_and_update());
@@ -79,6 +80,7 @@ pub(crate) async fn watch(context: Monitor, stop: CancellationToken) {
                 _ = requests.tick(), if has_sites => sites.look(&context).await,
                 Ok(()) = routes.changed(), if !has_sites => continue,
                 Ok(()) = network.changed() => {}
+                Ok(()) = paths.changed() => {}
                 Ok(()) = plugins.changed() => {
                     let open = plugins.borrow().values().flatten().cloned().collect();
                     raised = as_before(open, &raised);
@@ -102,6 +104,7 @@ pub(crate) async fn watch(context: Monitor, stop: CancellationToken) {
                 .chain(rules.problems())
                 .chain(sites.problems())
                 .chain(&raised)
+                .chain(paths.borrow().iter())
                 .chain(network.borrow().iter())
                 .cloned()
                 .collect();
@@ -232,14 +235,15 @@ fn unprotected(engine: &Engine, before: &[Problem], now: u64) -> Vec<Problem> {
             Some(volume.namespace().to_owned()),
         );
         let known = before.iter().find(|known| known.alert == name);
+        let shown = dunlin_core::data::shown(engine, volume);
         let until = known.map_or(Some(now + EXPECTED_MS), Problem::expected_until);
         let passing = match &found.drained {
             Some(node) => Some(format!(
-                "{volume} has fewer standby copies while {node} is drained"
+                "{shown} has fewer standby copies while {node} is drained"
             )),
             None => found
                 .is_copying
-                .then(|| format!("{volume} is getting its first standby copy")),
+                .then(|| format!("{shown} is getting its first standby copy")),
         };
         if let Some((text, until)) = passing
             .zip(until)
@@ -249,11 +253,11 @@ fn unprotected(engine: &Engine, before: &[Problem], now: u64) -> Vec<Problem> {
         }
         let loss = found.safe_at.is_none().then(|| format!("; {}", found.loss));
         let text = format!(
-            "{volume} lacks protection: {}{}",
+            "{shown} lacks protection: {}{}",
             found.lapses.join("; "),
             loss.unwrap_or_default()
         );
-        let next = format!("`dunlin volume inspect {volume}` shows its copies");
+        let next = format!("`dunlin volume inspect {shown}` shows its copies");
         (!found.lapses.is_empty()).then(|| {
             problem(name, namespace, &text).affecting(users(engine, volume), Level::Warning, &next)
         })

@@ -69,7 +69,7 @@ pub(super) fn check(
 
 /// The engine has made an empty file for each mount within a folder of the host, and that file stays.
 fn leftover(checkout: &Checkout, deployment: &Deployment, snapshot: &Snapshot) -> Option<String> {
-    let home = dunlin_deploy::Kept::default_folder(&checkout.project);
+    let home = checkout.project.managed_home();
     deployment.request.services.iter().find_map(|new| {
 let mut gone = snapshot.service(&new.service)?.spec.configs.iter().filter(|old| new.spec.configs.iter().all(|kept| kept.target != old.target));
 let file = gone.find(|old| new.spec.volumes.iter().any(|mount| Path::new(&mount.source).starts_with(&home) && Path::new(&old.target).starts_with(&mount.target)))?;

@@ -126,7 +126,7 @@ impl Checkout {
         let absent = || io::Error::new(ErrorKind::NotFound, "the repository has no such file");
         let path = normal(path);
         let named = path
-            .strip_prefix(Kept::default_folder(&self.project))
+            .strip_prefix(self.project.managed_home())
             .map_err(|_outside| absent())?;
         let real = self
             .tree
@@ -165,7 +165,7 @@ impl Checkout {
         if let Some(why) = self.unfetched.below(self.within(real), "") {
             return Err(refusal(why));
         }
-        let (reading, top) = (self.reading(named), Kept::default_folder(&self.project));
+        let (reading, top) = (self.reading(named), self.project.managed_home());
         let asked = Asked {
             project: Some(&self.project.name),
             namespace: Some(&self.project.namespace),
@@ -205,7 +205,7 @@ impl Checkout {
 
     /// Collects the Compose files, and those that they name or mount.
     pub(super) fn read(&self) -> Answer<Kept> {
-        let named = normal(&Kept::default_folder(&self.project).join(&self.path));
+        let named = normal(&self.project.managed_home().join(&self.path));
         let real = self.real(&named).map_err(|error| match error.kind() {
             UNFETCHED => refusal(error.to_string()),
             _ => refusal(format!("the repository has no {}", self.path)),
@@ -257,7 +257,7 @@ impl Checkout {
             ..self.adaptation.clone()
         };
         (kept.env_files, kept.built) = (env_files, self.built.clone());
-        kept.detach(&Kept::default_folder(&self.project), &self.project);
+        kept.detach(&self.project.managed_home(), &self.project);
         Ok(kept)
     }
 
@@ -324,7 +324,7 @@ impl Checkout {
     fn confine_build(&self, build: &mut Build) -> Result<(), String> {
         let real = |path: &Path| {
             let shown = path
-                .strip_prefix(Kept::default_folder(&self.project))
+                .strip_prefix(self.project.managed_home())
                 .unwrap_or(path)
                 .display();
             self.real(path)

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_api::{DeployedItem, ErrorCode, Snapshot};
 use dunlin_base::{Caller, Failure};
+use dunlin_data::paths;
 use dunlin_images::operations as images;
 use dunlin_state::desired::{Command, NewItem};
 use dunlin_state::model::{ContentId, ItemKey, ItemKind, ProjectFiles, ServiceKey};
@@ -12,7 +13,7 @@ use super::hooks::Revisions;
 use super::planner::{Job, Message, Outcome, broken};
 use super::process::Planner;
 use super::{Settled, Terms, objects, stored};
-use crate::{Services, items, snapshot};
+use crate::{Services, items, mounts, snapshot};
 
 /// A decided deploy, with its secrets and configs as they will be stored.
 pub(super) struct Decided {
@@ -66,17 +67,6 @@ async fn attempt(
                 snapshot = snapshot::take(context, caller, Some(namespace)).await?;
                 planner.send(&snapshot).await?;
             }
-            Message::Former(namespace) => {
-                caller.may_read(&namespace)?;
-                let former = move |engine: &_| snapshot::former(engine, &namespace);
-                planner.send(&context.engine.ask(former).await?).await?;
-            }
-            Message::Images(namespace, questions) => {
-                // The lookup uses the namespace's registry credentials.
-                caller.may_write(&namespace)?;
-                let answers = images::look_up_all(&context.images, &namespace, questions).await?;
-                planner.send(&answers).await?;
-            }
             Message::Stored(project) => {
                 caller.may_write(&project.namespace)?;
                 let texts = objects::texts(context, &project).await?;
@@ -121,9 +111,52 @@ async fn attempt(
             Message::Unbuilt(orders) => return Ok(Settled::Unbuilt(orders)),
             Message::Reply(reply) => return Ok(Settled::Reply(reply)),
             Message::Failed(error) => return Err(Failure(error)),
-            _ => return Err(broken("it shows files instead of deciding")),
+            question => {
+                Box::pin(look_up(context, caller, &mut planner, question, &snapshot)).await?
+            }
         }
     }
+}
+
+/// Answers the questions about hosts and registries.
+async fn look_up(
+    context: &Services,
+    caller: &Caller,
+    planner: &mut Planner,
+    question: Message,
+    snapshot: &Snapshot,
+) -> Result<(), Failure> {
+    match question {
+        Message::Former(namespace) => {
+            caller.may_read(&namespace)?;
+            let former = move |engine: &_| snapshot::former(engine, &namespace);
+            planner.send(&context.engine.ask(former).await?).await?;
+        }
+        Message::Images(namespace, questions) => {
+            // The lookup uses the namespace's registry credentials.
+            caller.may_write(&namespace)?;
+            let answers = images::look_up_all(&context.images, &namespace, questions).await?;
+            planner.send(&answers).await?;
+        }
+
+        Message::IsConfined(namespace) => {
+            planner
+                .send(&!paths::has_host_access(&context.data, caller, &namespace))
+                .await?
+        }
+        Message::HasDirectory(namespace, path) => {
+            planner
+                .send(&paths::has_directory(&context.data, caller, &namespace, &path).await?)
+                .await?
+        }
+        Message::Paths(namespace, offers) => {
+            planner
+                .send(&mounts::compare(context, caller, &namespace, offers, snapshot).await?)
+                .await?
+        }
+        _ => return Err(broken("it shows files instead of deciding")),
+    }
+    Ok(())
 }
 
 async fn check(context: &Services, deployment: &Outcome, terms: &Terms) -> Result<(), Failure> {

@@ -15,12 +15,12 @@ use dunlin_api::{
 use dunlin_base::Failure;
 use dunlin_compose::{Project, ProjectItem};
 use dunlin_deploy::{
-    Deployment, EarlyHooks, Editable, Facts, Holdings, Kept, Options, Pull, Refusal, Setting,
-    Undecided, adds_keys, decide, without_new_keys,
+    Deployment, EarlyHooks, Editable, Edits, Facts, Holdings, Kept, Options, Pull, Refusal,
+    Setting, Undecided, adds_keys, decide, needs_new_home, without_new_keys,
 };
 use dunlin_kubernetes::{Given, History, Stored};
 use dunlin_state::desired::MAX_ITEMS;
-use dunlin_state::model::{ItemKey, ItemKind, ProjectKey, ServiceKey};
+use dunlin_state::model::{ItemKey, ItemKind, PathOffer, ProjectKey, ServiceKey};
 use rustix::process::{
     DumpableBehavior, Resource, Rlimit, getrlimit, set_dumpable_behavior, setrlimit,
 };
@@ -104,6 +104,11 @@ pub(crate) enum Files {
 pub(super) enum Message {
     Snapshot(String),
     Former(String),
+    /// Asks whether the caller lacks access to hosts in a namespace.
+    IsConfined(String),
+    /// Asks whether a node has a directory.
+    HasDirectory(String, String),
+    Paths(String, Vec<PathOffer>),
     Images(String, Vec<ImageQuestion>),
     /// Asks for the texts of a project's stored files.
     Stored(ProjectKey),
@@ -148,6 +153,7 @@ pub(super) struct Outcome {
     pub(super) is_merge: bool,
     pub(super) folders: Vec<String>,
     pub(super) seeds: Vec<Seed>,
+    pub(super) edits: Edits,
     pub(super) images: Vec<(ImageQuestion, Option<ImageContent>)>,
 }
 
@@ -170,6 +176,7 @@ impl From<Deployment> for Outcome {
                 .map(|path| path.display().to_string())
                 .collect(),
             seeds: deployment.seeds,
+            edits: deployment.edits,
             images: Vec::new(),
             is_merge: false,
             project: deployment.project.name,
@@ -332,24 +339,24 @@ pub(super) fn gather(
     read: &dyn Fn(&str) -> Result<Project, Failure>,
     may_look_up: bool,
 ) -> Result<Result<(Deployment, Snapshot), Undecided>, Failure> {
-    let mut mounts = project.services.iter().flat_map(|one| &one.spec.volumes);
-    // A caller on a node shows where the files are now. For any other, only the history knows.
-    if !facts.is_node && mounts.any(|mount| mount.kind().is_bind() && !mount.read_only) {
-        facts.former = ask(&Message::Former(project.namespace.clone()))?;
-    }
     if project.origin.is_manifests {
         facts.hooks_run = ask(&Message::HooksRun)?;
     }
+    let mut knows_hosts = false;
     for _ in 0..MAX_ROUNDS {
         let snapshot = ask(&Message::Snapshot(project.namespace.clone()))?;
+        if !std::mem::replace(&mut knows_hosts, true) {
+            ask_about_hosts(&project, facts, &snapshot)?;
+        }
         match decide(&project, &options, facts, &snapshot) {
             Ok(deployment) => {
-                if !seal(&deployment.project.items, &options, &snapshot, facts)? {
+                let has_compared = compare(&deployment, facts)?;
+                if !seal(&deployment.project.items, &options, &snapshot, facts)? && !has_compared {
                     return Ok(Ok((deployment, snapshot)));
                 }
             }
             Err(Undecided::Elsewhere(place)) => {
-                options.is_moved = true;
+                (options.is_moved, knows_hosts) = (true, false);
                 project = read(&place)?;
             }
             Err(Undecided::Images(lookup)) if may_look_up => {
@@ -367,6 +374,56 @@ pub(super) fn gather(
     }
     let text = "the cluster kept changing while the deploy was planned";
     Err(Failure::new(ErrorCode::Busy, text))
+}
+
+fn has_binds(project: &Project) -> bool {
+    project
+        .services
+        .iter()
+        .any(|one| one.spec.own_binds().next().is_some())
+}
+
+/// Adds the facts that decide where the project's bind mounts are.
+fn ask_about_hosts(
+    project: &Project,
+    facts: &mut Facts,
+    snapshot: &Snapshot,
+) -> Result<(), Failure> {
+    if !has_binds(project) {
+        return Ok(());
+    }
+    let namespace = || project.namespace.clone();
+    facts.former = ask(&Message::Former(namespace()))?;
+    facts.is_confined = ask(&Message::IsConfined(namespace()))?;
+    if let Some(directory) = project
+        .origin
+        .directory
+        .as_ref()
+        .filter(|_| needs_new_home(project, facts, snapshot))
+    {
+        facts.node_has_directory |= ask::<bool>(&Message::HasDirectory(
+            namespace(),
+            directory.display().to_string(),
+        ))?;
+    }
+    Ok(())
+}
+
+/// Has the nodes compare the mounted paths, unless they have. Returns whether they were asked.
+fn compare(deployment: &Deployment, facts: &mut Facts) -> Result<bool, Failure> {
+    if facts.answers.is_some() || !has_binds(&deployment.project) {
+        return Ok(false);
+    }
+    let mut offers = deployment.edits.offers.clone();
+    offers
+        .iter_mut()
+        .flat_map(|offer| &mut offer.checkout.folder)
+        .for_each(|folder| folder.contents.clear());
+    facts.answers = Some(ask(&Message::Paths(
+        deployment.project.namespace.clone(),
+        offers,
+    ))?);
+    Ok(true)
 }
 
 /// The stored objects of the project; `None` if the node cannot read them.
@@ -461,6 +518,7 @@ fn options(sent: &Sent) -> Options {
         remove_orphans: query.remove_orphans,
         canary: query.canary.clone(),
         share_data: query.yes,
+        accept: query.accept.clone(),
         pull: query.pull.map(|pull| match pull {
             PullWhen::Always => Pull::Always,
             PullWhen::Missing => Pull::Missing,

@@ -11,7 +11,7 @@ use dunlin_compose::{
 };
 use dunlin_deploy::{Editable, Facts, Kept, OnDisk, Refusal};
 use dunlin_kubernetes::{Given, Stored};
-use dunlin_state::model::MAX_LARGE_ITEM_BYTES;
+use dunlin_state::model::{CheckoutPath, MAX_LARGE_ITEM_BYTES, SentFolder, Tracking};
 use dunlin_storage::archive::{explain, finish, open};
 use tar::{Entry, EntryType};
 
@@ -63,6 +63,7 @@ impl Sent {
             env_files: paths(&asked.env_file),
             facts: Facts {
                 is_node: is_local && asked.directory.is_some(),
+                node_has_directory: asked.directory.is_some(),
                 ..Facts::default()
             },
             files,
@@ -88,6 +89,7 @@ impl Sent {
                 is_kept: true,
                 home: kept.home,
                 built: kept.built,
+                delivered: kept.delivered,
                 is_detached: kept.is_detached,
                 adaptation: kept.adaptation,
                 ..Facts::default()
@@ -153,6 +155,22 @@ impl Sent {
         }
         let project = project.map_err(|faults| refused(&faults))?;
         self.check_name(&project)?;
+        // Above the placeholder, `..` and `../..` would be the same directory.
+        if self.asked.directory.is_none()
+            && project
+                .origin
+                .relative
+                .iter()
+                .any(|path| !path.starts_with(NOWHERE))
+        {
+            let failure = Failure::new(
+                ErrorCode::BadRequest,
+                "a relative mount leads out of the archive, and the request names no home; nothing was changed",
+            );
+            return Err(Failure(failure.0.with_hint(
+                "add `directory=/PATH` to the request, the folder on the node that `.` means",
+            )));
+        }
         Ok(project)
     }
 
@@ -228,8 +246,36 @@ impl Sent {
         let paths = sources.filter_map(|path| Some((path.clone(), self.at(path)?)));
         Facts {
             paths: paths.collect(),
+            checkouts: project
+                .origin
+                .relative
+                .iter()
+                .filter_map(|path| Some((path.clone(), self.folder(Path::new(path))?)))
+                .collect(),
             ..self.facts.clone()
         }
+    }
+
+    /// The files of a folder of the archive. Stored files have only the parts of a folder that were read.
+    fn folder(&self, path: &Path) -> Option<CheckoutPath> {
+        let mut folder = SentFolder::default();
+        for (inner, packed) in self.files.below(path).filter(|_| self.kept.is_none()) {
+            let name = inner.strip_prefix(path).ok()?.to_str()?.to_owned();
+            match packed {
+                Packed::File(file) => folder.add(
+                    name,
+                    file.bytes.clone(),
+                    (file.mode, file.uid, file.gid),
+                    Tracking::Untracked,
+                ),
+                Packed::Folder => {}
+                Packed::TooLarge | Packed::Other => return None,
+            }
+        }
+        Some(CheckoutPath {
+            folder: Some(folder),
+            tracked: None,
+        })
     }
 
     fn at(&self, path: &str) -> Option<OnDisk> {
@@ -271,20 +317,6 @@ impl Sent {
     ) -> Result<(), Failure> {
         if let Some(kept) = self.kept.as_ref().filter(|kept| kept.is_detached) {
             return detached::check_mounts(request, snapshot, kept, &self.files);
-        }
-        for service in &request.services {
-            let mut sources = service.spec.volumes.iter().map(|mount| &mount.source);
-            let Some(path) = sources.find_map(|source| source.strip_prefix(NOWHERE)) else {
-                continue;
-            };
-            let name = service.service.name();
-            let text = format!(
-                "'{name}' mounts .{path}, and the archive does not say where that is on the node; nothing was changed"
-            );
-            let failure = Failure::new(ErrorCode::BadRequest, text);
-            let hint =
-                "add `directory=/PATH` to the request, the folder on the node that `.` means";
-            return Err(Failure(failure.0.with_hint(hint)));
         }
         Ok(())
     }

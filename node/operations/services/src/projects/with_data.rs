@@ -132,6 +132,7 @@ pub async fn roll_back(context: &Services, call: Call<op::RollBackData>) -> Answ
     caller.require(Verb::Data)?;
     let mut stopped = left_stopped(context, &project).await?;
     let plan = Box::pin(plan(context, &caller, &project)).await?;
+    dunlin_data::operations::backups::check_restores(&context.data, &caller, &plan.backups).await?;
     let mut answer = DataRollback {
         backups: plan.backups.clone(),
         only_data: plan.basis.is_none(),

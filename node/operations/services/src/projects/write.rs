@@ -5,6 +5,7 @@ use dunlin_api::{
     SubmissionQuery, VolumeInheritance,
 };
 use dunlin_base::handle::Unanswered;
+use dunlin_base::handle::risks;
 use dunlin_base::{Caller, Failure};
 use dunlin_deploy::EarlyHooks;
 use dunlin_state::desired::RolloutChange;
@@ -13,7 +14,7 @@ use dunlin_state::model::{ItemKey, ItemKind, ServiceKey};
 
 use super::decide::Decided;
 use super::hooks::Revisions;
-use crate::{Services, changes, plan, replace};
+use crate::{Services, changes, mounts, plan, replace};
 
 /// Returns the deploy's plan without writing anything.
 pub(super) async fn plan(
@@ -33,7 +34,14 @@ pub(super) async fn plan(
     } else {
         &[]
     };
-    let plan = plan::ask(context, caller, units.concat(), orphans).await?;
+    let plan = plan::ask_with(
+        context,
+        caller,
+        units.concat(),
+        orphans,
+        &decided.deployment.edits.risks,
+    )
+    .await?;
     let stops = |service: &ServiceKey| {
         let mut services = decided.deployment.request.services.iter();
         services.any(|one| one.service == *service && one.stopped)
@@ -63,6 +71,7 @@ pub(super) async fn write(
 ) -> Result<DeployedProject, Failure> {
     let mut units = units(&decided, caller)?;
     let deployment = &decided.deployment;
+
     let request = ReplaceRequest {
         stops: deployment.stops.clone(),
         orphans: Vec::from_iter(
@@ -78,7 +87,7 @@ pub(super) async fn write(
             manner,
         )
     };
-    if units.len() >= changes::MAX_PART {
+    if units.len() >= changes::MAX_PART || !deployment.edits.offers.is_empty() {
         // A refusal must come before the first part is written.
         plan::plan_of(context, caller, units.concat()).await?;
     }
@@ -88,7 +97,20 @@ pub(super) async fn write(
         .project
         .iter()
         .any(|project| project.basis.is_some());
-    let mut notes = Vec::new();
+    let mut found = dunlin_core::risks::Assessment::default();
+    found.add(
+        deployment.edits.risks.clone(),
+        &Default::default(),
+        &caller.consent,
+    );
+    let mut notes = risks::notes(&found)?;
+    Box::pin(mounts::send(
+        context,
+        caller,
+        &deployment.namespace,
+        &deployment.edits,
+    ))
+    .await?;
     if !needs_files && let Err(error) = fit(context, caller, &decided.files).await {
         notes.push(format!("warning: the project's files are not stored, so the panel and rollbacks know only earlier ones: {}", error.0));
     } else if !decided.files.is_empty() {
@@ -102,6 +124,7 @@ pub(super) async fn write(
     let running = replace::running(&request);
     report.services.retain(|one| running.contains(&one.service));
     sweep(context, caller, &deployment.outdated).await;
+    mounts::settle(context, &deployment.edits).await;
     let mut answer = answer(decided, report.services);
     answer.changed |= report.changed;
     answer.notes.extend(report.notes.into_iter().chain(notes));

@@ -51,6 +51,7 @@ fn requests() -> Vec<(Value, &'static str, &'static str)> {
         (json!("docker"), "node", "node"),
         (json!({"pause": {"volumes": [volume], "work": {"refresh": node}}}), "node", "node"),
         (json!({"git_log": [{"namespace": "shop", "name": "shop"}, 0]}), writer, "node"),
+        (json!({"paths": {"namespace": "shop"}}), writer, "node"),
         (json!({"engine_volumes": ["data"]}), "node", "node"),
         (act(json!("adopt")), "operator", "operator"),
         (json!({"copy": {"volume": volume, "act": "prepare"}}), "node", "node"),

@@ -198,6 +198,22 @@ async fn newest(
     Ok((newest, earlier))
 }
 
+/// Fails if a node could not put one of these backups at its path. Services may still be running.
+pub async fn check_restores(context: &Data, caller: &Caller, backups: &[Backup]) -> Answer<()> {
+    for backup in backups {
+        let volume = backup.volume.clone();
+        let home = context.engine.ask(move |engine| {
+            engine
+                .volumes()
+                .into_iter()
+                .find(|copy| copy.counts && copy.held.volume == volume)
+        });
+        let node = home.await?.map_or(context.node, |copy| copy.node);
+        crate::paths::check_restore(context, caller, node, backup).await?;
+    }
+    Ok(())
+}
+
 /// Restores the first set of backups, whose services are stopped, and takes it off the list.
 pub async fn restore_first(context: &Data, caller: &Caller, left: &mut Vec<Backup>) -> Answer<()> {
     let Some(first) = left.first() else {

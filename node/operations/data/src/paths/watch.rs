@@ -1,0 +1,226 @@
+//! Reports what is wrong at this host's mounted paths, for `dunlin status` and the alerts.
+
+use std::time::Duration;
+
+use dunlin_api::ErrorBody;
+use dunlin_base::clock::background_period;
+use dunlin_core::data::paths::Holding;
+use dunlin_core::data::{remove, shown};
+use dunlin_core::verdict::rule;
+use dunlin_state::model::{Level, MAX_ALERT_NAME, Problem, ServiceKey, alert_text};
+use dunlin_storage::{NewData, PathError};
+use tokio::time::{Instant, sleep};
+
+use super::checks;
+use super::look::{self, Local};
+use crate::Data;
+use crate::volume::{blocking, unanswered};
+
+const EVERY: Duration = Duration::from_secs(10);
+
+/// The pause after a look is at least this many times its duration, since it may read many entries.
+const REST: u32 = 20;
+const LONGEST_REST: Duration = Duration::from_secs(300);
+
+/// Containers are compared at every sixth look, since that takes a request to the engine for each.
+const CONTAINERS_EVERY: u64 = 6;
+
+struct Finding {
+    rule: &'static str,
+    text: String,
+    next: String,
+}
+
+impl Finding {
+    fn problem(self, subject: String, namespace: &str, users: Vec<ServiceKey>) -> Problem {
+        let mut alert = format!("{}/{subject}", self.rule);
+        alert.truncate(alert.floor_char_boundary(MAX_ALERT_NAME));
+        let level = if self.rule == rule::DATA_MISSING {
+            Level::Degraded
+        } else {
+            Level::Warning
+        };
+        Problem {
+            alert,
+            namespace: Some(namespace.to_owned()),
+            text: alert_text(&self.text),
+            impact: None,
+        }
+        .affecting(users, level, &self.next)
+    }
+}
+
+pub(crate) async fn follow(server: &Data) {
+    let (mut pause, mut stale) = (background_period(EVERY), Vec::new());
+    for number in 1..=u64::MAX {
+        sleep(pause).await;
+        let began = Instant::now();
+        if number.is_multiple_of(CONTAINERS_EVERY) || !stale.is_empty() {
+            stale = of_containers(server).await;
+            if let Err(body) = sweep(server).await {
+                tracing::debug!("{}", body.message);
+            }
+        }
+        if let Ok(mut found) = of_volumes(server).await {
+            found.extend_from_slice(&stale);
+            if *server.path_problems.borrow() != found {
+                server.path_problems.send_replace(found);
+            }
+        }
+        pause = (began.elapsed() * REST)
+            .min(LONGEST_REST)
+            .max(background_period(EVERY));
+    }
+}
+
+async fn of_containers(server: &Data) -> Vec<Problem> {
+    let all = look::stale(server, None)
+        .await
+        .unwrap_or_default()
+        .into_iter();
+    all.map(|(service, mount)| {
+        let text = format!(
+            "{} on {} was replaced, and {service} still has the old one",
+            mount.source, server.name
+        );
+        let finding = Finding {
+            rule: rule::EDIT_UNUSED,
+            text,
+            next: format!("`dunlin restart {service}`"),
+        };
+        finding.problem(
+            format!("{}/{service}", server.name),
+            service.namespace(),
+            vec![service.clone()],
+        )
+    })
+    .collect()
+}
+
+async fn of_volumes(server: &Data) -> Result<Vec<Problem>, ErrorBody> {
+    let mut problems = Vec::new();
+    for local in Local::all(server).await? {
+        let asked = local.clone();
+        let known = server.engine.ask(move |engine| {
+            let users = remove::users(engine, &asked.volume);
+            let specs = users
+                .iter()
+                .filter_map(|key| engine.desired().services.get(key));
+            let versions = Vec::from_iter(
+                specs.filter_map(|one| Some(one.spec.delivered(&asked.layout.path)?.to_owned())),
+            );
+            (shown(engine, &asked.volume), users, versions)
+        });
+        let (name, users, versions) = known.await.map_err(unanswered)?;
+        let (shared, asked, shown) = (server.clone(), local.clone(), name.clone());
+        let mut found = blocking("the path cannot be read", move || {
+            Ok(on_disk(&shared, &asked, &shown, &versions))
+        })
+        .await?;
+        if found.iter().all(|one| one.rule != rule::DATA_MISSING) {
+            found.extend(blocked(server, &local, &name).await);
+        }
+        problems.extend(found.into_iter().map(|one| {
+            one.problem(
+                format!("{}/{}", server.name, local.volume),
+                local.volume.namespace(),
+                users.clone(),
+            )
+        }));
+    }
+    Ok(problems)
+}
+
+fn on_disk(server: &Data, local: &Local, name: &str, versions: &[String]) -> Vec<Finding> {
+    let (node, mut found) = (&server.name, Vec::new());
+    let mut add = |rule, text, next| found.push(Finding { rule, text, next });
+    if local.holding == Holding::Active {
+        match server.volumes.watch(&local.volume, &local.layout) {
+            Ok(()) => {}
+            Err(PathError::OtherDisk(path, _)) => add(
+                rule::DATA_MISSING,
+                format!(
+                    "the disk of {} on {node} is not mounted, or is another one",
+                    path.display()
+                ),
+                format!(
+                    "mount it again; to accept what is there now, stop its services and run `dunlin volume create --force {name}`"
+                ),
+            ),
+            Err(fault) => add(
+                rule::DATA_MISSING,
+                format!("{node} cannot use the data of {name}"),
+                fault.to_string(),
+            ),
+        }
+        if !versions.is_empty()
+            && server
+                .volumes
+                .ledger(&local.volume)
+                .is_ok_and(|ledger| versions.iter().any(|version| ledger.lacks(version)))
+        {
+            add(
+                rule::EDIT_UNUSED,
+                format!("{node} lacks the files that were deployed for {name}, and uses others"),
+                "run `dunlin deploy` in a checkout of that version".to_owned(),
+            );
+        }
+    }
+    if let Some(gap) = local.gap() {
+        add(
+            rule::PARTLY_SAVED,
+            format!("backups and standby copies of {name} lack a part of its data"),
+            gap.to_string(),
+        );
+    }
+    if let Some([file, ..]) = local.unused_edits(server).as_deref() {
+        add(
+            rule::EDIT_UNUSED,
+            format!("{file} was edited on {node}, but the data of {name} has left that host"),
+            format!(
+                "run `dunlin deploy` on {node}, or remove {} there",
+                local.layout.path
+            ),
+        );
+    }
+    found
+}
+
+/// Tries the checks of a restore or a failover beforehand.
+async fn blocked(server: &Data, local: &Local, name: &str) -> Option<Finding> {
+    let (act, checked) = match local.holding {
+        Holding::Active => (
+            "restore",
+            checks::on_disk(
+                server,
+                &local.volume,
+                local.layout.clone(),
+                NewData::Expected(0),
+            )
+            .await,
+        ),
+        Holding::Elsewhere { .. } if server.copies.state(&local.volume).is_some() => {
+            ("failover", checks::arrival(server, &local.volume).await)
+        }
+        Holding::Elsewhere { .. } | Holding::Changing => return None,
+    };
+    Some(Finding {
+        rule: rule::PATH_BLOCKED,
+        text: format!("a {act} of {name} on {} would fail", server.name),
+        next: checked.err()?.message,
+    })
+}
+
+async fn sweep(server: &Data) -> Result<(), ErrorBody> {
+    let root = server.volumes.clone();
+    let recorded = blocking("the records cannot be listed", move || Ok(root.recorded())).await?;
+    for volume in recorded {
+        if checks::layout(server, &volume).await?.is_none()
+            && !server.volumes.place(&volume).is_symlink()
+        {
+            let root = server.volumes.clone();
+            blocking("delivered files stay", move || root.detach(&volume)).await?;
+        }
+    }
+    Ok(())
+}
