@@ -241,7 +241,7 @@ fn what_cannot_be_deployed_changes_nothing() {
     file("services: {web: {build: .}}");
     refused("project_name=a", "refused", "has to be built first");
     file(&format!(
-        "services: {{web: {{image: '{IMAGE}', volumes: ['./data:/data']}}}}"
+        "services: {{web: {{image: '{IMAGE}', volumes: ['../data:/data']}}}}"
     ));
     refused("project_name=a", "bad_request", "directory=/PATH");
     refused("", "bad_request", "the project has no name");

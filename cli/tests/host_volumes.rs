@@ -5,6 +5,9 @@ use std::path::{Path, PathBuf};
 
 use tempfile::TempDir;
 
+mod edits;
+mod paths;
+
 use crate::daemon::{Daemon, Said, can_set_apart, make_library, until};
 
 const IDLE: &str = "command: [sleep, '1000'], x-dunlin: {runtime: process}";
@@ -105,7 +108,7 @@ fn folders_and_files_are_restored_rolled_back_and_recovered() {
     run(&one, "backup schedule nightly").expect(0, &[]);
     let said = disks.deploy(&one, "n1/shop", &shop()).expect(0, &[]).text;
     assert!(!said.contains("risk:"), "{said}");
-    run(&one, "backup run shop").expect(0, &["host-folder.", "host-file."]);
+    run(&one, "backup run shop").expect(0, &["shop/rows is in", "shop/app.db is in"]);
 
     disks.set_data("n1", "second");
     run(&one, "stop shop").expect(0, &[]);
@@ -190,7 +193,7 @@ fn a_large_folder_stays_a_risk_until_its_file_protects_it() {
         .text;
     assert!(!said.contains("leave out"), "{said}");
     disks.add_target(&one);
-    run(&one, "backup run shop").expect(0, &["host-folder."]);
+    run(&one, "backup run shop").expect(0, &["shop/rows is in"]);
     run(&one, "rollback shop/db").expect(6, &["no longer the volume"]);
 }
 

@@ -14,15 +14,16 @@ use clap::{Args, Subcommand};
 use dunlin_api::client::ClientError;
 use dunlin_api::client::ExecOutput;
 use dunlin_api::{
-    Backup, BackupCheck, BackupChecked, BackupOrder, BackupQuery, BackupRemoval, ErrorBody,
-    ErrorCode, Exit, NodeState, ServiceQuery, Volume, VolumeCopy, VolumeQuery, WithSet,
+    Backup, BackupCheck, BackupChecked, BackupOrder, BackupQuery, BackupRemoval, Coverage,
+    ErrorBody, ErrorCode, Exit, NodeState, ServiceQuery, Volume, VolumeCopy, VolumeQuery, WithSet,
 };
-use dunlin_state::model::{INSTANCE_MARK, VolumeId, VolumeKind};
+use dunlin_state::model::{DataOperation, INSTANCE_MARK, VolumeId};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use self::answers::answer;
 pub(super) use self::answers::each_answer;
+use super::volume::coverage;
 use crate::context::{Context, names};
 use crate::failure::Failure;
 use crate::output::{Cell, Table, counted, size, timestamp};
@@ -122,30 +123,20 @@ pub async fn run(args: &BackupArgs, context: &mut Context) -> Result<Exit, Failu
     }
 }
 
-/// Resolves a name to one volume, or to all volumes that a project's services use.
+/// Resolves a name to one of the `known` volumes, or to those of a project.
 pub(super) async fn named(
     text: &str,
+    operation: DataOperation,
     known: &BTreeSet<VolumeId>,
     context: &Context,
-) -> Result<Vec<VolumeId>, Failure> {
-    let exact = context.exact_volume(text)?;
-    let name = exact.local_name();
-    let says_more = text.contains('/') || context.namespace.is_some();
-    if !says_more && !known.iter().any(|volume| volume.local_name() == name) {
-        let project = names::namespace(text);
-        let own = known.iter().filter(|volume| volume.namespace() == project);
-        let own = own
-            .filter(|volume| volume.kind() != VolumeKind::Anonymous)
-            .cloned();
-        let own: Vec<VolumeId> = own.collect();
-        let volumes = context.client.volumes(&VolumeQuery::default()).await?;
-        let is_used = |own: &&VolumeId| {
-            let mut used = volumes.iter().filter(|volume| !volume.used_by.is_empty());
-            used.any(|volume| volume.volume == **own)
-        };
-        let used: Vec<VolumeId> = own.iter().filter(is_used).cloned().collect();
-        if !own.is_empty() {
-            return Ok(if used.is_empty() { own } else { used });
+) -> Result<Coverage, Failure> {
+    context.exact_volume(text)?;
+    let mut found = Coverage::default();
+    if let Some(project) = coverage::project(text, known, context) {
+        found = coverage::ask(operation, Some(project), known, context).await?;
+        let has_sites = known.iter().any(|volume| is_at_site(volume, text));
+        if !found.volumes.is_empty() || has_sites && found.is_partial {
+            return Ok(found);
         }
         if let Some(volume) = known.iter().find(|volume| is_at_site(volume, text)) {
             return Err(Failure::usage(format!(
@@ -154,8 +145,21 @@ pub(super) async fn named(
             )));
         }
     }
+    found.volumes.push(single(text, known, context).await?);
+    Ok(found)
+}
+
+async fn single(
+    text: &str,
+    known: &BTreeSet<VolumeId>,
+    context: &Context,
+) -> Result<VolumeId, Failure> {
+    let (exact, says_more) = (
+        context.exact_volume(text)?,
+        text.contains('/') || context.namespace.is_some(),
+    );
     if let Some(found) = context.volume_among(text, known.iter())? {
-        return Ok(vec![found]);
+        return Ok(found);
     }
     // The daemon says why it refuses the volume of a driver.
     let list = context.client.volume_list(&VolumeQuery::default()).await?;
@@ -171,12 +175,13 @@ pub(super) async fn named(
         let message = format!("'{text}' has no volumes or backups that you may see");
         return Err(Failure::usage(message));
     }
-    Ok(vec![found.unwrap_or(exact)])
+    Ok(found.unwrap_or(exact))
 }
 
 /// Resolves a name among the volumes that have backups. In a project, an id selects the backups of that moment.
 async fn saved(
     text: &str,
+    operation: DataOperation,
     id: Option<&str>,
     context: &mut Context,
 ) -> Result<Vec<(VolumeId, Option<String>)>, Failure> {
@@ -189,7 +194,7 @@ async fn saved(
         .iter()
         .map(|backup| backup.volume.clone())
         .collect();
-    let volumes = named(text, &known, context).await?;
+    let volumes = named(text, operation, &known, context).await?.volumes;
     let own = list
         .backups
         .iter()
@@ -227,15 +232,17 @@ async fn set<T: DeserializeOwned>(
 async fn save(args: &RunArgs, context: &mut Context) -> Result<Exit, Failure> {
     let known = context.client.volumes(&VolumeQuery::default()).await?;
     let own = own_copies(&known, context).await?;
-    let mut is_partial = super::volume::left_out::report(&args.volume, context).await?;
-    let (volumes, away) = to_save(&args.volume, known, context).await?;
-    context.warn_of_copies(&volumes).await?;
-    for volume in away {
-        context
-            .out
-            .note(format!("{volume} is not saved: its site does not answer"))?;
-        is_partial = true;
+    let names = known.iter().map(|one| one.volume.clone()).collect();
+    let Coverage {
+        volumes,
+        notes,
+        mut is_partial,
+    } = named(&args.volume, DataOperation::Backup, &names, context).await?;
+    notes.iter().try_for_each(|note| context.out.note(note))?;
+    if !volumes.is_empty() {
+        check_project(&args.volume, &volumes, &names, context).await?;
     }
+    context.warn_of_copies(&volumes).await?;
     let mut all = Vec::<Backup>::new();
     // Each node of a global service saves its own data.
     let places = volumes.iter().flat_map(|volume| {
@@ -273,39 +280,13 @@ async fn save(args: &RunArgs, context: &mut Context) -> Result<Exit, Failure> {
         let (_input, output) = context.client.back_up(volume, &order).await?;
         for saved in set::<Backup>(output, context).await? {
             if !context.json {
-                context.out.line(describe_saved(&saved))?;
+                context.out.line(describe_saved(&saved, &known))?;
             }
             all.push(saved);
         }
     }
     show_set(all, volumes.len(), context)?;
     Ok(if is_partial { Exit::Failed } else { Exit::Ok })
-}
-
-/// The volumes that a name stands for, and apart from them those of a project's sites that are away.
-async fn to_save(
-    text: &str,
-    known: Vec<Volume>,
-    context: &Context,
-) -> Result<(Vec<VolumeId>, Vec<VolumeId>), Failure> {
-    let at_site = |known: &&Volume| {
-        is_at_site(&known.volume, text)
-            && !known.used_by.is_empty()
-            && known.volume.kind() != VolumeKind::Anonymous
-    };
-    let (mut present, mut away) = (Vec::new(), Vec::new());
-    for known in known.iter().filter(at_site) {
-        match known.copies.iter().any(|copy| copy.reachable) {
-            true => present.push(known.volume.clone()),
-            false => away.push(known.volume.clone()),
-        }
-    }
-    if present.is_empty() && away.is_empty() {
-        let known = known.into_iter().map(|known| known.volume).collect();
-        present = named(text, &known, context).await?;
-        check_project(text, &present, &known, context).await?;
-    }
-    Ok((present, away))
 }
 
 /// The daemon would answer for a volume of that name in another namespace.
@@ -368,7 +349,7 @@ fn is_at_site(volume: &VolumeId, project: &str) -> bool {
         .is_some_and(|(template, _)| template == names::namespace(project))
 }
 
-fn describe_saved(saved: &Backup) -> String {
+fn describe_saved(saved: &Backup, known: &[Volume]) -> String {
     let Backup {
         volume,
         id,
@@ -376,6 +357,7 @@ fn describe_saved(saved: &Backup) -> String {
         files,
         ..
     } = saved;
+    let volume = Volume::shown_among(volume, known);
     let files = counted(*files, "file");
     let (bytes, added) = (size(saved.bytes), size(saved.added));
     let whose = saved
@@ -424,7 +406,9 @@ async fn list(args: &LsArgs, context: &mut Context) -> Result<Exit, Failure> {
     let mut list = context.client.backups(&query).await?;
     if let Some(text) = &args.volume {
         let known = list.backups.iter().map(|backup| backup.volume.clone());
-        let volumes = named(text, &known.collect(), context).await?;
+        let volumes = named(text, DataOperation::Restore, &known.collect(), context)
+            .await?
+            .volumes;
         list.backups
             .retain(|backup| volumes.contains(&backup.volume));
     }
@@ -486,7 +470,9 @@ async fn targets_of(texts: &[String], context: &Context) -> Result<BTreeSet<Stri
             .await?
             .backups;
         let saved = backups.iter().map(|backup| backup.volume.clone()).collect();
-        let volumes = named(text, &saved, context).await?;
+        let volumes = named(text, DataOperation::Verify, &saved, context)
+            .await?
+            .volumes;
         let mut own = backups
             .into_iter()
             .filter(|backup| volumes.contains(&backup.volume))

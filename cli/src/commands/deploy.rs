@@ -1,6 +1,7 @@
 //! `dunlin deploy`
 
 mod build;
+mod checkout;
 mod draft;
 mod file;
 mod files;

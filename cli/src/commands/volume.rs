@@ -1,8 +1,8 @@
 //! `dunlin volume`
 
 mod backup;
+pub(super) mod coverage;
 pub(super) mod history;
-pub(super) mod left_out;
 mod promote;
 mod prune;
 mod relocate;
@@ -162,9 +162,11 @@ async fn list(context: &mut Context) -> Result<Exit, Failure> {
             .services(&dunlin_api::ServiceQuery::default())
             .await?;
     }
-    let mut table = Table::new(["VOLUME", "NODE", "SINCE", "BACKUP", "USED BY", "STATE"])
-        .prose(&["STATE"])
-        .optional(&["BACKUP"]);
+    let mut table = Table::new([
+        "VOLUME", "NODE", "SINCE", "BACKUP", "USED BY", "STATE", "NAME",
+    ])
+    .prose(&["STATE"])
+    .optional(&["BACKUP"]);
     for volume in &volumes {
         for copy in &volume.copies {
             table.row([
@@ -180,6 +182,7 @@ async fn list(context: &mut Context) -> Result<Exit, Failure> {
                     true => Cell::toned("kept, its replica is scaled down", Tone::Dim),
                     false => state(volume, copy),
                 },
+                Cell::from(volume.name.clone().unwrap_or_default()),
             ]);
         }
         for standby in &volume.standbys {
@@ -191,6 +194,7 @@ async fn list(context: &mut Context) -> Result<Exit, Failure> {
                 Cell::from(""),
                 Cell::from(""),
                 Cell::toned(format!("standby copy, {age} old"), Tone::Dim),
+                Cell::from(""),
             ]);
         }
     }
@@ -203,7 +207,11 @@ async fn list(context: &mut Context) -> Result<Exit, Failure> {
             Cell::from(""),
             Cell::from(users.join(" ")),
             Cell::from(format!("a driver ({}) has the data", one.driver)),
+            Cell::from(""),
         ]);
+    }
+    if volumes.iter().all(|one| one.name.is_none()) {
+        table = table.without("NAME");
     }
     context.out.table(&table)?;
     Ok(Exit::Ok)

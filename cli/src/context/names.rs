@@ -336,8 +336,12 @@ impl Context {
             return Ok(Some(found.clone()));
         }
         let of_file = known
+            .clone()
             .filter(|known| is_of_file(known, &name) || known.claim_name().as_ref() == Some(&name));
         let mut of_file: Vec<&VolumeId> = of_file.collect();
+        if of_file.is_empty() {
+            of_file.extend(known.filter(|known| known.has_path_ending(&name)));
+        }
         // A prepared claim has been copied for its StatefulSet, which uses only the copy.
         let copied = Vec::from_iter(
             of_file

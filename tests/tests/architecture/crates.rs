@@ -29,7 +29,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
         &["dunlin-files", "dunlin-state", "dunlin-workloads"],
     ),
     ("dunlin-outbound", &[]),
-    ("dunlin-backup", &["dunlin-outbound"]),
+    ("dunlin-backup", &["dunlin-outbound", "dunlin-model"]),
     ("rustic_cdc", &[]),
     ("dunlin-panel", &["dunlin-api", "dunlin-model"]),
     ("dunlin-dns", &["dunlin-model"]),

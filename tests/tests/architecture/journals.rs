@@ -7,6 +7,8 @@ const JOURNALS: &[&str] = &[
     "node/operations/base/src/operations/journal.rs",
     // The exchange of volumes is undone before anything else reads them.
     "node/host/storage/src/archive/exchange.rs",
+    // The start of a replica finishes the replacement of its folder, without a caller.
+    "node/host/storage/src/volumes/records.rs",
     // Two releases read the record of an upgrade's trial.
     "node/operations/members/src/upgrade/record.rs",
 ];

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use clap::Args;
 use dunlin_api::{Exit, RestoreOrder, RestoredVolume, VolumeQuery};
 use dunlin_api::{ReplicaQuery, Volume, WithSet};
-use dunlin_state::model::{Phase, ServiceKey, VolumeId};
+use dunlin_state::model::{DataOperation, Phase, ServiceKey, VolumeId};
 
 use super::{each_answer, moment, saved, show_set};
 use crate::context::Context;
@@ -45,7 +45,7 @@ pub struct RestoreArgs {
 
 pub(super) async fn run(args: &RestoreArgs, context: &mut Context) -> Result<Exit, Failure> {
     let (id, at) = moment(args.at.as_deref(), context)?;
-    let volumes = saved(&args.volume, id.as_deref(), context).await?;
+    let volumes = saved(&args.volume, DataOperation::Restore, id.as_deref(), context).await?;
     let is_whole = args.path.is_none() && args.new.is_none();
     if (args.only || !is_whole) && volumes.len() > 1 {
         let names = Vec::from_iter(volumes.iter().map(|(volume, _)| volume.to_string())).join(", ");
@@ -90,7 +90,7 @@ pub(super) async fn run(args: &RestoreArgs, context: &mut Context) -> Result<Exi
                 Ok(())
             } else {
                 report_set(&restored, args, &before, context)
-                    .and_then(|()| report_undo(&restored, &all, context))
+                    .and_then(|()| report_undo(&restored, &all, &before, context))
             };
             all.extend(restored);
             shown
@@ -128,19 +128,21 @@ fn report_set(
 fn report_undo(
     restored: &[RestoredVolume],
     earlier: &[RestoredVolume],
+    known: &[Volume],
     context: &mut Context,
 ) -> Result<(), Failure> {
     let kept = || restored.iter().filter(|one| one.kept);
     let earlier = || earlier.iter().filter(|one| one.kept);
     let mut moments = BTreeSet::from_iter(earlier().map(|one| one.backup.at));
     for RestoredVolume { volume, .. } in kept().filter(|one| moments.insert(one.backup.at)) {
+        let volume = Volume::shown_among(volume, known);
         context.out.note(format!(
             "the previous data is kept for a day: `dunlin rollback {volume}` undoes this restore"
         ))?;
     }
     let is_of_host = |one: &RestoredVolume| one.volume.kind().is_host_volume();
     if kept().any(is_of_host) && !earlier().any(is_of_host) {
-        context.out.note("the previous folders and files stay beside the new ones as PATH.before-TIME, until you delete them")?;
+        context.out.note("the previous folders and files stay beside the new ones as PATH.before-TIME, or in .dunlin-replaced within a mount point, until you delete them")?;
     }
     Ok(())
 }

@@ -2,6 +2,7 @@
 
 use clap::Args;
 use dunlin_api::{BackupVerified, Exit, VerifyOrder};
+use dunlin_state::model::DataOperation;
 
 use super::{answer, moment, saved};
 use crate::context::Context;
@@ -30,7 +31,7 @@ pub struct VerifyArgs {
 
 pub(super) async fn run(args: &VerifyArgs, context: &mut Context) -> Result<Exit, Failure> {
     let (id, at) = moment(args.at.as_deref(), context)?;
-    let volumes = saved(&args.volume, id.as_deref(), context).await?;
+    let volumes = saved(&args.volume, DataOperation::Verify, id.as_deref(), context).await?;
     let command = Some(serde_json::json!(args.command).to_string());
     let service = args
         .service

@@ -80,6 +80,12 @@ impl Draft {
                 .iter()
                 .flat_map(|project| submission.unknown_paths(project)),
         );
+        if matches!(submission.options.kind, Kind::Project) {
+            submission.checkouts = project
+                .as_ref()
+                .map(super::checkout::read)
+                .unwrap_or_default();
+        }
         Self {
             submission,
             file: FileArgs::default(),

@@ -26,20 +26,29 @@ fn on_disk(path: &Path) -> OnDisk {
     }
     let is_small = metadata.is_file() && metadata.len() <= MAX_LARGE_ITEM_BYTES as u64;
     let bytes = is_small.then(|| Disk.read_bytes(path).ok()).flatten();
-    // Windows does not mark programs, and a mounted script must be able to run.
-    let is_script = bytes.as_ref().is_some_and(|bytes| bytes.starts_with(b"#!"));
-    let guess = if is_script { 0o755 } else { 0o644 };
-    let (mode, uid, gid) = dunlin_files::modes::of(&metadata).unwrap_or((guess, 0, 0));
+    let (mode, uid, gid) = access(&metadata, bytes.as_deref().unwrap_or_default());
     match bytes {
         Some(bytes) if bytes.len() <= MAX_LARGE_ITEM_BYTES => OnDisk::File(RegularFile {
             bytes,
-            mode: mode & 0o777,
+            mode,
             uid,
             gid,
         }),
         Some(_) | None if metadata.is_file() => OnDisk::LargeFile,
         Some(_) | None => OnDisk::Other,
     }
+}
+
+/// The permission bits, user and group of a file.
+pub(super) fn access(metadata: &std::fs::Metadata, bytes: &[u8]) -> (u32, u32, u32) {
+    // Windows does not mark programs, and a mounted script must be able to run.
+    let guess = if bytes.starts_with(b"#!") {
+        0o755
+    } else {
+        0o644
+    };
+    let (mode, uid, gid) = dunlin_files::modes::of(metadata).unwrap_or((guess, 0, 0));
+    (mode & 0o777, uid, gid)
 }
 
 /// Counts only what this user may read: the folders of a database belong to its own user.
@@ -68,7 +77,7 @@ fn folder(path: &Path) -> OnDisk {
     OnDisk::Folder
 }
 
-/// A restore could not rename it.
+/// A whole disk may become as large as a media library.
 fn is_mount_point(path: &Path) -> bool {
     let device = |path: &Path| dunlin_files::modes::device(&std::fs::metadata(path).ok()?);
     device(path)

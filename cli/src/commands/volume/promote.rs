@@ -4,7 +4,7 @@ use crate::commands::status::until_up;
 use crate::progress::WaitArgs;
 use clap::Args;
 use dunlin_api::{Exit, Volume, VolumePromoted, VolumeQuery, VolumeTarget};
-use dunlin_state::model::VolumeId;
+use dunlin_state::model::{DataOperation, VolumeId};
 
 use super::VolumeName;
 use crate::commands::backup;
@@ -39,7 +39,11 @@ pub(super) async fn run(args: &PromoteArgs, context: &mut Context) -> Result<Exi
     let names = known.iter().map(|known| known.volume.clone()).collect();
     let mut volumes = match args.at {
         Some(_) => vec![super::history::volume(&args.name.volume, context).await?],
-        None => backup::named(&args.name.volume, &names, context).await?,
+        None => {
+            backup::named(&args.name.volume, DataOperation::Promote, &names, context)
+                .await?
+                .volumes
+        }
     };
     let answers = |volume: &VolumeId| {
         let copies = known.iter().filter(|known| known.volume == *volume);
@@ -66,7 +70,7 @@ pub(super) async fn run(args: &PromoteArgs, context: &mut Context) -> Result<Exi
         }
         let promoted = context.client.promote_volume(volume, &target).await?;
         if !context.json {
-            report(&promoted, context)?;
+            report(&promoted, &known, context)?;
         }
         all.push(promoted);
     }
@@ -121,7 +125,11 @@ fn check_copies(volumes: &[VolumeId], known: &[Volume]) -> Result<(), Failure> {
     Ok(())
 }
 
-fn report(promoted: &VolumePromoted, context: &mut Context) -> Result<(), Failure> {
+fn report(
+    promoted: &VolumePromoted,
+    known: &[Volume],
+    context: &mut Context,
+) -> Result<(), Failure> {
     let node = &promoted.node_name;
     let text = match promoted.at {
         Some(at) => format!(
@@ -131,6 +139,7 @@ fn report(promoted: &VolumePromoted, context: &mut Context) -> Result<(), Failur
         None => format!("the data on {node} is in use again"),
     };
     for volume in &promoted.volumes {
+        let volume = Volume::shown_among(volume, known);
         context.out.line(format!("{volume}: {text}"))?;
     }
     if promoted.lost.is_empty() || promoted.lost == *node {

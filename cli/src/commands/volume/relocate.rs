@@ -3,7 +3,8 @@
 use clap::Args;
 use dunlin_api::{Exit, Snapshot, SnapshotQuery, Volume, VolumeMove, VolumeMoved, VolumeQuery};
 use dunlin_compose::units;
-use dunlin_state::model::{Constraint, ServiceKey, Slot, SlotId, VolumeId, VolumeKind};
+use dunlin_deploy::coverage::{left_out, plain_binds};
+use dunlin_state::model::{DataOperation, VolumeId, VolumeKind};
 
 use crate::commands::backup;
 use crate::context::{Context, names};
@@ -64,7 +65,9 @@ pub(super) async fn run(args: &MoveArgs, context: &mut Context) -> Result<Exit, 
     if is_bare(&args.volume, context) {
         let left = known.iter().filter(|known| !is_on(known, &args.node));
         let left = left.filter(|known| !came_along(&all, &known.volume));
-        super::left_out::anonymous(left, &names::namespace(&args.volume), "moved", context)?;
+        let own = left.filter(|known| known.volume.namespace() == names::namespace(&args.volume));
+        own.filter_map(|known| left_out(known, "moved"))
+            .try_for_each(|note| context.out.note(note))?;
     }
     if all.is_empty() && !context.json {
         let text = format!("all data of {} is on {}", args.volume, args.node);
@@ -94,94 +97,69 @@ async fn chosen(
     context: &Context,
 ) -> Result<Vec<(VolumeId, bool)>, Failure> {
     let names = known.iter().map(|known| known.volume.clone()).collect();
-    let named = backup::named(&args.volume, &names, context).await?;
+    let mut meant = backup::named(&args.volume, DataOperation::Move, &names, context)
+        .await?
+        .volumes;
+    let snapshot = context.client.snapshot(&SnapshotQuery::default()).await?;
+    if let [unknown] = &meant[..]
+        && unknown.kind() != VolumeKind::PlainBind
+        && !names.contains(unknown)
+        && let Some(own) = of_service(args, &snapshot, context)?
+    {
+        meant = own;
+    }
+    let node = snapshot
+        .nodes
+        .iter()
+        .find(|node| node.name == args.node)
+        .map(|node| node.id);
     let is_there = |volume: &VolumeId| {
+        let mut owners = snapshot
+            .services
+            .iter()
+            .filter(|one| plain_binds(one).contains(volume));
         known
             .iter()
-            .any(|known| known.volume == *volume && is_on(known, &args.node))
+            .any(|one| one.volume == *volume && is_on(one, &args.node))
+            || node.is_some_and(|node| {
+                owners.any(|one| one.spec.files_node() == Some(node) || one.nodes == [node])
+            })
     };
-    let mut chosen: Vec<_> = named
-        .into_iter()
-        .map(|v| (v.clone(), is_there(&v)))
-        .collect();
-    let exact = context.exact_volume(&args.volume)?;
-    let project = is_bare(&args.volume, context).then(|| names::namespace(&args.volume));
-    let is_known = chosen.iter().all(|(volume, _)| names.contains(volume));
-    let is_project = chosen.iter().all(|(volume, _)| {
-        project.as_deref() == Some(volume.namespace()) && volume.local_name() != exact.local_name()
-    });
-    if is_known && !is_project {
-        return Ok(chosen);
-    }
-    let snapshot = context.client.snapshot(&SnapshotQuery::default()).await?;
-    let mut meant = files(&snapshot, &args.node, |key| {
-        project.as_deref() == Some(key.namespace())
-    });
-    if meant.is_empty() && !is_known {
-        meant = files(&snapshot, &args.node, |key| {
-            key.name() == exact.name()
-                && (project.is_some() || key.namespace() == exact.namespace())
-        });
-        if meant
-            .iter()
-            .any(|(files, _)| files.namespace() != meant[0].0.namespace())
-        {
-            let text = format!(
-                "several projects have a service '{}': name it as PROJECT/SERVICE",
-                args.volume
-            );
-            return Err(Failure::usage(text));
-        }
-    }
-    if !is_known && !meant.is_empty() {
-        chosen.clear();
-    }
-    chosen.extend(meant);
-    Ok(chosen)
+    Ok(meant
+        .iter()
+        .map(|volume| (volume.clone(), is_there(volume)))
+        .collect())
 }
 
-/// The files that these services write to through bind mounts, each with whether it is on the node.
-fn files(
+/// The folders and files of the service that the name means.
+fn of_service(
+    args: &MoveArgs,
     snapshot: &Snapshot,
-    node: &str,
-    is_meant: impl Fn(&ServiceKey) -> bool,
-) -> Vec<(VolumeId, bool)> {
-    let node = snapshot.nodes.iter().find(|known| known.name == node);
-    let mut found = Vec::new();
-    for known in snapshot
-        .services
-        .iter()
-        .filter(|known| is_meant(&known.service))
-    {
-        let slot = SlotId {
-            service: known.service.clone(),
-            slot: Slot::Replica(0),
-        };
-        let mounts = known
+    context: &Context,
+) -> Result<Option<Vec<VolumeId>>, Failure> {
+    let (exact, is_bare) = (
+        context.exact_volume(&args.volume)?,
+        is_bare(&args.volume, context),
+    );
+    let services = snapshot.services.iter().filter(|one| {
+        one.service.name() == exact.name()
+            && (is_bare || one.service.namespace() == exact.namespace())
+    });
+    let mounted = services.map(|one| {
+        let volumes = one
             .spec
-            .volumes
-            .iter()
-            .filter(|mount| mount.part_of.is_some());
-        for volume in mounts.filter_map(|mount| mount.volume(&slot)) {
-            let mut all = snapshot.volumes.iter();
-            let is_there = all
-                .any(|one| one.volume == volume && node.is_some_and(|node| is_on(one, &node.name)));
-            found.push((volume, is_there));
-        }
-        let mut constraints = known.spec.placement.constraints.iter();
-        if constraints.any(Constraint::names_nodes) {
-            let is_there = node.is_some_and(|node| {
-                known.spec.files_node() == Some(node.id) || known.nodes == [node.id]
-            });
-            let files = known
-                .spec
-                .volumes
-                .iter()
-                .filter_map(|mount| mount.files(&slot));
-            found.extend(files.map(|files| (files, is_there)));
-        }
+            .host_volumes()
+            .filter_map(|whole| VolumeId::new(one.service.namespace(), &whole.name, None).ok());
+        Vec::from_iter(volumes.chain(plain_binds(one)))
+    });
+    let mut mounted = mounted.filter(|own| !own.is_empty());
+    match (mounted.next(), mounted.next()) {
+        (first, None) => Ok(first),
+        (_, Some(_)) => Err(Failure::usage(format!(
+            "several projects have a service '{}': name it as PROJECT/SERVICE",
+            args.volume
+        ))),
     }
-    found
 }
 
 fn report(moved: &VolumeMoved, context: &mut Context) -> Result<(), Failure> {

@@ -156,7 +156,7 @@ class Dunlin(Side):
             return all(any(copy["at"] > begun for copy in each.get("standbys", [])) for each in self.volumes())
 
         until("the standby copies are fresh", lambda: is_copied() or self.risks("no-failover"), 30)
-        if risks := self.risks("no-failover") or self.risks("unsaved-data"):
+        if risks := "".join(map(self.risks, ["no-failover", "unsaved-data", "partly-saved", "path-blocked"])):
             self.refusal = risks
             return False
         has_data = bool(self.volumes())
@@ -175,7 +175,7 @@ class Dunlin(Side):
 
     def saved(self, services: Services) -> Services:
         """Leaves out the mounts that an open risk calls unsaved."""
-        risks = self.risks("unsaved-data")
+        risks = self.risks("unsaved-data") + self.risks("partly-saved")
         return {name: tuple(one for one in own if one.source.name not in risks) for name, own in services.items()}
 
     def remove(self) -> None:

@@ -8,6 +8,7 @@ from harness.losses import advised
 # The lab takes the first row of which a refusal names every command. No row may accept a loss of data.
 FOLLOWED = [
     (r"cp \S+ \S+:\S+", r"deploy --accept unsent-edit\S*"),
+    (r"cp \S+ \S+:\S+", r"deploy"),
     (r"deploy",),
     (r"volume move \S+ --node \S+",),
 ]

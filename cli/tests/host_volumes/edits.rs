@@ -1,0 +1,122 @@
+//! An edit of a mounted file arrives from every checkout, or the command fails.
+
+use std::process::Command;
+
+use super::*;
+
+fn file(mounts: &str) -> String {
+    format!(
+        "name: shop\nservices: {{db: {{{IDLE}, volumes: [{mounts}], deploy: {{update_config: {{monitor: 1ms}}}}}}}}"
+    )
+}
+
+fn track(disks: &Disks, folder: &str) {
+    for words in [["init", "-q"], ["add", "."]] {
+        assert!(
+            Command::new("git")
+                .args(words)
+                .current_dir(disks.at(folder))
+                .status()
+                .expect("git runs")
+                .success()
+        );
+    }
+}
+
+#[test]
+fn the_home_outlives_a_rename_and_a_down_and_changes_only_with_consent() {
+    let Some(disks) = Disks::new() else { return };
+    let (one, text) = (Daemon::start("n1", &[]), file("./rows:/rows"));
+    disks.deploy(&one, "n1/shop", &text).expect(0, &[]);
+    run(&one, "down shop").expect(0, &[]);
+    disks.write("n1/second/rows/table", "test data");
+    let renamed = text.replace("db:", "store:");
+    disks
+        .deploy(&one, "n1/second", &renamed)
+        .expect(0, &["store keeps its files in", "n1/shop/rows"]);
+    assert_eq!(disks.read("n1/shop/rows/table"), "first");
+    let moved = format!("{renamed}\nx-dunlin: {{home: DISKS/n1/second}}");
+    disks
+        .deploy(&one, "n1/second", &moved)
+        .expect(6, &["stays behind", "other-data"]);
+    run(
+        &one,
+        &format!(
+            "deploy --accept other-data {}",
+            disks.at("n1/second/compose.yaml").display()
+        ),
+    )
+    .expect(0, &[]);
+    disks
+        .deploy(&one, "n1/shop", &renamed)
+        .expect(0, &["keeps its files in", "n1/second/rows"]);
+}
+
+#[test]
+fn a_read_only_folder_travels_and_returns_with_a_rollback_on_another_host() {
+    let Some(disks) = Disks::new() else { return };
+    let one = Daemon::start("n1", &[]);
+    let two = disks.start_apart("n2", &["--join", &one.ticket()]);
+    until("a cluster of two", || one.sees(2) && two.sees(2));
+    let text = file("./rows:/rows:ro");
+    disks.deploy(&one, "n1/shop", &text).expect(0, &[]);
+    disks.deploy(&one, "empty", &text).expect(0, &[]);
+    disks.write("n1/shop/rows/certificate", "of the host");
+    disks.write("laptop/rows/table", "second");
+    disks.deploy(&one, "laptop", &text).expect(0, &[]);
+    assert_eq!(disks.read("n1/shop/rows/table"), "second");
+
+    run(&one, "volume move shop/rows --node n2").expect(0, &[]);
+    run(&one, "project rollback shop").expect(0, &[]);
+    assert_eq!(disks.read("n2/shop/rows/table"), "first");
+    assert_eq!(disks.read("n2/shop/rows/certificate"), "of the host");
+
+    disks.write("n1/shop/rows/table", "third");
+    run(&one, "restart shop").expect(6, &["rows/table was edited on n1", "dunlin deploy"]);
+    until("the incident", || {
+        run(&two, "status").text.contains("has left that host")
+    });
+    disks.deploy(&one, "n1/shop", &text).expect(0, &[]);
+    assert_eq!(disks.read("n2/shop/rows/table"), "third");
+    run(&one, "restart shop").expect(0, &[]);
+
+    disks.write("n2/shop/rows/table", "hotfix");
+    disks.write("laptop/rows/table", "fourth");
+    disks
+        .deploy(&one, "laptop", &text)
+        .expect(6, &["would replace table", "other-data"]);
+    assert_eq!(disks.read("n2/shop/rows/table"), "hotfix");
+}
+
+#[test]
+fn a_tracked_edit_in_a_writable_folder_stops_the_deploy_until_it_is_copied() {
+    let Some(disks) = Disks::new() else { return };
+    let (one, text) = (Daemon::start("n1", &[]), file("./rows:/rows"));
+    disks.write("laptop/rows/table", "first");
+    track(&disks, "n1/shop");
+    track(&disks, "laptop");
+    disks.deploy(&one, "n1/shop", &text).expect(0, &[]);
+    disks.write("n1/shop/rows/table", "of the program");
+    disks.write("laptop/rows/test.db", "test data");
+    disks.deploy(&one, "laptop", &text).expect(0, &[]);
+    disks.write("laptop/rows/table", "edited");
+    disks
+        .deploy(&one, "laptop", &text)
+        .expect(6, &["':ro'", "shop/db:/rows/table", "unsent-edit"]);
+    disks.write("n1/shop/rows/table", "edited");
+    disks.deploy(&one, "laptop", &text).expect(0, &[]);
+    assert!(!disks.at("n1/shop/rows/test.db").exists());
+}
+
+#[test]
+fn earlier_contents_of_a_large_file_give_way() {
+    let Some(disks) = Disks::new() else { return };
+    let one = Daemon::start("n1", &[]);
+    let text = "services: {web: {image: 'localhost:1/web', volumes: ['./map:/map:ro'], deploy: {replicas: 0}}}";
+    for version in 0..9 {
+        disks.write("n1/shop/map", &version.to_string().repeat(400_000));
+        disks.deploy(&one, "n1/shop", text).expect(0, &[]);
+    }
+    disks.write("n1/shop/map", "edited");
+    run(&one, "restart shop").expect(6, &["map was edited", "dunlin deploy"]);
+}
