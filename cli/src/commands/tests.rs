@@ -28,9 +28,11 @@ fn looks_up(line: &str) -> bool {
     let path = line.split('?').next().unwrap_or_default();
     let images = path.starts_with("POST /v1/images/") && path.ends_with("/contents");
     images
-        || ["services", "secrets", "configs", "volumes", "snapshot"]
-            .iter()
-            .any(|list| path == format!("GET /v1/{list}"))
+        || [
+            "services", "secrets", "configs", "volumes", "snapshot", "coverage",
+        ]
+        .iter()
+        .any(|list| path == format!("GET /v1/{list}"))
 }
 
 /// A lookup answer with no names in it, so that `web` resolves to `default/web`.

@@ -180,6 +180,10 @@ async fn data_of_a_project_that_is_on_the_node_does_not_move() {
         });
         match line.split('?').next() {
             Some("GET /v1/volumes") => Answer::json(&serde_json::json!({ "volumes": volumes })),
+            Some("GET /v1/coverage") => Answer::json(&Coverage {
+                volumes: volumes.map(|one| one.volume).into(),
+                ..Default::default()
+            }),
             Some("GET /v1/snapshot") => Answer::json(&Snapshot::default()),
             _ => missing(),
         }
