@@ -1,9 +1,9 @@
 //! `volumes`, of services and at the top level.
 
 mod backup;
+mod paths;
 
 use std::collections::BTreeMap;
-use std::path::{Component, MAIN_SEPARATOR, Path, PathBuf};
 
 use dunlin_state::model::{
     BackupPolicy, Failover, Mode, ServiceSpec, Standby, VolumeDriver, VolumeMount, VolumeScope,
@@ -12,6 +12,8 @@ use dunlin_state::model::{
 
 pub(super) use self::backup::assign_commands;
 use self::backup::{Backup, backup};
+pub(super) use self::paths::normal;
+use self::paths::{host_path, is_path};
 use super::deploy::labels;
 use super::read::View;
 use super::report::Report;
@@ -525,70 +527,6 @@ fn bind(report: &mut Report, scope: &Scope<'_>, view: &View<'_>, path: &str) -> 
         name: host_path(report, (scope.directory, scope.variables), view, path)?,
         ..Volume::default()
     })
-}
-
-/// Makes a path absolute, with the project's directory or with `HOME`.
-fn host_path(
-    report: &mut Report,
-    (directory, variables): (Option<&Path>, &BTreeMap<String, String>),
-    view: &View<'_>,
-    path: &str,
-) -> Option<String> {
-    let full = match path.strip_prefix('~') {
-        Some(rest) if rest.is_empty() || rest.starts_with('/') => {
-            let Some(home) = variables.get("HOME") else {
-                report.fault_hint(
-                    view,
-                    "HOME is not set, so '~' cannot be expanded",
-                    crate::interpolate::SET_IT,
-                );
-                return None;
-            };
-            PathBuf::from(format!("{home}{rest}"))
-        }
-        Some(_) | None => match directory {
-            _ if path.starts_with('/') => PathBuf::from(path),
-            Some(directory) => directory.join(path),
-            None => {
-                let hint = "use an absolute path, or name the file instead of passing it through \
-                            standard input";
-                report.fault_hint(
-                    view,
-                    "a relative path needs a Compose file in a directory",
-                    hint,
-                );
-                return None;
-            }
-        },
-    };
-    // The paths of included files have been joined to their directory already, which leaves their dots.
-    let is_joined = directory.is_some_and(|own| own.parent().is_some() && full.starts_with(own))
-        && path.split('/').any(|part| matches!(part, "." | ".."));
-    if is_joined || !path.starts_with(['/', '~']) {
-        report.relative.insert(normal(&full));
-    }
-    Some(normal(&full))
-}
-
-fn is_path(source: &str) -> bool {
-    source.starts_with(['/', '.', '~'])
-}
-
-/// The path without `.` and `..`. Links are not followed: the path is for another host.
-pub(super) fn normal(path: &Path) -> String {
-    let mut out = PathBuf::new();
-    for component in path.components() {
-        match component {
-            Component::CurDir => {}
-            Component::ParentDir => {
-                out.pop();
-            }
-            Component::Prefix(_) | Component::RootDir | Component::Normal(_) => {
-                out.push(component);
-            }
-        }
-    }
-    out.to_string_lossy().replace(MAIN_SEPARATOR, "/")
 }
 
 /// Checks a volume's name as Docker does.
