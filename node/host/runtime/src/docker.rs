@@ -74,6 +74,7 @@ pub(super) mod listening;
 mod log_files;
 mod lost;
 mod mount_test;
+mod mounted_file;
 mod naming;
 mod networks;
 mod oom;

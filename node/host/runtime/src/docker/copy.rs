@@ -13,6 +13,7 @@ use tokio::sync::mpsc;
 use super::super::exec::{CUT, ExecInput, ExecOutput, ExecStdio, FileAct, PIECE};
 use super::Engine;
 use super::execute::{INSPECT_LIMIT, SILENT};
+use super::mounted_file::MountedFiles;
 use super::start::{message, status};
 
 /// Timeout for transferring an archive. It is long because a user waits for the transfer and can cancel it at any time.
@@ -29,22 +30,26 @@ pub(super) async fn act(
     act: &FileAct,
     stdio: &mut ExecStdio,
 ) -> Option<Result<i32, String>> {
-    match tokio::time::timeout(INSPECT_LIMIT, engine.inspect(container)).await {
-        Ok(Ok(_there)) => {}
+    let found = match tokio::time::timeout(INSPECT_LIMIT, engine.inspect(container)).await {
+        Ok(Ok(found)) => found,
         Ok(Err(error)) if status(&error) == Some(404) => return None,
         Ok(Err(error)) => return Some(Err(message(&error))),
         Err(_elapsed) => return Some(Err(SILENT.to_owned())),
-    }
+    };
     let ExecStdio { input, output, cut } = stdio;
     let acting = async {
         match act {
             FileAct::Look(path) => look(engine, container, path, output).await,
             FileAct::Read(path) => read(engine, container, path, output).await,
-            FileAct::Write(path) => write(engine, container, path, input).await,
+            FileAct::Write(path) => {
+                let mounted = MountedFiles::within(path, &found).filter(|_| !engine.remote);
+                return write(engine, container, path, mounted, input).await;
+            }
         }
+        .map_err(|error| message(&error))
     };
     let done = tokio::select! {
-        done = acting => done.map_err(|error| message(&error)),
+        done = acting => done,
         () = cut.cancelled() => Err(CUT.to_owned()),
     };
     Some(done.map(|()| 0))
@@ -123,14 +128,17 @@ async fn write(
     engine: &Engine,
     container: &str,
     path: &str,
+    mounted: Option<MountedFiles>,
     input: &mut mpsc::Receiver<ExecInput>,
-) -> Result<(), Error> {
+) -> Result<(), String> {
     // Podman would create the folder.
-    if engine.is_podman && stat(engine, container, path).await?.is_none() {
-        return Err(Error::DockerResponseServerError {
-            status_code: 404,
-            message: format!("the container has no directory {path}"),
-        });
+    if engine.is_podman
+        && stat(engine, container, path)
+            .await
+            .map_err(|error| message(&error))?
+            .is_none()
+    {
+        return Err(format!("the container has no directory {path}"));
     }
     let (_, none) = mpsc::channel(1);
     let input = std::mem::replace(input, none);
@@ -145,6 +153,15 @@ async fn write(
             }
         }
     });
+    let (mut archive, mut head) = (Box::pin(archive.fuse()), Vec::new());
+    if let Some(mounted) = mounted
+        && mounted
+            .overwrite(&mut archive, &mut head)
+            .await
+            .map_err(|error| error.to_string())?
+    {
+        return Ok(());
+    }
     let options = UploadToContainerOptions {
         path: path.to_owned(),
         no_overwrite_dir_non_dir: Some("true".to_owned()),
@@ -152,8 +169,9 @@ async fn write(
         copy_uidgid: Some("false".to_owned()),
     };
     let client = engine.client.clone().with_timeout(TRANSFER);
-    let archive = bollard::body_stream(archive);
+    let archive = bollard::body_stream(futures::stream::iter([Bytes::from(head)]).chain(archive));
     client
         .upload_to_container(container, Some(options), archive)
         .await
+        .map_err(|error| message(&error))
 }

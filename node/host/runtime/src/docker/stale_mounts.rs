@@ -38,12 +38,17 @@ impl RuntimesHandle {
     }
 }
 
-fn compare(pid: i64, container: &str, spec: &ServiceSpec) -> Option<Vec<StaleMount>> {
+/// The root directory of a container, with its mounts; blocking.
+pub(super) fn root_of(pid: i64, container: &str) -> Option<File> {
     // The daemon may number processes differently than the engine.
     fs::read_to_string(format!("/proc/{pid}/cgroup"))
         .ok()
         .filter(|groups| groups.contains(container))?;
-    let root = File::open(format!("/proc/{pid}/root")).ok()?;
+    File::open(format!("/proc/{pid}/root")).ok()
+}
+
+fn compare(pid: i64, container: &str, spec: &ServiceSpec) -> Option<Vec<StaleMount>> {
+    let root = root_of(pid, container)?;
     let stale = spec.own_binds().filter_map(|mount| {
         let inside = openat2(
             &root,

@@ -3,6 +3,7 @@
 use std::io::Read as _;
 
 use dunlin_runtime::{ExecInput, ExecOrder, FileAct};
+use dunlin_state::model::VolumeMount;
 use dunlin_workloads::{Running, WorkloadId};
 
 use super::exec::{Ended, run};
@@ -76,5 +77,65 @@ async fn the_engine_copies_files() {
     }
     let none = act(&lab, &id, FileAct::Read("/none".into()), vec![]).await;
     assert!(matches!(none.result, Some(Err(_))), "{:?}", none.result);
+    lab.stop_all().await;
+}
+
+#[tokio::test]
+async fn a_file_that_is_mounted_by_itself_is_overwritten() {
+    let Some(mut lab) = lab().await else { return };
+    let (_clean, folder) = (CleanUp(lab.config.node), tempfile::tempdir().unwrap());
+    let (file, mut spec) = (folder.path().join("site"), container("exec sleep 1000"));
+    std::fs::write(&file, "the first text").unwrap();
+    for (target, read_only) in [("/tmp/site", false), ("/tmp/fixed", true)] {
+        spec.volumes.push(VolumeMount {
+            source: file.display().to_string(),
+            target: target.to_owned(),
+            read_only,
+            ..VolumeMount::default()
+        });
+    }
+    let Running { id, workload, .. } = lab.start(0, spec).await;
+    let copy = async |names: &[&str], text: &str| {
+        let mut archive = tar::Builder::new(Vec::new());
+        for name in names {
+            let mut header = tar::Header::new_gnu();
+            header.set_size(text.len() as u64);
+            archive
+                .append_data(&mut header, name, text.as_bytes())
+                .unwrap();
+        }
+        let archive = archive.into_inner().unwrap();
+        let pieces = archive
+            .chunks(300)
+            .map(|piece| ExecInput::Bytes(piece.to_vec().into()));
+        let pieces = pieces.chain([ExecInput::End]).collect();
+        act(&lab, &id, FileAct::Write("/tmp".into()), pieces)
+            .await
+            .result
+            .unwrap()
+    };
+    let inside = |path| docker(&["exec", &workload, "busybox", "cat", path]);
+
+    assert_eq!(copy(&["site"], "second").await, Ok(0));
+    assert_eq!(copy(&["beside"], &"x".repeat(20_000)).await, Ok(0));
+    assert_eq!(inside("/tmp/beside").len(), 20_000);
+    assert!(copy(&["fixed"], "third").await.is_err());
+    assert!(
+        copy(&["site", "beside"], "third")
+            .await
+            .unwrap_err()
+            .contains("alone")
+    );
+    assert_eq!(std::fs::read_to_string(&file).unwrap(), "second");
+
+    std::fs::rename(&file, folder.path().join("old")).unwrap();
+    std::fs::write(&file, "of an editor").unwrap();
+    assert!(
+        copy(&["site"], "third")
+            .await
+            .unwrap_err()
+            .contains("restart")
+    );
+    assert_eq!(inside("/tmp/site"), "second");
     lab.stop_all().await;
 }
