@@ -89,6 +89,22 @@ fn a_read_only_folder_travels_and_returns_with_a_rollback_on_another_host() {
 }
 
 #[test]
+fn a_rollback_is_refused_if_the_node_lacks_the_earlier_files() {
+    let Some(disks) = Disks::new() else { return };
+    let (one, text) = (Daemon::start("n1", &[]), file("./rows:/rows:ro"));
+    disks.deploy(&one, "n1/shop", &text).expect(0, &[]);
+    disks.write("laptop/rows/table", "second");
+    disks.deploy(&one, "laptop", &text).expect(0, &[]);
+    // A folder that was recovered from a backup has no records.
+    fs::remove_dir_all(one.directory.join("volumes/.paths")).expect("the records");
+    for words in ["rollback shop/db", "project rollback shop"] {
+        run(&one, words).expect(6, &["would keep its present files", "dunlin deploy"]);
+    }
+    run(&one, "rollback shop/db --accept other-data").expect(0, &["would keep its present files"]);
+    assert_eq!(disks.read("n1/shop/rows/table"), "second");
+}
+
+#[test]
 fn a_tracked_edit_in_a_writable_folder_stops_the_deploy_until_it_is_copied() {
     let Some(disks) = Disks::new() else { return };
     let (one, text) = (Daemon::start("n1", &[]), file("./rows:/rows"));

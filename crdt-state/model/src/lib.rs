@@ -176,10 +176,10 @@ pub use verdict::{ClusterStatus, Finding, Level, ProjectStep, ServiceVerdict, Si
 pub use vip::{Vip, VipIndex, VipRange};
 pub use volume::{
     BadVolumeName, CheckoutPath, DataOperation, DeliveryLedger, FileChange, FileContent, FileState,
-    FolderReader, Given, HeldVolume, HostLayout, HostVolume, MAX_VOLUME_NAME, MAX_VOLUMES,
-    ManagedDirectory, MountKind, MountRecord, PathComparison, PathOffer, PathSurvey, SentFile,
-    SentFolder, Succession, TrackedFile, Tracking, VolumeId, VolumeKind, VolumeMount, VolumeScope,
-    is_system_path, is_volume_name, overlap,
+    FolderReader, FolderRollback, Given, HeldVolume, HostLayout, HostVolume, MAX_VOLUME_NAME,
+    MAX_VOLUMES, ManagedDirectory, MountKind, MountRecord, PathComparison, PathOffer, PathSurvey,
+    SentFile, SentFolder, Succession, TrackedFile, Tracking, VolumeId, VolumeKind, VolumeMount,
+    VolumeScope, is_system_path, is_volume_name, overlap,
 };
 pub use waiting::WaitingHost;
 pub use window::{Opens, Window};

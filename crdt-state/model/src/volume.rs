@@ -26,7 +26,7 @@ pub use files::{is_system_path, overlap};
 pub use home::{HostLayout, ManagedDirectory, MountRecord};
 use kind::ANONYMOUS;
 pub use kind::{DataOperation, MountKind, VolumeKind};
-pub use ledger::{DeliveryLedger, FileChange, FolderReader};
+pub use ledger::{DeliveryLedger, FileChange, FolderReader, FolderRollback};
 pub use of_host::HostVolume;
 
 /// Maximum number of volumes on a node. It equals the limit for claims, because images declare volumes of their own.

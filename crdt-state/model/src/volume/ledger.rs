@@ -61,6 +61,16 @@ pub struct FileChange {
     pub keeps_old: bool,
 }
 
+/// What a rollback can do for a folder.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum FolderRollback {
+    /// The earlier files return, except these, which no deploy has written.
+    Leaves(Vec<String>),
+    /// The ledger lacks the earlier files.
+    Impossible,
+}
+
 /// Where the present content of a file comes from. Dunlin has the more right to replace it, the greater this is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Origin {
@@ -219,6 +229,27 @@ impl DeliveryLedger {
                 ..PathComparison::default()
             },
             (None, None) => PathComparison::default(),
+        }
+    }
+
+    /// `earlier` is `None` for a revision from before the first delivery.
+    pub fn foresee_rollback(
+        &self,
+        present: &str,
+        earlier: Option<&str>,
+        read: FolderReader<'_>,
+    ) -> FolderRollback {
+        let has_written =
+            |version: &Version| !version.is_pending && version.found.len() < version.files.len();
+        match earlier.map(|name| self.version(name)) {
+            Some(Some(version)) => {
+                let plan = self.plan(&version.files, &version.overwrites, read);
+                FolderRollback::Leaves(plan.conflicts.into_keys().chain(plan.staying).collect())
+            }
+            None if !self.version(present).is_some_and(has_written) => {
+                FolderRollback::Leaves(Vec::new())
+            }
+            Some(None) | None => FolderRollback::Impossible,
         }
     }
 

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use dunlin_state::desired::{Desired, Extent};
-use dunlin_state::model::{HostLayout, ServiceKey, VolumeId};
+use dunlin_state::model::{HostLayout, NodeId, ServiceKey, VolumeId};
 
 use super::moves::other_user;
 use crate::engine::Engine;
@@ -29,6 +29,11 @@ pub fn layout(desired: &Desired, volume: &VolumeId) -> Option<HostLayout> {
     let near = services
         .filter(|(key, service)| key.namespace() == volume.namespace() && !service.is_ended_run());
     HostLayout::of(volume.name(), near.map(|(_, service)| &*service.spec))
+}
+
+/// The node with the active data.
+pub fn holder(engine: &Engine, volume: &VolumeId) -> Option<NodeId> {
+    Some(engine.cluster().atlas().home(volume)?.0)
 }
 
 pub fn holding(engine: &Engine, volume: &VolumeId) -> Holding {

@@ -13,7 +13,7 @@ use dunlin_base::streams::{Stream, StreamRequest, frames};
 use dunlin_base::{Answer, Caller, Failure};
 use dunlin_state::desired::Extent;
 use dunlin_state::model::{
-    Feature, NodeId, PathComparison, PathOffer, PathSurvey, SentFolder, VolumeId,
+    Feature, FolderRollback, NodeId, PathComparison, PathOffer, PathSurvey, SentFolder, VolumeId,
 };
 use dunlin_storage::NewData;
 use futures::future::join_all;
@@ -46,6 +46,11 @@ enum Question {
         volume: VolumeId,
         bytes: u64,
     },
+    Rollback {
+        volume: VolumeId,
+        present: String,
+        earlier: Option<String>,
+    },
 }
 
 pub fn has_host_access(server: &Data, caller: &Caller, namespace: &str) -> bool {
@@ -58,7 +63,9 @@ impl Question {
             Self::HasDirectory(_) => false,
             Self::Offer { offer, .. } => offer.whole.is_enclosed,
             Self::Survey => true,
-            Self::CanRestore { volume, .. } => volume.namespace() == namespace,
+            Self::CanRestore { volume, .. } | Self::Rollback { volume, .. } => {
+                volume.namespace() == namespace
+            }
         };
         if is_within || has_host_access(server, caller, namespace) {
             return Ok(());
@@ -87,7 +94,7 @@ async fn ask<T: DeserializeOwned>(
     });
     let Some(to) = to.await? else { return Ok(None) };
     let limit = match question {
-        Question::HasDirectory(_) | Question::Survey => PATIENCE,
+        Question::HasDirectory(_) | Question::Survey | Question::Rollback { .. } => PATIENCE,
         Question::Offer { .. } | Question::CanRestore { .. } => TRANSFER,
     };
     let asking = async {
@@ -130,6 +137,15 @@ async fn answer(
         Question::CanRestore { volume, bytes } => {
             checks::replacement(server, &volume, NewData::Expected(bytes)).await?;
             document::encode(&())?
+        }
+        Question::Rollback {
+            volume,
+            present,
+            earlier,
+        } => {
+            let volumes = server.volumes.clone();
+            let foresee = move || volumes.foresee_rollback(&volume, &present, earlier.as_deref());
+            document::encode(&blocking("the files are not compared", foresee).await?)?
         }
         Question::Offer { offer, is_deployed } => {
             let (volumes, whole) = (server.volumes.clone(), &offer.whole);
@@ -197,6 +213,30 @@ pub async fn offer(
         },
     )
     .await
+}
+
+/// Asks the data's node what a rollback between two delivered versions would do. `None` if there is no answer.
+pub async fn foresee_rollback(
+    server: &Data,
+    caller: &Caller,
+    volume: VolumeId,
+    present: &str,
+    earlier: Option<&str>,
+) -> Answer<Option<FolderRollback>> {
+    let (namespace, asked) = (volume.namespace().to_owned(), volume.clone());
+    let holder = move |engine: &_| dunlin_core::data::paths::holder(engine, &asked);
+    let Some(node) = server.engine.ask(holder).await? else {
+        return Ok(None);
+    };
+    let question = Question::Rollback {
+        volume,
+        present: present.to_owned(),
+        earlier: earlier.map(str::to_owned),
+    };
+    match ask(server, caller, node, &namespace, question).await {
+        Err(Failure(body)) if body.code == ErrorCode::PeerUnreachable => Ok(None),
+        answer => answer,
+    }
 }
 
 /// The answers of those of these nodes that give one.

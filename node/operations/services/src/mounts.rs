@@ -1,13 +1,18 @@
-//! Asks the nodes about mounted paths, for deploys, restarts and backups.
+//! Asks the nodes about mounted paths, for deploys, rollbacks, restarts and backups.
 
 use std::collections::BTreeSet;
 
 use dunlin_api::{Coverage, ErrorBody, ErrorCode, Snapshot, Volume, op};
+use dunlin_base::handle::risks;
 use dunlin_base::{Answer, Call, Caller, Failure};
+use dunlin_core::risks::Assessment;
 use dunlin_core::verdict::rule;
 use dunlin_data::paths;
 use dunlin_deploy::{Edits, PathAnswers};
-use dunlin_state::model::{DataOperation, PathComparison, PathOffer, ServiceKey, ServiceSpec};
+use dunlin_state::model::{
+    DataOperation, FolderRollback, HostVolume, PathComparison, PathOffer, Risk, RiskKind,
+    ServiceKey, ServiceSpec, VolumeId,
+};
 use dunlin_storage::VolumeRoot;
 
 use crate::{Services, snapshot};
@@ -135,6 +140,49 @@ pub(crate) async fn settle(context: &Services, edits: &Edits) {
     if let Ok(Err(error)) = noted.await {
         tracing::warn!(%error, "the deployed state of mounted files is not recorded");
     }
+}
+
+/// Refuses to take a service back to `earlier`, or else to its previous revision, if a read-only folder would not follow.
+/// Returns notes on the files that stay.
+pub(crate) async fn check_rollback(
+    context: &Services,
+    caller: &Caller,
+    key: &ServiceKey,
+    earlier: Option<&ServiceSpec>,
+) -> Answer<Vec<String>> {
+    let asked = key.clone();
+    let known =
+        move |engine: &dunlin_core::engine::Engine| engine.desired().services.get(&asked).cloned();
+    let Some(service) = context.engine.ask(known).await? else {
+        return Ok(Vec::new());
+    };
+    let previous = service.rollout.previous.as_ref().map(|one| &*one.spec);
+    let Some(earlier) = earlier.or(previous) else {
+        return Ok(Vec::new());
+    };
+    let (mut found, mut notes) = (Assessment::default(), BTreeSet::new());
+    for HostVolume { name, path, .. } in earlier.host_volumes() {
+        let (present, wanted) = (service.spec.delivered(path), earlier.delivered(path));
+        let volume = VolumeId::new(key.namespace(), name, None).ok();
+        let Some((present, volume)) = present.filter(|_| present != wanted).zip(volume) else {
+            continue;
+        };
+        match paths::foresee_rollback(&context.data, caller, volume, present, wanted).await? {
+            Some(FolderRollback::Impossible) => {
+                let text = format!("{path} would keep its present files, because its node lacks those of the earlier version");
+                let risk = Risk::warning(RiskKind::OtherData, path, text)
+                    .needing_consent("run `dunlin deploy` in a checkout of that version");
+                found.add([risk], earlier, &caller.consent);
+            }
+            Some(FolderRollback::Leaves(files)) => notes.extend(files.iter().map(|file| {
+                format!("warning: {path}/{file} is not rolled back, since no deploy has written its present content")
+            })),
+            None => drop(notes.insert(format!(
+                "warning: {path} is not rolled back until its node answers"
+            ))),
+        }
+    }
+    Ok(risks::notes(&found)?.into_iter().chain(notes).collect())
 }
 
 /// Refuses a restart that would miss an edit. Under Compose, a restart is how edits take effect.

@@ -17,8 +17,8 @@ use dunlin_state::model::{
     Claim, Mode, Outcome, Phase, RunId, ServiceKey, ServiceSpec, Slot, Trial,
 };
 
-use crate::Services;
 use crate::projects::configs::Restoration;
+use crate::{Services, mounts};
 
 /// Undoing a rollback deploys the undone revision again, with its hook and without a backup.
 async fn check_hook(context: &Services, service: &ServiceKey) -> Answer<()> {
@@ -58,6 +58,7 @@ pub async fn steer(context: &Services, call: Call<op::Steer>) -> Answer<ChangeRe
     if service.is_instance() {
         return holds::steer(context, &caller, &service, request.step).await;
     }
+    let mut notes = Vec::new();
     if request.step == RolloutStep::Rollback {
         let is_undone = |engine: &Engine, key: &ServiceKey| {
             let rollout = &engine.desired().services.get(key)?.rollout;
@@ -79,6 +80,7 @@ pub async fn steer(context: &Services, call: Call<op::Steer>) -> Answer<ChangeRe
         }
         check_hook(context, &service).await?;
         check_secrets(context, &service).await?;
+        notes = Box::pin(mounts::check_rollback(context, &caller, &service, None)).await?;
         // Otherwise the next member would take the bad version as soon as this one is well again.
         let asked = service.clone();
         for service in context
@@ -112,7 +114,9 @@ pub async fn steer(context: &Services, call: Call<op::Steer>) -> Answer<ChangeRe
         },
     };
     commands.push(command);
-    restoration.write_with(context, &caller, commands).await
+    let mut report = restoration.write_with(context, &caller, commands).await?;
+    report.notes.extend(notes);
+    Ok(report)
 }
 
 /// Refuses a rollback to a revision whose secret was removed. The running replicas would stay, but none could replace them.

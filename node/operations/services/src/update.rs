@@ -18,7 +18,7 @@ use dunlin_state::model::{ImageRef, RuntimeKind, ServiceKey, ServiceSpec};
 
 use crate::projects::configs::Restoration;
 use crate::rollouts::holds::{self, Choice};
-use crate::{Services, changes, replace, rollouts};
+use crate::{Services, changes, mounts, replace, rollouts};
 
 /// How often the change is derived anew when other deploys come first.
 const ATTEMPTS: usize = 3;
@@ -116,7 +116,7 @@ async fn attempt(
             ..
         } = present(context, key).await?;
         if matches!(request.change, ServiceChange::Restart { .. }) {
-            Box::pin(crate::mounts::check_restart(context, caller, key, &before)).await?;
+            Box::pin(mounts::check_restart(context, caller, key, &before)).await?;
         }
         let mut spec = ServiceSpec::clone(&before);
         notes.extend(derive(context, key, &mut spec, &request.change).await?);
@@ -162,13 +162,16 @@ pub async fn write(
     is_rollback: bool,
 ) -> Answer<DeployReport> {
     let mut units = changes::units(&deploy, caller)?;
-    let mut restoration = Restoration::default();
+    let (mut restoration, mut folders) = (Restoration::default(), Vec::new());
+    let accepting = caller.accepting(&deploy.accept, false);
     // Otherwise a followed tag or a restart would bring the image back.
     for (unit, one) in units
         .iter_mut()
         .zip(&deploy.services)
         .filter(|_| is_rollback)
     {
+        let checking = mounts::check_rollback(context, &accepting, &one.service, Some(&one.spec));
+        folders.extend(Box::pin(checking).await?);
         restoration.extend(
             Box::pin(Restoration::plan(
                 context,
@@ -202,7 +205,9 @@ pub async fn write(
         Box::pin(async move { replace::write(context, caller, request, &all).await })
     };
     let (mut report, notes) = restoration.write_by(write).await?;
-    report.notes.extend(notes.into_iter().map(String::from));
+    report
+        .notes
+        .extend(notes.into_iter().map(String::from).chain(folders));
     Ok(report)
 }
 

@@ -180,3 +180,25 @@ fn only_an_edit_of_the_checkout_counts_as_unsent() {
         assert_eq!(found.unsent.len(), expected, "{text}");
     }
 }
+
+#[test]
+fn a_rollback_is_foreseen_with_the_files_that_stay() {
+    let mut folder = Folder::default();
+    folder.deploy("1", true, &[("a", "a1", Untracked), ("b", "b1", Tracked)]);
+    folder.deploy("2", true, &[("a", "a2", Untracked), ("b", "b2", Tracked)]);
+    folder.deploy("3", false, &[("a", "a2", Untracked), ("b", "b3", Tracked)]);
+    let leaves =
+        |names: &[&str]| FolderRollback::Leaves(names.iter().map(ToString::to_string).collect());
+    for (present, earlier, expected) in [
+        ("3", Some("2"), leaves(&[])),
+        ("3", Some("1"), leaves(&["a"])),
+        ("3", Some("lost"), FolderRollback::Impossible),
+        ("1", None, leaves(&[])),
+        ("3", None, FolderRollback::Impossible),
+    ] {
+        let found = folder
+            .ledger
+            .foresee_rollback(present, earlier, &folder.reader());
+        assert_eq!(found, expected, "{present} to {earlier:?}");
+    }
+}

@@ -8,8 +8,8 @@ use std::os::fd::OwnedFd;
 use std::path::Path;
 
 use dunlin_state::model::{
-    ContentId, DeliveryLedger, FileChange, FileState, HostLayout, PathComparison, PathOffer, RunId,
-    SentFile, SentFolder, ServiceKey, VolumeId,
+    ContentId, DeliveryLedger, FileChange, FileState, FolderRollback, HostLayout, PathComparison,
+    PathOffer, RunId, SentFile, SentFolder, ServiceKey, VolumeId,
 };
 use rustix::fs::{
     AtFlags, CWD, FileType, Gid, Mode, OFlags, Stat, Uid, fchmod, fchown, fstat, mkdirat, openat,
@@ -61,6 +61,16 @@ impl VolumeRoot {
             self.record(volume, LEDGER).write(&ledger)?;
         }
         Ok(found)
+    }
+
+    pub fn foresee_rollback(
+        &self,
+        volume: &VolumeId,
+        present: &str,
+        earlier: Option<&str>,
+    ) -> io::Result<FolderRollback> {
+        let (ledger, path) = (self.ledger(volume)?, self.path(volume));
+        Ok(ledger.foresee_rollback(present, earlier, &|name| state(&path, name)))
     }
 
     pub(super) fn deliver(

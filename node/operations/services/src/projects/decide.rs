@@ -138,7 +138,6 @@ async fn look_up(
             let answers = images::look_up_all(&context.images, &namespace, questions).await?;
             planner.send(&answers).await?;
         }
-
         Message::IsConfined(namespace) => {
             planner
                 .send(&!paths::has_host_access(&context.data, caller, &namespace))

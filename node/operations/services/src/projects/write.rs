@@ -71,7 +71,6 @@ pub(super) async fn write(
 ) -> Result<DeployedProject, Failure> {
     let mut units = units(&decided, caller)?;
     let deployment = &decided.deployment;
-
     let request = ReplaceRequest {
         stops: deployment.stops.clone(),
         orphans: Vec::from_iter(

@@ -4,6 +4,8 @@
 //! restores the rest: secrets, scale, schedules, and which services there are. A rollback with data does that while the
 //! project is stopped, after it has restored the backups.
 
+use std::collections::BTreeSet;
+
 use dunlin_api::{Backup, DeployReport, DeployedProject, DeployedService, ErrorCode, ProjectEdit};
 use dunlin_base::handle::Unanswered;
 use dunlin_base::operations::{Absence, Entry, Procedure, Recorded, Resumed};
@@ -18,10 +20,10 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::OwnedMutexGuard;
 
 use super::{nothing, rollbacks};
-use crate::Services;
 use crate::projects::configs::Restoration;
 use crate::projects::stored::{Stored, job, outdated};
 use crate::projects::{Terms, deploy, with_data};
+use crate::{Services, mounts};
 
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Rollback {
@@ -295,7 +297,16 @@ impl Rollback {
         {
             return Err(Failure(question));
         }
-        let notes = context.engine.warnings(caller, commands.clone()).await?;
+        let mut notes = context.engine.warnings(caller, commands.clone()).await?;
+        let mut folders = BTreeSet::new();
+        for command in &commands {
+            if let Command::Rollout { service, .. } = command {
+                folders.extend(
+                    Box::pin(mounts::check_rollback(context, caller, service, None)).await?,
+                );
+            }
+        }
+        notes.extend(folders);
         caller
             .check_bounds(&desired, &commands)
             .map_err(Unanswered::from)?;
