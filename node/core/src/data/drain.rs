@@ -23,9 +23,12 @@ pub struct Drain {
 impl Drain {
     /// The move to start now, and its destination. Moves run one at a time, unless the host is going down.
     pub fn next_move(&mut self, engine: &Engine, now: u64) -> Option<(Together, NodeId)> {
-        self.attempts.retain(|_, at| now < *at + AVOID_MS);
+        // A new drain need not wait because of the moves of an earlier one.
+        let is_draining = gives_data_away(engine);
+        self.attempts
+            .retain(|_, at| is_draining && now < *at + AVOID_MS);
         let me = engine.me().node;
-        if !gives_data_away(engine) || (engine.moves_data() && !engine.is_pausing()) {
+        if !is_draining || (engine.moves_data() && !engine.is_pausing()) {
             return None;
         }
         let mut volumes = active_on(engine, me);

@@ -97,6 +97,14 @@ fn a_drain_prefers_the_standby_and_then_tries_nodes_in_turn() {
         let next = drain.next_move(engine(&net, 0), now);
         assert_eq!(next.map(|(_, to)| to), to.map(node_id), "at {now}");
     }
+    // A new drain begins at once.
+    for (availability, moves) in [
+        (Availability::Cordoned, false),
+        (Availability::Drained, true),
+    ] {
+        set_availability(&mut net, 0, availability);
+        assert_eq!(drain.next_move(engine(&net, 0), 120_001).is_some(), moves);
+    }
 }
 
 #[test]

@@ -21,8 +21,11 @@ pub(super) async fn advance(server: &Data, drain: &mut Drain, now: u64) {
     let asked = server
         .engine
         .ask(move |engine| (next.next_move(engine, now), next));
-    if let Ok((Some((plan, to)), next)) = asked.await {
-        *drain = next;
+    let Ok((planned, next)) = asked.await else {
+        return;
+    };
+    *drain = next;
+    if let Some((plan, to)) = planned {
         begin(server, plan, to);
     }
 }
