@@ -66,11 +66,32 @@ pub async fn run(args: &CpArgs, context: &mut Context) -> Result<Exit, Failure> 
         _ => {}
     }
     let (names, place) = plan(&source, &to, (&args.source, &args.target)).await?;
-    let said = copy(source, names, to, &place).await?;
+    let linked = linked_file(&source, &to).await?;
+    let said = match (copy(source, names, to, &place).await, linked) {
+        // A file that is mounted by itself cannot become a link, but it can take the link's content.
+        (Err(_), Some(file)) => {
+            let (source, to) = (End::Here(file), end(&args.target, args, context).await?);
+            let (names, place) = plan(&source, &to, (&args.source, &args.target)).await?;
+            copy(source, names, to, &place).await?
+        }
+        (copied, _) => copied?,
+    };
     if !said.is_empty() {
         context.out.note(said)?;
     }
     Ok(Exit::Ok)
+}
+
+/// The file behind a local link that is to replace a file.
+async fn linked_file(source: &End, to: &End) -> Result<Option<PathBuf>, Failure> {
+    Ok(match source {
+        End::Here(link)
+            if link.is_symlink() && link.is_file() && to.look(&to.path()).await? == Found::File =>
+        {
+            link.canonicalize().ok()
+        }
+        End::Here(_) | End::There(..) | End::Stream => None,
+    })
 }
 
 /// Parses `SERVICE[.SLOT]:PATH` as Docker does: text that begins with a slash or a dot is a local path.
