@@ -147,7 +147,7 @@ async fn warn_of_data(node: &str, context: &mut Context) -> Result<(), Failure> 
     for known in left {
         context.out.note(format!(
             "warning: {node} still has the data of volume {}",
-            known.volume
+            known.shown()
         ))?;
     }
     Ok(())

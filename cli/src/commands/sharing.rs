@@ -27,6 +27,7 @@ fn risk(text: &str) -> Result<String, String> {
         RiskKind::OtherNetwork,
         RiskKind::Unstaged,
         RiskKind::StopsSite,
+        RiskKind::UnsentEdit,
     ]
     .map(RiskKind::name);
     match text

@@ -120,8 +120,50 @@ fn a_tracked_edit_in_a_writable_folder_stops_the_deploy_until_it_is_copied() {
         .deploy(&one, "laptop", &text)
         .expect(6, &["':ro'", "shop/db:/rows/table", "unsent-edit"]);
     disks.write("n1/shop/rows/table", "edited");
-    disks.deploy(&one, "laptop", &text).expect(0, &[]);
+    disks
+        .deploy(&one, "laptop", &text)
+        .expect(0, &["dunlin restart --no-pull shop/db"]);
     assert!(!disks.at("n1/shop/rows/test.db").exists());
+
+    disks.write("laptop/rows/table", "left out");
+    let accepting = format!(
+        "deploy --accept unsent-edit {}",
+        disks.at("laptop/compose.yaml").display()
+    );
+    run(&one, &accepting).expect(0, &["would not reach"]);
+}
+
+#[test]
+fn new_writable_mounts_begin_with_their_tracked_files() {
+    let Some(disks) = Disks::new() else { return };
+    let one = Daemon::start("n1", &[]);
+    let text = file("./conf:/conf, ./app.ini:/app.ini") + "\nx-dunlin: {home: DISKS/n1/site}";
+    let names = ["conf/rules/first", "app.ini"];
+    names
+        .iter()
+        .for_each(|name| disks.write(&format!("laptop/{name}"), "tracked"));
+    track(&disks, "laptop");
+    disks.write("laptop/conf/test.db", "test data");
+    for _ in 0..2 {
+        disks.deploy(&one, "laptop", &text).expect(0, &[]);
+    }
+    assert_eq!(
+        names.map(|name| disks.read(&format!("n1/site/{name}"))),
+        ["tracked"; 2]
+    );
+    assert!(!disks.at("n1/site/conf/test.db").exists());
+}
+
+#[test]
+fn a_new_folder_does_not_hide_a_volume_of_its_name() {
+    let Some(disks) = Disks::new() else { return };
+    let (one, text) = (Daemon::start("n1", &[]), file("./data:/data"));
+    run(&one, "volume create shop/data").expect(0, &[]);
+    disks
+        .deploy(&one, "n1/shop", &text)
+        .expect(6, &["no service uses the data in shop/data", "volume rm"]);
+    run(&one, "volume rm shop/data").expect(0, &[]);
+    disks.deploy(&one, "n1/shop", &text).expect(0, &[]);
 }
 
 #[test]

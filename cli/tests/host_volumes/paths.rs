@@ -71,8 +71,14 @@ fn another_disk_stops_starts_and_backups_until_it_is_accepted() {
             .text
             .contains("create --force shop/data")
     });
+    // A new disk lacks the folder itself.
+    run(&one, "stop shop").expect(0, &[]);
+    fs::remove_dir(&link)
+        .and_then(|()| symlink(disk.path().join("gone"), &link))
+        .unwrap();
+    run(&one, "volume create --force shop/data").expect(6, &["which is missing: create that"]);
+    fs::remove_file(&link).unwrap();
     for step in [
-        "stop shop",
         "volume create --force shop/data",
         "backup restore shop/data",
         "start shop",

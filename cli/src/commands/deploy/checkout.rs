@@ -36,6 +36,10 @@ pub(super) fn read(project: &Project) -> BTreeMap<String, CheckoutPath> {
         .collect()
 }
 
+pub(super) fn tracked_names(folder: &Path) -> Vec<String> {
+    Vec::from_iter(list_files(folder, &[]).unwrap_or_default().into_keys())
+}
+
 /// The files that git lists at a path, each with the fields before its name. `None` without git or a repository.
 fn list_files(path: &Path, options: &[&str]) -> Option<BTreeMap<String, String>> {
     // From outside, because a container may have written a repository of its own into the folder.

@@ -45,15 +45,16 @@ pub(in crate::commands) async fn report(
         sleep(LOOK_AGAIN).await;
     };
     for volume in &volumes {
-        let id = &volume.volume;
+        let id = volume.shown();
         if is_copying(volume) {
             context.out.note(format!("{id}: the first standby copy is not complete yet; `dunlin volume ls` lists it when it is"))?;
             continue;
         }
         for standby in volume.standbys.iter().filter(|standby| standby.reachable) {
             context.out.note(format!(
-                "{id}: the standby copy on {} is complete",
-                standby.node_name
+                "{id}: the standby copy on {} is complete, and {} old",
+                standby.node_name,
+                context.out.age(standby.at)
             ))?;
         }
         for lapse in volume.protection.iter().flat_map(|known| &known.lapses) {

@@ -200,6 +200,8 @@ pub struct PathComparison {
     pub staying: Vec<String>,
     /// The tracked files that have changed since the last deploy, and that no delivery brings.
     pub unsent: Vec<String>,
+    /// Those that the node has got in another way. No service restarts for them.
+    pub arrived: Vec<String>,
 }
 
 /// What nodes have found at the mounted paths of a namespace.

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use super::HostVolume;
+use super::{HostVolume, VolumeId};
 use crate::{ProjectKey, ServiceKey, ServiceSpec};
 
 /// Has a directory for each project that came from git, the panel or another machine.
@@ -66,6 +66,18 @@ impl<'a> ManagedDirectory<'a> {
             Some((own, _project)) => own == namespace,
             None => ServiceKey::namespace_of(self.0) == namespace,
         }
+    }
+}
+
+impl VolumeId {
+    /// Whether its name is that of a single file in a managed directory of its namespace.
+    pub fn is_managed_file(&self) -> bool {
+        let prefix = HostVolume::name_of(MANAGED, true) + ".";
+        let project = self
+            .name
+            .strip_prefix(&prefix)
+            .and_then(|rest| rest.split_once('.'));
+        project.is_some_and(|(name, _)| ManagedDirectory(name).belongs_to(self.namespace()))
     }
 }
 

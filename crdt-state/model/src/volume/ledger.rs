@@ -184,11 +184,12 @@ impl DeliveryLedger {
         plan
     }
 
-    fn unsent(
+    /// Sorts the tracked files that have changed since the last deploy by whether the folder has them.
+    fn compare_tracked(
         &self,
         tracked: &BTreeMap<String, TrackedFile>,
         read: FolderReader<'_>,
-    ) -> Vec<String> {
+    ) -> PathComparison {
         let is_changed =
             |name: &str, file: &TrackedFile| match self.tracked.as_ref().map(|last| last.get(name))
             {
@@ -200,22 +201,24 @@ impl DeliveryLedger {
                 Some(None) => true,
                 None => !file.is_binary,
             };
-        let changed = tracked.iter().filter(|(name, file)| {
-            is_changed(name, file) && read(name).and_then(FileState::content) != Some(file.content)
-        });
+        let mut found = PathComparison::default();
+        for (name, file) in tracked.iter().filter(|(name, file)| is_changed(name, file)) {
+            if read(name).and_then(FileState::content) != Some(file.content) {
+                found.unsent.push(name.clone());
+            } else if self.tracked.is_some() {
+                found.arrived.push(name.clone());
+            }
+        }
         let deleted = self.tracked.iter().flatten().filter(|(name, last)| {
             !tracked.contains_key(*name) && !last.is_binary && read(name).is_some()
         });
-        changed
-            .chain(deleted)
-            .map(|(name, _)| name.clone())
-            .collect()
+        found.unsent.extend(deleted.map(|(name, _)| name.clone()));
+        found
     }
 
     pub fn compare(&self, offer: &PathOffer, read: FolderReader<'_>) -> PathComparison {
         match (&offer.checkout.folder, &offer.checkout.tracked) {
-            _ if offer.is_live => PathComparison::default(),
-            (Some(folder), _) => {
+            (Some(folder), _) if !offer.is_live => {
                 let plan = self.plan(&folder.files, &BTreeMap::new(), read);
                 PathComparison {
                     has_changes: !plan.changes.is_empty(),
@@ -224,11 +227,12 @@ impl DeliveryLedger {
                     ..PathComparison::default()
                 }
             }
-            (None, Some(tracked)) => PathComparison {
-                unsent: self.unsent(tracked, read),
-                ..PathComparison::default()
-            },
-            (None, None) => PathComparison::default(),
+            (None, Some(tracked)) => {
+                let mut found = self.compare_tracked(tracked, read);
+                found.unsent.retain(|_| !offer.is_live);
+                found
+            }
+            (Some(_), _) | (None, None) => PathComparison::default(),
         }
     }
 

@@ -1,5 +1,6 @@
 //! Decides which paths of this host a node looks at, and which services a new content would surprise.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use dunlin_state::desired::{Desired, Extent};
@@ -53,6 +54,19 @@ pub fn holding(engine: &Engine, volume: &VolumeId) -> Holding {
     }
 }
 
+/// The folders and files of this node whose place another copy has taken without a move.
+pub fn superseded(engine: &Engine) -> BTreeSet<VolumeId> {
+    let own = engine.register(engine.me().node).into_iter();
+    let volumes = own
+        .flat_map(|own| &own.report.volumes)
+        .map(|held| &held.volume);
+    let is_superseded = |volume: &&VolumeId| {
+        volume.kind().is_host_volume()
+            && holding(engine, volume) == Holding::Elsewhere { moved_at: None }
+    };
+    volumes.filter(is_superseded).cloned().collect()
+}
+
 /// A running service on this node that writes to the volume's path without being one of its users. Tools that mount a
 /// folder around it, such as file managers, keep no data there.
 pub fn foreign_writer<'a>(
@@ -80,6 +94,7 @@ pub fn is_open_to(desired: &Desired, volume: &VolumeId, extent: Extent) -> bool 
             !service.is_ended_run() && volume.is_used_by(key, &service.spec.volumes)
         })
         .peekable();
-    users.peek().is_some()
+    // The first deploy sends a file before a service mounts it. Unlike a folder, it holds no link.
+    (users.peek().is_some() || volume.is_managed_file())
         && users.all(|(key, service)| desired.extent(key, &service.spec) <= extent)
 }

@@ -90,6 +90,7 @@ pub(crate) fn place(
         project.origin.directory.clone(),
         carry::within_limits(facts, snapshot),
     );
+    carry::leave_written(&mut facts, project, snapshot);
     edits::narrow(&mut facts, project, snapshot);
     let facts = &facts;
     let own = own_paths(directory.as_deref(), facts, snapshot);
@@ -131,6 +132,7 @@ pub(crate) fn place(
             options,
             facts,
             snapshot,
+            seeds: &placed.seeds,
             notes,
             edits: &mut placed.edits,
         }

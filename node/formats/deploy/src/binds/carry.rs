@@ -6,9 +6,10 @@
 //! replicas receive the new content.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 
 use dunlin_api::Snapshot;
-use dunlin_compose::{ProjectItem, ProjectService, RegularFile, is_named_like_secret};
+use dunlin_compose::{Project, ProjectItem, ProjectService, RegularFile, is_named_like_secret};
 use dunlin_state::desired::Item;
 use dunlin_state::model::{
     ContainerOptions, ContentId, Feature, FileMount, ItemKey, ItemKind, MAX_ITEM_BYTES,
@@ -75,6 +76,45 @@ pub(super) fn within_limits(facts: &Facts, snapshot: &Snapshot) -> Facts {
         }
     }
     facts
+}
+
+/// Keeps a deploy from copying a file that another service writes, such as a certificate. Deployed copies stay.
+pub(super) fn leave_written(facts: &mut Facts, project: &Project, snapshot: &Snapshot) {
+    let writes = |mount: &VolumeMount, path: &str| {
+        !mount.read_only && Path::new(path).starts_with(&mount.source)
+    };
+    let own = || {
+        project
+            .services
+            .iter()
+            .flat_map(|one| one.spec.own_binds().map(move |mount| (one, mount)))
+    };
+    for (path, found) in facts.paths.iter_mut().filter(|_| !facts.is_detached) {
+        let mut deployed = snapshot
+            .services
+            .iter()
+            .flat_map(|known| known.spec.own_binds());
+        let has_writer = deployed.any(|mount| writes(mount, path));
+        let is_copied = own().any(|(one, mount)| {
+            let mut files = snapshot
+                .service(&one.key)
+                .into_iter()
+                .flat_map(|known| crate::contents::mounts(&known.spec));
+            mount.source == *path && files.any(|(_, file)| file.target == mount.target)
+        });
+        let tracked = facts
+            .checkouts
+            .get(path)
+            .and_then(|own| own.tracked.as_ref());
+        // People edit a tracked file, and only this machine may have one that no service has written yet.
+        let is_data = tracked.is_none_or(BTreeMap::is_empty) && (facts.is_node || has_writer);
+        if matches!(found, OnDisk::File(_))
+            && !(is_copied && has_writer)
+            && own().any(|(_, mount)| writes(mount, path) && (is_data || mount.source == *path))
+        {
+            *found = OnDisk::LargeFile;
+        }
+    }
 }
 
 /// Whether `target` is valid for a config and does not collide with the service's other configs and secrets.

@@ -2,9 +2,11 @@
 //!
 //! The first decision only lists offers. The nodes with the data compare them, and the second decision has their answers.
 
+mod unsent;
+
 use std::collections::{BTreeMap, BTreeSet};
 
-use dunlin_api::Snapshot;
+use dunlin_api::{Seed, Snapshot};
 use dunlin_compose::Project;
 use dunlin_state::model::{
     Consent, Feature, HostVolume, PathComparison, PathOffer, PathSurvey, Risk, RiskKind,
@@ -83,15 +85,15 @@ pub(super) struct Planner<'a> {
     pub(super) options: &'a Options,
     pub(super) facts: &'a Facts,
     pub(super) snapshot: &'a Snapshot,
+    pub(super) seeds: &'a [Seed],
     pub(super) notes: &'a mut Vec<String>,
     pub(super) edits: &'a mut Edits,
 }
 
-/// A volume, and the mount that messages name for it.
+/// A volume, and the service that messages name for it.
 struct Mounted {
     whole: HostVolume,
     service: ServiceKey,
-    target: String,
     is_guarded: bool,
 }
 
@@ -105,7 +107,6 @@ impl Planner<'_> {
                 .iter()
                 .filter_map(|mount| Some((mount, mount.part_of.as_deref()?)))
             {
-                // `dunlin cp` needs a running service that may write there.
                 let rank = (
                     mount.source == whole.path,
                     !mount.read_only,
@@ -119,7 +120,6 @@ impl Planner<'_> {
                             Mounted {
                                 whole: whole.clone(),
                                 service: one.key.clone(),
-                                target: mount.target.clone(),
                                 is_guarded: is_guarded(&one.spec, &mount.source),
                             },
                         ),
@@ -202,14 +202,19 @@ impl Planner<'_> {
         let present = BTreeSet::from_iter(known.filter_map(|known| known.spec.delivered(path)));
         let found = self.usable(&offer, answers.comparisons.get(path), &present)?;
         offer.version = found.and_then(|found| self.version(mounted, &offer, found, &present));
-        // The deploy sends a file with which a volume begins.
-        let is_seeded = mounted.whole.is_file()
-            && active_copy(self.snapshot, &project.namespace, &mounted.whole.name).is_none();
+        let name = &mounted.whole.name;
+        let is_seeded = self.seeds.iter().any(|seed| seed.volume.name() == name)
+            || mounted.whole.is_file()
+                && active_copy(self.snapshot, &project.namespace, name).is_none();
         let tracked = found
             .filter(|_| !is_seeded)
             .map_or(&[][..], |found| &found.unsent);
-        let others = self.unused_edits(&offer, &answers.survey);
-        self.unsent(mounted, tracked, &others);
+        let others = self.unused_edits(&offer, found, &answers.survey);
+        self.unsent(project, (mounted, &offer), tracked, &others);
+        if let Some(found) = found.filter(|_| !answers.survey.stale.contains_key(&mounted.service))
+        {
+            self.arrived(mounted, &found.arrived);
+        }
         let changes_files = offer.version.is_some()
             && found.is_some_and(|found| found.has_changes || !found.conflicts.is_empty());
         for one in project
@@ -245,6 +250,13 @@ impl Planner<'_> {
         Ok(())
     }
 
+    fn node_name(&self, offer: &PathOffer) -> &str {
+        let mut nodes = self.snapshot.nodes.iter();
+        nodes
+            .find(|node| node.id == offer.node)
+            .map_or("its node", |node| &node.name)
+    }
+
     /// The node's comparison, if it could make one. Fails if the deploy depends on it.
     fn usable<'c>(
         &self,
@@ -253,12 +265,7 @@ impl Planner<'_> {
         present: &BTreeSet<&str>,
     ) -> Result<Option<&'c PathComparison>, Refusal> {
         let path = &offer.whole.path;
-        let node = self
-            .snapshot
-            .nodes
-            .iter()
-            .find(|node| node.id == offer.node)
-            .map_or("its node", |node| &node.name);
+        let node = self.node_name(offer);
         let must_send = !offer.is_live
             && offer.checkout.folder.iter().any(|folder| {
                 present.is_empty() || !present.iter().all(|version| folder.is_version(version))
@@ -285,7 +292,7 @@ impl Planner<'_> {
             found.has_changes || !found.conflicts.is_empty(),
         );
         let message = format!(
-            "the deploy would replace {conflicts} in {path}, which no deploy has put there"
+            "the deploy would replace {conflicts} in {path}, where the node has content of its own, and keep that aside"
         );
         let risk = Risk::warning(RiskKind::OtherData, path, message);
         let needs_consent = !found.conflicts.is_empty() || changes_files && present.is_empty();
@@ -300,7 +307,7 @@ impl Planner<'_> {
         }
         if !found.conflicts.is_empty() {
             self.edits.risks.push(
-                risk.needing_consent("copy the node's files into this checkout with `dunlin cp`"),
+                risk.needing_consent("copy the node's files into this checkout with `dunlin cp`, and deploy before you edit them again"),
             );
         }
         if !found.staying.is_empty() {
@@ -318,8 +325,13 @@ impl Planner<'_> {
         ))
     }
 
-    /// The files that were edited on the caller's host after the data had left, and that no comparison covers.
-    fn unused_edits(&mut self, offer: &PathOffer, survey: &PathSurvey) -> Vec<String> {
+    /// The files that were edited on the caller's host after the data had left, and that the deploy neither delivers nor compares.
+    fn unused_edits(
+        &mut self,
+        offer: &PathOffer,
+        found: Option<&PathComparison>,
+        survey: &PathSurvey,
+    ) -> Vec<String> {
         let (path, mut all) = (&offer.whole.path, survey.unused_edits.iter());
         let Some((volume, files)) =
             all.find(|(volume, _)| volume.name() == offer.whole.name && self.facts.sees(path))
@@ -327,8 +339,10 @@ impl Planner<'_> {
             return Vec::new();
         };
         self.edits.settled.push(volume.clone());
+        let stays =
+            |name: &str| found.is_some_and(|found| found.staying.iter().any(|own| own == name));
         let is_compared = |name: &str| {
-            offer.version.is_some()
+            offer.version.is_some() && !stays(name)
                 || offer
                     .checkout
                     .tracked
@@ -342,72 +356,6 @@ impl Planner<'_> {
             .filter(|name| !is_compared(name))
             .map(str::to_owned)
             .collect()
-    }
-
-    fn unsent(&mut self, mounted: &Mounted, tracked: &[String], others: &[String]) {
-        let (
-            Mounted {
-                service,
-                target,
-                whole,
-                ..
-            },
-            local,
-        ) = (mounted, self.facts.local(&mounted.whole.path));
-        let names = [tracked, others].concat();
-        if names.is_empty() {
-            return;
-        }
-        let within = |folder: &str, name: &String| {
-            format!("{folder}/{name}").trim_end_matches('/').to_owned()
-        };
-        let files = Vec::from_iter(names.iter().map(|name| within(local, name)));
-        let message = format!(
-            "the edit of {} would not reach {service}, which has its own copy of that mount",
-            listed(&files)
-        );
-        // A copy of the whole folder would overwrite the data, and a deleted file cannot be copied.
-        let is_deleted = |name: &String| {
-            tracked.contains(name)
-                && !self
-                    .facts
-                    .checkouts
-                    .get(&whole.path)
-                    .iter()
-                    .flat_map(|own| &own.tracked)
-                    .any(|all| all.contains_key(name))
-        };
-        let steps = Vec::from_iter(names.iter().map(|name| {
-            if name.ends_with('.') || is_deleted(name) {
-                format!(
-                    "delete the same at {} with `dunlin exec`",
-                    within(target, name)
-                )
-            } else {
-                format!(
-                    "run `dunlin cp {} {service}:{}`",
-                    within(local, name),
-                    within(target, name)
-                )
-            }
-        }));
-        // The next deploy finds tracked files equal by itself.
-        let again = if others.is_empty() {
-            "dunlin deploy"
-        } else {
-            "dunlin deploy --accept unsent-edit"
-        };
-        let fix = format!(
-            "if no service writes there, add ':ro' to its mounts; otherwise {}, and then `{again}`",
-            listed(&steps)
-        );
-        if mounted.is_guarded {
-            self.edits.risks.push(
-                Risk::warning(RiskKind::UnsentEdit, &whole.path, message).needing_consent(fix),
-            );
-        } else {
-            self.notes.push(format!("warning: {message}; {fix}"));
-        }
     }
 }
 

@@ -285,7 +285,7 @@ pub(super) fn record(project: &mut Project, facts: &Facts, snapshot: &Snapshot) 
 }
 
 /// Folders that would begin anew beside unused data of the same name. The cluster forgets the home of a removed project
-/// sooner than its volumes.
+/// sooner than its volumes, and an import before the first deploy makes a named volume.
 pub(super) fn overlooked(project: &Project, facts: &Facts, snapshot: &Snapshot) -> Vec<Risk> {
     let is_new = history(project, facts, snapshot).is_empty();
     let near = || {
@@ -303,18 +303,18 @@ pub(super) fn overlooked(project: &Project, facts: &Facts, snapshot: &Snapshot) 
     });
     let risks = new.filter_map(|whole| {
         let name = whole.path.rsplit('/').next()?;
-        let old = &near()
-            .find(|one| one.used_by.is_empty() && one.volume.has_path_ending(name))?
-            .volume;
+        let mut unused = near().filter(|one| one.used_by.is_empty()).map(|one| &one.volume);
+        let old = unused.find(|old| old.has_path_ending(name) || old.local_name() == name)?;
         let message = format!(
             "{} becomes a new volume, while no service uses the data in {old}",
             whole.path
         );
-        Some(
-            Risk::warning(RiskKind::OtherData, &whole.path, message).needing_consent(
-                "to use that data, write 'x-dunlin: {home: DIRECTORY}' at the top of the file",
-            ),
-        )
+        let fix = if old.kind().is_host_volume() {
+            "to use that data, write 'x-dunlin: {home: DIRECTORY}' at the top of the file".to_owned()
+        } else {
+            format!("to use that data, export it and run `dunlin volume rm {old}`; then deploy, stop the project, and import it with `dunlin volume import --force {old}`")
+        };
+        Some(Risk::warning(RiskKind::OtherData, &whole.path, message).needing_consent(fix))
     });
     risks.collect()
 }

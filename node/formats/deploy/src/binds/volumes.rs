@@ -11,8 +11,8 @@ use dunlin_api::Seed;
 use dunlin_api::{KnownService, Snapshot, VolumeCopy};
 use dunlin_compose::{Project, ProjectService};
 use dunlin_state::model::{
-    ContainerOptions, Feature, HostVolume, MountKind, ServiceKey, Standby, VolumeId, VolumeMount,
-    VolumeScope, is_system_path, overlap,
+    ContainerOptions, Feature, HostVolume, MountKind, NodeId, ServiceKey, Standby, VolumeId,
+    VolumeMount, VolumeScope, is_system_path, overlap,
 };
 
 use super::home::Home;
@@ -148,23 +148,53 @@ impl<'a> Places<'a> {
             let (Some(origin), name) = (home.node, HostVolume::name_of(path, is_file)) else {
                 continue;
             };
-            if !(self.facts.sees(path) && home.here) && self.is_of_project(path) {
-                match (self.facts.at(path), VolumeId::new(&self.namespace, &name, None)) {
-                    (Some(OnDisk::File(_) | OnDisk::LargeFile), Ok(volume)) if self.facts.can_seed => seeds.push(Seed {
-                        volume,
-                        node: origin,
-                        path: self.facts.local(path).into(),
-                    }),
-                    (Some(OnDisk::Folder), _) if self.facts.can_seed && !self.facts.delivers(path) => notes.push(format!(
-                        "warning: the files in {} are not sent; the folder has what {} has at {path}", self.facts.local(path),
-                        home.names
-                    )),
-                    _ => {}
-                }
+            if !(self.facts.sees(path) && home.here)
+                && self.is_of_project(path)
+                && self.facts.can_seed
+                && let Ok(volume) = VolumeId::new(&self.namespace, &name, None)
+            {
+                seeds.extend(self.seed(volume, path, origin, notes));
             }
             self.mark(project, &HostVolume::new(path, is_file, origin));
         }
         seeds
+    }
+
+    /// What the caller sends for a new volume: its file, or the files of its folder that git tracks.
+    fn seed(
+        &self,
+        volume: VolumeId,
+        path: &str,
+        node: NodeId,
+        notes: &mut Vec<String>,
+    ) -> Option<Seed> {
+        let local = self.facts.local(path);
+        let is_sent = match self.facts.at(path) {
+            Some(OnDisk::File(_) | OnDisk::LargeFile) => true,
+            Some(OnDisk::Folder) if !self.facts.delivers(path) => {
+                let tracked = self
+                    .facts
+                    .checkouts
+                    .get(path)
+                    .and_then(|own| own.tracked.as_ref());
+                // A folder may have links, and is not enclosed before a service mounts it.
+                let is_sent = tracked.is_some_and(|all| !all.is_empty()) && !self.facts.is_confined;
+                notes.push(if is_sent {
+                    format!("of {local}, only the files that git tracks are sent, and only this time")
+                } else {
+                    format!("warning: the files in {local} are not sent; to upload them, stop the project after this deploy and run `dunlin volume import --force {volume}`")
+                });
+                is_sent
+            }
+            Some(OnDisk::Folder | OnDisk::EmptyFolder | OnDisk::Missing | OnDisk::Other) | None => {
+                false
+            }
+        };
+        is_sent.then(|| Seed {
+            volume,
+            node,
+            path: local.into(),
+        })
     }
 
     /// The node on which a new volume begins, or the reason why the path cannot be one.

@@ -132,6 +132,21 @@ fn bound(path: &str) -> ServiceSpec {
 }
 
 #[test]
+fn a_file_that_another_service_writes_is_not_copied() {
+    for (other, copies) in [("./data:/data", 1), ("./site.conf:/site", 0), (".:/all", 0)] {
+        let text = format!(
+            "services: {{web: {{image: a, volumes: ['./site.conf:/site:ro']}}, bot: {{image: b, volumes: ['{other}']}}}}"
+        );
+        let web = &deploy(&text, &[]).unwrap().request.services[0].spec;
+        assert_eq!(
+            (web.configs.len(), web.volumes.len()),
+            (copies, 1 - copies),
+            "{other}"
+        );
+    }
+}
+
+#[test]
 fn a_service_stays_with_the_files_that_it_writes() {
     let text = "
 services:

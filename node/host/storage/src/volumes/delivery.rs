@@ -49,11 +49,7 @@ impl VolumeRoot {
         let (_turn, layout) = (take_turn(), HostLayout::from(&offer.whole));
         self.check_enclosure(volume, &layout)?;
         self.check_path(volume)?;
-        let path = if self.place(volume).exists() {
-            self.path(volume)
-        } else {
-            crate::transfer::folder::resolve(Path::new(&layout.path))?
-        };
+        let path = self.next_content(volume, &layout)?;
         let (mut ledger, read) = (self.ledger(volume)?, |name: &str| state(&path, name));
         let found = ledger.compare(&offer, &read);
         if is_deployed {

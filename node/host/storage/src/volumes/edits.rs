@@ -39,7 +39,7 @@ impl VolumeRoot {
 
     /// Since when edits at the path of an inactive volume are unused; `None` if it never had the data. `moved` is the time of
     /// the move that took it away.
-    fn unused_since(&self, volume: &VolumeId, moved: Option<u64>) -> io::Result<Option<u64>> {
+    pub fn unused_since(&self, volume: &VolumeId, moved: Option<u64>) -> io::Result<Option<u64>> {
         let record = self.record(volume, USE);
         let since = match record.read()? {
             Some(Use::EndedAt(at)) => moved.max(Some(at)),

@@ -35,6 +35,8 @@ pub enum PathError {
     Unfinished(PathBuf),
     #[error("{0} is a symbolic link, which a container may have made: remove it")]
     Link(PathBuf),
+    #[error("{0} is a link to {1}, which is missing: create that, or remove the link")]
+    BrokenLink(PathBuf, PathBuf),
     #[error("{0} overlaps {1}, which is or was another volume: mount a separate folder")]
     Overlaps(PathBuf, PathBuf),
     #[error("{0} does not lie in the managed directory of its project")]

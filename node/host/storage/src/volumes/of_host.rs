@@ -20,7 +20,7 @@ use super::replace::{self, Phase, Replacement, crash_point};
 use super::{PathError, VolumeRoot, make};
 use crate::archive::{discard, kept, kept_path, put_in_place, scratch};
 use crate::snapshot::disk_usage;
-use crate::transfer::folder::Folder;
+use crate::transfer::folder::{Folder, resolve};
 
 /// The record of a replacement that has not ended.
 const REPLACEMENT: &str = "replacement";
@@ -145,6 +145,17 @@ impl VolumeRoot {
         fs::read_link(self.place(volume)).is_ok_and(|target| target == path)
     }
 
+    /// Where the files are with which a service would start now. New data waits in the volume's place for that start.
+    pub(super) fn next_content(
+        &self,
+        volume: &VolumeId,
+        layout: &HostLayout,
+    ) -> io::Result<PathBuf> {
+        let waiting = data_in(&self.place(volume), volume)?;
+        let waiting = waiting.filter(|data| !takes_what_is_there(data, layout));
+        resolve(waiting.as_deref().unwrap_or(Path::new(&layout.path)))
+    }
+
     pub(super) fn folder(&self, layout: &HostLayout) -> io::Result<Folder> {
         Folder::of_volume(&layout.path, self.0.parent().unwrap_or(&self.0))
     }
@@ -168,13 +179,23 @@ impl VolumeRoot {
             return Ok(());
         }
         let (folder, path) = (self.folder(layout)?, Path::new(&layout.path));
-        let turn = take_turn();
-        self.finish(volume)?;
-        drop(turn);
-        if self.is_at(volume, path) {
-            self.check_disks(volume)?;
+        if data
+            .as_ref()
+            .is_some_and(|data| data.ends_with(HostVolume::SEED))
+        {
+            // The user accepts whatever disk the path has now, but a new folder in place of a link would be on another.
+            if let Ok(target) = fs::read_link(path) {
+                return Err(PathError::BrokenLink(path.to_owned(), target));
+            }
         } else {
-            self.check_arrival(volume, layout)?;
+            let turn = take_turn();
+            self.finish(volume)?;
+            drop(turn);
+            if self.is_at(volume, path) {
+                self.check_disks(volume)?;
+            } else {
+                self.check_arrival(volume, layout)?;
+            }
         }
         let bytes = || match new {
             NewData::At(place) => disk_usage(place),

@@ -1,10 +1,11 @@
 //! Reports what is wrong at this host's mounted paths, for `dunlin status` and the alerts.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use dunlin_api::ErrorBody;
 use dunlin_base::clock::background_period;
-use dunlin_core::data::paths::Holding;
+use dunlin_core::data::paths::{Holding, superseded};
 use dunlin_core::data::{remove, shown};
 use dunlin_core::verdict::rule;
 use dunlin_state::model::{Level, MAX_ALERT_NAME, Problem, ServiceKey, alert_text};
@@ -17,6 +18,8 @@ use crate::Data;
 use crate::volume::{blocking, unanswered};
 
 const EVERY: Duration = Duration::from_secs(10);
+
+const DEPARTURES_EVERY: Duration = Duration::from_secs(1);
 
 /// The pause after a look is at least this many times its duration, since it may read many entries.
 const REST: u32 = 20;
@@ -51,6 +54,29 @@ impl Finding {
 }
 
 pub(crate) async fn follow(server: &Data) {
+    tokio::join!(report(server), note_departures(server));
+}
+
+/// Records when a failover has taken data from this host, since only later changes at its path are edits.
+async fn note_departures(server: &Data) {
+    let mut noted = BTreeSet::new();
+    loop {
+        sleep(DEPARTURES_EVERY).await;
+        let left = server.engine.ask(superseded).await.unwrap_or_default();
+        for volume in left.difference(&noted) {
+            let (root, volume) = (server.volumes.clone(), volume.clone());
+            let noting = blocking("its departure is not recorded", move || {
+                root.unused_since(&volume, None)
+            });
+            if let Err(body) = noting.await {
+                tracing::debug!("{}", body.message);
+            }
+        }
+        noted = left;
+    }
+}
+
+async fn report(server: &Data) {
     let (mut pause, mut stale) = (background_period(EVERY), Vec::new());
     for number in 1..=u64::MAX {
         sleep(pause).await;
@@ -161,7 +187,7 @@ fn on_disk(server: &Data, local: &Local, name: &str, versions: &[String]) -> Vec
         {
             add(
                 rule::EDIT_UNUSED,
-                format!("{node} lacks the files that were deployed for {name}, and uses others"),
+                format!("{node} has another version of {name} than the deployed one"),
                 "run `dunlin deploy` in a checkout of that version".to_owned(),
             );
         }
