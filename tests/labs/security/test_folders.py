@@ -131,9 +131,16 @@ def refused(result: Result, *reasons: str) -> None:
 
 def test_own_folders(blog: Blog) -> None:
     """a project's operator deploys, edits, backs up, restores and rolls back folders that only root can enter"""
-    blog.edit("compose.yaml", project(web=service(DATA, CONF)))
+    blog.edit("compose.yaml", project(web=service(DATA, CONF, "./app.ini:/app.ini")))
     blog.edit("conf/site", "first")
+    blog.edit("app.ini", "first")
     blog.ask("deploy --timeout 30s")
+    assert blog.sh("cat /app.ini") == "first"
+    blog.edit("app.ini", "copied")
+    blog.ask("cp app.ini blog/web:/app.ini")
+    assert blog.host.sh(f"cat {HOME}/app.ini") == "copied"
+    for name in "srv.private.data.canary", "srv.dunlin.other.project.data.canary":
+        refused(blog.tries(f"volume create blog/host-file.{name}"), "no access to hosts")
     blog.sh("echo -n saved >row")
     assert blog.host.sh(f"cat {HOME}/data/row") == "saved"
     assert blog.host.sh("stat -c '%a %u' /srv/dunlin/blog") == "700 0\n"

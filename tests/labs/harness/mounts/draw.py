@@ -127,6 +127,8 @@ def draw_step(chance: random.Random, action: Action, sources: list[Source], earl
         return Step(action, services)
     checkout: Checkout = "home" if action == "restart" else chance.choices([*CHECKOUTS], [*CHECKOUTS.values()])[0]
     if action == "add":
+        # The first deploy with a relative path chooses the home.
+        checkout = checkout if any(mount.source.path.startswith(".") for mount in mounts) else "home"
         return Step(action, services | {NAMES[len(services)]: draw_mounts(chance, sources, 0.5)}, checkout)
     # A deploy answers for an untracked file only on the host with the data, and `restart` also after a move.
     has_moved = any(step.action in ("drain", "failover") for step in earlier)

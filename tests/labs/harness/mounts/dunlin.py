@@ -2,6 +2,7 @@
 
 import json
 import re
+import shlex
 import subprocess
 import time
 from typing import Any
@@ -13,7 +14,7 @@ from harness.options import OPTIONS
 
 from .draw import Checkout, Scenario, Services, Step
 from .hosts import Hosts
-from .refusals import steps_named
+from .refusals import BY_HAND, MISSING, steps_named
 from .side import Side, edit_script, service
 
 TIMEOUT = "--timeout 30s"
@@ -59,11 +60,25 @@ class Dunlin(Side):
         if not (refusal := self.attempt(command, checkout)):
             return True
         steps = steps_named(refusal)
+        if self.copy_files(refusal, checkout):
+            steps = steps or [command]
         assert steps, f"`dunlin {command}` failed, and named no step that the lab knows"
         assert depth, f"the named steps do not get past `dunlin {command}`"
         for step in steps if steps[-1].startswith("deploy") else [*steps, command]:
             self.follow(step.replace("NODE", self.host.name), checkout, depth - 1)
         return False
+
+    def copy_files(self, refusal: str, checkout: Checkout) -> bool:
+        """Takes the named steps that are no commands. Returns whether there were any."""
+        nodes, machine = {node.name: node for node in self.hosts.nodes}, self.machine(checkout)
+        copies = [(machine, file, nodes[node], path) for file, path, node in BY_HAND.findall(refusal)]
+        # A clone lacks the ignored files, which a person takes from the first checkout.
+        for file in MISSING.findall(refusal) if "missing files of bind mounts" in refusal else []:
+            copies.append((self.host, file.replace(f"/{checkout}/", "/home/"), machine, file))
+        for source, file, target, path in copies:
+            self.transcript.append(f"{file} of {source.name} is copied to {path} of {target.name}")
+            target.sh(f"mkdir -p $(dirname {path}); printf %s {shlex.quote(source.sh(f'cat {file}'))} >{path}")
+        return bool(copies)
 
     def execute(self, name: str, script: str) -> str:
         line = [OPTIONS.binary, "--host", self.host.api, "exec", f"{self.project}/{name}", "--", "sh", "-c", script]
@@ -136,7 +151,12 @@ class Dunlin(Side):
 
         def has_ended() -> bool:
             refusals.append(self.attempt(f"drain {old.name} --timeout 2s"))
-            return not refusals[-1] or bool(CANNOT_MOVE.search(refusals[-1]))
+            if not refusals[-1] or CANNOT_MOVE.search(refusals[-1]):
+                return True
+            # The drain names this command, which knows of a path that the other node lacks.
+            explained = "".join(output(self.host, "explain", f"{self.project}/{name}") for name in services)
+            self.transcript.append(explained)
+            return "bind source path does not exist" in explained
 
         try:
             until("the drain ends, or says why it cannot", has_ended, 30)

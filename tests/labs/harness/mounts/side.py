@@ -11,10 +11,10 @@ from harness.images import IMAGE
 from .draw import Mount, Scenario, Services, Step
 
 IDLE = "sh", "-c", "trap exit TERM; sleep 9999 & wait"
-# Only Dunlin's side has a repository, and the Compose files differ. A mount point has no other place on its disk for
-# the entries that a restore has replaced.
-LIST = """busybox find /m -name .git -prune -o -name .dunlin-replaced -prune -o ! -name compose.yaml -print |
-while read -r path; do
+# Only Dunlin's side has a repository, and the Compose files differ. Restores and moves keep the entries that they
+# have replaced, within a mount point or beside a folder.
+ONLY_DUNLIN = "-name .git -prune -o -name .dunlin-replaced -prune -o -name '*.before-*' -prune -o ! -name compose.yaml"
+LIST = f"""busybox find /m {ONLY_DUNLIN} -print | while read -r path; do
   if [ -L $path ]; then echo "$path -> $(busybox readlink $path)"
   elif [ -d $path ]; then echo $path/
   else echo "$path = $(busybox tr '\\n' '|' <$path 2>&1)"; fi
