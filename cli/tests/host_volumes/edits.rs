@@ -105,6 +105,41 @@ fn a_rollback_is_refused_if_the_node_lacks_the_earlier_files() {
 }
 
 #[test]
+fn files_that_an_automatic_rollback_cannot_take_back_are_an_incident() {
+    let Some(disks) = Disks::new() else { return };
+    let one = Daemon::start("n1", &[]);
+    // Like a deploy of 0.4.0, this one records no version of the folder.
+    disks
+        .deploy(&one, "n1/shop", &file("./rows:/rows"))
+        .expect(0, &[]);
+    disks.write("laptop/rows/table", "first");
+    disks.write("laptop/rows/rule", "broken");
+    let failing = file("./rows:/rows:ro")
+        .replace("[sleep, '1000']", "['false']")
+        .replace("monitor: 1ms", "monitor: 30s, failure_action: rollback");
+    let said = disks.deploy(&one, "laptop", &failing);
+    assert!(
+        said.code != Some(0) && said.text.contains("rolled back"),
+        "{}",
+        said.text
+    );
+    assert_eq!(disks.read("n1/shop/rows/rule"), "broken");
+    let is_reported = || {
+        run(&one, "status")
+            .text
+            .contains("n1 has another version of shop/rows")
+    };
+    until("the incident", is_reported);
+
+    fs::remove_file(disks.at("laptop/rows/rule")).expect("the file");
+    disks
+        .deploy(&one, "laptop", &file("./rows:/rows:ro"))
+        .expect(0, &[]);
+    assert!(!disks.at("n1/shop/rows/rule").exists());
+    until("the end of the incident", || !is_reported());
+}
+
+#[test]
 fn a_tracked_edit_in_a_writable_folder_stops_the_deploy_until_it_is_copied() {
     let Some(disks) = Disks::new() else { return };
     let (one, text) = (Daemon::start("n1", &[]), file("./rows:/rows"));

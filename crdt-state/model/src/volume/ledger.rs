@@ -94,9 +94,17 @@ impl DeliveryLedger {
         self.versions.iter().find(|version| version.name == name)
     }
 
-    /// Whether the ledger has other versions, but not this one. A folder from a backup has no ledger at all.
-    pub fn lacks(&self, version: &str) -> bool {
-        !self.versions.is_empty() && self.version(version).is_none()
+    /// Whether the folder has other files than those of `wanted`, to which a rollback may have returned from `undone`.
+    pub fn misses(&self, wanted: Option<&str>, undone: Option<&str>) -> bool {
+        match undone.filter(|undone| Some(*undone) != wanted) {
+            Some(undone) => {
+                self.foresee_rollback(undone, wanted, &|_| None) == FolderRollback::Impossible
+            }
+            // A folder from a backup has no ledger at all.
+            None => {
+                !self.versions.is_empty() && wanted.is_some_and(|name| self.version(name).is_none())
+            }
+        }
     }
 
     pub fn content(&self, file: &SentFile) -> Option<&[u8]> {

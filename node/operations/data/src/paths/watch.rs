@@ -8,6 +8,7 @@ use dunlin_base::clock::background_period;
 use dunlin_core::data::paths::{Holding, superseded};
 use dunlin_core::data::{remove, shown};
 use dunlin_core::verdict::rule;
+use dunlin_state::desired::Service;
 use dunlin_state::model::{Level, MAX_ALERT_NAME, Problem, ServiceKey, alert_text};
 use dunlin_storage::{NewData, PathError};
 use tokio::time::{Instant, sleep};
@@ -27,6 +28,23 @@ const LONGEST_REST: Duration = Duration::from_secs(300);
 
 /// Containers are compared at every sixth look, since that takes a request to the engine for each.
 const CONTAINERS_EVERY: u64 = 6;
+
+/// The delivered versions of a folder that one service names.
+struct Versions {
+    wanted: Option<String>,
+    /// Set after a rollback. An automatic one goes ahead even if the folder cannot follow.
+    undone: Option<String>,
+}
+
+impl Versions {
+    fn of(service: &Service, path: &str) -> Option<Self> {
+        let rollout = &service.rollout;
+        let left = rollout.previous.as_ref().filter(|_| rollout.is_rollback);
+        let wanted = service.spec.delivered(path).map(str::to_owned);
+        let undone = left.and_then(|left| Some(left.spec.delivered(path)?.to_owned()));
+        (wanted.is_some() || undone.is_some()).then_some(Self { wanted, undone })
+    }
+}
 
 struct Finding {
     rule: &'static str,
@@ -132,9 +150,8 @@ async fn of_volumes(server: &Data) -> Result<Vec<Problem>, ErrorBody> {
             let specs = users
                 .iter()
                 .filter_map(|key| engine.desired().services.get(key));
-            let versions = Vec::from_iter(
-                specs.filter_map(|one| Some(one.spec.delivered(&asked.layout.path)?.to_owned())),
-            );
+            let versions =
+                Vec::from_iter(specs.filter_map(|one| Versions::of(one, &asked.layout.path)));
             (shown(engine, &asked.volume), users, versions)
         });
         let (name, users, versions) = known.await.map_err(unanswered)?;
@@ -157,7 +174,7 @@ async fn of_volumes(server: &Data) -> Result<Vec<Problem>, ErrorBody> {
     Ok(problems)
 }
 
-fn on_disk(server: &Data, local: &Local, name: &str, versions: &[String]) -> Vec<Finding> {
+fn on_disk(server: &Data, local: &Local, name: &str, versions: &[Versions]) -> Vec<Finding> {
     let (node, mut found) = (&server.name, Vec::new());
     let mut add = |rule, text, next| found.push(Finding { rule, text, next });
     if local.holding == Holding::Active {
@@ -180,10 +197,11 @@ fn on_disk(server: &Data, local: &Local, name: &str, versions: &[String]) -> Vec
             ),
         }
         if !versions.is_empty()
-            && server
-                .volumes
-                .ledger(&local.volume)
-                .is_ok_and(|ledger| versions.iter().any(|version| ledger.lacks(version)))
+            && server.volumes.ledger(&local.volume).is_ok_and(|ledger| {
+                versions
+                    .iter()
+                    .any(|one| ledger.misses(one.wanted.as_deref(), one.undone.as_deref()))
+            })
         {
             add(
                 rule::EDIT_UNUSED,
