@@ -51,6 +51,20 @@ def test_verified_folder() -> None:
     assert host.sh("cat /srv/shop/data/row /srv/shop/state") == "live\nlive\n"
 
 
+def test_copy_to_full_disk() -> None:
+    """`cp` onto a mounted file leaves its content if the disk lacks the room"""
+    (host,) = nodes("a")
+    host.sh("mount -t tmpfs -o size=1m disk /srv/shop/data; echo -n old >/srv/shop/data/state")
+    deploy(host, "sleep 999", "./data/state:/state")
+    (new := OPTIONS.work / "new").write_bytes(b"x" * (2 << 20))
+    host.refuses("No space left", "cp", str(new), "shop/app:/state")
+    assert host.sh("cat /srv/shop/data/state") == "old"
+
+    new.write_text("new")
+    host.ask("cp", str(new), "shop/app:/state")
+    assert host.sh("cat /srv/shop/data/state") == "new"
+
+
 def test_copied_folder() -> None:
     """`cp` of a folder pauses its writer, so all files are of one moment"""
     (host,) = nodes("a")

@@ -9,7 +9,8 @@ use std::path::{Path, PathBuf};
 use bollard::models::ContainerInspectResponse;
 use bytes::Bytes;
 use futures::{Stream, StreamExt as _};
-use rustix::fs::{Mode, OFlags, ResolveFlags, openat2};
+use rustix::fs::{FallocateFlags, Mode, OFlags, ResolveFlags, fallocate, openat2};
+use rustix::io::Errno;
 
 use super::stale_mounts::root_of;
 
@@ -105,6 +106,12 @@ impl MountedFiles {
         }
         if !fs::metadata(&self.sources[target]).is_ok_and(|outside| outside.ino() == inside.ino()) {
             return Err(OverwriteError::Stale(target.to_owned()));
+        }
+        // A full disk must fail before the first byte is replaced. Some file systems cannot reserve room.
+        if let Err(full @ (Errno::NOSPC | Errno::DQUOT)) =
+            fallocate(&file, FallocateFlags::KEEP_SIZE, 0, content.len() as u64)
+        {
+            return Err(failed(full.into()));
         }
         file.write_all(content)
             .and_then(|()| file.set_len(content.len() as u64))
