@@ -252,11 +252,10 @@ impl Inner {
                     Some(true) => code.or(Some(Ending::Lost)),
                     Some(false) | None => ending(&state).or(code),
                 };
-                if engine.is_podman
-                    && let Some(Ending::Exited {
-                        code: KILLED,
-                        oom: is_oom,
-                    }) = &mut ending
+                if let Some(Ending::Exited {
+                    code: KILLED,
+                    oom: is_oom,
+                }) = &mut ending
                 {
                     *is_oom |= oom::take_kill(container);
                 }

@@ -1,5 +1,5 @@
 //! Reads from the kernel's log which containers have run out of memory. Podman 4.3 with cgroups v2 reports the
-//! signal, but not its cause.
+//! signal, but not its cause, and Docker on a busy host can report the exit before it has learned the cause.
 
 use std::collections::VecDeque;
 use std::fs::File;
