@@ -109,7 +109,10 @@ pub(crate) use show::unique;
 /// Runs a parsed command that needs a daemon.
 pub async fn run(command: Command, context: &mut Context) -> Result<Exit, Failure> {
     match dispatch(command, context).await {
-        Err(failure) => Err(context.with_near_names(failure).await),
+        Err(failure) => {
+            let failure = context.with_near_names(failure).await;
+            Err(context.with_short_names(failure).await)
+        }
         done => done,
     }
 }

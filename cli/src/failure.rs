@@ -116,6 +116,19 @@ impl Failure {
         }
     }
 
+    /// The message and the hint, if a command or a node has worded them.
+    pub fn texts_mut(&mut self) -> Vec<&mut String> {
+        let (message, hint) = match self {
+            Self::Usage { message, hint } | Self::Refused { message, hint } => (message, hint),
+            Self::Client(ClientError::Answered(body)) => (&mut body.message, &mut body.hint),
+            Self::Ended(message) => return vec![message],
+            Self::Client(_) | Self::Context(_) | Self::Output(_) | Self::System { .. } => {
+                return Vec::new();
+            }
+        };
+        std::iter::once(message).chain(hint).collect()
+    }
+
     fn hint(&self) -> Option<String> {
         match self {
             Self::Usage { hint, .. } | Self::Refused { hint, .. } => hint.clone(),

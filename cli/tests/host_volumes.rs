@@ -101,6 +101,47 @@ fn renamed(folder: &Path, name: &str) -> Vec<PathBuf> {
 }
 
 #[test]
+fn results_errors_and_events_show_the_short_name() {
+    let Some(disks) = Disks::new() else { return };
+    let one = Daemon::start("n1", &[]);
+    disks.add_target(&one);
+    disks.deploy(&one, "n1/shop", &shop()).expect(0, &[]);
+    let export = format!(
+        "volume export shop/rows -o {}",
+        disks.at("rows.tar").display()
+    );
+    let import = format!(
+        "volume import shop/rows -i {}",
+        disks.at("rows.tar").display()
+    );
+    let shows = |words: &str| {
+        let text = run(&one, words).text;
+        assert!(
+            text.contains("shop/rows") && !text.contains("/host-f"),
+            "{words}: {text}"
+        );
+    };
+    for words in [
+        "backup run shop",
+        &export,
+        &import,
+        "volume rm shop/rows",
+        "backup restore shop/rows",
+    ] {
+        shows(words);
+    }
+    run(&one, "stop shop").expect(0, &[]);
+    for words in [
+        "backup restore shop/rows",
+        "rollback shop/rows",
+        &format!("{import} --force"),
+        "events",
+    ] {
+        shows(words);
+    }
+}
+
+#[test]
 fn folders_and_files_are_restored_rolled_back_and_recovered() {
     let Some(disks) = Disks::new() else { return };
     let mut one = Daemon::start("n1", &[]);

@@ -263,14 +263,15 @@ async fn bring_back(
         Err(error) if is_unknown(&error) => return Err(nothing.unwrap_or(error.into())),
         undone => undone?,
     };
-    for volume in undone.volumes.iter().filter(|_| !context.json) {
+    let is_text = !context.json;
+    for volume in undone.volumes.iter().filter(|_| is_text) {
         let text = format!("volume {volume} has its data again");
-        context.out.line(text)?;
+        context.line_of_data(text).await?;
     }
-    for note in undone.notes.iter().filter(|_| !context.json) {
-        context.out.note(note)?;
+    for note in undone.notes.iter().filter(|_| is_text) {
+        context.note_of_data(note).await?;
     }
-    for item in undone.items.iter().filter(|_| !context.json) {
+    for item in undone.items.iter().filter(|_| is_text) {
         context.out.line(format!("{item} is back"))?;
     }
     if undone.services.is_empty() {

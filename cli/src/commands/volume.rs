@@ -281,7 +281,9 @@ async fn inspect(args: &VolumeName, context: &mut Context) -> Result<Exit, Failu
         context.out.line(text)?;
     }
     if let Some(protection) = &found.protection {
-        context.out.line(format!("At risk:  {}", protection.loss))?;
+        context
+            .line_of_data(format!("At risk:  {}", protection.loss))
+            .await?;
         for lapse in &protection.lapses {
             context.out.line(format!("Warning:  {lapse}"))?;
         }
@@ -308,11 +310,11 @@ async fn create(args: &CreateArgs, context: &mut Context) -> Result<Exit, Failur
         true => format!("{volume} created on {node_name}"),
         false => format!("{volume} is on {node_name}"),
     };
-    context.out.line(text)?;
+    context.line_of_data(text).await?;
     if !made.superseded.is_empty() {
         let nodes = made.superseded.join(", ");
         let text = format!("the data of {volume} on {nodes} is no longer used");
-        context.out.note(text)?;
+        context.note_of_data(text).await?;
     }
     Ok(Exit::Ok)
 }
@@ -331,16 +333,18 @@ async fn remove(args: &RmArgs, context: &mut Context) -> Result<Exit, Failure> {
         if !context.json {
             if !removal.removed.is_empty() {
                 let nodes = removal.removed.join(", ");
-                context.out.line(format!("{id} removed from {nodes}"))?;
+                context
+                    .line_of_data(format!("{id} removed from {nodes}"))
+                    .await?;
                 if !args.now {
                     let text = format!("`dunlin rollback {id}` brings it back within a day");
-                    context.out.note(text)?;
+                    context.note_of_data(text).await?;
                 }
             }
             if !removal.unreachable.is_empty() {
                 let nodes = removal.unreachable.join(", ");
                 let text = format!("{id} is still on {nodes}, which cannot be reached");
-                context.out.note(text)?;
+                context.note_of_data(text).await?;
             }
         }
         if !removal.unreachable.is_empty() {
@@ -373,7 +377,9 @@ async fn export(args: &ExportArgs, context: &mut Context) -> Result<Exit, Failur
         None => receive(output, &mut tokio::io::stdout(), context).await,
         Some(path) => {
             receive_file(output, path, context).await?;
-            context.out.note(format!("{id} is in {}", path.display()))?;
+            context
+                .note_of_data(format!("{id} is in {}", path.display()))
+                .await?;
             Ok(Exit::Ok)
         }
     }
@@ -415,7 +421,7 @@ async fn receive(
             ExecReply::Output(bytes) => to.write_all(&bytes).await.map_err(cut)?,
             ExecReply::Error(note) => {
                 let note = String::from_utf8_lossy(&note);
-                context.out.note(note.trim_end())?;
+                context.note_of_data(note.trim_end()).await?;
             }
             ExecReply::Alive => {}
             ExecReply::Exit(_) => {
@@ -445,7 +451,7 @@ async fn import(args: &ImportArgs, context: &mut Context) -> Result<Exit, Failur
     };
     let (mut input, output) = context.client.import_volume(&id, &target).await?;
     feed(file.as_mut(), &mut input, output, context).await?;
-    context.out.line(format!("{id} imported"))?;
+    context.line_of_data(format!("{id} imported")).await?;
     Ok(Exit::Ok)
 }
 

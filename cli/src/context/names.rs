@@ -8,7 +8,8 @@ use std::fmt::Display;
 
 use dunlin_api::client::ClientError;
 use dunlin_api::{
-    ErrorBody, ErrorCode, ItemQuery, ServiceQuery, ServiceSummary, SnapshotQuery, VolumeQuery,
+    ErrorBody, ErrorCode, ItemQuery, ServiceQuery, ServiceSummary, SnapshotQuery, Volume,
+    VolumeQuery,
 };
 use dunlin_compose::{closest, label};
 use dunlin_state::model::{BadVolumeName, INSTANCE_MARK, ItemKey, ItemKind, ServiceKey, VolumeId};
@@ -291,6 +292,36 @@ impl Context {
         Ok(self
             .volume_among(text, all.iter().copied())?
             .unwrap_or(exact))
+    }
+
+    /// Gives the folders and files in a message their short names. It stays as it is if the node does not answer.
+    async fn short(&self, message: impl Into<String>) -> String {
+        let mut message = message.into();
+        if !self.json && VolumeId::is_mentioned_in(&message) {
+            let known = self.client.volumes(&VolumeQuery::default()).await;
+            let known = known.unwrap_or_default();
+            VolumeId::rename_in(&mut message, |volume| Volume::shown_among(volume, &known));
+        }
+        message
+    }
+
+    pub async fn with_short_names(&self, mut failure: Failure) -> Failure {
+        for text in failure.texts_mut() {
+            *text = self.short(std::mem::take(text)).await;
+        }
+        failure
+    }
+
+    /// Prints a line of the result that may name folders and files.
+    pub async fn line_of_data(&mut self, text: impl Into<String>) -> Result<(), Failure> {
+        let text = self.short(text).await;
+        Ok(self.out.line(text)?)
+    }
+
+    /// Prints a note that may name folders and files.
+    pub async fn note_of_data(&mut self, text: impl Into<String>) -> Result<(), Failure> {
+        let text = self.short(text).await;
+        Ok(self.out.note(text)?)
     }
 
     /// Warns if these are imported volumes that pods have taken a copy of: saving them would miss the newer data.

@@ -8,6 +8,7 @@ mod files;
 mod home;
 mod kind;
 mod ledger;
+mod mentions;
 mod of_host;
 
 use std::cmp::{Ordering, Reverse};

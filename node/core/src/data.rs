@@ -54,6 +54,12 @@ pub fn shown(engine: &Engine, volume: &VolumeId) -> String {
     crate::cluster::volumes::names::shown(engine.desired(), engine.cluster().atlas(), volume)
 }
 
+/// Replaces the stored names of folders and files in a message with those of [`shown`].
+pub fn with_short_names(engine: &Engine, mut message: String) -> String {
+    VolumeId::rename_in(&mut message, |volume| shown(engine, volume));
+    message
+}
+
 pub fn has_standby(engine: &Engine, volume: &VolumeId) -> bool {
     standby::setting(engine.desired(), volume).is_some_and(|(_, set)| set.copies > 0)
 }

@@ -34,6 +34,7 @@ use dunlin_state::model::{ClusterStatus, Finding, Level, ServiceKey, ServiceVerd
 use self::replicas::Replicas;
 use crate::cluster::ClusterView;
 use crate::cluster::liveness::NodeHealth;
+use crate::cluster::volumes::names;
 
 /// The rules that name findings and alerts.
 pub mod rule {
@@ -253,6 +254,9 @@ pub(crate) fn faults(view: &ClusterView, scope: Scope<'_>, now: Now) -> Faults {
         .chain(concurrent::faults(&view.desired))
         .for_each(|risk| add(&mut faults, risk));
     causes::link_older_copies(&mut faults);
+    for fault in faults.values_mut() {
+        names::shorten(&view.desired, view.cluster.atlas(), &mut fault.finding);
+    }
     faults
 }
 

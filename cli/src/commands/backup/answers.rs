@@ -44,7 +44,7 @@ pub(in crate::commands) async fn each_answer<T: DeserializeOwned>(
             }
             ExecReply::Error(note) if shows_notes => {
                 let note = String::from_utf8_lossy(&note);
-                context.out.note(note.trim_end())?;
+                context.note_of_data(note.trim_end()).await?;
             }
             ExecReply::Error(_) | ExecReply::Alive => {}
             ExecReply::Exit(_) => return Ok(()),

@@ -90,11 +90,14 @@ async fn recover(args: &RecoverArgs, context: &mut Context) -> Result<Exit, Fail
     let recovered: Recovered = answer(output, context).await?;
     match context.json {
         true => context.out.json(&recovered)?,
-        false => report(
-            &recovered,
-            if args.dry_run { "would be" } else { "is" },
-            context,
-        )?,
+        false => {
+            report(
+                &recovered,
+                if args.dry_run { "would be" } else { "is" },
+                context,
+            )
+            .await?
+        }
     }
     if !recovered.lacking.is_empty() {
         return Ok(Exit::Failed);
@@ -133,7 +136,7 @@ async fn add_targets(
     Ok(())
 }
 
-fn report(recovered: &Recovered, is: &str, context: &mut Context) -> Result<(), Failure> {
+async fn report(recovered: &Recovered, is: &str, context: &mut Context) -> Result<(), Failure> {
     if !recovered.settings.is_empty() {
         context.out.line(format!(
             "this {is} restored: {}",
@@ -142,9 +145,8 @@ fn report(recovered: &Recovered, is: &str, context: &mut Context) -> Result<(), 
     }
     for restored in &recovered.volumes {
         let (volume, at) = (&restored.volume, timestamp(restored.backup.at));
-        context.out.line(format!(
-            "volume {volume} {is} restored to its state at {at}"
-        ))?;
+        let text = format!("volume {volume} {is} restored to its state at {at}");
+        context.line_of_data(text).await?;
     }
     for service in recovered
         .services
@@ -163,7 +165,7 @@ fn report(recovered: &Recovered, is: &str, context: &mut Context) -> Result<(), 
             .line(format!("service {service} {is} left stopped"))?;
     }
     for note in &recovered.notes {
-        context.out.note(format!("warning: {note}"))?;
+        context.note_of_data(format!("warning: {note}")).await?;
     }
     if !recovered.lacking.is_empty() {
         context.out.note(format!("the recovery {is} incomplete:"))?;

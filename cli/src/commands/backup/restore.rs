@@ -118,7 +118,7 @@ fn report_set(
     context: &mut Context,
 ) -> Result<(), Failure> {
     for one in restored {
-        report(one, args.path.as_deref(), context)?;
+        report(one, args.path.as_deref(), before, context)?;
         report_standby(one, before, context)?;
     }
     Ok(())
@@ -230,10 +230,10 @@ async fn warn_of_mixed_moments(
                     || at.is_some())
         });
         if let Some((other, _)) = other {
-            context.out.note(format!(
+            context.note_of_data(format!(
                 "warning: {} and {} belong together, and now have the data of different moments",
                 other.volume, one.volume
-            ))?;
+            )).await?;
         }
     }
     Ok(())
@@ -259,8 +259,8 @@ fn report_standby(
         .flat_map(|known| &known.standbys);
     if let Some(newer) = standbys.find(|copy| copy.reachable && copy.at > restored.backup.at) {
         context.out.note(format!(
-            "its standby copy on {} is newer, and is kept for a day: `dunlin rollback {volume}` brings it back",
-            newer.node_name
+            "its standby copy on {} is newer, and is kept for a day: `dunlin rollback {}` brings it back",
+            newer.node_name, Volume::shown_among(volume, before)
         ))?;
     }
     Ok(())
@@ -269,6 +269,7 @@ fn report_standby(
 fn report(
     restored: &RestoredVolume,
     path: Option<&str>,
+    known: &[Volume],
     context: &mut Context,
 ) -> Result<(), Failure> {
     let RestoredVolume {
@@ -280,6 +281,7 @@ fn report(
         before,
         ..
     } = restored;
+    let volume = Volume::shown_among(volume, known);
     let (time, bytes) = (timestamp(backup.at), size(*bytes));
     let files = counted(*files, "file");
     let part = path.map(|path| format!("{path} of ")).unwrap_or_default();

@@ -14,7 +14,7 @@ use dunlin_api::{
     AutoscaleStatus, Maintenance, NamedWindow, Node, NodeState, PendingStop, PortProblem, Replica,
     ReplicaList, ServiceDetail, ServiceProgress, ServiceSummary, WaitingService,
 };
-use dunlin_core::data::ending;
+use dunlin_core::data::{ending, with_short_names};
 use dunlin_core::engine::Engine;
 use dunlin_gossip::membership::MemberState;
 use dunlin_state::desired::{Aspect, Conflict, NodeIntent, Service};
@@ -449,7 +449,10 @@ impl<'a> Claims<'a> {
             endpoints: claim.endpoints.iter().flat_map(Endpoint::each).collect(),
             since: claim.since,
             started_at: claim.started_at,
-            message: claim.message.clone(),
+            message: claim
+                .message
+                .clone()
+                .map(|text| with_short_names(engine, text)),
             last_exit: claim.last_exit.clone(),
             history: claim.history.clone(),
             workload: claim.workload.clone(),

@@ -3,9 +3,18 @@
 use std::path::Path;
 
 use dunlin_state::desired::Desired;
-use dunlin_state::model::{VolumeId, is_volume_name};
+use dunlin_state::model::{Finding, VolumeId, is_volume_name};
 
 use super::{Atlas, path_of_volume};
+
+/// Gives the folders and files in a finding's texts their short names.
+pub(crate) fn shorten(desired: &Desired, atlas: &Atlas, finding: &mut Finding) {
+    let steps = finding.steps.iter_mut().map(|step| &mut step.next);
+    let texts = [&mut finding.title, &mut finding.reason].into_iter();
+    for text in texts.chain(&mut finding.next).chain(steps) {
+        VolumeId::rename_in(text, |volume| shown(desired, atlas, volume));
+    }
+}
 
 /// The shortest end of the volume's path that no command could take for another volume, or else its stored name.
 pub(crate) fn shown(desired: &Desired, atlas: &Atlas, volume: &VolumeId) -> String {

@@ -3,7 +3,9 @@
 use std::collections::BTreeSet;
 
 use dunlin_api::{Explanation, Level, NodeVerdict, PortProblem, RefusalReason, SlotState, Verdict};
+use dunlin_core::data::with_short_names;
 use dunlin_core::engine::Engine;
+use dunlin_core::explain::NodeExplanation;
 use dunlin_core::placement::{Reason, Verdict as CoreVerdict};
 use dunlin_state::model::ServiceKey;
 use dunlin_state::windows::in_words;
@@ -36,12 +38,13 @@ pub fn explain(engine: &Engine, key: &ServiceKey) -> Option<Explanation> {
     if let Some(conflict) = conflict(engine, key) {
         explanation.summary.push_str(&format!("; {conflict}"));
     }
+    let short = |text| with_short_names(engine, text);
     Some(Explanation {
         rules: engine.desired().rules_in_force(key),
         verdict,
         networks: explanation.networks,
         service: explanation.service,
-        summary: explanation.summary,
+        summary: short(explanation.summary),
         wanted: explanation.wanted,
         ready: explanation.ready,
         autoscale: autoscale(engine, key),
@@ -55,32 +58,38 @@ pub fn explain(engine: &Engine, key: &ServiceKey) -> Option<Explanation> {
                 node_name: s.node_name,
                 phase: s.phase,
                 ready: s.ready,
-                message: s.message,
+                message: s.message.map(short),
             })
             .collect(),
         nodes: explanation
             .nodes
             .into_iter()
             .filter(|n| !is_removed(engine, n.node))
-            .map(|n| {
-                let (verdict, score, reasons) = match n.verdict {
-                    CoreVerdict::Fit { score } => (Verdict::Fits, Some(score as f64), Vec::new()),
-                    CoreVerdict::Refused(reasons) => (Verdict::Refused, None, reasons),
-                };
-                NodeVerdict {
-                    node: n.node,
-                    name: n.name,
-                    load: Some(n.full_ppm / 10_000),
-                    verdict,
-                    score,
-                    reasons: reasons
-                        .iter()
-                        .map(|reason| dated(refusal(reason), reason, n.silent_since))
-                        .collect(),
-                }
-            })
+            .map(|n| node_verdict(engine, n))
             .collect(),
     })
+}
+
+fn node_verdict(engine: &Engine, n: NodeExplanation) -> NodeVerdict {
+    let (verdict, score, reasons) = match n.verdict {
+        CoreVerdict::Fit { score } => (Verdict::Fits, Some(score as f64), Vec::new()),
+        CoreVerdict::Refused(reasons) => (Verdict::Refused, None, reasons),
+    };
+    let worded = |reason| {
+        let RefusalReason { text, fix } = dated(refusal(reason), reason, n.silent_since);
+        RefusalReason {
+            text: with_short_names(engine, text),
+            fix: fix.map(|fix| with_short_names(engine, fix)),
+        }
+    };
+    NodeVerdict {
+        node: n.node,
+        name: n.name,
+        load: Some(n.full_ppm / 10_000),
+        verdict,
+        score,
+        reasons: reasons.iter().map(worded).collect(),
+    }
 }
 
 /// If the reason is that a node is unreachable, appends since when.

@@ -11,7 +11,8 @@ use dunlin_base::nodes::members;
 use dunlin_base::questions::Question;
 use dunlin_base::streams::Destination;
 use dunlin_base::{Answer, ByteStream, Call, Caller};
-use dunlin_state::model::{NodeId, Phrase};
+use dunlin_core::data::with_short_names;
+use dunlin_state::model::{NodeId, Phrase, VolumeId};
 use futures::StreamExt as _;
 use futures::stream::{iter, unfold};
 use tokio::time::sleep;
@@ -114,6 +115,19 @@ impl Watch {
         }
         keep_newest(&mut merged);
         merged.retain_mut(|record| is_first(record, &names, &mut self.seen));
+        for record in merged
+            .iter_mut()
+            .filter(|record| VolumeId::is_mentioned_in(&record.text))
+        {
+            let text = record.text.clone();
+            if let Ok(short) = context
+                .engine
+                .ask(|engine| with_short_names(engine, text))
+                .await
+            {
+                record.text = short;
+            }
+        }
         merged
     }
 
