@@ -107,6 +107,24 @@ impl DeliveryLedger {
         }
     }
 
+    /// The files that still have their content of `undone`, although a rollback has brought the folder to `wanted`.
+    pub fn left_behind(&self, wanted: &str, undone: &str, read: FolderReader<'_>) -> Vec<String> {
+        let returned = self
+            .version(wanted)
+            .filter(|_| self.applied.as_deref() == Some(wanted));
+        let Some((wanted, undone)) = returned.zip(self.version(undone)) else {
+            return Vec::new();
+        };
+        let left = undone.files.iter().filter(|(name, file)| {
+            wanted
+                .files
+                .get(*name)
+                .is_none_or(|old| old.state != file.state)
+                && read(name) == Some(file.state)
+        });
+        left.map(|(name, _)| name.clone()).collect()
+    }
+
     pub fn content(&self, file: &SentFile) -> Option<&[u8]> {
         Some(&self.contents.get(&file.state.content()?)?.0)
     }

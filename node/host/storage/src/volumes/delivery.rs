@@ -69,6 +69,16 @@ impl VolumeRoot {
         Ok(ledger.foresee_rollback(present, earlier, &|name| state(&path, name)))
     }
 
+    pub fn left_behind(
+        &self,
+        volume: &VolumeId,
+        wanted: &str,
+        undone: &str,
+    ) -> io::Result<Vec<String>> {
+        let (ledger, path) = (self.ledger(volume)?, self.path(volume));
+        Ok(ledger.left_behind(wanted, undone, &|name| state(&path, name)))
+    }
+
     pub(super) fn deliver(
         &self,
         volume: &VolumeId,

@@ -34,6 +34,8 @@ struct Versions {
     wanted: Option<String>,
     /// Set after a rollback. An automatic one goes ahead even if the folder cannot follow.
     undone: Option<String>,
+    /// A person who rolls back is told which files stay. After a failed update, only `status` can say it.
+    has_failed: bool,
 }
 
 impl Versions {
@@ -42,7 +44,47 @@ impl Versions {
         let left = rollout.previous.as_ref().filter(|_| rollout.is_rollback);
         let wanted = service.spec.delivered(path).map(str::to_owned);
         let undone = left.and_then(|left| Some(left.spec.delivered(path)?.to_owned()));
-        (wanted.is_some() || undone.is_some()).then_some(Self { wanted, undone })
+        (wanted.is_some() || undone.is_some()).then_some(Self {
+            wanted,
+            undone,
+            has_failed: rollout.failure().is_some(),
+        })
+    }
+
+    /// How the folder differs from the wanted version, and the next step. Blocks.
+    fn unmet(&self, server: &Data, local: &Local, name: &str) -> Option<(String, String)> {
+        let (node, wanted, undone) = (&server.name, self.wanted.as_deref(), self.undone.as_deref());
+        if server
+            .volumes
+            .ledger(&local.volume)
+            .ok()?
+            .misses(wanted, undone)
+        {
+            let text = format!("{node} has another version of {name} than the deployed one");
+            return Some((
+                text,
+                "run `dunlin deploy` in a checkout of that version".to_owned(),
+            ));
+        }
+        let (wanted, undone) = wanted.zip(undone).filter(|_| self.has_failed)?;
+        let left = server
+            .volumes
+            .left_behind(&local.volume, wanted, undone)
+            .ok()?;
+        let more = if left.len() > 1 {
+            ", like other files there"
+        } else {
+            ""
+        };
+        let text = format!(
+            "{}/{} on {node} is not rolled back{more}",
+            local.layout.path,
+            left.first()?
+        );
+        Some((
+            text,
+            "undo the edit in that folder, and deploy again".to_owned(),
+        ))
     }
 }
 
@@ -196,18 +238,11 @@ fn on_disk(server: &Data, local: &Local, name: &str, versions: &[Versions]) -> V
                 fault.to_string(),
             ),
         }
-        if !versions.is_empty()
-            && server.volumes.ledger(&local.volume).is_ok_and(|ledger| {
-                versions
-                    .iter()
-                    .any(|one| ledger.misses(one.wanted.as_deref(), one.undone.as_deref()))
-            })
+        if let Some((text, next)) = versions
+            .iter()
+            .find_map(|one| one.unmet(server, local, name))
         {
-            add(
-                rule::EDIT_UNUSED,
-                format!("{node} has another version of {name} than the deployed one"),
-                "run `dunlin deploy` in a checkout of that version".to_owned(),
-            );
+            add(rule::EDIT_UNUSED, text, next);
         }
     }
     if let Some(gap) = local.gap() {
