@@ -102,7 +102,8 @@ async fn ask<T: DeserializeOwned>(
             namespace: namespace.to_owned(),
         };
         let mut stream = server.streams.open_for(caller, &to, request).await?;
-        document::send(&mut stream, &document::encode(&question)?).await?;
+        // A node that refuses stops reading. Its answer says why, and the error of the write does not.
+        let _refused = document::send(&mut stream, &document::encode(&question)?).await;
         Ok(Some(document::receive(stream).await?))
     };
     timeout(limit, Box::pin(asking)).await.unwrap_or(Ok(None))
