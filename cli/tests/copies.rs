@@ -69,7 +69,7 @@ fn files_are_copied_as_docker_does() {
 
     copy(&there("none"), &at("x")).expect(5, &["there is no web:", "/none"]);
     copy(&at("none"), &there("x")).expect(5, &["there is no", "/none"]);
-    copy(&at("site"), &there("none/x")).expect(6, &["there is no directory", "/none"]);
+    copy(&at("site"), &there("none/x")).expect(6, &["there is no directory", "/none", "mkdir -p"]);
     copy(&at("site"), &there("site/page")).expect(6, &["the place of a file"]);
     copy("two:/etc/hostname", &at("x")).expect(6, &["2 replicas", "two.0:"]);
     copy("nobody:/etc/hostname", &at("x")).expect(5, &["nobody"]);

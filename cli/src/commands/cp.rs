@@ -165,7 +165,15 @@ async fn plan(
     let target = Target::new(&read, is_directory, &place, there).map_err(refuse)?;
     let Target { directory, name } = target;
     if there == Found::Nothing && to.look(&directory).await? != Found::Directory {
-        return Err(refuse(&format!("there is no directory {directory}")));
+        let replica = to_text
+            .split_once(':')
+            .filter(|_| matches!(to, End::There(..)));
+        return Err(Failure::Refused {
+            message: refuse(&format!("there is no directory {directory}")).to_string(),
+            hint: replica.map(|(name, _)| {
+                format!("`dunlin exec {name} -- mkdir -p {directory}` creates it")
+            }),
+        });
     }
     let has_top = read.has_top;
     Ok((Names { has_top, name }, directory))

@@ -452,6 +452,12 @@ async fn import(args: &ImportArgs, context: &mut Context) -> Result<Exit, Failur
     let (mut input, output) = context.client.import_volume(&id, &target).await?;
     feed(file.as_mut(), &mut input, output, context).await?;
     context.line_of_data(format!("{id} imported")).await?;
+    if args.force {
+        let text = format!(
+            "any earlier data is replaced as a whole; `dunlin rollback {id}` brings that back within a day"
+        );
+        context.note_of_data(text).await?;
+    }
     Ok(Exit::Ok)
 }
 

@@ -27,5 +27,5 @@ def steps_named(refusal: str) -> list[str]:
     for row in FOLLOWED:
         matches = [[command for command in named if re.fullmatch(pattern, command)] for pattern in row]
         if all(matches):
-            return [command for commands in matches for command in commands]
+            return [command for command in named if any(command in commands for commands in matches)]
     return []

@@ -307,7 +307,7 @@ impl Planner<'_> {
         }
         if !found.conflicts.is_empty() {
             self.edits.risks.push(
-                risk.needing_consent("copy the node's files into this checkout with `dunlin cp`, and deploy before you edit them again"),
+                risk.needing_consent("to keep the node's change, deploy in the project's home on that node, or fetch the files with `dunlin cp` and deploy them unchanged"),
             );
         }
         if !found.staying.is_empty() {

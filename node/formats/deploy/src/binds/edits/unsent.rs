@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use dunlin_compose::{Project, ProjectService};
-use dunlin_state::model::{PathOffer, Risk, RiskKind};
+use dunlin_state::model::{PathOffer, Risk, RiskKind, ServiceKey};
 
 use super::{Mounted, Planner, listed};
 
@@ -22,32 +22,28 @@ impl Planner<'_> {
         }
         let local = self.facts.local(&whole.path);
         let files = Vec::from_iter(names.iter().map(|name| within(local, name)));
-        let message = format!(
-            "the edit of {} would not reach {service}, which has its own copy of that mount",
-            listed(&files)
-        );
         let is_deleted = |name: &String| {
             let mut present = offer.checkout.tracked.iter();
             name.ends_with('.')
                 || tracked.contains(name) && !present.any(|all| all.contains_key(name))
         };
+        let is_deployed = self
+            .snapshot
+            .services
+            .iter()
+            .any(|known| known.spec.mounts_part_of(&whole.path));
         let steps = Vec::from_iter(names.iter().zip(&files).map(|(name, file)| {
-            let (path, node) = (within(&whole.path, name), self.node_name(offer));
-            let mut deployed = project
+            let path = within(&whole.path, name);
+            let mut usable = project
                 .services
                 .iter()
-                .filter(|one| self.snapshot.service(&one.key).is_some());
-            match (
-                deployed.find_map(|one| Some((&one.key, writable_at(one, &path)?))),
-                is_deleted(name),
-            ) {
-                (Some((key, target)), false) => format!("run `dunlin cp {file} {key}:{target}`"),
-                (Some((key, target)), true) => {
-                    format!("delete the same at {target} with `dunlin exec {key}`")
-                }
-                (None, false) => format!("copy {file} to {path} on {node}"),
-                (None, true) => format!("delete the same at {path} on {node}"),
-            }
+                .filter(|one| !is_deployed || self.snapshot.service(&one.key).is_some());
+            let mount = usable.find_map(|one| Some((&one.key, writable_at(one, &path)?)));
+            step(
+                (!is_deleted(name)).then_some(file),
+                mount,
+                &format!("{path} on {}", self.node_name(offer)),
+            )
         }));
         // The next deploy finds tracked files equal by itself.
         let accept = if others.is_empty() {
@@ -55,11 +51,6 @@ impl Planner<'_> {
         } else {
             " --accept unsent-edit"
         };
-        let is_deployed = self
-            .snapshot
-            .services
-            .iter()
-            .any(|known| known.spec.mounts_part_of(&whole.path));
         let by_hand = if is_deployed {
             format!(
                 "{}, and then `dunlin deploy{accept}` and `dunlin restart --no-pull {service}`",
@@ -67,9 +58,8 @@ impl Planner<'_> {
             )
         } else {
             format!(
-                "accept the risk, stop {service}, and fill its volume with `dunlin volume import --force {}/{}`",
-                service.namespace(),
-                whole.name
+                "run `dunlin deploy --accept unsent-edit`, then {}, and then `dunlin restart --no-pull {service}`",
+                listed(&steps)
             )
         };
         let fix = match offer.version {
@@ -78,6 +68,18 @@ impl Planner<'_> {
                 format!("if no service writes there, add ':ro' to its mounts; otherwise {by_hand}")
             }
         };
+        // A checkout that lacks a colleague's commit looks the same as one that has deleted the file.
+        let (change, fix) = match names.iter().all(is_deleted) {
+            true => (
+                "deletion",
+                format!("if this checkout is behind, run `git pull`; {fix}"),
+            ),
+            false => ("edit", fix),
+        };
+        let message = format!(
+            "the {change} of {} would not reach {service}, which has its own copy of that mount",
+            listed(&files)
+        );
         if mounted.is_guarded {
             let risk = Risk::warning(RiskKind::UnsentEdit, &whole.path, message);
             self.edits.risks.push(risk.needing_consent(fix));
@@ -95,6 +97,18 @@ impl Planner<'_> {
                 listed(&files)
             ));
         }
+    }
+}
+
+/// Brings one file to a service's mount, or else to its `place` on the host. Without a file, it is deleted there.
+fn step(file: Option<&String>, mount: Option<(&ServiceKey, String)>, place: &str) -> String {
+    match (file, mount) {
+        (Some(file), Some((key, target))) => format!("run `dunlin cp {file} {key}:{target}`"),
+        (None, Some((key, target))) => {
+            format!("delete the same at {target} with `dunlin exec {key}`")
+        }
+        (Some(file), None) => format!("copy {file} to {place}"),
+        (None, None) => format!("delete the same at {place}"),
     }
 }
 
