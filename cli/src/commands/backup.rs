@@ -158,6 +158,17 @@ async fn single(
         context.exact_volume(text)?,
         text.contains('/') || context.namespace.is_some(),
     );
+    // After a change of the home, an earlier folder has backups and the same end of its path.
+    if known.iter().any(|volume| volume.kind().is_host_volume()) {
+        let mut present = context
+            .client
+            .volumes(&VolumeQuery::default())
+            .await?
+            .into_iter();
+        if let Some(found) = present.find(|one| one.name == Some(exact.to_string())) {
+            return Ok(found.volume);
+        }
+    }
     if let Some(found) = context.volume_among(text, known.iter())? {
         return Ok(found);
     }

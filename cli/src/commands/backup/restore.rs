@@ -120,6 +120,13 @@ fn report_set(
     for one in restored {
         report(one, args.path.as_deref(), before, context)?;
         report_standby(one, before, context)?;
+        let is_used = |known: &Volume| known.volume == one.volume && !known.used_by.is_empty();
+        if one.volume.kind().is_host_volume() && !before.iter().any(is_used) {
+            context.out.note(format!(
+                "warning: no service mounts {}; `dunlin volume export` and `dunlin volume import --force` bring its data into another volume",
+                one.volume
+            ))?;
+        }
     }
     Ok(())
 }
