@@ -45,7 +45,7 @@ const MAX_ESCAPES: usize = 8;
 pub enum Escape {
     #[error("it runs as a process of the host; give it an image, and 'runtime: docker'")]
     Process,
-    #[error("it mounts '{path}' of the host; {advice}", path = .0, advice = if TIME_ZONE.contains(&.0.as_str()) { "add ':ro'" } else { "take a named volume, or a relative path that overlaps no other mount. If the project's home is not below /srv/dunlin, an admin must change that first" })]
+    #[error("it mounts '{path}' of the host; {advice}", path = .0, advice = if TIME_ZONE.contains(&.0.as_str()) { "add ':ro'" } else { "take a named volume, or a relative path that overlaps no other mount. If the project's home is not below /srv/dunlin, an admin must first set `x-dunlin.home` to /srv/dunlin/PROJECT/project and move the folders" })]
     HostPath(String),
     #[error(
         "it mounts '{0}', which overlaps another mount or is shared with a service that has more access; mount a separate folder, or have an admin deploy the service"

@@ -140,6 +140,15 @@ pub(crate) async fn settle(context: &Services, edits: &Edits) {
     if let Ok(Err(error)) = noted.await {
         tracing::warn!(%error, "the deployed state of mounted files is not recorded");
     }
+    // The deploy ends with the open incidents, which would name these edits until the next look at the paths.
+    let is_settled = |alert: &str| {
+        let mut volumes = edits.settled.iter();
+        alert.starts_with(rule::EDIT_UNUSED)
+            && volumes.any(|volume| alert.ends_with(&format!("/{volume}")))
+    };
+    context
+        .path_problems
+        .send_modify(|all| all.retain(|problem| !is_settled(&problem.alert)));
 }
 
 /// Refuses to take a service back to `earlier`, or else to its previous revision, if a read-only folder would not follow.

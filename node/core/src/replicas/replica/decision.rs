@@ -215,7 +215,7 @@ fn go(held: &LocalReplica, service: &Service, view: &ClusterView, why: String) -
             false => format!("`dunlin volume move {volume} --node NODE` moves both"),
         };
         return Decision::Leave(format!(
-            "{why}, and runs on while the data of volume {volume} is here; {how}"
+            "{why}; the replica keeps running here until volume {volume} has moved; {how}"
         ));
     }
     match held.claim.slot.slot {

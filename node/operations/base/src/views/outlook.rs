@@ -4,6 +4,7 @@ use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_api::{NodeState, PortProblem, ServiceProgress};
+use dunlin_core::data::with_short_names;
 use dunlin_core::engine::Engine;
 use dunlin_core::services::is_restarting;
 use dunlin_state::desired::Service;
@@ -35,6 +36,13 @@ pub(crate) fn progress(
     let mut progress = of_job(engine, key, service)
         .unwrap_or_else(|| of_replicas(engine, claims, key, service, states));
     super::sites::explain_instance(engine, service, &mut progress);
+    for text in [
+        &mut progress.reason,
+        &mut progress.halted,
+        &mut progress.stuck,
+    ] {
+        *text = text.take().map(|text| with_short_names(engine, text));
+    }
     if engine.is_out_of_sight(key, service) && !service.is_job() {
         (
             progress.converged,

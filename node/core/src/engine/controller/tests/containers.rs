@@ -65,7 +65,7 @@ fn an_images_volume_holds_its_slot_while_its_node_lives() {
     assert_eq!(holder(&cluster), home);
     let message = message(&cluster);
     assert!(
-        message.contains("anonymous.var.data@db.0 is here"),
+        message.contains("anonymous.var.data@db.0 has moved"),
         "{message}"
     );
 }

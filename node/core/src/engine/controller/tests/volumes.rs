@@ -162,7 +162,7 @@ fn a_drain_says_why_data_keeps_a_replica() {
     let claim = cluster.claims().next().unwrap().1;
     assert!(claim.ready && claim.leaving, "it goes on meanwhile");
     let message = claim.message.unwrap();
-    assert!(message.contains("data of volume default/data"), "{message}");
+    assert!(message.contains("until volume default/data"), "{message}");
     // A user moves the data to another node, so now the replica can move.
     let other = node_id((index(home) + 1) % 3);
     let volume: VolumeId = "data".parse().unwrap();
