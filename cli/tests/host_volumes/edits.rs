@@ -10,6 +10,13 @@ fn file(mounts: &str) -> String {
     )
 }
 
+/// A version with a read-only folder that fails, and is rolled back automatically.
+fn failing() -> String {
+    file("./rows:/rows:ro")
+        .replace("[sleep, '1000']", "['false']")
+        .replace("monitor: 1ms", "monitor: 30s, failure_action: rollback")
+}
+
 fn track(disks: &Disks, folder: &str) {
     for words in [["init", "-q"], ["add", "."]] {
         assert!(
@@ -114,15 +121,9 @@ fn files_that_an_automatic_rollback_cannot_take_back_are_an_incident() {
         .expect(0, &[]);
     disks.write("laptop/rows/table", "first");
     disks.write("laptop/rows/rule", "broken");
-    let failing = file("./rows:/rows:ro")
-        .replace("[sleep, '1000']", "['false']")
-        .replace("monitor: 1ms", "monitor: 30s, failure_action: rollback");
-    let said = disks.deploy(&one, "laptop", &failing);
-    assert!(
-        said.code != Some(0) && said.text.contains("rolled back"),
-        "{}",
-        said.text
-    );
+    disks
+        .deploy(&one, "laptop", &failing())
+        .expect(1, &["rolled back"]);
     assert_eq!(disks.read("n1/shop/rows/rule"), "broken");
     let is_reported = || {
         run(&one, "status")
@@ -137,6 +138,105 @@ fn files_that_an_automatic_rollback_cannot_take_back_are_an_incident() {
         .expect(0, &[]);
     assert!(!disks.at("n1/shop/rows/rule").exists());
     until("the end of the incident", || !is_reported());
+}
+
+#[test]
+fn a_new_file_in_the_home_is_named_if_an_automatic_rollback_leaves_it() {
+    let Some(disks) = Disks::new() else { return };
+    let one = Daemon::start("n1", &[]);
+    disks
+        .deploy(&one, "n1/shop", &file("./rows:/rows:ro"))
+        .expect(0, &[]);
+    disks.write("n1/shop/rows/rule", "broken");
+    disks
+        .deploy(&one, "n1/shop", &failing())
+        .expect(1, &["rolled back"]);
+    let is_reported = || {
+        run(&one, "status")
+            .text
+            .contains("rows/rule on n1 is not rolled back")
+    };
+    until("the incident", is_reported);
+    fs::remove_file(disks.at("n1/shop/rows/rule")).expect("the file");
+    until("the end of the incident", || !is_reported());
+}
+
+#[test]
+fn a_node_without_rights_plans_an_edit_and_names_its_role() {
+    let Some(disks) = Disks::new() else { return };
+    let (one, text) = (Daemon::start("n1", &[]), file("./rows:/rows:ro"));
+    let two = disks.start_apart("n2", &["--join", &one.ticket_for("node")]);
+    disks.deploy(&one, "n1/shop", &text).expect(0, &[]);
+    until("the service is known", || {
+        run(&two, "ps").text.contains("ready")
+    });
+    // More than a stream buffers, so that the refusal arrives during the write.
+    disks.write("laptop/rows/table", &"second".repeat(300_000));
+    disks
+        .deploy(&two, "laptop", &text)
+        .expect(7, &["may not change services"]);
+    run(
+        &two,
+        &format!("plan {}", disks.at("laptop/compose.yaml").display()),
+    )
+    .expect(0, &[]);
+}
+
+#[test]
+fn hints_for_a_writable_folder_replace_no_other_data() {
+    let Some(disks) = Disks::new() else { return };
+    let (one, text) = (Daemon::start("n1", &[]), file("./rows:/rows"));
+    disks.write("n1/shop/rows/theme", "of a colleague");
+    track(&disks, "n1/shop");
+    disks.deploy(&one, "n1/shop", &text).expect(0, &[]);
+    disks.write("laptop/rows/table", "first");
+    track(&disks, "laptop");
+    disks
+        .deploy(&one, "laptop", &text)
+        .expect(6, &["the deletion of", "git pull"]);
+
+    run(&one, "down shop").expect(0, &[]);
+    disks.write("laptop/rows/theme", "edited");
+    track(&disks, "laptop");
+    let steps = [
+        "`dunlin deploy --accept unsent-edit`, then run `dunlin cp",
+        "shop/db:/rows/theme",
+    ];
+    let said = disks.deploy(&one, "laptop", &text).expect(6, &steps).text;
+    assert!(!said.contains("import"), "{said}");
+}
+
+#[test]
+fn after_a_change_of_the_home_a_restore_takes_the_folder_in_use() {
+    let Some(disks) = Disks::new() else { return };
+    let (one, text) = (Daemon::start("n1", &[]), file("./rows:/rows"));
+    disks.add_target(&one);
+    disks.deploy(&one, "n1/shop", &text).expect(0, &[]);
+    run(&one, "backup run shop").expect(0, &[]);
+    let listed = run(&one, "volume ls").text;
+    let old = listed
+        .split_whitespace()
+        .find(|word| word.contains("host-folder."))
+        .expect("a volume");
+    disks.write("n1/new/rows/table", "second");
+    let moved = format!("{text}\nx-dunlin: {{home: DISKS/n1/new}}");
+    disks
+        .deploy(&one, "n1/new", &moved)
+        .expect(6, &["other-data"]);
+    let accepting = format!(
+        "deploy --accept other-data {}",
+        disks.at("n1/new/compose.yaml").display()
+    );
+    run(&one, &accepting).expect(0, &[]);
+    run(&one, &format!("volume rm --now {old}")).expect(0, &[]);
+    run(&one, "stop shop").expect(0, &[]);
+    run(&one, "backup restore shop/rows").expect(5, &["no", "backup"]);
+
+    run(&one, "backup run shop").expect(0, &[]);
+    disks.write("n1/new/rows/table", "third");
+    run(&one, "backup restore shop/rows").expect(0, &[]);
+    assert_eq!(disks.read("n1/new/rows/table"), "second");
+    run(&one, &format!("backup restore {old}")).expect(0, &["warning: no service mounts"]);
 }
 
 #[test]
