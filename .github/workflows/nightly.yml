@@ -38,7 +38,7 @@ jobs:
       name: ${{ matrix.subject }}
       command: |
         rustup target add aarch64-unknown-linux-gnu armv7-unknown-linux-gnueabihf
-        scripts/test --all ${{ matrix.subject }}
+        scripts/test --all --no-skip ${{ matrix.subject }}
   advisories:
     runs-on: ubuntu-24.04
     timeout-minutes: 30
