@@ -73,7 +73,7 @@ class History:
 
     def passed_on(self, part: Part, revisions: set[str]) -> Record | None:
         record = self.get(part.name)
-        # A lab that has passed with the debug program has not tested the one that is released.
+        # A lab that has passed with the debug program has not tested the optimized one.
         if not record or record.is_optimized != part.is_optimized:
             return None
         counts = record.result.outcome == "passed" and record.revision in revisions - {UNKNOWN}

@@ -2,7 +2,7 @@
 
   scripts/test             the Rust tests, and a few labs that show the main job
   scripts/test --ci        the further parts that CI runs
-  scripts/test --gate      what a release must pass: every lab once with the optimized program; nothing may be skipped
+  scripts/test --gate      what a release must pass: all but the nightly parts, with the optimized program and no skips
   scripts/test --all       also fresh seeds, planted faults, further engines and emulated machines
   scripts/test data pods   all parts of these subjects; a name selects one part or lab
   scripts/test --list      the parts and their subjects, and what has passed on which commit in what time
@@ -39,12 +39,14 @@ def arguments() -> argparse.Namespace:
     for flag in "--ci", "--gate", "--all":
         size.add_argument(flag, action="store_true", help="see above; with subjects, only their parts")
     parser.add_argument("--no-skip", action="store_true", help="fail if a test is skipped, as --gate does")
-    parser.add_argument("--since", metavar="COMMIT", help="keep what passed on this or a later commit")
+    parser.add_argument(
+        "--since", metavar="COMMIT", help="keep what passed from this commit on; alone, it implies --all"
+    )
     parser.add_argument("--list", action="store_true", help="run nothing")
     # A lab mostly waits, but takes a core while its daemons and containers start.
     jobs = max(2, len(os.sched_getaffinity(0)) // 2)
     parser.add_argument(
-        "--jobs", type=int, default=jobs, metavar="N", help="labs at once [one for two cores, at least 2]"
+        "--jobs", type=int, default=jobs, metavar="N", help="parts at once [default: half the cores, at least 2]"
     )
     parser.add_argument("--no-lab", action="store_true", help="skip the labs, which create network namespaces")
     # Accepted for older callers: every run includes the tests of the benchmark program.
@@ -53,7 +55,7 @@ def arguments() -> argparse.Namespace:
     if options.jobs < 1:
         parser.error("--jobs must be at least 1")
     if options.list and (options.no_lab or options.since is not None):
-        parser.error("--list takes only subjects")
+        parser.error("--list takes only subjects and a size")
     options.all |= options.since is not None and not (options.ci or options.gate)
     options.resumes = options.gate or options.all or options.since is not None
     options.no_skip |= options.gate
