@@ -2,6 +2,7 @@
 //!
 //! A seed fixes the commands. The operations run on real tasks and files, so their timing varies.
 
+mod blocking;
 mod cluster;
 mod daemons;
 mod file;
@@ -89,15 +90,8 @@ fn main() -> ExitCode {
     ExitCode::from(u8::from(!found.is_empty()))
 }
 
-fn runtime() -> tokio::runtime::Runtime {
-    tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .expect("a runtime starts")
-}
-
 fn work(args: &Args, next: &AtomicU64) -> Vec<(u64, Violation, Vec<String>)> {
-    let idle = runtime();
+    let idle = blocking::runtime();
     let unused = idle.block_on(async { Rc::new(memory::Unused::new(0)) });
     let seeds = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
     let failed = seeds
@@ -108,7 +102,7 @@ fn work(args: &Args, next: &AtomicU64) -> Vec<(u64, Violation, Vec<String>)> {
                 .or_else(|_| tempfile::tempdir())
                 .expect("a folder is made");
             // The tasks of a cluster end with its runtime.
-            let result = runtime().block_on(async {
+            let result = blocking::runtime().block_on(async {
                 match &args.lab {
                     Some(lab) => user::run(lab, seed, (args.steps, args.ending), &mut story).await,
                     None => {

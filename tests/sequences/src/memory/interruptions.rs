@@ -51,8 +51,9 @@ impl Memory {
 
     /// Unless the daemon `catches_up` by itself, its operations begin once it has had time to hear of the others.
     pub(crate) async fn restart(&self, index: usize, catches_up: bool) {
-        // Other threads may still be writing files of the stopped daemon.
         self.pause().await;
+        // A record that the stopped daemon's threads write after the next start would never be resumed.
+        crate::blocking::ended().await;
         let daemon = node::start(
             &self.world,
             (self.seed, index),
