@@ -353,6 +353,12 @@ pub(super) async fn until_up(
     let (began, mut awaited, mut shown) = (Instant::now(), services.clone(), BTreeSet::new());
 
     while !wait.detach && !awaited.is_empty() {
+        // Before the status: if the old replica stopped between the two requests, neither answer would show a wait.
+        let all = context
+            .client
+            .replicas(&ReplicaQuery::default())
+            .await?
+            .replicas;
         let status = context.client.status(&ConvergenceQuery::default()).await?;
         let near = status.services.iter().filter(|verdict| {
             services
@@ -370,11 +376,6 @@ pub(super) async fn until_up(
             })
             .map(|verdict| verdict.service.clone()),
         );
-        let all = context
-            .client
-            .replicas(&ReplicaQuery::default())
-            .await?
-            .replicas;
         let lingers = |key: &ServiceKey| {
             let mut ready = all
                 .iter()
@@ -396,9 +397,9 @@ pub(super) async fn until_up(
         for verdict in open.iter().filter(|_| is_over || began.elapsed() > QUIET) {
             if shown.insert(verdict.service.clone()) || is_over {
                 // The summary may name a lesser matter, such as a missing standby copy.
-                let why = match verdict.findings.iter().any(is_outage) {
-                    true => verdict.summary.as_str(),
-                    false => "its only ready replicas are on a node that it has left",
+                let why = match verdict.findings.iter().find(|finding| is_outage(finding)) {
+                    Some(outage) => outage.summary(),
+                    None => "its only ready replicas are on a node that it has left",
                 };
                 context
                     .out
