@@ -34,7 +34,7 @@ struct Versions {
     wanted: Option<String>,
     /// Set after a rollback. An automatic one goes ahead even if the folder cannot follow.
     undone: Option<String>,
-    /// A person who rolls back is told which files stay. After a failed update, only `status` can say it.
+    /// A manual rollback prints the files that stay. After an automatic one, only `status` can name them.
     has_failed: bool,
 }
 
