@@ -124,6 +124,7 @@ fn node_id(index: usize) -> NodeId {
 fn config(index: usize) -> NodeConfig {
     NodeConfig {
         may_rename: false,
+        token: None,
         member: member(index),
         name: format!("n{index}"),
         profile: Profile::Lan,

@@ -43,6 +43,9 @@ pub struct NodeConfig {
     pub profile: Profile,
     /// Seeds every random choice that this node makes until it restarts.
     pub seed: u64,
+    /// Tells this host from a clone of its disk, which has the same key. It is random, and lasts until the host boots.
+    /// `None` if the host cannot keep one across restarts of the daemon.
+    pub token: Option<u64>,
     /// Labels from the command line.
     pub labels: BTreeMap<String, String>,
     pub facts: Facts,

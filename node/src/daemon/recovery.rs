@@ -88,6 +88,7 @@ fn engine(
         may_rename: me.may_rename,
         profile: config.profile,
         seed: seed(me.member.node, me.member.boot),
+        token: None,
         labels: of_ticket.chain(config.labels.clone()).collect(),
         capacity: host::capacity(&facts),
         facts,

@@ -95,6 +95,7 @@ pub(super) fn clock(micros: u64, drift: i64, skew: i64) -> Now {
 pub(super) fn config(index: usize, id: NodeId, boot: u64, seed: u64) -> NodeConfig {
     NodeConfig {
         may_rename: false,
+        token: None,
         member: member(index, id, boot),
         name: format!("n{index}"),
         profile: Profile::Lan,

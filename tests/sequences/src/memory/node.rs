@@ -185,6 +185,7 @@ fn engine(
     };
     let config = NodeConfig {
         may_rename: false,
+        token: None,
         member: MemberId {
             node,
             boot,

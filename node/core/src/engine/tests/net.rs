@@ -62,6 +62,7 @@ pub(super) fn node_id(index: u8) -> NodeId {
 pub(super) fn config(index: u8, boot: u64) -> NodeConfig {
     NodeConfig {
         may_rename: false,
+        token: None,
         member: MemberId {
             node: node_id(index),
             boot,

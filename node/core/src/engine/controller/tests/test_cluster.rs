@@ -353,6 +353,7 @@ impl TestCluster {
 fn config(index: usize) -> NodeConfig {
     NodeConfig {
         may_rename: false,
+        token: None,
         member: MemberId {
             node: node_id(index),
             boot: 1,
