@@ -13,6 +13,7 @@ mod container;
 mod daily;
 mod depend;
 pub mod devices;
+mod disk;
 mod docker;
 mod feature;
 mod floating;
@@ -89,6 +90,7 @@ pub use container::{
 };
 pub use daily::{DailyUse, Hours, LimitBounds, ReservationBounds, advised_reservation};
 pub use depend::{Condition, Dependency};
+pub use disk::{DiskCause, DiskFault};
 pub use docker::{Dialect, DockerRecord};
 pub use feature::Feature;
 pub use floating::{FloatingAddress, FloatingReport, hardware_address};

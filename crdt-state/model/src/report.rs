@@ -53,6 +53,9 @@ pub struct NodeReport {
     pub runtimes: Vec<String>,
     /// Whether the disk accepts writes; a node that cannot write takes no new work.
     pub disk_ok: bool,
+    /// The disks with state or data that take no writes: at most [`super::DiskFault::MAX`].
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub disk_faults: Vec<super::DiskFault>,
     /// Shows [`super::Feature::Queues`] to releases that read no feature level.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub queues: bool,

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use thiserror::Error;
 
 use crate::model::{
-    Claim, FloatingAddress, Impact, Lineage, MAX_ALERT_NAME, MAX_ALERT_TEXT, MAX_CLOSED_PORTS,
-    MAX_FAILED_STARTS, MAX_FAILURE_BYTES, MAX_HISTORY, MAX_KEPT, MAX_LAST_WORDS,
+    Claim, DiskFault, FloatingAddress, Impact, Lineage, MAX_ALERT_NAME, MAX_ALERT_TEXT,
+    MAX_CLOSED_PORTS, MAX_FAILED_STARTS, MAX_FAILURE_BYTES, MAX_HISTORY, MAX_KEPT, MAX_LAST_WORDS,
     MAX_LAST_WORDS_BYTES, MAX_NOTICES, MAX_PORT_ENTRIES, MAX_PORTS, MAX_PREEMPTED, MAX_PROBLEMS,
     MAX_SCALED, MAX_VOLUMES, NodeRegister, NodeReport, OwnAddress, PacketFacts, PrivateReport,
     ScaleDecision, ScaleStamp, Season, UncheckedTag, UnfinishedOperation, VolumeId, WaitingHost,
@@ -193,6 +193,7 @@ fn operations_size(operations: &[UnfinishedOperation]) -> usize {
 
 fn check_host_tasks(report: &NodeReport) -> Result<(), BadRegister> {
     check_tags(&report.unchecked_tags)?;
+    check_disks(&report.disk_faults)?;
     check_operations(&report.operations)?;
     list(
         "the list of waiting hosts",
@@ -223,6 +224,19 @@ fn check_host_tasks(report: &NodeReport) -> Result<(), BadRegister> {
     }
     let mut upgrade = report.upgrade.iter();
     upgrade.try_for_each(|upgrade| text("a reason", &upgrade.reason, MAX_ALERT_TEXT))
+}
+
+fn check_disks(faults: &[DiskFault]) -> Result<(), BadRegister> {
+    list("the list of disk faults", faults.len(), DiskFault::MAX)?;
+    let volumes = faults.iter().map(|fault| fault.volumes.len()).sum();
+    list("the volumes on faulty disks", volumes, 2 * MAX_VOLUMES)?;
+    let mut faults = faults.iter();
+    faults.try_for_each(|fault| text("the path of a disk", &fault.path, DiskFault::MAX_PATH))
+}
+
+fn disks_size(faults: &[DiskFault]) -> usize {
+    let texts = faults.iter().map(|fault| 2 + fault.volumes.len());
+    MAX_TEXT * texts.sum::<usize>()
 }
 
 fn check_packets(report: &NodeReport) -> Result<(), BadRegister> {
@@ -336,6 +350,7 @@ pub(super) fn host_of(report: &NodeReport) -> NodeReport {
         capacity: report.capacity,
         runtimes: report.runtimes.clone(),
         disk_ok: report.disk_ok,
+        disk_faults: report.disk_faults.clone(),
         queues: report.queues,
         claims: Vec::new(),
         preempted: report.preempted.clone(),
@@ -518,6 +533,7 @@ pub fn size(register: &NodeRegister) -> usize {
             * (report.waiting.len() + report.floating.len() + 2 * report.upgrade.iter().len())
         + (CLOSED_PORT + MAX_ALERT_TEXT) * report.unchecked_tags.len()
         + operations_size(&report.operations)
+        + disks_size(&report.disk_faults)
         + runtimes.sum::<usize>()
         + claims.sum::<usize>()
 }

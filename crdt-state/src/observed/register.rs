@@ -409,6 +409,7 @@ fn same_host(a: &NodeReport, b: &NodeReport) -> bool {
         capacity,
         runtimes,
         disk_ok,
+        disk_faults,
         claims: _,
         queues,
         preempted,
@@ -443,7 +444,7 @@ fn same_host(a: &NodeReport, b: &NodeReport) -> bool {
         && *labels == b.labels
         && *capacity == b.capacity
         && *runtimes == b.runtimes
-        && *disk_ok == b.disk_ok
+        && (disk_ok, disk_faults) == (&b.disk_ok, &b.disk_faults)
         && *queues == b.queues
         && *preempted == b.preempted
         && *volumes == b.volumes

@@ -9,6 +9,7 @@
 pub(crate) mod addresses;
 mod circle;
 pub mod contact;
+mod disks;
 mod filter;
 mod interest;
 pub(crate) mod isolation;

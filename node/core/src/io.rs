@@ -464,6 +464,8 @@ pub enum ReportPart {
     /// The digests of the `callers` and `egress` that the kernel has.
     Rules(BTreeMap<ServiceKey, String>),
     Upgrade(Option<UpgradeReport>),
+    /// All present faults of this node's disks. An empty list ends them.
+    Disks(Vec<dunlin_state::model::DiskFault>),
     /// The certificates of services that this node has or lacks.
     Identities(IdentityStates),
     /// What running replicas have used in the last minute.

@@ -60,6 +60,7 @@ impl Controller {
         let is_same = known.is_some_and(|known| {
             let old = &known.report;
             (&old.claims, &old.problems, &old.notices) == (&new.claims, &new.problems, &new.notices)
+                && old.disk_faults == new.disk_faults
                 && (&old.floating, &old.upgrade) == (&new.floating, &new.upgrade)
                 && (
                     &old.closed_ports,

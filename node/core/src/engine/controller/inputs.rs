@@ -333,6 +333,7 @@ impl Controller {
             ReportPart::Private(private) => host.private = private,
             ReportPart::Rules(digests) => self.rules = digests,
             ReportPart::Upgrade(upgrade) => host.upgrade = upgrade,
+            ReportPart::Disks(faults) => host.disk_faults = faults,
             ReportPart::Identities(states) => self
                 .replicas
                 .identities_changed(states, &self.view, now, &mut out),

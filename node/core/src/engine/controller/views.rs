@@ -76,6 +76,7 @@ impl Controller {
                 && targets(&self.view.desired).any(|(key, _)| self.opens(key)),
             ..self.view.host.clone()
         };
+        report.disk_ok &= report.state_disk_fault().is_none();
         let claimed = report.claims.iter().map(|claim| &claim.slot.service);
         let rules = claimed.filter_map(|service| self.rules.get_key_value(service));
         report.rules = rules.map(|(key, one)| (key.clone(), one.clone())).collect();
