@@ -28,6 +28,7 @@ mod projects;
 mod quotas;
 mod ranks;
 mod rest;
+mod returns;
 mod rollouts;
 mod scales;
 mod starts;
@@ -45,6 +46,7 @@ pub(super) use placed::start_is_allowed;
 pub(super) use projects::projects;
 pub(super) use quotas::{QuotaChange, quota_after, quota_before};
 pub(super) use rest::at_rest;
+pub(super) use returns::{RETURNS_WITHIN, Uptime, is_well};
 pub(super) use rollouts::{rollouts, start_is_within_reach};
 pub(super) use scales::scales;
 pub(super) use starts::{
@@ -54,7 +56,9 @@ pub(super) use starts::{
 pub(super) use strict::start_is_the_only_one;
 pub(super) use times::{forget_crash, forget_lost, observe, watch_crash};
 pub(super) use volumes::{start_has_its_data, start_writes_alone};
-pub(super) use writes::{accept_loss, note_losses, start_has_all_writes};
+pub(super) use writes::{
+    accept_loss, lacks, note_losses, refresh_loses_nothing, start_has_all_writes,
+};
 
 /// Microseconds after its recovery in which a replica may still be stopped as unhealthy, because a failed probe can be
 /// in flight that long.
@@ -259,6 +263,7 @@ pub(super) fn stop_is_justified(
         Reason::None if addresses::is_contested(&world.hosts[host], &id.slot) => {}
         Reason::None if world.moves_data(host, &id.slot) => {}
         Reason::None if volumes::is_superseded(&world.hosts[host], &id.slot) => {}
+        Reason::None if volumes::is_reverted(world, host) => {}
         Reason::None => world.violation(format!(
             "I2: n{host} stops {} epoch {} for no reason",
             id.slot, id.epoch

@@ -9,9 +9,11 @@ use dunlin_core::io::{KnownNodes, Recovered, Write};
 use dunlin_core::lease::Memory;
 use dunlin_gossip::replication::PersistId;
 use dunlin_state::desired::SiteHistories;
-use dunlin_state::model::{Claim, HeldVolume, NodeId, Notice};
+use dunlin_state::model::{Claim, HeldVolume, KeptData, NodeId, Notice};
 
-#[derive(Debug, Default)]
+use crate::runtime::Data;
+
+#[derive(Debug, Default, Clone)]
 pub struct Disk {
     document: Option<Bytes>,
     changes: Vec<Bytes>,
@@ -27,6 +29,9 @@ pub struct Disk {
     holders: BTreeMap<NodeId, Bytes>,
     boot: u64,
     unsynced: Vec<(PersistId, Vec<Write>)>,
+    /// Data that was replaced or set aside, with its records.
+    pub(crate) kept: Vec<(KeptData, Data)>,
+    /// Whether writes fail.
     pub full: bool,
     /// Until this time, in simulated microseconds, every sync takes seconds.
     pub slow_until: u64,
@@ -39,10 +44,16 @@ impl Disk {
         self.boot
     }
 
-    /// Loses the state file. The boot counter is a separate file and survives.
+    /// Makes the next boot epoch later than those of another disk, as the clock does for a daemon.
+    pub(crate) fn boot_after(&mut self, other: &Self) {
+        self.boot = self.boot.max(other.boot);
+    }
+
+    /// Loses the state file. The boot counter and the kept data are separate files and survive.
     pub fn lose(&mut self) {
         *self = Self {
             boot: self.boot,
+            kept: std::mem::take(&mut self.kept),
             ..Self::default()
         };
     }

@@ -72,7 +72,7 @@ pub(super) fn strike(world: &mut Simulation, fault: Fault) {
             world.power_off(host);
         }
         Fault::Start(host) => {
-            if !world.hosts[host].is_up() {
+            if !world.hosts[host].is_up() && !world.hosts[host].is_absent {
                 check::forget_crash(world, host);
                 world.start(host, None);
             }

@@ -38,7 +38,7 @@ struct Args {
     seed: Option<u64>,
     /// Only this scenario: calm, crash, partition, lossy, disk, runtime, clock, drain, full, health,
     /// rollout, liar, depend, jobs, ranks, strict, standby, projects, churn, volumes, autoscale, rebalance, quota, forget,
-    /// far, site, evacuation, pods, scale, placement, tenants, scheduled, interrupted.
+    /// far, site, evacuation, pods, scale, placement, tenants, scheduled, interrupted, broken.
     #[arg(long)]
     scenario: Option<String>,
     /// Print the scenarios that run only when they are named.

@@ -12,6 +12,7 @@ use dunlin_state::observed::SharedSecret;
 
 use super::disk::Disk;
 use super::runtime::{Runtime, Temper};
+use super::world::Condition;
 use super::world::timers::Timers;
 
 /// Wall clocks start here: 2026-01-01, in milliseconds since the Unix epoch.
@@ -27,6 +28,14 @@ pub struct Host {
     pub(super) labels: Vec<(String, String)>,
     pub index: usize,
     pub id: NodeId,
+    pub(super) name: String,
+    /// The host that has the same node id, since one of them is a clone.
+    pub(super) twin: Option<usize>,
+    /// Whether its daemon is not to be started again.
+    pub(super) is_absent: bool,
+    /// Counts boots of the host. The holder token is made from it.
+    pub(super) power_cuts: u64,
+    pub(crate) condition: Condition,
     pub engine: Option<Engine>,
     /// When the daemon started, in microseconds.
     pub started_at: u64,
@@ -144,6 +153,11 @@ impl Host {
             labels: Vec::new(),
             index,
             id: identity(index, seed),
+            name: format!("n{index}"),
+            twin: None,
+            is_absent: false,
+            power_cuts: 0,
+            condition: Condition::default(),
             engine: None,
             started_at: 0,
             boot: 0,
@@ -175,6 +189,8 @@ impl Host {
         let salt = seed ^ (self.boot << 32) ^ self.index as u64;
         let boot = self.disk.next_boot();
         let mut config = config(self.index, self.id, boot, salt);
+        config.name.clone_from(&self.name);
+        config.token = Some(((self.index as u64 + 1) << 32) | self.power_cuts);
         config.facts.packets = packets(self.index);
         config.labels.extend(self.labels.clone());
         if self.knows_pods {

@@ -16,7 +16,7 @@ use rand::RngExt as _;
 use rand_chacha::ChaCha8Rng;
 
 use self::volumes::pinning;
-pub use self::volumes::{Data, Writes};
+pub use self::volumes::{Data, Writer, Writes};
 
 /// Images with this prefix do not exist anywhere.
 pub const MISSING_IMAGE: &str = "missing/";
@@ -110,11 +110,13 @@ pub struct Runtime {
     /// The slots and revisions that were prepared ahead of their start. This survives every fault.
     prepared: BTreeSet<(SlotId, String)>,
     /// The volumes that have been written to.
-    volumes: BTreeMap<VolumeId, Data>,
+    pub(crate) volumes: BTreeMap<VolumeId, Data>,
     /// How much faster than true time this host's clock runs, in thousandths.
     drift: i64,
     /// Whether commands in its workloads fail, as the test of a held lock does.
     pub(crate) is_busy: bool,
+    /// Whether the writes of its workloads fail or hang.
+    pub(crate) is_unwritable: bool,
 }
 
 /// True microseconds that pass while a clock that is fast by `drift` thousandths counts `ms` milliseconds.
@@ -133,6 +135,7 @@ impl Runtime {
             volumes: BTreeMap::new(),
             drift: 0,
             is_busy: false,
+            is_unwritable: false,
         }
     }
 

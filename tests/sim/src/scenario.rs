@@ -1,5 +1,6 @@
 //! The scenarios, and the course of a run from the first start to the final check.
 
+mod broken;
 mod fleet;
 mod leaves;
 mod people;
@@ -90,6 +91,8 @@ pub enum Scenario {
     Fleet,
     /// Hubs, and sites of leaves with an instance each.
     Leaves,
+    /// Disks fail, hang, fill up, are reverted or cloned; engines die and hosts go deaf. Each fault lasts.
+    Broken,
     /// One large deploy on many nodes, to measure speed.
     Scale,
     /// Like `Scale`, on more nodes, with only the placement state machines.
@@ -132,7 +135,7 @@ impl Scenario {
     ];
 
     /// The scenarios that run only when they are named.
-    pub const ON_REQUEST: [Self; 7] = [
+    pub const ON_REQUEST: [Self; 8] = [
         Self::Fleet,
         Self::Leaves,
         Self::Scale,
@@ -140,6 +143,7 @@ impl Scenario {
         Self::Tenants,
         Self::Scheduled,
         Self::Interrupted,
+        Self::Broken,
     ];
 
     /// Its name on the command line.
@@ -177,6 +181,7 @@ impl Scenario {
             Self::Site => "site",
             Self::Fleet => "fleet",
             Self::Leaves => "leaves",
+            Self::Broken => "broken",
             Self::Scale => "scale",
             Self::Placement => "placement",
             Self::Tenants => "tenants",
@@ -232,6 +237,7 @@ impl Scenario {
             | Self::Placement
             | Self::Fleet
             | Self::Leaves
+            | Self::Broken
             | Self::Tenants => Weather::FAIR,
         }
     }
@@ -271,6 +277,7 @@ impl Scenario {
             | Self::Placement
             | Self::Fleet
             | Self::Leaves
+            | Self::Broken
             | Self::Tenants => Temper::CALM,
         }
     }
@@ -286,6 +293,7 @@ impl Scenario {
             | Self::Placement
             | Self::Fleet
             | Self::Leaves
+            | Self::Broken
             | Self::Tenants => Variety::Plain,
             Self::Crash
             | Self::Partition
@@ -411,6 +419,7 @@ pub fn run(
     match scenario {
         Scenario::Fleet => return fleet::run(nodes, seed),
         Scenario::Leaves => return leaves::run(nodes, seed),
+        Scenario::Broken => return broken::run(nodes, seed),
         Scenario::Scale => return scale::run(nodes, services, seed),
         Scenario::Tenants => return test_cluster::tenants::run(nodes, seed),
         Scenario::Placement => return test_cluster::run(nodes, services, REPLICAS, STACK, seed),

@@ -1,6 +1,8 @@
 //! The simulated world: hosts, links, time and the event queue.
 
+mod ailments;
 mod ends;
+mod images;
 mod lies;
 mod moves;
 mod scheduler;
@@ -31,6 +33,8 @@ use super::report::Outcome;
 use super::runtime::{End, Temper, lasts};
 use super::story::{MAX_VIOLATIONS, Story, describe};
 use super::workload::{Op, Ops};
+pub(crate) use ailments::{Ailment, Condition, Symptom};
+pub(crate) use images::Image;
 use transport::{Packet, pair};
 
 /// One second, in the unit of the world's clock.
@@ -197,10 +201,12 @@ impl Simulation {
     /// Starts a daemon, and has it join through another host.
     pub fn start(&mut self, host: usize, through: Option<usize>) {
         let seed = self.seed;
+        self.follow_twin(host);
         match self.hosts[host].start(self.now, seed) {
             Ok(effects) => {
                 self.note(format!("n{host} starts, life {}", self.hosts[host].boot));
                 self.perform(host, effects, None);
+                self.report_stored(host);
                 if let Some(through) = through {
                     self.input(host, Input::Join(address(through)));
                 }
@@ -235,6 +241,7 @@ impl Simulation {
     pub fn power_off(&mut self, host: usize) {
         self.kill(host);
         self.hosts[host].runtime.power_loss();
+        self.hosts[host].power_cuts += 1;
         self.note(format!("n{host} loses power"));
     }
 
@@ -264,7 +271,10 @@ impl Simulation {
         };
         let before = engine.register(id).cloned();
         let effects = engine.handle(input, now);
-        self.perform(host, effects, before);
+        match engine.superseded().is_some() && target.twin.is_some() {
+            true => self.exit_superseded(host),
+            false => self.perform(host, effects, before),
+        }
     }
 
     pub(super) fn propose(&mut self, host: usize, id: u64, commands: Vec<Command>) {
@@ -327,6 +337,9 @@ impl Simulation {
             self.queue.push(until, next);
             return;
         }
+        let Some(next) = self.unless_hung(next) else {
+            return;
+        };
         match next {
             Next::Datagram { to, from, bytes } => self.deliver(to, Input::Datagram { from, bytes }),
             Next::Message {
@@ -558,13 +571,6 @@ impl Simulation {
             | RuntimeCommand::Resize { .. }
             | RuntimeCommand::Extend { .. } => {}
         }
-        let boot = self.hosts[host].boot;
-        let answers = self.hosts[host]
-            .runtime
-            .command(command, self.now, &mut self.rng);
-        for (after, event) in answers {
-            self.queue
-                .push(self.now + after, Next::Runtime { host, boot, event });
-        }
+        self.command_runtime(host, command);
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use dunlin_core::io::{Input, Workload};
+use dunlin_core::io::Workload;
 use dunlin_state::model::{RunId, SlotId};
 
 use crate::workload::Variety;
@@ -19,7 +19,7 @@ pub(super) fn singletons(world: &mut Simulation) {
     let now = world.now;
     for host in 0..world.hosts.len() {
         for event in world.hosts[host].runtime.end_leases(now) {
-            world.input(host, Input::Runtime(event));
+            world.report_killed(host, event);
         }
     }
     let mut alive: BTreeMap<SlotId, Vec<usize>> = BTreeMap::new();

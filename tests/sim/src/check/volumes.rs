@@ -109,3 +109,10 @@ pub(super) fn is_superseded(host: &Host, slot: &SlotId) -> bool {
             .any(|copy| copy.counts && copy.node != host.id && pinned.contains(&copy.held.volume))
     })
 }
+
+/// Whether a replica on this host runs with data that lacks the host's own earlier writes.
+pub(super) fn is_reverted(world: &Simulation, host: usize) -> bool {
+    let runtime = &world.hosts[host].runtime;
+    let mut used = runtime.volumes.keys().filter(|volume| runtime.uses(volume));
+    used.any(|volume| super::returns::is_behind(world, host, volume))
+}

@@ -1,12 +1,12 @@
 //! Checks that no volume has two writers, and that no replica continues with writes missing from its data, unless its
-//! host reports the loss or a user accepted it.
+//! host reports the loss or a user accepted it. Also checks that no refresh destroys writes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_core::io::Workload;
 use dunlin_state::model::VolumeId;
 
-use crate::runtime::Writes;
+use crate::runtime::{Data, Writer, Writes};
 use crate::workload::Variety;
 use crate::world::{SECOND, Simulation};
 
@@ -39,6 +39,41 @@ fn missing(world: &Simulation, host: usize, volume: &VolumeId) -> Writes {
         !has(own.map(|data| &data.writes), writer, **until) && !has(known, writer, **until)
     });
     missing.map(|(writer, until)| (*writer, *until)).collect()
+}
+
+pub(crate) fn lacks(data: Option<&Data>, (writer, until): (&Writer, &u64)) -> bool {
+    data.and_then(|data| data.writes.get(writer)) < Some(until)
+}
+
+/// I12: a refresh replaces no writes that its sender lacks, unless another node's disk has them. A clone and its
+/// original are one node, so neither vouches for the other.
+pub(crate) fn refresh_loses_nothing(
+    world: &mut Simulation,
+    (from, to): (usize, usize),
+    volume: &VolumeId,
+) {
+    let sender = &world.hosts[from];
+    let Some(replaced) = world.standby.data(to, volume) else {
+        return;
+    };
+    let mut remaining = Vec::from_iter(sender.runtime.data(volume));
+    for host in &world.hosts {
+        if host.index != from && host.id == sender.id {
+            continue;
+        }
+        let kept = host.disk.kept.iter();
+        let kept = kept.filter(|(record, _)| record.volume == *volume);
+        remaining.extend(kept.map(|(_, data)| data));
+        remaining.extend(host.runtime.data(volume));
+        let copy = world.standby.data(host.index, volume);
+        remaining.extend(copy.filter(|_| host.index != to));
+    }
+    let mut writes = replaced.writes.iter();
+    if writes.any(|write| remaining.iter().all(|data| lacks(Some(data), write))) {
+        world.violation(format!(
+            "I12: n{from} overwrites the last copy of writes to {volume}, on n{to}"
+        ));
+    }
 }
 
 pub(crate) fn start_has_all_writes(world: &mut Simulation, host: usize, workload: &Workload) {

@@ -11,11 +11,14 @@ use super::Runtime;
 pub struct Data {
     /// Time of the first write.
     pub since: u64,
-    /// The time of the latest write that this copy contains, by writing host and claim epoch.
+    /// The time of the latest write that this copy contains, for each writer.
     pub writes: Writes,
 }
 
-pub type Writes = BTreeMap<(usize, u64), u64>;
+/// A process, by its host and the time of its start. A reverted disk repeats epochs and attempts, but not that time.
+pub type Writer = (usize, u64);
+
+pub type Writes = BTreeMap<Writer, u64>;
 
 impl Runtime {
     /// Since when this host has data of the volume. The data survives every fault.
@@ -35,14 +38,14 @@ impl Runtime {
     /// Records the current writes and returns the volumes written to.
     pub fn write(&mut self, now: u64) -> Vec<VolumeId> {
         let mut written = Vec::new();
-        for (id, process) in &self.processes {
+        for process in self.processes.values().filter(|_| !self.is_unwritable) {
             let ends = process.dies_at.is_some_and(|at| at <= now);
             if process.exited.is_some() || process.started_at > now || ends {
                 continue;
             }
             for volume in &process.volumes {
                 let data = self.volumes.entry(volume.clone()).or_default();
-                data.writes.insert((self.host, id.epoch), now);
+                data.writes.insert((self.host, process.started_at), now);
                 written.push(volume.clone());
             }
         }

@@ -15,6 +15,7 @@ pub(super) fn plan_trouble(world: &mut Simulation, scenario: Scenario, ends: u64
         | Scenario::Placement
         | Scenario::Fleet
         | Scenario::Leaves
+        | Scenario::Broken
         | Scenario::Tenants => {}
         Scenario::Site => super::sites::plan_cut(world, ends),
         Scenario::Crash => plan_crashes(world, 5),

@@ -2,11 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use dunlin_core::data::leftovers;
 use dunlin_core::data::promote::{self, Pick};
-use dunlin_core::data::switch::{self, Content};
+use dunlin_core::data::switch::{self, Content, Switch};
 use dunlin_core::engine::Engine;
 use dunlin_core::io::{Input, VolumeEvent};
-use dunlin_state::model::{HeldVolume, NodeId, StandbyCopy, VolumeId};
+use dunlin_state::model::{DiskCause, HeldVolume, NodeId, StandbyCopy, VolumeId};
 use rand::RngExt as _;
 
 use super::Simulation;
@@ -15,8 +16,10 @@ use crate::runtime::Data;
 
 /// A standby copy and its content.
 #[derive(Debug, Clone)]
-struct Copy {
+pub(super) struct Copy {
     reported: StandbyCopy,
+    /// The true time of the refresh.
+    made_at: u64,
     data: Data,
 }
 
@@ -29,6 +32,9 @@ pub(crate) struct Copies {
     /// more of them meet a fault.
     pub(crate) is_scheduled: bool,
 
+    /// Whether transfers between well hosts always succeed.
+    pub(crate) is_reliable: bool,
+
     /// The promotions that engines have ordered, and their hosts have not yet performed.
     pub(super) promoting: BTreeSet<(usize, VolumeId)>,
 
@@ -39,6 +45,28 @@ pub(crate) struct Copies {
 impl Copies {
     pub(crate) fn copy_time(&self, host: usize, volume: &VolumeId) -> Option<u64> {
         Some(self.kept.get(&(host, volume.clone()))?.reported.at)
+    }
+
+    pub(crate) fn made_at(&self, host: usize, volume: &VolumeId) -> Option<u64> {
+        Some(self.kept.get(&(host, volume.clone()))?.made_at)
+    }
+
+    pub(crate) fn data(&self, host: usize, volume: &VolumeId) -> Option<&Data> {
+        Some(&self.kept.get(&(host, volume.clone()))?.data)
+    }
+
+    pub(super) fn on(&self, host: usize) -> BTreeMap<VolumeId, Copy> {
+        let own = self.kept.iter().filter(|((at, _), _)| *at == host);
+        own.map(|((_, volume), copy)| (volume.clone(), copy.clone()))
+            .collect()
+    }
+
+    /// Replaces all copies of a host.
+    pub(super) fn put(&mut self, host: usize, copies: BTreeMap<VolumeId, Copy>) {
+        self.kept.retain(|(at, _), _| *at != host);
+        let copies = copies.into_iter();
+        self.kept
+            .extend(copies.map(|(volume, copy)| ((host, volume), copy)));
     }
 
     pub(super) fn remove(&mut self, host: usize, volume: &VolumeId) -> Option<Data> {
@@ -88,12 +116,55 @@ impl Simulation {
         to: NodeId,
     ) -> bool {
         let to = self.host_of(to).filter(|to| self.reaches(from, *to));
-        let to = to.filter(|_| self.rng.random_bool(0.8));
-        to.is_some_and(|to| {
-            volumes
-                .iter()
-                .all(|volume| self.refresh_one(from, volume, to))
-        })
+        let to = to.filter(|_| self.standby.is_reliable || self.rng.random_bool(0.8));
+        let can_read = self.hosts[from].condition.disk() != Some(DiskCause::Hangs);
+        let Some(to) = to.filter(|to| can_read && self.hosts[*to].condition.disk().is_none())
+        else {
+            return false;
+        };
+        self.keep_last_copies(to);
+        let mut volumes = volumes.iter();
+        let is_ok = volumes.all(|volume| self.refresh_one(from, volume, to));
+        self.report_copies(to);
+        is_ok
+    }
+
+    /// A receiver keeps the copies that are the last of their data, before a refresh overwrites them.
+    fn keep_last_copies(&mut self, host: usize) {
+        let there = &self.hosts[host];
+        let wall = there.now(self.now).wall;
+        let engine = there.engine.as_ref();
+        let last = engine.map(|engine| leftovers::last_copies(engine, wall));
+        for record in last.into_iter().flatten() {
+            let copy = self.standby.kept.get(&(host, record.volume.clone()));
+            if copy.is_some_and(|copy| copy.reported.lineage.as_ref() == Some(&record.lineage))
+                && let Some(data) = self.standby.remove(host, &record.volume)
+            {
+                self.note(format!("n{host} keeps its copy of {}", record.volume));
+                self.hosts[host].disk.kept.push((record, data));
+                self.report_stored(host);
+            }
+        }
+    }
+
+    /// Reports the kept data and the standby copies on a host's disk, if it has any.
+    pub(super) fn report_stored(&mut self, host: usize) {
+        let kept = self.hosts[host].disk.kept.iter();
+        let kept = Vec::from_iter(kept.map(|(record, _)| record.clone()));
+        let has_copies = !self.standby.on(host).is_empty();
+        if has_copies || !kept.is_empty() {
+            self.deliver(host, Input::Volume(VolumeEvent::Kept(kept)));
+            self.report_copies(host);
+        }
+    }
+
+    /// Moves the data that the switches replace out of its volumes.
+    fn keep_replaced(&mut self, host: usize, switches: &[Switch]) {
+        let there = &mut self.hosts[host];
+        for record in switches.iter().filter_map(|switch| switch.keep.clone()) {
+            let data = there.runtime.volumes.remove(&record.volume);
+            there.disk.kept.extend(data.map(|data| (record, data)));
+        }
     }
 
     fn refresh_one(&mut self, from: usize, volume: &VolumeId, to: usize) -> bool {
@@ -110,6 +181,11 @@ impl Simulation {
             lineage: Some(original.lineage_on(sender.id)),
         };
         let data = data.clone();
+        let mut known = self.hosts[to].engine.iter().flat_map(Engine::data);
+        let home = known.find(|copy| copy.counts && copy.held.volume == *volume);
+        if home.is_none_or(|home| home.node != sender.id) {
+            return false;
+        }
         match self.held(to, volume) {
             // The data that a move has left becomes the copy.
             Some(own) if own.given.is_some() && !self.is_home(to, volume) => {
@@ -119,7 +195,13 @@ impl Simulation {
             Some(own) if own.used => return false,
             Some(_) | None => {}
         }
-        let copy = Copy { reported, data };
+        check::refresh_loses_nothing(self, (from, to), volume);
+        let made_at = self.now;
+        let copy = Copy {
+            reported,
+            made_at,
+            data,
+        };
         self.standby.kept.insert((to, volume.clone()), copy);
         true
     }
@@ -182,6 +264,7 @@ impl Simulation {
         let Some((switches, changes)) = planned else {
             return;
         };
+        self.keep_replaced(host, &switches);
         for (volume, content) in changes {
             if content != Content::Same
                 && let Some(data) = self.standby.remove(host, &volume)
@@ -196,6 +279,7 @@ impl Simulation {
             .into_iter()
             .map(|switch| (switch.volume, switch.line));
         self.deliver(host, Input::Volume(VolumeEvent::Switched(lines.collect())));
+        self.report_stored(host);
         self.report_copies(host);
     }
 

@@ -19,6 +19,7 @@ impl Simulation {
     /// Called once a second, as in the daemon.
     pub(crate) fn tick(&mut self) {
         for host in 0..self.hosts.len() {
+            self.probe_host(host);
             let there = &mut self.hosts[host];
             let now = there.now(self.now).mono;
             let engine = there.engine.as_ref();
@@ -42,9 +43,15 @@ impl Simulation {
     }
 
     fn advance_transfers(&mut self, host: usize) {
-        let transfers = &mut self.hosts[host].timers.transfers;
-        let ended = transfers.extract_if(.., |_| self.rng.random_bool(0.6));
-        for id in ended.collect::<Vec<_>>() {
+        let mut transfers = std::mem::take(&mut self.hosts[host].timers.transfers);
+        let ended = transfers.extract_if(.., |(_, to)| {
+            let mut ends = self.host_of(*to).into_iter().chain([host]);
+            !ends.any(|end| self.hosts[end].condition.hangs_unnoticed())
+                && self.rng.random_bool(0.6)
+        });
+        let ended = Vec::from_iter(ended);
+        self.hosts[host].timers.transfers = transfers;
+        for id in ended {
             let is_ok = self.refresh(host, &id.0, id.1);
             self.hosts[host].timers.refreshes.finish(&id, is_ok);
         }

@@ -190,6 +190,11 @@ impl Simulation {
 
     pub(super) fn link_lost(&mut self, at: usize, boot: u64, peer: usize) {
         let again = self.links.contains_key(&pair(at, peer));
+        let twin = self.hosts[peer].twin;
+        if twin.is_some_and(|twin| self.connected.contains(&(at, twin))) && !again {
+            // The node is still connected, through its other host.
+            self.connected.remove(&(at, peer));
+        }
         if self.hosts[at].boot == boot && !again && self.connected.remove(&(at, peer)) {
             let peer = self.hosts[peer].id;
             self.deliver(at, Input::Disconnected(peer));
