@@ -37,6 +37,7 @@ use super::select::Choice;
 use crate::secrets::{Content, SecretVault};
 use crate::supervisor::user_ids;
 use place::Base;
+pub use place::volatile_dir;
 use write::{Ownership, put};
 
 const SECRETS_VARIABLE: &str = "DUNLIN_SECRETS_DIR";

@@ -84,6 +84,7 @@ mod usage;
 pub use config::{ImageSettings, Names, Resolver, RuntimesConfig};
 pub use dunlin_files::durable;
 pub use exec::{ExecInput, ExecOrder, ExecOutput, ExecStdio, FileAct};
+pub use files::volatile_dir;
 pub use images::{
     Borrowed as BorrowedImage, Description as ImageDescription, Found as FoundImage, ImageDisk,
     ImagePeers, Lent as LentImage, Look as LookAtImage, NotLent as ImageNotLent,

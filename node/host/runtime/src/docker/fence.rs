@@ -20,10 +20,12 @@ use crate::deadline::Deadline;
 use crate::supervisor::fence::{FENCE, Record};
 use crate::supervisor::freezer::Target;
 
+const RECORDS: &str = "fences";
+
 #[derive(Debug)]
 pub(super) struct Fences {
     supervisor: Vec<OsString>,
-    records: PathBuf,
+    data_dir: PathBuf,
     /// The latest attempt of each slot, with its record and the record's path.
     guarded: Mutex<BTreeMap<SlotId, (WorkloadId, PathBuf, Record)>>,
 }
@@ -32,7 +34,7 @@ impl Fences {
     pub(super) fn new(supervisor: &[OsString], data_dir: &Path) -> Self {
         Self {
             supervisor: supervisor.to_vec(),
-            records: data_dir.join("fences"),
+            data_dir: data_dir.to_owned(),
             guarded: Mutex::default(),
         }
     }
@@ -49,10 +51,16 @@ impl Fences {
         path.exists().then(|| record.write(path))
     }
 
-    async fn guard(&self, id: &WorkloadId, record: Record, container: &str) -> io::Result<()> {
+    async fn guard(&self, id: &WorkloadId, mut record: Record, container: &str) -> io::Result<()> {
+        // A renewal must not depend on the data disk. Only a host without a tmpfs keeps its records there.
+        let place = crate::volatile_dir(&self.data_dir).unwrap_or_else(|_| self.data_dir.clone());
         let mut make = DirBuilder::new();
-        make.recursive(true).mode(0o700).create(&self.records)?;
-        let path = self.records.join(container);
+        make.recursive(true)
+            .mode(0o700)
+            .create(place.join(RECORDS))?;
+        let path = place.join(RECORDS).join(container);
+        let on_disk = self.data_dir.join(RECORDS).join(container);
+        record.on_disk = (on_disk != path).then_some(on_disk);
         record.write(&path)?;
         let (program, words) = self
             .supervisor
@@ -69,6 +77,10 @@ impl Fences {
         let mut input = input.ok_or(io::ErrorKind::BrokenPipe)?;
         let text = [path.as_os_str().as_encoded_bytes(), b"\n"].concat();
         input.write_all(&text).await?;
+        if let Some(old) = record.on_disk.clone() {
+            // The guard of release 0.4.0 exits without its record. Otherwise it would kill at the last deadline there.
+            tokio::task::spawn_blocking(move || old.exists() && std::fs::remove_file(old).is_ok());
+        }
         let mut guarded = self.guarded.lock().unwrap_or_else(PoisonError::into_inner);
         guarded.insert(id.slot.clone(), (id.clone(), path, record));
         Ok(())
@@ -89,7 +101,7 @@ impl Inner {
             },
         };
         if let Err(error) = done {
-            tracing::warn!(%error, "{} would outlive its lease if this daemon died", id.slot);
+            tracing::warn!(%error, "the deadline of {} cannot be passed to its guard", id.slot);
         }
     }
 }

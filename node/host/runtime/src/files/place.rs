@@ -1,4 +1,4 @@
-//! The directory on a tmpfs that holds the files of this node's replicas.
+//! This node's directories on a tmpfs: one for the files of its replicas, and one for what is valid until the host boots.
 
 use std::fs::{self, DirBuilder};
 use std::io::ErrorKind;
@@ -13,16 +13,29 @@ const IN_MEMORY: [i128; 2] = [0x0102_1994, 0x8584_58f6];
 /// Number of tries to create the directory while other daemons are removing its parent.
 const TRIES: usize = 8;
 
+/// Creates the directory for records that outlast a daemon but not a boot. It needs no disk, and a clone of the disk
+/// lacks it. Each data directory has its own.
+pub fn volatile_dir(data_dir: &Path) -> std::io::Result<PathBuf> {
+    let path = fs::canonicalize(data_dir)?;
+    let hash = blake3::hash(path.as_os_str().as_encoded_bytes());
+    let base = Base::named(format!("daemon-{:.16}", hash.to_hex().as_str()));
+    base.make().map_err(std::io::Error::other)
+}
+
 /// Directory for secrets and configs, or why there is none.
 #[derive(Debug, Clone)]
 pub(super) struct Base {
-    node: String,
+    name: String,
     root: Result<PathBuf, String>,
 }
 
 impl Base {
     /// Looks for a tmpfs, without creating anything yet.
     pub(super) fn new(node: NodeId) -> Self {
+        Self::named(node.to_string())
+    }
+
+    fn named(name: String) -> Self {
         let user = rustix::process::geteuid();
         let runtime = std::env::var_os("XDG_RUNTIME_DIR").map(PathBuf::from);
         let mut candidates = Vec::new();
@@ -41,14 +54,11 @@ impl Base {
              written to a disk"
                 .to_owned()
         });
-        Self {
-            node: node.to_string(),
-            root,
-        }
+        Self { name, root }
     }
 
     pub(super) fn path(&self) -> Result<PathBuf, String> {
-        Ok(self.root.clone()?.join(&self.node))
+        Ok(self.root.clone()?.join(&self.name))
     }
 
     /// Creates the directory, and checks that no other user can modify it.
