@@ -11,9 +11,9 @@
 //!    SIGTERM is an order to stop;
 //! 5. when the workload exits, kills its remaining processes, writes [`ExitRecord`] and exits.
 //!
-//! The supervisor is one thread with one poll loop, without tokio and with bounded memory. It forwards nothing else and
-//! knows nothing about the cluster. If it is killed, the kernel kills the workload (`PR_SET_PDEATHSIG`), so no workload
-//! ever runs unsupervised.
+//! The supervisor is one thread with one poll loop, without tokio and with bounded memory. Only a lease gets a second
+//! thread. It forwards nothing else and knows nothing about the cluster. If it is killed, the kernel kills the workload
+//! (`PR_SET_PDEATHSIG`), so no workload ever runs unsupervised.
 
 use std::fs::File;
 use std::io::Write as _;
@@ -35,6 +35,7 @@ mod record;
 pub(crate) mod session;
 mod sys;
 mod watch;
+mod watchdog;
 
 pub(crate) use beside::{Beside, Difference, alone, beside};
 pub(crate) use launch::{check, user_ids};
@@ -114,7 +115,13 @@ fn start(paths: &Paths) -> Result<(launch::Launched, File), Refusal> {
     }
     let spec: LaunchSpec = read_json(&paths.spec())
         .map_err(|e| Refusal::transient(format!("cannot read {}: {e}", paths.spec().display())))?;
-    let launched = launch::launch(paths, &spec)?;
+    let mut launched = launch::launch(paths, &spec)?;
+    watchdog::guard(
+        &mut launched.control,
+        &mut launched.dead_by,
+        (launched.leader, &launched.leader_fd),
+        launched.cgroup.as_ref(),
+    );
     let written = write_json(&paths.run(), &launched.record);
     if paths.exit().exists() {
         launched.abandon();

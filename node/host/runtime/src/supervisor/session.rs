@@ -33,6 +33,23 @@ pub(crate) fn kill(leader: ProcessStamp) {
     }
 }
 
+/// Kills the processes below `root`, also those whose parents do not die. Scans again as [`kill`] does.
+pub(super) fn kill_descendants(root: i32) {
+    let mut killed = BTreeSet::new();
+    for _ in 0..ROUNDS {
+        let (mut children, mut open, before) = (proc::children(), vec![root], killed.len());
+        while let Some(parent) = open.pop() {
+            let below = children.remove(&parent).unwrap_or_default();
+            let new = below.iter().filter(|pid| killed.insert(**pid));
+            new.copied().for_each(send);
+            open.extend(below);
+        }
+        if killed.len() == before {
+            return;
+        }
+    }
+}
+
 fn send(pid: i32) {
     if let Some(pid) = Pid::from_raw(pid) {
         // The process may already have exited, which is the goal.
@@ -49,6 +66,30 @@ mod tests {
 
     /// Longer than anything takes on a busy machine; only a failing test waits so long.
     const PATIENCE: Duration = Duration::from_secs(60);
+
+    #[test]
+    fn descendants_in_sessions_of_their_own_are_killed() {
+        let script =
+            "(setsid sh -c 'echo begun; exec sleep 100' & wait) & exec sleep 100 >/dev/null";
+        let mut command = Command::new("sh");
+        let mut child = command
+            .args(["-c", script])
+            .stdout(Stdio::piped())
+            .spawn()
+            .unwrap();
+        let mut out = child.stdout.take().unwrap();
+        std::io::Read::read_exact(&mut out, &mut [0]).unwrap();
+        let begun = Instant::now();
+
+        kill_descendants(child.id().try_into().unwrap());
+
+        // The pipe ends with its last writer.
+        std::io::read_to_string(out).unwrap();
+        assert!(begun.elapsed() < PATIENCE);
+        assert!(child.try_wait().unwrap().is_none(), "the root stays");
+        child.kill().unwrap();
+        child.wait().unwrap();
+    }
 
     #[test]
     fn what_forks_while_it_is_killed_leaves_nothing() {

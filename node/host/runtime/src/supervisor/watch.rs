@@ -13,6 +13,7 @@ use super::cgroup::CgroupPlan;
 use super::launch::Launched;
 use super::logfile::{LogWriter, Splitter, Stream, now_ms};
 use super::record::{ExitRecord, Paths};
+use super::watchdog::{self, parse_lease};
 use crate::Deadline;
 
 const READ_BYTES: usize = 16 * 1024;
@@ -72,7 +73,7 @@ struct Watch {
     log: LogWriter,
     /// When the workload is killed, once it has been asked to stop.
     deadline: Option<Instant>,
-    /// When the workload's lease ends, if it has one.
+    /// When the workload's lease ends, if it has one that the watchdog does not enforce.
     dead_by: Option<Deadline>,
     on_term: Option<(OwnedFd, (i32, u64))>,
     is_terminated: bool,
@@ -208,6 +209,9 @@ impl Watch {
                 self.stop(signal, grace);
             }
         }
+        // A running workload gets its first lease when its service becomes a strict singleton.
+        let (leader, cgroup) = ((self.leader, &self.leader_fd), self.cgroup.as_ref());
+        watchdog::guard(&mut self.control, &mut self.dead_by, leader, cgroup);
     }
 
     fn stop(&mut self, signal: Signal, grace: Duration) {
@@ -291,12 +295,6 @@ fn exit_code(status: WaitStatus) -> i32 {
     }
 }
 
-/// Reads `lease <ms of the monotonic clock>`.
-fn parse_lease(line: &[u8]) -> Option<Deadline> {
-    let text = std::str::from_utf8(line).ok()?;
-    text.strip_prefix("lease ")?.parse().ok().map(Deadline)
-}
-
 /// Reads `stop <signal number> <grace in ms>`.
 fn parse_order(line: &[u8]) -> Option<(Signal, Duration)> {
     let text = std::str::from_utf8(line).ok()?;
@@ -306,7 +304,7 @@ fn parse_order(line: &[u8]) -> Option<(Signal, Duration)> {
     Some((signal, grace.min(MAX_GRACE)))
 }
 
-/// The children of this single-threaded process. Empty on kernels without `CONFIG_PROC_CHILDREN`, where only the
+/// The children of this process, which all belong to its first thread. Empty on kernels without `CONFIG_PROC_CHILDREN`, where only the
 /// process group and the cgroup are killed.
 fn children() -> Vec<Pid> {
     std::fs::read_to_string("/proc/thread-self/children")
