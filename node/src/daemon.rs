@@ -81,6 +81,10 @@ pub enum UpError {
     Identity(#[from] IdentityError),
     #[error(transparent)]
     Disk(#[from] DiskError),
+    #[error(
+        "another host runs with this node's key, so this one stays out: empty its data directory to make it a node of its own; if the other host is off for good, remove {0}"
+    )]
+    Cloned(PathBuf),
     #[error("the cluster does not let this host in: {0}")]
     NotLetIn(String),
     #[error("cannot read the ticket from {path}: {source}")]
@@ -503,7 +507,15 @@ impl Node {
             },
         };
         match ended {
-            Some(Ok(Ok(part))) => UpError::Task(format!("{part} ended unexpectedly")),
+            // Other tasks end with the engine, and may be noticed before it.
+            Some(Ok(Ok(part))) => {
+                match tokio::time::timeout(Duration::from_millis(200), self.engine.join_next())
+                    .await
+                {
+                    Ok(Some(Ok(Err(error)))) => error,
+                    _ => UpError::Task(format!("{part} ended unexpectedly")),
+                }
+            }
             Some(Ok(Err(error))) => error,
             Some(Err(panic)) => UpError::Task(format!("a task of the node failed: {panic}")),
             None => UpError::Task("all tasks ended unexpectedly".to_owned()),

@@ -78,11 +78,21 @@ pub(crate) struct Reconciler {
 
 impl Reconciler {
     /// `parts` holds this node's grants as a voter from before its restart.
-    pub(crate) fn new(me: NodeId, boot: u64, seed: u64, parts: Memory, now: u64) -> Self {
+    pub(crate) fn new(
+        (me, token): (NodeId, Option<u64>),
+        boot: u64,
+        seed: u64,
+        parts: Memory,
+        now: u64,
+    ) -> Self {
         Self {
             me,
             commitments: Commitments::default(),
-            shared: Shared::new(seed, Votes::new(me, seed, parts, now), Keys::new(me)),
+            shared: Shared::new(
+                seed,
+                Votes::new((me, token), seed, parts, now),
+                Keys::new(me),
+            ),
             boot: Boot::new(boot),
             is_leaving: false,
         }
@@ -114,6 +124,10 @@ impl Reconciler {
         let claims = self.commitments.claims.iter();
         let found = claims.filter(|(_, replica)| is_such(replica));
         found.map(|(slot, _)| slot.clone()).collect()
+    }
+
+    pub(crate) fn holds_lease(&self, now: u64) -> bool {
+        self.shared.votes.leases.holds_any(now)
     }
 
     /// Whether this node has to watch a service.

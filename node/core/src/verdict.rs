@@ -39,6 +39,7 @@ use crate::cluster::volumes::names;
 /// The rules that name findings and alerts.
 pub mod rule {
     pub const NODE_LOST: &str = "node-lost";
+    pub const NODE_CLONED: &str = "node-cloned";
     pub const SITES_LOST: &str = "sites-lost";
     pub const SITE_SPLIT: &str = "site-split";
     pub const ENGINE_LOST: &str = "engine-lost";

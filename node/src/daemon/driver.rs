@@ -21,6 +21,7 @@ use dunlin_base::handle::Request;
 use dunlin_base::host;
 use dunlin_base::sources::KnownSources;
 use dunlin_base::streams::IncomingStream;
+use dunlin_base::twins::Twins;
 use dunlin_core::alerts::Message;
 use dunlin_core::engine::Engine;
 use dunlin_core::handover;
@@ -564,7 +565,13 @@ impl Driver {
         let effects = self.engine.handle(input, self.clock.now());
         match self.engine.superseded() {
             // Drop the effects: they would be attributed to the later boot epoch.
-            Some(boot) => Err(DriverError::Superseded(boot)),
+            Some(boot) => {
+                let me = self.engine.me();
+                if let Some(twins) = Twins::of(&self.outbox.data_dir, me.node) {
+                    twins.superseded(me, boot, self.engine.holds_lease(), self.clock.now());
+                }
+                Err(DriverError::Superseded(boot))
+            }
             None => self.perform(effects),
         }
     }

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use dunlin_base::clock::wall_millis;
 use dunlin_base::host::{self, addresses, listen};
 use dunlin_base::identity::{Identity, IdentityError, io_error};
+use dunlin_base::twins::Twins;
 use dunlin_gossip::membership::{MemberId, Profile};
 use dunlin_lb::proxy::node_link::PORT_OFFSET;
 use dunlin_members::cluster::Belonging;
@@ -50,6 +51,9 @@ pub(super) fn settle(
         ticket.labels.insert(key.clone(), value.clone());
     }
     let identity = Identity::open(&config.data_dir, wall_millis() / 1_000)?;
+    if let Some(bar) = Twins::of(&config.data_dir, identity.node()).and_then(|twins| twins.bar()) {
+        return Err(UpError::Cloned(bar));
+    }
     if founds_first {
         rejoin::mark_first(&config.data_dir);
     }

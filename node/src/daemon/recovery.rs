@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use dunlin_base::clock::{Clock, wall_millis};
 use dunlin_base::host;
+use dunlin_base::twins::Twins;
 use dunlin_core::engine::{Engine, StartError};
 use dunlin_core::io::{Effect, NodeConfig, Recovered};
 use dunlin_runtime::{OpenError, RuntimesHandle};
@@ -88,7 +89,8 @@ fn engine(
         may_rename: me.may_rename,
         profile: config.profile,
         seed: seed(me.member.node, me.member.boot),
-        token: None,
+        token: Twins::of(&config.data_dir, me.member.node)
+            .and_then(|twins| twins.token(me.member.boot)),
         labels: of_ticket.chain(config.labels.clone()).collect(),
         capacity: host::capacity(&facts),
         facts,

@@ -286,6 +286,7 @@ fn of_wire() -> Vec<Vec<u8>> {
             sent: 7,
             counts: Some(9),
             voters: None,
+            token: Some(11),
         }),
         PeerMessage::Secrets(secrets::Message::Want {
             secret,

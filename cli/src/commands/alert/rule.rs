@@ -12,8 +12,9 @@ use crate::output::{Cell, Table, Tone};
 use crate::words;
 
 /// The alerts that need no user-defined rule.
-const BUILT_IN: [(&str, &str); 30] = [
+const BUILT_IN: [(&str, &str); 31] = [
     ("node-lost", "a node does not answer"),
+    ("node-cloned", "two hosts run with the key of one node"),
     ("sites-lost", "sites of a fleet do not answer"),
     ("site-split", "the leaves of a site do not reach each other"),
     ("engine-lost", "a container engine does not answer"),

@@ -17,6 +17,9 @@
 //! The holder stops its replica [`FENCE_MS`] before its votes expire. The runtime also has the deadline, and kills the
 //! replica if the daemon is dead or stalled.
 //!
+//! A clone of the holder's disk is a *twin*: it has the same id. So a vote also binds the voter to the holder's token,
+//! which a restart of the daemon keeps and a clone lacks.
+//!
 //! Parts of jobs must not run twice even one after the other: see [`parts`].
 
 mod given;
@@ -86,6 +89,7 @@ pub(crate) enum Effect {
 #[derive(Debug)]
 pub(crate) struct Leases {
     me: NodeId,
+    token: Option<u64>,
     started: u64,
     /// A nonce that proves to this voter that a request was sent after its start; never 0.
     number: u64,
@@ -97,6 +101,7 @@ pub(crate) struct Leases {
 #[derive(Debug)]
 struct Vote {
     holder: NodeId,
+    token: Option<u64>,
     latest: Request,
     until: u64,
 }
@@ -112,6 +117,7 @@ struct Request {
 
 #[derive(Debug)]
 struct Lease {
+    token: Option<u64>,
     voters: Vec<NodeId>,
     /// Votes that were asked for before this time have been released, even if they arrive only now.
     begun: u64,
@@ -123,6 +129,10 @@ struct Lease {
     noted: BTreeMap<NodeId, u64>,
     /// The stamp of the voters in each voter's last vote.
     counted: BTreeMap<NodeId, Option<u64>>,
+    /// The voters that are bound to a twin, each with the time when that ends at the latest.
+    twins: BTreeMap<NodeId, u64>,
+    /// The deadline that the runtime may have got before this node's own vote was withdrawn.
+    relied: u64,
     /// This node's knowledge of its own data, in its role as a voter.
     data: KnownData,
     ask_at: u64,
@@ -136,6 +146,11 @@ struct Lease {
     valid: bool,
 }
 
+/// Whether two tokens of one node belong to different hosts.
+fn are_twins(one: Option<u64>, other: Option<u64>) -> bool {
+    one.zip(other).is_some_and(|(one, other)| one != other)
+}
+
 impl Lease {
     fn ask(&self, slot: &SlotId, voter: &NodeId, now: u64) -> Message {
         let counts = self.granted.get(voter).is_some_and(|until| *until > now);
@@ -145,17 +160,20 @@ impl Lease {
             sent: now,
             counts: counts.then(number),
             voters: self.data.voters,
+            token: self.token,
         }
     }
 
     fn release(&mut self, slot: &SlotId, now: u64) -> impl Iterator<Item = Effect> {
         self.granted.clear();
         self.begun = now;
+        let token = self.token;
         self.voters.iter().map(move |to| Effect::Send {
             to: *to,
             message: Message::Release {
                 slot: slot.clone(),
                 sent: Some(now),
+                token,
             },
         })
     }
@@ -178,12 +196,21 @@ impl Leases {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
         Self {
             me,
+            token: None,
             started: now,
             number: rng.next_u64() | 1,
             rng,
             votes: BTreeMap::new(),
             held: BTreeMap::new(),
         }
+    }
+
+    pub(crate) fn with_token(self, token: Option<u64>) -> Self {
+        Self { token, ..self }
+    }
+
+    pub(crate) fn holds_any(&self, now: u64) -> bool {
+        self.held.values().any(|lease| lease.until() > now)
     }
 
     pub(crate) fn is_idle(&self) -> bool {
@@ -222,12 +249,15 @@ impl Leases {
         });
         for (slot, voters) in wanted {
             self.held.entry(slot).or_insert(Lease {
+                token: self.token,
                 voters,
                 begun: now,
                 granted: BTreeMap::new(),
                 numbers: BTreeMap::new(),
                 noted: BTreeMap::new(),
                 counted: BTreeMap::new(),
+                twins: BTreeMap::new(),
+                relied: 0,
                 data: KnownData::default(),
                 ask_at: now,
                 eager_until: now.saturating_add(VOTE_MS),
@@ -325,18 +355,20 @@ impl Leases {
                 sent,
                 counts,
                 voters,
+                token,
             } => {
                 // A voter that knows no such service cannot judge its data either: it may have been removed meanwhile.
                 let disagrees = voters.is_some() && voters != data.voters;
                 self.votes.retain(|_, vote| vote.until > now);
                 let known = self.votes.get(&slot);
                 let taken = known.is_some_and(|vote| vote.holder != from);
+                let twin = !taken && known.is_some_and(|vote| are_twins(vote.token, token));
                 let full = self.votes.len() >= MAX_VOTES && known.is_none();
                 let forgetful = known.is_none() && now < self.started.saturating_add(VOTE_MS);
                 // While a vote is valid, no other node can have taken over with other data.
                 let had_vote = known.is_some() || forgetful && counts.is_some();
-                if taken || full || disagrees || data.outdated && !had_vote {
-                    return Some(Message::Denied { slot });
+                if taken || twin || full || disagrees || data.outdated && !had_vote {
+                    return Some(Message::Denied { slot, token, twin });
                 }
                 if forgetful && counts != Some(self.number) {
                     let number = self.number;
@@ -347,6 +379,7 @@ impl Leases {
                 let later = later.filter(|other| other.sent > sent && other.until > now);
                 let vote = Vote {
                     holder: from,
+                    token,
                     latest: later.unwrap_or(Request { sent, until }),
                     until,
                 };
@@ -357,11 +390,15 @@ impl Leases {
                     sent,
                     noted,
                     voters,
+                    token,
                 })
             }
-            Message::Release { slot, sent } => {
+            Message::Release { slot, sent, token } => {
                 let is_meant = |vote: &Vote| sent.is_none_or(|sent| vote.latest.sent <= sent);
-                let vote = self.votes.get(&slot);
+                let vote = self
+                    .votes
+                    .get(&slot)
+                    .filter(|vote| !are_twins(vote.token, token));
                 if vote.is_some_and(|vote| vote.holder == from && is_meant(vote)) {
                     self.votes.remove(&slot);
                 }
@@ -377,16 +414,25 @@ impl Leases {
     /// Handles a message to this node as a holder.
     fn count(&mut self, from: NodeId, message: Message, now: u64, effects: &mut Vec<Effect>) {
         match message {
+            Message::Granted { token, .. } | Message::Denied { token, .. }
+                if are_twins(token, self.token) => {}
             Message::Granted {
                 slot,
                 sent,
                 noted,
                 voters,
+                token: _,
             } => {
                 let Some(lease) = self.held.get_mut(&slot) else {
                     return;
                 };
                 if !lease.voters.contains(&from) || sent < lease.begun {
+                    return;
+                }
+                lease
+                    .twins
+                    .retain(|voter, until| *voter != from && *until > now);
+                if from == self.me && !lease.twins.is_empty() {
                     return;
                 }
                 lease.counted.insert(from, voters);
@@ -403,11 +449,17 @@ impl Leases {
                     effects.push(Effect::Changed(slot));
                 }
             }
-            Message::Denied { slot } => {
+            Message::Denied { slot, twin, .. } => {
                 if let Some(lease) = self.held.get_mut(&slot)
                     && lease.voters.contains(&from)
                 {
                     lease.denied = true;
+                    if twin {
+                        // If this node is a voter, then so is the twin, and each has its own vote.
+                        lease.twins.insert(from, now.saturating_add(VOTE_MS));
+                        lease.relied = lease.relied.max(lease.until());
+                        lease.granted.remove(&self.me);
+                    }
                 }
             }
             Message::Forgot { slot, number } => {
@@ -448,7 +500,7 @@ impl Leases {
                 lease.ask_at = lease.lacking;
                 // Keep the votes while a replica may still run until its deadline, including a deadline set before this
                 // daemon started.
-                if lease.until().max(earlier) <= now {
+                if lease.until().max(lease.relied).max(earlier) <= now {
                     effects.extend(lease.release(&slot, now));
                 }
                 continue;

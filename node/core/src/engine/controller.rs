@@ -123,7 +123,7 @@ impl Controller {
             dispatcher: Dispatcher::new(boot),
             predictor: Predictor::default(),
             rebalancer: Rebalancer::new(boot, seed ^ 4, now.mono),
-            replicas: Reconciler::new(me, boot, seed, start.parts, now.mono),
+            replicas: Reconciler::new((me, config.token), boot, seed, start.parts, now.mono),
             alerts: Alerts::new(me, start.notices, now),
             rules: BTreeMap::new(),
             dirty: BTreeSet::new(),

@@ -469,6 +469,11 @@ impl Engine {
         self.peers.addresses.iter().copied()
     }
 
+    /// Whether a majority of voters lets any strict singleton run here.
+    pub fn holds_lease(&self) -> bool {
+        self.controller.holds_lease(self.now)
+    }
+
     /// A later boot count of this node, if one was seen. This process is then a leftover of an earlier boot and should
     /// exit.
     pub fn superseded(&self) -> Option<u64> {

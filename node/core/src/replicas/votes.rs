@@ -49,10 +49,15 @@ impl From<lease::Effect> for Effect {
 
 impl Votes {
     /// `parts` holds this node's grants as a voter from before its restart.
-    pub(super) fn new(me: NodeId, seed: u64, parts: Memory, now: u64) -> Self {
+    pub(super) fn new(
+        (me, token): (NodeId, Option<u64>),
+        seed: u64,
+        parts: Memory,
+        now: u64,
+    ) -> Self {
         Self {
             me,
-            leases: Leases::new(me, seed ^ 3, now),
+            leases: Leases::new(me, seed ^ 3, now).with_token(token),
             parts: Grants::new(seed ^ 5, parts),
             any_strict: false,
             users: BTreeMap::new(),

@@ -19,6 +19,9 @@ pub enum Message {
         /// The stamp of the voters that the holder counts, if they can change while it runs.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         voters: Option<u64>,
+        /// The holder's [token](crate::io::NodeConfig::token). Release 0.4.0 neither sends nor echoes it.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        token: Option<u64>,
     },
     /// Voter to holder: this voter has just started. If its last vote is still valid, ask again with this number.
     Forgot {
@@ -37,15 +40,28 @@ pub enum Message {
         /// The stamp of the voters that this voter counts.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         voters: Option<u64>,
+        /// Copied from the request, since the answer may reach a clone of the holder.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        token: Option<u64>,
     },
     /// Voter to holder: the vote is denied.
-    Denied { slot: SlotId },
+    Denied {
+        slot: SlotId,
+        /// Copied from the request.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        token: Option<u64>,
+        /// Whether another host with the holder's id has the vote.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        twin: bool,
+    },
     /// Holder to voter: the slot no longer runs on the holder.
     Release {
         slot: SlotId,
         /// The send time by the holder's clock. A vote that the holder has asked for since then stays.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         sent: Option<u64>,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        token: Option<u64>,
     },
     /// A message about a part of a job, which is granted permanently.
     Part(parts::Message),

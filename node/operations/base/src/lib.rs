@@ -25,6 +25,7 @@ pub mod sources;
 pub mod streams;
 pub mod tasks;
 pub mod turns;
+pub mod twins;
 pub mod views;
 
 pub use caller::{ByteStream, Call, Caller, SavedCaller, Upload};

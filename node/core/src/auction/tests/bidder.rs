@@ -13,7 +13,7 @@ impl Bench {
     fn new(cpu_millis: u64) -> Self {
         Self {
             bidder: Bidder::default(),
-            replicas: Reconciler::new(id(1), 1, 1, Memory::default(), 0),
+            replicas: Reconciler::new((id(1), None), 1, 1, Memory::default(), 0),
             view: view(Cluster::new(id(1)), desired(cpu_millis, 100)),
         }
     }

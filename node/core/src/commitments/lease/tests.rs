@@ -1,4 +1,5 @@
 mod parts;
+mod twins;
 
 use proptest::prelude::*;
 
@@ -12,6 +13,14 @@ fn slot() -> SlotId {
     SlotId {
         service: "db".parse().unwrap(),
         slot: dunlin_state::model::Slot::Replica(0),
+    }
+}
+
+fn denial() -> Message {
+    Message::Denied {
+        slot: slot(),
+        token: None,
+        twin: false,
     }
 }
 
@@ -202,6 +211,7 @@ fn a_late_question_of_a_previous_holder_gets_no_vote() {
         sent: 0,
         counts: Some(0),
         voters: None,
+        token: None,
     };
     let answers = voter.handle(id(3), late, KnownData::default(), 100);
     let [
@@ -219,6 +229,7 @@ fn a_late_question_of_a_previous_holder_gets_no_vote() {
         sent: 0,
         counts: Some(*number),
         voters: None,
+        token: None,
     };
     let answers = voter.handle(id(3), proven, KnownData::default(), 200);
     assert!(matches!(
@@ -243,6 +254,7 @@ fn a_voter_votes_for_outdated_data_only_while_it_has_done_so() {
         sent,
         counts: None,
         voters: None,
+        token: None,
     };
     let answer = |effects: Vec<Effect>| match effects.into_iter().next() {
         Some(Effect::Send { message, .. }) => message,
@@ -250,7 +262,7 @@ fn a_voter_votes_for_outdated_data_only_while_it_has_done_so() {
     };
     let mut voter = Leases::new(id(0), 7, 0);
     let denied = voter.handle(id(3), ask(1), outdated, VOTE_MS);
-    assert_eq!(answer(denied), Message::Denied { slot: slot() });
+    assert_eq!(answer(denied), denial());
     let current = KnownData {
         outdated: false,
         noted: Some(9),
@@ -261,6 +273,7 @@ fn a_voter_votes_for_outdated_data_only_while_it_has_done_so() {
         sent,
         noted,
         voters: None,
+        token: None,
     };
     let first = voter.handle(id(4), ask(2), current, VOTE_MS + 1);
     assert_eq!(answer(first), granted(2, Some(9)));
@@ -279,6 +292,7 @@ fn what_a_majority_has_noted_is_known() {
             sent: 100,
             noted,
             voters: None,
+            token: None,
         };
         let _ = leases.handle(id(voter), granted, KnownData::default(), 100);
         assert_eq!(leases.is_noted(&slot(), 9, 100), known);
@@ -295,6 +309,7 @@ fn a_forged_answer_lengthens_nothing() {
             sent: u64::MAX,
             noted: None,
             voters: None,
+            token: None,
         };
         let _ = leases.handle(id(voter), forged, KnownData::default(), 100);
     }
@@ -304,6 +319,7 @@ fn a_forged_answer_lengthens_nothing() {
         sent: 0,
         noted: None,
         voters: None,
+        token: None,
     };
     let _ = leases.handle(id(4), outsider, KnownData::default(), 100);
     assert_eq!(leases.held[&slot()].granted.len(), 2);
@@ -397,7 +413,7 @@ fn a_release_that_arrives_after_a_later_request_frees_no_vote() {
     for message in sent {
         voter.handle(id(4), message, KnownData::default(), now);
     }
-    let (to, message) = (id(3), Message::Denied { slot: slot() });
+    let (to, message) = (id(3), denial());
     let answer = voter.handle(to, request, KnownData::default(), now);
     assert_eq!(answer, [Effect::Send { to, message }]);
 }
@@ -416,6 +432,7 @@ fn a_voter_refuses_a_holder_that_counts_other_voters() {
             sent: 1,
             counts: None,
             voters,
+            token: None,
         };
         let own = KnownData {
             voters: known,

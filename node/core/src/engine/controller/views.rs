@@ -373,6 +373,10 @@ impl Controller {
         self.replicas.volumes().is_saved(volume)
     }
 
+    pub fn holds_lease(&self, now: Now) -> bool {
+        self.replicas.holds_lease(now.mono)
+    }
+
     /// The autoscaled services, for which this node has to measure load.
     pub fn followed(&self) -> &BTreeSet<ServiceKey> {
         self.services.scaling.followed()

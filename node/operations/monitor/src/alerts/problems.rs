@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use dunlin_base::clock::wall_millis;
+use dunlin_base::twins::Twins;
 use dunlin_core::data::remove::users;
 use dunlin_core::data::{drain, protection};
 use dunlin_core::engine::Engine;
@@ -203,6 +204,7 @@ async fn look(
             .await
             .unwrap_or_default(),
     );
+    found.extend(cloned(context, &node));
     found.extend(unshipped(context, &node));
     found.extend(context.unsaved.borrow().iter().map(|(target, why)| {
         let text = format!("a recovery from {target} would lack settings or built images: {why}");
@@ -213,6 +215,15 @@ async fn look(
     }
     found.extend(late);
     found
+}
+
+fn cloned(context: &Monitor, node: &str) -> Option<Problem> {
+    Twins::of(&context.info.data_dir, context.node)
+        .filter(|twins| twins.was_seen(wall_millis()))?;
+    let text = format!("a clone of node {node} has run with its key within the last hour");
+    let next = "switch the clone off, or empty its data directory";
+    let found = problem(format!("{}/{node}", rule::NODE_CLONED), None, &text);
+    Some(found.affecting(Vec::new(), Level::Warning, next))
 }
 
 /// Finds active volumes on this node that lack the standby copies or backups that they are set to have.
