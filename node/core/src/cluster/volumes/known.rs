@@ -3,12 +3,12 @@
 //! A standby may take over while the original node is away, and may be cut off just when the original node returns. So
 //! safety must not depend on the original node learning of the takeover. Voters do not vote for data that they know is
 //! outdated, and the new node writes nothing until a majority of voters has recorded the takeover on disk. Any two
-//! majorities share a voter.
+//! majorities share a voter. One whose disk has failed vouches only until it restarts.
 //!
 //! The same holds for a new volume, which both sides of a partition may create: nothing is written to it until a majority
 //! has recorded it, and a voter that knows another node's copy does not record it.
 
-use dunlin_state::model::{HeldVolume, NodeId, ServiceSpec, SlotId, VolumeId};
+use dunlin_state::model::{DiskFault, HeldVolume, NodeId, ServiceSpec, SlotId, VolumeId};
 
 use super::Atlas;
 use crate::cluster::Cluster;
@@ -19,7 +19,7 @@ use crate::hashing::{mix, text_hash};
 pub(crate) struct KnownData {
     /// Newer data is elsewhere, so only a node that already has the vote may keep it.
     pub(crate) outdated: bool,
-    /// The stamp of that node's data as recorded on the voter's disk.
+    /// The stamp of that node's data as recorded on the voter's disk, or in its memory if that disk fails or hangs.
     pub(crate) noted: Option<u64>,
     /// The stamp of the voters that this node counts, if Dunlin chooses and replaces them.
     pub(crate) voters: Option<u64>,
@@ -35,13 +35,20 @@ pub(crate) fn known_data(
     let atlas = cluster.atlas();
     let pinning = || spec.volumes.iter().filter_map(|mount| mount.pinning(slot));
     let is_saved = atlas.nodes.get(&node).is_some_and(|known| known.is_saved);
+    // A voter that can store nothing would block every takeover that needs it, so its memory counts. The data's own node
+    // must store its record.
+    let me = cluster.me();
+    let is_excused = node != me
+        && cluster
+            .state_disk_fault(me)
+            .is_some_and(DiskFault::is_broken);
     let is_contested = pinning().any(|volume| {
         let reserved = reservation(atlas, &volume, node);
         reserved.is_some_and(|held| atlas.generation_beside(&volume, node) >= held.generation)
     });
     KnownData {
         outdated: pinning().any(|volume| is_outdated(atlas, &volume, node)),
-        noted: stamp(cluster, spec, slot, node).filter(|_| is_saved && !is_contested),
+        noted: stamp(cluster, spec, slot, node).filter(|_| (is_saved || is_excused) && !is_contested),
         voters: None,
     }
 }
@@ -119,7 +126,11 @@ pub(crate) fn needs_confirmation(
 
 #[cfg(test)]
 mod tests {
-    use dunlin_state::model::{Slot, Succession, Version, VolumeMount};
+    use std::sync::Arc;
+
+    use dunlin_state::model::{
+        DiskCause, NodeRegister, NodeReport, Slot, Succession, Version, VolumeMount,
+    };
 
     use super::*;
 
@@ -201,6 +212,45 @@ mod tests {
         assert!(known(&alone, 1).noted.is_some());
         let both = cluster(&[(1, reserved), (2, held(1, 5, false))]);
         assert!(known(&both, 1).noted.is_none() && known(&both, 2).noted.is_some());
+    }
+
+    #[test]
+    fn only_a_voter_with_a_broken_disk_vouches_from_memory_and_never_for_itself() {
+        for (cause, vouches) in [
+            (None, false),
+            (Some(DiskCause::Full), false),
+            (Some(DiskCause::Hangs), true),
+            (Some(DiskCause::Fails), true),
+        ] {
+            let fault = cause.map(|cause| DiskFault {
+                path: "/srv".to_owned(),
+                has_state: true,
+                volumes: Vec::new(),
+                cause,
+                since: 1,
+            });
+            let (mut cluster, version) = (cluster(&[]), Version { boot: 1, seq: 1 });
+            let report = NodeReport {
+                disk_faults: Vec::from_iter(fault),
+                ..NodeReport::default()
+            };
+            let node = cluster.me();
+            cluster.set_register(
+                &Arc::new(NodeRegister {
+                    node,
+                    version,
+                    report,
+                }),
+                false,
+            );
+            for node in [2, 9] {
+                cluster
+                    .atlas
+                    .set(id(node), version, "", &[held(1, 7, true)]);
+            }
+            assert_eq!(known(&cluster, 2).noted.is_some(), vouches, "{cause:?}");
+            assert_eq!(known(&cluster, 9).noted, None);
+        }
     }
 
     #[test]
