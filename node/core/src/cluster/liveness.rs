@@ -6,6 +6,8 @@
 //! failed, and nothing was received from it for [`SILENCE_MS`] after membership's first unanswered probe. A graceful
 //! leave ([`NodeHealth::Left`]) needs no confirmation, and any sign of life reverts a verdict at once.
 //!
+//! A deaf node still sends datagrams, but answers nothing. So these count as signs of life only for [`DEAF_MS`].
+//!
 //! To a process that was itself suspended, all peers look silent. After such a stall ([`Liveness::stalled`]) all
 //! evidence of silence is discarded and gathered again.
 //!
@@ -32,6 +34,10 @@ pub const SILENCE_MS: u64 = 2_000;
 /// The same for a node that has announced its turn to upgrade. Its replicas keep running while a new daemon fails to
 /// start and the previous one returns.
 const UPGRADE_SILENCE_MS: u64 = 45_000;
+
+/// Milliseconds of unanswered probes after which a node that membership reports down is gone despite its datagrams. A
+/// slow node is not hit: a refutation, or any message over a connection, begins the count anew.
+const DEAF_MS: u64 = 20_000;
 
 /// Milliseconds for the answer of a node that was suspended for all of `SILENCE_MS`: a round trip within a site.
 /// Membership allows for the path to another site before it reports a suspect.
@@ -127,6 +133,8 @@ struct Entry {
     probing: Option<u64>,
     /// Whether a probe has failed since it was last heard.
     unreachable: bool,
+    /// When the first probe was sent since the node last showed that it receives.
+    unanswered: Option<u64>,
     /// When the last probe was sent, if any since membership last reported the node alive.
     last_probe: Option<u64>,
     /// The silence after which the node may be marked gone.
@@ -196,7 +204,7 @@ impl Liveness {
         entry.belief = Belief::Member(state);
         entry.address = Some(id.address);
         if state == MemberState::Alive {
-            entry.live(now);
+            entry.answered(now);
             entry.last_probe = None;
         }
         self.review(id.node, heard, now)
@@ -223,7 +231,7 @@ impl Liveness {
         let Some(entry) = self.nodes.get_mut(&node) else {
             return Vec::new();
         };
-        entry.live(now);
+        entry.answered(now);
         if let Some(call) = &mut self.roll_call {
             call.due = now;
         }
@@ -264,7 +272,7 @@ impl Liveness {
                 NodeHealth::Gone | NodeHealth::Left => false,
             })
             .map(|(node, entry)| {
-                entry.live(now);
+                entry.answered(now);
                 entry.last_probe = None;
                 *node
             })
@@ -359,13 +367,20 @@ impl Entry {
             asked: now,
             probing: None,
             unreachable: false,
+            unanswered: None,
             last_probe: None,
             patience: SILENCE_MS,
             due: None,
         }
     }
 
-    /// Clears all evidence against the node, which was heard at `at`.
+    /// Clears all evidence against the node.
+    fn answered(&mut self, now: u64) {
+        self.unanswered = None;
+        self.live(now);
+    }
+
+    /// Clears the evidence of silence, since the node was heard at `at`.
     fn live(&mut self, at: u64) {
         self.heard = self.heard.max(at);
         self.probing = None;
@@ -390,7 +405,10 @@ impl Entry {
         let unreachable = self.unreachable || self.address.is_none();
         // A gone node stays gone while it is probed again; only a sign of life reverts that.
         let gone = self.health == NodeHealth::Gone;
-        if given_up && silent && (unreachable || gone) {
+        let deaf_at = self
+            .unanswered
+            .map(|at| at.saturating_add(DEAF_MS.max(self.patience)));
+        if given_up && (silent && (unreachable || gone) || deaf_at.is_some_and(|at| now >= at)) {
             NodeHealth::Gone
         } else {
             NodeHealth::Suspect
@@ -451,6 +469,7 @@ impl Entry {
         }
         self.probing = Some(now);
         self.last_probe = Some(now);
+        self.unanswered.get_or_insert(now);
         self.address
     }
 }

@@ -125,9 +125,12 @@ fn of_node(
             } else {
                 0
             };
-            Some(fault.after(patience).next(format!(
-                "start {name} again; if it is gone for good, `dunlin node rm {name}`"
-            )))
+            // The fault may be this node's own, and the others well.
+            Some(fault.after(patience).next(if view.isolation.is_cut_off() {
+                format!("start {name} again; if it runs, check the network of this node, which reaches fewer than half of the nodes")
+            } else {
+                format!("start {name} again; if it is gone for good, `dunlin node rm {name}`")
+            }))
         }
         NodeHealth::Alive | NodeHealth::Suspect if !report.disk_ok => {
             let fault = full_disk(name, Level::Degraded);

@@ -144,6 +144,36 @@ fn datagrams_that_membership_heard_count() {
     }
 }
 
+/// Lets a second pass, in which a datagram of the node arrives.
+fn hear_datagram(bench: &mut Bench) -> NodeHealth {
+    bench.now += 1_000;
+    let heard = bench.now - 100;
+    let effects = bench.judge.handle_timeout(&|_| Some(heard), bench.now);
+    bench.note(effects);
+    bench.health()
+}
+
+#[test]
+fn a_node_that_sends_but_never_answers_is_gone_until_it_answers() {
+    let mut bench = Bench::new();
+    bench.event(MemberEvent::Down(id(1)));
+    let seen = Vec::from_iter((0..60).map(|_| hear_datagram(&mut bench)));
+    assert_eq!(seen[..19], [NodeHealth::Suspect; 19]);
+    assert_eq!(seen[21..], [NodeHealth::Gone; 39]);
+    bench.probed(true);
+    assert_eq!(bench.health(), NodeHealth::Suspect);
+}
+
+#[test]
+fn a_slow_node_that_seldom_answers_is_not_deaf() {
+    let mut bench = Bench::new();
+    bench.event(MemberEvent::Down(id(1)));
+    for second in 1..100 {
+        assert_eq!(hear_datagram(&mut bench), NodeHealth::Suspect);
+        bench.probed(second % 15 == 0);
+    }
+}
+
 #[test]
 fn a_sign_of_life_takes_the_verdict_back() {
     let mut bench = Bench::new();

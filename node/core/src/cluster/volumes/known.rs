@@ -48,7 +48,8 @@ pub(crate) fn known_data(
     });
     KnownData {
         outdated: pinning().any(|volume| is_outdated(atlas, &volume, node)),
-        noted: stamp(cluster, spec, slot, node).filter(|_| (is_saved || is_excused) && !is_contested),
+        noted: stamp(cluster, spec, slot, node)
+            .filter(|_| (is_saved || is_excused) && !is_contested),
         voters: None,
     }
 }
