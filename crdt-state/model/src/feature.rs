@@ -46,11 +46,13 @@ pub enum Feature {
     Bindings,
     /// Checks of mounted paths, folders that deploys deliver, and enclosed folders.
     Paths,
+    /// Takes over the data of a node that answers, but has yielded it.
+    Yielding,
 }
 
 impl Feature {
     /// The level that this release reports.
-    pub const LEVEL: u32 = 11;
+    pub const LEVEL: u32 = 12;
 
     /// The first level that has the feature.
     fn level(self) -> u32 {
@@ -72,6 +74,7 @@ impl Feature {
             Self::Holds => 9,
             Self::Bindings => 10,
             Self::Paths => 11,
+            Self::Yielding => 12,
         }
     }
 }

@@ -22,6 +22,7 @@ mod http;
 mod identity;
 mod ids;
 mod image;
+mod impediment;
 mod item;
 mod job;
 mod kept;
@@ -45,6 +46,7 @@ mod port_problem;
 mod ports;
 mod preferences;
 mod private;
+mod progress;
 mod project;
 mod published;
 mod queue;
@@ -107,6 +109,7 @@ pub use ids::{BadName, BadNodeId, NodeId, ServiceKey, Slot, SlotId, check_label}
 pub use image::{
     DEFAULT_REGISTRY, ImagePolicy, ImageRef, RegistryLogin, TagRange, UncheckedTag, pin, registry,
 };
+pub use impediment::{HostFault, Impediment, YieldStage};
 pub use item::{
     BadItemName, ContentId, FileMount, ItemKey, ItemKind, MAX_ITEM_BYTES, MAX_LARGE_ITEM_BYTES,
     is_file_name,
@@ -141,6 +144,7 @@ pub use private::{
     BadPrivateNetwork, DIRECT_PORT, DirectState, MAX_PRIVATE_NETWORKS, PrivateReport,
     PrivateRoutes, private_network,
 };
+pub use progress::{BadProgress, Position, Progress};
 pub use project::{ProjectFiles, ProjectKey};
 pub use published::{
     ClosedPort, FailedStart, MAX_CLOSED_PORTS, MAX_FAILED_STARTS, MAX_FAILURE_BYTES, PortFault,

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{ContainerOptions, Lineage, NodeId, ServiceSpec, VolumeId};
+use crate::{ContainerOptions, Lineage, NodeId, Position, Progress, ServiceSpec, VolumeId};
 
 /// The number of standby copies of a volume, and how they are refreshed and used.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -64,6 +64,10 @@ impl Standby {
     /// It leaves three quarters of a gigabit link to the services.
     const DEFAULT_LIMIT: u64 = 32 << 20;
 
+    pub fn is_automatic(&self) -> bool {
+        self.failover == Failover::Auto
+    }
+
     pub fn max_age(&self) -> u64 {
         let usual = self.every_ms.saturating_mul(10).max(600_000);
         self.max_age_ms.unwrap_or(usual)
@@ -108,4 +112,21 @@ pub struct StandbyCopy {
     /// Absent if the sender or this node had release 0.1.0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lineage: Option<Lineage>,
+    /// The sender's count for this content. Absent if the sender or this node had release 0.4.0 or an earlier one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub position: Option<Position>,
+}
+
+impl StandbyCopy {
+    /// Whether the copy has writes that the data of this line on `node` never had, although nobody has replaced them.
+    /// `progress` is that node's.
+    pub fn is_ahead_of(&self, node: NodeId, line: &Lineage, progress: Option<&Progress>) -> bool {
+        if self.from == node {
+            let counts = progress.zip(self.position);
+            return self.generation >= line.generation
+                && counts.is_some_and(|(progress, position)| !progress.contains(position));
+        }
+        let own = self.lineage.as_ref().filter(|own| !own.is_unknown());
+        own.is_some_and(|own| own.identity == line.identity) && self.generation > line.generation
+    }
 }

@@ -371,6 +371,9 @@ pub struct HeldVolume {
     /// Read it with [`Self::lineage_on`]. Release 0.1.0 records none, and a new anonymous volume saves the bytes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lineage: Option<Lineage>,
+    /// What keeps the node from serving with the data. It holds only for one run of the daemon.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub impediment: Option<super::Impediment>,
 }
 
 /// A record that a volume's data was handed to another node.
@@ -544,6 +547,7 @@ mod tests {
             given: None,
             succeeds: None,
             lineage: None,
+            impediment: None,
         };
         let beats = |x: HeldVolume, y: HeldVolume| {
             assert_eq!(HeldVolume::compare((a, &x), (b, &y)), Ordering::Greater);

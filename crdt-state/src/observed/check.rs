@@ -440,8 +440,10 @@ fn size_of_volumes(report: &NodeReport) -> usize {
     let line =
         |lineage: Option<&Lineage>| lineage.map_or(0, |known| 72 + 26 * known.ancestors.len());
     let copies = report.copies.iter();
-    let copies =
-        copies.map(|copy| VOLUME + GIVEN + name(&copy.volume) + line(copy.lineage.as_ref()));
+    let copies = copies.map(|copy| {
+        let position = copy.position.map_or(0, |_| GIVEN);
+        VOLUME + GIVEN + name(&copy.volume) + line(copy.lineage.as_ref()) + position
+    });
     let kept = report
         .kept
         .iter()
@@ -457,7 +459,8 @@ fn size_of_volumes(report: &NodeReport) -> usize {
                 })
                 + backup.node.map_or(0, |_| GIVEN)
         });
-        VOLUME + name(&held.volume) + given + backup + line(held.lineage.as_ref())
+        let impediment = held.impediment.map_or(0, |_| VOLUME);
+        VOLUME + name(&held.volume) + given + backup + line(held.lineage.as_ref()) + impediment
     });
     copies.chain(kept).chain(volumes).sum::<usize>() + report.nominees.len() * 4 * GIVEN
 }
