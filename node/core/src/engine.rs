@@ -135,6 +135,7 @@ impl Engine {
         let start = Start {
             claims: recovered.claims,
             volumes: recovered.volumes,
+            progress: recovered.progress,
             parts: recovered.parts,
             notices: recovered.notices,
             sites: recovered.sites,

@@ -64,6 +64,8 @@ pub struct Recovered {
     pub document: Option<(Bytes, Vec<Bytes>)>,
     pub claims: Vec<Claim>,
     pub volumes: Vec<HeldVolume>,
+    /// The counts on the disk of the volumes.
+    pub progress: dunlin_state::model::Progress,
     /// Whether the volume list was lost and rebuilt from the data on disk, with generation 0. The node then asks its
     /// peers for its previous report before it reports anything.
     pub forgot: bool,
@@ -220,6 +222,8 @@ pub enum VolumeEvent {
     Dropped(VolumeId),
     /// The volume was backed up, or restored from a backup.
     Saved(VolumeId, BackupMark),
+    /// A further count is on the disk of the volumes. No copy records it before the engine knows it.
+    Progressed(dunlin_state::model::Progress),
 }
 
 #[derive(Debug, Clone)]

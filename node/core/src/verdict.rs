@@ -19,6 +19,7 @@ mod operations;
 pub(crate) mod ports;
 mod replicas;
 pub mod requests;
+mod reverted;
 mod risks;
 mod settings;
 mod sites;
@@ -63,6 +64,7 @@ pub mod rule {
     pub const VOLUME_FILLING: &str = "volume-filling";
     pub const VOLUME_FULL: &str = "volume-full";
     pub const DATA_MISSING: &str = "data-missing";
+    pub const DATA_REVERTED: &str = "data-reverted";
     pub const EDIT_UNUSED: &str = "edit-unused";
     pub const PARTLY_SAVED: &str = "partly-saved";
     pub const PATH_BLOCKED: &str = "path-blocked";
@@ -189,9 +191,10 @@ fn services<'a>(
 pub(crate) fn faults(view: &ClusterView, scope: Scope<'_>, now: Now) -> Faults {
     let mut faults = hosts::faults(view, now);
     let absences = sites::gather_absences(view, &mut faults);
-    for fault in settings::faults(view)
-        .chain(git::faults(view))
+    let others = settings::faults(view).chain(git::faults(view));
+    for fault in others
         .chain(sites::splits(view))
+        .chain(reverted::faults(view))
     {
         add(&mut faults, fault);
     }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use dunlin_state::Now;
 use dunlin_state::desired::Desired;
 use dunlin_state::model::ServiceKey;
-use dunlin_state::model::{NodeId, NodeReport};
+use dunlin_state::model::{NodeId, NodeReport, Progress};
 
 use super::Cluster;
 use super::addresses::Conflicts;
@@ -35,6 +35,8 @@ pub(crate) struct ClusterView {
     pub(crate) recalling: bool,
     /// This node's report. Its claims are ignored.
     pub(crate) host: NodeReport,
+    /// The counts on the disk of this node's volumes.
+    pub(crate) progress: Progress,
     pub(crate) isolation: Isolation,
     pub(crate) roster: Roster,
     /// When the last answered echo was sent, in milliseconds of the monotonic clock.
@@ -67,6 +69,7 @@ impl ClusterView {
             contact: None,
             address_conflicts: Conflicts::new(),
             host,
+            progress: Progress::default(),
             isolation: Isolation::new(peers_known, now),
             startup: Startup::new(peers_known, now),
         }

@@ -10,6 +10,7 @@
 //! which is reported.
 
 mod atlas;
+pub(crate) mod continuity;
 pub(crate) mod copies;
 pub(crate) mod fences;
 pub(crate) mod files;
@@ -35,7 +36,7 @@ pub(crate) use atlas::Atlas;
 pub use files::{path_of_files, path_of_volume};
 pub(crate) use known::{KnownData, known_data, needs_confirmation, stamp, successor};
 pub use standby::Spare;
-pub(crate) use standby::{age, setting};
+pub(crate) use standby::{age, best_standby, lost_since, setting};
 pub(crate) use together::project_sets;
 pub use together::{Together, sets};
 
@@ -240,6 +241,14 @@ fn binding<'a>(
 ) -> impl Iterator<Item = (VolumeId, NodeId)> + 'a {
     let atlas = cluster.atlas();
     let heir = standby::heir(cluster, spec, slot);
+    // Once a standby copy replaces a node's named volumes, its anonymous ones cannot hold the slot there.
+    let is_left = move |node: NodeId| {
+        let mut pinning = spec.volumes.iter().filter_map(|mount| mount.pinning(slot));
+        pinning.any(|volume| {
+            let is_home = atlas.home(&volume).is_some_and(|(home, _)| home == node);
+            atlas.kept_on(&volume).any(|other| other == node) && (heir.is_some() || !is_home)
+        })
+    };
     let named = spec.volumes.iter().filter_map(move |mount| {
         let volume = mount.pinning(slot)?;
         let origin = mount.part_of.as_ref().map(|whole| whole.origin);
@@ -253,7 +262,7 @@ fn binding<'a>(
             NodeHealth::Alive | NodeHealth::Suspect => true,
             NodeHealth::Gone | NodeHealth::Left => false,
         };
-        (held.used && lives && !volume.is_displaced_by(&spec.volumes))
+        (held.used && lives && !is_left(home) && !volume.is_displaced_by(&spec.volumes))
             .then(|| (volume.clone(), home))
     });
     named.chain(unnamed)

@@ -9,6 +9,7 @@ use dunlin_trust::PublicKey;
 
 use super::VolumeError;
 use crate::cluster::liveness::NodeHealth;
+use crate::cluster::volumes::continuity;
 use crate::engine::Engine;
 
 #[derive(Debug, PartialEq, Eq)]
@@ -32,6 +33,7 @@ pub fn plan(
     if let Some(home) = copies.iter().find(|copy| copy.counts)
         && node.is_none_or(|node| node == home.node)
         && home.health == NodeHealth::Alive
+        && continuity::orphan(engine.cluster(), volume).is_none()
     {
         if force && volume.kind().is_host_volume() {
             // The volume begins anew with what its path has, as after the replacement of a disk.

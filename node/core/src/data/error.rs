@@ -53,6 +53,10 @@ pub enum VolumeError {
     NoData(VolumeId),
     #[error("the data of volume {0} is on {1}, which answers")]
     PrimaryAlive(VolumeId, NodeName),
+    #[error("the data of volume {0} is older than its standby copy")]
+    Reverted(VolumeId),
+    #[error("the replacement of volume {0} is not known here yet")]
+    LineUnknown(VolumeId),
     #[error("{1} has the data of volume {0}, and may answer again")]
     PrimarySuspect(VolumeId, NodeName),
     #[error("no node that answers has a standby copy of volume {0}")]
@@ -171,6 +175,8 @@ impl VolumeError {
             Self::PrimaryAlive(volume, _) => &format!(
                 "`dunlin volume move {volume} --node NODE` brings it to another node with nothing lost"
             ),
+            Self::Reverted(_) => "choose one of the two first; `dunlin status` names the commands",
+            Self::LineUnknown(_) => "try again in a few seconds",
             Self::PrimarySuspect(..) => "try again in a few seconds, when it is known to be lost",
             Self::NoStandby(volume, lost) => &format!(
                 "wait for {lost}; `dunlin volume history {volume}` lists older copies and backups"

@@ -5,12 +5,14 @@ use crate::planning::standby::{copied_sets, setting};
 use dunlin_state::model::Failover;
 use std::collections::BTreeSet;
 
-use dunlin_state::model::{Cause, Choice, CopyKind, DataCopy, NodeId, VolumeId, VolumeKind};
+use dunlin_state::model::{
+    Cause, Choice, CopyKind, DataCopy, HeldVolume, NodeId, VolumeId, VolumeKind,
+};
 
 use super::switch::Content;
 use super::{VolumeError, active_on, history, node_name, standby_on};
 use crate::cluster::liveness::NodeHealth;
-use crate::cluster::volumes::{Together, copies};
+use crate::cluster::volumes::{Together, continuity, copies};
 use crate::engine::{Engine, VolumeCopy};
 
 #[derive(Debug, PartialEq, Eq)]
@@ -50,14 +52,21 @@ pub fn lost_primary(
     super::drivers::check(engine.desired(), volume)?;
     let mut copies = engine.volumes().into_iter();
     let primary = copies.find(|copy| copy.held.volume == *volume && copy.counts);
+    let primary = primary.filter(|_| continuity::orphan(engine.cluster(), volume).is_none());
     let primary = primary.ok_or_else(|| VolumeError::NoData(volume.clone()))?;
     let error = match primary.health {
         _ if history::active(engine, volume).is_none() => return Ok(primary),
+        _ if cannot_move(&primary.held) => return Ok(primary),
         NodeHealth::Alive if !force && primary.held.given.is_none() => VolumeError::PrimaryAlive,
         NodeHealth::Suspect if !force => VolumeError::PrimarySuspect,
         _ => return Ok(primary),
     };
     Err(error(primary.held.volume, primary.name))
+}
+
+/// Whether a promotion is the only way to go on elsewhere, although the node with this data answers.
+pub fn cannot_move(held: &HeldVolume) -> bool {
+    held.impediment.is_some_and(|it| it.cause.prevents_move())
 }
 
 /// The copy that a user has asked for.
@@ -283,15 +292,34 @@ pub fn is_done(engine: &Engine, volume: &VolumeId, node: NodeId) -> bool {
     };
     let mut announced = atlas.said_of(volume).filter_map(|other| other.succeeds);
     held.used
+        && !held.is_reverted()
         && held.given.is_none()
         && history::active(engine, volume).is_some()
         && announced.all(|lost| lost.generation.saturating_add(1) < held.generation)
 }
 
 /// Plans to bring a volume back of which only a standby copy is left.
-pub fn orphan(engine: &Engine, volume: &VolumeId, id: &str) -> Result<Promotion, VolumeError> {
-    let all = history::standbys(engine, volume);
-    let found = history::find(&all, volume, id)?;
+pub fn orphan(
+    engine: &Engine,
+    volume: &VolumeId,
+    pick: Pick<'_>,
+) -> Result<Promotion, VolumeError> {
+    let cluster = engine.cluster();
+    let all = copies::standbys(cluster, volume);
+    let newest = continuity::orphan(cluster, volume).map(|(node, _)| node);
+    let on = |node| all.iter().find(|standby| standby.node == node);
+    let found = match (pick, newest) {
+        (Pick::Id(id), _) => Some(history::find(&all, volume, id)?),
+        (Pick::On(node), Some(_)) | (Pick::Newest, Some(node)) => on(node),
+        (_, None) => None,
+    };
+    let found = found.ok_or_else(|| VolumeError::NoData(volume.clone()))?;
+    if !found.is_reachable {
+        return Err(VolumeError::CopyAway(
+            volume.clone(),
+            found.copy.place.clone(),
+        ));
+    }
     Ok(Promotion {
         volumes: BTreeSet::from([volume.clone()]),
         to: found.node,

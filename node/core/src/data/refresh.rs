@@ -4,8 +4,9 @@ use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_gossip::membership::Distance;
-use dunlin_state::model::{NodeId, Standby, VolumeId};
+use dunlin_state::model::{Lineage, NodeId, Progress, Standby, StandbyCopy, VolumeId, YieldStage};
 
+use super::VolumeError;
 use crate::engine::Engine;
 
 /// Maximum concurrent transfers. They share a disk with the services.
@@ -16,6 +17,11 @@ const MAX_STAND_INS: usize = 2;
 const MAX_BACKOFF_MS: u64 = 600_000;
 /// Fewer failures in a row are not worth reporting.
 const STALE_AFTER: u32 = 3;
+/// Time between attempts to hand over the last writes.
+const HANDOVER_EVERY_MS: u64 = 2_000;
+/// Milliseconds after a daemon's start in which it refreshes no copies that an earlier run may have made. The clone of a
+/// running host finds that out meanwhile, and must not have replaced the original's copies.
+pub const AFTER_START_MS: u64 = 15_000;
 
 /// A set of volumes, and the node that keeps copies of them.
 pub type CopyId = (BTreeSet<VolumeId>, NodeId);
@@ -49,6 +55,9 @@ pub fn wanted(
             missing -= u32::from(!failing.contains(&id));
             let mut standby = copied.standby;
             match engine.distance(node) {
+                _ if is_handed_over(engine, &copied.volumes) => {
+                    standby.every_ms = HANDOVER_EVERY_MS
+                }
                 Some(Distance::Metered) if !*is_night => continue,
                 Some(Distance::Metered) => {
                     standby.every_ms = standby.every_ms.max(METERED_EVERY_MS)
@@ -59,6 +68,37 @@ pub fn wanted(
         }
     }
     wanted
+}
+
+/// Whether this node is about to yield these volumes. Nothing writes to them, so a refresh needs no pause and no room.
+pub fn is_handed_over(engine: &Engine, volumes: &BTreeSet<VolumeId>) -> bool {
+    volumes.iter().all(|volume| {
+        let held = engine.cluster().atlas().held_by(volume, engine.me().node);
+        held.is_some_and(|held| held.reached(YieldStage::HandsOver).is_some())
+    })
+}
+
+/// Checks, on the node with a standby copy, that the data of this line on the node `from` may overwrite the copy.
+pub fn check_continues(
+    engine: &Engine,
+    copy: &StandbyCopy,
+    (from, line): (NodeId, &Lineage),
+    progress: Option<&Progress>,
+) -> Result<(), VolumeError> {
+    let (volume, atlas) = (&copy.volume, engine.cluster().atlas());
+    let is_removed = copy
+        .lineage
+        .as_ref()
+        .is_some_and(|own| atlas.has_ended(volume, own));
+    if !is_removed && copy.is_ahead_of(from, line, progress) {
+        return Err(VolumeError::Reverted(volume.clone()));
+    }
+    // Only the sender's report shows whether its new line has dropped writes, so that the copy must be kept.
+    let known = atlas.held_by(volume, from);
+    match known.is_some_and(|known| known.generation < line.generation) {
+        true => Err(VolumeError::LineUnknown(volume.clone())),
+        false => Ok(()),
+    }
 }
 
 #[derive(Debug, Default)]

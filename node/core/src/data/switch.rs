@@ -4,6 +4,7 @@
 use dunlin_state::model::{Cause, CopyKind, KeptData, Lineage, MAX_VOLUMES, VolumeId};
 
 use super::{VolumeError, create, history, node_name};
+use crate::cluster::volumes::continuity;
 use crate::engine::Engine;
 
 /// What a volume's directory is to have.
@@ -56,15 +57,34 @@ pub fn plan(
         .collect()
 }
 
+/// Checks that no replica and no newer standby copy stands against the change. Returns the time of such a copy, if the
+/// change confirms the older data.
+fn check_free(
+    engine: &Engine,
+    volume: &VolumeId,
+    content: &Content,
+) -> Result<Option<u64>, VolumeError> {
+    let ahead = engine.copies_ahead().filter(|copy| copy.volume == *volume);
+    let ahead = ahead.map(|copy| copy.at).min();
+    // Replicas may run on while a person confirms their data.
+    let is_confirmed = ahead.is_some() && *content == Content::Same;
+    if let Some(slot) = engine.volume_users(volume).pop().filter(|_| !is_confirmed) {
+        return Err(VolumeError::InUse(Box::new(slot), volume.clone()));
+    }
+    if ahead.is_some() && matches!(content, Content::Active(..)) {
+        // The kept data would pass for all that the standby copy has, which a refresh would then overwrite.
+        return Err(VolumeError::Reverted(volume.clone()));
+    }
+    Ok(ahead)
+}
+
 fn one(
     engine: &Engine,
     volume: &VolumeId,
     content: &Content,
     wall: u64,
 ) -> Result<Switch, VolumeError> {
-    if let Some(slot) = engine.volume_users(volume).pop() {
-        return Err(VolumeError::InUse(Box::new(slot), volume.clone()));
-    }
+    let ahead = check_free(engine, volume, content)?;
     let (me, atlas) = (engine.me().node, engine.cluster().atlas());
     let own = atlas
         .held_by(volume, me)
@@ -78,6 +98,7 @@ fn one(
             .map(|held| held.generation.saturating_add(1))
             .chain(parent.iter().map(|(line, _)| line.generation));
         let generation = earlier
+            .chain([continuity::copied_generation(engine.cluster(), volume)])
             .fold(atlas.generation(volume), u64::max)
             .saturating_add(1);
         let line = Lineage::begin(volume, me, generation, wall, cause);
@@ -92,7 +113,9 @@ fn one(
             let own = own
                 .clone()
                 .ok_or_else(|| VolumeError::NotLocal(volume.clone()))?;
-            Some(begin(Cause::Promote, Some((own, None))))
+            // The standby keeps a copy that is later than the fork.
+            let fork = ahead.map(|at| at.saturating_sub(1));
+            Some(begin(Cause::Promote, Some((own, fork))))
         }
         // Each node of a global service takes over its own data, and none outranks another.
         Content::Active(Cause::Adopt, _) if active.is_some() => {

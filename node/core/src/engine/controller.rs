@@ -22,7 +22,7 @@ use std::sync::Arc;
 use dunlin_state::Now;
 use dunlin_state::desired::{Desired, SiteHistories};
 use dunlin_state::model::{
-    Claim, HeldVolume, Mode, NodeId, NodeRegister, Notice, ServiceKey, Version,
+    Claim, HeldVolume, Mode, NodeId, NodeRegister, Notice, Progress, ServiceKey, Version,
 };
 
 use crate::alerts::Alerts;
@@ -53,6 +53,7 @@ const DISTRUST_MS: u64 = 3_000;
 pub struct Start {
     pub claims: Vec<Claim>,
     pub volumes: Vec<HeldVolume>,
+    pub progress: Progress,
     /// This node's grants as a voter from before the restart.
     pub parts: Memory,
     /// Alerts that this node has sent.
@@ -112,7 +113,7 @@ impl Controller {
     pub fn new(config: &NodeConfig, start: Start, now: Now) -> (Self, Outbox) {
         let (me, boot, seed) = (config.member.node, config.member.boot, config.seed);
         let mut view = ClusterView::new(me, views::host(config, now), start.peers_known, now.mono);
-        view.desired_known = start.desired_known;
+        (view.desired_known, view.progress) = (start.desired_known, start.progress);
         let mut controller = Self {
             view,
             liveness: Liveness::new(me, config.profile),
@@ -239,6 +240,7 @@ impl Controller {
                 self.review(&service, now, out);
             } else if !self.replicas.pursue_evictions(&self.view, now, out)
                 && !self.replicas.pursue_handovers(&self.view, now, out)
+                && !self.replicas.pursue_yields(&self.view, now, out)
                 && !self.replicas.pursue_shutdown(&self.view, now, out)
                 && !self.dispatcher.dispatch(&self.view, now, out)
             {
@@ -365,6 +367,9 @@ impl Controller {
         self.claims_changed(now);
         if !register.report.nominees.is_empty() {
             self.services.voters.changed();
+        }
+        if is_own || !register.report.copies.is_empty() {
+            self.replicas.look_at_data(now);
         }
         let ask_roomier = is_own || self.auctioneer.has_unplaced();
         let change = self.view.cluster.set_register(register, ask_roomier);

@@ -241,6 +241,7 @@ impl Engine {
                 self.controller.take_over(volume, generation, self.now)
             }
             VolumeEvent::Dropped(volume) => self.controller.drop_volume(&volume, self.now),
+            VolumeEvent::Progressed(progress) => self.controller.progressed(progress),
             VolumeEvent::Saved(volume, mark) => self.controller.mark_saved(&volume, mark, self.now),
         };
         self.carry_out(requests, out);

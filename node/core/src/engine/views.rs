@@ -345,6 +345,15 @@ impl Engine {
         self.controller.copied()
     }
 
+    pub fn progress(&self) -> &dunlin_state::model::Progress {
+        &self.controller.view().progress
+    }
+
+    /// The standby copies that have writes which this node's active data lacks.
+    pub(crate) fn copies_ahead(&self) -> impl Iterator<Item = &dunlin_state::model::StandbyCopy> {
+        crate::cluster::volumes::continuity::ahead(self.controller.view()).map(|(_, copy)| copy)
+    }
+
     /// Whether the record of a local volume is fully saved to disk.
     pub fn is_volume_saved(&self, volume: &VolumeId) -> bool {
         self.controller.is_volume_saved(volume)

@@ -23,7 +23,7 @@ use dunlin_state::model::{
 use super::handovers::Handovers;
 use super::replica::LocalReplica;
 use crate::cluster::ClusterView;
-use crate::cluster::volumes::{self, copies, files};
+use crate::cluster::volumes::{self, continuity, copies, files};
 use crate::io::{Effect, Event, Outbox};
 
 /// Milliseconds between reserving a volume and starting a replica that writes to it: ten times the time for a register
@@ -77,6 +77,7 @@ impl Volumes {
     pub(crate) fn recover(&mut self, found: Vec<HeldVolume>) {
         // Drop announced takeovers: they did not happen, and their reasons may no longer apply.
         let found = found.into_iter().filter_map(|mut held| {
+            held.impediment = None;
             let announced = held.succeeds.take().is_some();
             (held.used || !announced).then_some(held)
         });
@@ -106,6 +107,7 @@ impl Volumes {
                     own.held = HeldVolume {
                         used,
                         succeeds: None,
+                        impediment: None,
                         ..held.clone()
                     };
                 }
@@ -114,6 +116,7 @@ impl Volumes {
                     let own = Own {
                         held: HeldVolume {
                             succeeds: None,
+                            impediment: None,
                             ..held.clone()
                         },
                         settled_at: 0,
@@ -175,7 +178,11 @@ impl Volumes {
                 continue;
             };
             let pinned = mount.pinning(slot).is_some();
-            if !pinned || view.cluster.atlas().home(&volume).is_none() {
+            let is_new = || {
+                view.cluster.atlas().home(&volume).is_none()
+                    && continuity::orphan(&view.cluster, &volume).is_none()
+            };
+            if !pinned || is_new() {
                 let settles = if pinned { SETTLE_MS } else { 0 };
                 self.reserve(slot, volume, settles, view, now);
             }
@@ -240,6 +247,7 @@ impl Volumes {
             given: None,
             succeeds: None,
             lineage: (line.cause != Cause::Unknown).then_some(line),
+            impediment: None,
         };
         let own = Own {
             held,

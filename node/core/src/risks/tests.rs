@@ -27,6 +27,7 @@ impl Before for Cluster {
             given: None,
             succeeds: None,
             lineage: None,
+            impediment: None,
         };
         ["data", "older"].map(held).into()
     }

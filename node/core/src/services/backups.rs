@@ -252,6 +252,7 @@ mod tests {
             given: None,
             succeeds: None,
             lineage: None,
+            impediment: None,
         }
     }
 

@@ -25,7 +25,7 @@ pub(super) fn link(
     let mut links = warnings(view, faults);
     let full = faults.values().map(|fault| &fault.finding);
     let full: Vec<Finding> = full
-        .filter(|finding| finding.rule() == rule::VOLUME_FULL)
+        .filter(|finding| [rule::VOLUME_FULL, rule::DATA_REVERTED].contains(&finding.rule()))
         .cloned()
         .collect();
     for (key, outage) in outages {

@@ -153,7 +153,7 @@ pub(crate) fn elsewhere<'a>(
 }
 
 /// Like [`elsewhere`], but only the files that keep the slot off this node.
-pub(super) fn kept_elsewhere<'a>(
+pub(crate) fn kept_elsewhere<'a>(
     cluster: &'a Cluster,
     spec: &'a ServiceSpec,
     slot: &'a SlotId,
@@ -250,6 +250,7 @@ mod tests {
             given: None,
             succeeds: None,
             lineage: None,
+            impediment: None,
         };
         for (n, name) in (1..).zip(names) {
             let report = NodeReport {
@@ -318,6 +319,7 @@ mod tests {
             given: to.map(|to| Given { to: id(to), at: 9 }),
             succeeds: None,
             lineage: None,
+            impediment: None,
         };
         let register = NodeRegister {
             node: id(node),

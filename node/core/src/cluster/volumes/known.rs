@@ -169,6 +169,7 @@ mod tests {
             given: None,
             succeeds: succeeds.then_some(Succession { generation, at }),
             lineage: None,
+            impediment: None,
         }
     }
 

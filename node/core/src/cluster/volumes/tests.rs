@@ -16,6 +16,7 @@ fn held(generation: u64, used: bool) -> HeldVolume {
         given: None,
         succeeds: None,
         lineage: None,
+        impediment: None,
     }
 }
 

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use dunlin_state::model::{Choice, DataCopy, VolumeId, Wanted};
+use dunlin_state::model::{Choice, DataCopy, Progress, VolumeId, Wanted};
 
 use crate::data::VolumeError;
 
@@ -17,6 +17,8 @@ pub struct Stored {
     pub with: Vec<VolumeId>,
     /// The time for which this volume's own schedule asked for it.
     pub due: Option<u64>,
+    /// The counts of its node's disk, the last of which it made for this backup.
+    pub progress: Option<Progress>,
 }
 
 /// Backups, the oldest first.

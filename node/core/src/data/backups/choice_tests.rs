@@ -1,7 +1,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_state::model::{
-    Cause, Choice, CopyKind, DataCopy, KeepBackups, Lineage, NodeId, VolumeId, Wanted,
+    Cause, Choice, CopyKind, DataCopy, KeepBackups, Lineage, NodeId, Progress, VolumeId, Wanted,
 };
 use dunlin_state::windows::instant;
 
@@ -65,6 +65,7 @@ fn set(names: &str, cluster: &str, lineage: &Lineage, at: u64) -> Vec<Stored> {
             .map(id)
             .collect(),
         due: name.is_uppercase().then_some(at),
+        progress: None,
     });
     backups.collect()
 }
@@ -110,6 +111,26 @@ fn removed(sets: &[Vec<Stored>], last: [Option<u32>; 2]) -> String {
     });
     let volumes = ["a", "b"].map(volume).into_iter().zip(keep).collect();
     ids(&expired(&catalog(sets), &volumes, "own", NOW))
+}
+
+#[test]
+fn backups_of_a_reverted_disk_prune_none_that_has_later_writes() {
+    let made = |at, disk: &mut Progress| {
+        disk.begin_run(at);
+        let mut set = own("A", at);
+        set[0].progress = Some(disk.clone());
+        set
+    };
+    let mut disk = Progress::default();
+    let first = made(1, &mut disk);
+    let mut snapshot = disk.clone();
+    let sets = [
+        first,
+        made(2, &mut disk),
+        made(3, &mut snapshot),
+        made(4, &mut snapshot),
+    ];
+    assert_eq!(removed(&sets, [Some(1), None]), "a1 a3");
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dunlin_state::model::{CopyKind, KeepBackups, Lineage, VolumeId, Wanted};
+use dunlin_state::model::{CopyKind, KeepBackups, Lineage, Progress, VolumeId, Wanted};
 use dunlin_state::windows::in_words;
 
 use super::{Catalog, Stored};
@@ -37,7 +37,7 @@ pub fn expired<'a>(
             .map(|backup| backup.copy.clone())
             .collect();
         let prunable = wanted.prunable(&copies).into_iter();
-        let prunable: Vec<_> = prunable.map(|copy| by_id[&copy.id]).collect();
+        let prunable = continued(prunable.map(|copy| by_id[&copy.id]));
         let retained = keep
             .map(|keep| retained_by(catalog, &prunable, &keep))
             .unwrap_or_default();
@@ -64,6 +64,19 @@ pub fn expired<'a>(
         .map(|(backup, _)| *backup)
         .filter(is_expired)
         .collect()
+}
+
+/// Leaves out the backups with writes that a later one of their line lacks, because its disk was reverted.
+fn continued<'a>(newest_first: impl Iterator<Item = &'a Stored>) -> Vec<&'a Stored> {
+    let mut newest: BTreeMap<u32, &Progress> = BTreeMap::new();
+    let kept = newest_first.filter(|&backup| {
+        let Some(progress) = &backup.progress else {
+            return true;
+        };
+        let later = newest.entry(backup.copy.lineage.line).or_insert(progress);
+        progress.position().is_none_or(|own| later.contains(own))
+    });
+    kept.collect()
 }
 
 /// Whether only the schedule of another volume asked for it. Such backups must not use up this volume's `last`.

@@ -500,6 +500,11 @@ impl Controller {
         out
     }
 
+    pub fn progressed(&mut self, progress: dunlin_state::model::Progress) -> Outbox {
+        self.view.progress = progress;
+        self.outbox()
+    }
+
     /// Sets whether this node is asking peers for its lost state. False if there are no peers.
     pub fn set_recalling(&mut self, recalling: bool) {
         self.view.recalling = recalling;

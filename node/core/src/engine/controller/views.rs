@@ -16,6 +16,7 @@ use dunlin_state::route::{self, Contact, RouteTable};
 use super::Controller;
 use crate::cluster::liveness::NodeHealth;
 use crate::cluster::majority::Majority;
+use crate::cluster::volumes::continuity;
 use crate::cluster::{Cluster, voters};
 use crate::handover::FailedMove;
 use crate::io::NodeConfig;
@@ -31,6 +32,7 @@ use crate::services::backups::targets;
 use crate::services::backups::{self, DueBackup};
 use crate::services::depend::{Gate, Wait};
 use crate::services::rollout::sites::{self, SiteStage};
+use dunlin_state::model::YieldStage;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VolumeCopy {
@@ -365,7 +367,17 @@ impl Controller {
         let handovers = self.replicas.handovers();
         let own = self.replicas.volumes().held();
         let own = own.filter(|held| !handovers.concern(&held.volume));
-        wanted(cluster, desired, self.view.me(), own)
+        let mut all = wanted(cluster, desired, self.view.me(), own);
+        let ahead =
+            BTreeSet::from_iter(continuity::ahead(&self.view).map(|(_, copy)| &copy.volume));
+        // A halted replica may still write, and a takeover needs the copy undisturbed.
+        let rests = |volume: &VolumeId| {
+            let held = cluster.atlas().held_by(volume, self.view.me());
+            let halted = held.and_then(|held| held.reached(YieldStage::Halted));
+            ahead.contains(volume) || halted.is_some_and(|it| it.stage != YieldStage::HandsOver)
+        };
+        all.retain(|copied| !copied.volumes.iter().any(rests));
+        all
     }
 
     /// Whether the record of a local volume is fully saved to disk.

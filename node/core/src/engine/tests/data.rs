@@ -60,6 +60,7 @@ fn report_copies(net: &mut Net, index: u8, copies: &[(&str, u64)]) {
         generation: 1,
         at: *at,
         lineage: None,
+        position: None,
     });
     net.input(node_id(index), Input::Copies(copies.collect()));
     net.run(2_000);
@@ -404,6 +405,7 @@ fn copies_of_two_moments_are_promoted_only_by_id() {
         generation: 1,
         at,
         lineage: history::active(engine(&net, 0), &volume(name)),
+        position: None,
     });
     net.input(node_id(1), Input::Copies(copies.into()));
     let engine = engine(&net, 1);

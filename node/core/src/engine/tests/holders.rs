@@ -199,6 +199,7 @@ fn said(node: NodeId, seq: u64, volume: &str, claims: u32) -> Bytes {
             given: None,
             succeeds: None,
             lineage: None,
+            impediment: None,
         }],
         ..NodeReport::default()
     };

@@ -55,6 +55,7 @@ fn forget(net: &mut Net, host: u8, held: &HeldVolume) {
             given: None,
             succeeds: None,
             lineage: None,
+            impediment: None,
         }],
         ..Recovered::default()
     };

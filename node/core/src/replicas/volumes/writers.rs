@@ -3,9 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use dunlin_state::model::{ImageRef, Phase, ServiceKey, ServiceSpec, SlotId, both_write};
+use dunlin_state::model::{
+    ImageRef, Impediment, Phase, ServiceKey, ServiceSpec, SlotId, VolumeId, YieldStage, both_write,
+};
 
 use crate::cluster::ClusterView;
+use crate::cluster::volumes::continuity;
 
 /// The replicas with mounts that have run on this node, for as long as it holds their slots.
 ///
@@ -102,7 +105,23 @@ pub(in crate::replicas) fn superseded(
 
 /// Why a replica may not start on the data here.
 pub(super) fn obstacle(slot: &SlotId, spec: &ServiceSpec, view: &ClusterView) -> Option<String> {
-    leftover(slot, spec, view).or_else(|| rival(slot, spec, view))
+    let mut pinning = spec.volumes.iter().filter_map(|mount| mount.pinning(slot));
+    leftover(slot, spec, view)
+        .or_else(|| rival(slot, spec, view))
+        .or_else(|| pinning.find_map(|volume| continuity::obstacle(view, &volume)))
+}
+
+/// The impediment for which this node has halted the users of a slot's data, with a volume that it concerns.
+pub(in crate::replicas) fn halted(
+    slot: &SlotId,
+    spec: &ServiceSpec,
+    view: &ClusterView,
+) -> Option<(VolumeId, Impediment)> {
+    let mut pinning = spec.volumes.iter().filter_map(|mount| mount.pinning(slot));
+    pinning.find_map(|volume| {
+        let held = view.cluster.atlas().held_by(&volume, view.me())?;
+        Some((volume, held.reached(YieldStage::Halted)?))
+    })
 }
 
 fn leftover(slot: &SlotId, spec: &ServiceSpec, view: &ClusterView) -> Option<String> {

@@ -249,6 +249,7 @@ impl TestCluster {
             desired,
             desired_known: true,
             peers_known: node.boot > 1,
+            ..Start::default()
         };
         let (controller, out) = Controller::new(&node.config, start, now);
         node.controller = Some(controller);

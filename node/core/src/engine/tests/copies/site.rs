@@ -171,6 +171,7 @@ impl Site {
                 generation: line.generation,
                 at: self.wall(),
                 lineage: Some(line),
+                position: None,
             };
             let rows = self.disks[&from].data[volume].clone();
             self.disk(to).standbys.insert(volume.clone(), (copy, rows));

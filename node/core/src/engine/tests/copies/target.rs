@@ -67,6 +67,7 @@ impl Target {
                         copy,
                         with,
                         due: Some(at),
+                        progress: None,
                     },
                     rows,
                 ),
