@@ -24,6 +24,7 @@ mod surroundings;
 mod takeovers;
 mod volumes;
 mod votes;
+mod yielding;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -438,6 +439,7 @@ impl Reconciler {
             self.shared.votes.poll_timeout(),
             self.shared.keys.secrets.poll_timeout(),
             self.shared.handovers.poll_timeout(),
+            self.shared.yielding.poll_timeout(),
         ];
         times.into_iter().flatten().min()
     }

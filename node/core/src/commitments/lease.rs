@@ -274,6 +274,11 @@ impl Leases {
         others
     }
 
+    /// Stops asking for a slot's votes without releasing them. Returns whether it had asked.
+    pub(crate) fn abandon(&mut self, slot: &SlotId) -> bool {
+        self.held.remove(slot).is_some()
+    }
+
     /// Updates this node's knowledge, as a voter, of its own data for a slot.
     pub(crate) fn set_data(&mut self, slot: &SlotId, data: KnownData) {
         if let Some(lease) = self.held.get_mut(slot) {

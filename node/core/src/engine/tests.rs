@@ -9,6 +9,7 @@ mod ports;
 mod proofs;
 mod recall;
 mod restarts;
+mod yielding;
 
 use std::collections::BTreeSet;
 

@@ -14,7 +14,9 @@ use super::refusals::Refusals;
 use super::takeovers::{Group, Takeovers};
 use super::volumes::Volumes;
 use super::votes::Votes;
+use super::yielding::Yielding;
 use crate::cluster::ClusterView;
+use crate::cluster::volumes::lost_since;
 use crate::commitments::Evictions;
 use crate::io::{Outbox, RuntimeCommand};
 use crate::timers::Timers;
@@ -34,6 +36,8 @@ pub(crate) struct Shared {
     pub(super) handovers: Handovers,
     /// Volumes of lost nodes that this node is taking over.
     pub(super) takeovers: Takeovers,
+    /// Volumes with which this node cannot serve.
+    pub(super) yielding: Yielding,
     pub(super) votes: Votes,
     pub(super) keys: Keys,
     /// Draining replicas that still have connections.
@@ -54,6 +58,7 @@ impl Shared {
             volumes: Volumes::default(),
             handovers: Handovers::default(),
             takeovers: Takeovers::default(),
+            yielding: Yielding::default(),
             votes,
             keys,
             in_use: BTreeSet::new(),
@@ -150,21 +155,24 @@ impl Surroundings<'_> {
             votes,
             ..
         } = &mut *self.shared;
-        let (volume, from) = (lost.0, view.name(lost.1));
+        let (volume, (_, why)) = (
+            lost.0,
+            lost_since(&view.cluster, lost.0, &view.name(lost.1)),
+        );
         if let Some(other) = group.unleased(votes, now) {
             return format!(
-                "waits for the votes of {other}, which fails over with it, since {from} does not answer"
+                "waits for the votes of {other}, which fails over with it, since {why}"
             );
         }
         let is_known = volumes.announce(group.generations(), view, now);
         if !is_known || !group.is_recorded(votes, view, now) {
             return format!(
                 "waits until a majority of its voters has recorded that it switches to a copy of volume {volume}, since \
-                 {from} does not answer"
+                 {why}"
             );
         }
         takeovers.ask(&group, now, self.out);
-        format!("takes the copy of volume {volume}, since {from} does not answer")
+        format!("takes the copy of volume {volume}, since {why}")
     }
 
     pub(super) fn order(&mut self, command: RuntimeCommand) {

@@ -14,7 +14,7 @@ use dunlin_state::Now;
 use dunlin_state::model::{NodeId, SlotId, VolumeId};
 
 use crate::cluster::ClusterView;
-use crate::cluster::volumes::{age, copies, setting};
+use crate::cluster::volumes::{age, copies, lost_since, setting};
 use crate::handover::Task;
 use crate::io::{Effect, Outbox};
 pub(super) use group::Group;
@@ -140,30 +140,26 @@ fn obstacle(
 ) -> Option<String> {
     let (name, by_hand) = (view.name(from), by_hand(volume));
     // After a blackout, the other node may just be slower to start.
-    if view.cluster.silent_since(from).is_none() {
+    let (Some(since), _) = lost_since(&view.cluster, volume, &name) else {
         return Some(format!(
             "waits for {name}, which has the data of volume {volume} and has not answered since this node started; \
              {by_hand}"
         ));
-    }
+    };
     if takeovers.lacks_last_writes((volume, from), view) {
         return Some(format!(
             "waits for {name}, which was shut down before it could hand over the last writes to volume {volume}; {by_hand}"
         ));
     }
-    let age = too_old(slot, (volume, from), view)?;
+    let age = too_old(slot, (volume, since), view)?;
     Some(format!(
         "the copy of volume {volume} was {age} old when {name} stopped answering, more than its max_age; {by_hand}"
     ))
 }
 
-fn too_old(
-    slot: &SlotId,
-    (volume, from): (&VolumeId, NodeId),
-    view: &ClusterView,
-) -> Option<String> {
+fn too_old(slot: &SlotId, (volume, since): (&VolumeId, u64), view: &ClusterView) -> Option<String> {
     let spec = &view.desired.services.get(&slot.service)?.spec;
     let copy = copies::standby_on(&view.cluster, view.me(), volume)?;
-    let lost = view.cluster.silent_since(from)?.saturating_sub(copy.at);
+    let lost = since.saturating_sub(copy.at);
     (lost > setting(volume, &slot.service, spec)?.max_age()).then(|| age(lost))
 }

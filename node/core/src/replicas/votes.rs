@@ -6,6 +6,7 @@ use dunlin_state::Now;
 use dunlin_state::model::{Claim, NodeId, Phase, ServiceKey, ServiceSpec, Slot, SlotId};
 
 use super::takeovers::Takeovers;
+use super::volumes::writers;
 use crate::cluster::liveness::NodeHealth;
 use crate::cluster::volumes::{self, KnownData, fences};
 use crate::cluster::{ClusterView, voters};
@@ -22,6 +23,8 @@ pub(crate) struct Votes {
     any_strict: bool,
     /// For each lease, the claimed slots that run with it or wait for it.
     users: BTreeMap<SlotId, BTreeSet<SlotId>>,
+    /// The leases of halted replicas, each with the time at which its last votes have expired.
+    abandoned: BTreeMap<SlotId, u64>,
     pub(super) nominees: BTreeMap<ServiceKey, (NodeId, NodeId)>,
 }
 
@@ -61,6 +64,7 @@ impl Votes {
             parts: Grants::new(seed ^ 5, parts),
             any_strict: false,
             users: BTreeMap::new(),
+            abandoned: BTreeMap::new(),
             nominees: BTreeMap::new(),
         }
     }
@@ -150,7 +154,9 @@ impl Votes {
             for (lease, user) in of_claims.chain(of_takeovers) {
                 self.users.entry(lease).or_default().insert(user.clone());
             }
-            let wanted = self.users.keys().filter_map(|lease| {
+            let resting = self.abandon_halted(view, now);
+            let asked = self.users.keys().filter(|lease| !resting.contains(lease));
+            let wanted = asked.filter_map(|lease| {
                 let policy = &view.desired.services.get(&lease.service)?.spec.policy;
                 Some((lease.clone(), voters::counted(policy, &view.desired)))
             });
@@ -168,6 +174,23 @@ impl Votes {
             effects.extend(self.parts_due(view, now));
         }
         effects
+    }
+
+    /// Lets the votes for halted data expire. A release would be wrong, since a replica that does not stop may write
+    /// until its deadline. Returns the slots for which no votes are asked now.
+    fn abandon_halted(&mut self, view: &ClusterView, now: Now) -> BTreeSet<SlotId> {
+        self.abandoned.retain(|_, until| *until > now.mono);
+        let halted = self.users.keys().filter(|slot| {
+            let service = view.desired.services.get(&slot.service);
+            service.is_some_and(|one| writers::halted(slot, &one.spec, view).is_some())
+        });
+        let mut resting = BTreeSet::from_iter(halted.cloned());
+        for slot in resting.iter().filter(|slot| self.leases.abandon(slot)) {
+            let until = now.mono.saturating_add(lease::VOTE_MS);
+            self.abandoned.insert(slot.clone(), until);
+        }
+        resting.extend(self.abandoned.keys().cloned());
+        resting
     }
 
     /// Nominates a node in place of a voter that is gone, once all other voters count the same votes as this holder.

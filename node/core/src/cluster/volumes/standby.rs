@@ -1,7 +1,8 @@
 //! Copies of volumes on nodes other than the one with the data.
 
 use dunlin_state::model::{
-    Choice, Failover, NodeId, ServiceKey, ServiceSpec, SlotId, Standby, VolumeId,
+    Choice, DiskFault, Failover, NodeId, ServiceKey, ServiceSpec, SlotId, Standby, VolumeId,
+    YieldStage,
 };
 use dunlin_state::windows::in_words;
 use serde::{Deserialize, Serialize};
@@ -105,6 +106,11 @@ pub(super) fn heir(cluster: &Cluster, spec: &ServiceSpec, slot: &SlotId) -> Opti
     if lost.is_empty() || !lost.iter().all(by_itself) {
         return None;
     }
+    best_standby(cluster, &lost)
+}
+
+/// The live node with the newest copies of all these volumes, from one pause.
+pub(crate) fn best_standby(cluster: &Cluster, lost: &[VolumeId]) -> Option<NodeId> {
     let alive = cluster
         .nodes()
         .filter(|(_, known)| known.health == NodeHealth::Alive);
@@ -124,18 +130,39 @@ pub(super) fn heir(cluster: &Cluster, spec: &ServiceSpec, slot: &SlotId) -> Opti
         let is_free = lost
             .iter()
             .all(|volume| cluster.atlas().kept_on(volume).all(|other| other != node));
-        (is_free && copies::is_one_moment(cluster, node, &lost)).then_some((oldest, node))
+        // A takeover that it has announced would stay open, and keep other copies from taking over.
+        let faults = || lost.iter().filter_map(|one| cluster.disk_fault(node, one));
+        let (is_broken, has_room) = (faults().any(DiskFault::is_broken), faults().count() == 0);
+        (is_free && !is_broken && copies::is_one_moment(cluster, node, lost))
+            .then_some((has_room, oldest, node))
     });
-    ages.max().map(|(_, node)| node)
+    ages.max().map(|(.., node)| node)
 }
 
-/// Whether the data of a volume is on a node that is gone or has left.
+/// Whether the data of a volume is on a node that is gone, has left, or has yielded it.
 pub(super) fn is_lost(cluster: &Cluster, volume: &VolumeId) -> bool {
     let home = cluster.atlas().home(volume);
-    home.is_some_and(|(home, _)| match cluster.health(home) {
+    home.is_some_and(|(home, held)| match cluster.health(home) {
         NodeHealth::Gone | NodeHealth::Left => true,
-        NodeHealth::Alive | NodeHealth::Suspect => false,
+        NodeHealth::Alive | NodeHealth::Suspect => held.reached(YieldStage::Yielded).is_some(),
     })
+}
+
+/// When the node with a volume's data stopped serving it, and why in words. The time is `None` if the node has not
+/// answered since this one started.
+pub(crate) fn lost_since(
+    cluster: &Cluster,
+    volume: &VolumeId,
+    name: &str,
+) -> (Option<u64>, String) {
+    let home = cluster.atlas().home(volume);
+    match home.and_then(|(_, held)| held.reached(YieldStage::Yielded)) {
+        Some(impediment) => (Some(impediment.since), impediment.cause.describe(name)),
+        None => (
+            home.and_then(|(home, _)| cluster.silent_since(home)),
+            format!("{name} does not answer"),
+        ),
+    }
 }
 
 #[cfg(test)]
@@ -184,6 +211,7 @@ mod tests {
                 given: None,
                 succeeds: None,
                 lineage: None,
+                impediment: None,
             });
             let copies = copies.iter().filter(|(at, ..)| *at == node);
             let copies = copies.map(|(_, volume, at)| StandbyCopy {
@@ -192,6 +220,7 @@ mod tests {
                 generation: 1,
                 at: *at,
                 lineage: None,
+                position: None,
             });
             let report = NodeReport {
                 volumes: held.into_iter().filter(|_| node == 1).collect(),

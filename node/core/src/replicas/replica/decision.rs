@@ -5,7 +5,7 @@ mod wanted;
 
 use dunlin_state::Now;
 use dunlin_state::desired::{NodeIntent, Service};
-use dunlin_state::model::{Availability, Claim, ServiceKey, Slot, SlotId, Trial};
+use dunlin_state::model::{Availability, Claim, ServiceKey, Slot, SlotId, Trial, YieldStage};
 use dunlin_state::windows::in_words;
 
 use super::defer::Hold;
@@ -55,6 +55,9 @@ impl LocalReplica {
         now: Now,
         node: impl Fn() -> NodeView,
     ) -> Decision {
+        if let Some(why) = self.cannot_end(view) {
+            return Decision::Leave(why);
+        }
         if let Some(spec) = self.spec.as_deref().filter(|_| self.may_run())
             && let Some(why) = writers::superseded(&self.claim.slot, spec, view)
         {
@@ -83,6 +86,18 @@ impl LocalReplica {
                 .map_or(decision, |why| Decision::Halt(why.to_owned(), false)),
             (_, decision) => decision,
         }
+    }
+
+    /// Why it leaves its slot before its end is confirmed, which a hung disk or a dead engine prevents. The heir's
+    /// votes prove that it writes no more.
+    fn cannot_end(&self, view: &ClusterView) -> Option<String> {
+        let slot = &self.claim.slot;
+        let service = view.desired.services.get(&slot.service)?;
+        let is_stuck = matches!(self.stage, Stage::Stopping { .. } | Stage::Recovering);
+        let (volume, impediment) = writers::halted(slot, &service.spec, view)
+            .filter(|(_, it)| is_stuck && it.stage == YieldStage::Yielded)?;
+        let why = impediment.cause.describe(&view.host.name);
+        Some(format!("it cannot use volume {volume}: {why}"))
     }
 }
 

@@ -25,6 +25,9 @@ const LOOK_AGAIN_MS: u64 = 5_000;
 /// restarting is usually back by then.
 const STRANDED_MS: u64 = 5_000;
 
+/// Milliseconds for which a replica serves until its earlier failures no longer count against its host.
+const STEADY_MS: u64 = 10_000;
+
 impl LocalReplica {
     /// Decides whether to try another node for a replica that is not running because its engine does not respond.
     pub(super) fn mind_stranded(&mut self, around: &mut Surroundings<'_>) {
@@ -64,6 +67,25 @@ impl LocalReplica {
         let seconds = waited / 1_000;
         (over && could_run_elsewhere(view))
             .then(|| format!("no container engine answers on this node for {seconds} s"))
+    }
+
+    /// Whether it is meant to serve, and does not.
+    pub(crate) fn is_down(&self) -> bool {
+        let is_deaf = matches!(&self.stage, Stage::Running { health, .. } if health.is_deaf());
+        self.stage != Stage::Ended && (is_deaf || !self.serves())
+    }
+
+    /// Whether it fails its checks, or has failed and not served for a while since. A slow start is no failure.
+    pub(crate) fn is_failing(&self, now: u64) -> bool {
+        if matches!(&self.stage, Stage::Running { health, .. } if health.has_relapsed()) {
+            return true;
+        }
+        let is_steady = self.serves()
+            && self
+                .ready_since
+                .is_some_and(|since| now.saturating_sub(since) >= STEADY_MS);
+        let has_failed = self.failures > 0 || matches!(self.stage, Stage::Waiting { .. });
+        self.stage != Stage::Ended && has_failed && !is_steady
     }
 
     pub(crate) fn awaits_engine(&self) -> bool {

@@ -240,6 +240,12 @@ impl Monitor {
         checks.any(|check| lost(check) && check.pace.tries_the_port())
     }
 
+    /// Whether a check that has passed fails now.
+    pub(crate) fn has_relapsed(&self) -> bool {
+        let mut checks = self.checks.iter();
+        checks.any(|check| !check.starting && check.failing)
+    }
+
     /// Whether being ready proves the specification. It does not if a check that the previous specification passed is
     /// now failing and being ignored.
     pub(crate) fn proves(&self) -> bool {

@@ -16,7 +16,7 @@ use crate::commitments::lease::parts::Fate;
 use crate::placement::resolve_runtime;
 use crate::replicas::outputs::{awaited_jobs, awaited_run};
 use crate::replicas::surroundings::Shared;
-use crate::replicas::volumes::Lack;
+use crate::replicas::volumes::{Lack, writers};
 use crate::replicas::votes::Votes;
 use crate::services::depend::{Gate, State};
 
@@ -290,12 +290,18 @@ impl LocalReplica {
         self.say(NO_ENGINE);
     }
 
-    /// The reason why it may not run now, if any: its node is cut off, it needs a lease and lacks the votes,
+    /// The reason why it may not run now, if any: its node has halted its data or is cut off, it needs a lease and lacks the votes,
     /// or it is an at-most-once part of a job without a grant.
     pub(super) fn bar(&self, votes: &Votes, view: &ClusterView, now: Now) -> Option<Bar> {
         let slot = &self.claim.slot;
         let service = view.desired.services.get(&slot.service)?;
         let (policy, runs) = (&service.spec.policy, self.may_run());
+        let spec = self.spec.as_deref().unwrap_or(&service.spec);
+        if let Some((volume, impediment)) = writers::halted(slot, spec, view) {
+            let why = impediment.cause.describe(&view.host.name);
+            let why = format!("it cannot use volume {volume}: {why}");
+            return Some(Bar { why, urgent: true });
+        }
         let lease = volumes::fences::lease_of(&view.desired, slot);
         let why = lease.and_then(|lease| {
             let why = votes.leases.bars(&lease, runs, now.mono)?;

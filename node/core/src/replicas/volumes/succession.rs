@@ -3,8 +3,10 @@
 
 use dunlin_state::Now;
 use dunlin_state::model::{
-    Cause, HeldVolume, Lineage, NodeId, ServiceSpec, SlotId, Succession, VolumeId,
+    Cause, HeldVolume, Impediment, Lineage, NodeId, ServiceSpec, SlotId, Succession, VolumeId,
+    YieldStage,
 };
+use dunlin_state::windows::in_words;
 
 use super::{Own, Volumes, most};
 use crate::cluster::ClusterView;
@@ -40,6 +42,7 @@ impl Volumes {
                     given: None,
                     succeeds: None,
                     lineage: None,
+                    impediment: None,
                 },
                 settled_at: 0,
                 written: false,
@@ -49,6 +52,20 @@ impl Volumes {
             self.has_changed = true;
         }
         is_known
+    }
+
+    /// Sets what keeps this node from serving with each volume. Returns whether that has changed.
+    pub(in crate::replicas) fn set_impediments(
+        &mut self,
+        of: impl Fn(&VolumeId) -> Option<Impediment>,
+    ) -> bool {
+        let mut has_changed = false;
+        for (volume, own) in &mut self.own {
+            let impediment = of(volume);
+            has_changed |= std::mem::replace(&mut own.held.impediment, impediment) != impediment;
+        }
+        self.has_changed |= has_changed;
+        has_changed
     }
 
     /// Withdraws the announced takeover of these volumes.
@@ -167,11 +184,17 @@ impl Volumes {
 }
 
 fn left_behind(volume: &VolumeId, view: &ClusterView) -> Option<String> {
-    let (home, _) = view.cluster.atlas().home(volume)?;
-    let silent = view.cluster.silent_since(home)?;
+    let (home, held) = view.cluster.atlas().home(volume)?;
     let mut copies = view.host.copies.iter();
     let copy = copies.find(|copy| copy.volume == *volume)?;
     let name = view.name(home);
+    if let Some(impediment) = held.reached(YieldStage::Yielded) {
+        let (at, why) = (in_words(copy.at), impediment.cause.describe(&name));
+        return Some(format!(
+            "continues with a copy of volume {volume} of {at}, since {why}; {name} keeps its data"
+        ));
+    }
+    let silent = view.cluster.silent_since(home)?;
     let age = volumes::age(silent.saturating_sub(copy.at));
     Some(format!(
         "continues with a copy of volume {volume} that was {age} old when {name} stopped answering; {name} keeps what was \

@@ -1,0 +1,276 @@
+//! Leaves this node's data to a standby copy when its host keeps the replicas from serving.
+//!
+//! The node reports an [`Impediment`] for the volume. If that lasts and an [heir](heir::find) is well, the node stops
+//! the replicas, lets their votes expire, sends the last writes, and yields. Other nodes then treat the data as that of
+//! a lost node, so the takeover and its safety are the same as after a power cut. The node goes back to serving if the
+//! fault ends or the heir fails first.
+
+mod heir;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use dunlin_state::Now;
+use dunlin_state::model::{
+    DiskCause, HeldVolume, HostFault, Impediment, NodeId, StandbyCopy, VolumeId, YieldStage,
+};
+
+use super::replica::LocalReplica;
+use super::{Reconciler, Shared};
+use crate::cluster::ClusterView;
+use crate::cluster::volumes::{continuity, copies};
+use crate::commitments::lease::VOTE_MS;
+use crate::io::{Effect, Event, Outbox};
+use crate::planning::standby::{copied_sets, setting};
+
+/// Milliseconds between two looks while the host has a fault.
+const LOOK_MS: u64 = 1_000;
+
+/// Milliseconds after which a replica on reverted data has more to lose by a stop than the cluster has by its writes.
+const ESTABLISHED_MS: u64 = 600_000;
+
+/// Milliseconds for which a fault must last until the node halts. The probe of a hung disk has already waited.
+fn patience(cause: HostFault) -> u64 {
+    match cause {
+        HostFault::DiskHangs | HostFault::Reverted => 0,
+        HostFault::DiskFails => 5_000,
+        HostFault::DiskFull | HostFault::Other => 15_000,
+        // A restart or an upgrade of the engine takes less.
+        HostFault::NoEngine => 35_000,
+    }
+}
+
+/// Milliseconds that the last writes may take to reach the heir.
+fn handover_time(cause: HostFault) -> u64 {
+    match cause {
+        HostFault::DiskHangs | HostFault::Reverted => 0,
+        HostFault::DiskFails => 15_000,
+        HostFault::DiskFull | HostFault::NoEngine | HostFault::Other => 60_000,
+    }
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Yielding {
+    impeded: BTreeMap<VolumeId, Course>,
+    look_at: Option<u64>,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Course {
+    reported: Impediment,
+    /// When its stage began.
+    entered: Now,
+}
+
+impl Course {
+    fn new(cause: HostFault, now: Now) -> Self {
+        let reported = Impediment {
+            cause,
+            since: now.wall,
+            stage: YieldStage::Noticed,
+        };
+        Self {
+            reported,
+            entered: now,
+        }
+    }
+
+    /// Takes the next step if it is due. `copied` is the time of the heir's copies; `None` if there is no heir.
+    fn step(mut self, copied: Option<u64>, now: Now) -> Self {
+        let Impediment { cause, stage, .. } = self.reported;
+        let waited = now.mono.saturating_sub(self.entered.mono);
+        let next = match (stage, copied) {
+            (_, None) => YieldStage::Noticed,
+            (YieldStage::Noticed, Some(_)) if waited >= patience(cause) => YieldStage::Halted,
+            // By then the runtime has killed what did not stop, even without its engine.
+            (YieldStage::Halted, Some(_)) if waited >= VOTE_MS => match handover_time(cause) {
+                0 => YieldStage::Yielded,
+                _ => YieldStage::HandsOver,
+            },
+            (YieldStage::HandsOver, Some(at))
+                if at >= self.entered.wall || waited >= handover_time(cause) =>
+            {
+                YieldStage::Yielded
+            }
+            (_, Some(_)) => stage,
+        };
+        if next != stage {
+            (self.reported.stage, self.entered) = (next, now);
+        }
+        self
+    }
+}
+
+impl Yielding {
+    pub(super) fn poll_timeout(&self) -> Option<u64> {
+        self.look_at
+    }
+}
+
+/// The faults of this host, as they concern its replicas.
+struct Faults<'a> {
+    view: &'a ClusterView,
+    replicas: Vec<&'a LocalReplica>,
+    /// The newest standby copy that is ahead of each volume.
+    ahead: BTreeMap<&'a VolumeId, &'a StandbyCopy>,
+    now: Now,
+}
+
+impl Faults<'_> {
+    fn users<'s>(&'s self, volume: &'s VolumeId) -> impl Iterator<Item = &'s LocalReplica> {
+        let all = self.replicas.iter().copied();
+        all.filter(move |replica| replica.volumes().any(|other| other == *volume))
+    }
+
+    /// The fault that keeps a volume's replicas from serving. A halt keeps them from showing that they could.
+    fn of(&self, volume: &VolumeId, halted: Option<HostFault>) -> Option<HostFault> {
+        if self.ahead.contains_key(volume) {
+            return Some(HostFault::Reverted);
+        }
+        let host = &self.view.host;
+        let disk = host.disk_fault(volume).map(|fault| {
+            let cause = match fault.cause {
+                DiskCause::Full => HostFault::DiskFull,
+                DiskCause::Hangs => HostFault::DiskHangs,
+                DiskCause::Fails => HostFault::DiskFails,
+            };
+            // A folder of the host may lie on a disk of its own, and outlast the disk with the node's state.
+            let has_data = !volume.kind().is_host_volume() || fault.volumes.contains(volume);
+            (cause, fault.is_broken() && has_data)
+        });
+        let disk = disk.filter(|(cause, is_certain)| {
+            let is_failing = |replica: &LocalReplica| replica.is_failing(self.now.mono);
+            *is_certain || halted == Some(*cause) || self.users(volume).any(is_failing)
+        });
+        let is_engineless =
+            |replica: &LocalReplica| replica.is_down() && replica.lacks_engine(self.view);
+        disk.map(|(cause, _)| cause).or_else(|| {
+            let stays = halted == Some(HostFault::NoEngine)
+                && !host.runtimes.iter().any(|name| name == "docker");
+            (stays || self.users(volume).any(is_engineless)).then_some(HostFault::NoEngine)
+        })
+    }
+
+    /// Whether replicas have long worked with reverted data, as when the standby was away at their start.
+    fn is_established(&self, volume: &VolumeId) -> bool {
+        let is_old = |at: u64| self.now.wall.saturating_sub(at) >= ESTABLISHED_MS;
+        let has_run = |replica: &LocalReplica| {
+            replica.may_run() && replica.claim.started_at.is_some_and(is_old)
+        };
+        self.ahead.get(volume).is_some_and(|copy| is_old(copy.at))
+            && self.users(volume).any(has_run)
+    }
+
+    /// The course of a set of volumes after this look, with the volumes that it concerns.
+    fn pursue(
+        &self,
+        set: &BTreeSet<VolumeId>,
+        before: &BTreeMap<VolumeId, Course>,
+    ) -> Vec<(VolumeId, Course)> {
+        let known = set.iter().filter_map(|volume| before.get(volume));
+        let known = known.max_by_key(|course| course.reported.stage).copied();
+        let halted = known.filter(|course| course.reported.stage >= YieldStage::Halted);
+        let halted = halted.map(|course| course.reported.cause);
+        let mut causes = set.iter().filter_map(|volume| self.of(volume, halted));
+        let reverted = set.iter().any(|volume| self.ahead.contains_key(volume));
+        let Some(cause) = reverted.then_some(HostFault::Reverted).or(causes.next()) else {
+            return Vec::new();
+        };
+        let mut course = known.unwrap_or_else(|| Course::new(cause, self.now));
+        course.reported.cause = cause;
+        let is_established = set.iter().any(|volume| self.is_established(volume));
+        let heir = heir::find(self.view, set, course.reported).filter(|_| !is_established);
+        let copied = heir.and_then(|heir| oldest_copy(self.view, heir, set));
+        // Without an heir, replicas still must not write to reverted data.
+        let is_barred = reverted && !is_established;
+        if is_barred && copied.is_none() {
+            if course.reported.stage != YieldStage::Halted {
+                (course.reported.stage, course.entered) = (YieldStage::Halted, self.now);
+            }
+        } else {
+            course = course.step(copied, self.now);
+        }
+        let concerned = set.iter().filter(|volume| {
+            copied.is_some() && course.reported.stage >= YieldStage::Halted
+                || self.of(volume, None) == Some(cause)
+        });
+        Vec::from_iter(concerned.map(|volume| (volume.clone(), course)))
+    }
+}
+
+fn oldest_copy(view: &ClusterView, node: NodeId, set: &BTreeSet<VolumeId>) -> Option<u64> {
+    let all = set.iter();
+    all.map(|volume| Some(copies::standby_on(&view.cluster, node, volume)?.at))
+        .min()?
+}
+
+/// This node's active volumes, grouped into those that fail over together. Any other volume stands alone.
+fn sets(view: &ClusterView, mut own: BTreeSet<VolumeId>) -> Vec<BTreeSet<VolumeId>> {
+    let automatic = BTreeSet::from_iter(own.extract_if(.., |volume| {
+        setting(&view.desired, volume).is_some_and(|(_, standby)| standby.is_automatic())
+    }));
+    let together = copied_sets(&view.cluster, &view.desired, &automatic).into_iter();
+    let alone = own.into_iter().map(|volume| BTreeSet::from([volume]));
+    together.map(|set| &set & &automatic).chain(alone).collect()
+}
+
+impl Reconciler {
+    /// Schedules a look at this node's data, after a change of its host, its replicas or any standby copy.
+    pub(crate) fn look_at_data(&mut self, now: Now) {
+        self.shared.yielding.look_at = Some(now.mono);
+    }
+
+    /// Updates the impediments of this node's volumes. Returns whether any has changed.
+    pub(crate) fn pursue_yields(&mut self, view: &ClusterView, now: Now, out: &mut Outbox) -> bool {
+        let Shared {
+            yielding, volumes, ..
+        } = &mut self.shared;
+        let is_due = yielding.look_at.take_if(|at| *at <= now.mono).is_some();
+        if !is_due || volumes.held().next().is_none() {
+            return false;
+        }
+        let mut ahead = Vec::from_iter(continuity::ahead(view).map(|(_, copy)| copy));
+        ahead.sort_by_key(|copy| copy.at);
+        let faults = Faults {
+            view,
+            replicas: self.commitments.claims.values().collect(),
+            ahead: ahead.into_iter().map(|copy| (&copy.volume, copy)).collect(),
+            now,
+        };
+        let has_fault = !faults.ahead.is_empty()
+            || !view.host.disk_faults.is_empty()
+            || faults.replicas.iter().any(|one| one.lacks_engine(view));
+        if !has_fault && yielding.impeded.is_empty() {
+            return false;
+        }
+        let is_active = |held: &&HeldVolume| {
+            let home = view.cluster.atlas().home(&held.volume);
+            held.used && held.given.is_none() && home.is_some_and(|(home, _)| home == view.me())
+        };
+        let own = volumes.held().filter(is_active);
+        let own = BTreeSet::from_iter(own.map(|held| held.volume.clone()));
+        yielding.look_at = (!own.is_empty()).then_some(now.mono + LOOK_MS);
+        let before = std::mem::take(&mut yielding.impeded);
+        for set in sets(view, own) {
+            let courses = faults.pursue(&set, &before);
+            if let Some((volume, course)) = courses.first() {
+                report(view, (volume, course), before.get(volume), out);
+            }
+            yielding.impeded.extend(courses);
+        }
+        volumes.set_impediments(|volume| Some(yielding.impeded.get(volume)?.reported))
+    }
+}
+
+fn report(
+    view: &ClusterView,
+    (volume, course): (&VolumeId, &Course),
+    before: Option<&Course>,
+    out: &mut Outbox,
+) {
+    let Impediment { cause, stage, .. } = course.reported;
+    if stage == YieldStage::Yielded && before.is_none_or(|before| before.reported.stage != stage) {
+        let why = cause.describe(&view.host.name);
+        let text = format!("a standby copy is to take over volume {volume}: {why}");
+        out.effect(Effect::Event(Event::general(true, text)));
+    }
+}
