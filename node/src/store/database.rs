@@ -153,6 +153,7 @@ impl Database {
                 .map(|sealed| self.unseal("what another node said of its volumes", sealed))
                 .collect::<Result<_, _>>()?,
             rules: None,
+            progress: Default::default(),
         })
     }
 

@@ -112,6 +112,7 @@ impl Disk {
             sites: self.sites.clone(),
             holders: self.holders.values().cloned().collect(),
             rules: None,
+            progress: Default::default(),
         }
     }
 

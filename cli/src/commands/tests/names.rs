@@ -169,6 +169,7 @@ async fn data_of_a_project_that_is_on_the_node_does_not_move() {
             generation: 0,
             since: NOW,
             backed_up: None,
+            impediment: None,
         };
         let volumes = ["shop/shop_db", "shop/shop_media"].map(|name| Volume {
             name: None,

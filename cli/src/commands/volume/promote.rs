@@ -49,7 +49,7 @@ pub(super) async fn run(args: &PromoteArgs, context: &mut Context) -> Result<Exi
         let copies = known.iter().filter(|known| known.volume == *volume);
         copies
             .flat_map(|known| &known.copies)
-            .any(|copy| copy.counts && copy.reachable)
+            .any(|copy| copy.counts && copy.reachable && copy.impediment.is_none())
     };
     // Of a project only the lost volumes are meant. If none is lost, the daemon says so.
     if !args.force && !volumes.iter().all(answers) {

@@ -95,6 +95,7 @@ pub(crate) fn volume(name: &str, on: &str) -> Volume {
             generation: 1,
             since: 0,
             backed_up: None,
+            impediment: None,
         }],
         protection: None,
     }

@@ -12,5 +12,6 @@ pub use snapshot::{
     take as take_snapshots, times_are_reliable, wait_out_pause,
 };
 pub use volumes::{
-    Attachment, Gap, MountError, NewData, PathError, VolumeRoot, copy_beside, is_mount_point,
+    Attachment, Gap, MountError, NewData, PathError, ProgressFile, VolumeRoot, copy_beside,
+    is_mount_point,
 };

@@ -11,6 +11,7 @@ mod gaps;
 mod of_host;
 #[cfg(test)]
 mod power_cuts;
+mod progress;
 mod records;
 mod replace;
 
@@ -28,6 +29,7 @@ pub use attachment::Attachment;
 pub use fault::PathError;
 pub use gaps::Gap;
 pub use of_host::NewData;
+pub use progress::ProgressFile;
 pub use replace::{copy_beside, is_mount_point};
 
 /// Why a mount has no directory.

@@ -191,6 +191,9 @@ pub struct Backup {
     /// For a backup before an update: the revisions that the project's services had.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub before_update: Vec<String>,
+    /// What only the pruning of backups reads, on the node that has listed them.
+    #[serde(skip)]
+    pub progress: Option<dunlin_model::Progress>,
 }
 
 impl Backup {

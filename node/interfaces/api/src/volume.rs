@@ -225,6 +225,9 @@ pub struct VolumeCopy {
     /// When the newest backup was made.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backed_up: Option<u64>,
+    /// Why neither replicas nor a move can use the data although its node answers, such as a failed disk.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub impediment: Option<String>,
 }
 
 /// Selects a node's copy of a volume, and whether existing data may be discarded.

@@ -74,6 +74,7 @@ impl From<VolumeError> for Failure {
     fn from(error: VolumeError) -> Self {
         let code = match error {
             VolumeError::CopyAway(..) => ErrorCode::PeerUnreachable,
+            VolumeError::LineUnknown(_) => ErrorCode::Busy,
             VolumeError::NoData(_)
             | VolumeError::NoDataOn(..)
             | VolumeError::NoSuchCopy(..)

@@ -10,6 +10,7 @@ pub mod moves;
 pub mod operations;
 pub mod paths;
 mod pause;
+mod progress;
 mod removed;
 mod saved_state;
 pub mod standby;
@@ -40,6 +41,7 @@ pub struct Data {
     volumes: VolumeRoot,
     backups: Backups,
     copies: Copies,
+    counter: progress::Counter,
     moves: Moves,
     transfers: Arc<standby::Transfers>,
     /// Held while directories of volumes are exchanged, or kept data is deleted.
@@ -61,6 +63,7 @@ impl Data {
         Self {
             backups: Backups::new(&context),
             copies: Copies::below(volumes.root()),
+            counter: progress::Counter::of(&volumes),
             moves: Moves::default(),
             transfers: Arc::default(),
             switching: Arc::default(),

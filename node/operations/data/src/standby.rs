@@ -143,6 +143,9 @@ async fn act(
     from: impl AsyncRead + Unpin,
     to: &mut (impl AsyncWrite + Unpin),
 ) -> Result<(), ErrorBody> {
+    if let CopyAct::List(next) | CopyAct::Update { next, .. } = &order.act {
+        keep::check_continues(server, &order.volume, next).await?;
+    }
     match &order.act {
         CopyAct::Prepare => prepare(server, order, to).await,
         CopyAct::Attach => folders::attach(server, &order.volume, from).await,
@@ -242,7 +245,7 @@ async fn list(
         // It stays complete, so that it can be promoted if the sender is lost during the transfer.
         named.at = held.given.map(|given| given.at);
         (named.from, named.generation) = (server.node, held.generation);
-        named.lineage = Some(held.lineage_on(server.node));
+        (named.lineage, named.progress) = (Some(held.lineage_on(server.node)), None);
     }
     let listing =
         spawn_blocking(move || copies.list(&volume, &named, seed.as_deref(), PieceWriter(sender)));

@@ -7,12 +7,13 @@ use std::path::{Path, PathBuf};
 use dunlin_base::clock::wall_millis;
 use dunlin_core::io::Recovered;
 use dunlin_state::model::{HeldVolume, MAX_VOLUMES, VolumeId};
-use dunlin_storage::VolumeRoot;
+use dunlin_storage::{ProgressFile, VolumeRoot};
 
 /// Notes which reserved volumes hold data, and adds the directories below `volumes/` if the list was lost. `returns`
 /// says whether other nodes may know more about these volumes and must be asked.
 pub(super) fn complete(recovered: &mut Recovered, data_dir: &Path, returns: bool) {
     let root = VolumeRoot::below(data_dir);
+    recovered.progress = ProgressFile::of(&root).read(wall_millis());
     recovered.note_data(|volume| has_entries(&root.path(volume)));
     if !recovered.forgot {
         return;
@@ -32,6 +33,7 @@ pub(super) fn complete(recovered: &mut Recovered, data_dir: &Path, returns: bool
         given: None,
         succeeds: None,
         lineage: None,
+        impediment: None,
     }));
 }
 
@@ -71,6 +73,7 @@ mod tests {
             given: None,
             succeeds: None,
             lineage: None,
+            impediment: None,
         });
         let root = VolumeRoot::below(data_dir.path());
         for held in &reserved[..2] {

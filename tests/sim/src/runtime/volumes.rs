@@ -69,6 +69,7 @@ impl Runtime {
             given: None,
             succeeds: None,
             lineage: None,
+            impediment: None,
         })
     }
 

@@ -179,6 +179,7 @@ impl Simulation {
             generation: original.generation,
             at: sender.now(self.now).wall,
             lineage: Some(original.lineage_on(sender.id)),
+            position: None,
         };
         let data = data.clone();
         let mut known = self.hosts[to].engine.iter().flat_map(Engine::data);

@@ -21,7 +21,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
 
 use dunlin_files::durable::write_durably;
-use dunlin_state::model::{Lineage, NodeId, VolumeId};
+use dunlin_state::model::{Lineage, NodeId, Progress, StandbyCopy, VolumeId};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
@@ -60,6 +60,23 @@ pub struct CopyState {
     /// The next volume that was copied in the same pause; the last names the first.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub with: Option<VolumeId>,
+    /// The counts of the original's disk, the last of which it made for this content.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub progress: Option<Progress>,
+}
+
+impl CopyState {
+    /// What a node reports of this copy. `None` while it is incomplete.
+    pub fn reported(self, volume: VolumeId) -> Option<StandbyCopy> {
+        Some(StandbyCopy {
+            volume,
+            from: self.from,
+            generation: self.generation,
+            at: self.at?,
+            lineage: self.lineage,
+            position: self.progress.and_then(|progress| progress.position()),
+        })
+    }
 }
 
 /// The reason why a copy was not updated, or is now incomplete.

@@ -214,6 +214,7 @@ fn named(mark: &str, at: Option<u64>) -> CopyState {
         from: NodeId::from_bytes([1; 32]),
         lineage: None,
         with: None,
+        progress: None,
     }
 }
 
@@ -338,6 +339,7 @@ fn a_node_knows_whether_its_old_data_is_as_it_was_given() {
             from: NodeId::from_bytes([1; 32]),
             lineage: None,
             with: None,
+            progress: None,
         };
         let list = |seed| copies.list(&volume, &state, seed, io::sink()).unwrap();
         assert_eq!(list(Some(lab.from.path())), !is_changed);

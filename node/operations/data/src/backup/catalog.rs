@@ -20,6 +20,7 @@ use crate::volume::failed;
 pub(super) const DUE: &str = "due=";
 pub(super) const CLUSTER: &str = "from=";
 pub(super) const LINEAGE: &str = "lineage=";
+pub(super) const PROGRESS: &str = "progress=";
 pub(super) const PROJECT: &str = "project=";
 pub(super) const REVISION: &str = "revision=";
 pub(super) const NODE: &str = dunlin_backup::Subject::OWNER;
@@ -75,6 +76,7 @@ pub(super) fn shown(found: &Snapshot, target: &str) -> Option<Backup> {
         incomplete: false,
         node: tagged(found, NODE).next().map(str::to_owned),
         verified: None,
+        progress: tagged(found, PROGRESS).find_map(|text| text.parse().ok()),
     })
 }
 
@@ -84,6 +86,7 @@ fn stored(backup: &Backup) -> Stored {
         copy: backup.as_copy(),
         with: [&backup.with[..], &backup.project].concat(),
         due: backup.due,
+        progress: backup.progress.clone(),
     }
 }
 

@@ -1,6 +1,6 @@
 //! Saves the volumes of a set as they were at one moment.
 
-use super::catalog::{NODE, PROJECT, REVISION};
+use super::catalog::{NODE, PROGRESS, PROJECT, REVISION};
 use crate::paths::checks;
 use crate::pause::{SharedPause, unknown_set};
 use dunlin_api::ErrorCode;
@@ -16,10 +16,12 @@ use std::path::PathBuf;
 use dunlin_api::{Backup, ErrorBody};
 use dunlin_backup::Subject;
 use dunlin_backup::remote::lend;
+use dunlin_base::Failure;
 use dunlin_base::clock::wall_millis;
 use dunlin_clients::FreeHeap;
+use dunlin_core::data::VolumeError;
 use dunlin_core::data::backups::saved_with;
-use dunlin_state::model::{Lineage, VolumeId, VolumeKind};
+use dunlin_state::model::{Lineage, VolumeId, VolumeKind, YieldStage};
 use dunlin_storage::archive::sync;
 use dunlin_storage::times_are_reliable;
 use tokio::io::AsyncWrite;
@@ -304,10 +306,11 @@ async fn attempt(
         .moment()
         .or(snapshots.first().map(|first| first.at()))
         .or(Some(wall_millis()));
+    let progress = patiently(to, server.counter.advance(&server.engine)).await?;
     let mut snapshots = snapshots.into_iter();
     for (((volume, line), path), settled) in set.iter().zip(&lines).zip(paths).zip(settled) {
         let mut tags = tags_of(server, volume, pause.volumes, reason).await?;
-        tags.push(format!("{LINEAGE}{line}"));
+        tags.extend([format!("{LINEAGE}{line}"), format!("{PROGRESS}{progress}")]);
         tags.extend(
             due.get(volume)
                 .filter(|_| *reason == Reason::Schedule)
@@ -396,6 +399,12 @@ pub(super) async fn lines_here(server: &Data, set: &[VolumeId]) -> Result<Vec<Li
         .await
         .map_err(unanswered)?;
     let line = |volume: &VolumeId| match copies.iter().find(|copy| copy.held.volume == *volume) {
+        // It would become the newest backup, which a restore takes.
+        Some(copy)
+            if copy.held.is_reverted() && copy.held.reached(YieldStage::Halted).is_some() =>
+        {
+            Err(Failure::from(VolumeError::Reverted(volume.clone())).0)
+        }
         Some(copy) if copy.node == server.node => Ok(copy.held.lineage_on(copy.node)),
         Some(_) => Err(failed(&format!(
             "another node has the active copy of volume {volume} now"

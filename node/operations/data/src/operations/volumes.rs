@@ -259,23 +259,23 @@ pub async fn promote(context: &Data, call: Call<op::PromoteVolume>) -> Answer<Vo
         let (volume, target) = (volume.clone(), target.clone());
         let is_last = until <= Instant::now();
         let planned = context.engine.ask(move |engine| {
-            let lost = match (
-                promote::lost_primary(engine, &volume, target.force),
-                &target.copy,
-            ) {
-                (Err(VolumeError::PrimarySuspect(..)), _) if !is_last => return Ok(None),
-                (Err(VolumeError::NoData(_)), Some(id)) => {
-                    let plan = promote::orphan(engine, &volume, id)?;
-                    return Ok(Some((place(engine, plan.to, ""), plan, String::new())));
-                }
-                (lost, _) => lost?,
-            };
             let pick = match (&target.copy, named_node(engine, &target)?) {
                 (Some(id), _) => Pick::Id(id),
                 (None, Some(node)) => Pick::On(node),
                 (None, None) => Pick::Newest,
             };
+            let lost = match promote::lost_primary(engine, &volume, target.force) {
+                Err(VolumeError::PrimarySuspect(..)) if !is_last => return Ok(None),
+                Err(VolumeError::NoData(_)) => {
+                    let plan = promote::orphan(engine, &volume, pick)?;
+                    return Ok(Some((place(engine, plan.to, ""), plan, String::new())));
+                }
+                lost => lost?,
+            };
             let plan = promote::plan(engine, &lost, pick)?;
+            if plan.to == lost.node && lost.held.is_reverted() && !target.force {
+                return Err(VolumeError::Reverted(volume).into());
+            }
             Answer::Ok(Some((place(engine, plan.to, ""), plan, lost.name)))
         });
         match planned.await?? {
@@ -376,6 +376,10 @@ pub(super) async fn ends_of_move(
 pub fn all(engine: &Engine) -> Vec<Volume> {
     let mut volumes: BTreeMap<VolumeId, Volume> = BTreeMap::new();
     for copy in engine.volumes() {
+        let impediment = copy
+            .held
+            .impediment
+            .filter(|_| promote::cannot_move(&copy.held));
         let volume = copy.held.volume;
         let counts = copy.counts && history::active(engine, &volume).is_some();
         let entry = volumes.entry(volume.clone()).or_insert_with(|| Volume {
@@ -388,7 +392,7 @@ pub fn all(engine: &Engine) -> Vec<Volume> {
         });
         entry.copies.push(VolumeCopy {
             node: copy.node,
-            node_name: copy.name,
+            node_name: copy.name.clone(),
             reachable: copy.health == NodeHealth::Alive,
             own: false,
             moved: copy.held.given.is_some(),
@@ -397,6 +401,7 @@ pub fn all(engine: &Engine) -> Vec<Volume> {
             generation: copy.held.generation,
             since: copy.held.since,
             backed_up: copy.held.backup.map(|backup| backup.at),
+            impediment: impediment.map(|it| it.cause.describe(&copy.name)),
         });
     }
     for volume in volumes.values_mut() {

@@ -1,27 +1,29 @@
 //! Keeps the standby copies of this node's volumes up to date.
 
 use crate::pause::{SharedPause, unknown_set};
-use crate::volume::unanswered;
+use crate::volume::{blocking, unanswered};
 use dunlin_api::ErrorBody;
+use dunlin_base::Failure;
 use dunlin_base::streams::PauseWork;
-use dunlin_state::model::{NodeId, VolumeKind};
+use dunlin_state::model::{NodeId, VolumeId, VolumeKind};
 use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 
 use dunlin_base::clock::{Clock, wall_millis};
 use dunlin_base::handle::{EngineHandle, Unanswered};
 use dunlin_base::host::night::is_night;
-use dunlin_core::data::refresh::{CopyId, RefreshSchedule, wanted};
-use dunlin_state::model::StandbyCopy;
-use dunlin_storage::transfer::Copies;
+use dunlin_core::data::refresh::{
+    self, AFTER_START_MS, CopyId, RefreshSchedule, is_handed_over, wanted,
+};
+use dunlin_storage::transfer::{Copies, CopyState};
 use futures::FutureExt as _;
 use tokio::task::JoinSet;
-use tokio::time::{MissedTickBehavior, interval};
+use tokio::time::{Instant, MissedTickBehavior, interval_at};
 use tokio_util::sync::CancellationToken;
 
 use super::send::{Pace, Sender, destination};
-use crate::Data;
 use crate::copies::names;
+use crate::{Data, progress};
 
 /// Interval between checks for due updates.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -30,7 +32,10 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 pub(crate) async fn run(server: Data, sender: Sender, stop: CancellationToken) {
     let (clock, mut schedule) = (Clock::start(), RefreshSchedule::default());
     let mut working: JoinSet<(CopyId, Result<(), String>)> = JoinSet::new();
-    let mut looking = interval(LOOK_EVERY);
+    let earlier = progress::current(&server.engine).await;
+    let is_first = earlier.is_ok_and(|earlier| earlier.position().is_none());
+    let delay = Duration::from_millis(if is_first { 0 } else { AFTER_START_MS });
+    let mut looking = interval_at(Instant::now() + delay, LOOK_EVERY);
     looking.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         tokio::select! {
@@ -66,17 +71,21 @@ async fn bring(server: &Data, sender: &Sender, key: &CopyId, limit: u64) -> Resu
     let found = server.engine.ask(move |engine| {
         (
             destination(engine, node),
+            match is_handed_over(engine, &asked) {
+                true => Pace::Still,
+                false => Pace::Paused,
+            },
             engine
                 .copied()
                 .into_iter()
                 .find(|copied| copied.volumes == asked),
         )
     });
-    let (to, copied) = found.await.map_err(|error| error.to_string())?;
+    let (to, pace, copied) = found.await.map_err(|error| error.to_string())?;
     let hosts = copied.map(|copied| copied.hosts).unwrap_or_default();
     let sent = async {
         if hosts.len() <= 1 {
-            return sender.bring(&to, &volumes, Pace::Paused, Some(limit)).await;
+            return sender.bring(&to, &volumes, pace, Some(limit)).await;
         }
         let all = Vec::from_iter(hosts.values().flatten().cloned());
         let mut pause = SharedPause::lead(server, &all);
@@ -132,6 +141,25 @@ pub(crate) async fn join(
         .map(drop)
 }
 
+/// Refuses data that would overwrite writes which its sender has never had.
+pub(super) async fn check_continues(
+    server: &Data,
+    volume: &VolumeId,
+    next: &CopyState,
+) -> Result<(), ErrorBody> {
+    let (copies, volume, next) = (server.copies.clone(), volume.clone(), next.clone());
+    let read = move || Ok(copies.state(&volume).and_then(|own| own.reported(volume)));
+    let own = blocking("the standby copy cannot be read", read).await?;
+    let (Some(own), Some(line)) = (own, next.lineage) else {
+        return Ok(());
+    };
+    let checked = server.engine.ask(move |engine| {
+        refresh::check_continues(engine, &own, (next.from, &line), next.progress.as_ref())
+    });
+    let checked = checked.await.map_err(unanswered)?;
+    checked.map_err(|error| Failure::from(error).0)
+}
+
 fn record(server: &Data, volume: &str, result: &Result<(), String>) {
     let text = match result {
         Err(why) => format!("the copy of volume {volume} grows old: {why}"),
@@ -146,14 +174,6 @@ pub(crate) async fn report(engine: &EngineHandle, copies: &Copies) -> Result<(),
     let all = tokio::task::spawn_blocking(move || copies.all()).await;
     let all = all.unwrap_or_default().into_iter();
     let all = all.filter(|(volume, _)| volume.kind() != VolumeKind::PlainBind);
-    let whole = all.filter_map(|(volume, state)| {
-        Some(StandbyCopy {
-            volume,
-            from: state.from,
-            generation: state.generation,
-            at: state.at?,
-            lineage: state.lineage,
-        })
-    });
+    let whole = all.filter_map(|(volume, state)| state.reported(volume));
     engine.copies(whole.take(dunlin_state::model::MAX_VOLUMES).collect())
 }

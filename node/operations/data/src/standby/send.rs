@@ -29,6 +29,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::turns::Turns;
 use super::{Listed, folders};
+use crate::progress::{self, Counter};
 use crate::volume::{failed, unanswered};
 use crate::{Data, copies};
 
@@ -73,6 +74,7 @@ pub(crate) struct Sender {
     runtimes: RuntimesHandle,
     volumes: VolumeRoot,
     copies: Copies,
+    counter: Counter,
     transfers: Arc<Transfers>,
 }
 
@@ -98,6 +100,7 @@ impl Sender {
             runtimes: server.runtimes.clone(),
             volumes: server.volumes.clone(),
             copies: server.copies.clone(),
+            counter: server.counter.clone(),
             transfers: Arc::clone(&server.transfers),
         }
     }
@@ -245,7 +248,8 @@ impl Sender {
 
     async fn list(&self, to: &Destination, volume: &VolumeId) -> Result<Kept, ErrorBody> {
         let held = self.held(volume).await?;
-        let named = self.state(&held);
+        let mut named = self.state(&held);
+        named.progress = Some(progress::current(&self.engine).await?);
         let mut source = match volume.kind() {
             VolumeKind::PlainBind => {
                 let folder = folders::find(&self.engine, &self.volumes, volume).await?;
@@ -321,6 +325,7 @@ impl Sender {
             from: self.node,
             lineage: Some(held.lineage_on(self.node)),
             with: None,
+            progress: None,
         }
     }
 
@@ -370,6 +375,7 @@ impl Sender {
                 )));
             }
         }
+        let progress = self.counter.advance(&self.engine).await?;
         let all = shared.map_or(&volumes[..], |shared| shared.volumes);
         let ring = BTreeMap::from_iter(
             all.iter()
@@ -382,6 +388,7 @@ impl Sender {
                 (pace != Pace::Live).then_some(at),
                 ring.get(&volume).cloned(),
             );
+            next.progress = Some(progress.clone());
             let act = CopyAct::Update {
                 base,
                 next: next.clone(),
