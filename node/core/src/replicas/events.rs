@@ -233,6 +233,20 @@ impl Reconciler {
         self.start_waiting(view, now, out);
     }
 
+    pub(crate) fn echoed(
+        &mut self,
+        (from, asked): (NodeId, u64),
+        view: &ClusterView,
+        now: Now,
+        out: &mut Outbox,
+    ) -> bool {
+        let was_awaited = self.shared.volumes.note_echo(from, asked);
+        if was_awaited {
+            self.start_waiting(view, now, out);
+        }
+        was_awaited
+    }
+
     pub(crate) fn lock_volumes(
         &mut self,
         volumes: BTreeSet<VolumeId>,

@@ -7,6 +7,7 @@
 //! Volumes that only an image declares arrive with the event that a replica is running. If the node crashes before
 //! their record is on disk, the runtime reports them again when it finds the replica.
 
+mod confirmation;
 mod needed;
 mod succession;
 pub(super) mod writers;
@@ -60,6 +61,7 @@ struct Own {
     settled_at: u64,
     /// Whether the volume's record is on disk.
     written: bool,
+    confirmation: Option<confirmation::Confirmation>,
 }
 
 /// Why a replica cannot be started yet.
@@ -85,6 +87,7 @@ impl Volumes {
             let own = Own {
                 settled_at: 0,
                 written: true,
+                confirmation: None,
                 held,
             };
             (own.held.volume.clone(), own)
@@ -121,6 +124,7 @@ impl Volumes {
                         },
                         settled_at: 0,
                         written: false,
+                        confirmation: None,
                     };
                     self.own.insert(held.volume.clone(), own);
                 }
@@ -221,7 +225,10 @@ impl Volumes {
             Cause::Create
         };
         let line = Lineage::begin(&volume, view.me(), generation, now.wall, cause);
-        self.insert(volume, (line, false), settled_at, view);
+        self.insert(volume.clone(), (line, false), settled_at, view);
+        if let Some(own) = self.own.get_mut(&volume).filter(|_| settles_ms > 0) {
+            own.confirmation = confirmation::Confirmation::begin(view);
+        }
     }
 
     /// Adds a volume. It inherits the newest known backup of the data that it continues.
@@ -253,6 +260,7 @@ impl Volumes {
             held,
             settled_at,
             written: false,
+            confirmation: None,
         };
         self.own.insert(volume, own);
         self.has_changed = true;

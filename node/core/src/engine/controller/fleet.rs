@@ -40,7 +40,14 @@ impl Controller {
     /// A peer has answered the echo that this node sent at `asked`.
     pub(crate) fn echoed(&mut self, from: NodeId, asked: u64, now: Now) -> Outbox {
         let mut out = self.outbox();
-        if asked <= now.mono && Some(asked) > self.view.contact && !self.view.is_roaming(from) {
+        let view = &self.view;
+        // A leaf asks its neighbours about new volumes, and their answers say nothing about its uplink.
+        let is_neighbour = view.is_leaf() && view.is_peer(from) && view.uplink != Some(from);
+        if self.replicas.echoed((from, asked), view, now, &mut out) {
+            self.settle(now, &mut out);
+        }
+        let is_witness = !is_neighbour && !self.view.is_roaming(from);
+        if asked <= now.mono && Some(asked) > self.view.contact && is_witness {
             self.view.contact = Some(asked);
             self.replicas.contact_proven(&self.view, now, &mut out);
             self.settle(now, &mut out);

@@ -174,6 +174,10 @@ impl LocalReplica {
             volumes, handovers, ..
         } = &*around.shared;
         let lack = volumes.lack(slot, &spec, handovers, around.view, around.now);
+        let lack = lack.or_else(|| {
+            let volumes = &mut around.shared.volumes;
+            volumes.confirm((slot, &spec), around.view, around.now, around.out)
+        });
         self.waits_for_volume = lack.is_some();
         let again = around.now.mono.saturating_add(VOLUMES_MS);
         let (why, at) = match lack {

@@ -46,6 +46,7 @@ impl Volumes {
                 },
                 settled_at: 0,
                 written: false,
+                confirmation: None,
             });
             own.held.succeeds = Some(Succession { generation, at });
             own.written = false;

@@ -43,6 +43,7 @@ enum Delivery {
     Secrets(NodeId, secrets::Message),
     Vote(NodeId, lease::Message),
     Answer(secrets::Answer),
+    Echo(NodeId, crate::cluster::contact::Echo),
     VolumesWritten,
     PartsWritten,
     Notified(u64, bool),

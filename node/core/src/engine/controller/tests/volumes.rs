@@ -203,3 +203,33 @@ fn a_replica_that_stays_for_its_data_says_so_only_while_its_node_is_drained() {
         assert_eq!(message(&cluster).is_some(), says, "{:?}", message(&cluster));
     }
 }
+
+/// Deploys a service with a new volume. Returns the node that has reserved it, before its replica starts.
+fn reserve(cluster: &mut TestCluster) -> NodeId {
+    cluster.deploy("db", spec(VolumeScope::Node, false), 1);
+    let claimed = cluster.run_until(20_000, |f| f.claims().count() == 1);
+    assert!(claimed.is_some() && cluster.running().is_empty());
+    homes(cluster, "db")[&Slot::Replica(0)]
+}
+
+#[test]
+fn a_new_volume_waits_for_its_peers_but_not_on_a_single_node() {
+    for nodes in [1, 3] {
+        let mut cluster = TestCluster::new(nodes);
+        reserve(&mut cluster);
+        assert!(cluster.run_until(1_000, |f| f.is_exact("db")).is_some());
+    }
+}
+
+#[test]
+fn a_new_volume_without_answers_starts_late_and_ranks_last() {
+    let mut cluster = TestCluster::new(3);
+    let first = reserve(&mut cluster);
+    let runs = |f: &TestCluster| f.running().iter().any(|(node, _)| *node == first);
+    cluster.split(&[first]);
+    assert_eq!(cluster.run_until(19_000, runs), None);
+    assert!(cluster.run_until(5_000, runs).is_some());
+    let volumes = cluster.controller(index(first)).volumes();
+    let own = volumes.iter().find(|copy| copy.node == first).unwrap();
+    assert!(own.held.since + 5_000 > cluster.now().wall, "{own:?}");
+}

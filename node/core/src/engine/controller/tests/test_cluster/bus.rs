@@ -8,6 +8,7 @@ use dunlin_state::model::NodeId;
 
 use super::{Delivery, LATENCY, RUNTIME, TestCluster};
 use crate::auction::Message;
+use crate::cluster::contact::Echo;
 use crate::io::{Effect, Outbox, Request, Write};
 use crate::wire::PeerMessage;
 
@@ -87,6 +88,10 @@ impl TestCluster {
             Delivery::Probed(node, reachable) => controller.probed(node, reachable, &|_| None, now),
             Delivery::Desired(desired) => controller.desired_changed(desired, now),
             Delivery::Secrets(from, message) => controller.secret_message(from, message, now),
+            Delivery::Echo(from, Echo::Ask(at)) => {
+                return self.send(to, from, PeerMessage::Echo(Echo::Answer(at)));
+            }
+            Delivery::Echo(from, Echo::Answer(at)) => controller.echoed(from, at, now),
             Delivery::VolumesWritten => controller.volumes_written(true, now),
             Delivery::PartsWritten => controller.parts_written(true, now),
             Delivery::Vote(from, message) => controller.lease_message(from, message, now),
@@ -148,6 +153,7 @@ impl TestCluster {
             PeerMessage::Bidding(message) => Delivery::Message(from, message),
             PeerMessage::Secrets(message) => Delivery::Secrets(from, message),
             PeerMessage::Lease(message) => Delivery::Vote(from, message),
+            PeerMessage::Echo(echo) => Delivery::Echo(from, echo),
             other => panic!("not a controller's: {other:?}"),
         };
         self.push(LATENCY, to, delivery);
