@@ -3,6 +3,7 @@
 mod backup;
 pub(super) mod coverage;
 pub(super) mod history;
+mod older;
 mod promote;
 mod prune;
 mod relocate;
@@ -96,6 +97,9 @@ pub struct RmArgs {
     /// Free the space at once; otherwise the data is kept for a day, and `dunlin rollback VOLUME` brings it back
     #[arg(long)]
     pub now: bool,
+    /// Remove only the older copies that failovers have left; a project's name means those of all its volumes
+    #[arg(long)]
+    pub older: bool,
     /// The volumes
     #[arg(value_name = "VOLUME", required = true)]
     pub volumes: Vec<String>,
@@ -110,6 +114,9 @@ pub struct ExportArgs {
     /// Export the copy on this node instead of the current one
     #[arg(long, value_name = "NODE")]
     pub node: Option<String>,
+    /// Export the older copy that was set aside and has this id in `dunlin volume ls`
+    #[arg(long, value_name = "ID", conflicts_with = "node")]
+    pub at: Option<String>,
     /// Write to this file instead of standard output
     #[arg(short, long, value_name = "FILE")]
     pub output: Option<PathBuf>,
@@ -185,17 +192,13 @@ async fn list(context: &mut Context) -> Result<Exit, Failure> {
                 Cell::from(volume.name.clone().unwrap_or_default()),
             ]);
         }
-        for standby in &volume.standbys {
+        let standbys = volume.standbys.iter().map(|standby| {
             let age = context.out.age(standby.at);
-            table.row([
-                Cell::from(volume.volume.to_string()),
-                Cell::from(&standby.node_name),
-                Cell::from(""),
-                Cell::from(""),
-                Cell::from(""),
-                Cell::toned(format!("standby copy, {age} old"), Tone::Dim),
-                Cell::from(""),
-            ]);
+            (&standby.node_name, format!("standby copy, {age} old"))
+        });
+        let aside = volume.aside.iter();
+        for (node, state) in standbys.chain(aside.map(|one| (&one.node_name, older::state(one)))) {
+            table.row(unused_row(volume, node, state));
         }
     }
     for one in &driven {
@@ -215,6 +218,18 @@ async fn list(context: &mut Context) -> Result<Exit, Failure> {
     }
     context.out.table(&table)?;
     Ok(Exit::Ok)
+}
+
+fn unused_row(volume: &Volume, node: &str, state: String) -> [Cell; 7] {
+    [
+        Cell::from(volume.volume.to_string()),
+        Cell::from(node),
+        Cell::from(""),
+        Cell::from(""),
+        Cell::from(""),
+        Cell::toned(state, Tone::Dim),
+        Cell::from(""),
+    ]
 }
 
 fn users(volume: &Volume) -> String {
@@ -275,6 +290,10 @@ async fn inspect(args: &VolumeName, context: &mut Context) -> Result<Exit, Failu
         let text = format!("Data on:  {} since {age}, {what}", copy.node_name);
         context.out.line(text)?;
     }
+    for aside in &found.aside {
+        let text = format!("Data on:  {}, {}", aside.node_name, older::state(aside));
+        context.out.line(text)?;
+    }
     for standby in &found.standbys {
         let age = context.out.age(standby.at);
         let text = format!("Copy on:  {}, {age} old", standby.node_name);
@@ -322,11 +341,19 @@ async fn create(args: &CreateArgs, context: &mut Context) -> Result<Exit, Failur
 async fn remove(args: &RmArgs, context: &mut Context) -> Result<Exit, Failure> {
     let mut exit = Exit::Ok;
     let mut removals = Vec::new();
+    let what = if args.older { "older copy of " } else { "" };
+    let mut meant = Vec::new();
     for text in &args.volumes {
-        let id = context.volume(text).await?;
+        match args.older {
+            true => meant.extend(older::find(text, args.node.as_deref(), context).await?),
+            false => meant.push((context.volume(text).await?, args.node.clone())),
+        }
+    }
+    for (id, node) in meant {
         let target = VolumeTarget {
-            node: args.node.clone(),
+            node,
             now: args.now,
+            older: args.older,
             ..VolumeTarget::default()
         };
         let removal = context.client.remove_volume(&id, &target).await?;
@@ -334,7 +361,7 @@ async fn remove(args: &RmArgs, context: &mut Context) -> Result<Exit, Failure> {
             if !removal.removed.is_empty() {
                 let nodes = removal.removed.join(", ");
                 context
-                    .line_of_data(format!("{id} removed from {nodes}"))
+                    .line_of_data(format!("{what}{id} removed from {nodes}"))
                     .await?;
                 if !args.now {
                     let text = format!("`dunlin rollback {id}` brings it back within a day");
@@ -367,8 +394,12 @@ async fn export(args: &ExportArgs, context: &mut Context) -> Result<Exit, Failur
             hint: Some("name a file with -o, or redirect the output".to_owned()),
         });
     }
+    if let Some(at) = &args.at {
+        older::check_id(&id, at, context).await?;
+    }
     let target = VolumeTarget {
         node: args.node.clone(),
+        copy: args.at.clone(),
         ..VolumeTarget::default()
     };
     // The request stream must stay open: closing it ends the response.

@@ -23,6 +23,16 @@ pub struct KeptData {
 }
 
 impl KeptData {
+    /// Whether it is an older copy that has made way for a standby copy. It may have the only copy of some writes.
+    pub fn is_aside(&self) -> bool {
+        self.kind == CopyKind::Superseded
+    }
+
+    /// Whether it is to be deleted with all that was removed before this time. Only a person removes an older copy.
+    pub fn has_expired(&self, before: u64) -> bool {
+        self.deleted || self.at < before && !self.is_aside()
+    }
+
     /// Whether this records the removal of the volume to which a copy of that line belongs.
     pub fn ends(&self, line: &Lineage) -> bool {
         self.kind == CopyKind::Removed

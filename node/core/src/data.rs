@@ -12,6 +12,7 @@ mod error;
 pub mod history;
 pub mod leftovers;
 pub mod moves;
+pub mod older;
 pub mod paths;
 pub mod promote;
 pub mod protection;

@@ -89,6 +89,7 @@ pub mod rule {
     pub const NO_FAILOVER: &str = "no-failover";
     pub const STARTED_EMPTY: &str = "started-empty";
     pub const OLDER_COPY: &str = "older-copy";
+    pub const FAILED_OVER: &str = "failed-over";
     pub const SPLIT_DATA: &str = "split-data";
     pub const RECOVERY: &str = "recovery-unfinished";
     pub const ROLLBACK: &str = "rollback-unfinished";
@@ -252,7 +253,7 @@ pub(crate) fn faults(view: &ClusterView, scope: Scope<'_>, now: Now) -> Faults {
     for (cause, absent) in absences {
         sites::add_to_projects(view, &cause, &absent, &mut faults);
     }
-    risks::faults(view)
+    risks::faults(view, now.wall)
         .chain(members::risks(view))
         .chain(leftovers::risks(view, now.wall))
         .chain(concurrent::faults(&view.desired))

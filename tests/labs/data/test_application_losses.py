@@ -1,7 +1,6 @@
 """Real applications lose hosts. Their Compose files have one new key, and each host has folders of its own."""
 
 import contextlib
-import json
 import random
 import statistics
 import threading
@@ -70,13 +69,9 @@ def fail_over(application: Application, hosts: list[Host], delay: float) -> tupl
     lost.start()
     all_alive(*hosts)
     until("the older copies are named", lambda: "older-copy" in risks(entry))
-    for volume in json.loads(entry.ask("volume", "ls", "--json")):
-        remove_older_copy(entry, volume["volume"], name)
+    until("they are removed", lambda: entry.ask("volume", "rm", application.name, "--older"))
+    until("their risk has ended", lambda: "older-copy" not in risks(entry))
     return outage, cut - min([cut, *(acknowledged[record] for record in missing)])
-
-
-def remove_older_copy(host: Host, volume: str, node: str) -> None:
-    until(f"{volume} is removed from {node}", lambda: host.ask("volume", "rm", volume, "--node", node))
 
 
 def survive(application: Application) -> None:

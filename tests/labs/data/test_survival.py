@@ -393,9 +393,8 @@ def fail_over(hosts: list[Host], numbers: Iterator[int], delay: float) -> tuple[
     lost.start()
     all_alive(*hosts)
     until("the older copies are named", lambda: "older-copy" in risks(entry))
-    # One at a time: a repeated command would fail on the volume that it has removed already.
-    until("the rows are removed", lambda: entry.ask("volume", "rm", "shop/shop_rows", "--node", name))
-    until("the uploads are removed", lambda: entry.ask("volume", "rm", "shop/shop_uploads", "--node", name))
+    until("they are removed", lambda: entry.ask("volume", "rm", "shop", "--older"))
+    until("their risk has ended", lambda: "older-copy" not in risks(entry))
     return outage, loss
 
 

@@ -109,7 +109,7 @@ def test_guide_production(gitea: Gitea, forge: Forge) -> None:
     web1.start_engine()
     web1.start()
     until("the older copies are named", lambda: "older-copy" in risks(web2))
-    until("they keep web1 from taking copies", lambda: "web1 gets none" in output(web2, "status"))
+    until("web1 has set them aside", lambda: output(web2, "volume", "ls").count("set aside") == 2)
     guide.follow("## When all hosts are lost")
 
     gitea.write(web1)

@@ -177,6 +177,7 @@ async fn data_of_a_project_that_is_on_the_node_does_not_move() {
             used_by: vec!["shop/web".parse().unwrap()],
             copies: vec![copy("n1", true), copy("n2", false)],
             standbys: Vec::new(),
+            aside: Vec::new(),
             protection: None,
         });
         match line.split('?').next() {

@@ -65,6 +65,7 @@ pub(super) async fn run(args: &PruneArgs, context: &mut Context) -> Result<Exit,
         node: None,
         // The purpose of pruning is to free the space.
         now: true,
+        older: false,
         volumes: names,
     };
     remove(&args, context).await

@@ -79,6 +79,14 @@ pub enum VolumeError {
     NoSuchCopy(VolumeId, String),
     #[error("this command does not take that copy of volume {0}: {copy}", copy = describe(.1))]
     OtherCommand(VolumeId, Box<DataCopy>),
+    #[error("{place} has set its older copy of volume {0} aside, and a promotion does not take that", place = .1.place)]
+    Aside(VolumeId, Box<DataCopy>),
+    #[error("{1} has set several older copies of volume {0} aside")]
+    SeveralAside(VolumeId, NodeName),
+    #[error("that id does not name one older copy of volume {0} that was set aside")]
+    NotAside(VolumeId),
+    #[error("there is no such older copy of volume {0}")]
+    NoOlderCopy(VolumeId),
     #[error("the data of volume {0} is on {1}, which does not answer")]
     CopyAway(VolumeId, NodeName),
     #[error("the removed data of volume {0} has been deleted for good")]
@@ -158,6 +166,10 @@ impl VolumeError {
             Self::SameNode(..) | Self::LiveCompanion(..) | Self::OfDriver(..) => return None,
             Self::Survived(..) => "`dunlin backup restore` with --node replaces it",
             Self::NoData(_) => "`dunlin volume ls` lists the volumes of all namespaces",
+            Self::SeveralAside(..) | Self::NotAside(_) => {
+                "`dunlin volume ls` shows their ids for --at; --node names the data in the volume's directory"
+            }
+            Self::NoOlderCopy(_) => "`dunlin volume ls` lists the copies",
             Self::NotLocal(_) => "try again",
             Self::AllowsEmpty(..) => "`dunlin drain` or constraints move them without it",
             Self::IncompleteRollout(_) => "finish it or roll it back first",
@@ -178,31 +190,17 @@ impl VolumeError {
             Self::Reverted(_) => "choose one of the two first; `dunlin status` names the commands",
             Self::LineUnknown(_) => "try again in a few seconds",
             Self::PrimarySuspect(..) => "try again in a few seconds, when it is known to be lost",
-            Self::NoStandby(volume, lost) => &format!(
-                "wait for {lost}; `dunlin volume history {volume}` lists older copies and backups"
-            ),
-            Self::MissingCopy(volume, _)
-            | Self::NoDataOn(volume, _)
-            | Self::Occupied(volume, _) => {
-                &format!("`dunlin volume history {volume}` lists all copies")
-            }
-            Self::NoSuchCopy(volume, _) => &format!(
-                "`dunlin volume history {volume}` lists the ids; `dunlin backup restore` takes those of backups"
-            ),
-            Self::MixedSet(volume, _) => &format!(
-                "a database may not start on them; --at with an id from `dunlin volume history {volume}` takes them anyway"
-            ),
-            Self::Diverged(volume, choices) => &format!(
-                "name one, as in {}; `dunlin volume history {volume}` shows where each comes from",
-                command(volume, choices.first()?)
-            ),
-            Self::OtherCommand(volume, copy) => &format!("use {}", command(volume, copy)),
-            Self::CopyAway(volume, name) => {
-                &format!("wait for {name}; `dunlin volume history {volume}` lists other copies")
-            }
-            Self::Deleted(volume) => &format!(
-                "`dunlin volume history {volume}` lists other copies; `dunlin volume create {volume}` begins with an empty one"
-            ),
+            Self::NoStandby(..)
+            | Self::MissingCopy(..)
+            | Self::NoDataOn(..)
+            | Self::Occupied(..)
+            | Self::NoSuchCopy(..)
+            | Self::MixedSet(..)
+            | Self::Diverged(..)
+            | Self::OtherCommand(..)
+            | Self::Aside(..)
+            | Self::CopyAway(..)
+            | Self::Deleted(_) => return self.choice_hint(),
             Self::NewerStandby(..) => "`dunlin volume promote` takes the copy, --at ID the backup",
             Self::Pool(..) => "name a node of its pools, which `dunlin pool ls` shows",
             Self::Full(_) => "`dunlin volume rm` deletes unused ones, or name another node",
@@ -226,5 +224,42 @@ impl VolumeError {
             }
         };
         Some(hint.to_owned())
+    }
+
+    /// The hints that lead to another copy of the volume.
+    fn choice_hint(&self) -> Option<String> {
+        Some(match self {
+            Self::NoStandby(volume, lost) => format!(
+                "wait for {lost}; `dunlin volume history {volume}` lists older copies and backups"
+            ),
+            Self::MissingCopy(volume, _)
+            | Self::NoDataOn(volume, _)
+            | Self::Occupied(volume, _) => {
+                format!("`dunlin volume history {volume}` lists all copies")
+            }
+            Self::NoSuchCopy(volume, _) => format!(
+                "`dunlin volume history {volume}` lists the ids; `dunlin backup restore` takes those of backups"
+            ),
+            Self::MixedSet(volume, _) => format!(
+                "a database may not start on them; --at with an id from `dunlin volume history {volume}` takes them anyway"
+            ),
+            Self::Diverged(volume, choices) => format!(
+                "name one, as in {}; `dunlin volume history {volume}` shows where each comes from",
+                command(volume, choices.first()?)
+            ),
+            Self::OtherCommand(volume, copy) => format!("use {}", command(volume, copy)),
+            Self::Aside(volume, copy) => format!(
+                "to go back to it, stop its services and run `dunlin rollback {volume} --at {}`; --at with the id of a \
+                 standby copy from `dunlin volume history {volume}` promotes that",
+                copy.id
+            ),
+            Self::CopyAway(volume, name) => {
+                format!("wait for {name}; `dunlin volume history {volume}` lists other copies")
+            }
+            Self::Deleted(volume) => format!(
+                "`dunlin volume history {volume}` lists other copies; `dunlin volume create {volume}` begins with an empty one"
+            ),
+            _ => return None,
+        })
     }
 }

@@ -17,6 +17,8 @@ use crate::planning::standby::{places, setting};
 use crate::services::backups::first_target;
 use crate::services::backups::is_left_behind;
 
+/// The words by which the verdict knows that an older copy is the cause of a lapse.
+pub(crate) const BLOCKED_BY_OLDER: &str = "while it has an older copy";
 /// Milliseconds that a refresh may take on top of two intervals.
 const LATE_COPY_MS: u64 = 30_000;
 /// Copies over a metered link wait for the night.
@@ -141,7 +143,7 @@ impl Protection {
         if let Some(older) = engine.cluster().atlas().kept_on(volume).find(is_other) {
             let name = node_name(engine, older);
             return format!(
-                "{name} gets none while it has an older copy; `dunlin status` says how to save and remove that"
+                "{name} gets none {BLOCKED_BY_OLDER}; `dunlin status` says how to save and remove that"
             );
         }
         let drained =

@@ -2,13 +2,15 @@
 
 use dunlin_state::model::{NodeId, ServiceKey, VolumeId};
 
-use super::{VolumeError, drivers, history, node_name};
+use super::{VolumeError, drivers, history, node_name, older};
 use crate::cluster::liveness::NodeHealth;
 use crate::cluster::volumes::copies;
 use crate::engine::Engine;
 
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, Default, PartialEq, Eq)]
 pub struct Removal {
+    /// The nodes that have set older copies aside.
+    pub aside: Vec<NodeId>,
     /// The nodes with data, the active copy last: an older copy must never be the active one in between.
     pub holders: Vec<NodeId>,
     /// The nodes with standby copies, which go after all data has. They are not kept for a rollback.
@@ -64,6 +66,14 @@ pub fn plan(
         .collect();
     let may_be_last =
         !for_good && home.is_none_or(|home| cluster.health(home) != NodeHealth::Alive);
+    let aside = older::nodes_with_aside(engine, volume, only);
+    if holders.is_empty() && !aside.is_empty() {
+        // The user means the older copies, and not the standby copy for which they have made way.
+        return Ok(Removal {
+            aside,
+            ..Removal::default()
+        });
+    }
     if holders.is_empty() && standbys.is_empty() {
         drivers::check(engine.desired(), volume)?;
     }
@@ -83,7 +93,11 @@ pub fn plan(
         }
         _ => standbys.retain(|_| !may_be_last),
     }
-    Ok(Removal { holders, standbys })
+    Ok(Removal {
+        aside,
+        holders,
+        standbys,
+    })
 }
 
 /// Whether a node's removal of its copy is known here. A waiting replica may have reserved the name again.

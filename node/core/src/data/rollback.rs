@@ -118,6 +118,7 @@ pub fn for_volume(
     let active = history::active(engine, volume);
     let unused = all
         .iter()
+        .filter(|kept| kept.copy.kind != CopyKind::Superseded)
         .max_by_key(|kept| kept.copy.at)
         .filter(|NodeCopy { copy, .. }| {
             let is_last = active

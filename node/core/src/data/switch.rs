@@ -17,6 +17,8 @@ pub enum Content {
     Same,
     /// An older copy that stays unused.
     Unused(Lineage),
+    /// Nothing, and the older copy that it has is kept until a person removes it.
+    Aside,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -91,24 +93,11 @@ fn one(
         .filter(|held| held.used)
         .map(|held| held.lineage_on(me));
     let active = history::active(engine, volume);
-    let begin = |cause, parent: Option<(Lineage, Option<u64>)>| {
-        // The destination of a move may have begun the next generation unseen.
-        let given = atlas.said_of(volume).filter(|held| held.given.is_some());
-        let earlier = given
-            .map(|held| held.generation.saturating_add(1))
-            .chain(parent.iter().map(|(line, _)| line.generation));
-        let generation = earlier
-            .chain([continuity::copied_generation(engine.cluster(), volume)])
-            .fold(atlas.generation(volume), u64::max)
-            .saturating_add(1);
-        let line = Lineage::begin(volume, me, generation, wall, cause);
-        match parent {
-            Some((parent, at)) => line.after(&parent, at),
-            None => line,
-        }
-    };
+    let begin = |cause, parent| next_line(engine, volume, cause, parent, wall);
     let line = match content {
         Content::Nothing => None,
+        Content::Aside if own.is_some() && active.is_some() && own != active => None,
+        Content::Aside => return Err(VolumeError::NotLocal(volume.clone())),
         Content::Same => {
             let own = own
                 .clone()
@@ -156,6 +145,30 @@ fn one(
     })
 }
 
+fn next_line(
+    engine: &Engine,
+    volume: &VolumeId,
+    cause: Cause,
+    parent: Option<(Lineage, Option<u64>)>,
+    wall: u64,
+) -> Lineage {
+    let (me, atlas) = (engine.me().node, engine.cluster().atlas());
+    // The destination of a move may have begun the next generation unseen.
+    let given = atlas.said_of(volume).filter(|held| held.given.is_some());
+    let earlier = given
+        .map(|held| held.generation.saturating_add(1))
+        .chain(parent.iter().map(|(line, _)| line.generation));
+    let generation = earlier
+        .chain([continuity::copied_generation(engine.cluster(), volume)])
+        .fold(atlas.generation(volume), u64::max)
+        .saturating_add(1);
+    let line = Lineage::begin(volume, me, generation, wall, cause);
+    match parent {
+        Some((parent, at)) => line.after(&parent, at),
+        None => line,
+    }
+}
+
 /// What stays of the node's own copy when `content` takes its place.
 fn kept(
     volume: &VolumeId,
@@ -166,6 +179,7 @@ fn kept(
 ) -> Option<KeptData> {
     let kind = match content {
         Content::Same => return None,
+        Content::Aside => CopyKind::Superseded,
         _ if Some(&lineage) != active => CopyKind::Discarded,
         Content::Nothing => CopyKind::Removed,
         Content::Active(Cause::Rollback, _) => CopyKind::RolledBack,

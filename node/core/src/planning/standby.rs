@@ -172,6 +172,17 @@ pub(crate) fn places(
     volumes: &BTreeSet<VolumeId>,
     service: &ServiceKey,
 ) -> Vec<NodeId> {
+    places_with(cluster, desired, (me, None), volumes, service)
+}
+
+/// Like [`places`], as if the node `vacated` had set its older copies aside.
+pub(crate) fn places_with(
+    cluster: &Cluster,
+    desired: &Desired,
+    (me, vacated): (NodeId, Option<NodeId>),
+    volumes: &BTreeSet<VolumeId>,
+    service: &ServiceKey,
+) -> Vec<NodeId> {
     let Some(known) = desired.services.get(service) else {
         return Vec::new();
     };
@@ -189,6 +200,7 @@ pub(crate) fn places(
     let mut taken: BTreeSet<NodeId> = volumes
         .iter()
         .flat_map(|volume| cluster.atlas().kept_on(volume))
+        .filter(|node| Some(*node) != vacated)
         .collect();
     // A takeover would replace the files of other services that mount the same path there.
     let paths = Vec::from_iter(

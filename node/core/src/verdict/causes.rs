@@ -8,6 +8,7 @@ use dunlin_state::model::{Finding, Level, NodeId, NodeReport, ProjectStep, Servi
 use super::replicas::Replicas;
 use super::{Fault, Faults, add, rule, split};
 use crate::cluster::ClusterView;
+use crate::data::protection::BLOCKED_BY_OLDER;
 
 /// Services that are searched for the cause of one outage.
 const MAX_UPSTREAM: usize = 32;
@@ -131,6 +132,7 @@ pub(super) fn link_older_copies(faults: &mut Faults) {
     for fault in faults
         .values_mut()
         .filter(|fault| fault.finding.rule() == rule::UNPROTECTED)
+        .filter(|fault| fault.finding.summary().contains(BLOCKED_BY_OLDER))
     {
         if let Some((_, risk)) = older
             .iter()

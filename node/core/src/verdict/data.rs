@@ -4,14 +4,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 
-use dunlin_state::model::{Mode, NodeId, VolumeId, VolumeKind, VolumeMount, is_system_path};
+use dunlin_state::model::{
+    Cause, CopyKind, Mode, NodeId, VolumeId, VolumeKind, VolumeMount, is_system_path,
+};
 
 use super::risks::risk_in;
 use super::{Fault, LATER_MS, rule};
 use crate::cluster::ClusterView;
 use crate::cluster::liveness::NodeHealth;
-use crate::cluster::volumes::names;
+use crate::cluster::volumes::{age, copies, names};
 use crate::services::places::{Place, Protection, inventory};
+
+/// Milliseconds for which a failover is reported.
+const FAILOVER_MS: u64 = 3_600_000;
 
 /// Places that the cluster's schedule would not save either, with the steps that protect them.
 #[derive(Default)]
@@ -153,9 +158,11 @@ fn left_behind<'a>(view: &ClusterView, volumes: impl Iterator<Item = &'a VolumeI
             view.cluster.register(*node).is_some()
                 && (health.holds_claims() || began_empty && health == NodeHealth::Gone)
         };
+        let aside = copies::aside(&view.cluster, volume);
         for node in atlas
             .kept_on(volume)
             .filter(|node| *node != home)
+            .chain(aside.iter().map(|known| known.node))
             .filter(counts)
         {
             grouped
@@ -165,10 +172,12 @@ fn left_behind<'a>(view: &ClusterView, volumes: impl Iterator<Item = &'a VolumeI
         }
     }
     let each = grouped.iter().filter_map(|((namespace, node, began_empty), volumes)| {
-        let node = view.name(*node);
         // Both commands name the same volume, so that none is removed unseen. The risk then names the next one.
-        let volumes = shown(view, volumes);
-        let (all, first) = (listed(&volumes), volumes.first()?);
+        let all = listed(&shown(view, volumes));
+        let named = volumes.iter().map(|volume| (names::shown(&view.desired, atlas, volume), volume));
+        let (first, volume) = named.min()?;
+        let aside = copies::aside(&view.cluster, volume).into_iter().find(|known| known.node == *node);
+        let node = view.name(*node);
         let remove = format!("`dunlin volume rm {first} --node {node}`");
         let (rule, title, next) = match began_empty {
             true => (
@@ -181,11 +190,57 @@ fn left_behind<'a>(view: &ClusterView, volumes: impl Iterator<Item = &'a VolumeI
             false => (
                 rule::OLDER_COPY,
                 format!("{node} has older copies of {all}, which may have writes that the active data lacks"),
-                format!("save what you need with `dunlin volume export {first} --node {node} -o FILE`, then {remove}; or go back to that data with `dunlin volume promote {namespace} --node {node} --force`"),
+                match aside.map(|known| known.copy.id) {
+                    None => format!("save what you need with `dunlin volume export {first} --node {node} -o FILE`, then {remove}; or go back to that data with `dunlin volume promote {namespace} --node {node} --force`"),
+                    Some(id) => format!("`dunlin volume ls` lists them. Save what you need with `dunlin volume export {first} --at {id} -o FILE`, then `dunlin volume rm {first} --older --node {node}`; or stop the services and go back to that data with `dunlin rollback {first} --at {id}`"),
+                },
             ),
         };
         // Only a person can tell whether the lost writes matter, and soon they can no longer be merged.
         Some(risk_in(namespace, (rule, &format!("{namespace}/{node}")), title, next).after(LATER_MS))
+    });
+    each.collect()
+}
+
+/// Says what a recent failover or promotion has cost, unless a person has removed the older copies since.
+pub(super) fn failovers(view: &ClusterView, wall: u64) -> Vec<Fault> {
+    let atlas = view.cluster.atlas();
+    let recent = atlas.copies().filter_map(|(node, held)| {
+        let (volume, line) = (&held.volume, held.lineage.as_ref()?);
+        let fork = line.ancestors.first()?;
+        let copied = fork.at?;
+        let is_kept = || {
+            let mut all = copies::held(&view.cluster, volume, wall);
+            all.extend(copies::aside(&view.cluster, volume));
+            let mut older = all
+                .iter()
+                .filter(|known| known.copy.kind == CopyKind::Superseded);
+            older.any(|known| known.copy.lineage.line == fork.line)
+        };
+        let counts = matches!(line.cause, Cause::Failover | Cause::Promote)
+            && wall < line.since.saturating_add(FAILOVER_MS)
+            && atlas.home(volume)?.0 == node
+            && is_kept();
+        counts.then_some((volume, node, line.since.saturating_sub(copied)))
+    });
+    let mut grouped: BTreeMap<&str, (BTreeSet<_>, BTreeSet<_>, u64)> = BTreeMap::new();
+    for (volume, node, lost) in recent {
+        let (volumes, nodes, most) = grouped.entry(volume.namespace()).or_default();
+        volumes.insert(volume);
+        nodes.insert(view.name(node));
+        *most = lost.max(*most);
+    }
+    let each = grouped.into_iter().map(|(namespace, (volumes, nodes, lost))| {
+        let title = format!(
+            "{namespace} has failed over to {}: {} may lack the last writes, at most those of {}",
+            listed(&nodes),
+            listed(&shown(view, &volumes)),
+            age(lost.saturating_add(999))
+        );
+        let next = format!(
+            "the former host keeps its data as older copies. Once it answers, save what you need with `dunlin volume export`; `dunlin volume rm {namespace} --older` then removes them"
+        );
+        risk_in(namespace, (rule::FAILED_OVER, namespace), title, next).after(0)
     });
     each.collect()
 }

@@ -12,13 +12,14 @@ use crate::cluster::rollback::{RollbackRecord, RollbackState};
 /// Milliseconds until a risk raises an alert. A person who is setting the cluster up needs none.
 const PATIENCE_MS: u64 = 3_600_000;
 
-pub(super) fn faults(view: &ClusterView) -> impl Iterator<Item = Fault> {
+pub(super) fn faults(view: &ClusterView, wall: u64) -> impl Iterator<Item = Fault> {
     recovery(view)
         .into_iter()
         .chain(rollbacks(view))
         .chain(super::operations::risks(view))
         .chain(admins(view).into_iter().filter(|_| !view.is_leaf()))
         .chain(data::risks(view))
+        .chain(data::failovers(view, wall))
         .chain(failover::risks(view))
 }
 

@@ -84,6 +84,7 @@ pub(crate) fn volume(name: &str, on: &str) -> Volume {
         volume: name.parse().unwrap(),
         used_by: Vec::new(),
         standbys: Vec::new(),
+        aside: Vec::new(),
         copies: vec![VolumeCopy {
             moved: false,
             own: false,

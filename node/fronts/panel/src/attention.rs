@@ -127,7 +127,9 @@ fn remedy(risk: &Finding) -> Option<(&'static str, &'static str)> {
         "removed-node" | "leaf-has-backups" | "old-recovery-file" => {
             ("See backup targets", "/settings/backups")
         }
-        "older-copy" | "started-empty" | "split-data" => ("See the copies", "/volumes"),
+        "older-copy" | "failed-over" | "started-empty" | "split-data" => {
+            ("See the copies", "/volumes")
+        }
         "unsaved-data" | "no-failover" => ("Edit the project", "/projects"),
         "rollback-unfinished" | "concurrent-change" | "own-namespace" => {
             ("See projects", "/projects")

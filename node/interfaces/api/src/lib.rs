@@ -185,7 +185,7 @@ pub use traffic::{
 };
 pub use url::{BadUrl, Url};
 pub use volume::{
-    Coverage, CoverageQuery, DrivenVolume, HistoryCopy, Volume, VolumeCopy, VolumeCreated,
-    VolumeHistory, VolumeList, VolumeMove, VolumeMoved, VolumePromoted, VolumeProtection,
-    VolumeQuery, VolumeRemoval, VolumeStandby, VolumeTarget,
+    Coverage, CoverageQuery, DrivenVolume, HistoryCopy, Volume, VolumeAside, VolumeCopy,
+    VolumeCreated, VolumeHistory, VolumeList, VolumeMove, VolumeMoved, VolumePromoted,
+    VolumeProtection, VolumeQuery, VolumeRemoval, VolumeStandby, VolumeTarget,
 };

@@ -79,6 +79,9 @@ pub struct Volume {
     /// Standby copies, kept up to date in case the node with the data is lost, the newest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub standbys: Vec<VolumeStandby>,
+    /// Older copies that have made way for standby copies, the newest first. Only a person removes them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub aside: Vec<VolumeAside>,
     /// Absent for a volume without data.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub protection: Option<VolumeProtection>,
@@ -197,6 +200,18 @@ pub struct VolumeStandby {
     pub at: u64,
 }
 
+/// An older copy that its node has set aside. It may have writes that the active copy lacks.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct VolumeAside {
+    /// Names the copy for an export or a rollback.
+    pub id: String,
+    /// The name of its node.
+    pub node_name: String,
+    /// When it was set aside, in milliseconds since the Unix epoch.
+    pub at: u64,
+}
+
 /// The data of a volume on one node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
@@ -244,12 +259,15 @@ pub struct VolumeTarget {
     /// Whether removed data is deleted at once, and not kept for a day.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub now: bool,
-    /// For a promotion: the copy's id in the volume's history.
+    /// For a promotion or an export: the copy's id in the volume's history.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub copy: Option<String>,
     /// For a promotion: whether the other services of the volume's project keep their data.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub only: bool,
+    /// For a removal: whether only older copies are removed.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub older: bool,
 }
 
 /// The destination of a volume move.

@@ -7,6 +7,7 @@ mod copies;
 mod document;
 pub mod files;
 pub mod moves;
+mod older;
 pub mod operations;
 pub mod paths;
 mod pause;

@@ -103,7 +103,7 @@ pub(crate) async fn follow(server: &Data) {
     let expiring = async {
         loop {
             let before = wall_millis().saturating_sub(KEEP_MS);
-            if let Err(body) = delete_where(server, |kept| kept.deleted || kept.at < before).await {
+            if let Err(body) = delete_where(server, |kept| kept.has_expired(before)).await {
                 tracing::warn!("removed data stays: {}", body.message);
             }
             sleep(EXPIRE_EVERY).await;
@@ -117,7 +117,7 @@ pub(crate) async fn follow(server: &Data) {
             }
         }
     };
-    tokio::join!(expiring, clearing);
+    tokio::join!(expiring, clearing, crate::older::follow(server));
 }
 
 /// Keeps the standby copies that are the last of their data, so that no refresh overwrites them.

@@ -195,7 +195,7 @@ fn renames(
         });
         let recorded = record_kept(root, &kept);
         // A removal must work on a full disk.
-        if data.is_some() {
+        if data.is_some() || kept.is_aside() {
             recorded?;
         }
         renames.push((place.clone(), kept_path(root, &kept)));

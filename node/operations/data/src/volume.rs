@@ -27,7 +27,7 @@ use tokio_util::sync::CancellationToken;
 use crate::backup::patiently;
 use crate::paths::checks;
 use crate::switch::{self, Change, Incoming};
-use crate::{Data, copies, standby};
+use crate::{Data, copies, older, standby};
 
 pub struct Order {
     pub volume: VolumeId,
@@ -93,6 +93,7 @@ pub(crate) async fn allows(server: &Data, order: &Order) -> Result<(), ErrorBody
     let (volume, name) = (&order.volume, &server.name);
     match order.act {
         VolumeAct::Export if here => Ok(()),
+        VolumeAct::ExportAside { .. } | VolumeAct::RemoveAside => Ok(()),
         // It may be active already, as part of a set, and in use.
         VolumeAct::Promote | VolumeAct::Adopt => Ok(()),
         VolumeAct::Remove if !here && server.copies.state(volume).is_some() => Ok(()),
@@ -137,6 +138,8 @@ async fn act(
 ) -> Result<(), ErrorBody> {
     match order.act {
         VolumeAct::Export => export(server, &order.volume, to).await,
+        VolumeAct::ExportAside { at } => older::export(server, &order.volume, at, to).await,
+        VolumeAct::RemoveAside => patiently(to, older::remove(server, &order.volume)).await,
         VolumeAct::Remove => patiently(to, remove(server, &order.volume)).await,
         VolumeAct::Import { .. } => import(server, order, from, to).await,
         VolumeAct::Adopt => patiently(to, crate::adoption::link(server, &order.volume)).await,
@@ -344,6 +347,8 @@ fn record_event(server: &Data, order: &Order, last: &ExecFrame) {
     let Order { volume, author, .. } = order;
     let word = match order.act {
         VolumeAct::Export => "exports",
+        VolumeAct::ExportAside { .. } => "exports an older copy of",
+        VolumeAct::RemoveAside => "removes the older copies of",
         VolumeAct::Import { .. } => "imports",
         VolumeAct::Remove => "removes",
         VolumeAct::Create => "creates",

@@ -111,11 +111,14 @@ class Sequence(Cluster):
                 if not copy["counts"] and copy["reachable"]:
                     self.replaced.clear()
                     self.attempt("volume rm --node", f"{copy['node_name']} {each['volume']}")
+            if each.get("aside"):
+                self.replaced.clear()
+                self.attempt("volume rm --older", each["volume"])
         if self.maybe(0.3):
             self.attempt("rollback", VOLUMES[0])
 
     def await_standby(self) -> None:
-        # A node with an older copy gets no standby copy.
+        # A node keeps an older copy in place while it has no room, and gets no standby copy then.
         if self.safe < self.oracle.current.begun:
             unused = [copy for each in listing(self.entry, "volume ls") for copy in each["copies"]]
             if {copy["node_name"] for copy in unused} >= {host.name for host in self.others()}:

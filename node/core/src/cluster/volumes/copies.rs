@@ -74,6 +74,20 @@ pub(crate) fn kept(cluster: &Cluster, node: NodeId, kept: &KeptData) -> NodeCopy
     describe(cluster, (&kept.volume, node), kept.kind, lineage, kept.at)
 }
 
+/// The older copies that members have set aside, the newest first. Each has the time at which that happened.
+pub(crate) fn aside(cluster: &Cluster, volume: &VolumeId) -> Vec<NodeCopy> {
+    let all = cluster.atlas().removed().filter(|(node, data)| {
+        data.is_aside()
+            && !data.deleted
+            && data.volume == *volume
+            && cluster.register(*node).is_some()
+            && cluster.health(*node) != NodeHealth::Left
+    });
+    let mut all = Vec::from_iter(all.map(|(node, data)| kept(cluster, node, data)));
+    all.sort_by_key(|known| std::cmp::Reverse(known.copy.at));
+    all
+}
+
 pub(crate) fn standbys(cluster: &Cluster, volume: &VolumeId) -> Vec<NodeCopy> {
     let all = cluster.registers().filter_map(|register| {
         let copy = standby_on(cluster, register.node, volume)?;

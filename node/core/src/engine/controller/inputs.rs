@@ -51,6 +51,7 @@ impl Controller {
         let mut out = self.outbox();
         kept.sort_by_cached_key(|kept| {
             (
+                !kept.is_aside(),
                 kept.volume.kind() == VolumeKind::Anonymous,
                 Reverse(kept.at),
                 kept.volume.clone(),

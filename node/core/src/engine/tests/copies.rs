@@ -1,6 +1,7 @@
 //! Random sequences of users' commands and faults, checked by an oracle that knows the rows that were written.
 
 mod commands;
+mod older;
 mod site;
 mod target;
 

@@ -27,6 +27,7 @@ pub(super) async fn show(
         used_by: Vec::new(),
         copies: Vec::new(),
         standbys: Vec::new(),
+        aside: Vec::new(),
         protection: None,
     };
     let volume = api.ask::<op::Volume>(&id).await.unwrap_or(deleted);

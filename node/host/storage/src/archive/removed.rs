@@ -2,6 +2,9 @@
 //!
 //! Each copy is a directory `GENERATION-TIME`. Its record is beside it in a `.json` file, which release 0.1.0 did not
 //! write, and may outlive it.
+//!
+//! An older copy that was set aside is `older-GENERATION-TIME`. It must never expire, and releases up to 0.4.0, which
+//! delete everything that they list after a day, skip that name.
 
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder};
@@ -13,19 +16,22 @@ use dunlin_files::durable::write_durably;
 use dunlin_state::model::{CopyKind, KeptData, Lineage, VolumeId};
 
 use super::shelf::{discard, list};
+use crate::snapshot::disk_usage;
 
 /// Starts with a dot, so that no namespace can have this name.
 const REMOVED: &str = ".removed";
 const RECORD: &str = "json";
 /// Marks a record whose data is deleted on purpose.
 const DELETED: &str = "deleted";
+const OLDER: &str = "older-";
 
 /// The copy's path below the root directory of all volumes.
 pub fn kept_path(root: &Path, kept: &KeptData) -> PathBuf {
     let namespace = root.join(REMOVED).join(kept.volume.namespace());
+    let mark = if kept.is_aside() { OLDER } else { "" };
     namespace
         .join(kept.volume.local_name())
-        .join(format!("{}-{}", kept.generation, kept.at))
+        .join(format!("{mark}{}-{}", kept.generation, kept.at))
 }
 
 /// Writes a record. It counts once the data is in its [place](kept_path).
@@ -42,7 +48,9 @@ pub fn record_kept(root: &Path, kept: &KeptData) -> io::Result<()> {
 }
 
 fn read(volume: &VolumeId, path: &Path) -> Option<KeptData> {
-    let (generation, at) = path.file_name()?.to_str()?.split_once('-')?;
+    let name = path.file_name()?.to_str()?;
+    let older = name.strip_prefix(OLDER);
+    let (generation, at) = older.unwrap_or(name).split_once('-')?;
     let record =
         |end| serde_json::from_slice::<KeptData>(&fs::read(path.with_extension(end)).ok()?).ok();
     let deleted = record(DELETED);
@@ -60,7 +68,8 @@ fn read(volume: &VolumeId, path: &Path) -> Option<KeptData> {
         volume: volume.clone(),
         generation,
         at,
-        kind,
+        // The name decides, so that a damaged record lets no older copy expire.
+        kind: older.map_or(kind, |_| CopyKind::Superseded),
         lineage,
         deleted,
     })
@@ -110,12 +119,64 @@ pub fn delete_kept(root: &Path, kept: &KeptData, remember: bool) -> io::Result<(
     Ok(())
 }
 
+/// Turns an older copy that was set aside into removed data, which expires a day after `at`. This needs no free space.
+///
+/// # Errors
+/// When it cannot be renamed.
+pub fn discard_aside(root: &Path, aside: &KeptData, at: u64) -> io::Result<()> {
+    let removed = KeptData {
+        at,
+        kind: CopyKind::Discarded,
+        ..aside.clone()
+    };
+    let _disk_is_full = record_kept(root, &removed);
+    fs::rename(kept_path(root, aside), kept_path(root, &removed))?;
+    delete_kept(root, aside, false)
+}
+
+/// Whether the disk of the volumes has room for copies as large as these folders and files, and some to spare.
+///
+/// # Errors
+/// When its free space is unknown.
+pub fn has_room_for(root: &Path, data: &[PathBuf]) -> io::Result<bool> {
+    let sizes = data.iter().map(|path| match fs::metadata(path) {
+        Ok(found) if found.is_file() => found.len(),
+        _ => disk_usage(path),
+    });
+    let bytes = sizes.fold(0, u64::saturating_add);
+    let disk = rustix::fs::statvfs(root)?;
+    let needed = bytes.saturating_add(bytes.clamp(32 << 20, 256 << 20));
+    Ok(needed <= disk.f_bavail.saturating_mul(disk.f_frsize))
+}
+
 #[cfg(test)]
 mod tests {
     use tempfile::TempDir;
 
     use super::*;
     use crate::archive::{recover, sweep};
+
+    #[test]
+    fn an_older_copy_stays_one_until_it_is_discarded() {
+        let root = TempDir::new().unwrap();
+        let root = root.path();
+        let path = root.join(".removed/shop/data/older-2-30");
+        fs::create_dir_all(&path).unwrap();
+        fs::write(path.join("rows"), "last").unwrap();
+        fs::write(path.with_extension(RECORD), "damaged").unwrap();
+        let aside = kept(root).unwrap().remove(0);
+        assert!(aside.is_aside() && !aside.has_expired(u64::MAX));
+        assert_eq!(kept_path(root, &aside), path);
+
+        discard_aside(root, &aside, 40).unwrap();
+        let [removed] = &kept(root).unwrap()[..] else {
+            panic!("the copy is listed twice, or not at all");
+        };
+        assert_eq!((removed.kind, removed.at), (CopyKind::Discarded, 40));
+        assert!(removed.has_expired(41) && !removed.has_expired(40));
+        let rows = fs::read(kept_path(root, removed).join("rows"));
+        assert_eq!(rows.unwrap(), b"last");
+    }
 
     #[test]
     fn a_record_counts_with_its_data_and_may_outlive_it() {

@@ -139,6 +139,12 @@ pub enum VolumeAct {
     Promote,
     /// Take over the container engine's volume of this name.
     Adopt,
+    /// Export the older copy that was set aside at this time.
+    ExportAside {
+        at: u64,
+    },
+    /// Remove the older copies that were set aside.
+    RemoveAside,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -292,12 +298,15 @@ impl StreamRequest {
             Self::Exec { slot, .. } => Remotely(WriteIn, slot.service.namespace()),
             Self::Volume { volume, act } => match act {
                 // The node with the standby copy may be the only one that is left.
-                VolumeAct::Export | VolumeAct::Promote => Remotely(WriteIn, volume.namespace()),
+                VolumeAct::Export | VolumeAct::ExportAside { .. } | VolumeAct::Promote => {
+                    Remotely(WriteIn, volume.namespace())
+                }
                 // An engine's volumes belong to no namespace.
                 VolumeAct::Adopt => Always(Everywhere, ""),
-                VolumeAct::Import { .. } | VolumeAct::Remove | VolumeAct::Create => {
-                    Always(WriteIn, volume.namespace())
-                }
+                VolumeAct::Import { .. }
+                | VolumeAct::Remove
+                | VolumeAct::RemoveAside
+                | VolumeAct::Create => Always(WriteIn, volume.namespace()),
             },
             Self::Move { volume, .. } => Always(WriteIn, volume.namespace()),
             Self::Backup(request) => match request {

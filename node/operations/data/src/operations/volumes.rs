@@ -1,12 +1,14 @@
 //! Volume routes: locating, creating, moving and deleting data. This node relays archives to and from the node that has
 //! the data.
 
+mod removal;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use dunlin_api::{
-    DrivenVolume, ErrorBody, ErrorCode, ExecFrame, SILENCE, Volume, VolumeCopy, VolumeCreated,
-    VolumeList, VolumeMove, VolumePromoted, VolumeProtection, VolumeRemoval, VolumeTarget, op,
+    DrivenVolume, ErrorBody, ErrorCode, ExecFrame, SILENCE, Volume, VolumeAside, VolumeCopy,
+    VolumeCreated, VolumeList, VolumeMove, VolumePromoted, VolumeProtection, VolumeTarget, op,
 };
 use dunlin_base::clock::wall_millis;
 use dunlin_base::nodes::{self, place};
@@ -17,16 +19,16 @@ use dunlin_base::views::standbys;
 use dunlin_base::{Answer, ByteStream, Call, Caller, Failure, Upload};
 use dunlin_core::data::create::{self, Creation};
 use dunlin_core::data::promote::{self, Pick};
-use dunlin_core::data::{VolumeError, drivers, history, protection, remove};
+use dunlin_core::data::{VolumeError, drivers, history, older, protection, remove};
 use dunlin_core::engine::Engine;
 use dunlin_core::liveness::NodeHealth;
 use dunlin_state::model::{NodeId, VolumeId, VolumeKind};
 use tokio::time::{Instant, sleep};
 
-use super::kept;
 use super::series::Series;
 use crate::Data;
 use crate::targets::has_left;
+pub use removal::remove;
 
 /// Timeout for a node to create an empty volume or delete a volume's data. It sends pings in the meantime.
 const REMOVE: Duration = Duration::from_secs(300);
@@ -76,76 +78,6 @@ pub async fn inspect(context: &Data, call: Call<op::Volume>) -> Answer<Volume> {
     found.await?
 }
 
-/// Deletes a volume that no service uses, on all reachable nodes or on one.
-pub async fn remove(context: &Data, call: Call<op::RemoveVolume>) -> Answer<VolumeRemoval> {
-    let (caller, volume, target) = (call.caller, call.target, call.query);
-    let (asked, now) = (volume.clone(), target.now);
-    let planned = context.engine.ask(move |engine| {
-        let only = named_node(engine, &target)?;
-        let places = |nodes: Vec<NodeId>| -> Vec<_> {
-            nodes
-                .into_iter()
-                .map(|node| kept::destination(engine, node))
-                .collect()
-        };
-        let plan = remove::plan(engine, &asked, only, now);
-        Answer::Ok((
-            only,
-            plan.map(|plan| (places(plan.holders), places(plan.standbys))),
-        ))
-    });
-    let (only, plan) = planned.await??;
-    let (holders, standbys) = match plan.clone() {
-        // The volume may have been removed earlier, with its data still kept for an undo.
-        Err(VolumeError::NoData(_) | VolumeError::NoDataOn(..) | VolumeError::OfDriver(..))
-            if now =>
-        {
-            Default::default()
-        }
-        plan => plan?,
-    };
-    let mut removal = VolumeRemoval::default();
-    for (to, is_alive) in holders {
-        let removed = match is_alive {
-            true => act_there(context, &caller, &to, act_on(&volume, VolumeAct::Remove)).await,
-            false => Err(VolumeError::CopyAway(volume.clone(), to.name.clone()).into()),
-        };
-        match removed {
-            Err(failure) if failure.0.code == ErrorCode::PeerUnreachable => {
-                let trust = context.authority.directory.view().trust;
-                let is_removed = trust.revoked.keys().any(|key| key.0 == *to.node.as_bytes());
-                removal.are_removed =
-                    is_removed && (removal.are_removed || removal.unreachable.is_empty());
-                removal.unreachable.push(to.name);
-            }
-            removed => {
-                removed?;
-                let (gone, node) = (volume.clone(), to.node);
-                heard(context, move |engine| remove::is_done(engine, &gone, node)).await?;
-                removal.removed.push(to.name);
-            }
-        }
-    }
-    for (to, _) in standbys {
-        // A node that misses this deletes its copy when it learns of the removal.
-        if removal.unreachable.is_empty()
-            && act_there(context, &caller, &to, act_on(&volume, VolumeAct::Remove))
-                .await
-                .is_ok()
-            && !removal.removed.contains(&to.name)
-        {
-            removal.removed.push(to.name);
-        }
-    }
-    if now {
-        kept::forget(context, (&volume, only), &caller, &mut removal).await?;
-    }
-    match plan {
-        Err(nothing) if removal == VolumeRemoval::default() => Err(nothing.into()),
-        _ => Ok(removal),
-    }
-}
-
 /// Creates an empty volume, unless it already exists.
 pub async fn create(context: &Data, call: Call<op::CreateVolume>) -> Answer<VolumeCreated> {
     let (caller, volume, target) = (call.caller, call.target, call.query);
@@ -186,11 +118,18 @@ pub(crate) async fn act_there(
 pub async fn export(context: &Data, call: Upload<op::ExportVolume>) -> Answer<ByteStream> {
     let (caller, volume, target, request) = (call.caller, call.target, call.query, call.body);
     let asked = volume.clone();
-    let found = context
-        .engine
-        .ask(move |engine| source(engine, &asked, &target));
-    let to = found.await??;
-    let opening = act_on(&volume, VolumeAct::Export);
+    let found = context.engine.ask(move |engine| {
+        let aside = older::exported(engine, &asked, pick(engine, &target)?)?;
+        Answer::Ok(match aside {
+            Some(history::NodeCopy { copy, node, .. }) => (
+                place(engine, node, &copy.place),
+                VolumeAct::ExportAside { at: copy.at },
+            ),
+            None => (source(engine, &asked, &target)?, VolumeAct::Export),
+        })
+    });
+    let (to, act) = found.await??;
+    let opening = act_on(&volume, act);
     converse(context, &caller, request, to, opening).await
 }
 
@@ -259,11 +198,8 @@ pub async fn promote(context: &Data, call: Call<op::PromoteVolume>) -> Answer<Vo
         let (volume, target) = (volume.clone(), target.clone());
         let is_last = until <= Instant::now();
         let planned = context.engine.ask(move |engine| {
-            let pick = match (&target.copy, named_node(engine, &target)?) {
-                (Some(id), _) => Pick::Id(id),
-                (None, Some(node)) => Pick::On(node),
-                (None, None) => Pick::Newest,
-            };
+            let pick = pick(engine, &target)?;
+            older::check_promotion(engine, &volume, pick, target.force)?;
             let lost = match promote::lost_primary(engine, &volume, target.force) {
                 Err(VolumeError::PrimarySuspect(..)) if !is_last => return Ok(None),
                 Err(VolumeError::NoData(_)) => {
@@ -387,6 +323,7 @@ pub fn all(engine: &Engine) -> Vec<Volume> {
             used_by: remove::users(engine, &volume),
             protection: None,
             standbys: standbys::of(engine, &volume),
+            aside: aside(engine, &volume),
             volume,
             copies: Vec::new(),
         });
@@ -535,6 +472,23 @@ fn named_node(engine: &Engine, target: &VolumeTarget) -> Answer<Option<NodeId>> 
     name.map(|name| nodes::resolve(engine, name)).transpose()
 }
 
+fn pick<'a>(engine: &Engine, target: &'a VolumeTarget) -> Answer<Pick<'a>> {
+    Ok(match (&target.copy, named_node(engine, target)?) {
+        (Some(id), _) => Pick::Id(id),
+        (None, Some(node)) => Pick::On(node),
+        (None, None) => Pick::Newest,
+    })
+}
+
+fn aside(engine: &Engine, volume: &VolumeId) -> Vec<VolumeAside> {
+    let all = older::aside(engine, volume).into_iter();
+    Vec::from_iter(all.map(|known| VolumeAside {
+        id: known.copy.id,
+        node_name: known.copy.place,
+        at: known.copy.at,
+    }))
+}
+
 fn act_on(volume: &VolumeId, act: VolumeAct) -> StreamRequest {
     let volume = volume.clone();
     StreamRequest::Volume { volume, act }
@@ -551,13 +505,17 @@ fn with_protection(engine: &Engine, mut volume: Volume) -> Volume {
     volume
 }
 
-/// The volumes of which reachable nodes have a standby copy, and that are not among the sorted ones with data.
+/// The volumes of which reachable nodes have a standby copy or one that is aside, and that are not among the sorted ones with data.
 fn only_copied(engine: &Engine, held: &[Volume]) -> Vec<Volume> {
     let copied = engine
         .reachable()
         .flat_map(|register| &register.report.copies)
         .map(|copy| &copy.volume);
+    let kept = engine
+        .reachable()
+        .flat_map(|register| &register.report.kept);
     let copied: BTreeSet<_> = copied
+        .chain(kept.filter(|kept| kept.is_aside()).map(|kept| &kept.volume))
         .filter(|volume| {
             held.binary_search_by(|known| known.volume.cmp(volume))
                 .is_err()
@@ -571,6 +529,7 @@ fn only_copied(engine: &Engine, held: &[Volume]) -> Vec<Volume> {
             used_by: remove::users(engine, volume),
             copies: Vec::new(),
             standbys: standbys::of(engine, volume),
+            aside: aside(engine, volume),
             protection: None,
         })
         .collect()
