@@ -30,6 +30,7 @@ use images::ImageArgs;
 mod again;
 mod http_proxy;
 mod images;
+mod log;
 mod trial;
 
 /// The daemon's worker threads. It mostly waits for the network and disks. Two let one thread serve while the other
@@ -416,11 +417,15 @@ fn filter(level: &str) -> String {
 fn log_to_stderr(args: &UpArgs) -> Result<(), Failure> {
     let filter = EnvFilter::try_new(filter(&args.log_level))
         .map_err(|error| Failure::usage(format!("--log-level: {error}")))?;
+    let writer = log::Log::start(io::stderr()).map_err(|source| Failure::System {
+        message: "cannot start threads".to_owned(),
+        source,
+    })?;
     let log = tracing_subscriber::fmt()
         .with_env_filter(filter)
         // It would report a full disk on the same stream, and panic when that fails too.
         .log_internal_errors(false)
-        .with_writer(io::stderr);
+        .with_writer(std::sync::Arc::new(writer));
     match args.log_format {
         LogFormat::Text => {
             let choice = anstream::AutoStream::choice(&io::stderr());

@@ -2,9 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
-use std::fs::DirBuilder;
 use std::io;
-use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::sync::Arc;
@@ -110,8 +108,11 @@ impl Freezer {
     ) -> io::Result<Frozen> {
         static NEXT: AtomicU64 = AtomicU64::new(0);
         let held = self.hold(ids).await;
-        let mut make = DirBuilder::new();
-        make.recursive(true).mode(0o700).create(&self.records)?;
+        let mut make = tokio::fs::DirBuilder::new();
+        make.recursive(true)
+            .mode(0o700)
+            .create(&self.records)
+            .await?;
         let number = NEXT.fetch_add(1, Ordering::Relaxed);
         let record = self
             .records
