@@ -25,7 +25,7 @@ pub(crate) use self::changes::{Evidence, Look, Stamp};
 use self::copy::LiveCopy;
 pub(crate) use self::copy::{Limit, clear, is_gone, next_data, read_at};
 use self::room::FreeSpace;
-pub(crate) use self::room::{Guarded, RESERVE, no_room};
+pub(crate) use self::room::{Guarded, LOOK_EVERY, check_reserve, fits, needed};
 pub use self::room::{disk_usage, has_room, snapshots_fit};
 use crate::archive::{discard, scratch};
 

@@ -18,23 +18,21 @@ use std::time::Instant;
 
 use rustix::fs::{
     AtFlags, CWD, FallocateFlags, FileType, Mode, OFlags, SeekFrom, StatxFlags, StatxTimestamp,
-    Timespec, Timestamps, fallocate, fstatvfs, futimens, ioctl_ficlone, mkfifoat, openat,
-    readlinkat, seek, statx,
+    Timespec, Timestamps, fallocate, futimens, ioctl_ficlone, mkfifoat, openat, readlinkat, seek,
+    statx,
 };
 use rustix::io::Errno;
 use tokio_util::sync::CancellationToken;
 
 use super::Follows;
 use super::changes::{Evidence, Look, Stamp};
-use super::room::{FreeSpace, RESERVE, no_room};
+use super::room::{FreeSpace, LOOK_EVERY, check_reserve};
 use crate::archive::{Attributes, MAX_DEPTH, names};
 
 /// Block size in bytes for detecting and copying changes in a file.
 const BLOCK: usize = 64 * 1024;
 /// Bytes that are read at once.
 const PIECE: usize = 16 * BLOCK;
-/// Number of bytes written between checks of the free disk space.
-const LOOK_EVERY: u64 = 64 << 20;
 
 /// The checksum of an all-zero block, which takes no disk space.
 const HOLE: u64 = 0;
@@ -79,8 +77,7 @@ pub(super) struct LiveCopy {
     /// Whether the file system can share blocks between files.
     shares: bool,
     buffer: Vec<u8>,
-    /// Bytes that may be written before the free space is checked again.
-    unwatched: u64,
+    written: u64,
 }
 
 impl Follows for LiveCopy {
@@ -123,7 +120,7 @@ impl LiveCopy {
             hashes: RandomState::new(),
             shares: room.shares,
             buffer: vec![0; PIECE],
-            unwatched: LOOK_EVERY,
+            written: 0,
         })
     }
 
@@ -330,13 +327,9 @@ impl LiveCopy {
                     false => copy.write_all_at(block, offset(number))?,
                 }
                 sums[number] = sum;
-                self.unwatched = self.unwatched.saturating_sub(block.len() as u64);
-            }
-            if self.unwatched == 0 {
-                self.unwatched = LOOK_EVERY;
-                let found = fstatvfs(copy)?;
-                if found.f_bavail.saturating_mul(found.f_frsize) < RESERVE {
-                    return Err(no_room());
+                self.written += block.len() as u64;
+                if self.written % LOOK_EVERY < block.len() as u64 {
+                    check_reserve(copy, self.written)?;
                 }
             }
             index = from + count.div_ceil(BLOCK);

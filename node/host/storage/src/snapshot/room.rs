@@ -7,10 +7,29 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{fstatvfs, ioctl_ficlone};
 
-/// Bytes that are kept free for other writers to this disk.
-pub(crate) const RESERVE: u64 = 256 << 20;
-
 const MIB: u64 = 1 << 20;
+
+/// Bytes that are kept free for other writers to this disk, beside a small copy and beside a large one.
+const LEAST_RESERVE: u64 = 64 * MIB;
+const RESERVE: u64 = 256 * MIB;
+
+fn reserve(bytes: u64) -> u64 {
+    bytes.clamp(LEAST_RESERVE, RESERVE)
+}
+
+/// The free bytes that a copy of this size needs.
+pub(crate) fn needed(bytes: u64) -> u64 {
+    bytes.saturating_add(reserve(bytes))
+}
+
+/// Fails if a copy that has written these bytes has used up the reserve.
+pub(crate) fn check_reserve(file: &File, written: u64) -> io::Result<()> {
+    let found = fstatvfs(file)?;
+    match found.f_bavail.saturating_mul(found.f_frsize) < reserve(written) {
+        true => Err(no_room(written)),
+        false => Ok(()),
+    }
+}
 
 pub(super) struct FreeSpace {
     /// Whether files can share blocks (reflinks), so that a copy takes no space.
@@ -23,48 +42,50 @@ impl FreeSpace {
         let shares = shares(to)?;
         let found = fstatvfs(File::open(to)?)?;
         let free = found.f_bavail.saturating_mul(found.f_frsize);
-        if !shares && disk_usage(from).saturating_add(RESERVE) > free {
-            return Err(no_room());
+        let bytes = (!shares).then(|| disk_usage(from));
+        if let Some(bytes) = bytes.filter(|bytes| needed(*bytes) > free) {
+            return Err(no_room(bytes));
         }
         Ok(Self { shares })
     }
 }
 
-pub(crate) fn no_room() -> io::Error {
+fn no_room(bytes: u64) -> io::Error {
     let text = format!(
         "the disk has no room for a copy of the volume, which is needed while it is written to, and for {} MiB beside it",
-        RESERVE / MIB
+        reserve(bytes) / MIB
     );
     io::Error::new(io::ErrorKind::StorageFull, text)
 }
 
 /// Number of bytes written between checks of the free disk space.
-const LOOK_EVERY: u64 = 64 * MIB;
+pub(crate) const LOOK_EVERY: u64 = 16 * MIB;
 
 /// A file that accepts writes only while enough disk space remains for other writers.
 pub(crate) struct Guarded<'a> {
     file: &'a File,
-    unwatched: u64,
+    written: u64,
+    next_look: u64,
 }
 
 impl<'a> Guarded<'a> {
     pub(crate) fn new(file: &'a File) -> Self {
-        let unwatched = 0;
-        Self { file, unwatched }
+        Self {
+            file,
+            written: 0,
+            next_look: 0,
+        }
     }
 }
 
 impl Write for Guarded<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        if self.unwatched == 0 {
-            let found = fstatvfs(self.file)?;
-            if found.f_bavail.saturating_mul(found.f_frsize) < RESERVE {
-                return Err(no_room());
-            }
-            self.unwatched = LOOK_EVERY;
+        if self.written >= self.next_look {
+            check_reserve(self.file, self.written)?;
+            self.next_look = self.written + LOOK_EVERY;
         }
         let count = self.file.write(bytes)?;
-        self.unwatched = self.unwatched.saturating_sub(count as u64);
+        self.written += count as u64;
         Ok(count)
     }
 
@@ -108,11 +129,19 @@ pub fn disk_usage(directory: &Path) -> u64 {
     used
 }
 
-/// Whether the disk of a directory can take these bytes and keep its reserve.
+fn free(directory: &Path) -> u64 {
+    rustix::fs::statvfs(directory)
+        .map_or(u64::MAX, |disk| disk.f_bavail.saturating_mul(disk.f_frsize))
+}
+
+/// Whether the disk of a directory can take these bytes, which may be a part of more, and keep its whole reserve.
 pub fn has_room(directory: &Path, bytes: u64) -> bool {
-    let free = rustix::fs::statvfs(directory)
-        .map_or(u64::MAX, |disk| disk.f_bavail.saturating_mul(disk.f_frsize));
-    bytes.saturating_add(RESERVE) <= free
+    bytes.saturating_add(RESERVE) <= free(directory)
+}
+
+/// Whether the disk of a directory can take a whole copy of this size.
+pub(crate) fn fits(directory: &Path, bytes: u64) -> bool {
+    needed(bytes) <= free(directory)
 }
 
 /// Whether the disk of the volumes has room for snapshots of these directories at once; blocking.
@@ -130,13 +159,25 @@ pub fn snapshots_fit(root: &Path, directories: &[PathBuf]) -> bool {
         crate::archive::discard(&probe).and(shares)
     };
     // Walking the files takes longest.
-    has_room(root, directories.iter().map(of_disk).sum())
+    fits(root, directories.iter().map(of_disk).sum())
         || can_share().unwrap_or(false)
-        || has_room(
+        || fits(
             root,
             directories
                 .iter()
                 .map(|directory| disk_usage(directory))
                 .sum(),
         )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_reserve_grows_with_the_copy() {
+        let needs = [1, 100, 1_000].map(|size| needed(size * MIB) / MIB);
+        assert_eq!(needs, [65, 200, 1_256]);
+        assert_eq!(needed(u64::MAX), u64::MAX);
+    }
 }

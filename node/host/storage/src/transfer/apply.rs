@@ -11,22 +11,19 @@ use std::path::Path;
 
 use rustix::fs::{
     AtFlags, FileType, Gid, Mode, OFlags, Uid, chownat, fchmod, fgetxattr, fremovexattr, fstat,
-    fstatvfs, fsync, mkdirat, mkfifoat, openat, renameat, symlinkat, unlinkat,
+    fsync, mkdirat, mkfifoat, openat, renameat, symlinkat, unlinkat,
 };
 use rustix::io::Errno;
 
 use super::BLOCK;
 use super::steps::{Came, StepReader, bad, read_all};
 use crate::archive::{Attributes, MAX_DEPTH, is_kept, names, sync};
-use crate::snapshot::{RESERVE, clear, no_room};
+use crate::snapshot::{LOOK_EVERY, check_reserve, clear};
 
 const DIRECTORY: OFlags = OFlags::RDONLY
     .union(OFlags::DIRECTORY)
     .union(OFlags::NOFOLLOW)
     .union(OFlags::CLOEXEC);
-
-/// Number of blocks written between checks of the free disk space.
-const LOOK_EVERY: u64 = 4_096;
 
 /// Maximum number of changed files and directories that are synced individually. For more, syncing the whole file
 /// system is faster.
@@ -93,7 +90,7 @@ struct Copy {
     /// The stack of open directories, outermost first.
     path: Vec<OwnedFd>,
     file: Option<File>,
-    /// Blocks written since the free space was last checked.
+    /// Bytes written, in whole blocks.
     written: u64,
     changed: Changed,
 }
@@ -150,12 +147,9 @@ impl Copy {
             Came::Data { block } => {
                 let file = self.file.as_ref().ok_or_else(no_file)?;
                 file.write_all_at(data, offset(block)?)?;
-                self.written += 1;
+                self.written += BLOCK as u64;
                 if self.written.is_multiple_of(LOOK_EVERY) {
-                    let found = fstatvfs(file)?;
-                    if found.f_bavail.saturating_mul(found.f_frsize) < RESERVE {
-                        return Err(no_room());
-                    }
+                    check_reserve(file, self.written)?;
                 }
                 Ok(())
             }

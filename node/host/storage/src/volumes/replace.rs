@@ -18,7 +18,7 @@ use super::PathError;
 use super::disks::{Disk, MountTable};
 use super::enclosure::check_no_link;
 use crate::archive::{Attributes, discard, list, sync};
-use crate::snapshot::{copy_idle, has_room};
+use crate::snapshot::{copy_idle, fits, needed};
 use crate::transfer::folder::rename_to_free;
 
 const COMPOSE_FILES: [&str; 4] = [
@@ -103,10 +103,9 @@ pub(super) fn check(path: &Path, from: &Path, bytes: &dyn Fn() -> u64) -> Result
         return Err(PathError::ReadOnly(closed));
     }
     match (table.around(from) != table.around(path)).then(bytes) {
-        Some(bytes) if !has_room(near, bytes) => Err(PathError::NoRoom(
-            path.to_owned(),
-            (bytes + crate::snapshot::RESERVE) >> 20,
-        )),
+        Some(bytes) if !fits(near, bytes) => {
+            Err(PathError::NoRoom(path.to_owned(), needed(bytes) >> 20))
+        }
         _ => Ok(()),
     }
 }

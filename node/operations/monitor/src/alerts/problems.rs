@@ -44,6 +44,9 @@ const UNSHIPPED: Duration = Duration::from_secs(300);
 const FILLING: u64 = 90;
 const FINE: u64 = 87;
 
+/// A larger disk with fewer free bytes raises the alert from a usage of [`HALF`]: pulls and restores need 256 MiB.
+const LOW: u64 = 320 << 20;
+
 /// A filling volume with fewer free bytes is full.
 const FULL: u64 = 1 << 20;
 
@@ -492,7 +495,9 @@ impl Disk {
     fn filling(&self, before: bool) -> Option<u64> {
         let used = self.used()?;
         let limit = if before { FINE } else { FILLING };
-        (used >= limit && self.free < PLENTY).then_some(used)
+        let low = if before { LOW + LOW / 8 } else { LOW };
+        let is_low = self.free < low && self.size > low && used >= HALF;
+        (is_low || used >= limit && self.free < PLENTY).then_some(used)
     }
 }
 
@@ -534,6 +539,13 @@ mod tests {
             free: 500 << 30,
         };
         assert_eq!(large.filling(false), None);
+        let small = |free: u64| Disk {
+            size: 900 << 20,
+            free: free << 20,
+        };
+        assert_eq!(small(200).filling(false), Some(78));
+        assert_eq!(small(340).filling(false), None);
+        assert_eq!(small(340).filling(true), Some(63));
         assert_eq!(Disk { size: 0, free: 0 }.filling(false), None);
     }
 
