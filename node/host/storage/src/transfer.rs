@@ -24,7 +24,7 @@ mod tests;
 
 pub use copies::{Copies, CopyError, CopyState, InUse};
 pub use source::{Differences, Source};
-pub use spool::{Spool, spool};
+pub use spool::{LastClose, Spool, spool};
 
 /// The unit of comparison and transfer. Databases write pages of 4 to 16 KiB all over their files. Larger blocks would
 /// send several times the changed data, and smaller ones take more memory (24 bytes each).

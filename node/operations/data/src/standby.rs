@@ -3,6 +3,7 @@
 //! The node with the active data lists the copy here, sends the differences, and hands the volume over once its
 //! replicas have stopped. That node controls the data anyway, so it needs no further permission.
 
+mod disks;
 pub(crate) mod folders;
 mod keep;
 mod send;
@@ -71,6 +72,7 @@ pub async fn serve(server: &Data, stream: Stream, order: Order, stop: Cancellati
         Err(body) => Err(body),
         Ok(seed) => tokio::select! {
             done = act(server, &order, seed, from, &mut to) => done,
+            body = disks::ends(server, &order) => Err(body),
             () = stop.cancelled() => {
                 Err(ErrorBody::new(ErrorCode::Unavailable, "the daemon stops"))
             }

@@ -19,6 +19,21 @@ pub struct Spool {
     /// The differences, from the beginning. They use disk space until this value is dropped.
     pub file: File,
     pub bytes: u64,
+    /// Must be dropped after `file`.
+    pub last_close: LastClose,
+}
+
+/// Closes an unlinked file off the async workers. Its last close frees its blocks, and so waits for a hung disk.
+#[derive(Debug)]
+pub struct LastClose(Option<File>);
+
+impl Drop for LastClose {
+    fn drop(&mut self) {
+        if let Ok(runtime) = tokio::runtime::Handle::try_current() {
+            let file = self.0.take();
+            drop(runtime.spawn_blocking(move || drop(file)));
+        }
+    }
 }
 
 impl Follows for Spool {
@@ -64,9 +79,11 @@ pub async fn spool(
             let options = options.read(true).write(true).create_new(true);
             let file = options.open(directory.join("differences"));
             discard(&directory)?;
+            let file = file?;
             Ok(Spool {
                 source,
-                file: file?,
+                last_close: LastClose(Some(file.try_clone()?)),
+                file,
                 bytes: 0,
             })
         });

@@ -99,8 +99,8 @@ async fn bring(server: &Data, sender: &Sender, key: &CopyId, limit: u64) -> Resu
     let sent = Box::pin(sent).await;
     let name = &to.name;
     sent.map(drop).map_err(|body| match body.hint {
-        Some(hint) => format!("{name}: {}; {hint}", body.message),
-        None => format!("{name}: {}", body.message),
+        Some(hint) => format!("the transfer to {name} fails: {}; {hint}", body.message),
+        None => format!("the transfer to {name} fails: {}", body.message),
     })
 }
 

@@ -21,7 +21,7 @@ use dunlin_runtime::{Rate, RuntimesHandle};
 use dunlin_state::model::{HeldVolume, NodeId, VolumeId, VolumeKind};
 use dunlin_storage::VolumeRoot;
 use dunlin_storage::archive::{PIECE, Piece, PieceReader, PieceWriter, pieces};
-use dunlin_storage::transfer::{Copies, CopyState, Source};
+use dunlin_storage::transfer::{Copies, CopyState, LastClose, Source};
 use tokio::io::{AsyncRead, AsyncWrite, ReadHalf, WriteHalf};
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
@@ -43,6 +43,8 @@ const LOOK_AGAIN: Duration = Duration::from_millis(200);
 
 /// Time for the answer of a peer that has ended a transfer.
 const REASON: Duration = Duration::from_secs(2);
+
+type Spooled = (File, LastClose);
 
 /// How the data is read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -69,6 +71,7 @@ struct Kept {
 #[derive(Clone)]
 pub(crate) struct Sender {
     node: NodeId,
+    name: String,
     streams: Streams,
     engine: EngineHandle,
     runtimes: RuntimesHandle,
@@ -95,6 +98,7 @@ impl Sender {
     pub(crate) fn new(server: &Data, streams: Streams) -> Self {
         Self {
             node: server.node,
+            name: server.name.clone(),
             streams,
             engine: server.engine.clone(),
             runtimes: server.runtimes.clone(),
@@ -141,6 +145,20 @@ impl Sender {
     }
 
     pub(super) async fn try_bring(
+        &self,
+        to: &Destination,
+        volumes: &[VolumeId],
+        pace: Pace,
+        limit: Option<u64>,
+        shared: Option<&SharedPause<'_>>,
+    ) -> Result<u64, ErrorBody> {
+        tokio::select! {
+            sent = Box::pin(self.transfer(to, volumes, pace, limit, shared)) => sent,
+            body = super::disks::broken(&self.engine, (self.node, to.node), volumes) => Err(body),
+        }
+    }
+
+    async fn transfer(
         &self,
         to: &Destination,
         volumes: &[VolumeId],
@@ -413,7 +431,7 @@ impl Sender {
         sources: Vec<Source>,
         pace: Pace,
         others: Option<&dyn dunlin_storage::Barrier>,
-    ) -> Result<(Vec<(Source, Option<File>)>, u64), ErrorBody> {
+    ) -> Result<(Vec<(Source, Option<Spooled>)>, u64), ErrorBody> {
         if pace != Pace::Paused {
             return Ok((
                 sources.into_iter().map(|source| (source, None)).collect(),
@@ -427,11 +445,12 @@ impl Sender {
             })
         };
         let spooled = self.runtimes.differences(sources, &asked, others).await;
-        let (spools, at) = spooled.map_err(|error| failed(&error))?;
+        let (spools, at) =
+            spooled.map_err(|error| failed(&format!("on {}, {error}", self.name)))?;
         Ok((
             spools
                 .into_iter()
-                .map(|spool| (spool.source, Some(spool.file)))
+                .map(|spool| (spool.source, Some((spool.file, spool.last_close))))
                 .collect(),
             at,
         ))
@@ -441,7 +460,7 @@ impl Sender {
 /// Sends the differences of one copy. Returns its listing after them, and the bytes sent.
 async fn transmit(
     (mut into, mut frames): (WriteHalf<Stream>, Frames<ReadHalf<Stream>>),
-    (mut source, spool): (Source, Option<File>),
+    (mut source, spool): (Source, Option<Spooled>),
     pace: Pace,
     limit: Option<u64>,
 ) -> Result<(Source, u64), ErrorBody> {
@@ -449,7 +468,7 @@ async fn transmit(
     let source = spawn_blocking(move || {
         let to = PieceWriter(sender.clone());
         let read = match spool {
-            Some(file) => pour(&file, to),
+            Some((file, _last_close)) => pour(&file, to),
             None => source.send(pace == Pace::Still, to).map(drop),
         };
         ended(&sender, read.map(|()| source))
