@@ -2,6 +2,7 @@
 //! upgrade, which node holds a floating address, how a node tests its network, and which hosts may still run containers
 //! under looser rules.
 
+pub mod disks;
 pub mod floating;
 pub mod lan;
 pub mod loose_rules;

@@ -7,6 +7,7 @@
 mod causes;
 mod concurrent;
 mod data;
+mod disks;
 mod drift;
 mod expected;
 mod failover;
@@ -60,6 +61,7 @@ pub mod rule {
     pub const JOB_FAILED: &str = "job-failed";
     pub const GIT_FAILED: &str = "git-failed";
     pub const DISK_FILLING: &str = "disk-filling";
+    pub const DISK_FAILING: &str = "disk-failing";
     pub const DISK_FULL: &str = "disk-full";
     pub const VOLUME_FILLING: &str = "volume-filling";
     pub const VOLUME_FULL: &str = "volume-full";

@@ -52,7 +52,7 @@ use super::measuring::Followed;
 use super::trust::{TrustAction, TrustManager};
 use crate::store::{Store, Written};
 
-/// Interval for checking free disk space, and for retrying a disk that has failed a write.
+/// Interval for checking devices, and for retrying a disk that has failed a write.
 const DISK_TICK: Duration = Duration::from_secs(5);
 /// Maximum time between engine wake-ups, so that a lost timer cannot stall a node.
 const LONGEST_SLEEP: Duration = Duration::from_secs(1);
@@ -127,8 +127,6 @@ pub(crate) struct Driver {
     disk_ok: bool,
     /// The host's devices, as reported last.
     devices: BTreeMap<String, u32>,
-    /// Whether there is room on the disk for more replicas.
-    has_room: bool,
     call_limiter: CallLimiter,
     elsewhere: Elsewhere,
     trust_manager: TrustManager,
@@ -163,7 +161,6 @@ impl Driver {
             remote: BTreeSet::new(),
             disk_ok: true,
             devices: BTreeMap::new(),
-            has_room: true,
             call_limiter: CallLimiter::default(),
             elsewhere: Elsewhere::default(),
             trust_manager,
@@ -283,7 +280,7 @@ impl Driver {
                     }
                 }
                 _ = disk_tick.tick() => {
-                    self.look_at_disk()?;
+                    self.try_disk();
                     self.look_at_devices()?;
                 }
                 () = tokio::time::sleep_until(due) => self.time_has_passed()?,
@@ -520,26 +517,9 @@ impl Driver {
         }
         self.input(Input::Host {
             runtimes,
-            disk_ok: self.disk_ok && self.has_room,
+            disk_ok: self.disk_ok,
             engine,
         })
-    }
-
-    /// Checks the disk. A node with a full disk takes no new replicas, which would wait here while other nodes have
-    /// room.
-    fn look_at_disk(&mut self) -> Result<(), DriverError> {
-        if !self.disk_ok {
-            self.try_disk();
-        }
-        let has_room = host::has_room(&self.outbox.data_dir, self.has_room);
-        if has_room != self.has_room {
-            self.has_room = has_room;
-            if has_room {
-                host::reserve::refill(&self.outbox.data_dir);
-            }
-            self.host_changed()?;
-        }
-        Ok(())
     }
 
     /// Detects devices that are plugged in while the daemon runs, for services that wait for them.
@@ -556,7 +536,9 @@ impl Driver {
     }
 
     fn try_disk(&self) {
-        if let Err(reason) = self.outbox.store.persist(DISK_CHECK, Vec::new()) {
+        if !self.disk_ok
+            && let Err(reason) = self.outbox.store.persist(DISK_CHECK, Vec::new())
+        {
             tracing::warn!(reason, "the disk still refuses writes");
         }
     }

@@ -12,7 +12,7 @@ use crate::output::{Cell, Table, Tone};
 use crate::words;
 
 /// The alerts that need no user-defined rule.
-const BUILT_IN: [(&str, &str); 31] = [
+const BUILT_IN: [(&str, &str); 32] = [
     ("node-lost", "a node does not answer"),
     ("node-cloned", "two hosts run with the key of one node"),
     ("sites-lost", "sites of a fleet do not answer"),
@@ -27,7 +27,8 @@ const BUILT_IN: [(&str, &str); 31] = [
     ("input-missing", "a secret, config or label does not exist"),
     ("update-failed", "an update has failed or was rolled back"),
     ("registry-failing", "a followed tag cannot be checked"),
-    ("disk-full", "the disk of a node refuses writes"),
+    ("disk-failing", "a disk with state or data fails or hangs"),
+    ("disk-full", "the disk of a node is full"),
     ("volume-full", "a volume with a disk of its own is full"),
     ("volume-unprotected", "a volume lacks its copies or backups"),
     ("backup-unverified", "a backup has failed its verification"),

@@ -286,6 +286,8 @@ fn continues(alert: &str, fault: &str) -> bool {
     }
     alert.1 == fault.1
         && match alert.0 {
+            // The store may fail a write before a probe has found the cause.
+            rule::DISK_FULL => fault.0 == rule::DISK_FAILING,
             rule::CERTIFICATE_ENDING => fault.0 == rule::CERTIFICATE_INVALID,
             rule::UPDATE_FAILED | rule::UNHEALTHY => {
                 fault.0 == rule::UPDATING || rule::OUTAGES.contains(&fault.0)
@@ -297,7 +299,7 @@ fn continues(alert: &str, fault: &str) -> bool {
 /// The service or node of an alert that can make other services fail, as [`Fault::upstream`] names it.
 fn origin(alert: &str) -> Option<&str> {
     match split(alert) {
-        (rule::NODE_LOST | rule::DISK_FULL, node) => Some(node),
+        (rule::NODE_LOST | rule::DISK_FULL | rule::DISK_FAILING, node) => Some(node),
         // Only its own project: otherwise it would hide every outage on the node.
         (rule::VOLUME_FULL, subject) => subject.rsplit_once('/').map(|(place, _)| place),
         (rule, service) => rule::OUTAGES.contains(&rule).then_some(service),
@@ -330,7 +332,7 @@ fn closing(notice: &Notice, view: &ClusterView) -> Option<String> {
         }
         return (view.cluster.health(node) == NodeHealth::Alive).then(|| notice.text.clone());
     }
-    let is_own = [rule::DISK_FILLING, rule::DISK_FULL].contains(&rule)
+    let is_own = [rule::DISK_FILLING, rule::DISK_FULL, rule::DISK_FAILING].contains(&rule)
         && subject.split('/').next() == Some(&view.name(view.me()));
     if !is_own && !view.isolation.is_over() {
         // The fault may go on where this node cannot see it.

@@ -201,6 +201,16 @@ impl Protection {
                 "failover is not automatic, because {user} uses the volume without votes"
             ));
         }
+        for voter in &policy.voters {
+            let disk = engine.cluster().state_disk_fault(*voter);
+            if disk.is_some_and(|disk| disk.is_broken())
+                && engine.health(*voter) == NodeHealth::Alive
+            {
+                let name = node_name(engine, *voter);
+                self.lapses
+                    .push(format!("the disk of the voter {name} takes no writes"));
+            }
+        }
         for voter in policy.voters.iter().filter(|voter| {
             **voter != engine.me().node && engine.health(**voter) != NodeHealth::Alive
         }) {

@@ -1,5 +1,6 @@
 mod copies;
 mod data;
+mod disks;
 mod ending;
 mod holders;
 mod leaves;

@@ -104,7 +104,7 @@ impl NodeView {
             },
             maintenance: intent.and_then(|i| i.maintenance),
             runtimes: report.runtimes.clone(),
-            disk_ok: report.disk_ok,
+            disk_ok: report.disk_ok && report.state_disk_fault().is_none(),
             is_leaf: report.is_leaf(),
             trust: Arc::clone(&desired.trust),
             health,

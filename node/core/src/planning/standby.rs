@@ -223,7 +223,9 @@ pub(crate) fn places_with(
         .filter_map(|(node, there)| {
             let report = &there.register.as_ref()?.report;
             let view = NodeView::conditions(node, report, there.health, desired);
-            let takes = report.disk_ok && view.availability == Availability::Active;
+            let has_disk =
+                report.disk_ok && volumes.iter().all(|one| report.disk_fault(one).is_none());
+            let takes = has_disk && view.availability == Availability::Active;
             (takes && matches_constraints(&known.spec, service, &view)).then(|| {
                 let mut given = report.volumes.iter().filter(|held| held.given.is_some());
                 let has_one = report

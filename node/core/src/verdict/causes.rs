@@ -26,7 +26,9 @@ pub(super) fn link(
     let mut links = warnings(view, faults);
     let full = faults.values().map(|fault| &fault.finding);
     let full: Vec<Finding> = full
-        .filter(|finding| [rule::VOLUME_FULL, rule::DATA_REVERTED].contains(&finding.rule()))
+        .filter(|finding| {
+            [rule::VOLUME_FULL, rule::DATA_REVERTED, rule::DISK_FAILING].contains(&finding.rule())
+        })
         .cloned()
         .collect();
     for (key, outage) in outages {
@@ -59,9 +61,9 @@ pub(super) fn link(
         let volumes = full
             .iter()
             .filter(|full| full.services.iter().any(|user| needed.contains(&user)));
-        let disks = hosts
-            .iter()
-            .map(|host| format!("{}/{}", rule::DISK_FULL, host.node_name));
+        let disks = hosts.iter().flat_map(|host| {
+            [rule::DISK_FAILING, rule::DISK_FULL].map(|rule| format!("{rule}/{}", host.node_name))
+        });
         let causes = outage.finding.cause.take().into_iter();
         let causes = causes
             .chain(down.chain(volumes).map(|cause| cause.name.clone()))
@@ -210,6 +212,15 @@ fn warnings(view: &ClusterView, faults: &Faults) -> Vec<(String, String)> {
                 format!("{}/{}", rule::NODE_LOST, lost.node),
             )
         }));
+    }
+    for known in view.cluster.registers() {
+        let report = &known.report;
+        if let Some(disk) = report.state_disk_fault().filter(|disk| disk.is_broken()) {
+            let cause = super::disks::name(&report.name, disk);
+            let all = faults.values();
+            let lapsed = all.filter(|fault| lacks_node(view, fault, (known.node, report)));
+            links.extend(lapsed.map(|fault| (fault.finding.name.clone(), cause.clone())));
+        }
     }
     links
 }

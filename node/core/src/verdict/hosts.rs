@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use dunlin_state::Now;
 use dunlin_state::desired::Service;
 use dunlin_state::model::{
-    Availability, Failover, Finding, Level, MAX_PROBLEMS, NodeId, NodeReport, Phrase, Problem,
-    ServiceKey, Slot, VolumeKind,
+    Availability, DiskFault, Failover, Finding, Level, MAX_PROBLEMS, NodeId, NodeReport, Phrase,
+    Problem, ServiceKey, Slot, VolumeKind,
 };
 use dunlin_state::windows::in_words;
 
@@ -44,10 +44,11 @@ pub(super) fn faults(view: &ClusterView, now: Now) -> Faults {
             NodeHealth::Gone | NodeHealth::Left => None,
         });
         // A lost node cannot report free space, so its alert about a full disk stays open until it returns.
-        let was_full = (health == NodeHealth::Gone && !report.disk_ok)
+        let was_full = (health == NodeHealth::Gone && has_full_disk(report))
             .then(|| full_disk(&report.name, Level::Changing));
         for fault in problems
             .chain(was_full)
+            .chain(super::disks::faults(view, register))
             .chain(of_node(view, register.node, report, health))
         {
             add(&mut faults, fault);
@@ -132,7 +133,7 @@ fn of_node(
                 format!("start {name} again; if it is gone for good, `dunlin node rm {name}`")
             }))
         }
-        NodeHealth::Alive | NodeHealth::Suspect if !report.disk_ok => {
+        NodeHealth::Alive | NodeHealth::Suspect if has_full_disk(report) => {
             let fault = full_disk(name, Level::Degraded);
             Some(fault.after(0).next(format!(
                 "free space on {name}; `dunlin image prune` removes unused images"
@@ -141,6 +142,11 @@ fn of_node(
         NodeHealth::Alive => without_engine(view, report),
         _ => None,
     }
+}
+
+/// Earlier releases report no cause.
+fn has_full_disk(report: &NodeReport) -> bool {
+    !report.disk_ok && !report.state_disk_fault().is_some_and(DiskFault::is_broken)
 }
 
 fn full_disk(node: &str, level: Level) -> Fault {

@@ -339,8 +339,11 @@ fn host_checks(context: &Members, node: &dunlin_api::Node) -> Vec<Check> {
             CheckStatus::Fail,
             node.disk_ok,
             "accepts writes",
-            "it is full, or refused the last write: this node takes no new work",
-            &format!("free space on {}", info.data_dir.display()),
+            "it is full, fails or hangs: this node takes no new work",
+            &format!(
+                "free space on {}, or repair its disk",
+                info.data_dir.display()
+            ),
         ),
         disk_space(&info.data_dir),
         open_files(host::open_descriptors(), host::most_descriptors()),

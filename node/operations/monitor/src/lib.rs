@@ -1,6 +1,7 @@
 //! What users observe: logs, events, usage, metrics, alerts and log shipping.
 
 pub mod alerts;
+mod disks;
 mod follower;
 mod history;
 pub mod host_network;
@@ -51,6 +52,9 @@ impl Monitor {
     }
 
     pub async fn run(&self, stop: CancellationToken) {
+        // A task of its own, since the others may block on a disk.
+        let probing = disks::watch(self.context.clone());
+        tokio::spawn(stop.clone().run_until_cancelled_owned(probing));
         tokio::join!(
             self.events.keep(stop.clone()),
             alerts::watch(self.clone(), stop.clone()),

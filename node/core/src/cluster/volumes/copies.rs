@@ -26,6 +26,9 @@ fn describe(
         .register(node)
         .map(|register| register.report.name.as_str());
     let name = name.or_else(|| cluster.atlas().name(node));
+    // A standby copy cannot be put in place on a disk that fails or hangs.
+    let disk = cluster.disk_fault(node, volume);
+    let is_stuck = kind == CopyKind::Standby && disk.is_some_and(|disk| disk.is_broken());
     NodeCopy {
         copy: DataCopy {
             id: lineage.copy_id(volume, node),
@@ -36,7 +39,7 @@ fn describe(
             at,
         },
         node,
-        is_reachable: cluster.health(node) == NodeHealth::Alive,
+        is_reachable: cluster.health(node) == NodeHealth::Alive && !is_stuck,
     }
 }
 

@@ -17,11 +17,11 @@ use crate::engine::Engine;
 use crate::handover::{Change, Order};
 use crate::io::{Input, VolumeEvent};
 
-fn volume(name: &str) -> VolumeId {
+pub(super) fn volume(name: &str) -> VolumeId {
     format!("default/{name}").parse().unwrap()
 }
 
-fn engine(net: &Net, index: u8) -> &Engine {
+pub(super) fn engine(net: &Net, index: u8) -> &Engine {
     net.hosts[&node_id(index)].engine.as_ref().unwrap()
 }
 
@@ -30,7 +30,7 @@ fn cluster() -> Net {
     cluster_with(3, |_| {})
 }
 
-fn cluster_with(nodes: u8, set: impl Fn(&mut Policy)) -> Net {
+pub(super) fn cluster_with(nodes: u8, set: impl Fn(&mut Policy)) -> Net {
     let (mut net, mut command) = (Net::new(nodes), deploy(1, "1"));
     for name in ["data", "log"] {
         let line = Lineage::begin(&volume(name), node_id(0), 1, 0, Cause::Create);
@@ -53,7 +53,7 @@ fn cluster_with(nodes: u8, set: impl Fn(&mut Policy)) -> Net {
     net
 }
 
-fn report_copies(net: &mut Net, index: u8, copies: &[(&str, u64)]) {
+pub(super) fn report_copies(net: &mut Net, index: u8, copies: &[(&str, u64)]) {
     let copies = copies.iter().map(|(name, at)| StandbyCopy {
         volume: volume(name),
         from: node_id(0),
@@ -224,7 +224,7 @@ fn an_empty_volume_supersedes_data_only_by_force() {
     );
 }
 
-fn auto(policy: &mut Policy) {
+pub(super) fn auto(policy: &mut Policy) {
     let standby = Standby {
         failover: Failover::Auto,
         ..Standby::default()

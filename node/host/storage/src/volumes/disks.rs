@@ -108,6 +108,25 @@ impl Disk {
 }
 
 impl VolumeRoot {
+    /// Groups volumes by the mount points of their data, leaving out that of the data directory; blocking.
+    pub fn on_other_disks<T>(
+        &self,
+        data_dir: &Path,
+        volumes: BTreeMap<VolumeId, T>,
+    ) -> io::Result<BTreeMap<PathBuf, BTreeMap<VolumeId, T>>> {
+        let (table, root) = (MountTable::read()?, fs::canonicalize(self.root())?);
+        let mut disks: BTreeMap<PathBuf, BTreeMap<VolumeId, T>> = BTreeMap::new();
+        for (volume, value) in volumes {
+            // A broken disk resolves no path, and a standby copy has no place.
+            let place = self.place(&volume);
+            let path = fs::canonicalize(&place).or_else(|_| fs::read_link(&place));
+            let disk = table.around(path.as_ref().unwrap_or(&root)).to_owned();
+            disks.entry(disk).or_default().insert(volume, value);
+        }
+        disks.remove(table.around(&fs::canonicalize(data_dir)?));
+        Ok(disks)
+    }
+
     /// The disks of the path, and of the mount points within it.
     fn known_disks(&self, volume: &VolumeId) -> io::Result<BTreeMap<PathBuf, Disk>> {
         let known: BTreeMap<PathBuf, Disk> = self.record(volume, DISKS).read()?.unwrap_or_default();
