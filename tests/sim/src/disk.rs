@@ -9,7 +9,7 @@ use dunlin_core::io::{KnownNodes, Recovered, Write};
 use dunlin_core::lease::Memory;
 use dunlin_gossip::replication::PersistId;
 use dunlin_state::desired::SiteHistories;
-use dunlin_state::model::{Claim, HeldVolume, KeptData, NodeId, Notice};
+use dunlin_state::model::{Claim, HeldVolume, KeptData, NodeId, Notice, Progress};
 
 use crate::runtime::Data;
 
@@ -31,6 +31,8 @@ pub struct Disk {
     unsynced: Vec<(PersistId, Vec<Write>)>,
     /// Data that was replaced or set aside, with its records.
     pub(crate) kept: Vec<(KeptData, Data)>,
+    /// The counts of readings, in a file beside the volumes.
+    pub(crate) progress: Progress,
     /// Whether writes fail.
     pub full: bool,
     /// Until this time, in simulated microseconds, every sync takes seconds.
@@ -49,11 +51,12 @@ impl Disk {
         self.boot = self.boot.max(other.boot);
     }
 
-    /// Loses the state file. The boot counter and the kept data are separate files and survive.
+    /// Loses the state file. The boot counter, the progress and the kept data are separate files and survive.
     pub fn lose(&mut self) {
         *self = Self {
             boot: self.boot,
             kept: std::mem::take(&mut self.kept),
+            progress: std::mem::take(&mut self.progress),
             ..Self::default()
         };
     }
@@ -112,7 +115,7 @@ impl Disk {
             sites: self.sites.clone(),
             holders: self.holders.values().cloned().collect(),
             rules: None,
-            progress: Default::default(),
+            progress: self.progress.clone(),
         }
     }
 

@@ -33,8 +33,8 @@ pub struct Host {
     pub(super) twin: Option<usize>,
     /// Whether its daemon is not to be started again.
     pub(super) is_absent: bool,
-    /// Counts boots of the host. The holder token is made from it.
-    pub(super) power_cuts: u64,
+    /// The daemon's first start since the host has booted. The host's token is made from it.
+    pub(super) first_start: Option<u64>,
     pub(crate) condition: Condition,
     pub engine: Option<Engine>,
     /// When the daemon started, in microseconds.
@@ -156,7 +156,7 @@ impl Host {
             name: format!("n{index}"),
             twin: None,
             is_absent: false,
-            power_cuts: 0,
+            first_start: None,
             condition: Condition::default(),
             engine: None,
             started_at: 0,
@@ -190,7 +190,8 @@ impl Host {
         let boot = self.disk.next_boot();
         let mut config = config(self.index, self.id, boot, salt);
         config.name.clone_from(&self.name);
-        config.token = Some(((self.index as u64 + 1) << 32) | self.power_cuts);
+        let first = *self.first_start.get_or_insert(self.boot);
+        config.token = Some(((self.index as u64) << 32) | first);
         config.facts.packets = packets(self.index);
         config.labels.extend(self.labels.clone());
         if self.knows_pods {

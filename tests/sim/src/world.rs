@@ -241,7 +241,7 @@ impl Simulation {
     pub fn power_off(&mut self, host: usize) {
         self.kill(host);
         self.hosts[host].runtime.power_loss();
-        self.hosts[host].power_cuts += 1;
+        self.hosts[host].first_start = None;
         self.note(format!("n{host} loses power"));
     }
 

@@ -11,12 +11,8 @@ pub(super) fn plan_trouble(world: &mut Simulation, scenario: Scenario, ends: u64
     match scenario {
         Scenario::Calm | Scenario::Projects | Scenario::Far => {}
         // These have a course of their own.
-        Scenario::Scale
-        | Scenario::Placement
-        | Scenario::Fleet
-        | Scenario::Leaves
-        | Scenario::Broken
-        | Scenario::Tenants => {}
+        Scenario::Scale | Scenario::Placement | Scenario::Tenants => {}
+        Scenario::Fleet | Scenario::Leaves | Scenario::Broken => {}
         Scenario::Site => super::sites::plan_cut(world, ends),
         Scenario::Crash => plan_crashes(world, 5),
         Scenario::Partition => plan_splits(world),

@@ -128,10 +128,11 @@ impl Simulation {
         });
         let mut runtimes = vec!["process".to_owned()];
         runtimes.extend((ailment != Some(Ailment::Engine)).then(|| "docker".to_owned()));
+        let disk_ok = !there.disk.full;
         self.note(format!("n{host} notices {ailment:?}"));
         let input = Input::Host {
             runtimes,
-            disk_ok: fault.is_none(),
+            disk_ok,
             engine: None,
         };
         self.deliver(host, input);

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use dunlin_core::engine::Engine;
 use dunlin_state::model::{NodeId, VolumeId};
 use rand::RngExt as _;
 
@@ -10,6 +11,9 @@ use super::{Next, SECOND, Simulation};
 use crate::disk::Disk;
 use crate::faults::Fault;
 use crate::runtime::Data;
+
+/// A first daemon that is superseded within this time takes its host for the clone.
+const YOUNG: u64 = 30 * SECOND;
 
 #[derive(Debug, Clone)]
 pub(crate) struct Image {
@@ -77,9 +81,15 @@ impl Simulation {
         }
     }
 
-    /// The daemon has seen a later start of its node and exits. Its service manager starts it again.
+    /// The daemon has seen a later start of its node and exits. Its service manager starts it again, which fails
+    /// on a host that has just booted and has no lease.
     pub(super) fn exit_superseded(&mut self, host: usize) {
-        self.note(format!("n{host} is superseded"));
+        let there = &mut self.hosts[host];
+        let has_lease = there.engine.as_ref().is_some_and(Engine::holds_lease);
+        let is_young = there.first_start == Some(there.boot) && self.now < there.started_at + YOUNG;
+        there.is_absent = is_young && !has_lease;
+        let stays_out = there.is_absent;
+        self.note(format!("n{host} is superseded, stays out: {stays_out}"));
         self.kill(host);
         if let Some(twin) = self.hosts[host].twin {
             self.by_id.insert(self.hosts[host].id, twin);

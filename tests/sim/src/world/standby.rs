@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dunlin_core::data::leftovers;
 use dunlin_core::data::promote::{self, Pick};
 use dunlin_core::data::switch::{self, Content, Switch};
+use dunlin_core::data::{VolumeError, leftovers, refresh};
 use dunlin_core::engine::Engine;
 use dunlin_core::io::{Input, VolumeEvent};
 use dunlin_state::model::{DiskCause, HeldVolume, NodeId, StandbyCopy, VolumeId};
@@ -117,16 +117,60 @@ impl Simulation {
     ) -> bool {
         let to = self.host_of(to).filter(|to| self.reaches(from, *to));
         let to = to.filter(|_| self.standby.is_reliable || self.rng.random_bool(0.8));
-        let can_read = self.hosts[from].condition.disk() != Some(DiskCause::Hangs);
+        let sender = &self.hosts[from];
+        let is_still = |engine| refresh::is_handed_over(engine, volumes);
+        let can_read = match sender.condition.disk() {
+            Some(DiskCause::Hangs) => false,
+            // A reading beside running replicas needs room on the disk.
+            Some(_) if sender.disk.full => sender.engine.as_ref().is_some_and(is_still),
+            Some(_) | None => true,
+        };
         let Some(to) = to.filter(|to| can_read && self.hosts[*to].condition.disk().is_none())
         else {
             return false;
         };
+        // The receiver checks the sender's progress before the reading, and again after it.
+        if !volumes.iter().all(|volume| self.admits(from, volume, to)) {
+            return false;
+        }
         self.keep_last_copies(to);
+        self.count_reading(from);
         let mut volumes = volumes.iter();
-        let is_ok = volumes.all(|volume| self.refresh_one(from, volume, to));
+        let is_ok = volumes
+            .all(|volume| self.admits(from, volume, to) && self.refresh_one(from, volume, to));
         self.report_copies(to);
         is_ok
+    }
+
+    /// Whether a receiver lets this sender overwrite its copy.
+    fn admits(&self, from: usize, volume: &VolumeId, to: usize) -> bool {
+        let sender = &self.hosts[from];
+        let (Some(engine), Some(held)) = (&self.hosts[to].engine, self.held(from, volume)) else {
+            return false;
+        };
+        let mut known = engine.data().into_iter();
+        let home = known.find(|copy| copy.counts && copy.held.volume == *volume);
+        let (line, progress) = (held.lineage_on(sender.id), Some(&sender.disk.progress));
+        let continues = |own: &Copy| {
+            refresh::check_continues(engine, &own.reported, (sender.id, &line), progress).is_ok()
+        };
+        let own = self.standby.kept.get(&(to, volume.clone()));
+        home.is_some_and(|home| home.node == sender.id) && own.is_none_or(continues)
+    }
+
+    /// Advances a host's progress. The record is overwritten in place, so only a failing disk keeps its last count.
+    fn count_reading(&mut self, host: usize) {
+        let there = &mut self.hosts[host];
+        if there.condition.disk() == Some(DiskCause::Fails) {
+            return;
+        }
+        let wall = there.now(self.now).wall;
+        match std::mem::replace(&mut there.timers.has_counted, true) {
+            true => there.disk.progress.advance(),
+            false => there.disk.progress.begin_run(wall),
+        }
+        let event = VolumeEvent::Progressed(there.disk.progress.clone());
+        self.deliver(host, Input::Volume(event));
     }
 
     /// A receiver keeps the copies that are the last of their data, before a refresh overwrites them.
@@ -179,14 +223,9 @@ impl Simulation {
             generation: original.generation,
             at: sender.now(self.now).wall,
             lineage: Some(original.lineage_on(sender.id)),
-            position: None,
+            position: sender.disk.progress.position(),
         };
         let data = data.clone();
-        let mut known = self.hosts[to].engine.iter().flat_map(Engine::data);
-        let home = known.find(|copy| copy.counts && copy.held.volume == *volume);
-        if home.is_none_or(|home| home.node != sender.id) {
-            return false;
-        }
         match self.held(to, volume) {
             // The data that a move has left becomes the copy.
             Some(own) if own.given.is_some() && !self.is_home(to, volume) => {
@@ -254,7 +293,39 @@ impl Simulation {
         }
     }
 
-    fn promote_on(&mut self, host: usize, volumes: BTreeSet<VolumeId>) {
+    /// A user runs `volume promote` on this host without options, also for a volume of which only a copy is left.
+    pub(crate) fn promote_newest(&mut self, host: usize, volume: &VolumeId) {
+        let plan = self.responsive_engine(host).map(|engine| {
+            match promote::lost_primary(engine, volume, false) {
+                Err(VolumeError::NoData(_)) => promote::orphan(engine, volume, Pick::Newest),
+                lost => promote::plan(engine, &lost?, Pick::Newest),
+            }
+        });
+        match plan {
+            Some(Ok(plan)) => {
+                if let Some(to) = self.host_of(plan.to) {
+                    self.promote_on(to, plan.volumes);
+                }
+            }
+            Some(Err(error)) => self.note(format!("n{host} refuses a promotion: {error}")),
+            None => {}
+        }
+    }
+
+    /// Moves older copies out of the way of standby copies.
+    pub(super) fn set_aside(&mut self, host: usize, set: BTreeSet<VolumeId>) {
+        let changes = Vec::from_iter(set.into_iter().map(|volume| (volume, Content::Aside)));
+        let wall = self.hosts[host].now(self.now).wall;
+        let engine = self.responsive_engine(host);
+        let Some(Ok(switches)) = engine.map(|engine| switch::plan(engine, &changes, wall)) else {
+            return;
+        };
+        self.note(format!("n{host} sets its older copies aside"));
+        self.keep_replaced(host, &switches);
+        self.report_switches(host, switches);
+    }
+
+    pub(crate) fn promote_on(&mut self, host: usize, volumes: BTreeSet<VolumeId>) {
         let planned = self.responsive_engine(host).and_then(|engine| {
             let changes = promote::locally(engine, volumes.first()?).ok()?;
             Some((
@@ -276,6 +347,10 @@ impl Simulation {
             self.note(format!("a user promotes {volume} on n{host}"));
             check::accept_loss(self, host, &volume);
         }
+        self.report_switches(host, switches);
+    }
+
+    fn report_switches(&mut self, host: usize, switches: Vec<Switch>) {
         let lines = switches
             .into_iter()
             .map(|switch| (switch.volume, switch.line));

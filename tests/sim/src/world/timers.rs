@@ -1,11 +1,15 @@
-//! The daemon's periodic work outside the engine: drains, and refreshes of standby copies.
+//! The daemon's periodic work outside the engine: drains, refreshes of standby copies, and older copies.
 
 use dunlin_core::data::drain::Drain;
-use dunlin_core::data::refresh::{self, CopyId, RefreshSchedule};
+use dunlin_core::data::older;
+use dunlin_core::data::refresh::{self, AFTER_START_MS, CopyId, RefreshSchedule};
 use rand::RngExt as _;
 
-use super::Simulation;
+use super::{SECOND, Simulation};
 use crate::check;
+
+/// An older copy goes aside once it has been in the way for this long.
+const STEADY: u64 = 3 * SECOND;
 
 /// The state of that work, which a restart loses.
 #[derive(Debug, Default)]
@@ -13,6 +17,10 @@ pub(crate) struct Timers {
     drain: Drain,
     refreshes: RefreshSchedule,
     transfers: Vec<CopyId>,
+    /// Whether this run of the daemon has advanced the disk's progress.
+    pub(super) has_counted: bool,
+    /// Since when older copies have kept this node from being a standby.
+    in_the_way: Option<u64>,
 }
 
 impl Simulation {
@@ -27,7 +35,10 @@ impl Simulation {
                 continue;
             };
             let timers = &mut there.timers;
-            if self.standby.is_scheduled {
+            let may_refresh = timers.has_counted
+                || there.disk.progress.position().is_none()
+                || there.started_at + AFTER_START_MS * 1_000 <= self.now;
+            if self.standby.is_scheduled && may_refresh {
                 let due = timers.refreshes.start(
                     refresh::wanted(engine, &timers.refreshes.failing(), || true),
                     now,
@@ -39,6 +50,21 @@ impl Simulation {
                 self.begin_move(host, plan.volumes, to);
             }
             self.advance_transfers(host);
+            self.look_at_older_copies(host);
+        }
+    }
+
+    fn look_at_older_copies(&mut self, host: usize) {
+        let there = &mut self.hosts[host];
+        let engine = there.engine.as_ref();
+        let engine = engine.filter(|_| there.condition.disk().is_none() && !there.disk.full);
+        let Some(set) = engine.and_then(|engine| older::in_the_way(engine).pop()) else {
+            there.timers.in_the_way = None;
+            return;
+        };
+        if *there.timers.in_the_way.get_or_insert(self.now) + STEADY <= self.now {
+            there.timers.in_the_way = None;
+            self.set_aside(host, set);
         }
     }
 

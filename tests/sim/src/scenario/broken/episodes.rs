@@ -123,7 +123,9 @@ impl Site {
 
     fn cloned_host(&mut self, holder: usize) -> Checked {
         let image = self.world.take_image(holder);
-        self.wait_some(0..30)?;
+        // After the next refresh, the standby copy gives the clone away. Before it, only the votes stop the clone.
+        let age = self.draw(&[0, 0, 3, 30])?;
+        self.wait(age)?;
         self.world.put_image(self.spare, image);
         self.world.hosts[self.spare].is_absent = false;
         self.world.start(self.spare, None);
@@ -133,8 +135,9 @@ impl Site {
         self.throughout(30, "one replica goes on beside a clone", |site| {
             site.database.serving() == serving
         })?;
-        let what = "a clone does not displace the host that serves";
-        require(self.holder() != Some(self.spare), what)?;
+        let what = "a clone does not displace its original";
+        let is_up = self.world.hosts[holder].is_up();
+        require(is_up && self.holder() != Some(self.spare), what)?;
         self.world.delete_clone(self.spare);
         Ok(())
     }
@@ -290,7 +293,18 @@ impl Site {
             let runtime = &site.world.hosts[holder].runtime;
             !volumes.any(|volume| runtime.uses(volume)) && site.world.outcome.inherited == failovers
         })?;
-        self.world.promote_named();
+        let volumes = self.database.volumes.clone();
+        let runtime = &self.world.hosts[holder].runtime;
+        let has_data = volumes.iter().all(|volume| runtime.data(volume).is_some());
+        if has_data && self.world.rng.random_bool(0.5) {
+            // `volume promote --node HOLDER --force`. I12 then shows whether the newer copy is kept.
+            self.world.promote_on(holder, volumes.into_iter().collect());
+            return self.returns();
+        }
+        for volume in &volumes {
+            self.world.promote_newest(holder, volume);
+            self.wait(2)?;
+        }
         self.returns()
     }
 }
