@@ -30,6 +30,7 @@ const BUILT_IN: [(&str, &str); 32] = [
     ("disk-failing", "a disk with state or data fails or hangs"),
     ("disk-full", "the disk of a node is full"),
     ("volume-full", "a volume with a disk of its own is full"),
+    ("data-reverted", "data is older than its standby copy"),
     ("volume-unprotected", "a volume lacks its copies or backups"),
     ("backup-unverified", "a backup has failed its verification"),
     (

@@ -93,6 +93,10 @@ pub fn last_copies(engine: &Engine, wall: u64) -> Vec<KeptData> {
         let active = history::active(engine, volume)?;
         let is_replaced =
             active.generation > line.generation && active.distance(line, copy.at).is_none();
+        // A volume began empty while this node was away. No person has chosen that, so the copy does not expire.
+        let is_overlooked = active.generation <= line.generation
+            && active.identity != line.identity
+            && atlas.home(volume).is_some_and(|(_, held)| held.used);
         let is_elsewhere = || {
             let held = copies::held(cluster, volume, wall);
             held.iter()
@@ -101,15 +105,21 @@ pub fn last_copies(engine: &Engine, wall: u64) -> Vec<KeptData> {
                     answers(node) && kept.volume == *volume && kept.lineage.line == line.line
                 })
         };
-        (is_replaced && !line.is_unknown() && !atlas.has_ended(volume, line) && !is_elsewhere())
-            .then(|| KeptData {
-                volume: volume.clone(),
-                generation: line.generation,
-                at: wall,
-                kind: CopyKind::Replaced,
-                lineage: line.clone(),
-                deleted: false,
-            })
+        ((is_replaced || is_overlooked)
+            && !line.is_unknown()
+            && !atlas.has_ended(volume, line)
+            && !is_elsewhere())
+        .then(|| KeptData {
+            volume: volume.clone(),
+            generation: line.generation,
+            at: wall,
+            kind: match is_overlooked {
+                true => CopyKind::Superseded,
+                false => CopyKind::Replaced,
+            },
+            lineage: line.clone(),
+            deleted: false,
+        })
     });
     last.collect()
 }

@@ -9,7 +9,7 @@ use dunlin_base::clock::wall_millis;
 use dunlin_core::data::leftovers::{self, KEEP_MS, is_remembered};
 use dunlin_core::data::rollback;
 use dunlin_core::io::VolumeEvent;
-use dunlin_state::model::{KeptData, VolumeId};
+use dunlin_state::model::{CopyKind, KeptData, VolumeId};
 use dunlin_storage::archive::{delete_kept, kept, kept_path, put_in_place, record_kept};
 use tokio::time::sleep;
 
@@ -142,6 +142,10 @@ pub(crate) async fn keep_last_copies(server: &Data) -> Result<(), ErrorBody> {
         {
             continue;
         }
+        let fate = match kept.kind {
+            CopyKind::Superseded => "as an older copy".to_owned(),
+            _ => format!("for a day: `dunlin rollback {volume}` brings it back"),
+        };
         blocking("the newest copy cannot be kept", move || {
             let keep = |data: &Path| {
                 record_kept(&root, &kept)?;
@@ -154,8 +158,7 @@ pub(crate) async fn keep_last_copies(server: &Data) -> Result<(), ErrorBody> {
         })
         .await?;
         let text = format!(
-            "the standby copy of volume {volume} on {} has writes that the active data lacks, and is kept for a day: \
-             `dunlin rollback {volume}` brings it back",
+            "the standby copy of volume {volume} on {} has writes that the active data lacks, and is kept {fate}",
             server.name
         );
         server.events.note(server.node, true, text);
