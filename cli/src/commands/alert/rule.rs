@@ -12,7 +12,7 @@ use crate::output::{Cell, Table, Tone};
 use crate::words;
 
 /// The alerts that need no user-defined rule.
-const BUILT_IN: [(&str, &str); 32] = [
+const BUILT_IN: [(&str, &str); 33] = [
     ("node-lost", "a node does not answer"),
     ("node-cloned", "two hosts run with the key of one node"),
     ("sites-lost", "sites of a fleet do not answer"),
