@@ -8,6 +8,7 @@ import ctypes
 import os
 import re
 import signal
+import subprocess
 import sys
 import tempfile
 import traceback
@@ -67,8 +68,16 @@ def supervise(action: Callable[[], int]) -> int:
     lab = fork(action)
     while (ended := os.wait())[0] != lab:
         pass
+    thaw_disks()
     end_paused_containers()
     return ended[1] != 0
+
+
+def thaw_disks() -> None:
+    """A process that writes to a frozen disk outlives SIGKILL. `DiskHost.hang` leaves a link to the loop device."""
+    for link in OPTIONS.work.glob("*.frozen"):
+        script = 'mount "$0" /mnt && fsfreeze --unfreeze /mnt'
+        subprocess.run(["unshare", "--mount", "sh", "-c", script, link.readlink()])
 
 
 def end_paused_containers() -> None:
@@ -96,6 +105,7 @@ def isolated(action: Callable[[], int]) -> bool:
         try:
             return os.waitpid(first, 0)[1] == 0
         except KeyboardInterrupt:
+            thaw_disks()
             os.kill(first, signal.SIGKILL)
             os.waitpid(first, 0)
             raise

@@ -1,0 +1,1 @@
+"""Hosts with disks that lose power or fail, and real databases on them."""
