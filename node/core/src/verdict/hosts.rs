@@ -15,6 +15,7 @@ use crate::cluster::ClusterView;
 use crate::cluster::liveness::NodeHealth;
 use crate::cluster::volumes::copies;
 use crate::placement::resolve_runtime;
+use crate::planning::standby::setting;
 
 /// Milliseconds in which a volume gets a new standby copy after a move or a failover.
 const CATCH_UP_MS: u64 = 120_000;
@@ -154,7 +155,8 @@ fn full_disk(node: &str, level: Level) -> Fault {
     Fault::new(format!("{}/{node}", rule::DISK_FULL), level, title)
 }
 
-/// Containers may have ended unnoticed while their engine does not answer.
+/// Containers may have ended unnoticed while their engine does not answer. The fault outlasts a failover that it has
+/// caused, since the services could not come back.
 fn without_engine(view: &ClusterView, report: &NodeReport) -> Option<Fault> {
     let unseen = report.claims.iter().filter(|claim| {
         let service = view.desired.services.get(&claim.slot.service);
@@ -163,20 +165,39 @@ fn without_engine(view: &ClusterView, report: &NodeReport) -> Option<Fault> {
             && spec.is_some_and(|spec| resolve_runtime(spec, &report.runtimes).is_err())
     });
     let services: BTreeSet<_> = unseen.map(|claim| claim.slot.service.clone()).collect();
-    services.first()?;
+    let level = match services.is_empty() {
+        true => has_lost_containers(view, report).then_some(Level::Degraded)?,
+        false => Level::Unknown,
+    };
     let name = &report.name;
     let title = format!("the container engine of node {name} does not answer");
-    let mut fault = Fault::new(
-        format!("{}/{name}", rule::ENGINE_LOST),
-        Level::Unknown,
-        title,
-    );
+    let mut fault = Fault::new(format!("{}/{name}", rule::ENGINE_LOST), level, title);
     fault.finding.services = services.into_iter().collect();
     Some(
         fault
             .after(LATER_MS)
             .next(format!("restart Docker or Podman on {name}")),
     )
+}
+
+/// Whether the node has data of a service with standby copies, and lacks the runtime to run it again.
+fn has_lost_containers(view: &ClusterView, report: &NodeReport) -> bool {
+    let held = report.volumes.iter().filter(|held| held.used);
+    let aside = report
+        .kept
+        .iter()
+        .filter(|kept| kept.is_aside() && !kept.deleted);
+    let mut volumes = held
+        .map(|held| &held.volume)
+        .chain(aside.map(|kept| &kept.volume));
+    !report.runtimes.iter().any(|name| name == "docker")
+        && volumes.any(|volume| {
+            let user =
+                setting(&view.desired, volume).and_then(|(key, _)| view.desired.services.get(&key));
+            user.is_some_and(|user| {
+                user.running && resolve_runtime(&user.spec, &report.runtimes).is_err()
+            })
+        })
 }
 
 /// Says what happens to the replicas of a lost node.
