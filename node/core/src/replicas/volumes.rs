@@ -46,6 +46,8 @@ pub(crate) struct Volumes {
     rivals: BTreeMap<VolumeId, (NodeId, u64)>,
     /// Volumes for which the local copy was authoritative.
     counted: BTreeSet<VolumeId>,
+    /// Volumes that are listed only to be yielded, with their generations.
+    absent: BTreeMap<VolumeId, u64>,
     /// The daemon is exchanging their directories.
     locked: BTreeSet<VolumeId>,
     writers: writers::Writers,

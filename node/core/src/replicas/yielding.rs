@@ -203,11 +203,13 @@ fn oldest_copy(view: &ClusterView, node: NodeId, set: &BTreeSet<VolumeId>) -> Op
         .min()?
 }
 
+fn is_automatic(view: &ClusterView, volume: &VolumeId) -> bool {
+    setting(&view.desired, volume).is_some_and(|(_, standby)| standby.is_automatic())
+}
+
 /// This node's active volumes, grouped into those that fail over together. Any other volume stands alone.
 fn sets(view: &ClusterView, mut own: BTreeSet<VolumeId>) -> Vec<BTreeSet<VolumeId>> {
-    let automatic = BTreeSet::from_iter(own.extract_if(.., |volume| {
-        setting(&view.desired, volume).is_some_and(|(_, standby)| standby.is_automatic())
-    }));
+    let automatic = BTreeSet::from_iter(own.extract_if(.., |volume| is_automatic(view, volume)));
     let together = copied_sets(&view.cluster, &view.desired, &automatic).into_iter();
     let alone = own.into_iter().map(|volume| BTreeSet::from([volume]));
     together.map(|set| &set & &automatic).chain(alone).collect()
@@ -225,7 +227,15 @@ impl Reconciler {
             yielding, volumes, ..
         } = &mut self.shared;
         let is_due = yielding.look_at.take_if(|at| *at <= now.mono).is_some();
-        if !is_due || volumes.held().next().is_none() {
+        if !is_due {
+            return false;
+        }
+        let fails_over = |copy: &&StandbyCopy| is_automatic(view, &copy.volume);
+        if volumes.stand_in(continuity::forgotten(view).filter(fails_over), view) {
+            // The report of the new records brings the next look.
+            return true;
+        }
+        if volumes.held().next().is_none() {
             return false;
         }
         let mut ahead = Vec::from_iter(continuity::ahead(view).map(|(_, copy)| copy));

@@ -5,8 +5,10 @@ use std::collections::BTreeSet;
 use dunlin_api::{Coverage, ErrorBody, ErrorCode, Snapshot, Volume, op};
 use dunlin_base::handle::risks;
 use dunlin_base::{Answer, Call, Caller, Failure};
+use dunlin_core::engine::Engine;
 use dunlin_core::risks::Assessment;
 use dunlin_core::verdict::rule;
+use dunlin_data::operations::volumes;
 use dunlin_data::paths;
 use dunlin_deploy::{Edits, PathAnswers};
 use dunlin_state::model::{
@@ -27,7 +29,14 @@ pub async fn coverage(context: &Services, call: Call<op::Coverage>) -> Answer<Co
         saved = dunlin_data::operations::backups::saved_volumes(&context.data).await?;
         saved.retain(|volume| caller.sees(volume.namespace()));
     }
-    let snapshot = snapshot::take(context, &caller, None).await?;
+    let mut snapshot = snapshot::take(context, &caller, None).await?;
+    if query.operation == DataOperation::Promote {
+        let copied = |engine: &Engine| volumes::only_copied(engine, &volumes::all(engine));
+        let copied = context.engine.ask(copied).await?.into_iter();
+        let seen =
+            copied.filter(|one| !one.standbys.is_empty() && caller.sees(one.volume.namespace()));
+        snapshot.volumes.extend(seen);
+    }
     let mut found = dunlin_deploy::coverage::coverage(&query, &snapshot, &saved);
     if let (DataOperation::Backup, Some(namespace)) = (query.operation, &query.namespace) {
         let own = snapshot.volumes.iter().filter(|one| {
@@ -160,8 +169,7 @@ pub(crate) async fn check_rollback(
     earlier: Option<&ServiceSpec>,
 ) -> Answer<Vec<String>> {
     let asked = key.clone();
-    let known =
-        move |engine: &dunlin_core::engine::Engine| engine.desired().services.get(&asked).cloned();
+    let known = move |engine: &Engine| engine.desired().services.get(&asked).cloned();
     let Some(service) = context.engine.ask(known).await? else {
         return Ok(Vec::new());
     };

@@ -50,6 +50,21 @@ pub(crate) fn orphan<'a>(
     all.max_by_key(|(node, copy)| (copy.generation, copy.at, *node))
 }
 
+/// The standby copies that this node has sent, of volumes that it has forgotten with a revert to before their deploy.
+pub(crate) fn forgotten(view: &ClusterView) -> impl Iterator<Item = &StandbyCopy> {
+    let all = known(&view.cluster, |copy| {
+        let is_ahead = |line| copy.is_ahead_of(view.me(), line, Some(&view.progress));
+        copy.from == view.me()
+            && !view.recalling
+            && view.cluster.atlas().home(&copy.volume).is_none()
+            && copy.lineage.as_ref().is_some_and(is_ahead)
+    });
+    let is_newest = |(node, copy): &(NodeId, &StandbyCopy)| {
+        orphan(&view.cluster, &copy.volume).is_some_and(|(newest, _)| newest == *node)
+    };
+    all.filter(is_newest).map(|(_, copy)| copy)
+}
+
 /// The highest generation that a standby copy of the volume has; zero if there is none.
 pub(crate) fn copied_generation(cluster: &Cluster, volume: &VolumeId) -> u64 {
     let all = cluster.registers();

@@ -107,6 +107,8 @@ fn finish_takeover(net: &mut Net) {
 /// The first host loses power, and returns with the counts of an earlier time.
 fn revert(net: &mut Net, progress: Progress) {
     net.kill(0);
+    // The peers' transports notice the silence.
+    net.run(2_000);
     net.host(0).recovered.progress = progress;
     net.boot(0);
 }
@@ -198,12 +200,26 @@ fn reverted_data_waits_for_a_person_and_overwrites_no_copy() {
     );
 }
 
+fn revert_to_before_the_deploy(net: &mut Net) {
+    net.host(0).recovered.volumes.clear();
+    net.host(0).recovered.claims.clear();
+    revert(net, Progress::default());
+}
+
+#[test]
+fn a_copy_takes_over_from_a_holder_from_before_the_deploy() {
+    let mut net = cluster(Failover::Auto);
+    revert_to_before_the_deploy(&mut net);
+    finish_takeover(&mut net);
+    net.run(2_000);
+    let holders = engine(&net, 2).volumes().into_iter().map(|copy| copy.node);
+    assert_eq!(Vec::from_iter(holders), [node_id(1)]);
+}
+
 #[test]
 fn a_holder_from_before_the_deploy_does_not_start_empty() {
     let mut net = cluster(Failover::Ask);
-    net.host(0).recovered.volumes.clear();
-    net.host(0).recovered.claims.clear();
-    revert(&mut net, Progress::default());
+    revert_to_before_the_deploy(&mut net);
     assert_eq!(net.run_until(60_000, |net| net.running_count() > 0), None);
     let plan = promote::orphan(engine(&net, 2), &data(), Pick::Newest).unwrap();
     assert_eq!(plan.to, node_id(1));

@@ -3,8 +3,8 @@
 
 use dunlin_state::Now;
 use dunlin_state::model::{
-    Cause, HeldVolume, Impediment, Lineage, NodeId, ServiceSpec, SlotId, Succession, VolumeId,
-    YieldStage,
+    Cause, HeldVolume, Impediment, Lineage, NodeId, ServiceSpec, SlotId, StandbyCopy, Succession,
+    VolumeId, YieldStage,
 };
 use dunlin_state::windows::in_words;
 
@@ -64,6 +64,38 @@ impl Volumes {
         for (volume, own) in &mut self.own {
             let impediment = of(volume);
             has_changed |= std::mem::replace(&mut own.held.impediment, impediment) != impediment;
+        }
+        self.has_changed |= has_changed;
+        has_changed
+    }
+
+    /// Records the volumes of these copies as this node's, although it has nothing of them. It can then yield them like
+    /// any reverted data, and drops the records once they are taken over. Returns whether the list has changed.
+    pub(in crate::replicas) fn stand_in<'a>(
+        &mut self,
+        forgotten: impl Iterator<Item = &'a StandbyCopy>,
+        view: &ClusterView,
+    ) -> bool {
+        let mut has_changed = false;
+        for copy in forgotten {
+            let is_free = !self.own.contains_key(&copy.volume) && self.own.len() < most(view);
+            if let Some(line) = copy.lineage.clone().filter(|_| is_free) {
+                self.absent.insert(copy.volume.clone(), line.generation);
+                self.insert(copy.volume.clone(), (line, true), 0, view);
+                has_changed = true;
+            }
+        }
+        let (me, atlas) = (view.me(), view.cluster.atlas());
+        let is_replaced =
+            |volume: &VolumeId, _: &mut u64| atlas.kept_on(volume).any(|node| node != me);
+        for (volume, generation) in self.absent.extract_if(.., is_replaced) {
+            if self
+                .own
+                .get(&volume)
+                .is_some_and(|own| own.held.generation == generation)
+            {
+                has_changed |= self.own.remove(&volume).is_some();
+            }
         }
         self.has_changed |= has_changed;
         has_changed
@@ -208,7 +240,7 @@ fn outdated(volume: &VolumeId, home: NodeId, view: &ClusterView) -> Event {
     let name = view.cluster.atlas().name(home).unwrap_or_default();
     let text = format!(
         "the data of volume {volume} on {name} is the current copy now. What was written here since it was copied is kept: save what \
-         you need of it, then `dunlin volume rm --node {} {volume}`",
+         you need of it, then `dunlin volume rm {volume} --older --node {}`",
         view.name(view.me())
     );
     Event::general(true, text)

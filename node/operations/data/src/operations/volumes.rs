@@ -506,7 +506,7 @@ fn with_protection(engine: &Engine, mut volume: Volume) -> Volume {
 }
 
 /// The volumes of which reachable nodes have a standby copy or one that is aside, and that are not among the sorted ones with data.
-fn only_copied(engine: &Engine, held: &[Volume]) -> Vec<Volume> {
+pub fn only_copied(engine: &Engine, held: &[Volume]) -> Vec<Volume> {
     let copied = engine
         .reachable()
         .flat_map(|register| &register.report.copies)
