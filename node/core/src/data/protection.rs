@@ -11,14 +11,13 @@ use dunlin_state::timetable::Timetable;
 use super::{history, node_name};
 use crate::cluster::liveness::NodeHealth;
 use crate::cluster::sites::is_metered;
+use crate::cluster::volumes::copies::BLOCKED_BY_OLDER;
 use crate::cluster::volumes::{age, fences};
 use crate::engine::Engine;
 use crate::planning::standby::{places, setting};
 use crate::services::backups::first_target;
 use crate::services::backups::is_left_behind;
 
-/// The words by which the verdict knows that an older copy is the cause of a lapse.
-pub(crate) const BLOCKED_BY_OLDER: &str = "while it has an older copy";
 /// Milliseconds that a refresh may take on top of two intervals.
 const LATE_COPY_MS: u64 = 30_000;
 /// Copies over a metered link wait for the night.

@@ -8,7 +8,6 @@ use dunlin_state::model::{Given, NodeId, VolumeId, VolumeKind};
 use super::volumes::Volumes;
 use crate::cluster::ClusterView;
 use crate::cluster::volumes::continuity;
-use crate::data::VolumeError;
 use crate::handover::{Action, Change, Event, FailedMove, Handover, Order, Round, Step, Task};
 use crate::io::{Effect, Outbox};
 
@@ -86,15 +85,14 @@ impl Handovers {
     fn begin(&mut self, order: Order, view: &ClusterView, out: &mut Outbox) {
         let (me, atlas) = (view.me(), view.cluster.atlas());
         let is_here = |volume: &VolumeId| atlas.home(volume).is_some_and(|(home, _)| home == me);
-        let is_reverted =
-            |volume: &&VolumeId| continuity::ahead(view).any(|(_, copy)| copy.volume == **volume);
+        let reverted = |volume| continuity::obstacle(view, volume);
         let busy = |other: &Handover| !other.order.volumes.is_disjoint(&order.volumes);
         let why = if self.all.values().any(busy) {
             Some("the data is being moved already".to_owned())
         } else if self.all.len() >= MAX_HANDOVERS {
             Some(format!("{MAX_HANDOVERS} moves are under way; try again"))
-        } else if let Some(volume) = order.volumes.iter().find(is_reverted) {
-            Some(VolumeError::Reverted(volume.clone()).to_string())
+        } else if let Some(why) = order.volumes.iter().find_map(reverted) {
+            Some(why)
         } else {
             let away = order.volumes.iter().find(|volume| !is_here(volume));
             away.map(|volume| format!("the data of volume {volume} is not here"))

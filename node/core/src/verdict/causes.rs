@@ -8,7 +8,7 @@ use dunlin_state::model::{Finding, Level, NodeId, NodeReport, ProjectStep, Servi
 use super::replicas::Replicas;
 use super::{Fault, Faults, add, rule, split};
 use crate::cluster::ClusterView;
-use crate::data::protection::BLOCKED_BY_OLDER;
+use crate::cluster::volumes::copies::BLOCKED_BY_OLDER;
 
 /// Services that are searched for the cause of one outage.
 const MAX_UPSTREAM: usize = 32;

@@ -217,29 +217,35 @@ pub(super) fn failovers(view: &ClusterView, wall: u64) -> Vec<Fault> {
                 .filter(|known| known.copy.kind == CopyKind::Superseded);
             older.any(|known| known.copy.lineage.line == fork.line)
         };
+        let is_removed = || {
+            let mut removed = atlas.removed();
+            removed.any(|(_, kept)| kept.volume == *volume && kept.lineage.line == fork.line)
+        };
         let counts = matches!(line.cause, Cause::Failover | Cause::Promote)
             && wall < line.since.saturating_add(FAILOVER_MS)
             && atlas.home(volume)?.0 == node
-            && is_kept();
-        counts.then_some((volume, node, line.since.saturating_sub(copied)))
+            && (is_kept() || !is_removed());
+        counts.then(|| (volume, node, line.since.saturating_sub(copied), is_kept()))
     });
-    let mut grouped: BTreeMap<&str, (BTreeSet<_>, BTreeSet<_>, u64)> = BTreeMap::new();
-    for (volume, node, lost) in recent {
-        let (volumes, nodes, most) = grouped.entry(volume.namespace()).or_default();
+    let mut grouped: BTreeMap<&str, (BTreeSet<_>, BTreeSet<_>, u64, bool)> = BTreeMap::new();
+    for (volume, node, lost, is_kept) in recent {
+        let (volumes, nodes, most, has_older) = grouped.entry(volume.namespace()).or_default();
+        *has_older |= is_kept;
         volumes.insert(volume);
         nodes.insert(view.name(node));
         *most = lost.max(*most);
     }
-    let each = grouped.into_iter().map(|(namespace, (volumes, nodes, lost))| {
+    let each = grouped.into_iter().map(|(namespace, (volumes, nodes, lost, has_older))| {
         let title = format!(
             "{namespace} has failed over to {}: {} may lack the last writes, at most those of {}",
             listed(&nodes),
             listed(&shown(view, &volumes)),
             age(lost.saturating_add(999))
         );
-        let next = format!(
-            "the former host keeps its data as older copies. Once it answers, save what you need with `dunlin volume export`; `dunlin volume rm {namespace} --older` then removes them"
-        );
+        let next = match has_older {
+            true => format!("the former host keeps its data as older copies. Once it answers, save what you need with `dunlin volume export`; `dunlin volume rm {namespace} --older` then removes them"),
+            false => "check the application, since no copy has those writes; this risk ends an hour after the failover".to_owned(),
+        };
         risk_in(namespace, (rule::FAILED_OVER, namespace), title, next).after(0)
     });
     each.collect()

@@ -7,6 +7,9 @@ use dunlin_state::model::{
 use crate::cluster::Cluster;
 use crate::cluster::liveness::NodeHealth;
 
+/// The words by which the verdict knows that an older copy is the cause of a lapse.
+pub(crate) const BLOCKED_BY_OLDER: &str = "while it has an older copy";
+
 /// A copy on a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeCopy {

@@ -22,6 +22,8 @@ fn requests() -> Vec<(Value, &'static str, &'static str)> {
     vec![
         (json!({"exec": {"slot": slot, "start": {"command": ["sh"]}, "confined": false}}), writer, "node"),
         (act(json!("export")), writer, "node"),
+        (act(json!({"export_aside": {"at": 1}})), writer, "node"),
+        (act(json!("remove_aside")), writer, writer),
         (act(json!("promote")), writer, "node"),
         (act(json!({"import": {"force": true}})), writer, writer),
         (act(json!("remove")), writer, writer),
