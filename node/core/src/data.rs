@@ -25,10 +25,10 @@ use std::collections::BTreeSet;
 
 use dunlin_state::model::{Failover, NodeId, ServiceKey, StandbyCopy, VolumeId, VolumeKind};
 
+use crate::cluster::volumes::copied;
 pub use crate::cluster::volumes::sets;
 use crate::cluster::voters;
 use crate::engine::Engine;
-use crate::planning::standby;
 pub use error::VolumeError;
 
 /// The volumes and the files of bind mounts that are active on a node.
@@ -62,14 +62,14 @@ pub fn with_short_names(engine: &Engine, mut message: String) -> String {
 }
 
 pub fn has_standby(engine: &Engine, volume: &VolumeId) -> bool {
-    standby::setting(engine.desired(), volume).is_some_and(|(_, set)| set.copies > 0)
+    copied::setting(engine.desired(), volume).is_some_and(|(_, set)| set.copies > 0)
 }
 
 /// A volume of a node that is alive or was shut down, which would fail over to an older copy if the node were removed.
 pub fn failing_over_from(engine: &Engine, node: NodeId) -> Option<VolumeId> {
     let mut volumes = active_on(engine, node).into_iter();
     let is_auto = |volume: &VolumeId| {
-        standby::setting(engine.desired(), volume)
+        copied::setting(engine.desired(), volume)
             .is_some_and(|(_, set)| set.failover == Failover::Auto)
     };
     volumes.find(is_auto).filter(|_| {

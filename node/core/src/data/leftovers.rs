@@ -4,9 +4,9 @@ use dunlin_state::model::{CopyKind, KeptData, VolumeId, VolumeKind};
 
 use super::{drivers, history, remove};
 use crate::cluster::liveness::NodeHealth;
+use crate::cluster::volumes::copied::setting;
 use crate::cluster::volumes::copies;
 use crate::engine::Engine;
-use crate::planning::standby::setting;
 
 /// Milliseconds for which data is kept that was removed, replaced or moved, or whose copy is not refreshed any more.
 pub const KEEP_MS: u64 = 24 * 3_600_000;
@@ -101,8 +101,9 @@ pub fn last_copies(engine: &Engine, wall: u64) -> Vec<KeptData> {
             let held = copies::held(cluster, volume, wall);
             held.iter()
                 .any(|held| held.is_reachable && held.copy.lineage.line == line.line)
+                // Another standby may have kept an earlier copy.
                 || atlas.removed().any(|(node, kept)| {
-                    answers(node) && kept.volume == *volume && kept.lineage.line == line.line
+                    node == copy.from && answers(node) && kept.volume == *volume && kept.lineage.line == line.line
                 })
         };
         ((is_replaced || is_overlooked)

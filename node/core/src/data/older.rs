@@ -12,9 +12,10 @@ use super::promote::Pick;
 use super::remove::Removal;
 use super::{VolumeError, node_name};
 use crate::cluster::liveness::NodeHealth;
+use crate::cluster::volumes::copied::{copied_sets, setting};
 use crate::cluster::volumes::copies;
 use crate::engine::Engine;
-use crate::planning::standby::{copied_sets, places_with, setting};
+use crate::planning::standby::places_with;
 
 /// All of them must fit into the node's register, beside the records of removals.
 const MAX_ASIDE: usize = MAX_KEPT / 2;

@@ -11,10 +11,11 @@ use dunlin_state::timetable::Timetable;
 use super::{history, node_name};
 use crate::cluster::liveness::NodeHealth;
 use crate::cluster::sites::is_metered;
+use crate::cluster::volumes::copied::setting;
 use crate::cluster::volumes::copies::BLOCKED_BY_OLDER;
 use crate::cluster::volumes::{age, fences};
 use crate::engine::Engine;
-use crate::planning::standby::{places, setting};
+use crate::planning::standby::places;
 use crate::services::backups::first_target;
 use crate::services::backups::is_left_behind;
 

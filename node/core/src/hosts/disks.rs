@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 
 use dunlin_state::model::{DiskCause, VolumeId};
 
+use crate::cluster::volumes::copied::setting;
 use crate::engine::Engine;
-use crate::planning::standby::setting;
 
 /// Ticks between probes.
 const PROBE_EVERY: u32 = 5;

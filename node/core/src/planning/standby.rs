@@ -1,6 +1,6 @@
 //! Chooses the nodes that keep standby copies of this node's data.
 
-use crate::cluster::volumes::{Hosts, project_sets};
+use crate::cluster::volumes::Hosts;
 use dunlin_state::model::Feature;
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -12,6 +12,7 @@ use dunlin_state::model::{Availability, HeldVolume, NodeId, ServiceKey, Standby,
 use crate::cluster::Cluster;
 use crate::cluster::liveness::NodeHealth;
 use crate::cluster::sites::is_metered;
+use crate::cluster::volumes::copied::{copied_sets, is_copied, setting};
 use crate::cluster::volumes::{copies, path_of_volume, sets};
 use crate::hashing::{mix, node_hash, text_hash};
 use crate::placement::together::nodes_of;
@@ -81,36 +82,6 @@ pub(crate) fn wanted<'a>(
     wanted
 }
 
-fn is_copied(cluster: &Cluster, desired: &Desired, volume: &VolumeId) -> bool {
-    setting(desired, volume).is_some_and(|(_, standby)| standby.copies > 0)
-        && copies::active(cluster, volume).is_some()
-}
-
-/// The sets that these volumes form with the other copied volumes of their projects, on any node.
-pub(crate) fn copied_sets(
-    cluster: &Cluster,
-    desired: &Desired,
-    volumes: &BTreeSet<VolumeId>,
-) -> Vec<BTreeSet<VolumeId>> {
-    let namespaces = BTreeSet::from_iter(volumes.iter().map(VolumeId::namespace));
-    let known = cluster
-        .atlas()
-        .copies()
-        .take_while(|_| !volumes.is_empty())
-        .filter(|(_, held)| held.used)
-        .map(|(_, held)| &held.volume);
-    let near = known.filter(|volume| {
-        namespaces.contains(volume.namespace())
-            && !volumes.contains(volume)
-            && is_copied(cluster, desired, volume)
-    });
-    let mut all = project_sets(desired, &near.chain(volumes).cloned().collect(), |policy| {
-        policy.standby.values().all(|standby| !standby.alone)
-    });
-    all.retain(|set| !set.is_disjoint(volumes));
-    all
-}
-
 /// Plans the copies of one pause. `None` if one of several hosts cannot take part in it.
 fn copied(cluster: &Cluster, desired: &Desired, me: NodeId, hosts: Hosts) -> Option<Copied> {
     let is_able = |node: &NodeId| {
@@ -145,22 +116,6 @@ fn copied(cluster: &Cluster, desired: &Desired, me: NodeId, hosts: Hosts) -> Opt
         nodes,
         hosts,
     })
-}
-
-/// A volume's standby setting, and the first service that sets it. Of several settings, the one with the shortest time
-/// wins.
-pub(crate) fn setting(desired: &Desired, volume: &VolumeId) -> Option<(ServiceKey, Standby)> {
-    let services = desired.services.iter();
-    let said = services.filter_map(|(key, service)| {
-        let mut standbys = service.spec.policy.standby.iter();
-        let of_volume = |source: &str| {
-            ServiceKey::place_of(key.namespace(), source) == (volume.namespace(), volume.name())
-        };
-        let (_, standby) = standbys.find(|(source, _)| of_volume(source))?;
-        let is_used = volume.is_used_by(key, &service.spec.volumes);
-        is_used.then(|| (key.clone(), *standby))
-    });
-    said.min_by_key(|(key, standby)| (standby.every_ms, key.clone()))
 }
 
 /// The nodes that can keep a copy, best first: nodes that already have one, then nodes in another zone unless the link

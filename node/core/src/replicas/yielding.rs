@@ -11,16 +11,18 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_state::Now;
 use dunlin_state::model::{
-    DiskCause, HeldVolume, HostFault, Impediment, NodeId, StandbyCopy, VolumeId, YieldStage,
+    DiskCause, HeldVolume, HostFault, Impediment, ServiceKey, ServiceSpec, Slot, SlotId,
+    StandbyCopy, VolumeId, VolumeMount, YieldStage,
 };
 
 use super::replica::LocalReplica;
 use super::{Reconciler, Shared};
 use crate::cluster::ClusterView;
-use crate::cluster::volumes::{continuity, copies};
+use crate::cluster::volumes::continuity;
+use crate::cluster::volumes::copied::{copied_sets, setting};
 use crate::commitments::lease::VOTE_MS;
 use crate::io::{Effect, Event, Outbox};
-use crate::planning::standby::{copied_sets, setting};
+use crate::placement::resolve_runtime;
 
 /// Milliseconds between two looks while the host has a fault.
 const LOOK_MS: u64 = 1_000;
@@ -74,8 +76,8 @@ impl Course {
         }
     }
 
-    /// Takes the next step if it is due. `copied` is the time of the heir's copies; `None` if there is no heir.
-    fn step(mut self, copied: Option<u64>, now: Now) -> Self {
+    /// Takes the next step if it is due. `copied` is `None` if there is no heir.
+    fn step(mut self, copied: Option<heir::Copies>, now: Now) -> Self {
         let Impediment { cause, stage, .. } = self.reported;
         let waited = now.mono.saturating_sub(self.entered.mono);
         let next = match (stage, copied) {
@@ -86,8 +88,8 @@ impl Course {
                 0 => YieldStage::Yielded,
                 _ => YieldStage::HandsOver,
             },
-            (YieldStage::HandsOver, Some(at))
-                if at >= self.entered.wall || waited >= handover_time(cause) =>
+            (YieldStage::HandsOver, Some(heir::Copies { at, are_fresh }))
+                if at >= self.entered.wall || are_fresh && waited >= handover_time(cause) =>
             {
                 YieldStage::Yielded
             }
@@ -110,6 +112,7 @@ impl Yielding {
 struct Faults<'a> {
     view: &'a ClusterView,
     replicas: Vec<&'a LocalReplica>,
+    vacant: Vec<(&'a ServiceKey, &'a ServiceSpec)>,
     /// The newest standby copy that is ahead of each volume.
     ahead: BTreeMap<&'a VolumeId, &'a StandbyCopy>,
     now: Now,
@@ -137,16 +140,26 @@ impl Faults<'_> {
             let has_data = !volume.kind().is_host_volume() || fault.volumes.contains(volume);
             (cause, fault.is_broken() && has_data)
         });
+        let vacant = || {
+            let all = self.vacant.iter();
+            all.filter(|(key, spec)| volume.is_used_by(key, &spec.volumes))
+        };
         let disk = disk.filter(|(cause, is_certain)| {
             let is_failing = |replica: &LocalReplica| replica.is_failing(self.now.mono);
-            *is_certain || halted == Some(*cause) || self.users(volume).any(is_failing)
+            *is_certain
+                || halted == Some(*cause)
+                || self.users(volume).any(is_failing)
+                || vacant().next().is_some()
         });
         let is_engineless =
             |replica: &LocalReplica| replica.is_down() && replica.lacks_engine(self.view);
         disk.map(|(cause, _)| cause).or_else(|| {
             let stays = halted == Some(HostFault::NoEngine)
                 && !host.runtimes.iter().any(|name| name == "docker");
-            (stays || self.users(volume).any(is_engineless)).then_some(HostFault::NoEngine)
+            let lacks_runtime =
+                vacant().any(|(_, spec)| resolve_runtime(spec, &host.runtimes).is_err());
+            (stays || lacks_runtime || self.users(volume).any(is_engineless))
+                .then_some(HostFault::NoEngine)
         })
     }
 
@@ -178,8 +191,7 @@ impl Faults<'_> {
         let mut course = known.unwrap_or_else(|| Course::new(cause, self.now));
         course.reported.cause = cause;
         let is_established = set.iter().any(|volume| self.is_established(volume));
-        let heir = heir::find(self.view, set, course.reported).filter(|_| !is_established);
-        let copied = heir.and_then(|heir| oldest_copy(self.view, heir, set));
+        let copied = heir::find(self.view, set, course.reported).filter(|_| !is_established);
         // Without an heir, replicas still must not write to reverted data.
         let is_barred = reverted && !is_established;
         if is_barred && copied.is_none() {
@@ -197,10 +209,32 @@ impl Faults<'_> {
     }
 }
 
-fn oldest_copy(view: &ClusterView, node: NodeId, set: &BTreeSet<VolumeId>) -> Option<u64> {
-    let all = set.iter();
-    all.map(|volume| Some(copies::standby_on(&view.cluster, node, volume)?.at))
-        .min()?
+/// The services with standby copies that should run with this node's data, and have lost their slots. A node gives up a
+/// slot that fails to start, and bids for none while its disk is full.
+fn vacant<'a>(
+    view: &'a ClusterView,
+    replicas: &[&LocalReplica],
+) -> Vec<(&'a ServiceKey, &'a ServiceSpec)> {
+    let atlas = view.cluster.atlas();
+    let all = view.desired.services.iter().filter(|(key, service)| {
+        if service.spec.policy.standby.is_empty() {
+            return false;
+        }
+        let slot = SlotId {
+            service: (*key).clone(),
+            slot: Slot::Replica(0),
+        };
+        let is_here = |mount: &VolumeMount| {
+            let home = mount.pinning(&slot).and_then(|volume| atlas.home(&volume));
+            home.is_some_and(|(home, _)| home == view.me())
+        };
+        service.running
+            && service.replicas > 0
+            && service.spec.job.is_none()
+            && service.spec.volumes.iter().any(is_here)
+            && replicas.iter().all(|one| one.claim.slot.service != **key)
+    });
+    all.map(|(key, service)| (key, &*service.spec)).collect()
 }
 
 fn is_automatic(view: &ClusterView, volume: &VolumeId) -> bool {
@@ -240,13 +274,16 @@ impl Reconciler {
         }
         let mut ahead = Vec::from_iter(continuity::ahead(view).map(|(_, copy)| copy));
         ahead.sort_by_key(|copy| copy.at);
+        let replicas = Vec::from_iter(self.commitments.claims.values());
         let faults = Faults {
             view,
-            replicas: self.commitments.claims.values().collect(),
+            vacant: vacant(view, &replicas),
+            replicas,
             ahead: ahead.into_iter().map(|copy| (&copy.volume, copy)).collect(),
             now,
         };
         let has_fault = !faults.ahead.is_empty()
+            || !faults.vacant.is_empty()
             || !view.host.disk_faults.is_empty()
             || faults.replicas.iter().any(|one| one.lacks_engine(view));
         if !has_fault && yielding.impeded.is_empty() {

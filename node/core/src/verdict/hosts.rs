@@ -13,9 +13,9 @@ use dunlin_state::windows::in_words;
 use super::{Fault, Faults, LATER_MS, add, rule, split};
 use crate::cluster::ClusterView;
 use crate::cluster::liveness::NodeHealth;
+use crate::cluster::volumes::copied::setting;
 use crate::cluster::volumes::copies;
 use crate::placement::resolve_runtime;
-use crate::planning::standby::setting;
 
 /// Milliseconds in which a volume gets a new standby copy after a move or a failover.
 const CATCH_UP_MS: u64 = 120_000;

@@ -6,36 +6,46 @@ use dunlin_state::desired::Service;
 use dunlin_state::model::{Feature, HostFault, Impediment, NodeId, SlotId, Standby, VolumeId};
 
 use crate::cluster::liveness::NodeHealth;
+use crate::cluster::volumes::copied::setting;
 use crate::cluster::volumes::{self, continuity, copies, fences, files};
 use crate::cluster::{ClusterView, voters};
 use crate::placement::{NodeView, Reason, Verdict, judge};
-use crate::planning::standby::setting;
 
-/// The node that would take over all these volumes automatically, and run their replicas.
+/// The copies of an heir.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Copies {
+    /// The time of the oldest.
+    pub(super) at: u64,
+    /// Whether they may take over as they are, by their `max_age`.
+    pub(super) are_fresh: bool,
+}
+
+/// The copies of the node that would take over all these volumes automatically, and run their replicas.
 pub(super) fn find(
     view: &ClusterView,
     set: &BTreeSet<VolumeId>,
     impediment: Impediment,
-) -> Option<NodeId> {
+) -> Option<Copies> {
     let (cluster, desired) = (&view.cluster, &view.desired);
-    let is_fresh = |volume: &VolumeId, node| {
-        let copy = copies::standby_on(cluster, node, volume);
-        copy.zip(setting(desired, volume))
-            .is_some_and(|(copy, (_, standby))| {
-                standby.is_automatic()
-                    && impediment.since.saturating_sub(copy.at) <= standby.max_age()
-            })
-    };
     let heir = volumes::best_standby(cluster, &Vec::from_iter(set.iter().cloned()))?;
+    let (mut at, mut are_fresh) = (u64::MAX, true);
+    for volume in set {
+        let (_, standby) = setting(desired, volume).filter(|(_, one)| one.is_automatic())?;
+        let copy = copies::standby_on(cluster, heir, volume)?;
+        at = at.min(copy.at);
+        are_fresh &= impediment.since.saturating_sub(copy.at) <= standby.max_age();
+    }
+    // Refreshes end long before a slowly filling disk is full, but its data can still be read.
+    let can_catch_up = matches!(impediment.cause, HostFault::DiskFull | HostFault::NoEngine);
     // A node of an earlier release would hold auctions and bid as if the data were still in use.
     let mut members = cluster
         .registers()
         .filter(|of| cluster.health(of.node).holds_claims());
     let is_ready = !view.pausing
+        && (are_fresh || can_catch_up)
         && members.all(|of| of.report.supports(Feature::Yielding))
         && set.iter().all(|volume| {
-            is_fresh(volume, heir)
-                && cluster.disk_fault(heir, volume).is_none()
+            cluster.disk_fault(heir, volume).is_none()
                 && fences::unfenced_user(desired, volume).is_none()
         })
         && (impediment.cause != HostFault::Reverted
@@ -54,7 +64,7 @@ pub(super) fn find(
     });
     let mut users = users.peekable();
     let starts = |(slot, service)| would_start(view, heir, set, (&slot, service));
-    (is_ready && users.peek().is_some() && users.all(starts)).then_some(heir)
+    (is_ready && users.peek().is_some() && users.all(starts)).then_some(Copies { at, are_fresh })
 }
 
 fn would_start(
