@@ -168,7 +168,7 @@ impl Simulation {
                 let failed = RuntimeEvent::StartFailed {
                     id: workload.id,
                     reason: "the host is broken".to_owned().into(),
-                    permanent: false,
+                    permanent: self.rng.random_bool(0.5),
                     of_program: false,
                 };
                 vec![(5_000, failed)]

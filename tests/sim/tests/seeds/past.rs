@@ -376,3 +376,12 @@ fn a_site_ends_with_a_version_that_works() {
         assert_holds_in(Scenario::Leaves, (12, 6), seed);
     }
 }
+
+/// A holder from before the deploy left its copy waiting (5). A standby with a hung disk kept its announced takeover
+/// (10). The newer of two standby copies was overwritten, because the other one had been kept (47).
+#[test]
+fn data_survives_hosts_that_stay_broken() {
+    for seed in [5, 10, 47] {
+        assert_holds_in(Scenario::Broken, (3, 6), seed);
+    }
+}
