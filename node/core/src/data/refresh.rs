@@ -78,6 +78,12 @@ pub fn is_handed_over(engine: &Engine, volumes: &BTreeSet<VolumeId>) -> bool {
     })
 }
 
+/// The volumes of which the node `to` has standby copies. Their updates are staged on this node's disk.
+pub fn copied_to(engine: &Engine, volumes: &BTreeSet<VolumeId>, to: NodeId) -> BTreeSet<VolumeId> {
+    let has_copy = |volume: &&VolumeId| super::standby_on(engine, to, volume).is_some();
+    volumes.iter().filter(has_copy).cloned().collect()
+}
+
 /// Checks, on the node with a standby copy, that the data of this line on the node `from` may overwrite the copy.
 pub fn check_continues(
     engine: &Engine,

@@ -13,6 +13,7 @@ use dunlin_base::clock::{Clock, wall_millis};
 use dunlin_base::streams::CopyAct;
 use dunlin_core::data::drain::Drain;
 use dunlin_core::data::leftovers::KEEP_MS;
+use dunlin_core::data::refresh;
 use dunlin_core::handover::{Change, Order, Round, Task};
 use dunlin_state::model::{VolumeId, VolumeKind};
 use tokio::sync::{Mutex as Turn, mpsc};
@@ -195,11 +196,15 @@ impl Worker {
     /// Runs one round of copying. Returns its duration and the bytes sent.
     async fn try_copy(&self, order: &Order, round: Round) -> Result<(Duration, u64), ErrorBody> {
         let (node, all) = (order.to, order.volumes.clone());
-        let asked = self
-            .server
-            .engine
-            .ask(move |engine| (destination(engine, node), folders::copied(engine, &all)));
-        let (to, copied) = asked.await.map_err(volume::unanswered)?;
+        let asked = self.server.engine.ask(move |engine| {
+            let staged = refresh::copied_to(engine, &all, node);
+            (
+                destination(engine, node),
+                folders::copied(engine, &all),
+                staged,
+            )
+        });
+        let (to, copied, staged) = asked.await.map_err(volume::unanswered)?;
         let (limit, is_prepared) = match self.server.moves.lock().get_mut(&order.id) {
             Some(waiting) => {
                 let was = std::mem::replace(&mut waiting.is_prepared, true);
@@ -213,10 +218,16 @@ impl Worker {
                 self.sender.ask(&to, volume, CopyAct::Prepare).await?;
             }
         }
+        let root = self.server.volumes.root().to_owned();
+        let has_room = move || Ok(dunlin_storage::copies_fit(&root, &[]));
+        let has_room = volume::blocking("the disk cannot be measured", has_room).await?;
         let begun = Instant::now();
         let mut copied = Vec::from_iter(copied);
-        copied.retain(|volume| {
-            round != Round::Stopping || self.sender.may_send_any_time(&to, volume)
+        copied.retain(|volume| match round {
+            // Without room, the last round sends these differences directly.
+            Round::Live => has_room || !staged.contains(volume),
+            Round::Stopping => self.sender.may_send_any_time(&to, volume),
+            Round::Last => true,
         });
         let (pace, limit) = match round {
             Round::Live => (Pace::Live, limit),
