@@ -17,10 +17,42 @@ pub(super) fn state(aside: &VolumeAside) -> String {
 
 /// The names of the nodes that have older copies of a volume.
 fn nodes(volume: &Volume) -> BTreeSet<&String> {
+    let aside = volume.aside.iter().map(|aside| &aside.node_name);
+    in_place(volume).chain(aside).collect()
+}
+
+fn in_place(volume: &Volume) -> impl Iterator<Item = &String> {
     let copies = volume.copies.iter();
     let older = copies.filter(|copy| copy.used && !(copy.counts || copy.own || copy.moved));
-    let aside = volume.aside.iter().map(|aside| &aside.node_name);
-    older.map(|copy| &copy.node_name).chain(aside).collect()
+    older.map(|copy| &copy.node_name)
+}
+
+/// Refuses to go back to a node's older copies if other volumes would get its standby copies of the current data.
+pub(super) fn check_one_moment(
+    volumes: &[VolumeId],
+    node: Option<&str>,
+    known: &[Volume],
+) -> Result<(), Failure> {
+    let Some(node) = node else {
+        return Ok(());
+    };
+    let meant = || known.iter().filter(|one| volumes.contains(&one.volume));
+    let older = meant().find(|one| in_place(one).any(|name| name == node));
+    let current = meant().find(|one| {
+        one.standbys.iter().any(|copy| copy.node_name == node)
+            && one.copies.iter().all(|copy| copy.node_name != node)
+    });
+    let Some((older, current)) = older.zip(current).map(|(a, b)| (a.shown(), b.shown())) else {
+        return Ok(());
+    };
+    Err(Failure::Refused {
+        message: format!(
+            "{node} has an older copy of {older}, but a recent copy of {current}; they do not fit together, so nothing was changed"
+        ),
+        hint: Some(format!(
+            "`dunlin volume history {current}` lists its copies; `dunlin volume promote VOLUME --at ID --force` switches one volume"
+        )),
+    })
 }
 
 /// The older copies of a project or a volume, each with the name of its node.
@@ -48,7 +80,14 @@ pub(super) async fn find(
         found.extend(meant.map(|name| (volume.volume.clone(), Some(name.clone()))));
     }
     if found.is_empty() {
-        let place = node.map_or_else(String::new, |node| format!(" on a node named {node}"));
+        let nodes = context.client.nodes().await?;
+        if let Some(name) = node.filter(|name| nodes.iter().all(|node| node.name != *name)) {
+            return Err(Failure::Refused {
+                message: format!("no node is named '{name}'"),
+                hint: Some("`dunlin volume ls` shows the nodes with older copies".to_owned()),
+            });
+        }
+        let place = node.map_or_else(String::new, |node| format!(" on {node}"));
         let text = format!("{text} has no older copies{place}");
         context.out.note(text)?;
     }
@@ -69,5 +108,40 @@ pub(super) async fn check_id(
             message: format!("no older copy of volume {volume} was set aside as '{id}'"),
             hint: Some("`dunlin volume ls` shows the ids; --node takes other copies".to_owned()),
         }),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use dunlin_state::model::NodeId;
+    use serde_json::json;
+
+    use super::*;
+
+    /// A volume that is active on `a`. The node `b` has an older copy or a standby copy.
+    fn volume(name: &str, is_older: bool) -> Volume {
+        let node = NodeId::from_bytes([1; 32]);
+        let copy = |name: &str| {
+            json!({"node": node, "node_name": name, "reachable": true, "counts": name == "a", "used": true,
+                "generation": 1, "since": 1, "at": 1})
+        };
+        let (copies, standbys) = match is_older {
+            true => (vec![copy("a"), copy("b")], vec![]),
+            false => (vec![copy("a")], vec![copy("b")]),
+        };
+        let volume = json!({"volume": name, "used_by": [], "copies": copies, "standbys": standbys});
+        serde_json::from_value(volume).unwrap()
+    }
+
+    #[test]
+    fn a_project_does_not_go_back_in_only_some_of_its_volumes() {
+        for (files, db) in [(true, true), (true, false), (false, true), (false, false)] {
+            let known = [volume("p/files", files), volume("p/db", db)];
+            let volumes = known.clone().map(|one| one.volume);
+            assert_eq!(
+                check_one_moment(&volumes, Some("b"), &known).is_ok(),
+                files == db
+            );
+        }
     }
 }

@@ -56,6 +56,7 @@ pub(super) async fn run(args: &PromoteArgs, context: &mut Context) -> Result<Exi
         volumes.retain(|volume| !answers(volume));
     }
     check_copies(&volumes, &known)?;
+    super::older::check_one_moment(&volumes, args.node.as_deref(), &known)?;
     let target = VolumeTarget {
         node: args.node.clone(),
         force: args.force,

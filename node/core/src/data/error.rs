@@ -55,6 +55,8 @@ pub enum VolumeError {
     PrimaryAlive(VolumeId, NodeName),
     #[error("the data of volume {0} is older than its standby copy")]
     Reverted(VolumeId),
+    #[error("the disk with volume {0} on {1} takes no writes, so nothing was changed")]
+    BrokenDisk(VolumeId, NodeName),
     #[error("the replacement of volume {0} is not known here yet")]
     LineUnknown(VolumeId),
     #[error("{1} has the data of volume {0}, and may answer again")]
@@ -188,6 +190,9 @@ impl VolumeError {
                 "`dunlin volume move {volume} --node NODE` brings it to another node with nothing lost"
             ),
             Self::Reverted(_) => "choose one of the two first; `dunlin status` names the commands",
+            Self::BrokenDisk(..) => {
+                "repair that disk first; `dunlin volume export` may still read it"
+            }
             Self::LineUnknown(_) => "try again in a few seconds",
             Self::PrimarySuspect(..) => "try again in a few seconds, when it is known to be lost",
             Self::NoStandby(..)

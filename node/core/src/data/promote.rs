@@ -1,7 +1,7 @@
 //! Chooses the standby copies that replace data on a lost node.
 
+use crate::cluster::volumes::copied::{copied_sets, setting};
 use crate::cluster::volumes::{age, project_sets};
-use crate::planning::standby::{copied_sets, setting};
 use dunlin_state::model::Failover;
 use std::collections::BTreeSet;
 
@@ -9,7 +9,7 @@ use dunlin_state::model::{
     Cause, Choice, CopyKind, DataCopy, HeldVolume, NodeId, VolumeId, VolumeKind,
 };
 
-use super::switch::Content;
+use super::switch::{Content, check_disks};
 use super::{VolumeError, active_on, history, node_name, standby_on};
 use crate::cluster::liveness::NodeHealth;
 use crate::cluster::volumes::{Together, continuity, copies};
@@ -109,6 +109,7 @@ pub fn plan(engine: &Engine, lost: &VolumeCopy, pick: Pick<'_>) -> Result<Promot
     if cluster.health(to) != NodeHealth::Alive {
         return Err(VolumeError::CopyAway(volume.clone(), node_name(engine, to)));
     }
+    check_disks(engine, to, &volumes)?;
     check_set(engine, &volumes, to, matches!(pick, Pick::Id(_)))?;
     let copied = volumes
         .iter()

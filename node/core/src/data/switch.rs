@@ -1,7 +1,9 @@
 //! Plans the exchange of the data in volume directories on this node: for a promotion, restore, rollback, import,
 //! creation or removal.
 
-use dunlin_state::model::{Cause, CopyKind, KeptData, Lineage, MAX_VOLUMES, VolumeId};
+use dunlin_state::model::{
+    Cause, CopyKind, DiskFault, KeptData, Lineage, MAX_VOLUMES, NodeId, VolumeId,
+};
 
 use super::{VolumeError, create, history, node_name};
 use crate::cluster::volumes::continuity;
@@ -53,10 +55,30 @@ pub fn plan(
     {
         return Err(VolumeError::Pool(volume.clone(), node_name(engine, me)));
     }
+    check_disks(engine, me, changes.iter().map(|(volume, _)| volume))?;
     changes
         .iter()
         .map(|(volume, content)| one(engine, volume, content, wall))
         .collect()
+}
+
+/// A node would announce a switch that its broken disk cannot record, and the data would outrank the copies that work.
+pub(super) fn check_disks<'a>(
+    engine: &Engine,
+    node: NodeId,
+    volumes: impl IntoIterator<Item = &'a VolumeId>,
+) -> Result<(), VolumeError> {
+    let is_broken = |volume: &&VolumeId| {
+        let fault = engine.cluster().disk_fault(node, volume);
+        fault.is_some_and(DiskFault::is_broken)
+    };
+    match volumes.into_iter().find(is_broken) {
+        Some(volume) => Err(VolumeError::BrokenDisk(
+            volume.clone(),
+            node_name(engine, node),
+        )),
+        None => Ok(()),
+    }
 }
 
 /// Checks that no replica and no newer standby copy stands against the change. Returns the time of such a copy, if the

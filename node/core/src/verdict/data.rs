@@ -177,8 +177,9 @@ fn left_behind<'a>(view: &ClusterView, volumes: impl Iterator<Item = &'a VolumeI
         let named = volumes.iter().map(|volume| (names::shown(&view.desired, atlas, volume), volume));
         let (first, volume) = named.min()?;
         let aside = copies::aside(&view.cluster, volume).into_iter().find(|known| known.node == *node);
+        let is_broken = view.cluster.disk_fault(*node, volume).is_some_and(|disk| disk.is_broken());
         let node = view.name(*node);
-        let remove = format!("`dunlin volume rm {first} --node {node}`");
+        let remove = format!("`dunlin volume rm {first} --older --node {node}`");
         let (rule, title, next) = match began_empty {
             true => (
                 rule::STARTED_EMPTY,
@@ -191,8 +192,9 @@ fn left_behind<'a>(view: &ClusterView, volumes: impl Iterator<Item = &'a VolumeI
                 rule::OLDER_COPY,
                 format!("{node} has older copies of {all}, which may have writes that the active data lacks"),
                 match aside.map(|known| known.copy.id) {
+                    None if is_broken => format!("save what you need with `dunlin volume export {first} --node {node} -o FILE`, before you restart {node} or repair its disk"),
                     None => format!("save what you need with `dunlin volume export {first} --node {node} -o FILE`, then {remove}; or go back to that data with `dunlin volume promote {namespace} --node {node} --force`"),
-                    Some(id) => format!("`dunlin volume ls` lists them. Save what you need with `dunlin volume export {first} --at {id} -o FILE`, then `dunlin volume rm {first} --older --node {node}`; or stop the services and go back to that data with `dunlin rollback {first} --at {id}`"),
+                    Some(id) => format!("`dunlin volume ls` lists them. Save what you need with `dunlin volume export {first} --at {id} -o FILE`, then {remove}; or stop the services and go back to that data with `dunlin rollback {first} --at {id}`"),
                 },
             ),
         };

@@ -91,7 +91,7 @@ fn describe(
             fault.finding.services.push(key.clone());
         } else if disk.has_state && spec.policy.voters.contains(&node) {
             costs.push(format!(
-                "it votes for {key} from memory, so a restart would cost that vote"
+                "it cannot save its vote for {key}, and loses that vote if it restarts"
             ));
         }
     }

@@ -124,6 +124,29 @@ fn a_holder_with_a_failed_disk_hands_over_its_last_writes_and_yields() {
     finish_takeover(&mut net);
     let line = history::active(engine(&net, 2), &data()).unwrap();
     assert_eq!(line.ancestors[0].at, Some(last.at));
+
+    let active = promote::lost_primary(engine(&net, 2), &data(), true).unwrap();
+    let back = promote::plan(engine(&net, 2), &active, Pick::On(node_id(0)));
+    assert!(matches!(back, Err(VolumeError::BrokenDisk(..))), "{back:?}");
+    let same = [(data(), switch::Content::Same)];
+    let there = switch::plan(engine(&net, 0), &same, net.time().wall);
+    assert!(matches!(there, Err(VolumeError::BrokenDisk(..))));
+}
+
+#[test]
+fn a_full_holder_without_its_replica_brings_an_old_copy_up_to_date_before_it_yields() {
+    let mut net = cluster(Failover::Auto);
+    let mut old = refresh_copy(&mut net);
+    old.at -= 3_600_000;
+    net.input(node_id(1), Input::Copies(vec![old]));
+    net.host(0).recovered.claims.clear();
+    let progress = engine(&net, 0).progress().clone();
+    revert(&mut net, progress);
+    set_disk(&mut net, 0, Some(DiskCause::Full));
+    assert_eq!(net.run_until(120_000, asks_takeover), None);
+    assert!(refresh::is_handed_over(engine(&net, 0), &[data()].into()));
+    refresh_copy(&mut net);
+    finish_takeover(&mut net);
 }
 
 #[test]
