@@ -20,7 +20,7 @@ pub use dunlin_files::archive::{
 pub use exchange::Exchange;
 pub(crate) use pack::names;
 pub use pack::{pack, pack_as};
-pub use removed::{delete_kept, discard_aside, has_room_for, kept, kept_path, record_kept};
+pub use removed::{delete_kept, discard_aside, kept, kept_path, record_kept};
 pub use shelf::{discard, put_in_place, scratch, set_aside, sync};
 pub(crate) use shelf::{list, recover, sweep};
 pub(crate) use tree::Attributes;

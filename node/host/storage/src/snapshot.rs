@@ -26,7 +26,7 @@ use self::copy::LiveCopy;
 pub(crate) use self::copy::{Limit, clear, is_gone, next_data, read_at};
 use self::room::FreeSpace;
 pub(crate) use self::room::{Guarded, LOOK_EVERY, check_reserve, fits, needed};
-pub use self::room::{disk_usage, has_room, snapshots_fit};
+pub use self::room::{copies_fit, disk_usage, has_room, snapshots_fit};
 use crate::archive::{discard, scratch};
 
 /// Maximum time for which replicas are frozen. Their clients wait meanwhile, and most give up after 30 s.

@@ -9,7 +9,8 @@ use dunlin_base::clock::wall_millis;
 use dunlin_core::data::older::in_the_way;
 use dunlin_core::data::switch::Content;
 use dunlin_state::model::{KeptData, VolumeId, VolumeKind};
-use dunlin_storage::archive::{discard_aside, has_room_for, kept_path};
+use dunlin_storage::archive::{discard_aside, kept_path};
+use dunlin_storage::copies_fit;
 use tokio::io::AsyncWrite;
 use tokio::time::{Instant, sleep};
 
@@ -65,7 +66,7 @@ async fn set_aside(server: &Data, set: BTreeSet<VolumeId>) -> Result<(), ErrorBo
             volumes.place(volume).symlink_metadata()?;
         }
         let paths = Vec::from_iter(measured.iter().map(|volume| volumes.path(volume)));
-        has_room_for(volumes.root(), &paths)
+        Ok(copies_fit(volumes.root(), &paths))
     });
     if !has_room.await? {
         return Err(failed(

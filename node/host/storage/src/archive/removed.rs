@@ -16,7 +16,6 @@ use dunlin_files::durable::write_durably;
 use dunlin_state::model::{CopyKind, KeptData, Lineage, VolumeId};
 
 use super::shelf::{discard, list};
-use crate::snapshot::disk_usage;
 
 /// Starts with a dot, so that no namespace can have this name.
 const REMOVED: &str = ".removed";
@@ -132,21 +131,6 @@ pub fn discard_aside(root: &Path, aside: &KeptData, at: u64) -> io::Result<()> {
     let _disk_is_full = record_kept(root, &removed);
     fs::rename(kept_path(root, aside), kept_path(root, &removed))?;
     delete_kept(root, aside, false)
-}
-
-/// Whether the disk of the volumes has room for copies as large as these folders and files, and some to spare.
-///
-/// # Errors
-/// When its free space is unknown.
-pub fn has_room_for(root: &Path, data: &[PathBuf]) -> io::Result<bool> {
-    let sizes = data.iter().map(|path| match fs::metadata(path) {
-        Ok(found) if found.is_file() => found.len(),
-        _ => disk_usage(path),
-    });
-    let bytes = sizes.fold(0, u64::saturating_add);
-    let disk = rustix::fs::statvfs(root)?;
-    let needed = bytes.saturating_add(bytes.clamp(32 << 20, 256 << 20));
-    Ok(needed <= disk.f_bavail.saturating_mul(disk.f_frsize))
 }
 
 #[cfg(test)]

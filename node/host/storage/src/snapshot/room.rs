@@ -144,6 +144,15 @@ pub(crate) fn fits(directory: &Path, bytes: u64) -> bool {
     needed(bytes) <= free(directory)
 }
 
+/// Whether the disk of the volumes has room for standby copies as large as these folders and files; blocking.
+pub fn copies_fit(root: &Path, data: &[PathBuf]) -> bool {
+    let sizes = data.iter().map(|path| match fs::metadata(path) {
+        Ok(found) if found.is_file() => found.len(),
+        _ => disk_usage(path),
+    });
+    fits(root, sizes.fold(0, u64::saturating_add))
+}
+
 /// Whether the disk of the volumes has room for snapshots of these directories at once; blocking.
 pub fn snapshots_fit(root: &Path, directories: &[PathBuf]) -> bool {
     let of_disk = |directory: &PathBuf| {
