@@ -136,9 +136,7 @@ impl Faults<'_> {
                 DiskCause::Hangs => HostFault::DiskHangs,
                 DiskCause::Fails => HostFault::DiskFails,
             };
-            // A folder of the host may lie on a disk of its own, and outlast the disk with the node's state.
-            let has_data = !volume.kind().is_host_volume() || fault.volumes.contains(volume);
-            (cause, fault.is_broken() && has_data)
+            (cause, fault.is_broken())
         });
         let vacant = || {
             let all = self.vacant.iter();
