@@ -162,7 +162,10 @@ pub(super) fn explain_instance(engine: &Engine, service: &Service, progress: &mu
                 (Some(why.clone()), Some(why.clone()), Some(why));
         }
         SiteStage::WentBack(why) => {
-            let why = Some(format!("the update failed, and the site went back: {why}"));
+            let logs = format!("see `dunlin logs --previous {}`", progress.service);
+            let why = Some(format!(
+                "the update failed, and the site went back: {why}; {logs}"
+            ));
             (progress.reason, progress.halted, progress.stuck) = (why.clone(), why.clone(), why);
         }
         SiteStage::Vacant if !service.rollout.paused => {
