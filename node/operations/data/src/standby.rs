@@ -511,17 +511,17 @@ pub(crate) async fn remove(server: &Data, volume: &VolumeId) -> Result<(), Error
 
 /// Makes this node's copy active in place of the data on a lost node, if the engine still wants that.
 pub(crate) async fn take_over(server: &Data, volume: &VolumeId, generation: u64) {
+    // The check reads the other copies of the set, which their own takeovers rename.
+    static TURN: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
     // The node may have been lost in the middle of a refresh.
     let put = async {
         drop(claim(server, volume).await?);
+        let turn = TURN.lock().await;
         folders::check_takeover(server, volume).await?;
         put_volume(server, volume).await?;
-        record(
-            server,
-            volume,
-            VolumeEvent::TakenOver(volume.clone(), generation),
-        )
-        .await
+        drop(turn);
+        let taken = VolumeEvent::TakenOver(volume.clone(), generation);
+        record(server, volume, taken).await
     };
     if let Err(body) = put.await {
         tracing::warn!("the copy of volume {volume} is not used: {}", body.message);
