@@ -246,7 +246,7 @@ def test_heavy_load() -> None:
         seconds, begun = OPTIONS.seconds or 600, time.time()
         loads = []
         for host in shop.hosts:
-            write = f"dd if=/dev/zero of={host.mount}/load status=none"
+            write = f"dd if=/dev/zero status=none of={host.mount}/load"
             loops = [f"{write}1 bs=1M count=200 conv=fsync", f"{write}2 bs=4k count=2000 oflag=dsync"]
             for loop in *loops, *[":"] * 4 * (os.cpu_count() or 1):
                 loads.append(host.spawn("load", "timeout", str(seconds), "sh", "-ec", f"while :; do {loop}; done"))
