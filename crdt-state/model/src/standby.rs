@@ -118,7 +118,7 @@ pub struct StandbyCopy {
 }
 
 impl StandbyCopy {
-    /// Whether the copy has writes that the data of this line on `node` never had, although nobody has replaced them.
+    /// Whether the copy has writes that the data on `node` lacks, and that no promotion or restore has discarded.
     /// `progress` is that node's.
     pub fn is_ahead_of(&self, node: NodeId, line: &Lineage, progress: Option<&Progress>) -> bool {
         if self.from == node {

@@ -72,7 +72,7 @@ pub(crate) fn copied_generation(cluster: &Cluster, volume: &VolumeId) -> u64 {
     all.map(|copy| copy.generation).max().unwrap_or(0)
 }
 
-/// Why no replica may start on this node with what it has of the volume.
+/// Why no replica may start on this node: its data is missing, or older than a standby copy.
 pub(crate) fn obstacle(view: &ClusterView, volume: &VolumeId) -> Option<String> {
     if let Some((node, _)) = orphan(&view.cluster, volume) {
         let name = view.name(node);
