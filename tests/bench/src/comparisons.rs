@@ -5,12 +5,13 @@ use super::{Bench, across, containers, idle, machine, members, scripts, single, 
 use dunlin_tests::lab::{self, LabError};
 
 /// All comparisons, in the order in which they run.
-pub const ALL: [Kind; 15] = [
+pub const ALL: [Kind; 16] = [
     Kind::Deploy,
     Kind::Update,
     Kind::Loss,
     Kind::Jobs,
     Kind::Backup,
+    Kind::Standby,
     Kind::Across,
     Kind::Detection,
     Kind::Spread,
@@ -33,6 +34,8 @@ pub enum Kind {
     Loss,
     Jobs,
     Backup,
+    /// What a standby copy costs a database under load.
+    Standby,
     /// Traffic between containers on two hosts.
     Across,
     /// Time from a node's death until all other nodes have detected it.
@@ -58,6 +61,7 @@ impl Kind {
             Self::Loss => "loss",
             Self::Jobs => "jobs",
             Self::Backup => "backup",
+            Self::Standby => "standby",
             Self::Across => "across",
             Self::Detection => "detection",
             Self::Spread => "spread",
@@ -82,6 +86,7 @@ impl Kind {
             Self::Loss => "Losing a host, beside Docker Swarm",
             Self::Jobs => "Short jobs, beside Nomad",
             Self::Backup => "Backups, beside restic",
+            Self::Standby => "Standby copies, beside PostgreSQL's streaming replica",
             Self::Across => "Traffic between hosts, beside Swarm's overlay",
             Self::Detection => "Failure detection, beside serf",
             Self::Spread => "Spreading a write, beside serf",
@@ -117,6 +122,7 @@ impl Kind {
             Self::Loss => containers::loss(bench, &mut taken).await?,
             Self::Jobs => scripts::jobs(bench, &mut taken)?,
             Self::Backup => scripts::backup(bench, &mut taken)?,
+            Self::Standby => scripts::standby(bench, &mut taken)?,
             Self::Across => across::run(bench, &mut taken).await?,
             Self::Detection => members::detection(bench, &mut taken).await?,
             Self::Spread => members::spread(bench, &mut taken).await?,

@@ -313,6 +313,36 @@ fn read_backup(line: &str, taken: &mut Comparison) {
     }
 }
 
+/// Compares standby copies with `tests/bench/scripts/standby`.
+pub(super) fn standby(bench: &Bench, taken: &mut Comparison) -> Result<(), LabError> {
+    if let Some(reason) = lacks(&["pgbench", "dockerd", "busybox", "python3"]) {
+        taken.skipped.push(reason);
+        return Ok(());
+    }
+    let version = machine::version(&found("pgbench"), &["--version"]);
+    taken.versions.insert("postgresql".to_owned(), version);
+    let binary = bench.binary.display().to_string();
+    let mut arguments = vec![binary.as_str(), "postgres"];
+    if bench.quick {
+        arguments.extend(["--sizes", "2", "--seconds", "15"]);
+    }
+    for _ in 0..bench.times(3, 1) {
+        let said = script(bench, "tests/bench/scripts/standby", &arguments, &[])?;
+        said.lines().for_each(|line| read_standby(line, taken));
+        expect_some(taken, &said)?;
+    }
+    Ok(())
+}
+
+/// Parses one output line of `tests/bench/scripts/standby`.
+fn read_standby(line: &str, taken: &mut Comparison) {
+    if let [who, size, what, sample, unit] = line.split('\t').collect::<Vec<_>>()[..]
+        && let Ok(sample) = sample.parse()
+    {
+        taken.add(what, unit, who, size, sample);
+    }
+}
+
 /// Measures the cost of membership and the speed of placement in simulated clusters.
 pub(super) fn simulator(bench: &Bench, taken: &mut Comparison) -> Result<(), LabError> {
     let members = if bench.quick {
@@ -472,6 +502,19 @@ mod tests {
         read_http(line, &mut taken);
         let samples: Vec<f64> = taken.series.iter().map(|s| s.samples[0]).collect();
         assert_eq!(samples, [900.0, 210.5, 700.0, 421.0]);
+    }
+
+    #[test]
+    fn lines_of_standby_copies_are_read() {
+        let mut taken = Comparison::default();
+        read_standby("==> installing postgresql", &mut taken);
+        read_standby("no copy\t3 GB\tlongest transaction\t41.50\tms", &mut taken);
+        let read: Vec<(&str, &str, f64)> = taken
+            .series
+            .iter()
+            .map(|s| (s.subject.as_str(), s.at.as_str(), s.samples[0]))
+            .collect();
+        assert_eq!(read, [("no copy", "3 GB", 41.5)]);
     }
 
     #[test]

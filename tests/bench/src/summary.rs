@@ -31,6 +31,7 @@ const ROWS: &[Row] = &[
     ("First backup of 1.9 GB", Kind::Backup, "backup", "first backup", &["restic"]),
     ("Restore of 1.9 GB", Kind::Backup, "backup", "whole restore", &["restic"]),
     ("Backup after 1 % of the files changed", Kind::Backup, "backup", "1 % changed", &["restic"]),
+    ("Longest transaction while a database of 3 GB is copied", Kind::Standby, "longest transaction", "3 GB", &["streaming replica"]),
     ("Redis on another host, 1 client", Kind::Across, "redis", "1 client", OVERLAY),
     ("Redis on another host, 50 clients", Kind::Across, "redis", "50 clients", OVERLAY),
     ("Download from a container on another host", Kind::Across, "download", "500 MiB", OVERLAY),
