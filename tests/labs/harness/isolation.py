@@ -1,6 +1,7 @@
 """Runs each lab in its own PID, mount and network namespaces.
 
-So no packet leaves a lab, no process or mount outlives it, and several labs can run at once.
+So no packet leaves a lab, no process or mount outlives it, and several labs can run at once. A lab with the marker
+`machine_pids` stays in the machine's PID namespace, and its supervisor ends the processes that it has started.
 """
 
 import contextlib
@@ -24,7 +25,7 @@ from harness.network import CLONE_NEWNET, LIBC
 from harness.options import OPTIONS
 
 CLONE_NEWNS, CLONE_NEWPID = 0x20000, 0x20000000
-PR_SET_PDEATHSIG = 1
+PR_SET_PDEATHSIG, PR_SET_CHILD_SUBREAPER = 1, 36
 # These variables would lead a lab's programs to the user's own cluster, engine or proxy.
 USER_VARIABLES = re.compile(
     r"DUNLIN_(HOST|TOKEN|TICKET|CONTEXT|NAMESPACE|DATA_DIR|NO_UPGRADES)|DOCKER_(HOST|CONTEXT)|(?i:\w+_proxy)"
@@ -73,6 +74,40 @@ def supervise(action: Callable[[], int]) -> int:
     return ended[1] != 0
 
 
+def supervise_descendants(action: Callable[[], int]) -> int:
+    """Stands in for process 1: it adopts the lab's orphans, and ends them with the lab or on SIGTERM."""
+    # A SIGKILL for the process group of pytest must leave this process to clean up.
+    os.setsid()
+    check(LIBC.prctl(PR_SET_CHILD_SUBREAPER, 1))
+    check(LIBC.prctl(PR_SET_PDEATHSIG, signal.SIGTERM))
+    check(LIBC.unshare(CLONE_NEWNS))
+    run("mount", "--make-rprivate", "/")
+    try:
+        lab = fork(action)
+        while (ended := os.wait())[0] != lab:
+            pass
+        return ended[1] != 0
+    except KeyboardInterrupt:
+        return 1
+    finally:
+        signal.signal(signal.SIGTERM, signal.SIG_IGN)
+        thaw_disks()
+        # A child's id cannot be reused before it is reaped, so no other process is hit. Its children come next.
+        while pids := children():
+            for pid in pids:
+                os.kill(pid, signal.SIGKILL)
+            os.wait()
+
+
+def children() -> list[int]:
+    found = []
+    for pid in filter(str.isdigit, os.listdir("/proc")):
+        with contextlib.suppress(OSError):
+            if int(Path("/proc", pid, "stat").read_bytes().rpartition(b")")[2].split()[1]) == os.getpid():
+                found.append(int(pid))
+    return found
+
+
 def thaw_disks() -> None:
     """A process that writes to a frozen disk outlives SIGKILL. `DiskHost.hang` leaves a link to the loop device."""
     for link in OPTIONS.work.glob("*.frozen"):
@@ -92,21 +127,24 @@ def end_paused_containers() -> None:
                 (group / "freezer.state").write_text("THAWED")
 
 
-def isolated(action: Callable[[], int]) -> bool:
+def isolated(action: Callable[[], int], *, machine_pids: bool = False) -> bool:
     """Runs the action in new process and mount namespaces, with a new `OPTIONS.work`. Returns whether it gave 0."""
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     # /tmp may be in memory, and engines need a disk.
     with tempfile.TemporaryDirectory(prefix="dunlin-", dir="/var/tmp", ignore_cleanup_errors=True) as work:
         OPTIONS.work = Path(work)
-        with open("/proc/self/ns/pid") as own:
-            check(LIBC.unshare(CLONE_NEWPID))
-            first = fork(lambda: supervise(action))
-            check(LIBC.setns(own.fileno(), CLONE_NEWPID))
+        if machine_pids:
+            first = fork(lambda: supervise_descendants(action))
+        else:
+            with open("/proc/self/ns/pid") as own:
+                check(LIBC.unshare(CLONE_NEWPID))
+                first = fork(lambda: supervise(action))
+                check(LIBC.setns(own.fileno(), CLONE_NEWPID))
         try:
             return os.waitpid(first, 0)[1] == 0
         except KeyboardInterrupt:
             thaw_disks()
-            os.kill(first, signal.SIGKILL)
+            os.kill(first, signal.SIGTERM if machine_pids else signal.SIGKILL)
             os.waitpid(first, 0)
             raise
 

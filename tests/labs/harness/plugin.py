@@ -74,7 +74,7 @@ def pytest_runtest_protocol(item: pytest.Item) -> bool | None:
             file.flush()
             return 0
 
-        if isolation.isolated(run):
+        if isolation.isolated(run, machine_pids=bool(item.get_closest_marker("machine_pids"))):
             file.seek(0)
             reports = [hook.pytest_report_from_serializable(config=config, data=each) for each in json.load(file)]
         else:
@@ -90,6 +90,9 @@ def pytest_runtest_protocol(item: pytest.Item) -> bool | None:
 def pytest_runtest_setup(item: pytest.Item) -> None:
     if item.get_closest_marker("debian"):
         machine.skip_unless("grep -x ID=debian /etc/os-release", "needs Debian")
+    if item.get_closest_marker("machine_pids"):
+        # The kernel gives the first namespace a fixed number.
+        machine.skip_unless("readlink /proc/self/ns/pid | grep -F 4026531836", "needs the first PID namespace")
     if item.get_closest_marker("docker"):
         machine.install("labs")
         # In CI, a broken engine must not turn the container labs into skipped ones.
