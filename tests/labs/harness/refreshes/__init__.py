@@ -1,0 +1,1 @@
+"""What refreshes of standby copies cost, and a judge of their content."""
