@@ -48,7 +48,7 @@ class Shop:
         self.hosts.append(host := DiskHost(name, has_engine=self.database.needs_engine))
         return host
 
-    def deploy(self, failover: str) -> None:
+    def deploy(self, failover: str, **standby: object) -> None:
         hosts = [self.add_host(name) for name in ("alder", "birch", "cedar")]
         for host in hosts:
             host.power_on()
@@ -61,7 +61,7 @@ class Shop:
             "name": "shop",
             "services": {"db": service | {"volumes": ["data:/data"]}},
             "volumes": {"data": {}},
-            "x-dunlin": {"standby": {"every": "5s", "failover": failover}},
+            "x-dunlin": {"standby": {"every": "5s", "failover": failover, **standby}},
         }
         (file := OPTIONS.work / "compose.yaml").write_text(json.dumps(project))
         hosts[0].ask("deploy", "--file", str(file))
@@ -169,10 +169,10 @@ class Shop:
 
 
 @contextlib.contextmanager
-def running(database: Database, failover: str = "auto") -> Iterator[Shop]:
+def running(database: Database, failover: str = "auto", **standby: object) -> Iterator[Shop]:
     shop = Shop(database)
     try:
-        shop.deploy(failover)
+        shop.deploy(failover, **standby)
         yield shop
     except (AssertionError, Failure):
         shop.describe()
