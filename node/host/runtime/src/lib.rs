@@ -27,7 +27,7 @@ use dunlin_state::desired::ProgramText;
 use dunlin_state::model::{BadOutputs, Outputs, PacketFacts, RuntimeKind, SlotId, VolumeId};
 use dunlin_storage::transfer::{self, Source, Spool};
 use dunlin_storage::{
-    Barrier, Freezes, MountError, NoSnapshot, Paused, Snapshot, VolumeRoot, Writers, take_snapshots,
+    Freezes, Moment, MountError, NoSnapshot, Pause, Paused, Snapshot, VolumeRoot, take_snapshots,
 };
 use dunlin_workloads::{Adopted, Running, RuntimeEvent, WorkloadId};
 use futures::future::BoxFuture;
@@ -431,34 +431,24 @@ impl RuntimesHandle {
         executed.map_err(|why| why.into_reason().for_log_readers())
     }
 
-    /// Takes a point-in-time copy of a directory. The replicas that write to it are frozen for a few seconds at most.
-    /// The copy is on the same disk as the volumes.
+    /// Takes a point-in-time copy of directories, on the same disk as the volumes.
     pub async fn snapshot(
         &self,
         directories: &[PathBuf],
-        writers: &Writers<'_>,
-        others: Option<&dyn Barrier>,
+        pause: &Pause<'_>,
     ) -> Result<Vec<Snapshot>, NoSnapshot> {
         let volumes = VolumeRoot::below(&self.shared.config.data_dir);
-        take_snapshots(
-            (volumes.root(), directories),
-            writers,
-            others,
-            &*self.shared,
-        )
-        .await
+        take_snapshots((volumes.root(), directories), pause, &*self.shared).await
     }
 
-    /// Writes the differences that bring copies up to one point in time, which it returns too. The replicas that write
-    /// to the directories are frozen for a few seconds at most.
+    /// Writes the differences that bring copies up to one point in time.
     pub async fn differences(
         &self,
         sources: Vec<Source>,
-        writers: &Writers<'_>,
-        others: Option<&dyn Barrier>,
-    ) -> Result<(Vec<Spool>, u64), NoSnapshot> {
+        pause: &Pause<'_>,
+    ) -> Result<Moment<(Source, Spool)>, NoSnapshot> {
         let volumes = VolumeRoot::below(&self.shared.config.data_dir);
-        transfer::spool(volumes.root(), sources, writers, others, &*self.shared).await
+        transfer::spool(volumes.root(), sources, pause, &*self.shared).await
     }
 
     /// Whether a replica is a host process, and so uses the host's file system.

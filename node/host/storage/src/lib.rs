@@ -8,9 +8,10 @@ pub mod transfer;
 mod volumes;
 
 pub use snapshot::{
-    Barrier, Freezes, NoSnapshot, Paused, Snapshot, Writers, copies_fit, disk_usage, has_room,
-    snapshots_fit, take as take_snapshots, times_are_reliable, wait_out_pause,
+    Barrier, Freezes, Moment, NoSnapshot, Pause, Paused, copies_fit, disk_usage, has_room,
+    snapshots_fit, times_are_reliable, wait_out_pause,
 };
+pub use transfer::{Snapshot, take_snapshots};
 pub use volumes::{
     Attachment, Gap, MountError, NewData, PathError, ProgressFile, VolumeRoot, copy_beside,
     is_mount_point,

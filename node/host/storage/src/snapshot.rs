@@ -5,32 +5,25 @@
 //! after a power loss. No replica waits for any later processing of the copy.
 
 mod changes;
-mod copy;
 mod room;
-#[cfg(test)]
-mod tests;
 
 use std::io;
-use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use dunlin_workloads::WorkloadId;
 use futures::future::BoxFuture;
 use thiserror::Error;
 use tokio::task::spawn_blocking;
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 pub use self::changes::times_are_reliable;
 pub(crate) use self::changes::{Evidence, Look, Stamp};
-use self::copy::LiveCopy;
-pub(crate) use self::copy::{Limit, clear, is_gone, next_data, read_at};
-use self::room::FreeSpace;
-pub(crate) use self::room::{Guarded, LOOK_EVERY, check_reserve, fits, needed};
+pub(crate) use self::room::{
+    Guarded, LOOK_EVERY, can_share, check_reserve, check_room, fits, needed, visit_files,
+};
 pub use self::room::{copies_fit, disk_usage, has_room, snapshots_fit};
-use crate::archive::{discard, scratch};
 
-/// Maximum time for which replicas are frozen. Their clients wait meanwhile, and most give up after 30 s.
-const PAUSE: Duration = Duration::from_secs(10);
 /// Maximum number of freezes for one copy.
 const PAUSES: usize = 2;
 /// Attempts to freeze, and the time between them. An engine refuses while a container starts a process or ends.
@@ -57,50 +50,23 @@ pub enum NoSnapshot {
     Elsewhere(String),
     #[error("a replica that writes to the data was stopped while it was copied: try again")]
     Stopped,
-    /// More changes than can be copied in a pause.
-    #[error("too much changes for a consistent copy: what was written could not be copied within {} s of pause", PAUSE.as_secs())]
-    TooFast,
+    #[error("further replicas began to write to the data while it was copied: try again")]
+    Started,
+    /// The last changes could not be copied in a pause.
+    #[error("a consistent copy needs a pause of {:.1} s, and {} s are allowed", needed.as_secs_f32(), limit.as_secs())]
+    TooLong { needed: Duration, limit: Duration },
 }
 
-/// A copy of a directory, which is deleted when this is dropped.
-#[derive(Debug)]
-pub struct Snapshot {
-    directory: PathBuf,
-    paused: Duration,
-    at: u64,
-}
-
-impl Snapshot {
-    /// When the original had this content, in milliseconds since the Unix epoch.
-    pub fn at(&self) -> u64 {
-        self.at
-    }
-
-    pub fn directory(&self) -> &Path {
-        &self.directory
-    }
-
-    /// How long replicas were frozen for this copy.
-    pub fn paused(&self) -> Duration {
-        self.paused
-    }
-}
-
-impl Drop for Snapshot {
-    fn drop(&mut self) {
-        let directory = std::mem::take(&mut self.directory);
-        // Any leftovers are deleted at the daemon's next start.
-        let delete = move || drop(discard(&directory));
-        match tokio::runtime::Handle::try_current() {
-            Ok(runtime) => drop(runtime.spawn_blocking(delete)),
-            Err(_outside) => delete(),
-        }
-    }
+/// How the writers of some directories are paused.
+pub struct Pause<'a> {
+    pub writers: Box<Writers<'a>>,
+    pub others: Option<&'a dyn Barrier>,
+    /// Maximum time for which replicas are frozen.
+    pub limit: Duration,
 }
 
 /// Returns the replicas that write to a directory, once none of them is starting or stopping.
-pub type Writers<'a> =
-    dyn Fn() -> BoxFuture<'a, Result<Vec<WorkloadId>, String>> + Send + Sync + 'a;
+type Writers<'a> = dyn Fn() -> BoxFuture<'a, Result<Vec<WorkloadId>, String>> + Send + Sync + 'a;
 
 /// Other nodes that copy their part of a project in the same pause. Each waits for all three times: after the bulk of
 /// its data, before it freezes its replicas, and before it thaws them. So at one moment all replicas are frozen.
@@ -145,113 +111,82 @@ pub trait Paused: Send + Sync {
     fn thaw(self: Box<Self>) -> BoxFuture<'static, io::Result<Duration>>;
 }
 
+/// What the writers of a directory do during a scan.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Writing {
+    GoesOn,
+    /// They run, and a later scan will find them frozen.
+    UntilPause,
+    /// They are frozen, or there are none. A freeze may end at this time.
+    Frozen(Option<Instant>),
+}
+
+/// The conditions of one scan.
+#[derive(Debug, Clone)]
+pub(crate) struct Round {
+    pub(crate) writing: Writing,
+    /// Each aborts the scan.
+    cuts: Vec<CancellationToken>,
+}
+
+impl Round {
+    pub(crate) fn new(writing: Writing, cuts: &[&CancellationToken]) -> Self {
+        let cuts = cuts.iter().copied().cloned().collect();
+        Self { writing, cuts }
+    }
+
+    pub(crate) fn is_frozen(&self) -> bool {
+        matches!(self.writing, Writing::Frozen(until) if until.is_none_or(|until| Instant::now() < until))
+    }
+
+    pub(crate) fn check(&self) -> io::Result<()> {
+        match self.cuts.iter().any(CancellationToken::is_cancelled) {
+            true => Err(io::ErrorKind::Interrupted.into()),
+            false => Ok(()),
+        }
+    }
+}
+
 /// A copy of a directory that is updated incrementally, in rounds.
 pub(crate) trait Follows: Send + 'static {
-    /// Runs one round. If `frozen` is set, nothing writes to the directory meanwhile.
-    fn update(&mut self, frozen: bool, limit: &Limit) -> io::Result<()>;
-
-    /// Whether updates can continue after an interrupted round.
-    fn goes_on(&self) -> bool {
-        true
-    }
+    /// Runs one round. Returns whether it has shown that the copy was already complete and equal to its original.
+    fn update(&mut self, round: &Round) -> io::Result<bool>;
 }
 
-/// Copies directories, as they are at one moment, to new ones beside the volumes, below `root`.
-pub async fn take(
-    (root, from): (&Path, &[PathBuf]),
-    writers: &Writers<'_>,
-    others: Option<&dyn Barrier>,
-    runtimes: &impl Freezes,
-) -> Result<Vec<Snapshot>, NoSnapshot> {
-    let (root, from) = (root.to_owned(), from.to_owned());
-    let begun = spawn_blocking(move || {
-        let all = from.iter().map(|from| {
-            let snapshot = Snapshot {
-                directory: scratch(&root)?,
-                paused: Duration::ZERO,
-                at: 0,
-            };
-            let room = FreeSpace::find(from, &snapshot.directory)?;
-            let copy = LiveCopy::new(from, &snapshot.directory, &room)?;
-            Ok(Taking { copy, snapshot })
-        });
-        all.collect::<io::Result<_>>()
-    });
-    let begun = begun.await.map_err(io::Error::other)??;
-    let (Set { copies, at }, paused) = follow(Set::new(begun), writers, others, runtimes).await?;
-    let taken = copies.into_iter().map(|Taking { mut snapshot, .. }| {
-        (snapshot.paused, snapshot.at) = (paused, at);
-        snapshot
-    });
-    Ok(taken.collect())
-}
-
-/// Copies a directory that nothing writes to into the empty directory `to`; blocking.
-pub(crate) fn copy_idle(from: &Path, to: &Path) -> io::Result<()> {
-    let limit = Limit {
-        until: None,
-        cuts: Vec::new(),
-    };
-    LiveCopy::new(from, to, &FreeSpace::find(from, to)?)?.update(true, &limit)
-}
-
-/// Copies that share one pause.
-pub(crate) struct Set<F> {
-    pub(crate) copies: Vec<F>,
+/// Copies that show their directories at one moment.
+#[derive(Debug)]
+pub struct Moment<F> {
+    pub copies: Vec<F>,
     /// When the last round began, in milliseconds since the Unix epoch.
-    pub(crate) at: u64,
+    pub at: u64,
+    /// How long replicas were frozen in all.
+    pub paused: Duration,
+    /// Whether no round has found a difference.
+    pub is_same: bool,
 }
 
-impl<F> Set<F> {
-    pub(crate) fn new(copies: Vec<F>) -> Self {
-        Self { copies, at: 0 }
-    }
-}
-
-impl<F: Follows> Follows for Set<F> {
-    fn update(&mut self, frozen: bool, limit: &Limit) -> io::Result<()> {
-        self.at =
-            u64::try_from(UNIX_EPOCH.elapsed().unwrap_or_default().as_millis()).unwrap_or(u64::MAX);
-        self.copies
-            .iter_mut()
-            .try_for_each(|copy| copy.update(frozen, limit))
-    }
-
-    fn goes_on(&self) -> bool {
-        self.copies.iter().all(F::goes_on)
-    }
-}
-
-/// A copy in progress and its directory, which is deleted only after writing has stopped.
-struct Taking {
-    copy: LiveCopy,
-    snapshot: Snapshot,
-}
-
-impl Follows for Taking {
-    fn update(&mut self, frozen: bool, limit: &Limit) -> io::Result<()> {
-        self.copy.update(frozen, limit)
-    }
-}
-
-/// Updates `copy` to a point-in-time state of its directory. Returns how long replicas were frozen.
+/// Updates the copies to a point-in-time state of their directories. Without a difference, it pauses nothing.
 pub(crate) async fn follow<F: Follows>(
-    copy: F,
-    writers: &Writers<'_>,
-    others: Option<&dyn Barrier>,
+    copies: Vec<F>,
+    pause: &Pause<'_>,
     runtimes: &impl Freezes,
-) -> Result<(F, Duration), NoSnapshot> {
-    let paused = Duration::ZERO;
-    let mut work = Work { copy, paused };
+) -> Result<Moment<F>, NoSnapshot> {
+    let (writers, others) = (&pause.writers, pause.others);
+    let mut work = Moment {
+        copies,
+        at: 0,
+        paused: Duration::ZERO,
+        is_same: others.is_none(),
+    };
     // Ends the copying when the caller gives up.
     let cut = CancellationToken::new();
     let _guard = cut.clone().drop_guard();
-    for _ in 0..PAUSES {
-        let live = Limit {
-            until: None,
-            cuts: vec![cut.clone()],
-        };
+    let (live, mut pauses) = (Round::new(Writing::UntilPause, &[&cut]), 0);
+    loop {
         work = work.catch_up(&live).await?;
+        if work.is_same {
+            return Ok(work);
+        }
         if others.is_some() {
             meet(others).await?;
             work = work.catch_up(&live).await?;
@@ -259,63 +194,69 @@ pub(crate) async fn follow<F: Follows>(
             writers().await.map_err(NoSnapshot::Writers)?;
             meet(others).await?;
         }
-        let mut frozen = freeze(writers().await, runtimes).await;
+        let mut frozen = freeze(pause, runtimes).await;
         for _ in 1..FREEZES {
             if matches!(&frozen, Err(NoSnapshot::Io(error)) if error.kind() != io::ErrorKind::TimedOut)
             {
                 tokio::time::sleep(REFREEZE).await;
-                frozen = freeze(writers().await, runtimes).await;
+                frozen = freeze(pause, runtimes).await;
             }
         }
         let (ids, frozen) = frozen?;
-        let (copied, updated) = work.finish(frozen, others, &cut).await?;
-        work = copied;
-        // Another writer may have started in the meantime.
-        if updated && writers().await.map_err(NoSnapshot::Writers)? == ids {
-            return Ok((work.copy, work.paused));
-        }
-        if others.is_some() || !work.copy.goes_on() {
-            break;
+        let (copied, needed) = work.finish(frozen, pause, &cut).await?;
+        (work, pauses) = (copied, pauses + 1);
+        let limit = pause.limit;
+        let error = match needed < limit {
+            // Another writer may have started in the meantime.
+            true if writers().await.map_err(NoSnapshot::Writers)? == ids => return Ok(work),
+            true => NoSnapshot::Started,
+            false => NoSnapshot::TooLong { needed, limit },
+        };
+        // A second pause helps only if the first has just missed.
+        if pauses == PAUSES || others.is_some() || needed > 2 * limit {
+            return Err(error);
         }
     }
-    Err(NoSnapshot::TooFast)
 }
 
 async fn freeze(
-    ids: Result<Vec<WorkloadId>, String>,
+    pause: &Pause<'_>,
     runtimes: &impl Freezes,
 ) -> Result<(Vec<WorkloadId>, Box<dyn Paused>), NoSnapshot> {
-    let ids = ids.map_err(NoSnapshot::Writers)?;
-    let frozen = runtimes.freeze(&ids, PAUSE).await?;
+    let ids = (pause.writers)().await.map_err(NoSnapshot::Writers)?;
+    let frozen = runtimes.freeze(&ids, pause.limit).await?;
     Ok((ids, frozen))
 }
 
-struct Work<F> {
-    copy: F,
-    paused: Duration,
-}
-
-impl<F: Follows> Work<F> {
-    /// Updates the copy on a blocking thread.
-    async fn update(mut self, frozen: bool, limit: &Limit) -> io::Result<(Self, io::Result<()>)> {
-        let limit = limit.clone();
+impl<F> Moment<F> {
+    /// Updates the copies on a blocking thread.
+    async fn update(mut self, round: &Round) -> io::Result<Self>
+    where
+        F: Follows,
+    {
+        let round = round.clone();
         let updating = spawn_blocking(move || {
-            let updated = self.copy.update(frozen, &limit);
-            (self, updated)
+            let now = UNIX_EPOCH.elapsed().unwrap_or_default();
+            self.at = u64::try_from(now.as_millis()).unwrap_or(u64::MAX);
+            for copy in &mut self.copies {
+                self.is_same &= copy.update(&round)?;
+            }
+            Ok(self)
         });
-        updating.await.map_err(io::Error::other)
+        updating.await.map_err(io::Error::other)?
     }
 
     /// Copies while the replicas run, until a round is short or not shorter than the previous one.
-    async fn catch_up(mut self, limit: &Limit) -> io::Result<Self> {
+    async fn catch_up(mut self, round: &Round) -> io::Result<Self>
+    where
+        F: Follows,
+    {
         let mut before = Duration::MAX;
         for _ in 0..ROUNDS {
             let begun = Instant::now();
-            let (work, updated) = self.update(false, limit).await?;
-            updated?;
-            self = work;
+            self = self.update(round).await?;
             let took = begun.elapsed();
-            if took < SHORT || took > before.mul_f32(0.8) {
+            if self.is_same || took < SHORT || took > before.mul_f32(0.8) {
                 break;
             }
             before = took;
@@ -323,34 +264,39 @@ impl<F: Follows> Work<F> {
         Ok(self)
     }
 
-    /// Copies the remaining changes while the replicas are frozen. Returns whether it finished in time.
+    /// Copies the remaining changes while the replicas are frozen. Returns the pause that this has needed. Beyond the
+    /// limit the replicas run again, and the round ends like one before a pause.
     async fn finish(
-        mut self,
+        self,
         frozen: Box<dyn Paused>,
-        others: Option<&dyn Barrier>,
+        pause: &Pause<'_>,
         cut: &CancellationToken,
-    ) -> Result<(Self, bool), NoSnapshot> {
-        let limit = Limit {
-            until: Some(Instant::now() + PAUSE),
-            cuts: vec![cut.clone(), frozen.cut().clone()],
-        };
-        let (updated, met) = tokio::join!(
-            self.update(true, &limit),
-            tokio::time::timeout(OTHERS, meet(others))
+    ) -> Result<(Self, Duration), NoSnapshot>
+    where
+        F: Follows,
+    {
+        let begun = Instant::now();
+        let writing = Writing::Frozen(Some(begun + pause.limit));
+        let round = Round::new(writing, &[cut, frozen.cut()]);
+        let mut updating = std::pin::pin!(self.update(&round));
+        let (in_time, met) = tokio::join!(
+            timeout(pause.limit, &mut updating),
+            timeout(OTHERS, meet(pause.others))
         );
+        // The freezer measures the pause with its own clock, which is authoritative.
         let paused = frozen.thaw().await?;
         met.map_err(|_elapsed| {
             NoSnapshot::Elsewhere("another node has not paused its replicas in time".to_owned())
         })??;
-        let (work, updated) = updated?;
-        self = work;
-        self.paused += paused;
-        match updated {
-            // The freezer measures the pause with its own clock, which is authoritative.
-            Ok(()) => Ok((self, paused < PAUSE)),
-            Err(error) if error.kind() == io::ErrorKind::TimedOut => Ok((self, false)),
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => Err(NoSnapshot::Stopped),
-            Err(error) => Err(error.into()),
-        }
+        let (updated, needed) = match in_time {
+            Ok(updated) => (updated, paused),
+            Err(_elapsed) => (updating.await, paused.max(begun.elapsed())),
+        };
+        let mut work = updated.map_err(|error| match error.kind() {
+            io::ErrorKind::Interrupted => NoSnapshot::Stopped,
+            _ => error.into(),
+        })?;
+        work.paused += paused;
+        Ok((work, needed))
     }
 }

@@ -9,22 +9,35 @@
 //! copy is updated atomically: all differences are first stored on disk and verified, then applied, and applied again
 //! after a crash.
 //!
+//! The same steps make a [`Snapshot`] on this host. To scan less, a source can learn the changed files from [`events`],
+//! and the changed blocks from the [`tracker`].
+//!
 //! A node keeps the hashes and timestamps of data that has moved away. When the data moves back, neither node reads the
 //! files that have not changed.
 
 mod apply;
+mod blocks;
 mod copies;
+mod events;
 pub mod folder;
+mod forecast;
 mod known;
+mod mirror;
 mod source;
 mod spool;
 mod steps;
 #[cfg(test)]
 mod tests;
+mod tracker;
+mod walk;
 
 pub use copies::{Copies, CopyError, CopyState, InUse};
-pub use source::{Differences, Source};
-pub use spool::{LastClose, Spool, spool};
+pub use forecast::{Forecast, forecast};
+pub(crate) use mirror::copy_idle;
+pub use mirror::{Snapshot, take_snapshots};
+pub use source::{Differences, Shortcuts, Source};
+pub use spool::{Spool, spool};
+pub use tracker::Untracked;
 
 /// The unit of comparison and transfer. Databases write pages of 4 to 16 KiB all over their files. Larger blocks would
 /// send several times the changed data, and smaller ones take more memory (24 bytes each).

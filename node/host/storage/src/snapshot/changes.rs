@@ -3,7 +3,7 @@
 //! Its nanosecond timestamps show that, with three exceptions. First, two writes within one clock tick leave the same
 //! time, and a large write sets the time before the data arrives, so a file that changed shortly before it was read
 //! counts as changed. Second, a write through a memory mapping sets the time only on the first write to a clean page,
-//! so all pages are flushed before a file is read. Third, some file systems do not update the time for such writes at
+//! so a timestamp counts only if all pages were flushed after it. Third, some file systems do not update the time for such writes at
 //! all.
 
 use std::fs::File;
@@ -91,6 +91,11 @@ impl Stamp {
         })
     }
 
+    /// Whether the file has changed so recently that a pause would have to read it again.
+    pub(crate) fn is_recent(&self) -> bool {
+        self.changed.0 >= settled_now()
+    }
+
     /// Whether the last change certainly happened before this time, in milliseconds since the Unix epoch.
     pub(crate) fn is_before(&self, wall: u64) -> bool {
         let (seconds, nanoseconds) = self.changed;
@@ -101,26 +106,42 @@ impl Stamp {
     }
 }
 
-/// One scan of all files.
+/// What the timestamps of one directory's files can prove.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Look {
-    /// Changes before this time can be distinguished from later changes.
+    pub(crate) evidence: Evidence,
+    /// Changes before this second can be distinguished from later changes.
     settled: i64,
+    /// Whether the scan must flush before it reads a file.
+    must_flush: bool,
     compares_all: bool,
 }
 
 impl Look {
-    /// Begins a scan. `frozen` says whether the programs that write the files are frozen.
-    pub(crate) fn begin(directory: &File, evidence: Evidence, frozen: bool) -> io::Result<Self> {
-        let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
-        let before = now.unwrap_or_default().saturating_sub(UNSETTLED);
-        if !frozen || evidence == Evidence::WhenSynced {
+    /// Begins a scan after an `earlier` one. `frozen` says whether the programs that write the files are frozen; they
+    /// do not wait for a flush unless the timestamps need it.
+    pub(crate) fn begin(directory: &File, earlier: Option<Self>, frozen: bool) -> io::Result<Self> {
+        let evidence = Evidence::of(directory)?;
+        let mut look = Self {
+            evidence,
+            // A clock that was set back gives new writes earlier times.
+            settled: earlier.map_or(0, |earlier| earlier.settled.min(settled_now())),
+            must_flush: !frozen || evidence == Evidence::WhenSynced,
+            compares_all: frozen && evidence == Evidence::Never,
+        };
+        if evidence == Evidence::WhenSynced {
+            look.prepare_reading(directory)?;
+        }
+        Ok(look)
+    }
+
+    /// Must come before a file's stamp is taken and the file is read. A scan that reads nothing thus writes nothing.
+    pub(crate) fn prepare_reading(&mut self, directory: &File) -> io::Result<()> {
+        if std::mem::take(&mut self.must_flush) {
+            self.settled = settled_now();
             syncfs(directory)?;
         }
-        Ok(Self {
-            settled: i64::try_from(before.as_secs()).unwrap_or(0),
-            compares_all: frozen && evidence == Evidence::Never,
-        })
+        Ok(())
     }
 
     /// Whether any later change to a file with these timestamps is certain to change them.
@@ -132,4 +153,9 @@ impl Look {
     pub(crate) fn is_same(&self, known: Option<(Stamp, bool)>, now: &Stamp) -> bool {
         !self.compares_all && known.is_some_and(|(stamp, settled)| settled && stamp == *now)
     }
+}
+
+fn settled_now() -> i64 {
+    let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+    i64::try_from(now.saturating_sub(UNSETTLED).as_secs()).unwrap_or(0)
 }

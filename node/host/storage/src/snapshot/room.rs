@@ -1,6 +1,6 @@
 //! Checks for disk space to copy a directory that programs keep writing to.
 
-use std::fs::{self, File};
+use std::fs::{self, DirEntry, File, Metadata};
 use std::io::{self, Write};
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
@@ -31,22 +31,12 @@ pub(crate) fn check_reserve(file: &File, written: u64) -> io::Result<()> {
     }
 }
 
-pub(super) struct FreeSpace {
-    /// Whether files can share blocks (reflinks), so that a copy takes no space.
-    pub(super) shares: bool,
-}
-
-impl FreeSpace {
-    /// Checks for space in the directory `to`, which is empty and is left empty.
-    pub(super) fn find(from: &Path, to: &Path) -> io::Result<Self> {
-        let shares = shares(to)?;
-        let found = fstatvfs(File::open(to)?)?;
-        let free = found.f_bavail.saturating_mul(found.f_frsize);
-        let bytes = (!shares).then(|| disk_usage(from));
-        if let Some(bytes) = bytes.filter(|bytes| needed(*bytes) > free) {
-            return Err(no_room(bytes));
-        }
-        Ok(Self { shares })
+/// Checks for space for a copy in the directory `to`, which is empty and is left empty.
+pub(crate) fn check_room(from: &Path, to: &Path) -> io::Result<()> {
+    let bytes = (!shares(to)?).then(|| disk_usage(from));
+    match bytes.filter(|bytes| !fits(to, *bytes)) {
+        Some(bytes) => Err(no_room(bytes)),
+        None => Ok(()),
     }
 }
 
@@ -113,20 +103,36 @@ fn shares(directory: &Path) -> io::Result<bool> {
     Ok(shares)
 }
 
-/// The disk usage of a directory in bytes. Entries that are unreadable or disappear are skipped, and the copy reports
-/// any errors.
+/// Whether snapshots below `root` can share the blocks of their originals.
+pub(crate) fn can_share(root: &Path) -> bool {
+    let shared = crate::archive::scratch(root).and_then(|probe| {
+        let shares = shares(&probe);
+        crate::archive::discard(&probe).and(shares)
+    });
+    shared.unwrap_or(false)
+}
+
+/// The disk usage of a directory in bytes.
 pub fn disk_usage(directory: &Path) -> u64 {
-    let (mut left, mut used) = (vec![directory.to_owned()], 0_u64);
+    let mut used = 0_u64;
+    visit_files(directory, |_, found| {
+        used = used.saturating_add(found.blocks().saturating_mul(512));
+    });
+    used
+}
+
+/// Entries that are unreadable or disappear are skipped, and the copy reports any errors.
+pub(crate) fn visit_files(directory: &Path, mut visit: impl FnMut(&DirEntry, &Metadata)) {
+    let mut left = vec![directory.to_owned()];
     while let Some(directory) = left.pop() {
         for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
             match entry.metadata() {
                 Ok(found) if found.is_dir() => left.push(entry.path()),
-                Ok(found) => used = used.saturating_add(found.blocks().saturating_mul(512)),
+                Ok(found) => visit(&entry, &found),
                 Err(_gone) => {}
             }
         }
     }
-    used
 }
 
 fn free(directory: &Path) -> u64 {
@@ -162,14 +168,9 @@ pub fn snapshots_fit(root: &Path, directories: &[PathBuf]) -> bool {
                 .saturating_mul(disk.f_frsize)
         })
     };
-    let can_share = || {
-        let probe = crate::archive::scratch(root)?;
-        let shares = shares(&probe);
-        crate::archive::discard(&probe).and(shares)
-    };
     // Walking the files takes longest.
     fits(root, directories.iter().map(of_disk).sum())
-        || can_share().unwrap_or(false)
+        || can_share(root)
         || fits(
             root,
             directories

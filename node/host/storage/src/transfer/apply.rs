@@ -10,15 +10,16 @@ use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
 use rustix::fs::{
-    AtFlags, FileType, Gid, Mode, OFlags, Uid, chownat, fchmod, fgetxattr, fremovexattr, fstat,
-    fsync, mkdirat, mkfifoat, openat, renameat, symlinkat, unlinkat,
+    AtFlags, FallocateFlags, FileType, Gid, Mode, OFlags, Statx, StatxTimestamp, Timespec,
+    Timestamps, Uid, chownat, fallocate, fchmod, fgetxattr, fremovexattr, fstat, fsync,
+    ioctl_ficlone, mkdirat, mkfifoat, openat, renameat, symlinkat, unlinkat, utimensat,
 };
 use rustix::io::Errno;
 
 use super::BLOCK;
-use super::steps::{Came, StepReader, bad, read_all};
+use super::steps::{Sink, Step, StepReader, bad, read_all};
 use crate::archive::{Attributes, MAX_DEPTH, is_kept, names, sync};
-use crate::snapshot::{LOOK_EVERY, check_reserve, clear};
+use crate::snapshot::{LOOK_EVERY, check_reserve};
 
 const DIRECTORY: OFlags = OFlags::RDONLY
     .union(OFlags::DIRECTORY)
@@ -45,12 +46,8 @@ fn apply_part(
     root: &Path,
     changed: Changed,
 ) -> io::Result<Changed> {
-    let mut copy = Copy {
-        path: vec![rustix::fs::open(root, DIRECTORY, Mode::empty())?],
-        file: None,
-        written: 0,
-        changed,
-    };
+    let mut copy = Copy::open(root, false)?;
+    copy.changed = changed;
     while let Some(step) = steps.next()? {
         copy.take(step, steps.data())?;
     }
@@ -86,7 +83,8 @@ impl Changed {
     }
 }
 
-struct Copy {
+pub(super) struct Copy {
+    is_snapshot: bool,
     /// The stack of open directories, outermost first.
     path: Vec<OwnedFd>,
     file: Option<File>,
@@ -96,37 +94,84 @@ struct Copy {
 }
 
 impl Copy {
-    fn take(&mut self, step: Came, data: &[u8]) -> io::Result<()> {
+    pub(super) fn open(root: &Path, is_snapshot: bool) -> io::Result<Self> {
+        let root = rustix::fs::open(root, DIRECTORY, Mode::empty())?;
+        make_writable(&root)?;
+        Ok(Self {
+            is_snapshot,
+            path: vec![root],
+            file: None,
+            written: 0,
+            changed: Changed::default(),
+        })
+    }
+
+    /// Lets the open file share the blocks of its original. Returns whether the file system can do that.
+    pub(super) fn share(&self, original: &File) -> bool {
+        let file = self.file.as_ref();
+        file.is_some_and(|file| ioctl_ficlone(file, original).is_ok())
+    }
+
+    /// Gives an entry the ctime of its original as its atime, since a ctime cannot be set. Backups find changes by it.
+    pub(super) fn keep_times(&self, name: &CStr, original: &Statx) -> io::Result<()> {
+        let times = Timestamps {
+            last_access: time(original.stx_ctime),
+            last_modification: time(original.stx_mtime),
+        };
+        let here = self.path.last().ok_or_else(no_file)?;
+        Ok(utimensat(here, name, &times, AtFlags::SYMLINK_NOFOLLOW)?)
+    }
+
+    /// Applies attributes, and removes extended attributes that the original no longer has.
+    fn close(&mut self, file: File, attributes: &Attributes) -> io::Result<()> {
+        for (name, _) in Attributes::of(&file)?.extended {
+            if !attributes.extended.iter().any(|(kept, _)| *kept == name) {
+                fremovexattr(&file, name.as_str())?;
+            }
+        }
+        attributes.put_on(&file)?;
+        if !self.is_snapshot {
+            check_privileged(attributes, &file)?;
+            self.changed.add(file);
+        }
+        Ok(())
+    }
+}
+
+impl Sink for Copy {
+    fn snapshot(&self) -> Option<&Copy> {
+        self.is_snapshot.then_some(self)
+    }
+
+    fn take(&mut self, step: Step, data: &[u8]) -> io::Result<()> {
         let here = || {
             self.path
                 .last()
                 .ok_or_else(|| bad("it goes on after its end"))
         };
         match step {
-            Came::Enter(_) if self.path.len() > MAX_DEPTH + 1 => Err(bad("it is too deep")),
-            Came::Enter(name) => {
+            Step::Enter(_) if self.path.len() > MAX_DEPTH + 1 => Err(bad("it is too deep")),
+            Step::Enter(name) => {
                 let inner = enter(here()?, &name)?;
                 self.path.push(inner);
                 Ok(())
             }
-            Came::Leave(attributes) => {
+            Step::Leave(attributes) => {
                 let directory = File::from(here()?.try_clone()?);
                 self.path.pop();
-                put_on(&attributes, &directory)?;
-                self.changed.add(directory);
-                Ok(())
+                self.close(directory, &attributes)
             }
-            Came::Remove(name) => remove(here()?, &name),
-            Came::Pipe(name, attributes) => {
+            Step::Remove(name) => remove(here()?, &name),
+            Step::Pipe(name, attributes) => {
                 self.changed.is_more = true;
                 pipe(here()?, &name, &attributes)
             }
-            Came::Rename { from, to } => {
+            Step::Rename { from, to } => {
                 let here = here()?;
                 remove(here, &to)?;
                 Ok(renameat(here, &from, here, &to)?)
             }
-            Came::Link {
+            Step::Link {
                 name,
                 target,
                 owner,
@@ -139,12 +184,12 @@ impl Copy {
                 self.changed.is_more = true;
                 Ok(())
             }
-            Came::File { name, is_new } => {
+            Step::File { name, is_new } => {
                 let file = open(here()?, &name, is_new)?;
                 self.file = Some(file);
                 Ok(())
             }
-            Came::Data { block } => {
+            Step::Data { block } => {
                 let file = self.file.as_ref().ok_or_else(no_file)?;
                 file.write_all_at(data, offset(block)?)?;
                 self.written += BLOCK as u64;
@@ -153,16 +198,14 @@ impl Copy {
                 }
                 Ok(())
             }
-            Came::Hole { block } => {
+            Step::Hole { block } => {
                 let file = self.file.as_ref().ok_or_else(no_file)?;
-                clear(file, offset(block)?, BLOCK)
+                clear(file, offset(block)?)
             }
-            Came::Close { size, attributes } => {
+            Step::Close { size, attributes } => {
                 let file = self.file.take().ok_or_else(no_file)?;
                 file.set_len(size)?;
-                put_on(&attributes, &file)?;
-                self.changed.add(file);
-                Ok(())
+                self.close(file, &attributes)
             }
         }
     }
@@ -184,15 +227,24 @@ fn offset(block: u64) -> io::Result<u64> {
     at.ok_or_else(|| bad("a block is missing"))
 }
 
-/// Applies attributes, and removes extended attributes that the original no longer has.
-fn put_on(attributes: &Attributes, file: &File) -> io::Result<()> {
-    for (name, _) in Attributes::of(file)?.extended {
-        if !attributes.extended.iter().any(|(kept, _)| *kept == name) {
-            fremovexattr(file, name.as_str())?;
-        }
+pub(super) fn time(time: StatxTimestamp) -> Timespec {
+    Timespec {
+        tv_sec: time.tv_sec,
+        tv_nsec: time.tv_nsec.into(),
     }
-    attributes.put_on(file)?;
-    // A file without `security.NTACL` is open to other users of its share.
+}
+
+/// Turns a block into a hole.
+fn clear(file: &File, at: u64) -> io::Result<()> {
+    let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
+    match fallocate(file, flags, at, BLOCK as u64) {
+        Err(Errno::OPNOTSUPP | Errno::NOSYS) => file.write_all_at(&[0; BLOCK], at),
+        cleared => Ok(cleared?),
+    }
+}
+
+/// A file without `security.NTACL` is open to other users of its share.
+fn check_privileged(attributes: &Attributes, file: &File) -> io::Result<()> {
     let mut privileged = attributes
         .extended
         .iter()

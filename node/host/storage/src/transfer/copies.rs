@@ -66,6 +66,12 @@ pub struct CopyState {
 }
 
 impl CopyState {
+    /// Whether both are of the same data in the same set, so that they differ only in time.
+    pub fn has_origin_of(&self, other: &Self) -> bool {
+        (self.from, self.generation, &self.lineage, &self.with)
+            == (other.from, other.generation, &other.lineage, &other.with)
+    }
+
     /// What a node reports of this copy. `None` while it is incomplete.
     pub fn reported(self, volume: VolumeId) -> Option<StandbyCopy> {
         Some(StandbyCopy {
@@ -98,6 +104,8 @@ pub struct Copies {
     in_use: Arc<Mutex<BTreeSet<VolumeId>>>,
     /// Held while the staged differences of a set become valid.
     commits: Arc<Mutex<()>>,
+    /// For a copy with this stored time, the later time at which its original still had the same content.
+    confirmed: Arc<Mutex<BTreeMap<VolumeId, (u64, u64)>>>,
 }
 
 impl Copies {
@@ -106,6 +114,7 @@ impl Copies {
             root: volumes.join(COPIES),
             in_use: Arc::default(),
             commits: Arc::default(),
+            confirmed: Arc::default(),
         }
     }
 
@@ -118,7 +127,8 @@ impl Copies {
                 let name = path.strip_prefix(&self.root).ok().and_then(Path::to_str);
                 let volume: Option<VolumeId> = name.and_then(|name| name.parse().ok());
                 let volume = volume.filter(|volume| self.commit(volume).is_ok());
-                all.extend(volume.zip(state(&path)));
+                let state = volume.as_ref().and_then(|volume| self.state(volume));
+                all.extend(volume.zip(state));
             }
         }
         all.sort_by(|a, b| a.0.cmp(&b.0));
@@ -126,7 +136,45 @@ impl Copies {
     }
 
     pub fn state(&self, volume: &VolumeId) -> Option<CopyState> {
-        state(&self.path(volume))
+        let mut state = state(&self.path(volume))?;
+        let confirmed = self
+            .confirmed
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        if let Some((_, later)) = confirmed
+            .get(volume)
+            .filter(|(at, _)| state.at == Some(*at))
+        {
+            state.at = Some(*later);
+        }
+        Some(state)
+    }
+
+    /// Notes that the originals on the node `from` still had the content with these marks at the time `at`. The time is
+    /// kept in memory only, so after a restart the copies look older than they are.
+    ///
+    /// # Errors
+    /// When a copy is incomplete or has other content. Then none gets the time.
+    pub fn confirm(
+        &self,
+        from: NodeId,
+        marks: &[(VolumeId, String)],
+        at: u64,
+    ) -> Result<(), CopyError> {
+        let _turn = self.commits.lock();
+        let times = marks.iter().map(|(volume, mark)| {
+            let path = self.path(volume);
+            let own = state(&path)
+                .filter(|own| own.mark == *mark && own.from == from && data(&path).exists());
+            Some((volume.clone(), (own?.at?, at)))
+        });
+        let times: Vec<_> = times.collect::<Option<_>>().ok_or(CopyError::Unknown)?;
+        let mut confirmed = self
+            .confirmed
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        confirmed.extend(times);
+        Ok(())
     }
 
     fn path(&self, volume: &VolumeId) -> PathBuf {
@@ -193,7 +241,7 @@ impl Copies {
     /// When the copy is incomplete or in use.
     pub fn claim(&self, volume: &VolumeId) -> Result<(InUse, CopyState), CopyError> {
         let held = self.hold_settled(volume)?;
-        let whole = state(&held.path).filter(|state| state.at.is_some());
+        let whole = self.state(volume).filter(|state| state.at.is_some());
         Ok((held, whole.ok_or(CopyError::Unknown)?))
     }
 
@@ -380,7 +428,13 @@ impl Copies {
     /// # Errors
     /// When the copy is in use or cannot be deleted completely.
     pub fn remove(&self, volume: &VolumeId) -> Result<(), CopyError> {
-        Ok(delete(&self.hold(volume)?.path)?)
+        delete(&self.hold(volume)?.path)?;
+        let mut confirmed = self
+            .confirmed
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        confirmed.remove(volume);
+        Ok(())
     }
 }
 

@@ -1,42 +1,52 @@
 //! Finds the differences between a directory and its copy on another node.
-//!
-//! Programs may write to the directory at the same time, and may be hostile, so symbolic links are never followed.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::ffi::{CStr, CString};
+use std::ffi::CString;
 use std::fs::File;
 use std::io::{self, BufWriter, Read, Write};
-use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
-use rustix::fs::{
-    AtFlags, FileType, Mode, OFlags, Statx, StatxFlags, Timespec, openat, readlinkat, statx,
-};
+use rustix::fs::{Mode, OFlags};
 
-use super::known::{Directory, Entry, KnownFile, Stamps};
-use super::steps::{Step, StepWriter, sum_of};
-use super::{BLOCK, Sum, sum};
-use crate::archive::{self, Attributes, MAX_DEPTH, names};
-use crate::snapshot::{Evidence, Limit, Look, Stamp, is_gone, next_data, read_at};
+use super::events::Events;
+use super::known::{Directory, Stamps};
+use super::steps::{Sink, StepWriter};
+use super::tracker::{Tracker, Untracked};
+use super::walk::{Options, Walk};
+use crate::archive;
+use crate::snapshot::{Evidence, Look, Round, Writing};
 
-/// Bytes that are read at once.
-const PIECE: usize = 64 * BLOCK;
+/// Examining fewer entries takes no longer than finding the open files.
+const MANY_ENTRIES: usize = 5_000;
+/// Time between two scans that trust neither events nor the tracker.
+const AUDIT_EVERY: Duration = Duration::from_secs(3_600);
+
+/// What a scan may learn from the kernel instead of examining it. Each includes the one before.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Shortcuts {
+    #[default]
+    None,
+    ChangedFiles,
+    ChangedBlocks,
+}
 
 /// A directory on this node, and the known state of its copy.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Source {
-    /// Whether the copy's node is of a release that refuses named pipes, and attributes that archives lack.
-    is_for_older: bool,
     from: PathBuf,
-    /// `None` if the copy's state is uncertain.
-    known: Option<Directory>,
-    renames: bool,
-    /// The only entry of the directory that is copied.
-    only: Option<CString>,
-    /// See [`Self::set_arrived`].
-    arrived: Option<u64>,
+    /// `None` if the copy's state is uncertain. [Forks](Self::fork) share it until one of them scans.
+    pub(super) known: Option<Arc<Directory>>,
+    options: Options,
+    look: Option<Look>,
+    shortcuts: Shortcuts,
+    has_many_entries: bool,
+    pub(super) events: Option<Events>,
+    pub(super) tracker: Option<Tracker>,
+    /// `None` if the next scan is to be an audit.
+    pub(super) audited: Option<Instant>,
 }
 
 /// A summary of the differences written in one scan.
@@ -52,11 +62,7 @@ impl Source {
     pub fn new(from: &Path) -> Self {
         Self {
             from: from.to_owned(),
-            known: None,
-            renames: false,
-            is_for_older: false,
-            only: None,
-            arrived: None,
+            ..Self::default()
         }
     }
 
@@ -67,16 +73,63 @@ impl Source {
     pub fn of_entry(path: &Path) -> io::Result<Self> {
         let parts = path.parent().zip(path.file_name());
         let (parent, name) = parts.ok_or(io::ErrorKind::InvalidInput)?;
-        Ok(Self {
-            only: Some(CString::new(name.as_bytes())?),
-            ..Self::new(parent)
-        })
+        let mut source = Self::new(parent);
+        source.options.only = Some(CString::new(name.as_bytes())?);
+        Ok(source)
+    }
+
+    /// Creates the source of a volume, which may be a single file.
+    ///
+    /// # Errors
+    /// As for [`Self::of_entry`].
+    pub fn of_volume(path: &Path) -> io::Result<Self> {
+        match path.is_file() {
+            true => Self::of_entry(path),
+            false => Ok(Self::new(path)),
+        }
+    }
+
+    /// Creates a source for a second copy with the same content, which is updated separately from now on.
+    #[must_use]
+    pub fn fork(&self) -> Self {
+        Self {
+            known: self.known.clone(),
+            options: self.options.clone(),
+            shortcuts: self.shortcuts,
+            audited: self.audited,
+            ..Self::new(&self.from)
+        }
+    }
+
+    /// Whether the two copies have the same content and take the same steps, so that one scan serves both.
+    pub fn is_like(&self, other: &Self) -> bool {
+        let content = |source: &Self| {
+            let mut hasher = BufWriter::new(blake3::Hasher::new());
+            let known = source.known.as_ref()?;
+            known.write(Stamps::Without, &mut hasher).ok()?;
+            Some(hasher.into_inner().ok()?.finalize())
+        };
+        self.options == other.options
+            && content(self).is_some_and(|own| Some(own) == content(other))
+    }
+
+    /// After a change to fewer shortcuts, the next scan also reads what earlier ones have skipped.
+    pub fn set_shortcuts(&mut self, shortcuts: Shortcuts) {
+        if shortcuts < self.shortcuts {
+            (self.events, self.tracker, self.audited) = (None, None, None);
+        }
+        self.shortcuts = shortcuts;
+    }
+
+    /// Why changed blocks are not tracked although that was asked for.
+    pub fn untracked(&self) -> Option<&Untracked> {
+        self.tracker.as_ref()?.fault()
     }
 
     /// Says that the listed copy equals the directory as it arrived on this node at this time, in milliseconds since the
     /// Unix epoch. The next scan then reads only the files that have changed since.
     pub fn set_arrived(&mut self, at: u64) {
-        self.arrived = Some(at);
+        self.options.arrived = Some(at);
     }
 
     /// Writes the hashes and stamps of the files, so that this node can list them later without reading them.
@@ -88,11 +141,11 @@ impl Source {
     /// Sets whether files that were renamed since the last scan are just renamed in the copy. The copy's node must
     /// support that, and must apply the differences only once.
     pub fn set_renames(&mut self, renames: bool) {
-        self.renames = renames;
+        self.options.renames = renames;
     }
 
     pub fn set_for_older(&mut self, is_for_older: bool) {
-        self.is_for_older = is_for_older;
+        self.options.is_for_older = is_for_older;
     }
 
     /// Whether the copy has to be listed first.
@@ -105,8 +158,13 @@ impl Source {
     /// # Errors
     /// When the listing cannot be read or is invalid.
     pub fn learn(&mut self, mut list: impl Read) -> io::Result<()> {
-        self.known = Some(Directory::read(Stamps::Without, &mut list)?);
+        self.known = Some(Directory::read(Stamps::Without, &mut list)?.into());
         Ok(())
+    }
+
+    /// Says what the copy holds, as this node has stored it.
+    pub(super) fn assume(&mut self, known: Directory) {
+        self.known = Some(known.into());
     }
 
     /// Forgets the copy's state, because it may differ from what was sent.
@@ -114,20 +172,58 @@ impl Source {
         self.known = None;
     }
 
-    /// Writes the changes that the copy needs. Afterwards the copy matches the directory, provided that all writers
-    /// were `frozen`.
-    pub(crate) fn write(
-        &mut self,
-        frozen: bool,
-        limit: &Limit,
-        to: impl Write,
-    ) -> io::Result<Differences> {
+    /// Finds the changes that the copy needs. Afterwards the copy matches the directory, provided that all writers
+    /// were frozen. Returns whether it is certain that the copy needed none.
+    pub(super) fn scan(&mut self, round: &Round, out: &mut dyn Sink) -> io::Result<bool> {
         let known = self.known.take();
         let known = known.ok_or_else(|| io::Error::other("the copy was not listed"))?;
-        let (known, differences) = walk(self, known, frozen, limit, to)?;
-        self.arrived = None;
-        self.known = Some(known);
-        Ok(differences)
+        let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+        let root = File::from(rustix::fs::open(&self.from, flags, Mode::empty())?);
+        let (frozen, device) = (round.is_frozen(), root.metadata()?.dev());
+        let look = Look::begin(&root, self.look, frozen)?;
+        let is_audit = self
+            .audited
+            .is_none_or(|last| last.elapsed() >= AUDIT_EVERY)
+            && (!frozen || self.shortcuts == Shortcuts::None);
+        if is_audit {
+            self.audited = Some(Instant::now());
+            // The disk may only have been full.
+            self.tracker
+                .take_if(|tracker| matches!(tracker.fault(), Some(Untracked::Unavailable(_))));
+        }
+        self.events.take_if(|events| !events.watches(device));
+        let changed = self.events.as_mut().and_then(Events::changed);
+        let is_local = look.evidence == Evidence::AtOnce;
+        if self.events.is_none()
+            && self.has_many_entries
+            && is_local
+            && self.shortcuts > Shortcuts::None
+        {
+            let started = Events::watch(&root, device);
+            self.events = started
+                .inspect_err(|error| tracing::debug!(%error, "all files are examined"))
+                .ok();
+        }
+        if self.shortcuts == Shortcuts::ChangedBlocks {
+            self.tracker.get_or_insert_default().begin_round();
+        }
+        let mut walk = Walk::new((&root, device), round, &self.options, look, out);
+        (walk.is_audit, walk.tracker) = (is_audit, self.tracker.as_mut());
+        let mut known = Arc::unwrap_or_clone(known);
+        let scanned = walk.run(&mut known, changed.filter(|_| !is_audit).as_ref())?;
+        self.has_many_entries |= scanned.examined > MANY_ENTRIES;
+        (self.known, self.look, self.options.arrived) =
+            (Some(known.into()), Some(scanned.look), None);
+        Ok(scanned.is_same && (frozen || look.evidence != Evidence::Never))
+    }
+
+    /// Writes the steps of a [scan](Self::scan) as a stream.
+    pub(super) fn write(&mut self, round: &Round, to: impl Write) -> io::Result<Differences> {
+        // Steps are small, and each write to the network becomes a frame.
+        let mut out = StepWriter::new(BufWriter::with_capacity(archive::PIECE, to));
+        let is_same = self.scan(round, &mut out)?;
+        let bytes = out.finish()?;
+        Ok(Differences { bytes, is_same })
     }
 
     /// Like `write`, but without a deadline or cancellation.
@@ -135,11 +231,11 @@ impl Source {
     /// # Errors
     /// When the directory cannot be read, or the differences cannot be written. The copy must then be listed again.
     pub fn send(&mut self, frozen: bool, to: impl Write) -> io::Result<Differences> {
-        let limit = Limit {
-            until: None,
-            cuts: Vec::new(),
+        let writing = match frozen {
+            true => Writing::Frozen(None),
+            false => Writing::GoesOn,
         };
-        self.write(frozen, &limit, to)
+        self.write(&Round::new(writing, &[]), to)
     }
 }
 
@@ -148,411 +244,11 @@ impl Source {
 pub(super) fn list(copy: &Path, given: Option<Directory>, to: impl Write) -> io::Result<bool> {
     let is_known = given.is_some();
     let mut source = Source::new(copy);
-    source.known = Some(given.unwrap_or_default());
+    source.assume(given.unwrap_or_default());
     let differences = source.send(true, io::sink())?;
     let mut to = BufWriter::with_capacity(archive::PIECE, to);
     let found = source.known.unwrap_or_default();
     found.write(Stamps::Without, &mut to)?;
     to.flush()?;
     Ok(is_known && differences.is_same)
-}
-
-fn walk(
-    source: &Source,
-    known: Directory,
-    frozen: bool,
-    limit: &Limit,
-    to: impl Write,
-) -> io::Result<(Directory, Differences)> {
-    let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-    let directory = File::from(rustix::fs::open(&source.from, flags, Mode::empty())?);
-    let evidence = Evidence::of(&directory)?;
-    let mut walk = Walk {
-        look: Look::begin(&directory, evidence, frozen)?,
-        // Steps are small, and each write to the network becomes a frame.
-        out: StepWriter::new(BufWriter::with_capacity(archive::PIECE, to)),
-        limit,
-        is_live: !frozen,
-        renames: source.renames,
-        is_for_older: source.is_for_older,
-        only: source.only.as_deref(),
-        buffer: vec![0; PIECE],
-        path: Vec::new(),
-        entered: 0,
-        steps: 0,
-    };
-    let arrived = source.arrived.filter(|_| evidence != Evidence::Never);
-    let arrival = arrived.map(|at| Arrival {
-        at,
-        has_same_names: false,
-    });
-    let known = walk.directory(&directory.into(), known, arrival)?;
-    // The last step always sets the attributes of the directory itself.
-    let is_same = walk.steps == 1;
-    let bytes = walk.out.finish()?;
-    Ok((known, Differences { bytes, is_same }))
-}
-
-/// Says that the copy of a directory is what the directory held when it arrived on this node.
-#[derive(Debug, Clone, Copy)]
-struct Arrival {
-    /// In milliseconds since the Unix epoch.
-    at: u64,
-    /// Whether no entry of the directory was created, removed or renamed since.
-    has_same_names: bool,
-}
-
-impl Arrival {
-    /// The same for a subdirectory, unless it may have been renamed: that changes it and its parent, but not its files.
-    fn below(self, directory: &Stamp) -> Option<Self> {
-        let has_same_names = directory.is_before(self.at);
-        (has_same_names || self.has_same_names).then_some(Self {
-            has_same_names,
-            ..self
-        })
-    }
-
-    /// Whether a file that was only listed so far still equals its copy.
-    fn has_kept(self, listed: &KnownFile, stat: &Statx) -> bool {
-        listed.stamp.is_none()
-            && Stamp::new(stat).is_before(self.at)
-            && listed.size == stat.stx_size
-            && listed.attributes == sum_of(&basic_attributes(stat))
-    }
-}
-
-struct Walk<'a, W> {
-    look: Look,
-    out: StepWriter<W>,
-    limit: &'a Limit,
-    /// Whether files may be created and deleted during the scan.
-    is_live: bool,
-    is_for_older: bool,
-    renames: bool,
-    /// The only entry of the outermost directory that is copied.
-    only: Option<&'a CStr>,
-    buffer: Vec<u8>,
-    /// The stack of directories that the scan is in.
-    path: Vec<CString>,
-    /// How many of those directories the receiver has entered. It only enters directories that have differences.
-    entered: usize,
-    steps: u64,
-}
-
-impl<W: Write> Walk<'_, W> {
-    fn attributes(&self, file: &File) -> io::Result<Attributes> {
-        let mut attributes = Attributes::of(file)?;
-        attributes
-            .extended
-            .retain(|(name, _)| !self.is_for_older || archive::is_kept(name));
-        Ok(attributes)
-    }
-
-    /// Lists have a pipe as a link, so that all releases read them.
-    fn pipe(&mut self, name: &CStr, stat: &Statx, known: &mut Option<Entry>) -> io::Result<()> {
-        let attributes = basic_attributes(stat);
-        let found = Some(Entry::Link(sum_of(&attributes)));
-        if *known != found {
-            self.step(&Step::Pipe(name, &attributes))?;
-        }
-        *known = found;
-        Ok(())
-    }
-
-    fn step(&mut self, step: &Step<'_>) -> io::Result<()> {
-        while let Some(name) = self.path.get(self.entered) {
-            self.out.write(&Step::Enter(name))?;
-            self.entered += 1;
-        }
-        self.steps += 1;
-        self.out.write(step)
-    }
-
-    fn directory(
-        &mut self,
-        from: &OwnedFd,
-        known: Directory,
-        arrival: Option<Arrival>,
-    ) -> io::Result<Directory> {
-        let listed = match self.only.take() {
-            Some(only) => Ok(BTreeSet::from([only.to_owned()])),
-            None => names(from),
-        };
-        let there = match listed {
-            // The directory was removed in the meantime. The next scan handles that.
-            Err(error) if self.is_live && is_gone(&error) => BTreeSet::new(),
-            there => there?,
-        };
-        let mut entries: BTreeMap<CString, Entry> = known.entries.into_iter().collect();
-        if self.renames {
-            self.rename(from, &there, &mut entries)?;
-        }
-        let gone = entries.keys().filter(|name| !there.contains(*name));
-        for name in gone.cloned().collect::<Vec<_>>() {
-            self.step(&Step::Remove(&name))?;
-            entries.remove(&name);
-        }
-        let mut found = Directory::default();
-        found.entries.reserve_exact(there.len());
-        for name in there {
-            self.limit.check()?;
-            let mut entry = entries.remove(&name);
-            match self.entry(from, &name, &mut entry, arrival) {
-                // The entry was deleted or replaced in the meantime.
-                Err(error) if self.is_live && is_gone(&error) => {}
-                done => done?,
-            }
-            found.entries.extend(entry.map(|entry| (name, entry)));
-        }
-        let attributes = self.attributes(&File::from(from.try_clone()?))?;
-        found.attributes = sum_of(&attributes);
-        // A change inside a directory changes its modification time.
-        let is_entered = self.entered == self.path.len();
-        if is_entered || found.attributes != known.attributes {
-            self.step(&Step::Leave(&attributes))?;
-            self.entered = self.entered.saturating_sub(1);
-        }
-        Ok(found)
-    }
-
-    /// Detects files that were only renamed. Databases reuse their old log files that way.
-    fn rename(
-        &mut self,
-        from: &OwnedFd,
-        there: &BTreeSet<CString>,
-        known: &mut BTreeMap<CString, Entry>,
-    ) -> io::Result<()> {
-        let gone = known.iter().filter_map(|(name, entry)| match entry {
-            Entry::File(file) if !there.contains(name) => Some((file.stamp?.0.inode, name.clone())),
-            Entry::File(_) | Entry::Directory(_) | Entry::Link(_) => None,
-        });
-        let mut gone: BTreeMap<u64, CString> = gone.collect();
-        for name in there {
-            if gone.is_empty() || known.contains_key(name) {
-                continue;
-            }
-            let flags = AtFlags::SYMLINK_NOFOLLOW;
-            // The file may be gone again.
-            let inode = statx(from, name, flags, StatxFlags::INO).map(|stat| stat.stx_ino);
-            let before = inode.ok().and_then(|inode| gone.remove(&inode));
-            if let Some(before) = before
-                && let Some(entry) = known.remove(&before)
-            {
-                let (from, to) = (&*before, &**name);
-                self.step(&Step::Rename { from, to })?;
-                known.insert(name.clone(), entry);
-            }
-        }
-        Ok(())
-    }
-
-    /// Compares one entry with the copy's `known` entry, and updates `known` to the new state.
-    fn entry(
-        &mut self,
-        from: &OwnedFd,
-        name: &CStr,
-        known: &mut Option<Entry>,
-        arrival: Option<Arrival>,
-    ) -> io::Result<()> {
-        let nofollow = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
-        let flags = AtFlags::SYMLINK_NOFOLLOW;
-        let stat = statx(from, name, flags, StatxFlags::BASIC_STATS)?;
-        match FileType::from_raw_mode(stat.stx_mode.into()) {
-            FileType::Directory if self.path.len() >= MAX_DEPTH => {
-                let text = format!(
-                    "{} is more than {MAX_DEPTH} directories deep",
-                    name.to_string_lossy()
-                );
-                Err(io::Error::other(text))
-            }
-            FileType::Directory => {
-                let inner = openat(from, name, nofollow | OFlags::DIRECTORY, Mode::empty())?;
-                let before = match known.take() {
-                    Some(Entry::Directory(before)) => before,
-                    Some(Entry::File(_) | Entry::Link(_)) | None => Directory::default(),
-                };
-                self.path.push(name.to_owned());
-                let arrival = arrival.and_then(|arrival| arrival.below(&Stamp::new(&stat)));
-                let found = self.directory(&inner, before, arrival)?;
-                self.path.pop();
-                *known = Some(Entry::Directory(found));
-                Ok(())
-            }
-            FileType::RegularFile => {
-                if let Some(Entry::File(before)) = known {
-                    let stamp = Stamp::new(&stat);
-                    if self.look.is_same(before.stamp, &stamp) {
-                        return Ok(());
-                    }
-                    if arrival.is_some_and(|arrival| arrival.has_kept(before, &stat)) {
-                        before.stamp = Some((stamp, self.look.is_settled(&stamp)));
-                        return Ok(());
-                    }
-                }
-                let file = File::from(openat(from, name, nofollow, Mode::empty())?);
-                let before = match known.take() {
-                    Some(Entry::File(before)) => Some(before),
-                    Some(Entry::Directory(_) | Entry::Link(_)) | None => None,
-                };
-                *known = Some(Entry::File(self.file(&file, name, before)?));
-                Ok(())
-            }
-            FileType::Fifo if !self.is_for_older => self.pipe(name, &stat, known),
-            FileType::Symlink => {
-                let target = readlinkat(from, name, Vec::new())?;
-                let (target, owner) = (target.to_bytes(), (stat.stx_uid, stat.stx_gid));
-                let found = Entry::Link(sum_of_link(target, owner));
-                if known.as_ref() != Some(&found) {
-                    self.step(&Step::Link {
-                        name,
-                        target,
-                        owner,
-                    })?;
-                }
-                *known = Some(found);
-                Ok(())
-            }
-            // Sockets and devices are runtime state and are not copied.
-            _ => match known.take() {
-                Some(_) => self.step(&Step::Remove(name)),
-                None => Ok(()),
-            },
-        }
-    }
-
-    fn file(
-        &mut self,
-        file: &File,
-        name: &CStr,
-        before: Option<KnownFile>,
-    ) -> io::Result<KnownFile> {
-        let stat = statx(file, c"", AtFlags::EMPTY_PATH, StatxFlags::BASIC_STATS)?;
-        let stamp = Stamp::new(&stat);
-        let mut open = Opened {
-            name,
-            is_new: before.is_none(),
-            is_open: false,
-        };
-        let before = before.unwrap_or_default();
-        let blocks = self.blocks(file, &before.blocks, &mut open)?;
-        let attributes = self.attributes(file)?;
-        let found = KnownFile {
-            stamp: Some((stamp, self.look.is_settled(&stamp))),
-            size: file.metadata()?.size(),
-            attributes: sum_of(&attributes),
-            blocks: blocks.as_slice().into(),
-        };
-        let differs = found.size != before.size || found.attributes != before.attributes;
-        if open.is_new || open.is_open || differs {
-            open.ready(self)?;
-            self.step(&Step::Close {
-                size: found.size,
-                attributes: &attributes,
-            })?;
-        }
-        Ok(found)
-    }
-
-    /// Writes the blocks that differ from those in `before`. Returns the current blocks.
-    fn blocks(
-        &mut self,
-        file: &File,
-        before: &[(u64, Sum)],
-        open: &mut Opened<'_>,
-    ) -> io::Result<Vec<(u64, Sum)>> {
-        // Take the buffer out of `self`, because steps are written while it is borrowed.
-        let mut buffer = std::mem::take(&mut self.buffer);
-        let found = self.compare(file, before, open, &mut buffer);
-        self.buffer = buffer;
-        found
-    }
-
-    fn compare(
-        &mut self,
-        file: &File,
-        before: &[(u64, Sum)],
-        open: &mut Opened<'_>,
-        buffer: &mut [u8],
-    ) -> io::Result<Vec<(u64, Sum)>> {
-        let mut found = Vec::new();
-        let mut before = before.iter().copied().peekable();
-        let mut next = 0;
-        while let Some(at) = next_data(file, next * BLOCK as u64)? {
-            self.limit.check()?;
-            let first = at / BLOCK as u64;
-            let count = read_at(file, buffer, first * BLOCK as u64)?;
-            for (block, bytes) in (first..).zip(buffer[..count].chunks(BLOCK)) {
-                while let Some((hole, _)) = before.next_if(|(old, _)| *old < block) {
-                    open.ready(self)?;
-                    self.step(&Step::Hole { block: hole })?;
-                }
-                let old = before.next_if(|(old, _)| *old == block);
-                if is_zero(bytes) {
-                    if old.is_some() {
-                        open.ready(self)?;
-                        self.step(&Step::Hole { block })?;
-                    }
-                    continue;
-                }
-                let sum = sum(bytes);
-                if old != Some((block, sum)) {
-                    open.ready(self)?;
-                    self.step(&Step::Data { block, bytes })?;
-                }
-                found.push((block, sum));
-            }
-            next = first + count.div_ceil(BLOCK) as u64;
-            if count < buffer.len() {
-                break;
-            }
-        }
-        for (block, _) in before {
-            open.ready(self)?;
-            self.step(&Step::Hole { block })?;
-        }
-        Ok(found)
-    }
-}
-
-/// A file that the receiver opens only when something in it differs.
-struct Opened<'a> {
-    name: &'a CStr,
-    is_new: bool,
-    is_open: bool,
-}
-
-impl Opened<'_> {
-    fn ready<W: Write>(&mut self, walk: &mut Walk<'_, W>) -> io::Result<()> {
-        if std::mem::replace(&mut self.is_open, true) {
-            return Ok(());
-        }
-        walk.step(&Step::File {
-            name: self.name,
-            is_new: self.is_new,
-        })
-    }
-}
-
-fn basic_attributes(stat: &Statx) -> Attributes {
-    Attributes {
-        mode: stat.stx_mode.into(),
-        uid: stat.stx_uid,
-        gid: stat.stx_gid,
-        modified: Timespec {
-            tv_sec: stat.stx_mtime.tv_sec,
-            tv_nsec: stat.stx_mtime.tv_nsec.into(),
-        },
-        extended: Vec::new(),
-    }
-}
-
-fn sum_of_link(target: &[u8], (uid, gid): (u32, u32)) -> Sum {
-    let owner = [uid.to_le_bytes(), gid.to_le_bytes()].concat();
-    sum(&[&owner, target].concat())
-}
-
-fn is_zero(block: &[u8]) -> bool {
-    /// Comparing with this block is faster than checking each byte.
-    static ZEROS: [u8; BLOCK] = [0; BLOCK];
-    block == &ZEROS[..block.len()]
 }

@@ -1,98 +1,107 @@
 //! Spools point-in-time differences to the local disk, so that replicas never wait for the network.
 
-use crate::snapshot::Barrier;
 use std::fs::File;
-use std::io::{self, BufWriter, Seek as _, SeekFrom, Write as _};
-use std::path::Path;
-
-use tokio::task::spawn_blocking;
+use std::io::{self, Write};
+use std::os::unix::fs::FileExt as _;
+use std::path::{Path, PathBuf};
 
 use super::Source;
-use crate::archive::{discard, scratch};
-use crate::snapshot::{Follows, Freezes, Guarded, Limit, NoSnapshot, Set, Writers, follow};
+use crate::archive::{PIECE, discard, scratch};
+use crate::snapshot::{
+    Follows, Freezes, LOOK_EVERY, Moment, NoSnapshot, Pause, Round, check_reserve, follow,
+};
 
-/// The differences that bring a copy up to a point-in-time state of its original.
+/// Bytes of a spool that stay in memory, so that a small refresh writes nothing to the sender's disk.
+const IN_MEMORY: usize = 1 << 20;
+
+/// The differences that bring a copy up to a point-in-time state of its original. They use disk space until this value
+/// is dropped.
 #[derive(Debug)]
 pub struct Spool {
-    /// Holds the copy's state after the differences are applied.
-    pub source: Source,
-    /// The differences, from the beginning. They use disk space until this value is dropped.
-    pub file: File,
-    pub bytes: u64,
-    /// Must be dropped after `file`.
-    pub last_close: LastClose,
+    root: PathBuf,
+    head: Vec<u8>,
+    /// An unlinked file below `root` with the rest, and its length.
+    rest: Option<(File, u64)>,
 }
 
-/// Closes an unlinked file off the async workers. Its last close frees its blocks, and so waits for a hung disk.
-#[derive(Debug)]
-pub struct LastClose(Option<File>);
+impl Spool {
+    /// Writes the differences from their beginning; blocking.
+    ///
+    /// # Errors
+    /// When they cannot be read or written.
+    pub fn pour(&self, mut to: impl Write) -> io::Result<()> {
+        self.head
+            .chunks(PIECE)
+            .try_for_each(|piece| to.write_all(piece))?;
+        let Some((file, length)) = &self.rest else {
+            return Ok(());
+        };
+        let mut buffer = vec![0; PIECE];
+        for at in (0..*length).step_by(PIECE) {
+            let piece = &mut buffer[..(length - at).min(PIECE as u64) as usize];
+            file.read_exact_at(piece, at)?;
+            to.write_all(piece)?;
+        }
+        Ok(())
+    }
+}
 
-impl Drop for LastClose {
+impl Write for Spool {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let (file, length) = match &mut self.rest {
+            Some(rest) => rest,
+            None if self.head.len() + bytes.len() <= IN_MEMORY => return self.head.write(bytes),
+            none => none.insert((unlinked_file(&self.root)?, 0)),
+        };
+        if *length % LOOK_EVERY < bytes.len() as u64 {
+            check_reserve(file, *length)?;
+        }
+        let count = file.write(bytes)?;
+        *length += count as u64;
+        Ok(count)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+impl Drop for Spool {
+    /// Closing the file frees its blocks, and so waits for a hung disk.
     fn drop(&mut self) {
-        if let Ok(runtime) = tokio::runtime::Handle::try_current() {
-            let file = self.0.take();
-            drop(runtime.spawn_blocking(move || drop(file)));
+        if let Some(rest) = self.rest.take()
+            && let Ok(runtime) = tokio::runtime::Handle::try_current()
+        {
+            drop(runtime.spawn_blocking(move || drop(rest)));
         }
     }
 }
 
-impl Follows for Spool {
-    fn update(&mut self, frozen: bool, limit: &Limit) -> io::Result<()> {
-        let begin = self.file.stream_position()?;
-        let mut to = BufWriter::new(Guarded::new(&self.file));
-        let written = self.source.write(frozen, limit, &mut to);
-        let written = written.and_then(|written| to.flush().map(|()| written.bytes));
-        drop(to);
-        match written {
-            Ok(bytes) => {
-                self.bytes += bytes;
-                Ok(())
-            }
-            Err(error) => {
-                // Partial differences are useless.
-                self.file.set_len(begin)?;
-                self.file.seek(SeekFrom::Start(begin))?;
-                Err(error)
-            }
-        }
-    }
+fn unlinked_file(root: &Path) -> io::Result<File> {
+    let directory = scratch(root)?;
+    let file = File::create_new(directory.join("differences"));
+    discard(&directory).and(file)
+}
 
-    fn goes_on(&self) -> bool {
-        !self.source.needs_list()
+impl Follows for (Source, Spool) {
+    fn update(&mut self, round: &Round) -> io::Result<bool> {
+        Ok(self.0.write(round, &mut self.1)?.is_same)
     }
 }
 
-/// Writes the differences for the copies of directories to unlinked files below `root`. Returns them with their common
-/// time, in milliseconds since the Unix epoch.
+/// Spools the differences for the copies of directories below `root`. Each source then has the state that its copy
+/// gets by them.
 pub async fn spool(
     root: &Path,
     sources: Vec<Source>,
-    writers: &Writers<'_>,
-    others: Option<&dyn Barrier>,
+    pause: &Pause<'_>,
     runtimes: &impl Freezes,
-) -> Result<(Vec<Spool>, u64), NoSnapshot> {
-    let root = root.to_owned();
-    let begun = spawn_blocking(move || {
-        let all = sources.into_iter().map(|source| {
-            let directory = scratch(&root)?;
-            let mut options = File::options();
-            let options = options.read(true).write(true).create_new(true);
-            let file = options.open(directory.join("differences"));
-            discard(&directory)?;
-            let file = file?;
-            Ok(Spool {
-                source,
-                last_close: LastClose(Some(file.try_clone()?)),
-                file,
-                bytes: 0,
-            })
-        });
-        all.collect::<io::Result<_>>()
-    });
-    let begun = begun.await.map_err(io::Error::other)??;
-    let (mut set, _paused) = follow(Set::new(begun), writers, others, runtimes).await?;
-    for spool in &mut set.copies {
-        spool.file.rewind()?;
-    }
-    Ok((set.copies, set.at))
+) -> Result<Moment<(Source, Spool)>, NoSnapshot> {
+    let empty = || Spool {
+        root: root.to_owned(),
+        head: Vec::new(),
+        rest: None,
+    };
+    let copies = sources.into_iter().map(|source| (source, empty()));
+    follow(copies.collect(), pause, runtimes).await
 }

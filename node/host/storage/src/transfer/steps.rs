@@ -3,11 +3,12 @@
 //! The stream ends with a hash of all preceding bytes. It comes from another node, so each name must be a single path
 //! component, and every length is bounded.
 
-use std::ffi::{CStr, CString};
+use std::ffi::CString;
 use std::io::{self, BufRead as _, BufReader, Read, Write};
 
 use rustix::fs::Timespec;
 
+use super::apply::Copy;
 use super::{BLOCK, Sum, sum};
 use crate::archive::Attributes;
 
@@ -21,34 +22,33 @@ const MAX_EXTENDED: usize = 1_024;
 const MAX_VALUE: usize = 64 * 1024;
 
 #[derive(Debug)]
-pub(super) enum Step<'a> {
+pub(super) enum Step {
     /// Enter a directory, creating it if necessary.
-    Enter(&'a CStr),
+    Enter(CString),
     /// Set the directory's attributes, and return to its parent.
-    Leave(&'a Attributes),
+    Leave(Attributes),
     /// Remove the entry with this name, recursively.
-    Remove(&'a CStr),
+    Remove(CString),
     /// Creates a named pipe.
-    Pipe(&'a CStr, &'a Attributes),
+    Pipe(CString, Attributes),
     /// Rename a file within its directory. Earlier releases do not know this step, and it is not idempotent.
     Rename {
-        from: &'a CStr,
-        to: &'a CStr,
+        from: CString,
+        to: CString,
     },
     Link {
-        name: &'a CStr,
-        target: &'a [u8],
+        name: CString,
+        target: CString,
         owner: (u32, u32),
     },
     /// Open a file: a new, empty one if `is_new` is set, otherwise the existing one.
     File {
-        name: &'a CStr,
+        name: CString,
         is_new: bool,
     },
-    /// A block of that file.
+    /// A block of that file. Only this step comes with data.
     Data {
         block: u64,
-        bytes: &'a [u8],
     },
     Hole {
         block: u64,
@@ -56,8 +56,18 @@ pub(super) enum Step<'a> {
     /// Give the file its size and its attributes.
     Close {
         size: u64,
-        attributes: &'a Attributes,
+        attributes: Attributes,
     },
+}
+
+/// Takes the steps of a scan: a stream to another node, or a copy on this host.
+pub(super) trait Sink {
+    fn take(&mut self, step: Step, data: &[u8]) -> io::Result<()>;
+
+    /// The copy, if it is a snapshot on this host. That keeps more of its original than steps can carry.
+    fn snapshot(&self) -> Option<&Copy> {
+        None
+    }
 }
 
 const ENTER: u8 = 1;
@@ -89,10 +99,21 @@ impl<W: Write> StepWriter<W> {
         }
     }
 
-    pub(super) fn write(&mut self, step: &Step<'_>) -> io::Result<()> {
+    /// Ends the stream. Returns its length in bytes.
+    pub(super) fn finish(mut self) -> io::Result<u64> {
+        self.head.push(END);
+        self.hasher.update(&self.head);
+        self.to.write_all(&self.head)?;
+        self.to.write_all(self.hasher.finalize().as_bytes())?;
+        self.to.flush()?;
+        Ok(self.written)
+    }
+}
+
+impl<W: Write> Sink for StepWriter<W> {
+    fn take(&mut self, step: Step, data: &[u8]) -> io::Result<()> {
         let head = &mut self.head;
-        let mut content: &[u8] = &[];
-        match step {
+        match &step {
             Step::Enter(name) => text(head, ENTER, name.to_bytes()),
             Step::Leave(attributes) => {
                 head.push(LEAVE);
@@ -114,8 +135,8 @@ impl<W: Write> StepWriter<W> {
                 owner: (uid, gid),
             } => {
                 text(head, LINK, name.to_bytes());
-                number(head, target.len());
-                head.extend_from_slice(target);
+                number(head, target.to_bytes().len());
+                head.extend_from_slice(target.to_bytes());
                 head.extend(uid.to_le_bytes());
                 head.extend(gid.to_le_bytes());
             }
@@ -123,11 +144,10 @@ impl<W: Write> StepWriter<W> {
                 text(head, FILE, name.to_bytes());
                 head.push(u8::from(*is_new));
             }
-            Step::Data { block, bytes } => {
+            Step::Data { block } => {
                 head.push(DATA);
                 head.extend(block.to_le_bytes());
-                number(head, bytes.len());
-                content = bytes;
+                number(head, data.len());
             }
             Step::Hole { block } => {
                 head.push(HOLE);
@@ -139,23 +159,13 @@ impl<W: Write> StepWriter<W> {
                 put_attributes(head, attributes);
             }
         }
-        for bytes in [&**head, content] {
+        for bytes in [&**head, data] {
             self.hasher.update(bytes);
             self.to.write_all(bytes)?;
             self.written += bytes.len() as u64;
         }
         self.head.clear();
         Ok(())
-    }
-
-    /// Ends the stream. Returns its length in bytes.
-    pub(super) fn finish(mut self) -> io::Result<u64> {
-        self.head.push(END);
-        self.hasher.update(&self.head);
-        self.to.write_all(&self.head)?;
-        self.to.write_all(self.hasher.finalize().as_bytes())?;
-        self.to.flush()?;
-        Ok(self.written)
     }
 }
 
@@ -196,39 +206,6 @@ pub(super) fn sum_of(attributes: &Attributes) -> Sum {
     let mut bytes = Vec::new();
     put_attributes(&mut bytes, attributes);
     sum(&bytes)
-}
-
-/// A step received from another node.
-#[derive(Debug)]
-pub(super) enum Came {
-    Enter(CString),
-    Leave(Attributes),
-    Remove(CString),
-    Pipe(CString, Attributes),
-    Rename {
-        from: CString,
-        to: CString,
-    },
-    Link {
-        name: CString,
-        target: CString,
-        owner: (u32, u32),
-    },
-    File {
-        name: CString,
-        is_new: bool,
-    },
-    /// Its bytes are in [`StepReader::data`].
-    Data {
-        block: u64,
-    },
-    Hole {
-        block: u64,
-    },
-    Close {
-        size: u64,
-        attributes: Attributes,
-    },
 }
 
 pub(super) struct StepReader<R> {
@@ -276,39 +253,39 @@ impl<R: Read> StepReader<R> {
         }
     }
 
-    /// The bytes of the last [`Came::Data`].
+    /// The bytes of the last [`Step::Data`].
     pub(super) fn data(&self) -> &[u8] {
         &self.data
     }
 
     /// The next step. Returns `None` at the end, once the stream's hash has been verified.
-    pub(super) fn next(&mut self) -> io::Result<Option<Came>> {
+    pub(super) fn next(&mut self) -> io::Result<Option<Step>> {
         let from = &mut self.from;
         Ok(Some(match byte(from)? {
-            ENTER => Came::Enter(name(from)?),
-            LEAVE => Came::Leave(take_attributes(from)?),
-            REMOVE => Came::Remove(name(from)?),
-            PIPE => Came::Pipe(name(from)?, take_attributes(from)?),
-            RENAME => Came::Rename {
+            ENTER => Step::Enter(name(from)?),
+            LEAVE => Step::Leave(take_attributes(from)?),
+            REMOVE => Step::Remove(name(from)?),
+            PIPE => Step::Pipe(name(from)?, take_attributes(from)?),
+            RENAME => Step::Rename {
                 from: name(from)?,
                 to: name(from)?,
             },
-            LINK => Came::Link {
+            LINK => Step::Link {
                 name: name(from)?,
                 target: c_text(from)?,
                 owner: (word(from)?, word(from)?),
             },
-            FILE => Came::File {
+            FILE => Step::File {
                 name: name(from)?,
                 is_new: byte(from)? != 0,
             },
             DATA => {
                 let block = long(from)?;
                 self.data = bytes(from, BLOCK)?;
-                Came::Data { block }
+                Step::Data { block }
             }
-            HOLE => Came::Hole { block: long(from)? },
-            CLOSE => Came::Close {
+            HOLE => Step::Hole { block: long(from)? },
+            CLOSE => Step::Close {
                 size: long(from)?,
                 attributes: take_attributes(from)?,
             },

@@ -1,3 +1,6 @@
+mod judge;
+mod writers;
+
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _, PermissionsExt as _, symlink};
@@ -8,7 +11,7 @@ use tempfile::TempDir;
 
 use super::apply::apply;
 use super::source::list;
-use super::steps::{Step, StepWriter};
+use super::steps::{Sink as _, Step, StepWriter};
 use super::*;
 use crate::archive::pack;
 
@@ -182,7 +185,11 @@ fn damaged_and_hostile_differences_are_refused() {
     for name in [c"..", c".", c"", c"a/b", c"/etc"] {
         let mut bytes = Vec::new();
         let mut steps = StepWriter::new(&mut bytes);
-        steps.write(&Step::File { name, is_new: true }).unwrap();
+        let step = Step::File {
+            name: name.into(),
+            is_new: true,
+        };
+        steps.take(step, &[]).unwrap();
         steps.finish().unwrap();
         let error = apply(&*bytes, lab.to.path()).unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::InvalidData, "{name:?}");
@@ -190,13 +197,21 @@ fn damaged_and_hostile_differences_are_refused() {
     // A link in the way is replaced, and not followed.
     let mut bytes = Vec::new();
     let mut steps = StepWriter::new(&mut bytes);
-    steps.write(&Step::Enter(c"link")).unwrap();
-    let (name, is_new) = (c"file", true);
-    steps.write(&Step::File { name, is_new }).unwrap();
-    let (size, attributes) = (0, &attributes);
-    steps.write(&Step::Close { size, attributes }).unwrap();
-    steps.write(&Step::Leave(attributes)).unwrap();
-    steps.write(&Step::Leave(attributes)).unwrap();
+    for step in [
+        Step::Enter(c"link".into()),
+        Step::File {
+            name: c"file".into(),
+            is_new: true,
+        },
+        Step::Close {
+            size: 0,
+            attributes: attributes.clone(),
+        },
+        Step::Leave(attributes.clone()),
+        Step::Leave(attributes),
+    ] {
+        steps.take(step, &[]).unwrap();
+    }
     steps.finish().unwrap();
     apply(&*bytes, lab.to.path()).unwrap();
     assert_eq!(fs::read_dir(outside.path()).unwrap().count(), 0);
@@ -457,4 +472,93 @@ fn a_receiver_that_cannot_store_a_privileged_attribute_fails() {
     });
     let error = receiver.join().unwrap().unwrap_err().to_string();
     assert!(error.contains("attribute \"security.NTACL\""), "{error}");
+}
+
+#[test]
+fn a_file_that_is_emptied_while_it_is_read_keeps_its_content_in_the_copy() {
+    /// Empties the original once its block has been read, as a program that rewrites it does.
+    struct Emptying(apply::Copy, PathBuf);
+
+    impl steps::Sink for Emptying {
+        fn take(&mut self, step: Step, data: &[u8]) -> io::Result<()> {
+            if matches!(step, Step::Data { .. }) {
+                fs::write(&self.1, "")?;
+            }
+            self.0.take(step, data)
+        }
+    }
+
+    let mut lab = Lab::new();
+    fs::write(lab.at("state"), "ready").unwrap();
+    let copy = apply::Copy::open(lab.to.path(), false).unwrap();
+    let mut sink = Emptying(copy, lab.at("state"));
+    let round = crate::snapshot::Round::new(crate::snapshot::Writing::GoesOn, &[]);
+    lab.source.scan(&round, &mut sink).unwrap();
+    fs::write(lab.at("state"), "ready").unwrap();
+    lab.check("the same content again");
+}
+
+#[test]
+fn a_fork_is_like_its_source_until_one_of_them_goes_on() {
+    let mut lab = Lab::new();
+    fs::write(lab.at("rows"), "one").unwrap();
+    lab.check("the first time");
+    let mut fork = lab.source.fork();
+    assert!(fork.is_like(&lab.source));
+    fs::write(lab.at("rows"), "two").unwrap();
+    let sent = lab.check("a change");
+    assert!(!fork.is_like(&lab.source));
+    assert_eq!(changes(&mut fork).len(), sent);
+    assert!(fork.is_like(&lab.source));
+    fork.set_for_older(true);
+    assert!(!fork.is_like(&lab.source));
+}
+
+#[test]
+fn a_confirmed_time_holds_for_a_whole_set_until_its_content_changes() {
+    let (root, from) = (TempDir::new().unwrap(), TempDir::new().unwrap());
+    let set: [VolumeId; 2] = ["shop/data", "shop/log"].map(|name| name.parse().unwrap());
+    let (copies, sender) = (Copies::below(root.path()), named("", None).from);
+    let list = |volume, mark| {
+        let (mut source, mut listed) = (Source::new(from.path()), Vec::new());
+        copies
+            .list(volume, &named(mark, None), None, &mut listed)
+            .unwrap();
+        source.learn(&*listed).unwrap();
+        source
+    };
+    let refresh = |at| {
+        for volume in &set {
+            let steps = changes(&mut list(volume, "base"));
+            copies
+                .update(volume, "base", &named("next", Some(at)), &*steps)
+                .unwrap();
+        }
+    };
+    let times =
+        |copies: &Copies| Vec::from_iter(copies.all().iter().filter_map(|(_, state)| state.at));
+    let marks = set.clone().map(|volume| (volume, "next".to_owned()));
+    refresh(1);
+    assert!(
+        copies
+            .confirm(NodeId::from_bytes([2; 32]), &marks, 5)
+            .is_err()
+    );
+    copies.confirm(sender, &marks, 5).unwrap();
+    assert_eq!(times(&copies), [5, 5]);
+    assert_eq!(copies.claim(&set[0]).unwrap().1.at, Some(5));
+    assert_eq!(
+        times(&Copies::below(root.path())),
+        [1, 1],
+        "after a restart"
+    );
+
+    list(&set[1], "other");
+    assert!(matches!(
+        copies.confirm(sender, &marks, 6),
+        Err(CopyError::Unknown)
+    ));
+    assert_eq!(times(&copies), [5, 5]);
+    refresh(7);
+    assert_eq!(times(&copies), [7, 7]);
 }

@@ -18,7 +18,8 @@ use super::PathError;
 use super::disks::{Disk, MountTable};
 use super::enclosure::check_no_link;
 use crate::archive::{Attributes, discard, list, sync};
-use crate::snapshot::{copy_idle, fits, needed};
+use crate::snapshot::{fits, needed};
+use crate::transfer::copy_idle;
 use crate::transfer::folder::rename_to_free;
 
 const COMPOSE_FILES: [&str; 4] = [

@@ -1,22 +1,12 @@
 use std::fs::{self, File};
 use std::os::unix::fs::{FileExt as _, MetadataExt as _, PermissionsExt as _, symlink};
 use std::path::Path;
-use std::time::{Duration, Instant};
 
 use tempfile::TempDir;
 use tokio_util::sync::CancellationToken;
 
-use super::Follows as _;
-use super::copy::{Limit, LiveCopy};
-use super::room::FreeSpace;
+use super::{Copy, Round, Source, Writing, source};
 use crate::archive::pack;
-
-fn limit() -> Limit {
-    Limit {
-        until: None,
-        cuts: Vec::new(),
-    }
-}
 
 fn archive(directory: &Path) -> Vec<u8> {
     let mut bytes = Vec::new();
@@ -27,20 +17,25 @@ fn archive(directory: &Path) -> Vec<u8> {
 struct Lab {
     from: TempDir,
     to: TempDir,
-    copy: LiveCopy,
+    source: Source,
 }
 
 impl Lab {
     fn new() -> Self {
         let (from, to) = (TempDir::new().unwrap(), TempDir::new().unwrap());
-        let room = FreeSpace { shares: false };
-        let copy = LiveCopy::new(from.path(), to.path(), &room).unwrap();
-        Self { from, to, copy }
+        let source = source(from.path(), to.path()).unwrap();
+        Self { from, to, source }
+    }
+
+    fn update(&mut self, round: &Round) -> std::io::Result<bool> {
+        self.source
+            .scan(round, &mut Copy::open(self.to.path(), true)?)
     }
 
     /// Updates the copy as if all writers were frozen, and compares it with the original.
     fn check(&mut self, what: &str) {
-        self.copy.update(true, &limit()).unwrap();
+        self.update(&Round::new(Writing::Frozen(None), &[]))
+            .unwrap();
         let (from, to) = (archive(self.from.path()), archive(self.to.path()));
         assert!(from == to, "after {what}");
     }
@@ -55,7 +50,7 @@ fn a_copy_has_what_backups_need() {
     file.set_modified(std::time::UNIX_EPOCH).unwrap();
     let set = setxattr(from.join("file"), "trusted.a", b"a", XattrFlags::empty());
     mkfifoat(CWD, from.join("pipe"), Mode::RWXU).unwrap();
-    lab.copy.update(true, &limit()).unwrap();
+    lab.update(&Round::new(Writing::Frozen(None), &[])).unwrap();
     let both = |name| [&from, &to].map(|top| top.join(name).metadata().unwrap());
     let [old, new] = both("file");
     assert_eq!(
@@ -80,7 +75,7 @@ fn a_copy_follows_every_kind_of_change() {
     fs::write(at("d/large"), &large).unwrap();
     fs::write(at("small"), "one").unwrap();
     symlink("small", at("link")).unwrap();
-    lab.copy.update(false, &limit()).unwrap();
+    lab.update(&Round::new(Writing::UntilPause, &[])).unwrap();
     lab.check("nothing");
     let file = File::options().write(true).open(at("d/large")).unwrap();
     file.write_all_at(b"changed", 300_000).unwrap();
@@ -125,24 +120,11 @@ fn holes_stay_holes() {
 }
 
 #[test]
-fn copying_ends_in_time() {
+fn copying_ends_when_it_is_given_up() {
     let mut lab = Lab::new();
     fs::write(lab.from.path().join("file"), "content").unwrap();
-    let late = Limit {
-        until: Some(Instant::now()),
-        cuts: Vec::new(),
-    };
-    let kind = |limit: &Limit, copy: &mut LiveCopy| copy.update(true, limit).unwrap_err().kind();
-    assert_eq!(kind(&late, &mut lab.copy), std::io::ErrorKind::TimedOut);
     let cut = CancellationToken::new();
     cut.cancel();
-    let given_up = Limit {
-        until: Some(Instant::now() + Duration::from_secs(60)),
-        cuts: vec![cut],
-    };
-    assert_eq!(
-        kind(&given_up, &mut lab.copy),
-        std::io::ErrorKind::Interrupted
-    );
-    lab.check("two that were given up");
+    let error = lab.update(&Round::new(Writing::Frozen(None), &[&cut]));
+    assert_eq!(error.unwrap_err().kind(), std::io::ErrorKind::Interrupted);
 }
