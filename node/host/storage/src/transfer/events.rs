@@ -78,7 +78,10 @@ impl Events {
     pub(super) fn changed(&mut self) -> Option<Inodes> {
         // Open files come first: one that is closed meanwhile then has its event.
         let mut inodes = Vec::new();
-        let is_whole = add_open_files(&mut inodes).is_ok() & self.add_reported(&mut inodes);
+        let open = add_open_files(&mut inodes).inspect_err(|error| {
+            tracing::debug!(%error, "a process hides its open files, so all files are examined");
+        });
+        let is_whole = open.is_ok() & self.add_reported(&mut inodes);
         inodes.sort_unstable();
         inodes.dedup();
         is_whole.then_some(Inodes(inodes))
@@ -117,6 +120,8 @@ fn add_open_files(inodes: &mut Vec<u32>) -> io::Result<()> {
             .as_encoded_bytes()
             .iter()
             .all(u8::is_ascii_digit);
+        // Some hosts hide their init even from root, and it is never a replica.
+        let is_process = is_process && entry.file_name() != "1";
         // A process whose first thread has ended shows its files only in the other threads.
         if is_process && !add_of_thread(&entry.path(), inodes)? {
             let threads = fs::read_dir(entry.path().join("task"))
