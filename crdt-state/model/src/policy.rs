@@ -63,6 +63,9 @@ pub struct Policy {
     /// Standby copies of the service's volumes on other nodes, by their names in the mounts.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub standby: BTreeMap<String, Standby>,
+    /// Milliseconds for which a copy or backup may pause the writers of its volumes; 10 s when absent.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub max_pause_ms: Option<u64>,
     /// Paths in its replicas whose data need not be saved, with all below them. They raise no risk.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub disposable: BTreeSet<String>,
@@ -141,6 +144,7 @@ fn project_name<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Str
 }
 
 impl Policy {
+    pub const PAUSE_MS: RangeInclusive<u64> = 1_000..=600_000;
     /// Keeps the backups and standby copies of a mount whose source is spelled anew.
     pub fn rename_volume(&mut self, old: &str, new: &str) {
         if let Some(backup) = self.backups.remove(old) {

@@ -85,6 +85,10 @@ pub struct NodeReport {
     /// Complete standby copies of volumes that are active on other nodes, sorted: at most [`super::MAX_VOLUMES`].
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub copies: Vec<StandbyCopy>,
+    /// Milliseconds for which a refresh of standby copies usually pauses the writers of a volume on this node: at most
+    /// [`super::MAX_VOLUMES`].
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub pauses: BTreeMap<super::VolumeId, u64>,
     /// Followed tags that this node polls without success: at most [`super::UncheckedTag::MAX`].
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub unchecked_tags: Vec<super::UncheckedTag>,

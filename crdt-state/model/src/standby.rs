@@ -10,8 +10,14 @@ use crate::{ContainerOptions, Lineage, NodeId, Position, Progress, ServiceSpec, 
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Standby {
     pub copies: u32,
-    /// Milliseconds between refreshes of the copies.
+    /// Milliseconds between refreshes of the copies. Long pauses stretch the default.
     pub every_ms: u64,
+    /// Whether the user has written the default interval, so that it does not stretch.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub keeps_every: bool,
+    /// Whether refreshes read only the blocks that the disk has written; a preview.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub track_blocks: bool,
     pub failover: Failover,
     /// Bytes per second for each copy; 32 MiB when absent.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -43,7 +49,9 @@ impl Default for Standby {
     fn default() -> Self {
         Self {
             copies: 1,
-            every_ms: 30_000,
+            every_ms: Self::DEFAULT_EVERY_MS,
+            keeps_every: false,
+            track_blocks: false,
             failover: Failover::default(),
             limit: None,
             max_age_ms: None,
@@ -63,6 +71,30 @@ impl Standby {
     pub const LEAST_LIMIT: u64 = 64 << 10;
     /// It leaves three quarters of a gigabit link to the services.
     const DEFAULT_LIMIT: u64 = 32 << 20;
+    /// Pauses should take at most one part in this many of the time.
+    pub const PAUSE_SHARE: u64 = 20;
+    const DEFAULT_EVERY_MS: u64 = 30_000;
+
+    /// Sets an interval that the user has chosen.
+    pub fn set_every(&mut self, every_ms: u64) {
+        (self.every_ms, self.keeps_every) = (every_ms, every_ms == Self::DEFAULT_EVERY_MS);
+    }
+
+    pub fn stretches(&self) -> bool {
+        self.every_ms == Self::DEFAULT_EVERY_MS && !self.keeps_every
+    }
+
+    /// Milliseconds between refreshes that each take this pause. A copy stays young enough to take over even if one
+    /// refresh fails.
+    pub fn interval(&self, pause_ms: u64) -> u64 {
+        let stretched = pause_ms
+            .saturating_mul(Self::PAUSE_SHARE)
+            .min(self.max_age() / 2);
+        match self.stretches() {
+            true => stretched.max(self.every_ms),
+            false => self.every_ms,
+        }
+    }
 
     pub fn is_automatic(&self) -> bool {
         self.failover == Failover::Auto

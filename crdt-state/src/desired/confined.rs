@@ -270,6 +270,7 @@ fn check_policy(policy: &Policy) -> Result<(), Escape> {
         project: _,
         apart: _,
         disposable: _,
+        max_pause_ms: _,
         backup_before_update: _,
         starts_first: _,
         is_preview: _,

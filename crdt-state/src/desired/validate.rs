@@ -128,6 +128,8 @@ pub enum SpecFault {
     /// The isolation timeout is too long.
     #[error("an isolated node cannot wait {0} ms; at most a week ({max} ms) is allowed, or 'keep'", max = Policy::MAX_ISOLATED_MS)]
     BadIsolation(u64),
+    #[error("the longest pause must be 1 s to 10 min")]
+    BadPause,
     #[error(
         "a volume has at most {} standby copies, which are brought up to date every 5 s to 7 days",
         Standby::MAX_COPIES

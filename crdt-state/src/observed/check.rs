@@ -79,13 +79,7 @@ pub fn check(register: &NodeRegister) -> Result<(), BadRegister> {
         report.preempted.len(),
         MAX_PREEMPTED,
     )?;
-    list("the list of volumes", report.volumes.len(), MAX_VOLUMES)?;
-    let mut volumes = report.volumes.windows(2);
-    if let Some(pair) = volumes.find(|pair| pair[0].volume >= pair[1].volume) {
-        return Err(BadRegister::DuplicateVolume(pair[1].volume.to_string()));
-    }
-    list("the list of copies", report.copies.len(), MAX_VOLUMES)?;
-    list("the list of removed data", report.kept.len(), MAX_KEPT)?;
+    check_volumes(report)?;
     list("the list of nominees", report.nominees.len(), MAX_CLAIMS)?;
     let closed = report.closed_ports.len();
     list("the list of closed ports", closed, MAX_CLOSED_PORTS)?;
@@ -142,6 +136,17 @@ pub fn check(register: &NodeRegister) -> Result<(), BadRegister> {
         });
     }
     Ok(())
+}
+
+fn check_volumes(report: &NodeReport) -> Result<(), BadRegister> {
+    list("the list of volumes", report.volumes.len(), MAX_VOLUMES)?;
+    let mut volumes = report.volumes.windows(2);
+    if let Some(pair) = volumes.find(|pair| pair[0].volume >= pair[1].volume) {
+        return Err(BadRegister::DuplicateVolume(pair[1].volume.to_string()));
+    }
+    list("the list of copies", report.copies.len(), MAX_VOLUMES)?;
+    list("the list of pauses", report.pauses.len(), MAX_VOLUMES)?;
+    list("the list of removed data", report.kept.len(), MAX_KEPT)
 }
 
 fn check_alerts(report: &NodeReport) -> Result<(), BadRegister> {
@@ -362,6 +367,7 @@ pub(super) fn host_of(report: &NodeReport) -> NodeReport {
         problems: report.problems.clone(),
         notices: report.notices.clone(),
         copies: report.copies.clone(),
+        pauses: report.pauses.clone(),
         unchecked_tags: report.unchecked_tags.clone(),
         operations: report.operations.clone(),
         kept: report.kept.clone(),
@@ -462,7 +468,13 @@ fn size_of_volumes(report: &NodeReport) -> usize {
         let impediment = held.impediment.map_or(0, |_| VOLUME);
         VOLUME + name(&held.volume) + given + backup + line(held.lineage.as_ref()) + impediment
     });
-    copies.chain(kept).chain(volumes).sum::<usize>() + report.nominees.len() * 4 * GIVEN
+    let pauses = report.pauses.keys().map(|volume| 32 + name(volume));
+    copies
+        .chain(kept)
+        .chain(volumes)
+        .chain(pauses)
+        .sum::<usize>()
+        + report.nominees.len() * 4 * GIVEN
 }
 
 /// Estimates the encoded size in bytes, on the high side, without encoding: numbers and field

@@ -421,6 +421,7 @@ fn same_host(a: &NodeReport, b: &NodeReport) -> bool {
         problems,
         notices,
         copies,
+        pauses,
         unchecked_tags,
         operations,
         kept,
@@ -462,7 +463,7 @@ fn same_host(a: &NodeReport, b: &NodeReport) -> bool {
         && *failed_starts == b.failed_starts
         && *problems == b.problems
         && *notices == b.notices
-        && *copies == b.copies
+        && (copies, pauses) == (&b.copies, &b.pauses)
         && *started_at == b.started_at
 }
 

@@ -14,6 +14,7 @@ pub mod leftovers;
 pub mod moves;
 pub mod older;
 pub mod paths;
+pub mod pauses;
 pub mod promote;
 pub mod protection;
 pub mod refresh;

@@ -224,7 +224,11 @@ pub enum VolumeEvent {
     Saved(VolumeId, BackupMark),
     /// A further count is on the disk of the volumes. No copy records it before the engine knows it.
     Progressed(dunlin_state::model::Progress),
+    /// What copying these volumes together has cost, or would cost.
+    Measured(Vec<VolumeId>, Measured),
 }
+
+pub use crate::cluster::volumes::costs::Measured;
 
 #[derive(Debug, Clone)]
 pub enum Effect {

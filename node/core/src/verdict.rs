@@ -70,6 +70,9 @@ pub mod rule {
     pub const EDIT_UNUSED: &str = "edit-unused";
     pub const PARTLY_SAVED: &str = "partly-saved";
     pub const PATH_BLOCKED: &str = "path-blocked";
+    pub const LONG_PAUSE: &str = "long-pause";
+    pub const BACKUP_AT_RISK: &str = "backup-at-risk";
+    pub const MISSED_WRITE: &str = "missed-write";
     pub const DRAIN_BLOCKED: &str = "drain-blocked";
     pub const UNPROTECTED: &str = "volume-unprotected";
     pub const CERTIFICATE_ENDING: &str = "certificate-ending";

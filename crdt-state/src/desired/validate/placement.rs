@@ -76,6 +76,12 @@ pub(super) fn check_policy(policy: &Policy, is_job: bool) -> Result<(), SpecFaul
             .map_err(|fault| SpecFault::BadWindow(fault.to_string()))?;
     }
     check_backups(&policy.backups)?;
+    if policy
+        .max_pause_ms
+        .is_some_and(|ms| !Policy::PAUSE_MS.contains(&ms))
+    {
+        return Err(SpecFault::BadPause);
+    }
     for standby in policy.standby.values() {
         let is_good =
             standby.copies <= Standby::MAX_COPIES && Standby::EVERY_MS.contains(&standby.every_ms);

@@ -37,6 +37,7 @@ pub(crate) struct ClusterView {
     pub(crate) host: NodeReport,
     /// The counts on the disk of this node's volumes.
     pub(crate) progress: Progress,
+    pub(crate) costs: super::volumes::costs::Costs,
     pub(crate) isolation: Isolation,
     pub(crate) roster: Roster,
     /// When the last answered echo was sent, in milliseconds of the monotonic clock.
@@ -70,6 +71,7 @@ impl ClusterView {
             address_conflicts: Conflicts::new(),
             host,
             progress: Progress::default(),
+            costs: Default::default(),
             isolation: Isolation::new(peers_known, now),
             startup: Startup::new(peers_known, now),
         }

@@ -13,6 +13,7 @@ mod atlas;
 pub(crate) mod continuity;
 pub(crate) mod copied;
 pub(crate) mod copies;
+pub(crate) mod costs;
 pub(crate) mod fences;
 pub(crate) mod files;
 mod known;

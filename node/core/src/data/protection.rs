@@ -11,9 +11,9 @@ use dunlin_state::timetable::Timetable;
 use super::{history, node_name};
 use crate::cluster::liveness::NodeHealth;
 use crate::cluster::sites::is_metered;
-use crate::cluster::volumes::copied::setting;
+use crate::cluster::volumes::copied::{copied_sets, setting};
 use crate::cluster::volumes::copies::BLOCKED_BY_OLDER;
-use crate::cluster::volumes::{age, fences};
+use crate::cluster::volumes::{age, costs, fences};
 use crate::engine::Engine;
 use crate::planning::standby::places;
 use crate::services::backups::first_target;
@@ -36,10 +36,12 @@ pub struct Protection {
     pub lapses: Vec<String>,
     /// A scheduled backup is late; `lapses` says so too.
     pub is_late: bool,
-    /// A node is getting the first standby copy.
+    /// A node is getting its first standby copy, and the others are up to date.
     pub is_copying: bool,
     /// The name of a drained node, if copies are missing for lack of other nodes.
     pub drained: Option<String>,
+    /// For a volume with standby copies: the usual pause of a refresh, and the time between two, in milliseconds.
+    pub pace: Option<(u64, u64)>,
 }
 
 /// `None` for a volume without data. `wall` is the time in milliseconds since the Unix epoch.
@@ -86,14 +88,17 @@ impl Protection {
                     .register(node)
                     .is_some_and(|register| is_metered(desired, register))
             };
+            let set = copied_sets(cluster, desired, &BTreeSet::from([volume.clone()]));
+            let pause = costs::pause_of(cluster, set.iter().flatten());
+            let every = standby.interval(pause);
+            self.pace = Some((pause, every));
             let fresh = copies.iter().filter(|other| {
                 let late = if metered(node) || metered(other.node) {
                     LATE_METERED_MS
                 } else {
                     LATE_COPY_MS
                 };
-                wall.saturating_sub(other.copy.at)
-                    <= standby.every_ms.saturating_mul(2).saturating_add(late)
+                wall.saturating_sub(other.copy.at) <= every.saturating_mul(2).saturating_add(late)
             });
             // One file serves all sites, and each keeps as many copies as it has further hosts.
             let instance = desired
@@ -113,7 +118,7 @@ impl Protection {
                     &service,
                 )
                 .len();
-                self.is_copying = copies.is_empty() && places > 0;
+                self.is_copying = copies.len() == fresh && places > fresh;
                 let why = match places >= wanted {
                     true => "`dunlin events` names failed transfers".to_owned(),
                     false => self.lack_of_places(engine, (node, volume), &service),

@@ -9,8 +9,12 @@ use dunlin_state::model::{Lineage, NodeId, Progress, Standby, StandbyCopy, Volum
 use super::VolumeError;
 use crate::engine::Engine;
 
-/// Maximum concurrent transfers. They share a disk with the services.
-const MAX_TRANSFERS: usize = 2;
+/// Maximum concurrent refreshes of each kind, quick and slow. They share a disk with the services.
+const MAX_OF_KIND: usize = 2;
+/// Maximum concurrent refreshes, some of which have turned out slow.
+const MAX_REFRESHES: usize = 8;
+/// A refresh that takes longer is slow, and so is the next one of its copy.
+const SLOW_MS: u64 = 10_000;
 /// Least time between two refreshes over a metered link.
 const METERED_EVERY_MS: u64 = 3_600_000;
 const MAX_STAND_INS: usize = 2;
@@ -110,13 +114,24 @@ pub fn check_continues(
 #[derive(Debug, Default)]
 pub struct RefreshSchedule(BTreeMap<CopyId, Entry>);
 
-#[derive(Debug, Default)]
+/// A refresh of copies that can share one scan and one pause.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Refresh {
+    pub volumes: BTreeSet<VolumeId>,
+    pub nodes: Vec<NodeId>,
+    /// Bytes per second for each copy.
+    pub limit: u64,
+}
+
+#[derive(Debug, Default, Clone, Copy)]
 struct Entry {
-    due: u64,
-    /// Replaces `due` if the present transfer succeeds.
-    regular: u64,
+    /// When its last refresh began.
+    began: Option<u64>,
     failures: u32,
+    /// Whether the last refresh that has ended has succeeded.
+    is_well: bool,
     is_busy: bool,
+    is_slow: bool,
 }
 
 impl RefreshSchedule {
@@ -128,78 +143,93 @@ impl RefreshSchedule {
         failing.map(|(id, _)| id.clone()).collect()
     }
 
-    /// The transfers to start now, each with its limit in bytes per second. Each must be [finished](Self::finish).
-    pub fn start(&mut self, wanted: BTreeMap<CopyId, Standby>, now: u64) -> Vec<(CopyId, u64)> {
+    /// When a copy is due. The sound copies of a set are due together, so one that was busy at that time waits for the
+    /// next. One failure is mostly a replica that restarted during the pause, so it is retried at once.
+    fn due(&self, id: &CopyId, wanted: &BTreeMap<CopyId, Standby>) -> u64 {
+        let (entry, every) = (self.0[id], wanted[id].every_ms);
+        let (began, wait) = match entry.failures {
+            0 => {
+                let first = (id.0.clone(), NodeId::from_bytes([0; 32]));
+                let set = wanted
+                    .range(first..)
+                    .take_while(|(other, _)| other.0 == id.0);
+                let alike = set
+                    .filter(|(other, standby)| standby.every_ms == every && self.0[*other].is_well);
+                (
+                    entry.began.and(
+                        alike
+                            .map(|(other, _)| self.0[other].began)
+                            .max()
+                            .flatten()
+                            .or(entry.began),
+                    ),
+                    every,
+                )
+            }
+            1 => (entry.began, 0),
+            more => (
+                entry.began,
+                every
+                    .saturating_mul(1 << (more - 1).min(10))
+                    .min(MAX_BACKOFF_MS)
+                    .max(every),
+            ),
+        };
+        began.map_or(0, |began| began.saturating_add(wait))
+    }
+
+    /// The refreshes to start now, the most overdue first. Each of their copies must be [finished](Self::finish).
+    pub fn start(&mut self, wanted: &BTreeMap<CopyId, Standby>, now: u64) -> Vec<Refresh> {
         self.0.retain(|id, e| e.is_busy || wanted.contains_key(id));
-        let busy = self.0.values().filter(|entry| entry.is_busy).count();
-        let mut transfers = Vec::new();
-        for (id, standby) in wanted {
-            let entry = self.0.entry(id.clone()).or_default();
-            if !entry.is_busy && entry.due <= now && busy + transfers.len() < MAX_TRANSFERS {
-                let backoff = standby.every_ms.saturating_mul(1 << entry.failures.min(10));
-                // If a transfer takes longer than this, the next one starts at once.
-                entry.due = now.saturating_add(backoff.min(MAX_BACKOFF_MS).max(standby.every_ms));
-                entry.is_busy = true;
-                entry.regular = now.saturating_add(standby.every_ms);
-                transfers.push((id, standby.rate()));
+        for id in wanted.keys() {
+            self.0.entry(id.clone()).or_default();
+        }
+        let (mut running, mut due) = (BTreeMap::new(), BTreeMap::<_, (Refresh, bool)>::new());
+        for (id, entry) in self.0.iter_mut().filter(|(_, entry)| entry.is_busy) {
+            entry.is_slow |= entry.began.is_some_and(|began| began + SLOW_MS < now);
+            *running.entry((id.0.clone(), entry.began)).or_default() |= entry.is_slow;
+        }
+        for (id, standby) in wanted.iter().filter(|(id, _)| !self.0[*id].is_busy) {
+            let (volumes, nodes, limit) = (id.0.clone(), Vec::new(), standby.rate());
+            let (refresh, is_slow) = due.entry((self.due(id, wanted), &id.0)).or_insert((
+                Refresh {
+                    volumes,
+                    nodes,
+                    limit,
+                },
+                true,
+            ));
+            refresh.nodes.push(id.1);
+            *is_slow &= self.0[id].is_slow;
+        }
+        let (mut kinds, mut started) = (Vec::from_iter(running.into_values()), Vec::new());
+        for (_, (refresh, is_slow)) in due.into_iter().take_while(|((due, _), _)| *due <= now) {
+            let alike = kinds
+                .iter()
+                .filter(|kind: &&bool| **kind == is_slow)
+                .count();
+            if alike < MAX_OF_KIND && kinds.len() < MAX_REFRESHES {
+                for node in &refresh.nodes {
+                    let entry = self.0.entry((refresh.volumes.clone(), *node)).or_default();
+                    (entry.began, entry.is_busy) = (Some(now), true);
+                }
+                kinds.push(is_slow);
+                started.push(refresh);
             }
         }
-        transfers
+        started
     }
 
     /// Returns whether users should hear of the result: the copy has become stale, or is fresh again.
-    pub fn finish(&mut self, id: &CopyId, is_ok: bool) -> bool {
+    pub fn finish(&mut self, id: &CopyId, is_ok: bool, now: u64) -> bool {
         let entry = self.0.entry(id.clone()).or_default();
         let before = entry.failures;
-        entry.is_busy = false;
-        match (is_ok, before) {
-            (true, _) => entry.due = entry.regular,
-            // One failure is mostly a replica that restarted during the pause.
-            (false, 0) => entry.due = 0,
-            (false, _) => {}
-        }
+        (entry.is_busy, entry.is_well) = (false, is_ok);
+        entry.is_slow = entry.began.is_some_and(|began| began + SLOW_MS < now);
         entry.failures = if is_ok { 0 } else { before.saturating_add(1) };
         (before >= STALE_AFTER) != (entry.failures >= STALE_AFTER)
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn id(node: u8) -> CopyId {
-        (
-            ["shop/data".parse().unwrap()].into(),
-            NodeId::from_bytes([node; 32]),
-        )
-    }
-
-    fn start(schedule: &mut RefreshSchedule, copies: u8, seconds: u64) -> Vec<CopyId> {
-        let wanted = (0..copies).map(|node| (id(node), Standby::default()));
-        let transfers = schedule.start(wanted.collect(), seconds * 1_000);
-        transfers.into_iter().map(|(id, _)| id).collect()
-    }
-
-    #[test]
-    fn two_transfers_run_at_once() {
-        let mut schedule = RefreshSchedule::default();
-        assert_eq!(start(&mut schedule, 3, 0), [id(0), id(1)]);
-        assert!(start(&mut schedule, 3, 1).is_empty());
-        schedule.finish(&id(0), true);
-        assert_eq!(start(&mut schedule, 3, 2), [id(2)]);
-    }
-
-    #[test]
-    fn failures_back_off_and_are_reported_once() {
-        let mut schedule = RefreshSchedule::default();
-        let (mut starts, mut reports) = (Vec::new(), Vec::new());
-        for seconds in 0..1_570 {
-            for id in start(&mut schedule, 1, seconds) {
-                starts.push(seconds);
-                reports.extend(schedule.finish(&id, seconds > 1_000).then_some(seconds));
-            }
-        }
-        assert_eq!(starts, [0, 1, 61, 181, 421, 901, 1_501, 1_531, 1_561]);
-        assert_eq!(reports, [61, 1_501]);
-    }
-}
+mod tests;

@@ -7,6 +7,7 @@
 
 mod alerts;
 mod changes;
+mod costs;
 mod fleet;
 mod inputs;
 mod pools;

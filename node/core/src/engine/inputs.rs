@@ -242,6 +242,9 @@ impl Engine {
             }
             VolumeEvent::Dropped(volume) => self.controller.drop_volume(&volume, self.now),
             VolumeEvent::Progressed(progress) => self.controller.progressed(progress),
+            VolumeEvent::Measured(volumes, measured) => self
+                .controller
+                .costs_measured(&volumes, &measured, self.now),
             VolumeEvent::Saved(volume, mark) => self.controller.mark_saved(&volume, mark, self.now),
         };
         self.carry_out(requests, out);

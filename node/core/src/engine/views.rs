@@ -345,6 +345,10 @@ impl Engine {
         self.controller.copied()
     }
 
+    pub(crate) fn costs(&self) -> &crate::cluster::volumes::costs::Costs {
+        &self.controller.view().costs
+    }
+
     pub fn progress(&self) -> &dunlin_state::model::Progress {
         &self.controller.view().progress
     }

@@ -13,7 +13,7 @@ use crate::cluster::Cluster;
 use crate::cluster::liveness::NodeHealth;
 use crate::cluster::sites::is_metered;
 use crate::cluster::volumes::copied::{copied_sets, is_copied, setting};
-use crate::cluster::volumes::{copies, path_of_volume, sets};
+use crate::cluster::volumes::{copies, costs, path_of_volume, sets};
 use crate::hashing::{mix, node_hash, text_hash};
 use crate::placement::together::nodes_of;
 use crate::placement::{NodeView, matches_constraints};
@@ -22,6 +22,7 @@ use crate::placement::{NodeView, matches_constraints};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Copied {
     pub volumes: BTreeSet<VolumeId>,
+    /// Its `every_ms` is the interval in force, which long pauses may have stretched.
     pub standby: Standby,
     /// The nodes that can keep the copies, in order of preference.
     pub nodes: Vec<NodeId>,
@@ -98,7 +99,13 @@ fn copied(cluster: &Cluster, desired: &Desired, me: NodeId, hosts: Hosts) -> Opt
         .iter()
         .min_by_key(|(_, standby)| standby.every_ms)?
         .clone();
+    standby.max_age_ms = Some(standby.max_age());
     standby.copies = settings.iter().map(|(_, standby)| standby.copies).max()?;
+    let pause = costs::pause_of(cluster, &all);
+    standby.every_ms = settings
+        .iter()
+        .map(|(_, standby)| standby.interval(pause))
+        .min()?;
     let mut nodes = places(cluster, desired, leader, &all, &first);
     nodes.retain(is_able);
     for service in BTreeSet::from_iter(

@@ -68,7 +68,10 @@ fn is_of_proxy(problem: &Problem) -> bool {
 }
 
 fn reported(problem: &Problem) -> Fault {
-    if let (rule @ (rule::PARTLY_SAVED | rule::PATH_BLOCKED), subject) = split(&problem.alert)
+    if let (
+        rule @ (rule::PARTLY_SAVED | rule::PATH_BLOCKED | rule::LONG_PAUSE | rule::BACKUP_AT_RISK),
+        subject,
+    ) = split(&problem.alert)
         && let Some((namespace, impact)) = problem.namespace.as_ref().zip(problem.impact.as_ref())
     {
         return super::risks::risk_in(

@@ -26,6 +26,7 @@ pub(super) fn read(report: &mut Report, name: &str, field: &View<'_>, policy: &m
         "rebalance" => policy.rebalance = report.flag(field),
         "together" => policy.apart = report.flag(field) == Some(false),
         "disposable" => policy.disposable = inner_paths(report, field),
+        "max_pause" => policy.max_pause_ms = report.parsed(field, pause),
         "quorum" => policy.quorum = report.parsed(field, group),
         "peers" => policy.peers.extend(report.parsed(field, group)),
         "update" => update(report, field, policy),
@@ -34,6 +35,13 @@ pub(super) fn read(report: &mut Report, name: &str, field: &View<'_>, policy: &m
         _ => return false,
     }
     true
+}
+
+fn pause(text: &str) -> Result<u64, String> {
+    match duration_ms(text)? {
+        pause if Policy::PAUSE_MS.contains(&pause) => Ok(pause),
+        _ => Err(format!("'{text}' is too short or too long; use 1s to 10m")),
+    }
 }
 
 pub(super) fn inner_paths(report: &mut Report, view: &View<'_>) -> BTreeSet<String> {

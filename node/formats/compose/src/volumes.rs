@@ -282,9 +282,11 @@ pub(super) fn standby(report: &mut Report, view: &View<'_>) -> Standby {
                 standby.copies = copies.unwrap_or(standby.copies);
             }
             "every" => {
-                let every = report.parsed(&field, every);
-                standby.every_ms = every.unwrap_or(standby.every_ms);
+                if let Some(every) = report.parsed(&field, every) {
+                    standby.set_every(every);
+                }
             }
+            "track_blocks" => standby.track_blocks = report.flag(&field).unwrap_or(false),
             "max_age" => standby.max_age_ms = report.parsed(&field, every),
             "alone" => standby.alone = report.flag(&field).unwrap_or(false),
             "limit" => standby.limit = report.parsed(&field, limit),

@@ -40,10 +40,13 @@ impl Simulation {
                 || there.started_at + AFTER_START_MS * 1_000 <= self.now;
             if self.standby.is_scheduled && may_refresh {
                 let due = timers.refreshes.start(
-                    refresh::wanted(engine, &timers.refreshes.failing(), || true),
+                    &refresh::wanted(engine, &timers.refreshes.failing(), || true),
                     now,
                 );
-                timers.transfers.extend(due.into_iter().map(|(id, _)| id));
+                for due in due {
+                    let copies = due.nodes.iter().map(|node| (due.volumes.clone(), *node));
+                    timers.transfers.extend(copies);
+                }
             }
             if let Some((plan, to)) = timers.drain.next_move(engine, now) {
                 check::drain_is_allowed(self, host, &plan.volumes, to);
@@ -79,7 +82,8 @@ impl Simulation {
         self.hosts[host].timers.transfers = transfers;
         for id in ended {
             let is_ok = self.refresh(host, &id.0, id.1);
-            self.hosts[host].timers.refreshes.finish(&id, is_ok);
+            let now = self.hosts[host].now(self.now).mono;
+            self.hosts[host].timers.refreshes.finish(&id, is_ok, now);
         }
     }
 }

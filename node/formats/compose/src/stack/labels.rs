@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use crate::{Context, PackedFiles, parse};
 
 const OF_VOLUMES: [&str; 2] = ["backup", "standby"];
-const OF_SERVICE: [&str; 3] = ["disposable", "follow", "http"];
+const OF_SERVICE: [&str; 4] = ["disposable", "follow", "http", "max_pause"];
 /// Keys whose values are lists, with commas between their entries.
 const LISTS: [&str; 4] = [
     "disposable",
@@ -98,6 +98,7 @@ pub fn apply_labels(
     }
     policy.chooses_voters |= asked.policy.chooses_voters && policy.voters.is_empty();
     policy.disposable.extend(asked.policy.disposable);
+    policy.max_pause_ms = asked.policy.max_pause_ms.or(policy.max_pause_ms);
     if policy.follow_ms.is_none() {
         (policy.follow_ms, policy.follow_tag) = (asked.policy.follow_ms, asked.policy.follow_tag);
     }

@@ -102,6 +102,10 @@ pub const SERVICE_DUNLIN: Section = Section {
             "a list of paths in the container whose data [needs no backup](volumes.md#what-is-protected); `/` covers all",
         ),
         yes(
+            "max_pause",
+            "how long a copy, export or backup may [pause the writers](volumes.md#copies-of-running-volumes) of its volumes, `1s` to `10m`; default `10s`",
+        ),
+        yes(
             "protect",
             "a list of paths in the container whose [folders are saved and copied](mounts.md#folders-and-files-as-volumes), also if they are large or an earlier release has deployed them",
         ),

@@ -212,7 +212,11 @@ pub const STANDBY: Section = Section {
         ),
         yes(
             "every",
-            "how often they are brought up to date, `5s` to `7d`; default `30s`",
+            "how often they are brought up to date, `5s` to `7d`; default `30s`, or longer if [pauses are long](standby.md#what-a-refresh-costs)",
+        ),
+        yes(
+            "track_blocks",
+            "`true`: refreshes [read only the changed blocks](standby.md#tracking-blocks) of large files; a preview",
         ),
         yes(
             "limit",

@@ -276,6 +276,25 @@ fn standby_copies_have_a_rate_limit() {
 }
 
 #[test]
+fn only_an_interval_that_is_not_written_stretches() {
+    let file = |keys: &str, pause: &str| {
+        format!(
+            "x-dunlin: {{standby: {{{keys}}}}}\nvolumes: {{data: {{}}}}\nservices: {{db: {{image: a, volumes: ['data:/a'], x-dunlin: {{max_pause: {pause}}}}}}}"
+        )
+    };
+    let policy = |keys| good(&file(keys, "1m")).services[0].spec.policy.clone();
+    let standby = |keys| policy(keys).standby.into_values().next().unwrap();
+    let intervals =
+        ["copies: 1", "every: 30s", "every: 10s"].map(|keys| standby(keys).interval(5_000));
+    assert_eq!(intervals, [100_000, 30_000, 10_000]);
+    let stored = serde_json::to_string(&standby("every: 10s")).unwrap();
+    assert_eq!(stored, r#"{"copies":1,"every_ms":10000,"failover":"ask"}"#);
+    assert!(standby("track_blocks: true").track_blocks);
+    assert_eq!(policy("copies: 1").max_pause_ms, Some(60_000));
+    assert!(bad(&file("copies: 1", "1h")).contains("use 1s to 10m"));
+}
+
+#[test]
 fn the_volume_of_a_driver_has_no_copies_and_no_process() {
     let file = |keys: &str, runs: &str| {
         format!(
