@@ -391,6 +391,9 @@ pub(super) async fn until_up(
                 && (verdict.findings.iter().any(is_outage) || lingers(&verdict.service))
         }));
         if open.is_empty() {
+            for service in &shown {
+                context.out.note(format!("{service} is up"))?;
+            }
             break;
         }
         let is_over = !wait.timeout.is_zero() && began.elapsed() > wait.timeout;

@@ -170,7 +170,7 @@ async fn list(context: &mut Context) -> Result<Exit, Failure> {
             .await?;
     }
     let mut table = Table::new([
-        "VOLUME", "NODE", "SINCE", "BACKUP", "USED BY", "STATE", "NAME",
+        "VOLUME", "NODE", "SINCE", "BACKUP", "USED BY", "STATE", "NAME", "PAUSE",
     ])
     .prose(&["STATE"])
     .optional(&["BACKUP"]);
@@ -190,6 +190,7 @@ async fn list(context: &mut Context) -> Result<Exit, Failure> {
                     false => state(volume, copy),
                 },
                 Cell::from(volume.name.clone().unwrap_or_default()),
+                Cell::from(pause(volume).filter(|_| copy.counts).unwrap_or_default()),
             ]);
         }
         let standbys = volume.standbys.iter().map(|standby| {
@@ -211,7 +212,11 @@ async fn list(context: &mut Context) -> Result<Exit, Failure> {
             Cell::from(users.join(" ")),
             Cell::from(format!("a driver ({}) has the data", one.driver)),
             Cell::from(""),
+            Cell::from(""),
         ]);
+    }
+    if volumes.iter().all(|one| pause(one).is_none()) {
+        table = table.without("PAUSE");
     }
     if volumes.iter().all(|one| one.name.is_none()) {
         table = table.without("NAME");
@@ -220,7 +225,11 @@ async fn list(context: &mut Context) -> Result<Exit, Failure> {
     Ok(Exit::Ok)
 }
 
-fn unused_row(volume: &Volume, node: &str, state: String) -> [Cell; 7] {
+fn pause(volume: &Volume) -> Option<String> {
+    volume.protection.as_ref()?.pause()
+}
+
+fn unused_row(volume: &Volume, node: &str, state: String) -> [Cell; 8] {
     [
         Cell::from(volume.volume.to_string()),
         Cell::from(node),
@@ -228,6 +237,7 @@ fn unused_row(volume: &Volume, node: &str, state: String) -> [Cell; 7] {
         Cell::from(""),
         Cell::from(""),
         Cell::toned(state, Tone::Dim),
+        Cell::from(""),
         Cell::from(""),
     ]
 }
@@ -298,6 +308,9 @@ async fn inspect(args: &VolumeName, context: &mut Context) -> Result<Exit, Failu
         let age = context.out.age(standby.at);
         let text = format!("Copy on:  {}, {age} old", standby.node_name);
         context.out.line(text)?;
+    }
+    if let Some(pause) = pause(&found) {
+        context.out.line(format!("Pause:    {pause}"))?;
     }
     if let Some(protection) = &found.protection {
         context

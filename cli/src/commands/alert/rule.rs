@@ -12,7 +12,7 @@ use crate::output::{Cell, Table, Tone};
 use crate::words;
 
 /// The alerts that need no user-defined rule.
-const BUILT_IN: [(&str, &str); 33] = [
+const BUILT_IN: [(&str, &str); 34] = [
     ("node-lost", "a node does not answer"),
     ("node-cloned", "two hosts run with the key of one node"),
     ("sites-lost", "sites of a fleet do not answer"),
@@ -32,6 +32,7 @@ const BUILT_IN: [(&str, &str); 33] = [
     ("volume-full", "a volume with a disk of its own is full"),
     ("data-reverted", "data is older than its standby copy"),
     ("volume-unprotected", "a volume lacks its copies or backups"),
+    ("missed-write", "a standby copy has lacked a write"),
     ("backup-unverified", "a backup has failed its verification"),
     (
         "state-unsaved",

@@ -130,7 +130,7 @@ fn remedy(risk: &Finding) -> Option<(&'static str, &'static str)> {
         "older-copy" | "failed-over" | "started-empty" | "split-data" => {
             ("See the copies", "/volumes")
         }
-        "unsaved-data" | "no-failover" => ("Edit the project", "/projects"),
+        "unsaved-data" | "no-failover" | "long-pause" => ("Edit the project", "/projects"),
         "rollback-unfinished" | "concurrent-change" | "own-namespace" => {
             ("See projects", "/projects")
         }

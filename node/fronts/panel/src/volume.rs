@@ -71,6 +71,7 @@ impl VolumePage {
             dl.facts.gap {
                 dt { "Data on" } dd { (place(volume)) }
                 dt { "Used by" } dd { @for user in &volume.used_by { (service_link(user)) " " } @if volume.used_by.is_empty() { "no service" } }
+                @if let Some(pause) = volume.protection.as_ref().and_then(|known| known.pause()) { dt { "Pause for copies" } dd { (pause) } }
                 dt { "Backups" } dd { (schedule(self.policy.as_ref())) }
             }
             @if may_write {

@@ -143,6 +143,24 @@ pub struct VolumeProtection {
     pub lapses: Vec<String>,
     /// Whether a node is getting the first standby copy.
     pub is_copying: bool,
+    /// Milliseconds for which a refresh of the standby copies usually pauses the writers; absent without such copies.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pause_ms: Option<u64>,
+    /// Milliseconds between two such refreshes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub every_ms: Option<u64>,
+}
+
+impl VolumeProtection {
+    /// The cost of standby copies, such as `0.25s every 30s`.
+    pub fn pause(&self) -> Option<String> {
+        let (pause, every) = self.pause_ms.zip(self.every_ms)?;
+        Some(format!(
+            "{:.2}s every {}s",
+            pause as f64 / 1e3,
+            every / 1_000
+        ))
+    }
 }
 
 /// Every copy of a volume, on nodes and in backup targets.

@@ -3,6 +3,7 @@
 mod catalog;
 mod commands;
 pub mod doctor;
+mod forecast;
 pub mod gateway;
 mod images;
 mod part;

@@ -9,9 +9,10 @@ use std::time::Duration;
 use dunlin_api::{ErrorBody, ErrorCode, ExecFrame, PING_EVERY};
 use dunlin_base::handle::EngineHandle;
 use dunlin_base::streams::frames;
-use dunlin_core::io::WorkloadId;
+use dunlin_core::data::pauses;
+use dunlin_core::io::{Measured, VolumeEvent, WorkloadId};
 use dunlin_state::model::VolumeId;
-use dunlin_storage::{NoSnapshot, Snapshot};
+use dunlin_storage::{NoSnapshot, Pause, Snapshot};
 use tokio::io::AsyncWrite;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -66,6 +67,31 @@ pub(crate) async fn writers(
     }
 }
 
+/// How the writers of these volumes are paused.
+pub(crate) async fn pause<'a>(
+    engine: &'a EngineHandle,
+    volumes: &'a [VolumeId],
+    others: Option<&'a dyn Barrier>,
+) -> Result<Pause<'a>, ErrorBody> {
+    let asked = volumes.to_vec();
+    let limit = engine.ask(move |engine| pauses::limit_ms(engine, &asked));
+    Ok(Pause {
+        writers: Box::new(move || {
+            Box::pin(async move { writers(engine, volumes).await.map_err(|body| body.message) })
+        }),
+        others,
+        limit: Duration::from_millis(limit.await.map_err(unanswered)?),
+    })
+}
+
+pub(crate) fn note(engine: &EngineHandle, volumes: &[VolumeId], measured: Measured) {
+    let _stopping = engine.volume(VolumeEvent::Measured(volumes.to_vec(), measured));
+}
+
+pub(crate) fn millis(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}
+
 /// Snapshots a directory of a volume, and reports to the client how long replicas were paused.
 pub(crate) async fn take_one(
     server: &Data,
@@ -98,14 +124,8 @@ async fn take_from(
     others: Option<&dyn Barrier>,
     to: &mut (impl AsyncWrite + Unpin),
 ) -> Result<Vec<Snapshot>, ErrorBody> {
-    let asked = || -> futures::future::BoxFuture<'_, _> {
-        Box::pin(async {
-            writers(&server.engine, volumes)
-                .await
-                .map_err(|body| body.message)
-        })
-    };
-    let mut taking = std::pin::pin!(server.runtimes.snapshot(directories, &asked, others));
+    let pause = pause(&server.engine, volumes, others).await?;
+    let mut taking = std::pin::pin!(server.runtimes.snapshot(directories, &pause));
     let taken = loop {
         match timeout(PING_EVERY, &mut taking).await {
             Ok(taken) => break taken,
@@ -115,6 +135,20 @@ async fn take_from(
                 .map_err(|e| failed(&e))?,
         }
     };
+    let needed = match &taken {
+        Ok(copy) => copy.first().map(Snapshot::paused),
+        Err(NoSnapshot::TooLong { needed, .. }) => Some(*needed),
+        Err(_) => None,
+    };
+    // A part of a volume says little about all of it.
+    if let Some(needed) = needed.filter(|_| {
+        directories
+            .iter()
+            .zip(volumes)
+            .all(|(path, volume)| *path == server.volumes.path(volume))
+    }) {
+        note(&server.engine, volumes, Measured::Snapshot(millis(needed)));
+    }
     match taken {
         Ok(copy) => {
             let seconds = copy.first().map_or(0.0, |copy| copy.paused().as_secs_f32());
@@ -131,7 +165,10 @@ async fn take_from(
 
 async fn explain(server: &Data, volumes: &[VolumeId], error: &NoSnapshot) -> ErrorBody {
     let body = ErrorBody::new(ErrorCode::Refused, error.to_string());
-    if matches!(error, NoSnapshot::Stopped | NoSnapshot::Elsewhere(_)) {
+    if matches!(
+        error,
+        NoSnapshot::Stopped | NoSnapshot::Started | NoSnapshot::Elsewhere(_)
+    ) {
         return body;
     }
     let volumes = volumes.to_vec();
@@ -141,12 +178,16 @@ async fn explain(server: &Data, volumes: &[VolumeId], error: &NoSnapshot) -> Err
             .flat_map(|volume| engine.volume_users(volume))
             .next()
     });
-    match user.await.unwrap_or_default() {
-        Some(slot) => body.with_hint(format!(
+    match (user.await.unwrap_or_default(), error) {
+        (Some(slot), NoSnapshot::TooLong { needed, .. }) => body.with_hint(format!(
+            "{}, or stop that service first",
+            pauses::allow(&slot.service, millis(*needed))
+        )),
+        (Some(slot), _) => body.with_hint(format!(
             "stop the service that writes to it first: `dunlin stop {}`",
             slot.service
         )),
-        None => body,
+        (None, _) => body,
     }
 }
 

@@ -6,6 +6,7 @@
 mod disks;
 pub(crate) mod folders;
 mod keep;
+mod listed;
 mod send;
 mod turns;
 
@@ -27,7 +28,6 @@ use dunlin_core::io::{Expected, VolumeEvent};
 use dunlin_state::model::{HeldVolume, NodeId, Slot, SlotId, VolumeId, VolumeKind};
 use dunlin_storage::archive::{PieceReader, PieceWriter, discard, pieces, put_in_place, set_aside};
 use dunlin_storage::transfer::{CopyError, CopyState, InUse};
-use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
@@ -38,27 +38,12 @@ use crate::backup::patiently;
 use crate::switch::{self, Change};
 use crate::volume::{blocking, failed, take, unanswered};
 pub(crate) use keep::{join, report, run as keep};
+use listed::Listed;
 pub(crate) use send::{Pace, Sender, Transfers, destination};
 
 /// Time for the record of newly received data to reach the disk.
 const SAVED: Duration = Duration::from_secs(10);
 const LOOK_AGAIN: Duration = Duration::from_millis(5);
-
-/// The state of a copy, sent at the end of its listing.
-#[derive(Debug, Serialize, Deserialize)]
-struct Listed {
-    #[serde(flatten)]
-    state: CopyState,
-    /// Whether the node can rename files. Older releases do not send this.
-    #[serde(default)]
-    renames: bool,
-    /// Whether it takes named pipes, and all extended attributes that backups have.
-    #[serde(default)]
-    is_exact: bool,
-    /// The generation that the node gave to the requester, if the copy is that data and has not changed since.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    as_given: Option<u64>,
-}
 
 pub struct Order {
     pub from: NodeId,
@@ -153,6 +138,12 @@ async fn act(
         CopyAct::Attach => folders::attach(server, &order.volume, from).await,
         CopyAct::List(named) => list(server, order, named, given, to).await,
         CopyAct::Update { base, next } => update(server, order, (base, next), from, to).await,
+        CopyAct::Confirm { marks, at } => {
+            let (copies, from, marks, at) = (server.copies.clone(), order.from, marks.clone(), *at);
+            let confirmed = spawn_blocking(move || copies.confirm(from, &marks, at)).await;
+            let confirmed = confirmed.map_err(|panic| failed(&panic))?;
+            confirmed.map_err(|error| refusal(&error))
+        }
         CopyAct::Take { generations } => put_all(server, order.from, generations, to).await,
     }
 }
@@ -274,6 +265,7 @@ async fn list(
             renames,
             as_given,
             is_exact: true,
+            confirms: true,
         })
     });
     let state = state

@@ -249,6 +249,12 @@ pub enum CopyAct {
     List(CopyState),
     /// Update the copy from content `base` to `next` with the differences that follow.
     Update { base: String, next: CopyState },
+    /// Note that the originals of the copies with these marks were still unchanged at this time. Only a node whose
+    /// listing has offered it gets this request.
+    Confirm {
+        marks: Vec<(VolumeId, String)>,
+        at: u64,
+    },
     /// Store what accompanies the copy of a folder or file; it follows. Older releases close the stream.
     Attach,
     /// Make the copies active. Each replaces an original of the given generation.

@@ -1,13 +1,11 @@
 //! Finds, for `dunlin doctor`, what would make backups fail or unsafe.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use dunlin_api::{Check, CheckStatus};
 use dunlin_base::Context;
-use dunlin_core::data::backups::ProjectSet;
+use dunlin_core::data::pauses::saved_sets;
 use dunlin_core::engine::Engine;
-use dunlin_state::model::VolumeId;
 use dunlin_storage::{VolumeRoot, snapshots_fit};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
@@ -36,7 +34,7 @@ pub async fn checks(context: &Context) -> Vec<Check> {
         let checks = targets.filter_map(|target| of_target(engine, &target));
         (
             Vec::from_iter(checks.chain(unverified(engine))),
-            sets(engine),
+            saved_sets(engine),
         )
     });
     let (mut checks, sets) = found.await.unwrap_or_default();
@@ -100,27 +98,6 @@ fn unverified(engine: &Engine) -> impl Iterator<Item = Check> {
                 format!("remove the cause, then `dunlin backup verify {volume}`"),
             ))
         })
-}
-
-/// The sets on this node that have a schedule or a backup.
-fn sets(engine: &Engine) -> BTreeSet<Vec<VolumeId>> {
-    let own = engine
-        .volumes()
-        .into_iter()
-        .filter(|copy| copy.counts && copy.node == engine.me().node);
-    let saved = own.filter(|copy| {
-        copy.held.backup.is_some() || engine.backup_policy(&copy.held.volume).is_some()
-    });
-    saved
-        .map(|copy| {
-            Vec::from_iter(
-                ProjectSet::of(engine, &copy.held.volume)
-                    .hosts
-                    .remove(&copy.node)
-                    .unwrap_or_default(),
-            )
-        })
-        .collect()
 }
 
 /// How a plain node of a tightened cluster can still reach a target, and the remedy.

@@ -31,6 +31,7 @@ pub(crate) async fn follow(server: Data, stop: CancellationToken) {
             verify_due(&server),
             commands::resume(&server),
             state::follow(&server),
+            super::forecast::follow(&server),
             removed::follow(&server)
         )
     };

@@ -501,6 +501,8 @@ fn with_protection(engine: &Engine, mut volume: Volume) -> Volume {
             loss: found.loss,
             lapses: found.lapses,
             is_copying: found.is_copying,
+            pause_ms: found.pace.map(|(pause, _)| pause),
+            every_ms: found.pace.map(|(_, every)| every),
         });
     volume
 }

@@ -19,21 +19,22 @@ pub(super) async fn ends(server: &Data, order: &Order) -> ErrorBody {
         return std::future::pending().await;
     }
     let volumes = std::slice::from_ref(&order.volume);
-    broken(&server.engine, (order.from, server.node), volumes).await
+    broken(&server.engine, (order.from, Some(server.node)), volumes).await
 }
 
 /// Returns once the receiver's disk fails or hangs, or the sender's hangs. A sender whose disk only refuses writes can
 /// still hand over its last data.
 pub(super) async fn broken(
     engine: &EngineHandle,
-    (from, to): (NodeId, NodeId),
+    (from, to): (NodeId, Option<NodeId>),
     volumes: &[VolumeId],
 ) -> ErrorBody {
     loop {
         let volumes = volumes.to_vec();
         let found = engine.ask(move |engine| {
             volumes.iter().find_map(|volume| {
-                obstacle(engine, to, volume, true).or_else(|| obstacle(engine, from, volume, false))
+                to.and_then(|to| obstacle(engine, to, volume, true))
+                    .or_else(|| obstacle(engine, from, volume, false))
             })
         });
         if let Ok(Some(text)) = found.await {

@@ -27,6 +27,10 @@ impl Turns {
         })
     }
 
+    pub(super) fn is_free(&self, volume: &VolumeId, node: NodeId) -> bool {
+        !self.lock().contains(&(volume.clone(), node))
+    }
+
     fn lock(&self) -> MutexGuard<'_, CopySet> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }

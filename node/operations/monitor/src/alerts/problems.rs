@@ -7,7 +7,7 @@ use std::time::Duration;
 use dunlin_base::clock::wall_millis;
 use dunlin_base::twins::Twins;
 use dunlin_core::data::remove::users;
-use dunlin_core::data::{drain, protection};
+use dunlin_core::data::{drain, pauses, protection};
 use dunlin_core::engine::Engine;
 use dunlin_core::verdict::rule;
 use dunlin_state::model::{
@@ -137,10 +137,13 @@ pub(super) fn as_before(mut found: Vec<Problem>, before: &[Problem]) -> Vec<Prob
                 .any(|rule| one.alert.starts_with(rule))
                 .then(|| one.text.replace(|letter: char| letter.is_ascii_digit(), ""))
         };
-        if let Some(known) = before
+        // Their figures are what a user acts on, and the engine holds them steady.
+        let is_steady = [rule::LONG_PAUSE, rule::BACKUP_AT_RISK]
             .iter()
-            .find(|known| known.alert == problem.alert && words(known) == words(problem))
-        {
+            .any(|rule| problem.alert.starts_with(rule));
+        let is_same =
+            |known: &&Problem| known.alert == problem.alert && words(known) == words(problem);
+        if let Some(known) = before.iter().find(is_same).filter(|_| !is_steady) {
             problem.text.clone_from(&known.text);
         }
     }
@@ -197,20 +200,21 @@ async fn look(
         )
     });
     let mut found = disks.await.unwrap_or_default();
-    found.extend(context.engine.ask(unverified).await.unwrap_or_default());
-    found.extend(context.engine.ask(undrained).await.unwrap_or_default());
-    found.extend(context.engine.ask(forbidden).await.unwrap_or_default());
-    found.extend(
-        context
-            .engine
-            .ask(Engine::identity_problems)
-            .await
-            .unwrap_or_default(),
-    );
+    for find in [
+        unverified,
+        pauses::problems,
+        undrained,
+        forbidden,
+        Engine::identity_problems,
+    ] {
+        found.extend(context.engine.ask(find).await.unwrap_or_default());
+    }
     found.extend(cloned(context, &node));
     found.extend(unshipped(context, &node));
     found.extend(context.unsaved.borrow().iter().map(|(target, why)| {
-        let text = format!("a recovery from {target} would lack settings or built images: {why}");
+        let text = format!(
+            "a recovery from the target {target} would lack settings or built images: {why}"
+        );
         problem(format!("state-unsaved/{target}"), None, &text)
     }));
     if context.runtimes.offer().ignores_memory_limits {

@@ -7,7 +7,8 @@ use dunlin_api::ErrorBody;
 use dunlin_base::streams::{CopyAct, Destination};
 use dunlin_state::model::{Feature, NodeId, VolumeId};
 
-use super::{Sender, answer};
+use super::Sender;
+use super::wire::answer;
 use crate::document;
 use crate::volume::{blocking, unanswered};
 
@@ -28,7 +29,9 @@ impl Sender {
         let (node, mut changed) = (to.node, Vec::new());
         // A copy that is listed anew may have lost its attachment.
         self.attached().retain(|copy, _| {
-            copy.1 != node || !volumes.contains(&copy.0) || self.lock().contains_key(copy)
+            copy.1 != node
+                || !volumes.contains(&copy.0)
+                || self.transfers.listings.state(&copy.0, node).is_some()
         });
         let is_able = self
             .engine
