@@ -32,6 +32,8 @@ struct User<'a, C> {
     file: File,
     is_from_swarm: bool,
     has_left_data: bool,
+    /// Whether this user tries a restart before each rollback.
+    tries_restarts: bool,
     /// The digest of the newest image.
     pushed: Option<String>,
     seen: Seen,
@@ -103,6 +105,7 @@ pub(crate) async fn run(
         file,
         is_from_swarm: false,
         has_left_data: false,
+        tries_restarts: seed.is_multiple_of(4),
         pushed: None,
         seen: Seen::default(),
         rows: Some(String::new()),
@@ -239,6 +242,9 @@ impl<C: Cluster> User<'_, C> {
             (Step::Deploy(..), front) => Step::Deploy(Edit::Nothing, front),
             _ => step,
         };
+        if let Step::Service(Act::RollBack | Act::DockerRollBack, name) = step {
+            self.try_restart(name).await.map_err(named)?;
+        }
         let mut said = self.attempt(step, &[]).await.map_err(named)?;
         let accept = Vec::from_iter(
             ["other-data", "open-route"]
@@ -263,6 +269,13 @@ impl<C: Cluster> User<'_, C> {
                 changes,
             )
             .map_err(named)?;
+        }
+        Ok(())
+    }
+
+    async fn try_restart(&mut self, name: &'static str) -> Verdict {
+        if self.tries_restarts {
+            let _said = self.attempt(Step::Service(Act::Restart, name), &[]).await?;
         }
         Ok(())
     }
@@ -542,7 +555,13 @@ impl<C: Cluster> User<'_, C> {
                 self.seen.programs(name) == before.programs(name),
                 "the image is back",
             )?,
-            Step::Deploy(..) | Step::Service(Act::Push(_) | Act::Poll, _) => {
+            // A restart is no version, unless it brings a new image.
+            Step::Service(Act::Restart, name)
+                if before.programs(name) == self.seen.programs(name) =>
+            {
+                self.earlier = earlier;
+            }
+            Step::Deploy(..) | Step::Service(Act::Push(_) | Act::Poll | Act::Restart, _) => {
                 let ran = before
                     .services
                     .keys()

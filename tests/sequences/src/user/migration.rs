@@ -59,6 +59,7 @@ impl<C: Cluster> User<'_, C> {
             &said,
         )?;
 
+        self.try_restart(self.file.database).await?;
         let (cluster, project) = (self.cluster, self.file.key(&self.file.project));
         let plan = roll_back(cluster, &project, None).await;
         self.read_and_write()?;
