@@ -3,10 +3,11 @@
 //! Each connection calls [`Balancer::pick`], then [`Balancer::connected`] or [`Balancer::failed`], and finally always
 //! [`Balancer::closed`]. A replica that refuses a connection, or that ends [`STRIKES`] connections in a row without
 //! sending anything, is *ejected*: it gets no connections for a while. Then one trial connection (*probation*) decides
-//! whether it recovers. Ejection never causes an outage: if no other replica is left, ejected replicas are used too. A
+//! whether it recovers. The same holds for a replica that hangs or fails at HTTP requests. Ejection never causes an outage: if no other replica is left, ejected replicas are used too. A
 //! connection limit is strict: a replica at its limit gets no more, and the connection waits ([`Pick::Full`]).
 
 mod access;
+mod answers;
 mod choose;
 mod health;
 
@@ -17,6 +18,8 @@ pub use dunlin_model::Balance as Policy;
 use dunlin_model::{Locality, NodeId, Slot};
 
 pub use access::admits;
+use answers::Answers;
+pub use answers::SILENCE;
 pub use choose::{goes_aside, source_hash};
 pub use health::{EJECTION, Health, MAX_EJECTION, STRIKES};
 
@@ -122,6 +125,7 @@ struct State {
     distance: Distance,
     open: u32,
     health: Health,
+    answers: Answers,
     /// Smoothed microseconds that connecting took, and when that was last measured.
     latency: u32,
     measured: u64,
@@ -172,7 +176,12 @@ impl Balancer {
 
     /// Chooses a target and counts a connection for it.
     pub fn pick(&mut self, ask: &Ask<'_>) -> Pick {
-        let mut from = self.candidates(ask, |state| state.health.admits(ask.now));
+        let mut from = self.candidates(ask, |state| {
+            state.health.admits(ask.now) && state.answers.aside_until(ask.now).is_none()
+        });
+        if from.is_empty() {
+            from = self.candidates(ask, |state| state.health.admits(ask.now));
+        }
         if from.is_empty() {
             from = self.candidates(ask, |_any| true);
         }
@@ -245,6 +254,21 @@ impl Balancer {
         }
     }
 
+    /// Records that an HTTP request goes to a picked target.
+    pub fn asked(&mut self, target: &Target, now: u64) {
+        if let Some(state) = self.targets.get_mut(target) {
+            self.ejections += u64::from(state.answers.asked(now));
+        }
+    }
+
+    /// Records the answer to an HTTP request. A good one has no status of 5xx.
+    pub fn answered(&mut self, target: &Target, is_good: bool) {
+        if let Some(state) = self.targets.get_mut(target) {
+            state.health.judged(true, 0, 0);
+            state.answers.answered(is_good);
+        }
+    }
+
     /// A connection is over: it ended, failed, or was given up before its outcome was known. Returns whether the
     /// target is still listed or in use.
     pub fn closed(&mut self, target: &Target) -> bool {
@@ -303,7 +327,10 @@ impl Balancer {
             listed: state.listed,
             open: state.open,
             latency: state.latency,
-            health: state.health.at(now),
+            health: match state.answers.aside_until(now) {
+                Some(until) => Health::Ejected { until, failures: 1 },
+                None => state.health.at(now),
+            },
             distance: state.distance,
             weight: state.weight,
         })

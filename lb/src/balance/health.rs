@@ -12,6 +12,12 @@ pub const MAX_EJECTION: u64 = 30_000;
 /// early looks the same, so one or two prove nothing.
 pub const STRIKES: u8 = 5;
 
+/// Milliseconds of the ejection after this many failures in a row.
+pub(super) fn ejection(failures: u32) -> u64 {
+    let doubled = EJECTION.saturating_mul(1 << failures.saturating_sub(1).min(16));
+    doubled.min(MAX_EJECTION)
+}
+
 /// Judged by the outcome of connections, not by health checks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Health {
@@ -80,8 +86,7 @@ impl Health {
             return false;
         }
         let failures = self.failures().saturating_add(1);
-        let doubled = EJECTION.saturating_mul(1 << (failures - 1).min(16));
-        let time = doubled.min(MAX_EJECTION);
+        let time = ejection(failures);
         let until = now.saturating_add(time - time / 4 + entropy % (time / 2));
         *self = Self::Ejected { until, failures };
         true

@@ -2,6 +2,7 @@ use proptest::prelude::*;
 
 use super::*;
 
+mod answers;
 mod ejection;
 
 fn target(n: u8) -> Target {

@@ -287,9 +287,10 @@ impl Upstreams {
         for _send in 0..SENDS {
             let found = self.found::<Box<Connection>>(call, (&mut tried, idle));
             let (lease, mut line, is_new) = found.await?;
+            let _in_flight = lease.asked(call.pool);
             match line.ask(request, call.identity).await {
                 Ok(answered) => {
-                    lease.judged(true);
+                    lease.answered(answered.head.status());
                     let slot = Some(lease.target.slot);
                     let mut download = Download {
                         lent: Lent::new(self, call, (lease, line), answered.head.headers()),
@@ -336,6 +337,7 @@ impl Upstreams {
             let sending = request.take().or_else(again).ok_or(NoAnswer::Broken)?;
             let found = self.found::<Sender>(call, (&mut tried, sends == 0));
             let (lease, mut sender, is_new) = found.await?;
+            let _in_flight = lease.asked(call.pool);
             let sent = tokio::select! {
                 biased;
                 sent = sender.send(sending) => sent,
@@ -346,7 +348,7 @@ impl Upstreams {
             };
             let mut failed = match sent {
                 Ok(response) => {
-                    lease.judged(true);
+                    lease.answered(response.status());
                     let lent = Lent::new(self, call, (lease, sender), response.headers());
                     return Ok((response, lent));
                 }

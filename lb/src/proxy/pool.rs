@@ -16,7 +16,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::counters::{Counters, Tally, add};
+use super::counters::{Counters, Open, Tally, add};
 use crate::balance::{self, Ask, Balancer, Candidate, Distance, Pick, Rules, Target, TargetView};
 
 /// How long a connection may wait for the first replica of a service that scales from zero. It covers a decision, an
@@ -452,6 +452,20 @@ impl Lease {
         inner.balancer.failed(&target, entropy, now);
         drop(inner);
         target
+    }
+
+    /// Reports an HTTP request to the balancer, and counts it as open while the result lives.
+    pub(crate) fn asked<'p>(&self, pool: &'p Pool) -> Open<'p> {
+        let now = pool.now();
+        pool.lock().balancer.asked(&self.target, now);
+        Open::count(&pool.counters.active)
+    }
+
+    pub(crate) fn answered(&self, status: hyper::StatusCode) {
+        let mut inner = self.pool.lock();
+        inner
+            .balancer
+            .answered(&self.target, !status.is_server_error());
     }
 
     /// Reports to the balancer whether the replica answered.

@@ -37,6 +37,26 @@ async fn a_replica_that_is_gone_costs_no_request() {
     }
 }
 
+#[tokio::test]
+async fn a_replica_that_keeps_answering_500_is_set_aside() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let all = vec![listener.local_addr().unwrap(), replica("good").await];
+    let mut house = House::with(vec![("web", at("a.lan"), all)], Certificates::default()).await;
+    house.tasks.spawn(async move {
+        while let Ok((mut stream, _)) = listener.accept().await {
+            let _count = stream.read(&mut [0; 1024]).await.unwrap();
+            let answer = b"HTTP/1.1 500 No\r\nConnection: close\r\nContent-Length: 0\r\n\r\n";
+            stream.write_all(answer).await.unwrap();
+        }
+    });
+    let mut failed = 0;
+    for _each in 0..200 {
+        failed += u32::from(house.get("a.lan", "/").await.0 == 500);
+    }
+    // Five failures and a trial, and then one for each doubling of the time.
+    assert!(failed <= 12, "{failed}");
+}
+
 /// `PUT` is idempotent; a repeated `POST` may place an order twice.
 #[tokio::test]
 async fn an_upload_is_sent_again_if_that_does_no_harm() {
