@@ -3,9 +3,12 @@
 import json
 import time
 
+import pytest
+
 from harness.checks import report, until
 from harness.floating import V4, V6, form, holders, serves
 from harness.hosts import Host, all_alive
+from harness.options import OPTIONS
 
 NO_REPORTS = """table inet late {
   chain in { type filter hook input priority 0; th dport 7401 drop; th sport 7401 drop; }
@@ -72,3 +75,25 @@ def test_address() -> None:
     until("the list agrees", lambda: json.loads(new.ask("address", "ls", "--json"))[0]["holders"] == [new.name])
     new.ask("address", "rm", V4)
     until("the address is released", lambda: not holders(hosts, V4))
+
+
+@pytest.mark.long
+def test_address_leaves_a_host_whose_listener_is_down() -> None:
+    """the address moves away from the host on which a replica with a port in host mode crashes"""
+    hosts, client, _ = form()
+    broken = f"{OPTIONS.work}/broken"
+    start = f'{OPTIONS.binary} whoami & until test -e "{broken}-$$DUNLIN_NODE"; do sleep 0.1; done; kill $$!; false'
+    service = {
+        "command": ["sh", "-c", start],
+        "ports": [{"target": 8080, "published": 8080, "mode": "host"}],
+        "deploy": {"mode": "global"},
+        "x-dunlin": {"runtime": "process"},
+    }
+    hosts[0].compose(json.dumps({"services": {"edge": service}}))
+    hosts[0].ask("address", "add", V4)
+    until("a replica answers at the address", lambda: serves(client, V4, 8080))
+
+    [old] = holders(hosts, V4)
+    (OPTIONS.work / f"broken-{old.name}").touch()
+    until("another host answers", lambda: serves(client, V4, 8080) != old.name, 20)
+    assert old not in holders(hosts, V4)

@@ -6,7 +6,7 @@
 
 use std::net::IpAddr;
 
-use dunlin_state::model::{Availability, FloatingAddress, FloatingReport, NodeId};
+use dunlin_state::model::{Availability, Claim, FloatingAddress, FloatingReport, NodeId};
 
 use crate::engine::Engine;
 use crate::hashing::{mix, node_hash, text_hash};
@@ -60,9 +60,11 @@ impl Peers {
         let willing = reports
             .iter()
             .filter(|(_, health, report)| *health == NodeHealth::Alive && !report.yields);
+        let willing = willing.map(|(node, ..)| *node);
         let intent = engine.desired().nodes.get(&me);
         let yields = engine.is_pausing()
-            || serves_less(engine, willing.map(|(node, ..)| *node))
+            || serves_less(engine, willing.clone())
+            || listens_less(engine, willing)
             || intent.is_some_and(|intent| intent.availability == Availability::Drained);
         (!engine.is_remote(floating.beside)).then(|| Self {
             me,
@@ -130,6 +132,27 @@ fn serves_less(engine: &Engine, mut others: impl Iterator<Item = NodeId>) -> boo
     };
     let own = served(engine.me().node);
     others.any(|node| served(node) > own)
+}
+
+/// Whether a replica that binds its host's port is down here, and one of the others has more such replicas ready. The
+/// proxy cannot lead the clients of such a port to another node.
+fn listens_less(engine: &Engine, mut others: impl Iterator<Item = NodeId>) -> bool {
+    let listeners = |node, ready: bool| {
+        let claims = engine
+            .register(node)
+            .into_iter()
+            .flat_map(|of| &of.report.claims);
+        let binds = |claim: &&Claim| {
+            let service = engine.desired().services.get(&claim.slot.service);
+            service.is_some_and(|service| service.spec.host_ports().next().is_some())
+        };
+        claims
+            .filter(|claim| claim.ready == ready)
+            .filter(binds)
+            .count()
+    };
+    let me = engine.me().node;
+    listeners(me, false) > 0 && others.any(|node| listeners(node, true) > listeners(me, true))
 }
 
 /// What a holder remembers of a partition, until the reports of the other side have arrived. Times are milliseconds of
