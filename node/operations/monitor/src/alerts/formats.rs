@@ -117,9 +117,10 @@ fn line(alert: &Alert) -> String {
 }
 
 /// A summary without the details, short enough for a phone notification.
-fn headline(text: &str) -> &str {
+pub(super) fn headline(text: &str) -> &str {
     /// Minimum length of a headline, in characters. `shop/web:` alone is not informative.
     const LEAST: usize = 25;
+    let text = text.split_once("; next").map_or(text, |(fault, _)| fault);
     let least = text.floor_char_boundary(LEAST);
     let mut ends = [": ", "; ", " ("].iter();
     let ends = ends.by_ref().filter_map(|sign| text[least..].find(sign));

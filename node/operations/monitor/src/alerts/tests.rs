@@ -29,6 +29,14 @@ fn address(text: &str) -> AlertAddress {
 }
 
 #[test]
+fn a_solved_alert_leaves_its_advice_out() {
+    for label in ["next", "next for shop"] {
+        let text = format!("node n3 does not answer; {label}: look at its host");
+        assert_eq!(formats::headline(&text), "node n3 does not answer");
+    }
+}
+
+#[test]
 fn text_of_users_stays_text_in_every_service() {
     let letter = letter(&[NASTY]);
     let body = |url: &str| formats::body(&address(url), &letter);
