@@ -153,7 +153,12 @@ pub enum RolloutChange {
     Reject(String),
     /// The tag names the running image again, so an automatic rollback is no fault any more.
     Withdrawn,
+    /// Ends the present rollout, which may be a restart, and returns to the revision before it.
     Rollback {
+        reason: Option<String>,
+    },
+    /// Returns to the version before the last update, whatever restarts have followed it.
+    Undo {
         reason: Option<String>,
     },
 }

@@ -497,7 +497,10 @@ fn check_command(current: &Desired, command: &Command, bounds: &Bounds) -> Resul
             let Some(known) = current.services.get(service) else {
                 return Ok(());
             };
-            for previous in known.rollout.previous.iter().chain(&known.rollout.proven) {
+            let rollout = &known.rollout;
+            let undone = rollout.last_update().previous.iter();
+            let undone = undone.filter(|_| matches!(change, RolloutChange::Undo { .. }));
+            for previous in rollout.previous.iter().chain(&rollout.proven).chain(undone) {
                 check(service, &previous.spec)?;
             }
             // Slots outside a canary keep the current specification.

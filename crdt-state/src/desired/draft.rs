@@ -88,6 +88,8 @@ pub(super) struct Draft {
     /// Services for which the current revision counts as proven, for rollbacks.
     proven: BTreeSet<ServiceKey>,
     respecified: BTreeSet<ServiceKey>,
+    /// Services whose last update was still on its way to all replicas when this proposal replaced it.
+    overtaken: BTreeSet<ServiceKey>,
     /// Services that keep their running replicas regardless of the next specification.
     runs_on: BTreeSet<ServiceKey>,
     /// Built when the first route is checked.
@@ -115,6 +117,7 @@ impl Draft {
             is_confined,
             proven: BTreeSet::new(),
             respecified: BTreeSet::new(),
+            overtaken: BTreeSet::new(),
             runs_on: BTreeSet::new(),
             hosts: OnceCell::new(),
             ports: OnceCell::new(),

@@ -118,6 +118,24 @@ pub(super) fn revise(now: &ServiceSpec, mut next: ServiceSpec, runs_on: bool) ->
     next
 }
 
+pub(super) fn is_restart(old: &ServiceSpec, new: &ServiceSpec) -> bool {
+    old.restarts != new.restarts && is_same_version(old, new)
+}
+
+/// Whether only restarts, and changes that replace no replicas, lie between two specifications.
+pub(super) fn is_same_version(old: &ServiceSpec, new: &ServiceSpec) -> bool {
+    if old.image != new.image {
+        return false;
+    }
+    let (old, new) = (plain_fields(old), plain_fields(new));
+    let value = |fields: &Map<String, Value>, name| fields.get(name).cloned().unwrap_or_default();
+    old.keys().chain(new.keys()).all(|name| {
+        name == RESTARTS
+            || UNHASHED.contains(&name.as_str())
+            || is_in_place(name, &value(&old, name), &value(&new, name))
+    })
+}
+
 /// Whether this change of a field lets a running replica stay.
 fn is_in_place(name: &str, old: &Value, new: &Value) -> bool {
     match name {

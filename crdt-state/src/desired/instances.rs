@@ -197,6 +197,7 @@ impl Desired {
             canary: rollout.canary.filter(|_| rollout.groups.is_empty()),
             groups: Vec::new(),
             proven: None,
+            before_restarts: rollout.is_restart().then(Arc::default),
             ..Rollout::clone(rollout)
         });
         Some(instance)

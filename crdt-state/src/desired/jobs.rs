@@ -23,6 +23,9 @@ pub const MAX_RUNS: usize = 48;
 /// The latest failed runs, which successful ones do not push out of the record: users need their logs.
 const KEPT_FAILURES: usize = 8;
 
+/// Bytes of outputs that earlier scheduled runs keep together. The oldest lose theirs first.
+const KEPT_OUTPUT_BYTES: usize = 8 * 1024;
+
 /// Longest reason for the end of a run, in characters.
 const MAX_REASON: usize = 200;
 
@@ -36,6 +39,8 @@ pub struct Jobs {
     /// specification. For a run's service, the time of the revision that triggered the run, or zero for scheduled and
     /// requested runs.
     pub deployed: u64,
+    /// The time at which the job was last started or stopped, by the same clock.
+    pub switched: u64,
     /// The last scheduled time, in the same unit, for which a run was recorded.
     pub until: u64,
     pub runs: BTreeMap<RunId, RunState>,
@@ -94,6 +99,15 @@ pub struct RunState {
     /// When its first replica got a node. It is recorded with the result.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub started: Option<u64>,
+    /// For a requested run: the beginning of the job's revision at its start. Earlier releases record none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub revision: Option<String>,
+    /// For a scheduled run: its outputs, once [`Jobs::last_outputs`] has those of another run.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub given: Option<Outputs>,
+    /// Whether this is a scheduled run that has never begun. Its result says that it was cancelled.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub missed: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub result: Option<RunResult>,
 }
@@ -255,6 +269,14 @@ impl Jobs {
         self.state(run)?.result.as_ref()
     }
 
+    /// The outputs of a run that has succeeded; `None` if they are no longer known.
+    pub fn outputs_of(&self, run: &RunId) -> Option<&Outputs> {
+        let last = self.last_outputs.as_ref().filter(|last| last.run == *run);
+        last.map(|last| &last.outputs)
+            .or_else(|| self.asks.past(run).map(|past| &past.outputs))
+            .or_else(|| self.runs.get(run)?.given.as_ref())
+    }
+
     /// Whether this revision has had a successful run, of its own or on request.
     pub(super) fn has_succeeded(&self, revision: &str) -> bool {
         let own = self.result(&RunId::Revision(revision.to_owned()));
@@ -314,6 +336,8 @@ impl Jobs {
         }
         let state = self.runs.entry(id.clone()).or_insert_with(|| RunState {
             since: new.since,
+            revision: new.revision.clone(),
+            missed: new.missed,
             ..RunState::default()
         });
         state.done.extend(&new.done);
@@ -340,7 +364,26 @@ impl Jobs {
             };
             self.asks.end(id.clone(), past);
         }
-        self.last_outputs = outputs.or(self.last_outputs.take());
+        if let Some(outputs) = outputs {
+            self.replace_outputs(outputs);
+        }
+    }
+
+    /// A late or retried run of a dependent job still needs the outputs of its own instant.
+    fn replace_outputs(&mut self, new: JobOutputs) {
+        let has_outputs = !new.outputs.is_empty();
+        if let Some(old) = self.last_outputs.replace(new)
+            && matches!(old.run, RunId::Instant(_))
+            && (has_outputs || !old.outputs.is_empty())
+            && let Some(run) = self.runs.get_mut(&old.run)
+        {
+            run.given = Some(old.outputs);
+        }
+        let mut bytes = 0;
+        for run in self.runs.values_mut().rev() {
+            bytes += run.given.as_ref().map_or(0, Outputs::bytes);
+            run.given.take_if(|_| bytes > KEPT_OUTPUT_BYTES);
+        }
     }
 
     fn forget(&mut self, id: &RunId) {

@@ -90,7 +90,7 @@ pub enum Rejection {
     RolloutIsOver(ServiceKey),
     /// There is no previous specification to roll back to.
     #[error(
-        "service '{0}' has no specification before this one to go back to; choose one from 'dunlin diff {0} --list', and add '--to REVISION'"
+        "service '{0}' has no earlier version to go back to; choose one from 'dunlin diff {0} --list', and add '--to REVISION'"
     )]
     NothingBefore(ServiceKey),
     /// The specification is not valid.

@@ -53,6 +53,9 @@ pub struct Rollout {
     /// For a template whose update is limited to groups: the last version that was proven within them. The other sites
     /// still run `previous`.
     pub proven: Option<Previous>,
+    /// If this rollout is only a restart: the update before it, which has no `previous` if the history lacks it. Not
+    /// written.
+    pub before_restarts: Option<Arc<Self>>,
     /// Whether a user holds this instance at its version, whatever its template has.
     pub is_held: bool,
     /// For the instance at this node's site: set when `previous` is the last other version that has worked there. Not
@@ -104,6 +107,15 @@ impl Rollout {
             Some(Fallback::AfterFailure(_)) => true,
             Some(Fallback::Unused | Fallback::Probation) | None => false,
         }
+    }
+
+    pub fn is_restart(&self) -> bool {
+        self.before_restarts.is_some()
+    }
+
+    /// The rollout that a user's rollback undoes. A restart is none.
+    pub fn last_update(&self) -> &Self {
+        self.before_restarts.as_deref().unwrap_or(self)
     }
 
     /// The version that an automatic rollback returns to.
@@ -210,6 +222,12 @@ impl Service {
         }
         let (target, _) = self.target(slot);
         target == revision || (!self.rollout.excludes(slot) && self.revision == revision)
+    }
+
+    /// Whether the newest revision is on its way to all slots, and has not been proven.
+    pub fn is_updating(&self) -> bool {
+        let rollout = &self.rollout;
+        rollout.previous.is_some() && !(rollout.done || rollout.paused || rollout.canary.is_some())
     }
 
     pub fn update(&self) -> &UpdatePolicy {

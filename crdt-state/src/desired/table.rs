@@ -8,6 +8,7 @@ mod cells;
 mod concurrent;
 mod derive;
 mod partners;
+mod restarts;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -386,6 +387,9 @@ impl Table {
             Aspect::Restarts => cells.restarts = self.cell(all, text, &service, aspect, values),
             Aspect::Hold => cells.hold = self.cell(all, text, &service, aspect, values),
             Aspect::Ended => cells.ended = self.cell(all, text, &service, aspect, values),
+        }
+        if matches!(aspect, Aspect::Spec | Aspect::Image | Aspect::Rollout) {
+            cells.before_restarts = self.before_restarts(all, &service, &cells);
         }
         if !cells.is_empty() {
             self.services.insert(service, cells);

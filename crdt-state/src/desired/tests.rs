@@ -19,6 +19,7 @@ mod prepared;
 mod quotas;
 mod rebasing;
 mod refused;
+mod restarts;
 mod rights;
 mod roles;
 mod settings;

@@ -165,6 +165,8 @@ impl Value for SpecValue {
 pub(super) struct RolloutValue {
     pub(super) revision: String,
     pub(super) rollout: Arc<Rollout>,
+    /// See [`StoredRollout::earlier`].
+    pub(super) earlier: Option<String>,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -176,6 +178,9 @@ pub(super) struct StoredRollout {
     pub(super) previous: serde_json::Value,
     #[serde(skip_serializing_if = "serde_json::Value::is_null")]
     pub(super) proven: serde_json::Value,
+    /// For a restart: the revision to which a user's rollback returns, or an empty text if there is none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) earlier: Option<String>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(super) paused: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -212,6 +217,7 @@ impl Value for RolloutValue {
         let previous = previous.filter(|previous| previous.revision != stored.revision);
         Ok(Self {
             revision: stored.revision,
+            earlier: stored.earlier,
             rollout: Arc::new(Rollout {
                 previous,
                 proven,

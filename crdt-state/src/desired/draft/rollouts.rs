@@ -5,6 +5,7 @@ use std::sync::Arc;
 use super::{Draft, json, spec_json, voters};
 use crate::desired::Service;
 use crate::desired::command::RolloutChange;
+use crate::desired::in_place::{is_restart, is_same_version};
 use crate::desired::keys::{Aspect, Key};
 use crate::desired::rejection::Rejection;
 use crate::desired::snapshot::{Previous, Rollout};
@@ -75,6 +76,10 @@ impl Draft {
         // In an unfinished rollout the previous revision is proven and the new one is not. In a rollback it is the
         // other way round.
         let unproven = !proven && (!service.rollout.is_rollback || !groups.is_empty());
+        let is_spreading = service.is_updating() && !service.rollout.is_restart();
+        if unproven && is_spreading && service.wanted_replicas() > 1 && !service.is_template() {
+            self.overtaken.insert(key.clone());
+        }
         let earlier = service.rollout.previous.clone();
         let earlier = earlier.filter(|e| unproven && e.revision != service.revision);
         service.spec = Arc::new(spec.clone());
@@ -87,8 +92,16 @@ impl Draft {
         let in_groups = in_groups.filter(|good| {
             service.is_template() && !groups.is_empty() && good.revision != service.revision
         });
+        let (previous, update) = (earlier.unwrap_or(old), service.rollout.last_update());
+        let before_restarts = is_restart(&previous.spec, spec).then(|| Rollout {
+            // A user who restarts after a rollback stays with that version, so the undone one is no target.
+            previous: (update.previous.clone())
+                .filter(|old| !update.is_rollback && !is_same_version(&old.spec, spec)),
+            ..Rollout::default()
+        });
         service.rollout = Arc::new(Rollout {
-            previous: Some(earlier.unwrap_or(old)),
+            previous: Some(previous),
+            before_restarts: before_restarts.map(Arc::new),
             proven: in_groups,
             canary: (!groups.is_empty()).then_some(0),
             groups,
@@ -114,6 +127,7 @@ impl Draft {
         change: &RolloutChange,
     ) -> Result<(), Rejection> {
         let is_new = self.respecified.contains(key);
+        let overtaken = self.overtaken.contains(key);
         let service = self.existing(key)?;
         if revision.is_some_and(|revision| revision != service.revision) {
             return Ok(());
@@ -141,6 +155,7 @@ impl Draft {
             // slots must not revert to the previous revision.
             RolloutChange::Canary(_) | RolloutChange::Group(_)
                 if !is_new && rollout.canary.is_none() => {}
+            RolloutChange::Canary(_) if overtaken => return Err(too_early_for_canary(key)),
             RolloutChange::Canary(_) | RolloutChange::Group(_) | RolloutChange::Widen(_) => {
                 limit(&mut rollout, change, service, is_new).map_err(|why| {
                     Rejection::BadGroup {
@@ -167,7 +182,12 @@ impl Draft {
             }
             RolloutChange::Reject(_) | RolloutChange::Withdrawn => {}
             RolloutChange::Finish => return self.finish(key),
-            RolloutChange::Rollback { reason } => {
+            RolloutChange::Rollback { reason } | RolloutChange::Undo { reason } => {
+                if rollout.is_restart() && matches!(change, RolloutChange::Undo { .. }) {
+                    rollout.previous = rollout.last_update().previous.clone();
+                    (rollout.is_rollback, rollout.proven, rollout.done) = (false, None, true);
+                    service.rollout = Arc::new(rollout);
+                }
                 return self.roll_back(key, reason.as_deref(), revision.is_some());
             }
         }
@@ -252,6 +272,10 @@ impl Draft {
             revision: service.revision.clone(),
             proven: proven.filter(fits).unwrap_or_default(),
             previous,
+            earlier: rollout.before_restarts.as_ref().map(|update| {
+                let earlier = update.previous.as_ref();
+                earlier.map_or_else(String::new, |earlier| earlier.revision.clone())
+            }),
             paused: rollout.paused,
             canary: rollout.canary,
             groups: rollout.groups.iter().map(ToString::to_string).collect(),
@@ -268,6 +292,15 @@ impl Draft {
         // The `Done` register counts only if it is at least as new as the rollout register.
         self.writes
             .extend(done.map(|revision| (aspect(Aspect::Done), revision)));
+    }
+}
+
+fn too_early_for_canary(key: &ServiceKey) -> Rejection {
+    Rejection::BadGroup {
+        service: key.clone(),
+        why: format!(
+            "its last update is not complete, so a canary would take the other replicas back to the version before it; wait until `dunlin rollout status {key}` says complete, or accept that with `dunlin rollout pause {key}`"
+        ),
     }
 }
 

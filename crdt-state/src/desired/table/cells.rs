@@ -12,7 +12,7 @@ use crate::desired::{Hold, InstanceState};
 use crate::desired::jobs::{Jobs, JobsValue};
 use crate::desired::keys::Aspect;
 use crate::desired::register::Stamp;
-use crate::desired::snapshot::Service;
+use crate::desired::snapshot::{Rollout, Service};
 use crate::desired::value::{Cell, DoneValue, ImageValue, RolloutValue, ScaleValue, SpecValue};
 use crate::model::{Availability, ServiceSpec, Window};
 
@@ -31,6 +31,7 @@ pub(in crate::desired) struct ServiceCells {
     pub(super) asks: AskCells,
     /// The specifications that have lost against a concurrent write.
     pub(super) concurrent: Vec<Arc<ServiceSpec>>,
+    pub(super) before_restarts: Option<Arc<Rollout>>,
 }
 
 impl ServiceCells {
@@ -89,6 +90,9 @@ impl ServiceCells {
             if self.is_done(&service.revision) {
                 Arc::make_mut(&mut service.rollout).done = true;
             }
+            if let Some(update) = &self.before_restarts {
+                Arc::make_mut(&mut service.rollout).before_restarts = Some(Arc::clone(update));
+            }
         }
         keep_rules(&mut service, namespace, &self.concurrent);
         if service.has_runs() || service.is_template() {
@@ -132,7 +136,9 @@ impl ServiceCells {
             .filter(|cell| cell.signer.is_some());
         let earlier = rollouts
             .flat_map(|cell| &cell.value)
-            .flat_map(|value| value.rollout.previous.iter().chain(&value.rollout.proven));
+            .flat_map(|value| value.rollout.previous.iter().chain(&value.rollout.proven))
+            // Its signer is not kept, so it counts as confined.
+            .chain(self.before_restarts.iter().flat_map(|old| &old.previous));
         let containers = own
             .chain(earlier.map(|version| &version.spec))
             .flat_map(|spec| spec.containers());
@@ -147,7 +153,10 @@ impl ServiceCells {
         let mut asks = self.asks.clone();
         asks.cancel_before(self.stamp(Aspect::Run).max(template.stamp(Aspect::Run)));
         let Jobs {
-            since, deployed, ..
+            since,
+            deployed,
+            switched,
+            ..
         } = template.jobs();
         let ended = self
             .ended()
@@ -189,6 +198,7 @@ impl ServiceCells {
             jobs: Arc::new(Jobs {
                 since,
                 deployed,
+                switched: self.run.as_ref().map_or(switched, |c| c.time.max(switched)),
                 asks: asks.all,
                 ended: ended.cloned().unwrap_or_default(),
                 ..recorded
@@ -226,6 +236,7 @@ impl ServiceCells {
         Jobs {
             since,
             deployed: self.image.as_ref().map_or(since, |c| c.time.max(since)),
+            switched: self.run.as_ref().map_or(0, |c| c.time),
             until: stored.until,
             runs: stored.runs,
             last_outputs: stored.last_outputs,

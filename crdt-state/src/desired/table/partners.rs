@@ -68,6 +68,12 @@ impl Table {
                 version.take_if(|version| self.check_partners(key, &version.spec).is_err());
             }
         }
+        if let Some(previous) = &service.rollout.last_update().previous
+            && service.rollout.is_restart()
+            && self.check_partners(key, &previous.spec).is_err()
+        {
+            Arc::make_mut(&mut service.rollout).before_restarts = Some(Arc::default());
+        }
         if cells.spec.as_ref().is_none_or(|cell| cell.signer.is_none()) {
             return;
         }
