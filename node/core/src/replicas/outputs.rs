@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use dunlin_state::desired::Service;
 use dunlin_state::model::{
     Condition, Dependency, Mode, RunId, ServiceSpec, SlotId, output_variable,
 };
 
 use crate::cluster::ClusterView;
+use crate::services::depend::awaited_run;
 use crate::services::jobs::gangs;
 
 /// The variables beside those of the specification: outputs of awaited jobs, parameters, and the members of a gang.
@@ -26,10 +26,10 @@ pub(super) fn given(
         let Some(jobs) = service.map(|service| &service.jobs) else {
             continue;
         };
-        let named = own.and_then(|own| jobs.asks.past(awaited_run(own, job)?));
-        let outputs = named
-            .map(|past| &past.outputs)
-            .or(jobs.last_outputs.as_ref().map(|last| &last.outputs));
+        let outputs = match own.and_then(|own| awaited_run(&view.desired, own, job)) {
+            Some(run) => jobs.outputs_of(&run),
+            None => jobs.last_outputs.as_ref().map(|last| &last.outputs),
+        };
         for (name, value) in outputs.iter().flat_map(|outputs| outputs.iter()) {
             variables.insert(output_variable(job.service.name(), name), value.to_owned());
         }
@@ -40,11 +40,6 @@ pub(super) fn given(
         variables.extend(gangs::variables(slot, own, &view.cluster));
     }
     variables
-}
-
-/// The run of a dependency that a requested run names.
-pub(super) fn awaited_run<'a>(own: &'a Service, job: &Dependency) -> Option<&'a RunId> {
-    own.jobs.run.as_ref()?.ask.as_ref()?.after.get(&job.service)
 }
 
 /// Whether a replica's outputs file is read. True for parts of runs, but not for hooks, and not for global jobs, where

@@ -29,6 +29,7 @@ mod instants;
 mod tests;
 
 pub(crate) use dependents::Dependents;
+pub(crate) use instants::awaited_run;
 
 /// Whether a dependency's condition holds.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -262,17 +263,19 @@ fn recorded(service: &Service) -> impl Iterator<Item = Slot> + '_ {
 /// The state of a job according to its recorded runs, which are the same on every node.
 fn of_job(service: &Service, condition: Condition) -> State {
     let jobs = &service.jobs;
-    let well = |id: &RunId| match id {
-        RunId::Revision(revision) => *revision == service.revision,
-        // These runs count for any specification: a failed one has been fixed, or has been scheduled again.
-        RunId::Instant(_) | RunId::Asked(_) => true,
-        RunId::Pre(..) | RunId::Post(..) => false,
+    let job = service.spec.job.as_deref();
+    let runs_at_deploy = job.is_some_and(|job| job.schedule.is_none() && !job.manual);
+    let counts = |id: &RunId, run: &RunState| match (id, &run.revision) {
+        (RunId::Revision(revision), _) => *revision == service.revision,
+        // A requested run can stand in for a failed one, but not for the migration of a later deploy.
+        (RunId::Asked(_), Some(of)) if runs_at_deploy => service.revision.starts_with(of),
+        (RunId::Asked(_), None) if runs_at_deploy => run.since >= jobs.deployed,
+        (RunId::Instant(_) | RunId::Asked(_), _) => !run.missed,
+        (RunId::Pre(..) | RunId::Post(..), _) => false,
     };
     let own = || {
-        jobs.runs
-            .iter()
-            .filter(|(id, _)| well(id))
-            .map(|(_, run)| run)
+        let runs = jobs.runs.iter();
+        runs.filter(|(id, run)| counts(id, run)).map(|(_, run)| run)
     };
     let result =
         |run: &RunState, outcome| run.result.as_ref().is_some_and(|r| r.outcome == outcome);

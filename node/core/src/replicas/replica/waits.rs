@@ -14,10 +14,11 @@ use crate::cluster::liveness::NodeHealth;
 use crate::cluster::{ClusterView, volumes};
 use crate::commitments::lease::parts::Fate;
 use crate::placement::resolve_runtime;
-use crate::replicas::outputs::{awaited_jobs, awaited_run};
+use crate::replicas::outputs::awaited_jobs;
 use crate::replicas::surroundings::Shared;
 use crate::replicas::volumes::{Lack, writers};
 use crate::replicas::votes::Votes;
+use crate::services::depend::awaited_run;
 use crate::services::depend::{Gate, State};
 
 /// Milliseconds until a slot that may not run is rechecked.
@@ -144,7 +145,7 @@ impl LocalReplica {
                 let own = view.desired.services.get(&self.claim.slot.service)?;
                 // The outputs of another run are no substitute for those of the run that it names.
                 let has_outputs = (known.jobs.last_outputs.is_some() || !known.is_job())
-                    && awaited_run(own, job).is_none();
+                    && awaited_run(&view.desired, own, job).is_none();
                 match gate.state_for(own, job) {
                     State::Met => None,
                     State::Waiting(why) => (!has_outputs || now.mono < until).then_some((job, why)),

@@ -6,12 +6,16 @@ use dunlin_state::Now;
 use dunlin_state::desired::{
     ASKS_PER_CHANGE, Jobs, Outcome, RunRecord, RunResult, RunState, Service,
 };
-use dunlin_state::model::{Claim, Job, Mode, Phase, RunId, ServiceKey, Slot};
+use dunlin_state::model::{CatchUp, Claim, Job, Mode, Phase, RunId, ServiceKey, Slot};
+use dunlin_state::timetable::Timetable;
 
 use super::derive::{Runs, runs};
 use super::gangs::{Members, Step};
-use super::{MAX_ACTIVE, MAX_ENDED, offline};
+use super::{BEGIN_WITHIN_MS, MAX_ACTIVE, MAX_ENDED, offline};
 use crate::cluster::ClusterView;
+
+/// Milliseconds between two records of missed runs in a row, so that they do not push the others out of the list.
+const MISSED_EVERY_MS: u64 = 3_600_000;
 
 /// The missing updates to the record of a job's runs; `None` if there are none. `lost` says why a run will never start.
 pub(crate) fn due(
@@ -37,6 +41,7 @@ pub(crate) fn due(
     }
     let mut record = unrecorded(key, service, view, wall);
     active.retain(|id| !record.runs.contains_key(id));
+    note_missed(key, service, view, now, &mut record);
     let mut open = known
         .runs
         .values()
@@ -86,6 +91,51 @@ pub(crate) fn due(
     repair(known, &mut record);
     let nothing = record.runs.is_empty() && record.forget.is_empty();
     (!nothing || record.until > known.until).then_some(record)
+}
+
+/// Records the last instant that has passed without a run, because no node was up or the previous run was active.
+fn note_missed(
+    key: &ServiceKey,
+    service: &Service,
+    view: &ClusterView,
+    now: Now,
+    record: &mut RunRecord,
+) -> Option<()> {
+    let (jobs, schedule) = (&service.jobs, service.spec.job.as_ref()?.schedule.as_ref()?);
+    let lapsed = now.wall.checked_sub(BEGIN_WITHIN_MS)?;
+    let settled = jobs.since.max(jobs.switched).max(record.until);
+    // A node that has just started, or is cut off, does not know what the others have run.
+    if !service.running
+        || schedule.catch_up != CatchUp::None
+        || lapsed <= settled
+        || !view.is_whole(now)
+        || offline::is_unheard(key, service, view)
+    {
+        return None;
+    }
+    let at = Timetable::of(schedule).ok()?.last_until(lapsed)?;
+    let id = RunId::Instant(at / 1_000);
+    let name = id.service(key)?;
+    let newest = jobs.runs.values().max_by_key(|run| run.since);
+    if at <= settled
+        || newest.is_some_and(|run| run.missed && at < run.since + MISSED_EVERY_MS)
+        || !view.cluster.all_claims(&name).is_empty()
+    {
+        return None;
+    }
+    let why = match jobs.runs.values().any(|run| run.result.is_none()) {
+        true => "missed: the previous run was still active",
+        false => "missed: it did not begin within a minute of its time",
+    };
+    let state = RunState {
+        since: at,
+        missed: true,
+        result: Some(ended(Outcome::Cancelled, now.wall, why)),
+        ..RunState::default()
+    };
+    record.until = at;
+    record.runs.insert(id, state);
+    Some(())
 }
 
 /// The scheduled runs that have ended at the job's site after the last recorded one.
@@ -200,6 +250,7 @@ fn state_of(id: &RunId, job: &Job, service: &Service, claims: &[&Claim], wall: u
             .flat_map(|ask| ask.done.range(..job.completions))
             .copied()
             .collect(),
+        revision: id.is_asked().then(|| format!("{:.12}", service.revision)),
         ..RunState::default()
     });
     if service.jobs.asks.is_cancelled(id) {

@@ -17,9 +17,12 @@ const LISTED_REQUESTS: usize = 100;
 pub fn running(engine: &Engine, key: ServiceKey) -> ServiceKey {
     let services = &engine.desired().services;
     let job = services.get(&key).filter(|service| service.is_job());
-    let newest = job.and_then(|job| summary(engine, &key, job).runs.pop());
-    let run = newest.and_then(|newest| newest.run.parse::<RunId>().ok()?.service(&key));
-    run.filter(|run| services.contains_key(run)).unwrap_or(key)
+    let newest = job.and_then(|job| {
+        let runs = summary(engine, &key, job).runs.into_iter().rev();
+        runs.filter_map(|listed| listed.run.parse::<RunId>().ok())
+            .find(|run| job.jobs.runs.get(run).is_none_or(|run| !run.missed))
+    });
+    newest.and_then(|run| run.service(&key)).unwrap_or(key)
 }
 
 /// Progress of a job that runs once per revision: the required and the finished completions, and the reason if it

@@ -22,7 +22,7 @@ use dunlin_core::engine::Engine;
 use dunlin_runtime::{LogChunk, LogFilter, LogLine, LogQuery, LogStream as From, RuntimesHandle};
 use dunlin_state::desired::ProgramText;
 use dunlin_state::model::{
-    CompanionRole, Impact, LogPattern, Mode, NodeId, ServiceKey, Slot, SlotId, alert_text,
+    CompanionRole, Impact, LogPattern, Mode, NodeId, RunId, ServiceKey, Slot, SlotId, alert_text,
 };
 use futures::future::join_all;
 use futures::stream;
@@ -308,22 +308,26 @@ impl Reader {
     /// Refuses requests that can never succeed, before the response stream starts.
     async fn check(&mut self) -> Result<(), Failure> {
         let service = self.service.clone();
-        let known = self
-            .context
-            .engine
-            .ask(move |engine| {
-                require_instance(engine, &service)
-                    .map(|()| engine.desired().services.contains_key(&service))
-            })
-            .await??;
+        let look = move |engine: &Engine| {
+            let services = &engine.desired().services;
+            let job = RunId::of_service(&service)
+                .and_then(|(job, run)| Some(services.get(&job)?.jobs.state(&run).is_some()));
+            require_instance(engine, &service)
+                .map(|()| (services.contains_key(&service), job == Some(true)))
+        };
+        let (known, is_past_run) = self.context.engine.ask(look).await??;
         if !known {
-            // The logs of a removed service may still exist.
+            // The logs of a removed service may still exist, and so may those of a run after its `ttl`.
             self.asked.follow = false;
-            if std::mem::take(&mut self.asked.previous) {
-                self.earlier = self.previous().await;
+            if std::mem::take(&mut self.asked.previous) || is_past_run {
+                let mut records = Vec::from(self.previous().await);
+                if let Some(tail) = self.asked.tail.filter(|_| is_past_run) {
+                    previous::keep_last(&mut records, tail);
+                }
+                self.earlier = records.into();
             }
-            let mut earlier = self.earlier.iter();
-            return match earlier.any(|record| matches!(record, LogRecord::Line { .. })) {
+            let is_line = |record: &LogRecord| matches!(record, LogRecord::Line { .. });
+            return match is_past_run || self.earlier.iter().any(is_line) {
                 true => Ok(()),
                 false => Err(Failure::no_such_service(&self.service)),
             };
