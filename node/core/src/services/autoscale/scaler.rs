@@ -31,6 +31,8 @@ pub struct Seen {
     pub missing: bool,
     /// Whether connections wait for a replica.
     pub waits: bool,
+    /// Whether another service waits for it, or its update has to be proven.
+    pub is_needed: bool,
     /// Whether the service may scale down: not during a rollout.
     pub may_shrink: bool,
 }
@@ -128,7 +130,7 @@ impl Scaler {
         let after = policy.zero_after_ms()?;
         let of_proxies = seen.amounts.iter().filter(|(m, _)| m.is_of_proxies());
         let idle = !seen.waits && of_proxies.map(|(_, amount)| *amount).all(|a| a == 0);
-        let since = match idle && !seen.missing && !ahead {
+        let since = match idle && !seen.missing && !ahead && !seen.is_needed {
             true => Some(*self.idle_since.get_or_insert(now)),
             false => None,
         };
@@ -136,6 +138,7 @@ impl Scaler {
         if current == 0 {
             let reason = match (seen.waits || !idle, ahead) {
                 (true, _) => "a connection waits for it",
+                _ if seen.is_needed => "another service waits for it",
                 (false, true) => "it was needed at this time before",
                 (false, false) => {
                     let reason = "no connections".to_owned();

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use dunlin_state::Now;
 use dunlin_state::desired::{Desired, Service};
 use dunlin_state::model::{
-    Autoscale, Claim, Load, MAX_SCALED, NodeId, NodeRegister, NodeReport, ScaleDecision,
+    Autoscale, Claim, Load, MAX_SCALED, Mode, NodeId, NodeRegister, NodeReport, ScaleDecision,
     ScaleStamp, ServiceKey, Slot,
 };
 
@@ -21,6 +21,7 @@ use super::{Decision, Meter, Scaler, Seen};
 use crate::cluster::ClusterView;
 use crate::cluster::liveness::NodeHealth;
 use crate::io::{Effect, Event, Outbox};
+use crate::services::depend::Gate;
 use crate::services::rollout::Rollout;
 use crate::services::turns::turn;
 
@@ -114,7 +115,9 @@ impl Scaling {
             let held = self.recovered.get(key).copied().unwrap_or(0);
             service.replicas.max(held)
         };
-        policy.clamp(chosen.unwrap_or_else(start))
+        // An update of a sleeping service has to start once, or only its next client would find it broken.
+        let least = u32::from(service.is_updating());
+        policy.clamp(chosen.unwrap_or_else(start).max(least))
     }
 
     /// Follows a decision in the register of `carrier` if it is the greatest. Returns whether the replica count has
@@ -217,7 +220,8 @@ impl Scaling {
                 changed |= self.choose(key, decision, new.node);
             }
         }
-        if old.is_none_or(|old| old.report.loads != new.report.loads) {
+        // A service that has woken may wait for another one that sleeps.
+        if changed || old.is_none_or(|old| old.report.loads != new.report.loads) {
             self.look_soon(now);
         }
         changed
@@ -290,6 +294,9 @@ impl Scaling {
             changed |= self.decide(&key, view, now, out);
             self.carry_on(&key, view, now);
             self.drop_superseded(&key, view);
+        }
+        if changed {
+            self.look_soon(now);
         }
         changed
     }
@@ -437,6 +444,24 @@ fn highest_slot(key: &ServiceKey, view: &ClusterView) -> u32 {
     slots.max().unwrap_or(0)
 }
 
+/// Whether a service or run that should start waits for its dependencies, and this service is one of them.
+fn is_awaited(key: &ServiceKey, view: &ClusterView) -> bool {
+    view.desired.services.iter().any(|(other, service)| {
+        let should_start = || match &service.jobs.run {
+            Some(run) => run.result.is_none(),
+            None => {
+                !service.is_job() && (service.replicas > 0 || service.spec.mode == Mode::Global)
+            }
+        };
+        service.spec.depends_on.iter().any(|on| on.service == *key)
+            && service.running
+            && should_start()
+            && Gate::of(view)
+                .wait(other, service)
+                .is_some_and(|wait| !wait.in_vain)
+    })
+}
+
 /// The load of a service by the reports of all nodes.
 fn seen(key: &ServiceKey, service: &Service, policy: &Autoscale, view: &ClusterView) -> Seen {
     let cluster = &view.cluster;
@@ -446,6 +471,8 @@ fn seen(key: &ServiceKey, service: &Service, policy: &Autoscale, view: &ClusterV
     let mut seen = Seen {
         missing: !cluster.is_complete(),
         may_shrink: settled,
+        is_needed: policy.zero_after_ms().is_some()
+            && (service.is_updating() || is_awaited(key, view)),
         ..Seen::default()
     };
     let mut unmeasured = BTreeMap::new();
