@@ -156,6 +156,7 @@ fn plan(
     if !matches!(options.kind, Kind::Once(_)) {
         notes.extend(clustered::notes(&project, snapshot));
         limits::note(&project, snapshot, &mut notes);
+        crate::dangling::note(&project, snapshot, &mut notes);
     }
     orphans.report(options.remove_orphans, &mut notes);
     manifests::claims::record(&mut project, snapshot);
@@ -271,7 +272,7 @@ fn request(
         let (names, words) = (names.join(", "), names.join(" "));
         notes.push(format!(
             "{names}: the replicas of an earlier release run on, without some options of the file that it did not \
-             know; `dunlin restart {words}` makes new ones with all of them"
+             know; `dunlin restart --no-pull {words}` makes new ones with all of them"
         ));
     }
     let services: Vec<DeployService> = orphans.stopped().chain(services).collect();

@@ -15,6 +15,7 @@ mod choice;
 mod clustered;
 mod contents;
 pub mod coverage;
+mod dangling;
 mod decide;
 mod earlier;
 mod external;

@@ -99,7 +99,7 @@ fn note_other_users(
             });
         let users = Vec::from_iter(users.map(|user| user.service.to_string())).join(" ");
         if !users.is_empty() {
-            notes.push(format!("warning: workloads outside this deploy keep the old values of {kind} '{name}' in their variables until `dunlin restart {users}`"));
+            notes.push(format!("warning: workloads outside this deploy keep the old values of {kind} '{name}' in their variables until `dunlin restart --no-pull {users}`"));
         }
     }
 }

@@ -45,6 +45,8 @@ pub(crate) fn find(project: &Project, snapshot: &Snapshot, removes: bool) -> Orp
         known.project() == Some(&project.name)
             && known.service.namespace() == project.namespace
             && !named.contains(&known.service)
+            // A `compose run` ends by itself.
+            && !(known.service.is_one_off() && known.spec.job.is_some())
     });
     let mut orphans = Orphans::default();
     for orphan in left {
