@@ -77,6 +77,7 @@ pub(crate) struct Target {
     started: bool,
     is_new: bool,
     is_rollback: bool,
+    is_restart: bool,
 }
 
 impl Target {
@@ -89,6 +90,7 @@ impl Target {
             started: false,
             is_new: false,
             is_rollback: false,
+            is_restart: false,
         }
     }
 
@@ -110,6 +112,21 @@ impl Target {
     pub(crate) fn of_rollback(mut self) -> Self {
         self.is_rollback = true;
         self
+    }
+
+    #[must_use]
+    pub(crate) fn of_restart(mut self) -> Self {
+        self.is_restart = true;
+        self
+    }
+
+    /// The command that ends the change. After a restart, `rollback` would go to an earlier version.
+    fn way_back(&self, context: &Context) -> String {
+        let whole = context.display(&self.service.template());
+        match self.is_restart {
+            true => format!("`dunlin rollout abort {whole}`"),
+            false => format!("`dunlin rollback {whole}`"),
+        }
     }
 
     /// Waits for at least one replica, so that older answers do not count.
@@ -347,14 +364,16 @@ impl<'t> Watch<'t> {
             {
                 let name = context.display(&target.service);
                 context.out.note(format!("{name}: {}", printable(why)))?;
-                let whole = context.display(&target.service.template());
+                let back = target.way_back(context);
                 let paused = progress.stuck.is_none() && progress.undone.is_none();
-                context.out.note(match paused && target.is_about(progress) {
-                    true => format!(
-                        "fix and deploy again, or `dunlin rollback {whole}`; see `dunlin explain {name}`"
-                    ),
-                    false => format!("see `dunlin explain {name}`"),
-                })?;
+                context
+                    .out
+                    .note(match paused && target.is_about(progress) {
+                        true => {
+                            format!("fix and deploy again, or {back}; see `dunlin explain {name}`")
+                        }
+                        false => format!("see `dunlin explain {name}`"),
+                    })?;
                 return Ok(true);
             }
         }
@@ -402,11 +421,9 @@ impl<'t> Watch<'t> {
             context
                 .out
                 .note(format!("{name}: {}", printable(&crash.why)))?;
-            context.out.note(
-                crash
-                    .next
-                    .hint(&name, &context.display(&service.template())),
-            )?;
+            let target = self.targets.iter().find(|t| t.service == *service);
+            let back = target.map(|t| t.way_back(context)).unwrap_or_default();
+            context.out.note(crash.next.hint(&name, &back))?;
         }
         Ok(!crashes.is_empty())
     }
@@ -484,28 +501,8 @@ impl<'t> Watch<'t> {
             return Ok(());
         }
         if exit == Exit::Ok && !self.targets.is_empty() {
-            let names: Vec<String> = self
-                .targets
-                .iter()
-                .map(|t| context.display(&t.service))
-                .collect();
             self.report_notes(context)?;
-            let (one, names) = (names.len() == 1, names.join(", "));
-            let all = || {
-                self.targets
-                    .iter()
-                    .filter_map(|t| self.newest.get(&t.service))
-            };
-            let (ready, wanted): (u32, u32) =
-                (all().map(|p| p.ready).sum(), all().map(|p| p.wanted).sum());
-            let state = match (ready > 0 && self.targets.iter().all(|t| t.is_new), one) {
-                (_, true) if self.targets[0].is_rollback => "is rolled back".to_owned(),
-                (true, true) => format!("runs, {ready} of {wanted} ready"),
-                (true, false) => format!("run, {ready} of {wanted} ready"),
-                (false, true) => "is up to date".to_owned(),
-                (false, false) => "are up to date".to_owned(),
-            };
-            let text = format!("{names} {state} ({})", duration(elapsed));
+            let text = format!("{} ({})", self.result(context), duration(elapsed));
             context.out.line(text)?;
             return Ok(());
         }
@@ -531,6 +528,35 @@ impl<'t> Watch<'t> {
         }
         context.out.note("the cluster keeps working on it")?;
         Ok(())
+    }
+
+    /// The last line of a wait that has succeeded.
+    fn result(&self, context: &Context) -> String {
+        let all = || {
+            self.targets
+                .iter()
+                .filter_map(|t| self.newest.get(&t.service))
+        };
+        let canaries = all().filter(|p| p.is_canary);
+        let canaries = Vec::from_iter(canaries.map(|p| context.display(&p.service)));
+        if !canaries.is_empty() {
+            return format!(
+                "only the canary of {} is up to date",
+                canaries.join(" and ")
+            );
+        }
+        let names = Vec::from_iter(self.targets.iter().map(|t| context.display(&t.service)));
+        let (ready, wanted): (u32, u32) =
+            (all().map(|p| p.ready).sum(), all().map(|p| p.wanted).sum());
+        let is_new = ready > 0 && self.targets.iter().all(|t| t.is_new);
+        let state = match (is_new, names.len() == 1) {
+            (_, true) if self.targets[0].is_rollback => "is rolled back".to_owned(),
+            (true, true) => format!("runs, {ready} of {wanted} ready"),
+            (true, false) => format!("run, {ready} of {wanted} ready"),
+            (false, true) => "is up to date".to_owned(),
+            (false, false) => "are up to date".to_owned(),
+        };
+        format!("{} {state}", names.join(", "))
     }
 
     /// Prints the notes about services that are up to date.

@@ -26,6 +26,7 @@ mod joining;
 mod large_items;
 mod moves;
 mod objects;
+mod observed;
 mod one_off;
 mod people;
 mod placing;

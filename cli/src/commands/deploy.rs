@@ -268,9 +268,10 @@ pub(super) async fn update(
     for note in report.notes {
         context.out.note(note)?;
     }
-    let mut targets = targets(report.services);
-    if matches!(change, ServiceChange::Revision(_)) {
-        targets = targets.into_iter().map(Target::of_rollback).collect();
-    }
-    progress::wait(&targets, wait, context).await
+    let targets = targets(report.services).into_iter().map(match change {
+        ServiceChange::Revision(_) => Target::of_rollback,
+        ServiceChange::Restart { .. } => Target::of_restart,
+        _ => std::convert::identity,
+    });
+    progress::wait(&Vec::from_iter(targets), wait, context).await
 }

@@ -2,7 +2,9 @@
 
 use clap::{Args, Subcommand};
 use dunlin_api::client::ClientError;
-use dunlin_api::{ErrorCode, Exit, RolloutStatus, RolloutStep, ServiceChange, UndoRequest};
+use dunlin_api::{
+    ErrorCode, Exit, RolloutRequest, RolloutStatus, RolloutStep, ServiceChange, UndoRequest,
+};
 
 use dunlin_state::model::{INSTANCE_MARK, Phrase};
 
@@ -123,7 +125,13 @@ pub async fn run(args: &RolloutArgs, context: &mut Context) -> Result<Exit, Fail
                 .out
                 .note("The update has been rolled back already.")?;
         } else if let Some(step) = step {
-            steer(&key, step, group, accepted, context).await?;
+            let request = RolloutRequest {
+                step,
+                to: group.to_owned(),
+                accept: accepted.list(),
+                aborts: step == RolloutStep::Rollback,
+            };
+            steer(&key, &request, context).await?;
         }
         let status = context.client.rollout(&key).await?;
         if context.json {
@@ -140,27 +148,17 @@ pub async fn run(args: &RolloutArgs, context: &mut Context) -> Result<Exit, Fail
 
 async fn steer(
     key: &dunlin_state::model::ServiceKey,
-    step: RolloutStep,
-    group: &str,
-    risks: &AcceptArgs,
+    request: &RolloutRequest,
     context: &mut Context,
 ) -> Result<(), Failure> {
-    let report = sharing::send(
-        Accepted::new(false, risks.list()),
-        context,
-        async |client, accepted| {
-            client
-                .steer_as(
-                    key,
-                    &dunlin_api::RolloutRequest {
-                        step,
-                        to: group.to_owned(),
-                        accept: accepted.risks,
-                    },
-                )
-                .await
-        },
-    );
+    let accepted = Accepted::new(false, request.accept.clone());
+    let report = sharing::send(accepted, context, async |client, accepted| {
+        let request = RolloutRequest {
+            accept: accepted.risks,
+            ..request.clone()
+        };
+        client.steer_as(key, &request).await
+    });
     for note in report.await?.notes {
         context.out.note(note)?;
     }
@@ -298,7 +296,13 @@ pub async fn back(args: &RollbackArgs, context: &mut Context) -> Result<Exit, Fa
         found => found?,
     };
     let Some(to) = &args.to else {
-        match steer(&key, RolloutStep::Rollback, "", &args.risks, context).await {
+        let request = RolloutRequest {
+            step: RolloutStep::Rollback,
+            to: String::new(),
+            accept: args.risks.list(),
+            aborts: false,
+        };
+        match steer(&key, &request, context).await {
             // A plain name that matches no service means `default`, which the caller may not be allowed.
             Err(Failure::Client(error))
                 if is_unknown(&error)

@@ -45,8 +45,8 @@ pub(super) enum Next {
 }
 
 impl Next {
-    /// `whole` names the template of an instance, and any other service itself.
-    pub(super) fn hint(self, name: &str, whole: &str) -> String {
+    /// `back` is the command that ends the change.
+    pub(super) fn hint(self, name: &str, back: &str) -> String {
         match self {
             Self::Restart => {
                 format!("it keeps being restarted; `dunlin logs {name}` shows all that it wrote")
@@ -58,7 +58,7 @@ impl Next {
                 "the services that depend on it start once its check passes; see `dunlin logs {name}`"
             ),
             Self::Update => {
-                format!("nothing was stopped; `dunlin rollback {whole}` ends the attempts")
+                format!("nothing was stopped; {back} ends the attempts")
             }
         }
     }

@@ -30,6 +30,7 @@ fn progress(ready: u32, wanted: u32) -> ServiceProgress {
         closed_ports: Vec::new(),
         notes: Vec::new(),
         unconfirmed: None,
+        is_canary: false,
     }
 }
 

@@ -39,20 +39,16 @@ pub fn planned<'a>(
                 (service, &*known.spec, Some(*replicas))
             }
             Command::Rollout {
-                service,
-                change: RolloutChange::Rollback { .. },
-                ..
-            } => (
-                service,
-                &*desired
-                    .services
-                    .get(service)?
-                    .rollout
-                    .previous
-                    .as_ref()?
-                    .spec,
-                None,
-            ),
+                service, change, ..
+            } => {
+                let rollout = &*desired.services.get(service)?.rollout;
+                let undone = match change {
+                    RolloutChange::Rollback { .. } => rollout,
+                    RolloutChange::Undo { .. } => rollout.last_update(),
+                    _ => return None,
+                };
+                (service, &*undone.previous.as_ref()?.spec, None)
+            }
             _ => return None,
         };
         let before = desired.services.get(service);

@@ -209,7 +209,7 @@ fn touched<'a>(before: &'a Desired, command: &'a Command) -> Vec<&'a ServiceKey>
         }
         | Command::Rollout {
             service,
-            change: RolloutChange::Rollback { .. },
+            change: RolloutChange::Rollback { .. } | RolloutChange::Undo { .. },
             ..
         } => vec![service],
         Command::PutItem {

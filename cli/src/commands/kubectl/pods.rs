@@ -19,7 +19,7 @@ async fn find(name: &str, context: &mut Context) -> Result<Replica, Failure> {
         (service, None) => Err(Failure::Usage {
             message: format!("'{name}' is a workload, not one of its pods; nothing was changed"),
             hint: Some(format!(
-                "name a pod, such as `{name}-0`; `dunlin restart {service}` replaces them all"
+                "name a pod, such as `{name}-0`; `dunlin restart --no-pull {service}` replaces them all"
             )),
         }),
     }

@@ -26,6 +26,7 @@ fn progress(name: &str, ready: u32, wanted: u32) -> ServiceProgress {
         closed_ports: vec![],
         notes: vec![],
         unconfirmed: None,
+        is_canary: false,
     }
 }
 

@@ -148,8 +148,9 @@ impl Engine {
 
     /// The other members of a service's quorum that wait to follow its update.
     pub fn waiting_members(&self, key: &ServiceKey) -> Vec<ServiceKey> {
-        let is_updated =
-            |service: &Service| service.rollout.previous.is_some() && !service.rollout.is_rollback;
+        let is_updated = |Service { rollout, .. }: &Service| {
+            rollout.previous.is_some() && !rollout.is_rollback && !rollout.is_restart()
+        };
         if !self.desired().services.get(key).is_some_and(is_updated) {
             return Vec::new();
         }

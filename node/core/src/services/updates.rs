@@ -60,7 +60,7 @@ pub fn failed(key: &ServiceKey, service: &Service) -> Option<UpdateFault> {
         (true, false) => (
             UpdateFaultKind::RolledBack,
             " and was rolled back",
-            format!("stay with the running one: `dunlin restart {key}`"),
+            format!("stay with the running one: `dunlin restart --no-pull {key}`"),
         ),
         (true, true) => (
             UpdateFaultKind::Failed,

@@ -114,7 +114,7 @@ impl Replica<'_> {
         fault.next(match claim.phase {
             _ if is_oom => "raise its memory limit and deploy again".to_owned(),
             Phase::Failed => format!(
-                "its restart policy does not restart it: fix the cause, then `dunlin restart {key}`"
+                "its restart policy does not restart it: fix the cause, then `dunlin restart --no-pull {key}`"
             ),
             _ if !has_run => format!("read `dunlin explain {key}`"),
             _ => format!("read `dunlin logs {key}`"),

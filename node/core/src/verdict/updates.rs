@@ -51,9 +51,11 @@ fn unfinished<'a>(
     let fault = |level, reason| Fault::of_service(rule::UPDATE_FAILED, key, level, reason);
     let failed = |reason| fault(Level::Warning, reason).after(SOON_MS);
     let whole = key.template();
-    let (rollout, undo) = (&service.rollout, || {
-        format!("fix and deploy again, or `dunlin rollback {whole}`")
-    });
+    let rollout = &service.rollout;
+    let undo = || match rollout.is_restart() {
+        true => format!("fix the cause, then `dunlin rollout resume {whole}`"),
+        false => format!("fix and deploy again, or `dunlin rollback {whole}`"),
+    };
     if let Some(update) = updates::failed(key, service) {
         return Some(failed(update.text).next(update.hint));
     }
@@ -62,8 +64,9 @@ fn unfinished<'a>(
             return Some(failed(format!("its update failed; rollout paused: {why}")).next(undo()));
         }
         Some(why) if rollout.is_rollback => {
-            let next =
-                format!("fix and deploy again, or stay with this version: `dunlin restart {key}`");
+            let next = format!(
+                "fix and deploy again, or stay with this version: `dunlin restart --no-pull {key}`"
+            );
             return Some(
                 failed(format!("its update failed and was rolled back: {why}")).next(next),
             );
@@ -102,7 +105,7 @@ fn unfinished<'a>(
         ),
         Some(Some(why)) => Some(failed(why.clone()).after(LATER_MS).next(undo())),
         Some(None) => Some(changing("its replicas are being updated")),
-        None if !rollout.groups.is_empty() => Some(
+        None if rollout.canary.is_some() => Some(
             changing("only its canary has the new version")
                 .next(format!("`dunlin rollout promote {whole}`, or `abort`")),
         ),
@@ -167,7 +170,7 @@ fn failed_hook(service: &Service) -> Option<String> {
 /// [`blame`] is silent until the next failure.
 pub(super) fn offer_rollback(key: &ServiceKey, service: &Service, outage: &mut Fault) {
     let (rollout, finding) = (&service.rollout, &mut outage.finding);
-    let is_open = !(rollout.done || rollout.paused || rollout.is_rollback);
+    let is_open = !(rollout.done || rollout.paused || rollout.is_rollback || rollout.is_restart());
     if is_open
         && rollout.previous.is_some()
         && [rule::CRASH_LOOP, rule::UNREADY].contains(&finding.rule())
@@ -248,7 +251,23 @@ pub(super) fn registry(key: &ServiceKey, service: &Service, view: &ClusterView) 
     )
 }
 
+/// Finds a missed run that no other run has followed.
+fn missed(key: &ServiceKey, job: &Service) -> Option<Fault> {
+    let newest = job.jobs.runs.values().max_by_key(|run| run.since);
+    let end = newest.filter(|run| run.missed && job.running)?;
+    let reason = end.result.as_ref()?.reason.clone()?;
+    let mut fault = Fault::of_service(rule::JOB_FAILED, key, Level::Warning, reason);
+    fault.finding.title = format!("job {key} has missed a run");
+    Some(fault.after(LATER_MS).next(format!(
+        "`dunlin job ls {key}` shows it, and `dunlin job run {key}` makes up for it; 'catch_up: last' does that by itself"
+    )))
+}
+
 pub(super) fn job(key: &ServiceKey, job: &Service, wall: u64) -> Option<Fault> {
+    failed_run(key, job, wall).or_else(|| missed(key, job))
+}
+
+fn failed_run(key: &ServiceKey, job: &Service, wall: u64) -> Option<Fault> {
     let ends = job.jobs.runs.values().filter_map(|run| run.result.as_ref());
     let last = ends
         .filter(|end| end.outcome != Outcome::Cancelled)

@@ -221,6 +221,7 @@ async fn roll_back(exchange: &Exchange, key: ServiceKey) -> Answer<Option<Vec<St
     let request = RolloutRequest {
         to: String::new(),
         step: RolloutStep::Rollback,
+        aborts: false,
         accept: String::new(),
     };
     let call = Call::new(

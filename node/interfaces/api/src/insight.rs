@@ -200,6 +200,9 @@ pub struct ServiceProgress {
     /// The nodes that are down and may run replicas under looser rules. It is set only if nothing else is waited for.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unconfirmed: Option<UnconfirmedRules>,
+    /// Whether only a canary gets the desired revision. The other replicas count as updated while they keep theirs.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_canary: bool,
 }
 
 /// Nodes whose containers may pass calls that a service's `callers` or `egress` drop.

@@ -206,6 +206,9 @@ pub struct RolloutRequest {
     /// a refusal's choice.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub accept: String,
+    /// For `rollback` after a restart: end only that restart, instead of returning to the earlier version.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub aborts: bool,
 }
 
 /// The progress of a rollout.

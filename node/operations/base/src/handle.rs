@@ -112,7 +112,10 @@ impl Assumed {
         let new = || {
             let project = self.project.as_ref()?;
             // The cluster adds runs of hooks and jobs by itself, and a snapshot does not list them.
-            let mut known = known.iter().filter(|(_, known)| known.jobs.run.is_none());
+            // A `compose run` belongs to no file.
+            let mut known = known.iter().filter(|(key, known)| {
+                known.jobs.run.is_none() && !(key.is_one_off() && known.is_job())
+            });
             known.find_map(|(key, service)| project.lacks(key, &service.spec).then_some(key))
         };
         changed

@@ -116,7 +116,7 @@ fn images_of(engine: &Engine, service: &ServiceKey) -> BTreeSet<String> {
     let Some(known) = engine.desired().services.get(service) else {
         return BTreeSet::new();
     };
-    let previous = known.rollout.previous.as_ref();
+    let previous = known.rollout.last_update().previous.as_ref();
     let specs = previous.map(|previous| &previous.spec).into_iter();
     let images = specs
         .chain([&known.spec])

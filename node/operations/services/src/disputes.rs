@@ -55,7 +55,7 @@ pub async fn choose(context: &Services, call: Call<op::ChooseSecret>) -> Answer<
         }
     };
     let changed = put_in_force(context, &call.caller, (&known, &secret), &chosen).await?;
-    let note = "programs that read the secret only when they start need `dunlin restart`";
+    let note = "programs that read the secret only when they start need `dunlin restart --no-pull`";
     Ok(ChangeReport {
         changed,
         notes: Vec::from_iter(call.body.other.then(|| note.to_owned())),

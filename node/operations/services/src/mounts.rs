@@ -173,8 +173,8 @@ pub(crate) async fn check_rollback(
     let Some(service) = context.engine.ask(known).await? else {
         return Ok(Vec::new());
     };
-    let previous = service.rollout.previous.as_ref().map(|one| &*one.spec);
-    let Some(earlier) = earlier.or(previous) else {
+    let previous = service.rollout.last_update().previous.as_ref();
+    let Some(earlier) = earlier.or(previous.map(|one| &*one.spec)) else {
         return Ok(Vec::new());
     };
     let (mut found, mut notes) = (Assessment::default(), BTreeSet::new());

@@ -79,25 +79,44 @@ pub(crate) async fn plan_of(
         backups::check_deploy(&context.data, &commands, &adoptions).await?;
     }
 
-    let notes = context.engine.admit(caller, &commands, true).await?.notes;
+    let mut notes = context.engine.admit(caller, &commands, true).await?.notes;
     let bounds = caller.bounds();
-    let services = context
+    let (services, canaries): (_, Vec<_>) = context
         .engine
         .ask(move |engine| {
             if let Some(bounds) = bounds {
                 bounds.check(engine.desired(), &commands)?;
             }
             let plan = engine.plan(&commands)?;
+            let canaries = plan.services.iter().filter_map(open_canary).collect();
             let services = plan.services.into_iter();
-            Ok(services.map(|service| show(engine, service)).collect())
+            Ok((
+                services.map(|service| show(engine, service)).collect(),
+                canaries,
+            ))
         })
         .await?
         .map_err(Unanswered::Rejected)?;
+    notes.extend(canaries);
     Ok(DeployPlan {
         services,
         question: None,
         notes,
     })
+}
+
+fn open_canary(plan: &ServicePlan) -> Option<String> {
+    let key = &plan.service;
+    plan.before
+        .as_ref()?
+        .rollout
+        .canary
+        .and(plan.after.rollout.canary)
+        .map(|_| {
+            format!(
+                "{key} has a canary, and its other replicas wait for `dunlin rollout promote {key}`"
+            )
+        })
 }
 
 fn show(engine: &Engine, plan: ServicePlan) -> PlannedService {

@@ -25,11 +25,8 @@ async fn check_hook(context: &Services, service: &ServiceKey) -> Answer<()> {
     let asked = service.clone();
     let repeats = context.engine.ask(move |engine| {
         let known = engine.desired().services.get(&asked)?;
-        let undone = known
-            .rollout
-            .previous
-            .as_ref()
-            .filter(|_| known.rollout.is_rollback)?;
+        let update = known.rollout.last_update();
+        let undone = update.previous.as_ref().filter(|_| update.is_rollback)?;
         undone.spec.hooks.as_ref()?.pre_deploy.as_ref()?;
         let has_worked = known.jobs.runs.iter().any(|(run, state)| {
             matches!(run, RunId::Pre(revision, _) if *revision == undone.revision)
@@ -59,9 +56,15 @@ pub async fn steer(context: &Services, call: Call<op::Steer>) -> Answer<ChangeRe
         return holds::steer(context, &caller, &service, request.step).await;
     }
     let mut notes = Vec::new();
-    if request.step == RolloutStep::Rollback {
+    let is_restart = |engine: &Engine, key: &ServiceKey| {
+        Some(engine.desired().services.get(key)?.rollout.is_restart())
+    };
+    // The end of a restart changes no version, and so needs no checks.
+    let ends_restart = request.aborts && context.about(service.clone(), is_restart).await?;
+    let undoes = request.step == RolloutStep::Rollback && !ends_restart;
+    if undoes {
         let is_undone = |engine: &Engine, key: &ServiceKey| {
-            let rollout = &engine.desired().services.get(key)?.rollout;
+            let rollout = engine.desired().services.get(key)?.rollout.last_update();
             Some(rollout.unattended && rollout.is_rollback)
         };
         let asked = service.clone();
@@ -96,11 +99,9 @@ pub async fn steer(context: &Services, call: Call<op::Steer>) -> Answer<ChangeRe
             });
         }
     }
-    let restoration = match request.step {
-        RolloutStep::Rollback => {
-            Box::pin(Restoration::plan(context, &caller, &service, None)).await?
-        }
-        _ => Restoration::default(),
+    let restoration = match undoes {
+        true => Box::pin(Restoration::plan(context, &caller, &service, None)).await?,
+        false => Restoration::default(),
     };
     let command = Command::Rollout {
         service,
@@ -110,6 +111,7 @@ pub async fn steer(context: &Services, call: Call<op::Steer>) -> Answer<ChangeRe
             RolloutStep::Resume => RolloutChange::Resume,
             RolloutStep::Promote if request.to.is_empty() => RolloutChange::Promote,
             RolloutStep::Promote | RolloutStep::Widen => RolloutChange::Widen(request.to),
+            RolloutStep::Rollback if undoes => RolloutChange::Undo { reason: by },
             RolloutStep::Rollback => RolloutChange::Rollback { reason: by },
         },
     };
@@ -126,7 +128,14 @@ async fn check_secrets(context: &Services, key: &ServiceKey) -> Answer<()> {
         let desired = engine.desired();
         // Sites may have secrets of their own.
         let now = (desired.services.get(&asked.template())).filter(|now| !now.is_template())?;
-        let earlier = now.rollout.previous.as_ref()?.spec.secrets.iter();
+        let earlier = now
+            .rollout
+            .last_update()
+            .previous
+            .as_ref()?
+            .spec
+            .secrets
+            .iter();
         earlier
             .filter(|old| now.spec.secrets.iter().all(|new| new.source != old.source))
             .filter_map(|old| old.item(asked.namespace()).ok())

@@ -38,7 +38,7 @@ fn event(author: &str, command: &Command) -> Option<EventRecord> {
         }
         Command::Rollout {
             service,
-            change: RolloutChange::Rollback { .. },
+            change: RolloutChange::Rollback { .. } | RolloutChange::Undo { .. },
             ..
         } => (service, "rolled back"),
         Command::RestartInstance { service } => (service, "restarted"),

@@ -166,7 +166,11 @@ pub fn updated_projects(desired: &Desired, commands: &[Command]) -> BTreeSet<Pro
 }
 
 fn is_updated(known: &Service, spec: &ServiceSpec) -> bool {
-    let revision = revision_of(spec);
+    // A restart is no update, and a file does not repeat the earlier ones.
+    let revision = revision_of(&ServiceSpec {
+        restarts: known.spec.restarts,
+        ..spec.clone()
+    });
     // The stored revision does not cover what has changed in place.
     let whole = ServiceSpec {
         original: None,

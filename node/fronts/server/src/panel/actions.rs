@@ -74,6 +74,7 @@ async fn change(api: &Api, key: &ServiceKey, form: &Pressed) -> Done {
             to: String::new(),
             step,
             accept: String::new(),
+            aborts: false,
         };
         let steered: Result<ChangeResponse, _> = api.post(&path(op::Rollout::PATH), &request).await;
         steered.map(drop)

@@ -176,6 +176,7 @@ impl Client {
                 to: String::new(),
                 step,
                 accept: String::new(),
+                aborts: false,
             },
         )
         .await

@@ -123,6 +123,7 @@ fn of_replicas(
         notes: notes(service, &living, &closed_ports, away),
         closed_ports,
         unconfirmed: None,
+        is_canary: service.rollout.canary.is_some(),
     }
 }
 
@@ -224,6 +225,7 @@ fn of_job(engine: &Engine, key: &ServiceKey, service: &Service) -> Option<Servic
         closed_ports: Vec::new(),
         notes: Vec::new(),
         unconfirmed: None,
+        is_canary: false,
     })
 }
 
@@ -298,9 +300,14 @@ fn notes(
         .iter()
         .filter(|(_, claim)| claim.revision == service.revision)
         .count();
-    let reach = match (away, service.rollout.groups.is_empty()) {
+    let reach = match (away, service.rollout.canary.is_none()) {
         (0, true) => None,
         (_, true) => Some(format!("{updated} updated, {away} away")),
+        (0, false) if service.rollout.groups.is_empty() => Some(format!(
+            "only its canary has the new version; {} of {} replicas wait for `dunlin rollout promote`",
+            living.len() - updated,
+            living.len()
+        )),
         (_, false) => Some(format!(
             "{updated} updated, {} wait for `dunlin rollout promote`, {away} away",
             living.len() - updated

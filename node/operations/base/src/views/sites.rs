@@ -113,6 +113,7 @@ pub(super) fn progress(
         closed_ports: Vec::new(),
         notes: Vec::from_iter(template.running.then_some(note)),
         unconfirmed: None,
+        is_canary: !template.rollout.groups.is_empty(),
     }
 }
 

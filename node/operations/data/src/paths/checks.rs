@@ -55,7 +55,7 @@ pub(crate) async fn current(server: &Data, volumes: &[VolumeId]) -> Result<(), E
                 mount.source
             );
             return Err(failed(&text).with_hint(format!(
-                "save what you need with `dunlin cp`, and run `dunlin restart {service}`"
+                "save what you need with `dunlin cp`, and run `dunlin restart --no-pull {service}`"
             )));
         }
     }

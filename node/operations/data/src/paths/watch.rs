@@ -172,7 +172,7 @@ async fn of_containers(server: &Data) -> Vec<Problem> {
         let finding = Finding {
             rule: rule::EDIT_UNUSED,
             text,
-            next: format!("`dunlin restart {service}`"),
+            next: format!("`dunlin restart --no-pull {service}`"),
         };
         finding.problem(
             format!("{}/{service}", server.name),

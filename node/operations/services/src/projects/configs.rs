@@ -104,6 +104,7 @@ impl Restoration {
         };
         let earlier = earlier.or(service
             .rollout
+            .last_update()
             .previous
             .as_ref()
             .map(|previous| &*previous.spec));

@@ -21,6 +21,7 @@ fn rollbacks(stored: &Stored, mut version: usize, caller: &Caller) -> (usize, Ve
         let Service {
             rollout, revision, ..
         } = &stored.services[&key];
+        let rollout = rollout.last_update();
         let before = rollout
             .previous
             .as_ref()
@@ -32,7 +33,7 @@ fn rollbacks(stored: &Stored, mut version: usize, caller: &Caller) -> (usize, Ve
             .filter(|worked| *worked >= version)
         {
             version = worked;
-            let change = RolloutChange::Rollback {
+            let change = RolloutChange::Undo {
                 reason: Some(format!("{BY}{}", caller.author())),
             };
             commands.push(Command::Rollout {
@@ -76,7 +77,7 @@ pub(super) async fn undone(
     let (mut earlier, mut of_version) = (Vec::new(), Vec::new());
     for command in commands {
         if let Command::Rollout { service, .. } = command
-            && let Some(previous) = &stored.services[&service].rollout.previous
+            && let Some(previous) = &stored.services[&service].rollout.last_update().previous
         {
             earlier.push(previous.revision.clone());
             // If another service has to go further back, this revision is only a step on the way.
