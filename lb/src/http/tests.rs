@@ -50,6 +50,7 @@ struct House {
     /// The task that serves the latest client.
     served: Option<tokio::task::AbortHandle>,
     routes: watch::Sender<Arc<RouteTable>>,
+    views: Views,
 }
 
 /// A service with this route and these replicas.
@@ -111,6 +112,7 @@ impl House {
             tasks,
             served: None,
             routes,
+            views,
         }
     }
 
@@ -221,6 +223,18 @@ async fn by_hand(route: HttpRoute) -> (House, mpsc::Receiver<TcpStream>) {
         }
     });
     (house, asked)
+}
+
+/// Autoscaling reads this count, and would stop a function in the middle of its work.
+#[tokio::test]
+async fn a_request_that_waits_for_its_answer_counts_as_open() {
+    let (mut house, mut asked) = by_hand(at("a.lan")).await;
+    let mut client = house.visit().await;
+    let request = b"GET / HTTP/1.1\r\nHost: a.lan\r\n\r\n";
+    client.write_all(request).await.unwrap();
+    let _unanswered = asked.recv().await.unwrap();
+    let ports = house.views.ports(None);
+    assert_eq!(ports.iter().map(|port| port.tally.active).sum::<u64>(), 1);
 }
 
 #[tokio::test]
