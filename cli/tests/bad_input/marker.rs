@@ -45,6 +45,7 @@ secrets:
 fn use_features(admin: &Daemon, folder: &Path) {
     for (name, text) in [
         ("compose.yaml", COMPOSE.to_owned()),
+        ("next.yaml", COMPOSE.replace("sleep 1000", "sleep 2000")),
         ("a.txt", format!("{MARKER} in a file")),
         ("tls.key", format!("{MARKER} in a mounted file")),
         (".env", format!("PW={MARKER}-in-a-variable")),
@@ -68,6 +69,7 @@ fn use_features(admin: &Daemon, folder: &Path) {
         "-n shop secret update logs.token @/tls.key",
         "job run shop/report",
         "exec shop/db env",
+        "deploy -f @/next.yaml",
         "restart shop/db",
         "rollback shop/db",
         "backup run shop/shop_data",

@@ -178,5 +178,5 @@ fn changed_secret_names_its_users_outside_the_deploy() {
     assert!(notes.is_empty());
     project.services.clear();
     note_other_users(&project, &facts, &snapshot, &mut notes);
-    assert!(notes[0].contains("`dunlin restart default/db`"));
+    assert!(notes[0].contains("`dunlin restart --no-pull default/db`"));
 }
