@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use dunlin_state::Now;
 use dunlin_state::desired::ProgramText;
 use dunlin_state::model::{
-    BadOutputs, Endpoint, ExitReport, Lineage, NodeId, Outputs, ServiceKey, SlotId, VolumeId,
+    BadOutputs, Endpoint, ExitReport, Lineage, NodeId, Outputs, Phase, ServiceKey, SlotId, VolumeId,
 };
 use dunlin_state::observed::MAX_ENDPOINTS;
 
@@ -276,9 +276,21 @@ impl Reconciler {
         &self.shared.votes.nominees
     }
 
+    /// Restarts failed replicas at once. The disk may have been their cause, and their backoff can be minutes by now.
+    pub(crate) fn disk_repaired(&mut self, view: &ClusterView, now: Now, out: &mut Outbox) {
+        let backs_off = |replica: &LocalReplica| {
+            matches!(replica.claim.phase, Phase::BackOff | Phase::CrashLoop)
+        };
+        self.wake_all(self.slots_with(backs_off), view, now, out);
+    }
+
     /// Starts the replicas that waited for a volume, if they may start.
     fn start_waiting(&mut self, view: &ClusterView, now: Now, out: &mut Outbox) {
-        for slot in self.slots_with(LocalReplica::awaits_volume) {
+        self.wake_all(self.slots_with(LocalReplica::awaits_volume), view, now, out);
+    }
+
+    fn wake_all(&mut self, slots: Vec<SlotId>, view: &ClusterView, now: Now, out: &mut Outbox) {
+        for slot in slots {
             if let Some((replica, mut around)) = self.find(&slot, view, now, out) {
                 replica.wake(&mut around);
             }

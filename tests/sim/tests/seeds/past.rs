@@ -381,7 +381,7 @@ fn a_site_ends_with_a_version_that_works() {
 /// (10). The newer of two standby copies was overwritten, because the other one had been kept (47).
 #[test]
 fn data_survives_hosts_that_stay_broken() {
-    for seed in [5, 10, 47] {
+    for seed in [5, 10, 16, 47] {
         assert_holds_in(Scenario::Broken, (3, 6), seed);
     }
 }

@@ -10,9 +10,9 @@ use dunlin_gossip::membership::MemberEvent;
 use dunlin_state::Now;
 use dunlin_state::desired::{Desired, PublishedPorts, Rules};
 use dunlin_state::model::{
-    BackupMark, ClosedPort, HostPort, KeptData, Lineage, Load, MAX_KEPT, NodeId, NodeRegister,
-    NodeReport, PacketFacts, ServiceKey, ServiceSpec, SlotId, StandbyCopy, UncheckedTag, VolumeId,
-    VolumeKind,
+    BackupMark, ClosedPort, DiskFault, HostPort, KeptData, Lineage, Load, MAX_KEPT, NodeId,
+    NodeRegister, NodeReport, PacketFacts, ServiceKey, ServiceSpec, SlotId, StandbyCopy,
+    UncheckedTag, VolumeId, VolumeKind,
 };
 use dunlin_state::route::{ZONE_DETECTED_LABEL, ZONE_LABEL};
 
@@ -334,7 +334,14 @@ impl Controller {
             ReportPart::Private(private) => host.private = private,
             ReportPart::Rules(digests) => self.rules = digests,
             ReportPart::Upgrade(upgrade) => host.upgrade = upgrade,
-            ReportPart::Disks(faults) => host.disk_faults = faults,
+            ReportPart::Disks(faults) => {
+                let is_over = |old: &DiskFault| faults.iter().all(|new| new.path != old.path);
+                let is_repaired = host.disk_faults.iter().any(is_over);
+                host.disk_faults = faults;
+                if is_repaired {
+                    self.replicas.disk_repaired(&self.view, now, &mut out);
+                }
+            }
             ReportPart::Identities(states) => self
                 .replicas
                 .identities_changed(states, &self.view, now, &mut out),
