@@ -28,6 +28,8 @@ pub(crate) enum Ending {
     Down,
     Rollback,
     Migration,
+    /// The only one without an interruption.
+    Canary,
     Leave,
     Rights,
     /// This one and the following ones act on a second project.
@@ -83,6 +85,7 @@ impl<C: Cluster> User<'_, C> {
             Ending::Deploy | Ending::Down | Ending::Rollback => {
                 Box::pin(self.interrupt(cluster, ending, front)).await
             }
+            Ending::Canary => Box::pin(self.try_canary()).await,
             Ending::Leave => Box::pin(self.leave(cluster)).await,
             Ending::Rights => Box::pin(self.change_rights(cluster, front)).await,
             _ => {
