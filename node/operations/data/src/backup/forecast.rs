@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use dunlin_base::clock::background_period;
 use dunlin_core::data::pauses::saved_sets;
 use dunlin_core::io::Measured;
 use dunlin_storage::transfer::forecast;
@@ -15,6 +16,8 @@ use crate::copies::{millis, note};
 const LOOK_EVERY: Duration = Duration::from_secs(20);
 /// Forecasts take one part in this many of the time, but come at least hourly.
 const SHARE: u32 = 1_000;
+/// The share while room is lacking, so that the risk ends soon after a user has freed some.
+const SHARE_WITHOUT_ROOM: u32 = 20;
 const LONGEST_WAIT: Duration = Duration::from_secs(3_600);
 
 pub(super) async fn follow(server: &Data) {
@@ -34,7 +37,12 @@ pub(super) async fn follow(server: &Data) {
                     &Vec::from_iter(asked.iter().map(|volume| volumes.path(volume))),
                 )
             });
-            if let Ok(found) = found.await {
+            let found = found.await.ok();
+            let share = match found.is_some_and(|found| !found.has_room) {
+                true => SHARE_WITHOUT_ROOM,
+                false => SHARE,
+            };
+            if let Some(found) = found {
                 let (pause_ms, has_room) = (millis(found.pause), found.has_room);
                 note(
                     &server.engine,
@@ -42,10 +50,8 @@ pub(super) async fn follow(server: &Data) {
                     Measured::Forecast { pause_ms, has_room },
                 );
             }
-            due.insert(
-                set,
-                Instant::now() + (begun.elapsed() * SHARE).min(LONGEST_WAIT),
-            );
+            let wait = (begun.elapsed() * share).min(background_period(LONGEST_WAIT));
+            due.insert(set, Instant::now() + wait);
         }
     }
 }
