@@ -96,4 +96,5 @@ def test_address_leaves_a_host_whose_listener_is_down() -> None:
     [old] = holders(hosts, V4)
     (OPTIONS.work / f"broken-{old.name}").touch()
     until("another host answers", lambda: serves(client, V4, 8080) != old.name, 20)
-    assert old not in holders(hosts, V4)
+    # The next holder announces the address before the old one releases it.
+    until("the old holder has released it", lambda: old not in holders(hosts, V4), 5)
