@@ -1,6 +1,7 @@
 """Databases that change all over their files are sound after many failovers. `--times` sets the number for each lab."""
 
 import contextlib
+import json
 import random
 import time
 
@@ -91,4 +92,6 @@ def test_failovers_under_load(database: Database, track_blocks: bool) -> None:
                 boot(holder)
                 all_alive(*shop.hosts)
                 until("the old holder has an older copy", lambda: shop.has(shop.holder(), "older-copy"))
+                # Its copy counts as in use until its engine has said that the container is gone.
+                until("the old holder has no replica", lambda: len(json.loads(shop.holder().ask("ps", "--json"))) == 1)
                 shop.holder().ask("volume", "rm", "shop", "--older", "--now")
