@@ -193,6 +193,30 @@ fn the_service_follows_the_active_copy_and_copies_go_with_their_volume() {
 }
 
 #[test]
+fn an_incomplete_copy_goes_with_its_volume() {
+    let one = Daemon::start("n1", &[]);
+    one.deploy(COMPOSE, &[]).expect(0, &[]);
+    let mut two = Daemon::start("n2", &["--join", &one.ticket()]);
+    until("a copy", || id_of(&one, "standby copy").is_some());
+    one.ask(&["rm", "db"]).expect(0, &[]);
+
+    // A first transfer that breaks off leaves a state without a time.
+    let copy = two.directory.join("volumes/.copies/default/p_data");
+    let break_off = |_: &Path| {
+        let text = fs::read(copy.join("state")).expect("a state");
+        let mut state: serde_json::Value = serde_json::from_slice(&text).expect("JSON");
+        state["at"].take();
+        fs::write(copy.join("state"), state.to_string()).expect("it is written");
+    };
+    two.restart(break_off, &[]);
+    until("its report", || id_of(&one, "standby copy").is_none());
+    until("the removal", || {
+        one.ask(&["volume", "rm", VOLUME, "--now"]).code == Some(0)
+    });
+    until("the end of the copy", || !copy.exists());
+}
+
+#[test]
 fn rollbacks_go_back_one_replacement_after_the_other() {
     let one = Daemon::start("n1", &[]);
     let (archive, file) = (

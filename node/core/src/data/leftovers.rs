@@ -22,6 +22,8 @@ pub struct Leftovers {
     /// Records of volumes that services mount through a driver. Earlier releases wrote them although the node stores
     /// nothing. A record stays if it has a folder.
     pub driven: Vec<VolumeId>,
+    /// The removals of volumes that no node has any more. They also end incomplete copies, which no register lists.
+    pub removals: Vec<KeptData>,
 }
 
 /// `wall` is the time in milliseconds since the Unix epoch.
@@ -72,7 +74,11 @@ pub fn find(engine: &Engine, wall: u64) -> Leftovers {
                 && remove::users(engine, volume).is_empty()
                 && engine.volume_users(volume).is_empty()
         });
+    let removals = atlas.removed().map(|(_, kept)| kept);
+    let removals = removals
+        .filter(|kept| kept.kind == CopyKind::Removed && atlas.home(&kept.volume).is_none());
     Leftovers {
+        removals: removals.cloned().collect(),
         driven: driven.cloned().collect(),
         standbys: standbys.map(|copy| copy.volume.clone()).collect(),
         moved: moved.map(|held| held.volume.clone()).collect(),

@@ -175,7 +175,22 @@ async fn clear(server: &Data) -> Result<(), ErrorBody> {
         .engine
         .ask(|engine| leftovers::find(engine, wall_millis()));
     let found = found.await.map_err(unanswered)?;
-    for volume in &found.standbys {
+    let (copies, removals) = (server.copies.clone(), found.removals);
+    let is_ended = move |kept: &KeptData| {
+        let state = copies
+            .state(&kept.volume)
+            .filter(|state| state.at.is_none());
+        state
+            .and_then(|state| state.lineage)
+            .is_some_and(|line| kept.ends(&line))
+    };
+    let look = move || Ok(Vec::from_iter(removals.into_iter().filter(is_ended)));
+    let incomplete = blocking("incomplete copies cannot be looked up", look).await?;
+    for volume in found
+        .standbys
+        .iter()
+        .chain(incomplete.iter().map(|kept| &kept.volume))
+    {
         standby::remove(server, volume).await?;
     }
     for volume in &found.moved {
