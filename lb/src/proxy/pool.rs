@@ -177,7 +177,12 @@ impl Pool {
             inner.limiter = traffic.rate_limit.map(Limiter::new);
         }
         let percent = traffic.split.as_ref().map(|s| s.percent);
-        inner.aside = percent.zip(aside);
+        // Requests that were routed to a removed service a moment ago still find the other side of its split.
+        let exists = |pool: &Self| table.services.contains_key(&pool.key.service);
+        inner.aside = match exists(self) {
+            true => percent.zip(aside),
+            false => inner.aside.take().filter(|(_, pool)| exists(pool)),
+        };
         if *inner.policy != *traffic {
             inner.policy = Arc::new(traffic.clone());
         }
@@ -252,12 +257,17 @@ impl Pool {
         Arc::clone(&self.lock().networks)
     }
 
-    /// The pool for a new connection: this one, or the other pool of a split.
+    /// The pool for a new connection: this one, or the other pool of a split. A side without replicas gets no share.
     pub(crate) fn share(self: &Arc<Self>, entropy: u64) -> Arc<Self> {
-        let aside = match &self.lock().aside {
-            Some((percent, pool)) if balance::goes_aside(*percent, entropy) => Arc::clone(pool),
+        let inner = self.lock();
+        let is_empty = || !inner.wakes && !inner.balancer.has_targets();
+        let aside = match &inner.aside {
+            Some((percent @ 1.., pool)) if balance::goes_aside(*percent, entropy) || is_empty() => {
+                Arc::clone(pool)
+            }
             Some(_) | None => return Arc::clone(self),
         };
+        drop(inner);
         match aside.has_targets() {
             true => aside,
             false => Arc::clone(self),
