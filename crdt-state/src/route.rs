@@ -83,6 +83,7 @@ pub fn of_services(desired: &Desired, range: VipRange) -> RouteTable {
         lacks_replicas: false,
         endpoints: BTreeMap::new(),
         guards: Guards::default(),
+        floating: Vec::from_iter(desired.trust.settings.addresses().map(|(ip, _)| ip)),
         private: PrivateRoutes {
             networks: desired.trust.settings.private_networks().collect(),
             ..PrivateRoutes::default()

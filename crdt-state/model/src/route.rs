@@ -5,7 +5,7 @@ mod replicas;
 pub mod segments;
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
 pub use self::learned::MAX_LEARNED_PORTS;
 pub use self::replicas::{Presence, ReplicaRoute, ServiceReplicas};
@@ -33,6 +33,8 @@ pub struct RouteTable {
     pub site_hosts: Vec<(ServiceKey, crate::HttpRoute)>,
     pub guards: Guards,
     pub private: crate::PrivateRoutes,
+    /// The floating addresses. Every node listens on them before it holds one.
+    pub floating: Vec<IpAddr>,
 }
 
 /// The services that a named endpoint leads to, each with its part in it.

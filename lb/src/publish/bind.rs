@@ -10,7 +10,7 @@ use std::net::{SocketAddr, TcpListener as StdTcpListener, UdpSocket as StdUdpSoc
 use std::os::fd::OwnedFd;
 
 use rustix::io::Errno;
-use rustix::net::sockopt::{set_ipv6_freebind, set_ipv6_v6only, set_socket_reuseport};
+use rustix::net::sockopt::{set_ip_freebind, set_ipv6_v6only, set_socket_reuseport};
 use rustix::net::{AddressFamily, SocketAddrUnix, SocketType, bind, socket};
 use tokio::net::{TcpListener, TcpSocket, TcpStream, UdpSocket};
 
@@ -25,9 +25,8 @@ const BACKLOG: u32 = 4_096;
 pub(super) struct How {
     /// Whether an IPv6 listener accepts no IPv4 connections.
     pub(super) only_v6: bool,
-    /// Whether no interface has the address and only a route makes it local. For IPv6, binding such an address needs a
-    /// socket option.
-    pub(super) virtual_address: bool,
+    /// Whether no interface may have the address: a virtual address of IPv6, or a floating one.
+    pub(super) may_be_absent: bool,
     /// Whether another listener of this daemon has the same port on another address.
     pub(super) beside: bool,
 }
@@ -110,10 +109,10 @@ pub(super) fn tcp(address: SocketAddr, how: How) -> io::Result<TcpListener> {
             SocketAddr::V6(_) => {
                 let socket = TcpSocket::new_v6()?;
                 set_ipv6_v6only(&socket, how.only_v6)?;
-                set_ipv6_freebind(&socket, how.virtual_address)?;
                 socket
             }
         };
+        set_ip_freebind(&socket, how.may_be_absent)?;
         socket.set_reuseaddr(true)?;
         set_socket_reuseport(&socket, shared)?;
         set_client_options(&socket)?;
@@ -134,8 +133,8 @@ pub(super) fn udp(address: SocketAddr, how: How) -> io::Result<UdpSocket> {
         let fd = socket(family, SocketType::DGRAM, None)?;
         if address.is_ipv6() {
             set_ipv6_v6only(&fd, how.only_v6)?;
-            set_ipv6_freebind(&fd, how.virtual_address)?;
         }
+        set_ip_freebind(&fd, how.may_be_absent)?;
         set_socket_reuseport(&fd, shared)?;
         bind(&fd, &address)?;
         set_socket_reuseport(&fd, true)?;

@@ -32,6 +32,8 @@ pub struct WantedPort {
     pub only_v6: bool,
     /// Whether it is a virtual address. Those get no individual events.
     pub virtual_address: bool,
+    /// Whether it is a floating address, which another node may hold now.
+    pub floats: bool,
     /// Restricts connections to the replica in this slot. `None` allows any replica.
     pub only: Option<Slot>,
 }
@@ -90,7 +92,8 @@ pub fn plan(table: &RouteTable, site: &Site) -> Plan {
                 plan.wanted_ports.insert(place, at_virtual(&key, only));
             }
             for published in ingress(port) {
-                if let Err(reason) = publish(&published, &key, site, &mut plan.wanted_ports) {
+                if let Err(reason) = publish(&published, &key, table, site, &mut plan.wanted_ports)
+                {
                     plan.refusals.push(Refusal {
                         service: service.clone(),
                         published: published.port,
@@ -157,6 +160,7 @@ fn at_virtual(key: &PortKey, only: Option<Slot>) -> WantedPort {
         port: key.clone(),
         only_v6: true,
         virtual_address: true,
+        floats: false,
         only,
     }
 }
@@ -164,6 +168,7 @@ fn at_virtual(key: &PortKey, only: Option<Slot>) -> WantedPort {
 fn publish(
     published: &Publication,
     key: &PortKey,
+    table: &RouteTable,
     site: &Site,
     wanted_ports: &mut BTreeMap<Place, WantedPort>,
 ) -> Result<(), Unpublishable> {
@@ -181,6 +186,7 @@ fn publish(
             port: key.clone(),
             only_v6: ip.is_ipv6() && (both || published.host_ip.is_some()),
             virtual_address: false,
+            floats: table.floating.contains(&ip),
             only: None,
         };
         wanted_ports.insert(place, wanted_port);

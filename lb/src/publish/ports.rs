@@ -343,7 +343,8 @@ impl Ports {
         });
         let how = bind::How {
             only_v6: wanted_port.only_v6,
-            virtual_address: wanted_port.virtual_address,
+            may_be_absent: wanted_port.floats
+                || wanted_port.virtual_address && place.address.is_ipv6(),
             beside,
         };
         let listening = match place.protocol {

@@ -63,7 +63,7 @@ impl Steering {
     pub(super) fn listen(&mut self, at: SocketAddr) -> io::Result<TcpListener> {
         let how = How {
             only_v6: true,
-            virtual_address: true,
+            may_be_absent: at.is_ipv6(),
             beside: true,
         };
         let bind = |port| bind::tcp(SocketAddr::new(at.ip(), port), how);

@@ -14,6 +14,7 @@ use tokio::task::{JoinHandle, JoinSet};
 use super::*;
 
 mod inheriting;
+mod leaving;
 mod waking;
 
 const LOCAL: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
