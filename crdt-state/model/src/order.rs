@@ -91,6 +91,7 @@ mod tests {
                     expected: None,
                     provisional: false,
                     busy: false,
+                    fetched_at: None,
                     history: Vec::new(),
                     health: None,
                     failed_update: None,

@@ -250,6 +250,9 @@ pub struct Claim {
     /// Whether the application refuses its update for now, so that the next slots need not wait for it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub busy: bool,
+    /// When more of an image for its new revision last arrived, in milliseconds since the Unix epoch.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fetched_at: Option<u64>,
 }
 
 /// An update that failed before it stopped the old replica, or that the node has undone by itself.
@@ -312,6 +315,7 @@ impl Claim {
             expected: None,
             provisional: false,
             busy: false,
+            fetched_at: None,
         }
     }
 }

@@ -510,6 +510,7 @@ pub fn size(register: &NodeRegister) -> usize {
             + claim.container.as_ref().map_or(0, |id| id.len() + STEP)
             + STEP * claim.history.len()
             + claim.updated_at_restart.map_or(0, |_| STEP)
+            + claim.fetched_at.map_or(0, |_| STEP)
             + claim
                 .last_exit
                 .iter()

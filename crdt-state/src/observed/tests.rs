@@ -48,6 +48,7 @@ fn claim_of(name: &str, slot: Slot) -> Claim {
         gang: None,
         provisional: false,
         busy: false,
+        fetched_at: None,
         expected: None,
         slot: SlotId {
             service: name.parse().unwrap(),

@@ -49,6 +49,7 @@ fn claim(name: &str, index: u32, phase: Phase, ready: bool) -> Claim {
         gang: None,
         provisional: false,
         busy: false,
+        fetched_at: None,
         expected: None,
         slot: SlotId {
             service: key(name),

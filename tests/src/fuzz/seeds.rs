@@ -113,6 +113,7 @@ fn report(claims: u32) -> NodeReport {
         gang: None,
         provisional: false,
         busy: false,
+        fetched_at: None,
         expected: None,
         slot: SlotId {
             service: service("web"),

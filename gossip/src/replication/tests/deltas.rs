@@ -50,6 +50,7 @@ fn report(claims: u32, ready: bool) -> Box<NodeReport> {
         gang: None,
         provisional: false,
         busy: false,
+        fetched_at: None,
         expected: None,
         history: Vec::new(),
         health: None,

@@ -19,6 +19,7 @@ fn claim(service: u8, slot: u32, epoch: u64, leaving: bool) -> Claim {
         gang: None,
         provisional: false,
         busy: false,
+        fetched_at: None,
         expected: None,
         slot: SlotId {
             service: key(service),

@@ -218,8 +218,13 @@ impl LocalReplica {
         around: &mut Surroundings<'_>,
     ) {
         let progress = format!(", {} MB so far", bytes.div_ceil(1_000_000));
+        let is_own = self.id() == *id && self.claim.phase == Phase::Preparing;
+        if is_own || self.id_of_next().as_ref() == Some(id) {
+            self.claim.fetched_at = Some(around.now.wall);
+        }
         self.on_fetching(id, &progress, around);
-        if self.id() == *id && self.claim.phase == Phase::Preparing {
+        if is_own {
+            self.prolong_trial(around);
             self.claim.message = Some(format!("its image is being fetched{progress}"));
             around.report();
         }

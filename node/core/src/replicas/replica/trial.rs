@@ -8,9 +8,8 @@ use crate::cluster::ClusterView;
 use crate::services::rollout::fallback::PROBATION_MS;
 use crate::services::rollout::{Rollout, sites};
 
-/// Milliseconds from the first start within which a replica has to become ready, beyond the start
-/// period of its health check: long enough to fetch an image, and short enough for a person who
-/// follows a deploy.
+/// Milliseconds within which a replica has to become ready, beyond the start period of its health check. They count
+/// from its first start, or from the last progress of its image.
 const DEADLINE_MS: u64 = 120_000;
 
 /// The same for pods, as in Kubernetes. Init containers count too.
@@ -44,6 +43,14 @@ impl LocalReplica {
             return around.save();
         }
         self.fail_trial("is not ready in time", around);
+    }
+
+    /// Begins the deadline anew, because the start has made progress.
+    pub(super) fn prolong_trial(&mut self, around: &mut Surroundings<'_>) {
+        if let Some(since) = &mut self.trial_since {
+            *since = around.now.mono;
+            self.set_timer(around);
+        }
     }
 
     pub(super) fn fail_trial(&mut self, how: &str, around: &mut Surroundings<'_>) {

@@ -338,7 +338,7 @@ impl LocalReplica {
         next.is_some_and(|next| next.revision == revision && next.step == Step::Ready)
     }
 
-    fn id_of_next(&self) -> Option<WorkloadId> {
+    pub(super) fn id_of_next(&self) -> Option<WorkloadId> {
         let attempt = self.successor.as_ref()?.attempt?;
         Some(WorkloadId {
             attempt,

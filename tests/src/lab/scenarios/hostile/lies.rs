@@ -167,6 +167,7 @@ pub(super) fn claim(service: ServiceKey, index: u32, message: Option<String>) ->
         gang: None,
         provisional: false,
         busy: false,
+        fetched_at: None,
         expected: None,
         slot: SlotId {
             service,

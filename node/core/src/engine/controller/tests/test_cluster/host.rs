@@ -164,13 +164,20 @@ impl TestCluster {
     fn is_absent(&self, image: &str) -> bool {
         match self.absent.get(image) {
             Some(Absence::Coming(after)) => *after > self.now,
-            Some(Absence::Unknown | Absence::Unreachable) => true,
+            Some(Absence::Unknown | Absence::Unreachable | Absence::Stalling(_)) => true,
             None => false,
         }
     }
 
     fn start(&mut self, id: NodeId, workload: Workload) -> RuntimeEvent {
         self.judge_start(id, &workload);
+        if let Some(&Absence::Stalling(until)) = self.absent.get(&workload.spec.image) {
+            for after in (1_000..until.saturating_sub(self.now)).step_by(5_000) {
+                let event = RuntimeEvent::Fetched(workload.id.clone(), after);
+                self.push(after, id, Delivery::Runtime(event));
+            }
+            return RuntimeEvent::Preparing(workload.id);
+        }
         if self.is_absent(&workload.spec.image) {
             return RuntimeEvent::StartFailed {
                 id: workload.id,
@@ -475,13 +482,17 @@ pub(crate) enum Absence {
     Unreachable,
     /// It is being fetched until this instant.
     Coming(u64),
+    /// Its download makes progress until this instant, and never ends.
+    Stalling(u64),
 }
 
 impl Absence {
     fn reason(self) -> String {
         let text = match self {
             Self::Unknown => "its registry has no such image",
-            Self::Unreachable | Self::Coming(_) => "its registry does not answer",
+            Self::Unreachable | Self::Coming(_) | Self::Stalling(_) => {
+                "its registry does not answer"
+            }
         };
         text.to_owned()
     }
