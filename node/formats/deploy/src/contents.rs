@@ -8,7 +8,7 @@ use dunlin_api::{DeployService, Snapshot};
 use dunlin_compose::Project;
 use dunlin_state::model::DockerRecord;
 use dunlin_state::model::{
-    Canary, Consent, ContentId, FileMount, ItemKey, ItemKind, RiskKind, ServiceKey, ServiceSpec,
+    Consent, ContentId, FileMount, ItemKey, ItemKind, RiskKind, ServiceKey, ServiceSpec,
     template_namespace,
 };
 
@@ -97,8 +97,7 @@ impl Contents {
                 .and(&request.accept, false)
                 .and(&label, false)
                 .names(RiskKind::Unstaged.name());
-            let is_staged =
-                known.spec.policy.per.is_some() || matches!(service.canary, Some(Canary::Nodes(_)));
+            let is_staged = known.spec.policy.per.is_some() || service.canary.is_some();
             if !is_accepted && (could_strand || is_staged) {
                 return Err(Refusal::new(text).hint(format!(
                     "{hint}; or pass --accept unstaged, in git as the label dunlin.accept=unstaged"

@@ -116,7 +116,11 @@ impl Scaling {
             service.replicas.max(held)
         };
         // An update of a sleeping service has to start once, or only its next client would find it broken.
-        let least = u32::from(service.is_updating());
+        let mut least = u32::from(service.is_updating());
+        // A canary that is the only replica would get all requests.
+        if let Some(canary @ 1..) = service.rollout.canary {
+            least = canary.saturating_add(1);
+        }
         policy.clamp(chosen.unwrap_or_else(start).max(least))
     }
 

@@ -266,3 +266,20 @@ fn a_stopped_service_stays_stopped() {
     under_load(&mut cluster, 10, &|_| load(100));
     assert_eq!(running(&cluster), 3, "as many as before");
 }
+
+#[test]
+fn a_canary_is_never_the_only_replica() {
+    let mut cluster = TestCluster::new(2);
+    cluster.deploy("web", spec(), 1);
+    let set_canary = |cluster: &mut TestCluster, canary| {
+        cluster.edit(|desired| {
+            let web = desired.services.get_mut(&key("web")).unwrap();
+            std::sync::Arc::make_mut(&mut web.rollout).canary = canary;
+        });
+        under_load(cluster, 90, &|_| load(1));
+    };
+    set_canary(&mut cluster, Some(1));
+    assert_eq!(wanted(&cluster), BTreeSet::from([2]));
+    set_canary(&mut cluster, None);
+    assert_eq!(wanted(&cluster), BTreeSet::from([1]));
+}
