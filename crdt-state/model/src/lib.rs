@@ -5,6 +5,7 @@
 
 mod acme;
 mod address;
+mod advice;
 mod alert;
 mod autoscale;
 mod backup;
@@ -76,6 +77,7 @@ mod window;
 
 pub use acme::AcmeSetting;
 pub use address::{OwnAddress, PacketFacts, Segment};
+pub use advice::{Action, ActionKind, Advice};
 pub use alert::{
     ALERT_RULE_PREFIX, Impact, MAX_ALERT_NAME, MAX_ALERT_TEXT, MAX_NOTICES, MAX_PROBLEMS, Notice,
     NoticeStage, Problem, Receiver, alert_text,

@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::ServiceKey;
+use super::{Action, Advice, ServiceKey};
 
 /// How well a service or the cluster is. The order is worst first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
@@ -94,6 +94,9 @@ pub struct Finding {
     /// For a lost node with the data of several projects: the step that brings each back, worst first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub steps: Vec<ProjectStep>,
+    /// The commands of `next` that the panel offers.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub actions: Vec<Action>,
 }
 
 /// What brings one project back.
@@ -121,6 +124,18 @@ impl Finding {
             "started-empty",
         ]
         .contains(&self.rule())
+    }
+
+    pub fn next_step(&self) -> Option<Advice> {
+        Some(Advice {
+            text: self.next.clone()?,
+            actions: self.actions.clone(),
+        })
+    }
+
+    pub fn set_next_step(&mut self, step: Option<Advice>) {
+        let (text, actions) = step.map(|step| (step.text, step.actions)).unzip();
+        (self.next, self.actions) = (text, actions.unwrap_or_default());
     }
 
     /// The next steps, each with its label: `next`, or `next for shop`.
