@@ -129,6 +129,11 @@ fn print(plan: &PlannedService, context: &mut Context) -> Result<(), Failure> {
         PlannedChange::Unchanged => "unchanged",
     };
     context.out.line(format!("{name}: {change}"))?;
+    if let Some(why) = plan.obstacle.as_deref().map(printable) {
+        context
+            .out
+            .line(format!("  it does not run as deployed: {why}"))?;
+    }
     if let Some(before) = &plan.before {
         diff::print(before, &plan.after, context)?;
     }

@@ -10,6 +10,7 @@ pub mod alerts;
 pub mod auction;
 pub mod cluster;
 pub mod commitments;
+pub mod comparison;
 pub mod data;
 pub mod engine;
 pub mod git;

@@ -153,6 +153,18 @@ pub(crate) fn explain(key: &ServiceKey, view: &ClusterView) -> Option<String> {
         })
 }
 
+/// Why a gang can never start. Other jobs may wait for a larger node to join.
+pub(crate) fn impossible_gang(key: &ServiceKey, view: &ClusterView) -> Option<String> {
+    let service = view.desired.services.get(key)?;
+    service.spec.job.as_ref().filter(|job| job.gang)?;
+    let earlier = view
+        .node_without(dunlin_state::model::Feature::Queues)
+        .map(|node| {
+            format!("{node} is of an earlier release, which knows no gangs; upgrade or remove it")
+        });
+    earlier.or_else(|| never_fits(key, service, view))
+}
+
 /// Why a replica, or a whole gang, would not fit even if all known nodes were up and empty.
 pub(crate) fn never_fits(
     key: &ServiceKey,

@@ -11,13 +11,14 @@ mod disks;
 mod drift;
 mod expected;
 mod failover;
+mod gaps;
 mod git;
 mod groups;
 mod hosts;
 mod leftovers;
 mod members;
 mod operations;
-pub(crate) mod ports;
+mod ports;
 mod replicas;
 pub mod requests;
 mod reverted;
@@ -31,12 +32,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use dunlin_state::Now;
 use dunlin_state::desired::Service;
 use dunlin_state::model::names_namespace;
-use dunlin_state::model::{ClusterStatus, Finding, Level, ServiceKey, ServiceVerdict};
+use dunlin_state::model::{Advice, ClusterStatus, Finding, Level, ServiceKey, ServiceVerdict};
 
 use self::replicas::Replicas;
 use crate::cluster::ClusterView;
 use crate::cluster::liveness::NodeHealth;
 use crate::cluster::volumes::names;
+use crate::comparison::Comparer;
 
 /// The rules that name findings and alerts.
 pub mod rule {
@@ -55,6 +57,7 @@ pub mod rule {
     pub const PORT_CLOSED: &str = "port-closed";
     pub const INPUT_MISSING: &str = "input-missing";
     pub const UPDATING: &str = "updating";
+    pub const WAITING: &str = "waiting";
     pub const UPDATE_FAILED: &str = "update-failed";
     pub const REGISTRY: &str = "registry-failing";
     pub const PULLS: &str = "pulls-failing";
@@ -124,6 +127,8 @@ pub(crate) struct Fault {
     pub(crate) is_risk: bool,
     /// Whether its next step brings back data that a lost node has.
     pub(crate) recovers_data: bool,
+    /// Whether a new title is a new event, which the receivers of its open alert get too.
+    pub(crate) renews_alert: bool,
 }
 
 impl Fault {
@@ -158,8 +163,8 @@ impl Fault {
         self
     }
 
-    fn next(mut self, step: impl Into<String>) -> Self {
-        self.finding.next = Some(step.into());
+    fn next(mut self, step: impl Into<Advice>) -> Self {
+        self.finding.set_next_step(Some(step.into()));
         self
     }
 }
@@ -187,11 +192,57 @@ fn services<'a>(
     view: &'a ClusterView,
     scope: Scope<'a>,
 ) -> impl Iterator<Item = (&'a ServiceKey, &'a Service)> {
-    view.desired.services.iter().filter(move |(key, service)| {
-        service.jobs.run.is_none()
-            && view.is_concerned(service)
-            && scope.is_none_or(|scope| names_namespace(scope, key.namespace()))
-    })
+    let all = view.desired.services.iter();
+    all.filter(move |(key, service)| is_judged(view, scope, key, service))
+}
+
+fn is_judged(view: &ClusterView, scope: Scope<'_>, key: &ServiceKey, service: &Service) -> bool {
+    service.jobs.run.is_none()
+        && view.is_concerned(service)
+        && scope.is_none_or(|scope| names_namespace(scope, key.namespace()))
+}
+
+/// The outage of a running service, and its other faults. `requests` is what the proxies report.
+fn of_running(
+    view: &ClusterView,
+    replicas: &Replicas<'_>,
+    (key, service): (&ServiceKey, &Service),
+    requests: Option<Fault>,
+    wall: u64,
+) -> (Option<Fault>, Vec<Fault>) {
+    let mut outage = replicas.outage(key, service, requests);
+    // The template reports the halt of an update, once for all sites.
+    let update = updates::undone_at_site(key, service, replicas.of(key)).or_else(|| {
+        (!key.is_instance()).then(|| updates::rollout(key, service, replicas.of(key)))?
+    });
+    if let Some(outage) = &mut outage {
+        if let Some(update) = &update {
+            updates::blame(service, outage, update);
+        }
+        updates::offer_rollback(key, service, outage);
+        updates::suspect(key, service, outage, replicas.of(key), wall);
+    }
+    let effects = [
+        update,
+        updates::missing(key, service, view),
+        replicas.unhealthy(key),
+    ];
+    let effects = effects.into_iter().flatten().map(|mut fault| {
+        fault.finding.cause = outage.as_ref().map(|outage| outage.finding.name.clone());
+        fault
+    });
+    let others = [
+        updates::registry(key, service, view).map(|mut fault| {
+            // The lost node may be the only one that could ask the registry.
+            let lost = outage.as_ref().and_then(|one| one.finding.cause.clone());
+            fault.finding.cause = lost.filter(|_| fault.finding.level == Level::Unknown);
+            fault
+        }),
+        updates::job(key, service, wall),
+        ports::fault(&view.cluster, key, service),
+    ];
+    let faults = effects.chain(others.into_iter().flatten()).collect();
+    (outage, faults)
 }
 
 pub(crate) fn faults(view: &ClusterView, scope: Scope<'_>, now: Now) -> Faults {
@@ -204,50 +255,35 @@ pub(crate) fn faults(view: &ClusterView, scope: Scope<'_>, now: Now) -> Faults {
     {
         add(&mut faults, fault);
     }
-    let mut replicas = Replicas::new(view, now.wall);
+    let replicas = Replicas::new(view, now.wall);
+    let answering = view
+        .cluster
+        .registers()
+        .filter(|known| view.is_alive(known.node));
+    let comparer = Comparer::new(view, &replicas, answering.map(AsRef::as_ref), |_| true);
     let mut outages = BTreeMap::new();
-    for (key, service) in services(view, scope)
-        .filter(|(key, service)| service.running && !view.is_out_of_sight(key, service))
+    for (key, service) in services(view, scope).filter(|(key, one)| !view.is_out_of_sight(key, one))
     {
         let requests = faults.remove(&format!("{}/{key}", rule::REQUESTS));
-        let mut outage = replicas.outage(key, service, requests);
-        // The template reports the halt of an update, once for all sites.
-        let update = updates::undone_at_site(key, service, replicas.of(key)).or_else(|| {
-            let fault = updates::rollout(key, service, replicas.of(key));
-            fault.filter(|fault| !key.is_instance() || !fault.finding.level.is_wrong())
-        });
-        if let (Some(outage), Some(update)) = (&mut outage, &update) {
-            updates::blame(service, outage, update);
-        }
-        if let Some(outage) = &mut outage {
-            updates::offer_rollback(key, service, outage);
-            updates::suspect(key, service, outage, replicas.of(key), now.wall);
-        }
-        let missing = updates::missing(key, service, view);
-        for mut fault in update
-            .into_iter()
-            .chain(missing)
-            .chain(replicas.unhealthy(key))
-        {
-            fault.finding.cause = outage.as_ref().map(|outage| outage.finding.name.clone());
-            add(&mut faults, fault);
-        }
-        let others = [
-            updates::registry(key, service, view).map(|mut fault| {
-                // The lost node may be the only one that could ask the registry.
-                let lost = outage
-                    .as_ref()
-                    .and_then(|outage| outage.finding.cause.clone());
-                fault.finding.cause = lost.filter(|_| fault.finding.level == Level::Unknown);
-                fault
-            }),
-            updates::job(key, service, now.wall),
-            ports::fault(&view.cluster, key, service),
-        ];
-        for fault in others.into_iter().flatten() {
+        let (outage, own) = match service.running {
+            true => of_running(view, &replicas, (key, service), requests, now.wall),
+            false if comparer.living(key).is_empty() => continue,
+            false => (None, Vec::new()),
+        };
+        let known = outage.iter().chain(&own).map(|one| one.finding.level).min();
+        let gap = gaps::worst(key, service, &comparer.compare(key, service));
+        let gap = gap.filter(|gap| known.is_none_or(|known| gap.finding.level < known));
+        for fault in own.into_iter().chain(gap) {
             add(&mut faults, fault);
         }
         outages.extend(outage.map(|outage| (key, outage)));
+    }
+    // The cause of a run's wait says more than its job's own line.
+    for fault in gaps::of_runs(view, scope, &comparer) {
+        let known = faults.get(&fault.finding.name);
+        if known.is_none_or(|known| fault.finding.level <= known.finding.level) {
+            faults.insert(fault.finding.name.clone(), fault);
+        }
     }
     // The remaining reports are about services that no longer run.
     faults.retain(|name, _| split(name).0 != rule::REQUESTS);
@@ -365,6 +401,7 @@ fn take_risks(faults: &mut Faults) -> (Vec<Finding>, Level) {
 
 fn verdict(key: &ServiceKey, service: &Service, findings: Vec<Finding>) -> ServiceVerdict {
     let (level, summary) = match findings.first() {
+        Some(worst) if worst.rule() == rule::WAITING => (worst.level, worst.summary().to_owned()),
         _ if !service.running => (Level::Stopped, "the service is stopped".to_owned()),
         Some(worst) => (worst.level, worst.summary().to_owned()),
         None => replicas::when_well(service),

@@ -70,6 +70,9 @@ def test_pushes(forge: Forge) -> None:
     until("the failed build alerts", lambda: "the build of web has failed" in str(forge.alerts))
     require(host.ask("diff", "site/web", "--list", "--json") == before, "the failed build has changed the service")
     failed = str(repository(host)["runs"][0]["number"])
+    second = forge.push("broken again", "exit 4")
+    call()
+    until("the next failed commit alerts too", lambda: second[:7] in str(forge.alerts))
 
     forge.push("built", f"wget -qO- http://{ADDRESS}/gate")
     call()

@@ -50,6 +50,7 @@ fn example_plan() -> DeployPlan {
         scale_before: Some(1),
         scale_after: 3,
         revision: "abc".to_owned(),
+        obstacle: None,
         slots: vec![
             bound(slot(0, PlannedStep::Update, Some("n1")), "data", false),
             bound(slot(1, PlannedStep::Start, Some("n2")), "new", true),
@@ -75,6 +76,7 @@ fn example_plan() -> DeployPlan {
         scale_before: Some(1),
         scale_after: 1,
         revision: "def".to_owned(),
+        obstacle: None,
         slots: vec![slot(0, PlannedStep::Keep, Some("n1"))],
         refusals: vec![],
     };

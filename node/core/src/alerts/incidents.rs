@@ -195,7 +195,8 @@ impl Incidents {
             };
             let is_reported =
                 firing.reported.contains(receiver) && last.contains_key(name.as_str());
-            if is_due && !cause.is_some_and(hears) && !is_reported && !is_covered() {
+            let is_news = open.iter().any(|notice| is_renewed(notice, fault));
+            if is_due && !cause.is_some_and(hears) && (is_news || !is_reported && !is_covered()) {
                 let episode = last
                     .get(name.as_str())
                     .map_or(0, |last| last.episode)
@@ -270,6 +271,20 @@ impl Incidents {
         self.ended.insert(receiver.clone(), ended.clone());
         ended
     }
+}
+
+fn is_renewed(
+    notice: &Notice,
+    Fault {
+        finding,
+        renews_alert,
+        ..
+    }: &Fault,
+) -> bool {
+    *renews_alert
+        && notice.alert == finding.name
+        && notice.stage == NoticeStage::Sent
+        && !notice.text.starts_with(&finding.title)
 }
 
 fn is_same_outage(one: &str, other: &str) -> bool {

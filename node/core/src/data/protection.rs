@@ -203,7 +203,7 @@ impl Protection {
         }
         if let Some(user) = fences::unfenced_user(engine.desired(), volume) {
             self.lapses.push(format!(
-                "failover is not automatic, because {user} uses the volume without votes"
+                "failover is not automatic, because {user} uses the volume and has no voters"
             ));
         }
         for voter in &policy.voters {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_state::desired::TrustCommand;
 use dunlin_state::desired::{Command, Rejection, RolloutChange};
-use dunlin_state::model::{Canary, Feature, Mode, NodeId, ServiceKey};
+use dunlin_state::model::{Canary, Feature, NodeId, ServiceKey};
 use dunlin_state::model::{INSTANCE_MARK, LEAF_LABEL};
 
 use super::Engine;
@@ -242,26 +242,9 @@ impl Engine {
     /// The members that would run a global service if they were not away.
     pub fn away(&self, key: &ServiceKey) -> Vec<NodeId> {
         let view = self.controller.view();
-        let Some(service) = view
-            .desired
-            .services
-            .get(key)
-            .filter(|service| service.spec.mode == Mode::Global && service.running)
-        else {
-            return Vec::new();
-        };
-        let gone = view
-            .roster
-            .members()
-            .filter(|(node, _)| self.health(*node) == NodeHealth::Gone);
-        let matching = gone.chain(view.remembered()).filter(|(node, entry)| {
-            matches_constraints(
-                &service.spec,
-                key,
-                &NodeView::conditions(*node, &entry.host, NodeHealth::Gone, &view.desired),
-            )
-        });
-        Vec::from_iter(BTreeSet::from_iter(matching.map(|(node, _)| node)))
+        let service = view.desired.services.get(key);
+        let away = service.map(|service| crate::comparison::away(view, key, service));
+        Vec::from_iter(away.unwrap_or_default())
     }
 
     /// Whether this node and the other may restart their daemons at the same time: both are at the edge, at two sites,

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
+use std::rc::Rc;
 use std::sync::Arc;
 
 use dunlin_gossip::membership::{MemberId, MemberState};
@@ -23,6 +24,7 @@ use super::{Engine, VolumeCopy};
 use crate::cluster::liveness::NodeHealth;
 use crate::cluster::majority::Majority;
 use crate::cluster::{Cluster, quorum};
+use crate::comparison::{Comparer, Insight, ports};
 use crate::handover::FailedMove;
 use crate::io::{NodeConfig, WorkloadId};
 use crate::planning::explain::Explanation;
@@ -32,7 +34,7 @@ use crate::planning::standby::Copied;
 use crate::services::backups::DueBackup;
 use crate::services::depend::Wait;
 use crate::services::rollout::Rollout;
-use crate::verdict::{Scope, ports};
+use crate::verdict::Scope;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Member {
@@ -402,9 +404,23 @@ impl Engine {
         self.controller.identity_problems()
     }
 
-    /// Whether this node has lost the others while it tried an update of the service, so that it may go back.
-    pub fn lacks_witness(&self, service: &ServiceKey) -> bool {
-        self.controller.lacks_witness(service)
+    /// Why a gang can never start.
+    pub fn impossible_gang(&self, job: &ServiceKey) -> Option<String> {
+        crate::queues::impossible_gang(job, self.controller.view())
+    }
+
+    /// Compares the selected services with the published claims, which the route table has too.
+    pub fn comparer(&self, which: impl Fn(&ServiceKey) -> bool) -> Comparer<'_> {
+        let members = self.members().into_iter();
+        let alive = members.filter(|member| member.state == MemberState::Alive);
+        let alive = BTreeSet::from_iter(alive.map(|member| member.id.node).chain([self.me().node]));
+        let answering = self.observed().filter(|known| alive.contains(&known.node));
+        Comparer::new(
+            self.controller.view(),
+            self,
+            answering.map(Arc::as_ref),
+            which,
+        )
     }
 
     /// What a node would still have if it were removed now.
@@ -516,5 +532,15 @@ impl Engine {
     /// Registers that the cluster holds and that this node cannot interpret.
     pub fn invalid(&self) -> Vec<InvalidRegister> {
         self.replication.invalid()
+    }
+}
+
+impl Insight for Engine {
+    fn explain(&self, key: &ServiceKey) -> Option<Rc<Explanation>> {
+        Self::explain(self, key).map(Rc::new)
+    }
+
+    fn lacks_witness(&self, key: &ServiceKey) -> bool {
+        self.controller.lacks_witness(key)
     }
 }

@@ -1,7 +1,7 @@
 //! The state of a service's unattended updates, which every node derives from shared state.
 
 use dunlin_state::desired::Service;
-use dunlin_state::model::{ImageRef, NodeReport, Outcome, ServiceKey};
+use dunlin_state::model::{Advice, ImageRef, NodeReport, Outcome, ServiceKey, advice};
 use dunlin_workloads::images::is_rate_limit;
 
 /// Phrases with which a working registry reports that it lacks an image.
@@ -19,7 +19,7 @@ pub struct UpdateFault {
     /// What happened and why, without the service's name.
     pub text: String,
     /// The user's next step.
-    pub hint: String,
+    pub hint: Advice,
     /// The first failed poll, in milliseconds since the Unix epoch. `None` for a failed update.
     pub since: Option<u64>,
 }
@@ -56,30 +56,33 @@ pub fn failed(key: &ServiceKey, service: &Service) -> Option<UpdateFault> {
     let undone = rollout.previous.as_ref().filter(|_| rollout.is_rollback);
     let tried = undone.map_or(&service.spec, |undone| &undone.spec);
     let image = ImageRef::shown(&tried.image);
-    let (kind, end, or) = match (rollout.is_rollback, rollout.paused) {
+    let (kind, end, hint) = match (rollout.is_rollback, rollout.paused) {
         (true, false) => (
             UpdateFaultKind::RolledBack,
             " and was rolled back",
-            format!("stay with the running one: `dunlin restart --no-pull {key}`"),
+            advice!(
+                "push a fixed image, or stay with the running one: {}",
+                Restart(key)
+            ),
         ),
         (true, true) => (
             UpdateFaultKind::Failed,
             ", and so did its rollback",
-            format!("read `dunlin logs {key}`"),
+            advice!("push a fixed image, or read {}", Logs(key)),
         ),
         (false, _) => (
             UpdateFaultKind::Failed,
             "",
-            format!(
-                "run `dunlin rollback {}` if the old version can still read its data",
-                key.template()
+            advice!(
+                "push a fixed image, or run {} if the old version can still read its data",
+                RollBack(key.template())
             ),
         ),
     };
     Some(UpdateFault {
         kind,
         text: format!("the automatic update to {image} failed{end}: {reason}"),
-        hint: format!("push a fixed image, or {or}"),
+        hint,
         since: None,
     })
 }
@@ -128,7 +131,7 @@ pub(crate) fn unchecked<'a>(
     Some(UpdateFault {
         kind,
         text: format!("{text}: {}", tag.reason),
-        hint,
+        hint: hint.into(),
         since: Some(tag.since),
     })
 }

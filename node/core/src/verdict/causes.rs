@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_state::desired::{Desired, Service};
-use dunlin_state::model::{Finding, Level, NodeId, NodeReport, ProjectStep, ServiceKey, VolumeId};
+use dunlin_state::model::{
+    Finding, Level, NodeId, NodeReport, ProjectStep, ServiceKey, VolumeId, advice,
+};
 
 use super::replicas::Replicas;
 use super::{Fault, Faults, add, rule, split};
@@ -52,7 +54,7 @@ pub(super) fn link(
             .filter(|_| outage.after.is_some())
         {
             outage.finding.reason += &format!("; it needs {stopped}, which is stopped");
-            outage = outage.next(format!("`dunlin start {stopped}`"));
+            outage = outage.next(advice!("{}", Start(stopped)));
         }
         let down = needed[1..].iter().filter_map(|key| {
             let finding = &outages.get(key)?.finding;
@@ -118,7 +120,7 @@ fn add_steps(faults: &mut Faults) {
     }
     for (lost, steps) in steps {
         if let Some(Fault { finding, .. }) = faults.get_mut(&lost) {
-            finding.next = steps.first().map(|step| step.next.clone());
+            finding.set_next_step(steps.first().map(|step| step.next.clone().into()));
             finding.steps = Some(steps).filter(|all| all.len() > 1).unwrap_or_default();
         }
     }
@@ -165,12 +167,11 @@ fn attribute(faults: &mut Faults, name: &str, root: Finding) -> Option<()> {
     }
     // The service that waits for a lost node knows how to get its data back.
     let remedy = effect
-        .next
-        .clone()
+        .next_step()
         .filter(|_| is_direct && root.rule() == rule::NODE_LOST);
     if remedy.is_none() {
         effect.reason += &format!("; probable cause: {}", root.title);
-        effect.next = root.next.or(effect.next.take());
+        effect.set_next_step(root.next_step().or(effect.next_step()));
     }
     let effect = effect.clone();
     let cause = &mut faults.get_mut(&root.name)?.finding;
@@ -180,7 +181,7 @@ fn attribute(faults: &mut Faults, name: &str, root: Finding) -> Option<()> {
     if cause.last_lines.is_empty() && is_direct && !rule::OUTAGES.contains(&cause.rule()) {
         cause.last_lines = effect.last_lines;
     }
-    cause.next = remedy.or(cause.next.take());
+    cause.set_next_step(remedy.or(cause.next_step()));
     cause.affects.extend(effect.services);
     Some(())
 }
@@ -191,6 +192,16 @@ fn warnings(view: &ClusterView, faults: &Faults) -> Vec<(String, String)> {
     for name in faults.keys() {
         let (rule, subject) = split(name);
         let worse = match rule {
+            rule::WAITING => {
+                let waiting = subject
+                    .parse()
+                    .ok()
+                    .and_then(|key: ServiceKey| view.desired.services.get(&key));
+                let needed = waiting.into_iter().flat_map(|one| &one.spec.depends_on);
+                let jobs = needed.map(|on| format!("{}/{}", rule::JOB_FAILED, on.service));
+                links.extend(jobs.map(|job| (name.clone(), job)));
+                continue;
+            }
             rule::DISK_FILLING => rule::DISK_FULL,
             rule::VOLUME_FILLING => rule::VOLUME_FULL,
             rule::CERTIFICATE_ENDING => rule::CERTIFICATE_INVALID,

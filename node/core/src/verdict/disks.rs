@@ -1,6 +1,6 @@
 //! Disks that fail or hang, and what depends on them.
 
-use dunlin_state::model::{DiskCause, DiskFault, Level, NodeId, NodeRegister, VolumeId};
+use dunlin_state::model::{DiskCause, DiskFault, Level, NodeId, NodeRegister, VolumeId, advice};
 
 use super::{Fault, rule};
 use crate::cluster::ClusterView;
@@ -56,10 +56,8 @@ fn describe(
     let held = report.volumes.iter().filter(|held| held.used);
     let active = held.map(|held| &held.volume).filter(is_on_disk);
     let active = Vec::from_iter(active.filter(|volume| home(volume) == Some(node)));
-    let mut next = format!(
-        "read `dmesg` on {}, and repair or replace the disk",
-        report.name
-    );
+    let name = &report.name;
+    let mut next = advice!("read `dmesg` on {name}, and repair or replace the disk");
     let mut costs = Vec::new();
     for volume in &active {
         costs.push(match other_copy(view, volume, node) {
@@ -71,7 +69,7 @@ fn describe(
         .iter()
         .find(|one| other_copy(view, one, node).is_some())
     {
-        next = format!("`dunlin volume promote {volume}` switches to the standby copy; {next}");
+        next = advice!("{} switches to the standby copy", PromoteVolume(volume)).then(next);
     }
     let standbys = report.copies.iter().map(|copy| &copy.volume);
     for volume in standbys.filter(is_on_disk) {

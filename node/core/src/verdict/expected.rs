@@ -113,7 +113,7 @@ impl Absence<'_> {
             .map(|after| after.max(patience));
         if is_harmless {
             finding.level = finding.level.max(Level::Changing);
-            finding.next = None;
+            finding.set_next_step(None);
             let is_away = self.since.is_some() || self.report.stopping;
             if is_away && finding.rule() == rule::UNPROTECTED {
                 finding.reason = format!(

@@ -1,7 +1,7 @@
 //! Commits that do not reach their projects.
 
 use dunlin_state::desired::Desired;
-use dunlin_state::model::{GitPhase, Level, ProjectKey};
+use dunlin_state::model::{GitPhase, Level, ProjectKey, advice};
 
 use super::{Fault, rule};
 use crate::cluster::ClusterView;
@@ -29,26 +29,30 @@ fn of(desired: &Desired, project: &ProjectKey, is_cut_off: bool) -> Option<Fault
         _ if is_cut_off => (
             format!("new commits of {project} wait"),
             Majority::LACKING.to_owned(),
-            format!(
-                "start or remove the lost nodes; if they are off, `dunlin git sync {project} --alone` deploys without them"
+            advice!(
+                "start or remove the lost nodes; if they are off, {} deploys without them",
+                DeployAlone(project)
             ),
             AWAY_MS,
         ),
         (Some((reason, _)), _) => (
             format!("the repository of {project} cannot be fetched"),
             reason,
-            format!("check its server; `dunlin git update {project}` changes its settings"),
+            advice!(
+                "check its server; {} changes its settings",
+                GitSettings(project)
+            ),
             AWAY_MS,
         ),
         (None, Some(run)) if matches!(run.phase, GitPhase::Waiting | GitPhase::Failed) => {
             let (what, next) = match run.phase {
                 GitPhase::Waiting => (
                     "needs approval",
-                    format!("`dunlin git approve {project}`, or push another commit"),
+                    advice!("{}, or push another commit", ApproveCommit(project)),
                 ),
                 _ => (
                     "was not deployed",
-                    format!("see `dunlin git log {project}`, and push a fix"),
+                    advice!("see {}, and push a fix", CommitLog(project)),
                 ),
             };
             (
@@ -68,6 +72,8 @@ fn of(desired: &Desired, project: &ProjectKey, is_cut_off: bool) -> Option<Fault
     );
     let mut fault = Fault::new(name, Level::Warning, title);
     fault.finding.reason = reason;
+    // Each commit that fails may have done its own harm.
+    fault.renews_alert = after == 0;
     fault.namespace = Some(project.namespace.clone());
     Some(fault.after(after).next(next))
 }

@@ -123,7 +123,7 @@ pub(super) fn merge(name: &str, title: &str, members: Vec<&mut Fault>) -> Option
         .min_by_key(|finding| finding.level)?;
     let mut merged = Fault::new(name.to_owned(), worst.level, title.to_owned());
     merged.finding.reason = worst.summary().to_owned();
-    merged.finding.next.clone_from(&worst.next);
+    merged.finding.set_next_step(worst.next_step());
     merged.after = members.iter().filter_map(|member| member.after).min();
     let mut affected = BTreeSet::new();
     for Fault { finding, .. } in members {

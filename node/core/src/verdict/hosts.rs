@@ -6,7 +6,7 @@ use dunlin_state::Now;
 use dunlin_state::desired::Service;
 use dunlin_state::model::{
     Availability, DiskFault, Failover, Finding, Level, MAX_PROBLEMS, NodeId, NodeReport, Phrase,
-    Problem, ServiceKey, Slot, VolumeKind,
+    Problem, ServiceKey, Slot, VolumeKind, advice,
 };
 use dunlin_state::windows::in_words;
 
@@ -132,9 +132,9 @@ fn of_node(
             };
             // The fault may be this node's own, and the others well.
             Some(fault.after(patience).next(if view.isolation.is_cut_off() {
-                format!("start {name} again; if it runs, check the network of this node, which reaches fewer than half of the nodes")
+                advice!("start {name} again; if it runs, check the network of this node, which reaches fewer than half of the nodes")
             } else {
-                format!("start {name} again; if it is gone for good, `dunlin node rm {name}`")
+                advice!("start {name} again; if it is gone for good, {}", RemoveNode(name))
             }))
         }
         NodeHealth::Alive | NodeHealth::Suspect if has_full_disk(report) => {

@@ -1,19 +1,24 @@
 //! Judges a service by its replicas.
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
 
 use dunlin_state::desired::Service;
 use dunlin_state::model::{
     Amounts, Claim, FailedStart, Health, Level, Mode, NodeId, Phase, ServiceKey, Slot, Trial,
+    advice,
 };
 
 use super::{Fault, LATER_MS, SOON_MS, rule};
 use crate::cluster::liveness::NodeHealth;
 use crate::cluster::{ClusterView, volumes};
+use crate::comparison::Insight;
 use crate::placement::{Reason, Shares, Verdict};
 use crate::planning::explain::{
     Explanation, NodeExplanation, Sources, default_message, explain, ready_count,
 };
+use crate::queues;
 use crate::services::depend::Gate;
 
 /// Milliseconds that a replica may take to get a node, and to become ready.
@@ -23,7 +28,7 @@ const START_MS: u64 = 60_000;
 const RETRY_MS: u64 = 10_000;
 
 /// Services whose placement is explained in one evaluation. Each explanation reads all claims of all nodes.
-const MAX_EXPLAINED: usize = 64;
+pub(super) const MAX_EXPLAINED: usize = 64;
 
 #[derive(Clone, Copy)]
 pub(super) struct Replica<'a> {
@@ -71,6 +76,9 @@ impl Replica<'_> {
             .rev()
             .take_while(|step| !step.ready);
         let since = unready.last().map_or(self.claim.since, |step| step.at);
+        // A new revision may take its time while its image arrives. A replica that was serving elsewhere may not.
+        let is_new = self.claim.trial == Trial::Pending;
+        let since = since.max(self.claim.fetched_at.filter(|_| is_new).unwrap_or(0));
         // A clock that is far ahead must not hide the fault.
         wall.abs_diff(since) >= START_MS
     }
@@ -112,12 +120,13 @@ impl Replica<'_> {
         };
         fault.finding.last_lines = exit.map(|exit| exit.last_words.clone()).unwrap_or_default();
         fault.next(match claim.phase {
-            _ if is_oom => "raise its memory limit and deploy again".to_owned(),
-            Phase::Failed => format!(
-                "its restart policy does not restart it: fix the cause, then `dunlin restart --no-pull {key}`"
+            _ if is_oom => advice!("raise its memory limit and deploy again"),
+            Phase::Failed => advice!(
+                "its restart policy does not restart it: fix the cause, then {}",
+                Restart(key)
             ),
-            _ if !has_run => format!("read `dunlin explain {key}`"),
-            _ => format!("read `dunlin logs {key}`"),
+            _ if !has_run => advice!("read {}", Explain(key)),
+            _ => advice!("read {}", Logs(key)),
         })
     }
 }
@@ -127,7 +136,8 @@ pub(super) struct Replicas<'a> {
     wall: u64,
     /// With the last claims of lost nodes.
     all: BTreeMap<&'a ServiceKey, Vec<Replica<'a>>>,
-    explained: usize,
+    /// At most [`MAX_EXPLAINED`].
+    explained: RefCell<BTreeMap<ServiceKey, Rc<Explanation>>>,
 }
 
 impl<'a> Replicas<'a> {
@@ -153,7 +163,7 @@ impl<'a> Replicas<'a> {
             view,
             wall,
             all,
-            explained: 0,
+            explained: RefCell::default(),
         }
     }
 
@@ -170,7 +180,7 @@ impl<'a> Replicas<'a> {
 
     /// Finds what keeps the service from serving its clients in full. `requests` is what the proxies report.
     pub(super) fn outage(
-        &mut self,
+        &self,
         key: &ServiceKey,
         service: &Service,
         requests: Option<Fault>,
@@ -186,7 +196,7 @@ impl<'a> Replicas<'a> {
             .or(lacking)
     }
 
-    fn lacking(&mut self, key: &ServiceKey, service: &Service) -> Option<Fault> {
+    fn lacking(&self, key: &ServiceKey, service: &Service) -> Option<Fault> {
         let wanted = match service.spec.mode {
             _ if service.is_job() || service.is_template() => return None,
             Mode::Replicated => service.wanted_replicas() as usize,
@@ -226,6 +236,13 @@ impl<'a> Replicas<'a> {
         let mut worst = faults
             .into_iter()
             .min_by_key(|fault| (fault.finding.level, fault.after.is_none(), fault.after))?;
+        // The user may have deployed a mend, and has to know why that does not come.
+        if let Some(wait) = Gate::of(self.view)
+            .wait(key, service)
+            .filter(|_| slots.len() >= wanted)
+        {
+            worst.finding.reason += &format!("; its update {}", wait.text);
+        }
         if wanted > 1 {
             worst.finding.reason =
                 format!("{}; {}", ready_count(ready, wanted), worst.finding.reason);
@@ -260,7 +277,7 @@ impl<'a> Replicas<'a> {
     }
 
     /// Whether the service lacks only room that it would have to borrow.
-    fn has_its_share(&mut self, key: &ServiceKey, service: &Service) -> bool {
+    fn has_its_share(&self, key: &ServiceKey, service: &Service) -> bool {
         if !borrows(service) {
             return false;
         }
@@ -282,7 +299,7 @@ impl<'a> Replicas<'a> {
     }
 
     fn vacancy(
-        &mut self,
+        &self,
         key: &ServiceKey,
         service: &Service,
         held: &BTreeSet<Slot>,
@@ -290,13 +307,12 @@ impl<'a> Replicas<'a> {
     ) -> Fault {
         let fault =
             |level, reason| Fault::of_service(rule::UNREADY, key, level, reason).after(START_MS);
-        let (mut reason, nodes) = self
-            .explain(key)
-            .map(|found| (found.cause, found.nodes))
-            .unwrap_or_default();
+        let found = self.explain(key);
+        let mut reason = found.as_ref().and_then(|found| found.cause.clone());
+        let nodes = found.as_ref().map_or(&[][..], |found| &found.nodes);
         if let Some(wait) = Gate::of(self.view).wait(key, service) {
             // Its hook needs the data too, so that wait would not end by itself.
-            let Some(lack) = lack_of_data(&nodes) else {
+            let Some(lack) = lack_of_data(nodes) else {
                 let mut needed = service
                     .spec
                     .depends_on
@@ -310,7 +326,7 @@ impl<'a> Replicas<'a> {
         }
         let reason = reason.unwrap_or_else(|| "a replica has no node".to_owned());
         let mut refusals = Vec::new();
-        for node in &nodes {
+        for node in nodes {
             match &node.verdict {
                 Verdict::Fit { .. } if held.contains(&Slot::Node(node.node)) => {}
                 Verdict::Fit { .. } => return fault(Level::Changing, reason),
@@ -322,8 +338,8 @@ impl<'a> Replicas<'a> {
             (lost.is_some() || key.is_instance()) && matches!(reason, Reason::DataElsewhere(_))
         });
         let next = of_data.map_or_else(
-            || format!("`dunlin explain {key}` says what each node lacks"),
-            |reason| reason.fix(),
+            || advice!("{} says what each node lacks", Explain(key)),
+            |reason| reason.fix().into(),
         );
         let mut fault = fault(level, reason).next(next);
         fault.recovers_data = of_data.is_some();
@@ -354,9 +370,33 @@ impl<'a> Replicas<'a> {
         nodes.find(|node| cluster.health(*node) == NodeHealth::Gone)
     }
 
+    /// Finds a replica that gets traffic although the health check of its image fails.
+    pub(super) fn unhealthy(&self, key: &ServiceKey) -> Option<Fault> {
+        let replica = self
+            .of(key)
+            .find(|r| r.claim.ready && r.claim.health == Some(Health::Unhealthy))?;
+        let why = replica
+            .claim
+            .message
+            .as_deref()
+            .unwrap_or("its health check fails");
+        let reason = format!("its replica on {} is unhealthy: {why}", replica.node_name);
+        let fault = Fault::of_service(rule::UNHEALTHY, key, Level::Warning, reason);
+        Some(
+            fault
+                .after(LATER_MS)
+                .next(advice!("read {}, or correct its `healthcheck`", Logs(key))),
+        )
+    }
+}
+
+impl Insight for Replicas<'_> {
     /// Explains from the registers alone, so that every node gets the same answer.
-    fn explain(&mut self, key: &ServiceKey) -> Option<Explanation> {
-        self.explained += 1;
+    fn explain(&self, key: &ServiceKey) -> Option<Rc<Explanation>> {
+        let mut known = self.explained.borrow_mut();
+        if known.contains_key(key) || known.len() >= MAX_EXPLAINED {
+            return known.get(key).cloned();
+        }
         let cluster = &self.view.cluster;
         let own_refusal = |revision: &str| {
             let mut failed = cluster.register(cluster.me())?.report.failed_starts.iter();
@@ -372,31 +412,18 @@ impl<'a> Replicas<'a> {
             desired: &self.view.desired,
             last_round: None,
             pending: Vec::new(),
-            queued: None,
+            queued: (self.view.desired.services.get(key))
+                .and_then(|service| service.jobs.run.as_ref())
+                .and_then(|_| queues::explain(key, self.view)),
             own_refusal: &own_refusal,
         };
-        (self.explained <= MAX_EXPLAINED).then(|| explain(key, &sources))?
-    }
-
-    /// Finds a replica that gets traffic although the health check of its image fails.
-    pub(super) fn unhealthy(&self, key: &ServiceKey) -> Option<Fault> {
-        let replica = self
-            .of(key)
-            .find(|r| r.claim.ready && r.claim.health == Some(Health::Unhealthy))?;
-        let why = replica
-            .claim
-            .message
-            .as_deref()
-            .unwrap_or("its health check fails");
-        let reason = format!("its replica on {} is unhealthy: {why}", replica.node_name);
-        let fault = Fault::of_service(rule::UNHEALTHY, key, Level::Warning, reason);
-        Some(fault.after(LATER_MS).next(format!(
-            "read `dunlin logs {key}`, or correct its `healthcheck`"
-        )))
+        let found = Rc::new(explain(key, &sources)?);
+        known.insert(key.clone(), Rc::clone(&found));
+        Some(found)
     }
 }
 
-fn borrows(service: &Service) -> bool {
+pub(super) fn borrows(service: &Service) -> bool {
     service.is_queued() && service.spec.policy.preemptible
 }
 

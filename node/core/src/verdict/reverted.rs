@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dunlin_state::model::{Level, NodeId, ServiceKey, VolumeId};
+use dunlin_state::model::{Level, NodeId, ServiceKey, VolumeId, advice};
 use dunlin_state::windows::in_words;
 
 use super::{Fault, SOON_MS, rule};
@@ -47,16 +47,17 @@ fn fault(view: &ClusterView, volumes: &BTreeMap<&VolumeId, Option<NodeId>>) -> O
             format!(
                 "{holder} has gone back to older data of {named}, as after a revert to a snapshot"
             ),
-            format!(
-                "`dunlin volume promote {named}` switches to the newer copy; \
-                 `dunlin volume promote {named} --node {holder} --force` keeps the older data"
+            advice!(
+                "{} switches to the newer copy; \
+                 `dunlin volume promote {named} --node {holder} --force` keeps the older data",
+                PromoteVolume(named)
             ),
         ),
         None => (
             format!("no node has the data of {named} any more"),
-            format!(
-                "`dunlin volume promote {named}` switches to the copy; \
-                 `dunlin volume create --force {volume}` begins empty"
+            advice!(
+                "{} switches to the copy; `dunlin volume create --force {volume}` begins empty",
+                PromoteVolume(named)
             ),
         ),
     };

@@ -1,11 +1,12 @@
 //! Judges a service by its rollout, its registry and its runs.
 
 use dunlin_state::desired::Service;
-use dunlin_state::model::{ImageRef, Level, Mode, Outcome, Phrase, ServiceKey};
+use dunlin_state::model::{ImageRef, Level, Mode, Outcome, Phrase, ServiceKey, advice};
 
 use super::replicas::Replica;
 use super::{Fault, LATER_MS, SOON_MS, rule};
 use crate::cluster::ClusterView;
+use crate::comparison::{Gap, hooks};
 use crate::services::rollout::sites::went_back;
 use crate::services::updates::{self, UpdateFaultKind};
 
@@ -18,19 +19,19 @@ const JOB_RECENT_MS: u64 = 24 * 3_600_000;
 /// Milliseconds after an automatic update in which an outage names it.
 const UPDATE_RECENT_MS: u64 = 3_600_000;
 
-/// Finds why the newest specification does not run everywhere, with the last lines of the version that has failed.
+/// Finds a failed update, with the last lines of the version that has failed.
 pub(super) fn rollout<'a>(
     key: &ServiceKey,
     service: &Service,
     replicas: impl Iterator<Item = Replica<'a>>,
 ) -> Option<Fault> {
     let replicas: Vec<_> = replicas.collect();
-    let mut fault = unfinished(key, service, replicas.iter().copied())?;
+    let mut fault = failure(key, service, replicas.iter().copied())?;
     let finding = &mut fault.finding;
     if let Some((reason, lines)) = Phrase::LogEnds.around(&finding.reason) {
         finding.last_lines = vec![lines.to_owned()];
         finding.reason = reason.to_owned();
-    } else if finding.level.is_wrong() {
+    } else {
         let mut failed = replicas
             .iter()
             .map(|replica| replica.claim)
@@ -43,18 +44,18 @@ pub(super) fn rollout<'a>(
     Some(fault)
 }
 
-fn unfinished<'a>(
+fn failure<'a>(
     key: &ServiceKey,
     service: &Service,
     replicas: impl Iterator<Item = Replica<'a>>,
 ) -> Option<Fault> {
-    let fault = |level, reason| Fault::of_service(rule::UPDATE_FAILED, key, level, reason);
-    let failed = |reason| fault(Level::Warning, reason).after(SOON_MS);
+    let failed =
+        |reason| Fault::of_service(rule::UPDATE_FAILED, key, Level::Warning, reason).after(SOON_MS);
     let whole = key.template();
     let rollout = &service.rollout;
     let undo = || match rollout.is_restart() {
-        true => format!("fix the cause, then `dunlin rollout resume {whole}`"),
-        false => format!("fix and deploy again, or `dunlin rollback {whole}`"),
+        true => advice!("fix the cause, then {}", ResumeRollout(whole)),
+        false => advice!("fix and deploy again, or {}", RollBack(whole)),
     };
     if let Some(update) = updates::failed(key, service) {
         return Some(failed(update.text).next(update.hint));
@@ -64,8 +65,9 @@ fn unfinished<'a>(
             return Some(failed(format!("its update failed; rollout paused: {why}")).next(undo()));
         }
         Some(why) if rollout.is_rollback => {
-            let next = format!(
-                "fix and deploy again, or stay with this version: `dunlin restart --no-pull {key}`"
+            let next = advice!(
+                "fix and deploy again, or stay with this version: {}",
+                Restart(key)
             );
             return Some(
                 failed(format!("its update failed and was rolled back: {why}")).next(next),
@@ -73,8 +75,9 @@ fn unfinished<'a>(
         }
         _ => {}
     }
-    if let Some(reason) = failed_hook(service) {
-        return Some(failed(reason).next(undo()));
+    let mut hooks = hooks(service).into_iter().rev().flatten();
+    if let Some(hook) = hooks.find(|hook| matches!(hook, Gap::HookFailed(..))) {
+        return Some(failed(hook.to_string()).next(undo()));
     }
     let outdated = replicas.filter(|r| {
         !service.allows(r.claim.slot.slot, &r.claim.revision) && !r.claim.phase.has_ended()
@@ -86,7 +89,11 @@ fn unfinished<'a>(
     {
         return Some(
             failed("a node lost contact while it tried the update, and went back".to_owned()).next(
-                format!("`dunlin ps {key}` names it; `dunlin rollout resume {whole}` tries again"),
+                advice!(
+                    "{} names it; {} tries again",
+                    Replicas(key),
+                    ResumeRollout(whole)
+                ),
             ),
         );
     }
@@ -96,21 +103,8 @@ fn unfinished<'a>(
             .as_ref()
             .filter(|text| Phrase::RetriedUpdate.is_in(text))
     });
-    let changing =
-        |reason: &str| Fault::of_service(rule::UPDATING, key, Level::Changing, reason.to_owned());
-    match retried.max() {
-        _ if rollout.paused => Some(
-            changing("a user has paused its rollout")
-                .next(format!("`dunlin rollout resume {whole}`")),
-        ),
-        Some(Some(why)) => Some(failed(why.clone()).after(LATER_MS).next(undo())),
-        Some(None) => Some(changing("its replicas are being updated")),
-        None if rollout.canary.is_some() => Some(
-            changing("only its canary has the new version")
-                .next(format!("`dunlin rollout promote {whole}`, or `abort`")),
-        ),
-        None => None,
-    }
+    let why = retried.max().flatten().filter(|_| !rollout.paused)?;
+    Some(failed(why.clone()).after(LATER_MS).next(undo()))
 }
 
 /// Finds the failed update that a site has undone by itself. The template knows nothing of it.
@@ -128,8 +122,9 @@ pub(super) fn undone_at_site<'a>(
     );
     let mut fault = Fault::of_service(rule::UPDATE_FAILED, key, Level::Warning, reason);
     fault.finding.last_lines.extend(lines.map(str::to_owned));
-    Some(fault.after(SOON_MS).next(format!(
-        "fix and deploy again; `dunlin rollout resume {key}` tries again, and `dunlin rollout pause {key}` keeps this version"
+    Some(fault.after(SOON_MS).next(advice!(
+        "fix and deploy again; {} tries again, and `dunlin rollout pause {key}` keeps this version",
+        ResumeRollout(key)
     )))
 }
 
@@ -154,18 +149,6 @@ pub(super) fn missing(key: &ServiceKey, service: &Service, view: &ClusterView) -
     Some(fault.after(LATER_MS).next(missing.fix))
 }
 
-fn failed_hook(service: &Service) -> Option<String> {
-    let hooks = [
-        ("pre-deploy", service.pre_hook()),
-        ("post-deploy", service.post_hook()),
-    ];
-    hooks.into_iter().find_map(|(which, run)| {
-        let end = service.jobs.runs.get(&run?)?.result.as_ref()?;
-        let why = end.reason.as_deref().unwrap_or("no reason was recorded");
-        (end.outcome != Outcome::Succeeded).then(|| format!("its {which} hook has failed: {why}"))
-    })
-}
-
 /// Names the way back from an unfinished update whose replicas crash. A repeated deploy resumes a paused rollout, so
 /// [`blame`] is silent until the next failure.
 pub(super) fn offer_rollback(key: &ServiceKey, service: &Service, outage: &mut Fault) {
@@ -175,28 +158,24 @@ pub(super) fn offer_rollback(key: &ServiceKey, service: &Service, outage: &mut F
         && rollout.previous.is_some()
         && [rule::CRASH_LOOP, rule::UNREADY].contains(&finding.rule())
         && finding.cause.is_none()
-        && let Some(next) = &mut finding.next
+        && let Some(next) = finding.next_step()
     {
-        let whole = key.template();
-        *next = format!("{next}; `dunlin rollback {whole}` undoes its update");
+        let back = advice!("{} undoes its update", RollBack(key.template()));
+        finding.set_next_step(Some(next.then(back)));
     }
 }
 
 /// Names the failed update in the outage that it causes.
 pub(super) fn blame(service: &Service, outage: &mut Fault, update: &Fault) {
     let (rollout, finding) = (&service.rollout, &mut outage.finding);
-    if rollout.paused
-        && update.finding.level.is_wrong()
-        && finding.level <= Level::Degraded
-        && finding.cause.is_none()
-    {
+    if rollout.paused && finding.level <= Level::Degraded && finding.cause.is_none() {
         let which = if rollout.unattended {
             "an automatic"
         } else {
             "its"
         };
         finding.reason = format!("{which} update failed, rollout paused; {}", finding.reason);
-        finding.next.clone_from(&update.finding.next);
+        finding.set_next_step(update.finding.next_step());
     }
 }
 
@@ -222,14 +201,15 @@ pub(super) fn suspect<'a>(
         && !rollout.paused
         && finding.level <= Level::Degraded
         && finding.cause.is_none()
-        && (!rollout.done || replicas.any(is_recent))
+        && (!rollout.done && rollout.previous.is_some() || replicas.any(is_recent))
     {
         let image = ImageRef::shown(&service.spec.image);
         finding.reason = format!("after the automatic update to {image}, {}", finding.reason);
-        finding.next = Some(format!(
-            "read `dunlin logs {key}`; push a fixed image, or run `dunlin rollback {}` if the old version can still read its data",
-            key.template()
-        ));
+        finding.set_next_step(Some(advice!(
+            "read {}; push a fixed image, or run {} if the old version can still read its data",
+            Logs(key),
+            RollBack(key.template())
+        )));
     }
 }
 
@@ -258,8 +238,10 @@ fn missed(key: &ServiceKey, job: &Service) -> Option<Fault> {
     let reason = end.result.as_ref()?.reason.clone()?;
     let mut fault = Fault::of_service(rule::JOB_FAILED, key, Level::Warning, reason);
     fault.finding.title = format!("job {key} has missed a run");
-    Some(fault.after(LATER_MS).next(format!(
-        "`dunlin job ls {key}` shows it, and `dunlin job run {key}` makes up for it; 'catch_up: last' does that by itself"
+    Some(fault.after(LATER_MS).next(advice!(
+        "{} shows it, and {} makes up for it; 'catch_up: last' does that by itself",
+        ListRuns(key),
+        RunJob(key)
     )))
 }
 
@@ -288,9 +270,9 @@ fn failed_run(key: &ServiceKey, job: &Service, wall: u64) -> Option<Fault> {
             .iter()
             .map(|one| one.spec.container_name());
         let failed = names.find(|name| Phrase::Container(name).is_in(reason));
-        let flag = failed.map(|name| format!(" -c {name}")).unwrap_or_default();
-        fault.next(format!(
-            "read `dunlin logs {key}{flag}`, then `dunlin job run {key}`"
-        ))
+        fault.next(match failed {
+            Some(name) => advice!("read `dunlin logs {key} -c {name}`, then {}", RunJob(key)),
+            None => advice!("read {}, then {}", Logs(key), RunJob(key)),
+        })
     })
 }

@@ -43,6 +43,9 @@ pub struct PlannedService {
     pub slots: Vec<PlannedSlot>,
     /// Why each node refuses the replica, if a slot cannot be placed.
     pub refusals: Vec<NodeVerdict>,
+    /// Why the service does not run as its current specification asks.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub obstacle: Option<String>,
 }
 
 /// Whether a service is new or changes.

@@ -14,6 +14,7 @@ use dunlin_api::{
     AutoscaleStatus, Maintenance, NamedWindow, Node, NodeState, PendingStop, PortProblem, Replica,
     ReplicaList, ServiceDetail, ServiceProgress, ServiceSummary, WaitingService,
 };
+use dunlin_core::comparison::{self, Gap};
 use dunlin_core::data::{ending, with_short_names};
 use dunlin_core::engine::Engine;
 use dunlin_gossip::membership::MemberState;
@@ -261,9 +262,11 @@ fn notes(engine: &Engine, wanted: &Wanted) -> Vec<String> {
 
 /// Why a service's latest change did not take effect as requested. Its running replicas may still all be healthy.
 fn stuck(service: &Service) -> Option<String> {
-    let after = jobs::after_deploy(service).and_then(Result::err);
-    let rollout = || rollouts::halted(service).or_else(|| rollouts::fell_back(service));
-    after.or_else(rollout)
+    let [after, _] = comparison::hooks(service);
+    let after = after.filter(|hook| matches!(hook, Gap::HookFailed(..)));
+    let halt = after.or_else(|| Gap::of_pause(service));
+    halt.map(|gap| gap.to_string())
+        .or_else(|| rollouts::fell_back(service))
 }
 
 /// Conflicting changes that users made on two sides of a partition, if any.
@@ -281,8 +284,7 @@ fn conflict(engine: &Engine, key: &ServiceKey) -> Option<Conflict> {
 }
 
 pub fn services(engine: &Engine, which: impl Fn(&ServiceKey) -> bool) -> Vec<ServiceSummary> {
-    let states = states(engine);
-    let claims = Claims::gather(engine, &states, |key| which(key) || which(&key.template()));
+    let comparer = engine.comparer(&which);
     // Runs are listed under their job, not as services.
     let listed = engine.desired().services.iter();
     let listed = listed
@@ -290,7 +292,7 @@ pub fn services(engine: &Engine, which: impl Fn(&ServiceKey) -> bool) -> Vec<Ser
             sites::is_listed(engine, key, &which) && service.jobs.run.is_none()
         })
         .map(|(key, service)| {
-            let (wanted, ready) = outlook::count(engine, &claims, key, service, &states);
+            let (wanted, ready) = comparer.count(key, service);
             ServiceSummary {
                 service: key.clone(),
                 mode: service.spec.mode,
@@ -344,23 +346,23 @@ pub fn detail(engine: &Engine, key: &ServiceKey) -> Option<ServiceDetail> {
 }
 
 pub fn progress(engine: &Engine, which: impl Fn(&ServiceKey) -> bool) -> Vec<ServiceProgress> {
-    let states = states(engine);
-    let claims = Claims::gather(engine, &states, |key| which(key) || which(&key.template()));
+    let comparer = engine.comparer(&which);
     let listed = engine
         .desired()
         .services
         .iter()
         .filter(|(key, _)| which(key));
     listed
-        .map(|(key, service)| outlook::progress(engine, &claims, key, service, &states))
+        .map(|(key, service)| {
+            outlook::progress(engine, key, service, comparer.compare(key, service))
+        })
         .collect()
 }
 
 /// Claims of the selected services, with the winner of each slot.
-pub(crate) struct Claims<'a> {
+struct Claims<'a> {
     all: Vec<(&'a NodeRegister, &'a Claim)>,
     winners: BTreeMap<&'a SlotId, (NodeId, &'a Claim)>,
-    by_service: BTreeMap<&'a ServiceKey, Vec<usize>>,
 }
 
 impl<'a> Claims<'a> {
@@ -372,7 +374,6 @@ impl<'a> Claims<'a> {
         let mut claims = Self {
             all: Vec::new(),
             winners: BTreeMap::new(),
-            by_service: BTreeMap::new(),
         };
         for register in engine.observed() {
             for claim in register
@@ -387,23 +388,7 @@ impl<'a> Claims<'a> {
         claims
             .all
             .sort_by_key(|&(register, claim)| (&claim.slot, &register.report.name, register.node));
-        for (at, (_, claim)) in claims.all.iter().enumerate() {
-            claims
-                .by_service
-                .entry(&claim.slot.service)
-                .or_default()
-                .push(at);
-        }
         claims
-    }
-
-    /// Claims of a service, ordered by slot.
-    pub(crate) fn of_service(
-        &self,
-        key: &ServiceKey,
-    ) -> impl Iterator<Item = (&'a NodeRegister, &'a Claim)> + '_ {
-        let places = self.by_service.get(key).into_iter().flatten();
-        places.map(|at| self.all[*at])
     }
 
     fn add(&mut self, register: &'a NodeRegister, claim: &'a Claim, holds: bool) {
@@ -491,10 +476,10 @@ impl<'a> Claims<'a> {
     /// those slots show the reason.
     fn updates_that_wait(&self, waiting: &[WaitingService], vacant: &[SlotId]) -> Vec<String> {
         let is_vacant = |key: &ServiceKey| vacant.iter().any(|slot| slot.service == *key);
-        let runs = |key: &ServiceKey| self.by_service.contains_key(key);
+        let running = BTreeSet::from_iter(self.all.iter().map(|(_, claim)| &claim.slot.service));
         let updates = waiting.iter();
         updates
-            .filter(|wait| runs(&wait.service) && !is_vacant(&wait.service))
+            .filter(|wait| running.contains(&wait.service) && !is_vacant(&wait.service))
             .map(|wait| format!("{}: its update {}", wait.service, wait.reason))
             .collect()
     }

@@ -1,5 +1,7 @@
 //! Dry runs of deploys.
 
+use std::collections::BTreeSet;
+
 use dunlin_api::{
     DeployPlan, NodeVerdict, OustedReplica, PlannedChange, PlannedService, PlannedSlot,
     PlannedStep, PlannedVolume, Verdict, op,
@@ -7,6 +9,8 @@ use dunlin_api::{
 use dunlin_base::handle::Unanswered;
 use dunlin_base::handle::risks;
 use dunlin_base::{Answer, Call, Caller, Failure, views};
+use dunlin_core::comparison::{Comparer, Comparison};
+use dunlin_core::data::with_short_names;
 use dunlin_core::engine::Engine;
 use dunlin_core::plan::{ServicePlan, SlotPlan, Step, VolumePlan};
 use dunlin_data::operations::backups;
@@ -89,9 +93,11 @@ pub(crate) async fn plan_of(
             }
             let plan = engine.plan(&commands)?;
             let canaries = plan.services.iter().filter_map(open_canary).collect();
+            let keys = BTreeSet::from_iter(plan.services.iter().map(|one| one.service.clone()));
+            let comparer = engine.comparer(|key| keys.contains(key));
             let services = plan.services.into_iter();
             Ok((
-                services.map(|service| show(engine, service)).collect(),
+                services.map(|one| show(engine, &comparer, one)).collect(),
                 canaries,
             ))
         })
@@ -119,7 +125,7 @@ fn open_canary(plan: &ServicePlan) -> Option<String> {
         })
 }
 
-fn show(engine: &Engine, plan: ServicePlan) -> PlannedService {
+fn show(engine: &Engine, comparer: &Comparer<'_>, plan: ServicePlan) -> PlannedService {
     let ServicePlan {
         service,
         before,
@@ -142,7 +148,10 @@ fn show(engine: &Engine, plan: ServicePlan) -> PlannedService {
         load: None,
         reasons: reasons.iter().map(views::refusal).collect(),
     });
+    let found = before.as_ref().map(|now| comparer.compare(&service, now));
+    let obstacle = found.as_ref().and_then(Comparison::obstacle);
     PlannedService {
+        obstacle: obstacle.map(|gap| with_short_names(engine, gap.to_string())),
         change,
         scale_before: before.as_ref().map(|b| b.replicas),
         before: before.map(|b| (*b.spec).clone()),

@@ -3,7 +3,7 @@
 use dunlin_api::{ErrorCode, JobGraph, JobStep, RunResponse, Submitted, op};
 use dunlin_base::clock::wall_millis;
 use dunlin_base::handle::Unanswered;
-use dunlin_base::views::jobs::{impossible_gang, run};
+use dunlin_base::views::jobs::run;
 use dunlin_base::{Answer, Call, Caller, Failure};
 use dunlin_core::engine::Engine;
 use dunlin_core::services::workflow::{Requests, Submission, Workflow};
@@ -172,7 +172,7 @@ fn chosen(workflow: &Workflow<'_>, key: &ServiceKey, run: Option<&str>) -> Answe
 }
 
 fn check_gangs<'a>(engine: &Engine, mut jobs: impl Iterator<Item = &'a ServiceKey>) -> Answer<()> {
-    let impossible = jobs.find_map(|job| Some(format!("{job}: {}", impossible_gang(engine, job)?)));
+    let impossible = jobs.find_map(|job| Some(format!("{job}: {}", engine.impossible_gang(job)?)));
     impossible.map_or(Ok(()), |why| Err(Failure::new(ErrorCode::Refused, why)))
 }
 

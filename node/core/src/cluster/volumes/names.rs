@@ -10,7 +10,10 @@ use super::{Atlas, path_of_volume};
 /// Gives the folders and files in a finding's texts their short names.
 pub(crate) fn shorten(desired: &Desired, atlas: &Atlas, finding: &mut Finding) {
     let steps = finding.steps.iter_mut().map(|step| &mut step.next);
-    let texts = [&mut finding.title, &mut finding.reason].into_iter();
+    let subjects = finding.actions.iter_mut().map(|action| &mut action.subject);
+    let texts = [&mut finding.title, &mut finding.reason]
+        .into_iter()
+        .chain(subjects);
     for text in texts.chain(&mut finding.next).chain(steps) {
         VolumeId::rename_in(text, |volume| shown(desired, atlas, volume));
     }

@@ -28,4 +28,5 @@ mod updating;
 mod usage;
 mod verdicts;
 mod volumes;
+mod waits;
 mod windows;

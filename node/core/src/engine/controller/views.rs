@@ -209,22 +209,7 @@ impl Controller {
 
     /// The name of a member whose release lacks the feature. One that is down counts, since it may return.
     pub fn node_without(&self, feature: Feature) -> Option<String> {
-        let (cluster, removed) = (&self.view.cluster, &self.view.desired.trust.revoked);
-        let lacking = cluster.registers().find(|known| {
-            !known.report.supports(feature)
-                && cluster.health(known.node) != NodeHealth::Left
-                && !removed.keys().any(|key| key.0 == *known.node.as_bytes())
-        });
-        let away = || {
-            self.view
-                .remembered()
-                .find(|(_, entry)| !entry.host.supports(feature))
-                .map(|(node, _)| node)
-        };
-        Some(
-            self.view
-                .name(lacking.map(|known| known.node).or_else(away)?),
-        )
+        self.view.node_without(feature)
     }
 
     /// Whether the current specification of a service has proven itself everywhere.

@@ -1,12 +1,12 @@
-//! The progress of jobs and hooks.
+//! The progress of jobs.
 
 use std::collections::BTreeSet;
 
 use dunlin_api::{JobRun, JobSummary};
 use dunlin_core::engine::Engine;
 use dunlin_core::services::scheduled_at;
-use dunlin_state::desired::{Outcome, RunState, Service};
-use dunlin_state::model::{Feature, Mode, Outputs, Phase, RunId, ServiceKey};
+use dunlin_state::desired::Service;
+use dunlin_state::model::{Mode, Outputs, Phase, RunId, ServiceKey};
 use dunlin_state::timetable::Timetable;
 
 use crate::clock::wall_millis;
@@ -25,72 +25,8 @@ pub fn running(engine: &Engine, key: ServiceKey) -> ServiceKey {
     newest.and_then(|run| run.service(&key)).unwrap_or(key)
 }
 
-/// Progress of a job that runs once per revision: the required and the finished completions, and the reason if it
-/// failed. `None` if the service is not a job.
-pub(crate) fn progress(service: &Service) -> Option<(u32, u32, Option<String>)> {
-    let job = service.spec.job.as_deref().filter(|_| service.is_job())?;
-    let at_once = job.schedule.is_none() && !job.manual && service.spec.mode == Mode::Replicated;
-    if !at_once || !service.running {
-        return Some((0, 0, None));
-    }
-    let id = RunId::Revision(service.revision.clone());
-    let nothing = RunState::default();
-    let state = service.jobs.runs.get(&id).unwrap_or(&nothing);
-    let failed = state
-        .result
-        .as_ref()
-        .filter(|r| r.outcome != Outcome::Succeeded);
-    let why = failed.map(|result| {
-        let reason = result.reason.as_deref().unwrap_or("no reason was recorded");
-        format!("its run did not succeed: {reason}")
-    });
-    Some((job.completions, count(state.done.len()), why))
-}
-
-/// The post-deploy hook, for which a deploy still waits once all replicas are up to date. `Ok` means that it is
-/// pending, `Err` that it failed.
-pub(crate) fn after_deploy(service: &Service) -> Option<Result<String, String>> {
-    hook(service, &service.post_hook()?, "post-deploy")
-}
-
-/// Like [`after_deploy`], for the pre-deploy hook. If only the hook's command has changed, replicas that already have
-/// the revision do not wait for it.
-pub(crate) fn before_deploy(service: &Service) -> Option<Result<String, String>> {
-    hook(service, &service.pre_hook()?, "pre-deploy")
-}
-
-fn hook(service: &Service, hook: &RunId, which: &str) -> Option<Result<String, String>> {
-    if !service.running {
-        // The hooks of a stopped service do not run until it is started.
-        return None;
-    }
-    let state = service.jobs.runs.get(hook);
-    match state.and_then(|state| state.result.as_ref()) {
-        None => Some(Ok(format!("its {which} hook has not ended"))),
-        Some(result) if result.outcome == Outcome::Succeeded => None,
-        Some(result) => {
-            let why = result.reason.as_deref().unwrap_or("no reason was recorded");
-            Some(Err(format!("its {which} hook has failed: {why}")))
-        }
-    }
-}
-
 fn count(n: usize) -> u32 {
     u32::try_from(n).unwrap_or(u32::MAX)
-}
-
-/// Why a gang can never start. Other jobs may wait for a larger node to join.
-pub fn impossible_gang(engine: &Engine, key: &ServiceKey) -> Option<String> {
-    let job = engine.desired().services.get(key)?.spec.job.as_ref()?;
-    let earlier = |node| {
-        format!("{node} is of an earlier release, which knows no gangs; upgrade or remove it")
-    };
-    job.gang.then(|| {
-        engine
-            .node_without(Feature::Queues)
-            .map(earlier)
-            .or_else(|| engine.never_fits(key))
-    })?
 }
 
 pub fn summary(engine: &Engine, key: &ServiceKey, service: &Service) -> JobSummary {

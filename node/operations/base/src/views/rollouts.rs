@@ -5,11 +5,6 @@ use dunlin_state::desired::Service;
 /// The prefix of the pause reason if a user paused the rollout. Other reasons describe a failure.
 pub const BY: dunlin_state::model::Phrase<'_> = dunlin_state::model::Phrase::Asked;
 
-pub(crate) fn halted(service: &Service) -> Option<String> {
-    let held = service.rollout.paused;
-    held.then(|| format!("rollout paused: {}", why(service)))
-}
-
 /// Whether a rollout is paused because replicas failed, and not by a user.
 pub fn has_failed(service: &Service) -> bool {
     let rollout = &service.rollout;

@@ -95,7 +95,7 @@ impl Poller {
                     context,
                     service,
                     true,
-                    &format!("{}; {}", fault.text, fault.hint),
+                    &format!("{}; {}", fault.text, fault.hint.text),
                 );
             }
         }

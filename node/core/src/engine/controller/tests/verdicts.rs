@@ -229,15 +229,27 @@ fn a_silent_engine_is_one_incident_that_makes_its_containers_unknown() {
 
 #[test]
 fn an_outage_names_the_automatic_update_that_it_follows() {
-    let mut cluster = site();
-    cluster.edit(|desired| {
-        let web = desired.services.get_mut(&key("web")).unwrap();
-        std::sync::Arc::make_mut(&mut web.rollout).unattended = true;
-    });
-    requests(&mut cluster, Some(Level::Down));
-    cluster.run(40_000);
-    let text = &cluster.notified[0].2.alerts[0].text;
-    assert!(text.contains("after the automatic update"), "{text}");
+    // A first deploy from git is unattended too, but no update.
+    for is_update in [true, false] {
+        let mut cluster = site();
+        cluster.edit(|desired| {
+            let web = desired.services.get_mut(&key("web")).unwrap();
+            let previous = is_update.then(|| dunlin_state::desired::Previous {
+                spec: std::sync::Arc::new(process_spec()),
+                revision: "earlier".to_owned(),
+            });
+            let rollout = std::sync::Arc::make_mut(&mut web.rollout);
+            (rollout.unattended, rollout.previous) = (true, previous);
+        });
+        requests(&mut cluster, Some(Level::Down));
+        cluster.run(40_000);
+        let text = &cluster.notified[0].2.alerts[0].text;
+        assert_eq!(
+            text.contains("after the automatic update"),
+            is_update,
+            "{text}"
+        );
+    }
 }
 
 fn shut_down(cluster: &mut TestCluster, index: usize) {

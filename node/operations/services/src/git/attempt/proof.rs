@@ -57,6 +57,7 @@ enum End {
 struct Pending {
     service: ServiceKey,
     counts: String,
+    fetched_at: Option<u64>,
     why: String,
     patience: Duration,
 }
@@ -76,21 +77,19 @@ fn look(engine: &Engine, written: &BTreeMap<ServiceKey, String>) -> Result<Vec<P
             && service.running
             && open.iter().any(|own| own.namespace() == key.namespace())
     });
+    let comparer = engine.comparer(|key| open.contains(&key));
     let pending = views::progress(engine, |key| open.contains(&key))
         .into_iter()
         .filter(|one| !(one.converged && one.proven));
     let pending = Vec::from_iter(pending.map(|one| {
+        let service = &engine.desired().services[&one.service];
         Pending {
+            fetched_at: comparer.compare(&one.service, service).fetched_at,
             patience: match (one.halted.is_some(), one.stuck.is_some()) {
                 (true, _) => 4 * LOOK,
                 (_, true) => STUCK,
                 _ if has_run => JOB_PATIENCE,
-                _ => {
-                    PATIENCE
-                        + Duration::from_millis(
-                            engine.desired().services[&one.service].monitor_ms(),
-                        )
-                }
+                _ => PATIENCE + Duration::from_millis(service.monitor_ms()),
             },
             counts: format!(
                 "{}: {} of {} replicas are updated",
@@ -183,7 +182,7 @@ impl Attempt<'_> {
                 self.log.line(&one.counts);
                 since = Instant::now();
             }
-            let now = Vec::from_iter(pending.iter().map(|one| one.patience));
+            let now = Vec::from_iter(pending.iter().map(|one| (one.patience, one.fetched_at)));
             if now != limits {
                 (limits, since) = (now, Instant::now());
             }
