@@ -6,7 +6,7 @@ use dunlin_model::PanelSite;
 use maud::{Markup, Render as _, html};
 
 use crate::frame::Frame;
-use crate::hints::linked;
+use crate::hints::{self, linked};
 use crate::lost_data::LostData;
 use crate::overview::Overview;
 use crate::parts::{command, node_link, node_path, path, prose};
@@ -152,7 +152,8 @@ fn incident(finding: &Finding) -> Item {
         state: of_level(finding.level),
         title: html! { a href=(link) { (sentence(&finding.title).trim_end_matches('.')) } },
         reason: html! { @if !finding.reason.is_empty() { (prose(&finding.reason)) " " } (details(finding)) },
-        button: html! { a.button href=(link) { (label) } },
+        button: hints::buttons(&finding.actions)
+            .unwrap_or_else(|| html! { a.button href=(link) { (label) } }),
         command: service.map_or_else(
             || "dunlin status".to_owned(),
             |key| format!("dunlin explain {key}"),
@@ -170,7 +171,7 @@ pub(crate) fn details(finding: &Finding) -> Markup {
         @for (at, (label, next)) in finding.advice().into_iter().enumerate() {
             @if at > 0 { br; }
             (sentence(&label).trim_end_matches('.')) ": "
-            (linked(&words::plain(next)))
+            (hints::advice(&words::plain(next), &finding.actions))
             "."
         }
     }

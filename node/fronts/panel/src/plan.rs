@@ -127,6 +127,9 @@ fn planned(plan: &DeployPlan) -> Markup {
     html! {
         ul.plan.steps {
             @for service in changed { li { (change(service)) } }
+            @for service in &plan.services { @if let Some(why) = &service.obstacle {
+                li { p { (service.service.name()) " does not run as deployed. " (prose(why)) } }
+            } }
             @if !same.is_empty() { li { p { (words::list(&same, 20)) @if same.len() == 1 { " stays as it is." } @else { " stay as they are." } } } }
         }
     }

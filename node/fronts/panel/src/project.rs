@@ -206,7 +206,7 @@ impl Project {
             [
                 html! { a href=(volume_path(&one.volume)) { (one.volume.local_name()) } },
                 volumes::place(one),
-                text(volume::schedule(self.schedules.get(&one.volume))),
+                text(volume::schedule(one, self.schedules.get(&one.volume))),
                 text(saved.map_or_else(|| "never".to_owned(), |at| words::ago(frame.at, at))),
             ]
         });

@@ -5,7 +5,7 @@ use dunlin_api::{
     Explanation, HistoryEntry, HttpProxyRoute, Level, LogRecord, Replica, RevisionEntry,
     ServiceDetail, ServiceVerdict, StatsRecord, Verdict,
 };
-use dunlin_model::{Mode, Phase, Phrase, ProjectKey, Slot};
+use dunlin_model::{ContainerOptions, ImageRef, Mode, Phase, Phrase, ProjectKey, Slot};
 use maud::{Markup, html};
 
 use crate::attention::details;
@@ -292,6 +292,8 @@ impl Service {
             .placement
             .constraints
             .iter()
+            // Dunlin adds these itself, to keep a service from nodes of earlier releases.
+            .filter(|one| !matches!(one.device(), Some(ContainerOptions::FACT | ImageRef::FACT)))
             .map(ToString::to_string)
             .collect();
         html! {

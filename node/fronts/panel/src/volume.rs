@@ -23,7 +23,9 @@ pub struct VolumePage {
     pub is_in_use: bool,
 }
 
-pub(crate) fn schedule(policy: Option<&BackupPolicy>) -> String {
+/// `declared` is the policy of a service, which is known before the volume has data.
+pub(crate) fn schedule(volume: &Volume, declared: Option<&BackupPolicy>) -> String {
+    let policy = declared.or_else(|| volume.protection.as_ref()?.backups.as_ref());
     let Some(BackupPolicy { schedule, to, .. }) = policy else {
         return "not scheduled".to_owned();
     };
@@ -72,7 +74,7 @@ impl VolumePage {
                 dt { "Data on" } dd { (place(volume)) }
                 dt { "Used by" } dd { @for user in &volume.used_by { (service_link(user)) " " } @if volume.used_by.is_empty() { "no service" } }
                 @if let Some(pause) = volume.protection.as_ref().and_then(|known| known.pause()) { dt { "Pause for copies" } dd { (pause) } }
-                dt { "Backups" } dd { (schedule(self.policy.as_ref())) }
+                dt { "Backups" } dd { (schedule(&self.volume, self.policy.as_ref())) }
             }
             @if may_write {
                 div.links.gap {

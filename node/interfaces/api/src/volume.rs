@@ -1,6 +1,6 @@
 //! Volumes, and which nodes have their data.
 
-use dunlin_model::{CopyKind, NodeId, ServiceKey, VolumeId};
+use dunlin_model::{BackupPolicy, CopyKind, NodeId, ServiceKey, VolumeId};
 use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -149,6 +149,9 @@ pub struct VolumeProtection {
     /// Milliseconds between two such refreshes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub every_ms: Option<u64>,
+    /// The schedule of its backups, from a service or from the cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backups: Option<BackupPolicy>,
 }
 
 impl VolumeProtection {

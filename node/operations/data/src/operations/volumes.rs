@@ -503,6 +503,7 @@ fn with_protection(engine: &Engine, mut volume: Volume) -> Volume {
             is_copying: found.is_copying,
             pause_ms: found.pace.map(|(pause, _)| pause),
             every_ms: found.pace.map(|(_, every)| every),
+            backups: engine.backup_policy(&volume.volume).cloned(),
         });
     volume
 }
