@@ -87,6 +87,24 @@ pub(crate) async fn wait(
     if args.detach {
         return detached(targets, context);
     }
+    follow(targets, args, true, context).await
+}
+
+/// For a command that prints a result of its own.
+pub(crate) async fn wait_without_result(
+    targets: &[Target],
+    args: &WaitArgs,
+    context: &mut Context,
+) -> Result<Exit, Failure> {
+    follow(targets, args, false, context).await
+}
+
+async fn follow(
+    targets: &[Target],
+    args: &WaitArgs,
+    has_result: bool,
+    context: &mut Context,
+) -> Result<Exit, Failure> {
     let mut watch = Watch::new(targets, context);
     let waited = tokio::select! {
         waited = watch.run(args.timeout, context) => Some(waited?),
@@ -94,6 +112,7 @@ pub(crate) async fn wait(
     };
     watch.display.clear();
     match waited {
+        Some(exit) if !has_result && (context.json || exit == Exit::Ok) => Ok(exit),
         Some(exit) => {
             watch.report_end(exit, context)?;
             Ok(exit)

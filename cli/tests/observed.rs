@@ -87,6 +87,27 @@ fn a_deploy_names_the_canary_that_holds_replicas_back() {
     plan.expect(0, &["has a canary"]);
     let status = project.node.ask(&["status"]);
     status.expect(0, &["only its canary has the new version"]);
+
+    let promoted = project.node.ask(&["rollout", "promote", "p/web"]);
+    promoted.expect(0, &["2 of 2 slots proven"]);
+}
+
+#[test]
+fn a_canary_refuses_a_config_that_would_reach_the_other_replicas() {
+    let project = Project::new();
+    let file = project.folder.path().join("compose.yaml");
+    let deploy = |content: &str, flags: &[&str]| {
+        let keys = "configs: [site], deploy: {replicas: 2}, x-dunlin: {runtime: process}";
+        let web = format!("web: {{{}, {keys}}}", version("v1"));
+        let text =
+            format!("name: p\nservices: {{{web}}}\nconfigs: {{site: {{content: {content}}}}}");
+        fs::write(&file, text).expect("it is written");
+        let file = file.display().to_string();
+        project.node.ask(&[&["deploy", &file], flags].concat())
+    };
+    deploy("old", &[]).expect(0, &[]);
+    deploy("new", &["--canary", "1"]).expect(6, &["reaches all replicas", "new name"]);
+    deploy("new", &["--canary", "1", "--accept", "unstaged"]).expect(0, &["only the canary"]);
 }
 
 #[test]
@@ -109,6 +130,13 @@ fn a_manual_run_does_not_stand_for_the_migration_of_a_later_deploy() {
         .expect(0, &[]);
     deploy("v2", "sleep 3; false").expect(1, &["did not succeed"]);
     project.expect_version("v1");
+
+    let file = project.folder.path().join("compose.yaml");
+    let plan = project.node.ask(&["plan", &file.display().to_string()]);
+    plan.expect(0, &["it does not run as deployed: it waits for p/migrate"]);
+    let status = project.node.ask(&["status"]).text;
+    assert!(status.starts_with("1 incident."), "{status}");
+    assert!(status.contains("it waits for p/migrate"), "{status}");
 }
 
 #[test]

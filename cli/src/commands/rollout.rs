@@ -6,7 +6,7 @@ use dunlin_api::{
     ErrorCode, Exit, RolloutRequest, RolloutStatus, RolloutStep, ServiceChange, UndoRequest,
 };
 
-use dunlin_state::model::{INSTANCE_MARK, Phrase};
+use dunlin_state::model::{INSTANCE_MARK, Phrase, ServiceKey};
 
 use super::sharing::{self, AcceptArgs, Accepted};
 use super::{deploy, diff, show};
@@ -39,6 +39,9 @@ pub enum Step {
         /// Add only the nodes that meet this constraint to the canary
         #[arg(long, value_name = "CONSTRAINT")]
         to: Option<String>,
+        /// Options for waiting.
+        #[command(flatten)]
+        wait: WaitArgs,
     },
     /// Return to the previous revision
     Abort {
@@ -89,10 +92,13 @@ pub async fn run(args: &RolloutArgs, context: &mut Context) -> Result<Exit, Fail
         Step::Status(service) => (service, None),
         Step::Pause(service) => (service, Some(RolloutStep::Pause)),
         Step::Resume(service) => (service, Some(RolloutStep::Resume)),
-        Step::Promote { service, to: None } => (service, Some(RolloutStep::Promote)),
+        Step::Promote {
+            service, to: None, ..
+        } => (service, Some(RolloutStep::Promote)),
         Step::Promote {
             service,
             to: Some(to),
+            ..
         } => {
             group = to;
             (service, Some(RolloutStep::Widen))
@@ -117,6 +123,7 @@ pub async fn run(args: &RolloutArgs, context: &mut Context) -> Result<Exit, Fail
             keys[0]
         )));
     }
+    let mut exit = Exit::Ok;
     for key in keys {
         let is_undone = |status: RolloutStatus| status.rollback && status.groups.is_empty();
         // A second rollback would bring the aborted version to all replicas.
@@ -133,21 +140,32 @@ pub async fn run(args: &RolloutArgs, context: &mut Context) -> Result<Exit, Fail
             };
             steer(&key, &request, context).await?;
         }
-        let status = context.client.rollout(&key).await?;
-        if context.json {
-            context.out.json(&status)?;
-        } else {
-            let name = context.display(&key);
-            for line in lines(&name, &status) {
-                context.out.line(line)?;
-            }
+        let mut status = context.client.rollout(&key).await?;
+        if let Step::Promote { wait, .. } = &args.step
+            && !wait.detach
+            && exit == Exit::Ok
+        {
+            let target = Target::new(key.clone()).of_revision(status.revision);
+            exit = progress::wait_without_result(&[target], wait, context).await?;
+            status = context.client.rollout(&key).await?;
         }
+        print(&key, &status, context)?;
     }
-    Ok(Exit::Ok)
+    Ok(exit)
+}
+
+fn print(key: &ServiceKey, status: &RolloutStatus, context: &mut Context) -> Result<(), Failure> {
+    if context.json {
+        return Ok(context.out.json(status)?);
+    }
+    for line in lines(&context.display(key), status) {
+        context.out.line(line)?;
+    }
+    Ok(())
 }
 
 async fn steer(
-    key: &dunlin_state::model::ServiceKey,
+    key: &ServiceKey,
     request: &RolloutRequest,
     context: &mut Context,
 ) -> Result<(), Failure> {
