@@ -95,6 +95,13 @@ impl Memory {
         self.daemons.borrow().len()
     }
 
+    /// Every replica that a node has ever started.
+    pub(crate) fn started(&self) -> Vec<Replica> {
+        let world = self.world.lock();
+        let each = world.nodes.iter().flat_map(|node| &node.lasting.started);
+        each.cloned().collect()
+    }
+
     /// Adds a leaf, which is the site `shop`.
     pub(crate) async fn add_leaf(&self) {
         self.record_roles().await;

@@ -4,6 +4,7 @@
 mod data;
 mod git;
 mod sites;
+mod waits;
 
 use std::fs;
 
@@ -137,6 +138,7 @@ impl<'a> Neighbour<'a> {
             Ending::Promotion => Box::pin(self.promote()).await,
             Ending::Recovery => Box::pin(self.recover()).await,
             Ending::Git => Box::pin(self.deploy_from_git()).await,
+            Ending::Waits => Box::pin(self.wait_for_commands()).await,
             _ => Box::pin(self.serve_sites()).await,
         }
     }

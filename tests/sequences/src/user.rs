@@ -116,9 +116,7 @@ pub(crate) async fn run(
         drained: None,
         lost: None,
     };
-    // Takes no random number, so that the seeds that have found a fault keep their endings.
-    let has_canary = seed.is_multiple_of(8) && user.file.kind == Kind::Replicated;
-    let ending = ending.or(has_canary.then_some(Ending::Canary));
+    let ending = ending.or(Ending::of_seed(seed, user.file.kind));
     let verdict = user.run(steps, ending).await;
     let origin = user.is_from_swarm.then_some(", with data from Swarm");
     verdict.map_err(|violation| Violation {

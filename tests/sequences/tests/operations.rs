@@ -12,6 +12,7 @@ const DRAWN: &[Route] = routes! {
     ImportVolume MoveVolume BackUpVolume RestoreVolume
     AddBackupTarget UpdateBackupTarget RemoveBackupTarget ScheduleBackups RollBackData
     SetRepository SyncRepository PromoteVolume RecoverCluster CreateBundle ApplyBundle Leave SetRights
+    RunOneOff AskRun RetryRun
 };
 
 const EXCUSED: &[(&str, &[Route])] = &[
@@ -60,7 +61,7 @@ const EXCUSED: &[(&str, &[Route])] = &[
     (
         "they need programs that run, or real images",
         routes! {
-            Exec RunOneOff AskRun CancelRun RetryRun SubmitRuns SetQueue RemoveQueue LoadImage PruneImages UseRegistryHelper
+            Exec CancelRun SubmitRuns SetQueue RemoveQueue LoadImage PruneImages UseRegistryHelper
             EnablePlugin DisablePlugin SetPluginOptions
         },
     ),

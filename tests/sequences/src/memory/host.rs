@@ -34,6 +34,9 @@ pub(super) struct Lasting {
     pub(super) replicas: BTreeMap<WorkloadId, (Replica, Adopted)>,
     /// Replicas that started beside another writer of their folder. They stay listed, however briefly they ran.
     pub(super) rivals: Vec<Replica>,
+    pub(super) started: Vec<Replica>,
+    /// Replicas with the variable `EXIT`, which end with that code in the next moment.
+    ending: Vec<(WorkloadId, i32)>,
 }
 
 impl Host {
@@ -80,13 +83,7 @@ impl Host {
             }
             RuntimeCommand::Stop { id, .. } => {
                 self.lasting.replicas.remove(&id);
-                RuntimeEvent::Exited {
-                    id,
-                    code: 143,
-                    oom: false,
-                    last_words: Vec::new(),
-                    outputs: Ok(Default::default()),
-                }
+                exited(id, 143)
             }
             RuntimeCommand::Probe(order) => RuntimeEvent::Probed {
                 id: order.id,
@@ -94,6 +91,12 @@ impl Host {
             },
             _ => return None,
         })
+    }
+
+    pub(super) fn end_replicas(&mut self) -> Vec<RuntimeEvent> {
+        let ending = std::mem::take(&mut self.lasting.ending).into_iter();
+        let running = ending.filter(|(id, _)| self.lasting.replicas.remove(id).is_some());
+        running.map(|(id, code)| exited(id, code)).collect()
     }
 
     /// The folder that a replica sees at `target`.
@@ -170,7 +173,25 @@ impl Host {
             was_stopped: false,
             outputs: Ok(Default::default()),
         };
+        let code = spec
+            .environment
+            .get("EXIT")
+            .and_then(|code| code.parse().ok());
+        self.lasting
+            .ending
+            .extend(code.map(|code| (id.clone(), code)));
+        self.lasting.started.push(replica.clone());
         self.lasting.replicas.insert(id.clone(), (replica, found));
         running
+    }
+}
+
+fn exited(id: WorkloadId, code: i32) -> RuntimeEvent {
+    RuntimeEvent::Exited {
+        id,
+        code,
+        oom: false,
+        last_words: Vec::new(),
+        outputs: Ok(Default::default()),
     }
 }

@@ -163,6 +163,9 @@ impl State {
         self.now.mono += millis;
         self.now.wall = wall_millis().max(self.now.wall + millis);
         for at in 0..self.nodes.len() {
+            for event in self.nodes[at].end_replicas() {
+                self.input(at, Input::Runtime(event));
+            }
             if self.nodes[at]
                 .engine
                 .poll_timeout()

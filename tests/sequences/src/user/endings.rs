@@ -28,7 +28,7 @@ pub(crate) enum Ending {
     Down,
     Rollback,
     Migration,
-    /// The only one without an interruption.
+    /// This one and `Waits` have no interruption.
     Canary,
     Leave,
     Rights,
@@ -40,9 +40,19 @@ pub(crate) enum Ending {
     Recovery,
     Git,
     Sites,
+    Waits,
 }
 
 impl Ending {
+    /// Takes no random number, so that the seeds that have found a fault keep their endings.
+    pub(super) fn of_seed(seed: u64, kind: Kind) -> Option<Self> {
+        match seed % 8 {
+            0 if kind == Kind::Replicated => Some(Self::Canary),
+            4 => Some(Self::Waits),
+            _ => None,
+        }
+    }
+
     /// Those that derive the key of a repository, or wait for real time, are rarer.
     pub(super) fn draw(rng: &mut ChaCha8Rng) -> Self {
         if rng.random_bool(0.1) {
