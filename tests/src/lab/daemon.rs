@@ -489,8 +489,8 @@ impl Host {
     /// Whether this host sees the named node alive at this address.
     pub async fn sees_at(&self, name: &str, address: &str) -> bool {
         let nodes = self.client().nodes().await.unwrap_or_default();
-        let node = nodes.iter().find(|node| node.name == name);
-        node.is_some_and(|node| {
+        // A host that was wiped is listed twice under its name.
+        nodes.iter().filter(|node| node.name == name).any(|node| {
             let known = node.address.map(|known| known.ip().to_string());
             node.state == NodeState::Alive && known.as_deref() == Some(address)
         })
