@@ -3,6 +3,7 @@
 use std::fs;
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
+use std::path::Path;
 
 use dunlin_api::RouteList;
 
@@ -137,6 +138,59 @@ fn a_manual_run_does_not_stand_for_the_migration_of_a_later_deploy() {
     let status = project.node.ask(&["status"]).text;
     assert!(status.starts_with("1 incident."), "{status}");
     assert!(status.contains("it waits for p/migrate"), "{status}");
+}
+
+#[test]
+fn a_manual_run_makes_up_for_a_failed_migration() {
+    let project = Project::new();
+    let [mended, rows] = ["mended", "rows"].map(|name| project.folder.path().join(name));
+    let script = format!(
+        "test -e {} && echo row >> {}",
+        mended.display(),
+        rows.display()
+    );
+    let migrate = format!("command: [sh, -c, '{script}']");
+    let deploy = || project.deploy(&[("migrate", &migrate, "job: {retries: 0}")], &[]);
+    deploy().expect(1, &["did not succeed"]);
+    fs::write(mended, "").expect("it is written");
+    project
+        .node
+        .ask(&["job", "run", "p/migrate"])
+        .expect(0, &[]);
+    project
+        .node
+        .ask(&["status"])
+        .expect(0, &["Nothing is wrong"]);
+    deploy().expect(0, &[]);
+    assert_eq!(fs::read_to_string(rows).expect("the rows"), "row\n");
+}
+
+#[test]
+fn a_start_repeats_a_failed_hook_and_ends_as_that_does() {
+    let project = Project::new();
+    let ask = |words: &[&str]| project.node.ask(words);
+    let [before, after] = ["before", "after"].map(|name| project.folder.path().join(name));
+    let hook = |file: &Path| format!("{{command: [cat, {}]}}", file.display());
+    let hooks = format!(
+        "hooks: {{pre_deploy: {}, post_deploy: {}}}",
+        hook(&before),
+        hook(&after)
+    );
+    let deploy = |name, flags| project.deploy(&[("web", &version(name), &hooks)], flags);
+    deploy("v1", &[]).expect(1, &["pre-deploy hook has failed"]);
+    ask(&["status"]).expect(1, &["next: read `dunlin job logs p/web`"]);
+    until("the hook's log", || {
+        ask(&["job", "logs", "p/web"]).text.contains("No such file")
+    });
+
+    fs::write(before, "").expect("it is written");
+    ask(&["start", "p/web"]).expect(1, &["post-deploy hook has failed"]);
+    fs::write(after, "").expect("it is written");
+    ask(&["start", "p/web"]).expect(0, &[]);
+    ask(&["status"]).expect(0, &[]);
+
+    // The second hook waits for the promotion, so the deploy must not wait for it.
+    deploy("v2", &["--canary", "1", "--timeout", "30s"]).expect(0, &["only the canary"]);
 }
 
 #[test]

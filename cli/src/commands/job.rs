@@ -254,7 +254,10 @@ async fn show_logs(args: &LogsArgs, context: &mut Context) -> Result<Exit, Failu
     let run = match &args.run {
         Some(run) => run.clone(),
         None => {
-            let newest = one(&key, context).await?.runs.pop();
+            // A hook that waits for a failed one has no log.
+            let runs = one(&key, context).await?.runs.into_iter();
+            let newest =
+                runs.max_by_key(|run| !run.run.starts_with("post-") || run.started_at.is_some());
             let none = || Failure::usage(format!("{} has not run yet", args.service));
             newest.ok_or_else(none)?.run
         }

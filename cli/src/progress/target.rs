@@ -87,7 +87,15 @@ impl Target {
     /// failure.
     pub(super) fn why_in_vain<'p>(&self, progress: &'p ServiceProgress) -> Option<&'p String> {
         if self.revision.is_none() {
-            return progress.stuck.as_ref().filter(|_| self.is_about(progress));
+            let hook = progress
+                .halted
+                .as_ref()
+                .filter(|_| self.awaits_hook(progress));
+            return progress
+                .stuck
+                .as_ref()
+                .or(hook)
+                .filter(|_| self.is_about(progress));
         }
         let undone = progress.undone.as_ref();
         let undone = undone.filter(|_| self.revision.as_ref() != Some(&progress.revision));
@@ -95,15 +103,19 @@ impl Target {
     }
 
     pub(super) fn is_reached(&self, progress: &ServiceProgress) -> bool {
-        // Only a deploy waits for hooks; a start or a scale change does not.
         let there = match self.revision {
             Some(_) => {
                 (progress.converged || progress.unconfirmed.is_some())
                     && self.why_in_vain(progress).is_none()
             }
-            None => progress.settled,
+            None => progress.settled && !self.awaits_hook(progress),
         };
         there && self.is_about(progress)
+    }
+
+    /// A start repeats a failed hook, so it waits for it. A change of scale does not.
+    fn awaits_hook(&self, progress: &ServiceProgress) -> bool {
+        self.started && progress.awaits_hook
     }
 
     /// Whether all replicas are ready, but no node can open one of the published ports.

@@ -31,6 +31,7 @@ fn progress(ready: u32, wanted: u32) -> ServiceProgress {
         notes: Vec::new(),
         unconfirmed: None,
         is_canary: false,
+        awaits_hook: false,
     }
 }
 

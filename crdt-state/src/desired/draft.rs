@@ -352,13 +352,14 @@ impl Draft {
 
     fn set_running(&mut self, key: &ServiceKey, running: bool) -> Result<(), Rejection> {
         let service = self.existing(key)?;
-        if service.running != running {
-            service.running = running;
-            let hooks = service.next_tries(&service.spec);
-            if running && hooks != service.rollout.hooks && !key.is_instance() {
-                Arc::make_mut(&mut service.rollout).hooks = hooks;
-                self.write_rollout(key);
-            }
+        let has_changed = std::mem::replace(&mut service.running, running) != running;
+        // A start repeats a failed hook, also that of a service that runs.
+        let hooks = service.next_tries(&service.spec);
+        if running && hooks != service.rollout.hooks && !key.is_instance() {
+            Arc::make_mut(&mut service.rollout).hooks = hooks;
+            self.write_rollout(key);
+        }
+        if has_changed {
             let value = json(&running);
             self.writes
                 .insert(Key::Service(key.clone(), Aspect::Run), value);

@@ -364,7 +364,22 @@ impl Service {
         let run = RunId::Revision(self.revision.clone());
         let run = self.jobs.runs.get(&run).filter(|_| self.is_job());
         let result = run.and_then(|run| run.result.as_ref());
-        result.is_some_and(|result| result.outcome != Outcome::Succeeded)
+        result.is_some_and(|result| result.outcome != Outcome::Succeeded) && !self.is_made_up_for()
+    }
+
+    /// Whether a requested run of this revision has succeeded. It stands in for the run of the deploy.
+    pub fn is_made_up_for(&self) -> bool {
+        self.jobs.runs.iter().any(|(id, run)| {
+            id.is_asked()
+                && run
+                    .revision
+                    .as_ref()
+                    .is_some_and(|of| self.revision.starts_with(of))
+                && run
+                    .result
+                    .as_ref()
+                    .is_some_and(|end| end.outcome == Outcome::Succeeded)
+        })
     }
 
     pub fn job_of(&self, run: &RunId) -> Option<Job> {

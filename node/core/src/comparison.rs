@@ -192,6 +192,8 @@ impl<'a> Comparer<'a> {
             _ => ports::problems(&view.cluster, key, service),
         };
         let [after, before] = hooks(service);
+        // It runs only once all replicas have the revision.
+        let after = after.filter(|_| service.rollout.canary.is_none());
         let is_paused = is_concerned_by_pause(view, key, service, living);
         let pause = Gap::of_pause(service).filter(|_| is_paused);
         let mut gaps = Vec::from_iter(untried(service, wanted, away, living));
@@ -262,8 +264,13 @@ fn completions(service: &Service) -> (u32, u32) {
         service.running && job.schedule.is_none() && !job.manual && is_replicated
     });
     let run = RunId::Revision(service.revision.clone());
-    let done = service.jobs.runs.get(&run).map_or(0, |run| run.done.len());
-    job.map_or((0, 0), |job| (job.completions, count(done)))
+    let run = service.jobs.runs.get(&run);
+    job.map_or((0, 0), |job| match run {
+        Some(run) if run.result.is_some() && service.is_made_up_for() => {
+            (job.completions, job.completions)
+        }
+        run => (job.completions, count(run.map_or(0, |run| run.done.len()))),
+    })
 }
 
 fn failure(end: &RunResult) -> Option<String> {
@@ -346,6 +353,9 @@ fn notes(
     let reach = match (away, service.rollout.canary.is_none()) {
         (0, true) => None,
         (_, true) => Some(format!("{updated} updated, {away} away")),
+        (0, false) if service.rollout.groups.is_empty() && left == 0 => {
+            Some("its canary has all replicas, and so gets all traffic".to_owned())
+        }
         (0, false) if service.rollout.groups.is_empty() => Some(format!(
             "{}; {left} of {all} replicas wait for `dunlin rollout promote`",
             Gap::Canary

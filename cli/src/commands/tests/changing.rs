@@ -27,6 +27,7 @@ fn progress(name: &str, ready: u32, wanted: u32) -> ServiceProgress {
         notes: vec![],
         unconfirmed: None,
         is_canary: false,
+        awaits_hook: false,
     }
 }
 

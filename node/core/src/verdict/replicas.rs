@@ -320,7 +320,13 @@ impl<'a> Replicas<'a> {
                     .filter_map(|one| self.view.desired.services.get(&one.service));
                 let needs_person = wait.in_vain || needed.any(|other| !other.running);
                 let level = if needs_person { level } else { Level::Changing };
-                return fault(level, format!("it {}", wait.text));
+                let fault = fault(level, format!("it {}", wait.text));
+                let mut jobs = service.spec.depends_on.iter().map(|one| &one.service);
+                let services = &self.view.desired.services;
+                return match jobs.find(|job| services.get(job).is_some_and(Service::has_failed)) {
+                    Some(job) => fault.next(advice!("read {}, then {}", Logs(job), RunJob(job))),
+                    None => fault,
+                };
             };
             reason = Some(lack.to_string());
         }

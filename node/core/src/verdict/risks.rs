@@ -113,7 +113,7 @@ fn admins(view: &ClusterView) -> Option<Fault> {
             view.name(only)
         ),
         format!(
-            "`dunlin setup` makes three hosts admins, and `dunlin node update {} --role admin` one",
+            "run `dunlin node update {} --role admin`, or let `dunlin setup` make three hosts admins",
             view.name(other)
         ),
     ))

@@ -77,7 +77,8 @@ fn failure<'a>(
     }
     let mut hooks = hooks(service).into_iter().rev().flatten();
     if let Some(hook) = hooks.find(|hook| matches!(hook, Gap::HookFailed(..))) {
-        return Some(failed(hook.to_string()).next(undo()));
+        let read = advice!("read `dunlin job logs {key}`");
+        return Some(failed(hook.to_string()).next(read.then(undo())));
     }
     let outdated = replicas.filter(|r| {
         !service.allows(r.claim.slot.slot, &r.claim.revision) && !r.claim.phase.has_ended()
@@ -168,6 +169,9 @@ pub(super) fn offer_rollback(key: &ServiceKey, service: &Service, outage: &mut F
 /// Names the failed update in the outage that it causes.
 pub(super) fn blame(service: &Service, outage: &mut Fault, update: &Fault) {
     let (rollout, finding) = (&service.rollout, &mut outage.finding);
+    if finding.next.is_none() {
+        finding.set_next_step(update.finding.next_step());
+    }
     if rollout.paused && finding.level <= Level::Degraded && finding.cause.is_none() {
         let which = if rollout.unattended {
             "an automatic"

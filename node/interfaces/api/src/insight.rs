@@ -203,6 +203,9 @@ pub struct ServiceProgress {
     /// Whether only a canary gets the desired revision. The other replicas count as updated while they keep theirs.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_canary: bool,
+    /// Whether a hook of its revision is due or has failed, and the rollout is not paused.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub awaits_hook: bool,
 }
 
 /// Nodes whose containers may pass calls that a service's `callers` or `egress` drop.

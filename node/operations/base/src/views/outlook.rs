@@ -16,6 +16,7 @@ pub(super) fn progress(
     found: Comparison,
 ) -> ServiceProgress {
     let text = |gap: &Gap| with_short_names(engine, gap.to_string());
+    let is_hook = |gap: &Gap| matches!(gap, Gap::Hook(_) | Gap::HookFailed(..));
     let is_run = service.is_job() && !service.is_template();
     ServiceProgress {
         service: key.clone(),
@@ -33,6 +34,7 @@ pub(super) fn progress(
         stuck: found.stuck().map(text),
         undone: rollouts::undone(service).filter(|_| !is_run),
         is_canary: found.gaps.contains(&Gap::Canary),
+        awaits_hook: found.gaps.iter().any(is_hook) && !service.rollout.paused,
         closed_ports: found.closed_ports,
         notes: found.notes,
         unconfirmed: None,
