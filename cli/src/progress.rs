@@ -79,7 +79,26 @@ struct Summary {
     services: Vec<ServiceProgress>,
 }
 
+/// What a command adds to its wait by itself.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Own {
+    Nothing,
+    /// The last line, or the JSON.
+    Result,
+    /// The verdicts on its services.
+    Verdicts,
+}
+
 pub(crate) async fn wait(
+    targets: &[Target],
+    args: &WaitArgs,
+    context: &mut Context,
+) -> Result<Exit, Failure> {
+    wait_with(Own::Nothing, targets, args, context).await
+}
+
+pub(crate) async fn wait_with(
+    own: Own,
     targets: &[Target],
     args: &WaitArgs,
     context: &mut Context,
@@ -87,32 +106,18 @@ pub(crate) async fn wait(
     if args.detach {
         return detached(targets, context);
     }
-    follow(targets, args, true, context).await
-}
-
-/// For a command that prints a result of its own.
-pub(crate) async fn wait_without_result(
-    targets: &[Target],
-    args: &WaitArgs,
-    context: &mut Context,
-) -> Result<Exit, Failure> {
-    follow(targets, args, false, context).await
-}
-
-async fn follow(
-    targets: &[Target],
-    args: &WaitArgs,
-    has_result: bool,
-    context: &mut Context,
-) -> Result<Exit, Failure> {
     let mut watch = Watch::new(targets, context);
-    let waited = tokio::select! {
+    let mut waited = tokio::select! {
         waited = watch.run(args.timeout, context) => Some(waited?),
         _ = tokio::signal::ctrl_c() => None,
     };
     watch.display.clear();
+    if waited == Some(Exit::Ok) && own != Own::Verdicts && watch.could_fail() {
+        let keys = Vec::from_iter(targets.iter().map(|target| &target.service));
+        waited = Some(crate::commands::status::check_requests(&keys, context).await?);
+    }
     match waited {
-        Some(exit) if !has_result && (context.json || exit == Exit::Ok) => Ok(exit),
+        Some(exit) if own == Own::Result && (context.json || exit == Exit::Ok) => Ok(exit),
         Some(exit) => {
             watch.report_end(exit, context)?;
             Ok(exit)

@@ -12,7 +12,7 @@ use super::sharing::{self, AcceptArgs, Accepted};
 use super::{deploy, diff, show};
 use crate::context::Context;
 use crate::failure::Failure;
-use crate::progress::{self, Target, WaitArgs};
+use crate::progress::{self, Own, Target, WaitArgs};
 
 /// Arguments of `dunlin rollout`.
 #[derive(Debug, Args)]
@@ -146,7 +146,7 @@ pub async fn run(args: &RolloutArgs, context: &mut Context) -> Result<Exit, Fail
             && exit == Exit::Ok
         {
             let target = Target::new(key.clone()).of_revision(status.revision);
-            exit = progress::wait_without_result(&[target], wait, context).await?;
+            exit = progress::wait_with(Own::Result, &[target], wait, context).await?;
             status = context.client.rollout(&key).await?;
         }
         print(&key, &status, context)?;

@@ -24,7 +24,7 @@ pub(crate) const ONLY_SITE: &str =
 const MAX_INCIDENTS: usize = 5;
 const MAX_SERVICES: usize = 15;
 
-/// How long a deploy waits for the verdict on a service whose requests failed before it.
+/// How long a command waits for the verdict on a service whose requests failed before it.
 const RECHECK: Duration = Duration::from_secs(15);
 /// A shorter wait needs no explanation.
 const QUIET: Duration = Duration::from_secs(5);
@@ -267,7 +267,7 @@ pub(super) async fn report(
     let is_ready = waited == Some(Exit::Ok);
     let verdicts = match waited {
         None | Some(Exit::Interrupted) => Vec::new(),
-        Some(_) => verdicts(request, is_ready, context).await,
+        Some(_) => verdicts(&keys_of(request), is_ready, context).await,
     };
     let mut fails = false;
     for verdict in &verdicts {
@@ -313,7 +313,7 @@ pub(super) async fn report_data_risks(
     // The deploy has succeeded, even if the node cannot say this.
     let status = context
         .client
-        .status(&query_of(request))
+        .status(&query_of(&keys_of(request)))
         .await
         .unwrap_or_default();
     let is_own = |risk: &&Finding| {
@@ -331,8 +331,29 @@ pub(super) async fn report_data_risks(
     Ok(())
 }
 
-fn query_of(request: &DeployRequest) -> ConvergenceQuery {
-    let namespaces = || request.services.iter().map(|one| one.service.namespace());
+/// Ends the wait of another command than a deploy. Ready replicas are no success while all requests to them fail.
+pub(crate) async fn check_requests(
+    keys: &[&ServiceKey],
+    context: &mut Context,
+) -> Result<Exit, Failure> {
+    let (verdicts, mut exit) = (verdicts(keys, true, context).await, Exit::Ok);
+    let findings = verdicts.iter().flat_map(|verdict| &verdict.findings);
+    for finding in findings.filter(|finding| is_of_requests(finding)) {
+        context.out.note(finding.to_string())?;
+        details(finding).try_for_each(|line| context.out.note(line))?;
+        if finding.level == Level::Down {
+            exit = Exit::Failed;
+        }
+    }
+    Ok(exit)
+}
+
+fn keys_of(request: &DeployRequest) -> Vec<&ServiceKey> {
+    request.services.iter().map(|one| &one.service).collect()
+}
+
+fn query_of(keys: &[&ServiceKey]) -> ConvergenceQuery {
+    let namespaces = || keys.iter().map(|key| key.namespace());
     let only = namespaces()
         .next()
         .filter(|first| namespaces().all(|other| other == *first));
@@ -426,13 +447,8 @@ fn is_of_requests(finding: &Finding) -> bool {
 }
 
 /// Is empty if the node cannot say, as one of an earlier release.
-async fn verdicts(
-    request: &DeployRequest,
-    is_ready: bool,
-    context: &Context,
-) -> Vec<ServiceVerdict> {
-    let keys = || request.services.iter().map(|one| &one.service);
-    let (query, until) = (query_of(request), Instant::now() + RECHECK);
+async fn verdicts(keys: &[&ServiceKey], is_ready: bool, context: &Context) -> Vec<ServiceVerdict> {
+    let (query, until) = (query_of(keys), Instant::now() + RECHECK);
     loop {
         let mut verdicts = context
             .client
@@ -440,7 +456,7 @@ async fn verdicts(
             .await
             .unwrap_or_default()
             .services;
-        verdicts.retain(|verdict| keys().any(|key| *key == verdict.service));
+        verdicts.retain(|verdict| keys.contains(&&verdict.service));
         let may_recover = is_ready
             && verdicts
                 .iter()

@@ -30,6 +30,7 @@ impl HttpProxy {
                 && at.is_none_or(|at| at == (&*entry.route.host, &*entry.route.path))
         })?;
         let pool = self.views.pools().get(entry.port.as_ref()?)?.clone();
+        let pool = pool.share(rand::random());
         let host = match entry.route.host.trim_start_matches("*.") {
             "" => "localhost",
             host => host,

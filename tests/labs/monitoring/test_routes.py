@@ -3,7 +3,9 @@
 import json
 import re
 
-from harness.checks import require
+import pytest
+
+from harness.checks import require, run, until
 from harness.hosts import all_output, found, public
 from harness.options import OPTIONS
 
@@ -23,3 +25,37 @@ h.HTTPServer(('', int(os.environ['PORT'])), Page).serve_forever()"""
     require(re.search(r"web answers at \S+shop.test\n", said), said)
     require(re.search(r"warning: web fails at \S+/api with status 500", said), said)
     require(re.search(r"web answers at \S+/hook\n", said), said)
+
+
+@pytest.mark.long
+def test_commands_fail_with_their_requests() -> None:
+    """each waiting command fails while all requests do, and a split names the side that gets them"""
+    found(hub := public("hub"))
+    server = """import http.server as h, os
+class Page(h.BaseHTTPRequestHandler):
+    def do_GET(self): self.send_error(int(os.environ['STATUS']))
+h.HTTPServer(('', int(os.environ['PORT'])), Page).serve_forever()"""
+    file = OPTIONS.work / "compose.yaml"
+
+    def write(**keys: object) -> str:
+        def service(status: int, **own: object) -> dict[str, object]:
+            command, environment = ["python3", "-c", server], {"STATUS": status}
+            own["runtime"] = "process"
+            return {"command": command, "environment": environment, "expose": [80], "x-dunlin": own}
+
+        route = [{"host": "shop.test", "plain": True}]
+        services = {"blue": service(404, http=route, **keys), "green": service(500)}
+        file.write_text(json.dumps({"name": "shop", "services": services}))
+        return str(file)
+
+    def is_down() -> bool:
+        run("curl", "-s", "-H", "Host: shop.test", f"http://{hub.uplink.address}/[1-10]")
+        return "shop/blue is down" in all_output(hub, "status")
+
+    assert "warning: blue fails at" in all_output(hub, "deploy", write(split={"service": "green", "percent": 100}))
+    until("the failing requests are an incident", is_down)
+    assert "its split sends 100 % to shop/green: read `dunlin logs shop/green`" in all_output(hub, "status")
+    for words in ("scale", "shop/blue=2"), ("restart", "shop/blue"):
+        hub.refuses("shop/blue is down", *words)
+    hub.ask("deploy", write())
+    assert "404" in run("curl", "-s", "-H", "Host: shop.test", f"http://{hub.uplink.address}/")

@@ -7,7 +7,7 @@ use super::{DeployArgs, targets};
 use crate::commands::{end, status, volume};
 use crate::context::Context;
 use crate::failure::Failure;
-use crate::progress::{self, WaitArgs};
+use crate::progress::{self, Own, WaitArgs};
 
 /// Waits until the services are ready.
 pub(in crate::commands) async fn wait(
@@ -17,7 +17,8 @@ pub(in crate::commands) async fn wait(
     context: &mut Context,
 ) -> Result<Exit, Failure> {
     let targets = targets(project.services.iter().cloned()).into_iter();
-    progress::wait(
+    progress::wait_with(
+        Own::Verdicts,
         &Vec::from_iter(targets.map(|one| one.new_unless_in(request))),
         wait,
         context,

@@ -8,7 +8,7 @@ use dunlin_core::verdict::requests::{Counts, Meter, Probe};
 use dunlin_core::verdict::rule;
 use dunlin_ingress::http_proxy::{CertificateFault, HttpProxyView};
 use dunlin_lb::http::Router;
-use dunlin_state::model::{Level, Problem, ServiceKey};
+use dunlin_state::model::{Level, Problem, ServiceKey, Split};
 use dunlin_state::route::RouteTable;
 use futures::future::join_all;
 use tokio::task::JoinSet;
@@ -26,8 +26,9 @@ const RECENT: Duration = Duration::from_secs(3_600);
 
 #[derive(Default)]
 struct Site {
-    /// The revision that got the counted requests; `None` while no replica was ready.
+    /// The revisions that got the counted requests, with that of a split's other side; `None` while no replica was ready.
     revision: Option<String>,
+    split: Option<Split>,
     /// The last revision that was seen, also without ready replicas.
     known_revision: Option<String>,
     /// When an update that can be rolled back was seen.
@@ -85,11 +86,16 @@ impl Sites {
                 .services
                 .get(&key)
                 .is_some_and(|route| !route.backends.is_empty());
-            let revision = desired
-                .services
-                .get(&key)
+            let service = desired.services.get(&key);
+            let split = service.and_then(|service| service.spec.traffic.split.clone());
+            let split = split.filter(|split| split.percent > 0);
+            let other = split
+                .as_ref()
+                .and_then(|split| desired.services.get(&split.service));
+            let other = other.map_or("", |other| &other.revision);
+            let revision = service
                 .filter(|_| serves)
-                .map(|service| service.revision.clone());
+                .map(|service| service.revision.clone() + other);
             let site = self.all.entry(key.clone()).or_default();
             if let Some(service) = desired.services.get(&key)
                 && site
@@ -99,8 +105,8 @@ impl Sites {
             {
                 site.updated = (!service.rollout.is_rollback).then(Instant::now);
             }
-            if revision.is_none() || revision != site.revision {
-                (site.revision, site.probe) = (revision, JoinSet::new());
+            if revision.is_none() || revision != site.revision || split != site.split {
+                (site.revision, site.split, site.probe) = (revision, split, JoinSet::new());
                 site.meter.restart(totals);
             }
             site.meter.count(totals, now);
@@ -155,8 +161,12 @@ impl Site {
                 key.template()
             )
         });
+        let other = self.split.as_ref().map(|Split { service, percent }| {
+            format!("its split sends {percent} % to {service}: read `dunlin logs {service}`, and ")
+        });
         let next = format!(
-            "{}read `dunlin logs {key}`{}",
+            "{}{}read `dunlin logs {key}`{}",
+            other.unwrap_or_default(),
             port.unwrap_or_default(),
             undo.unwrap_or_default()
         );
