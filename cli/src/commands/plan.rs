@@ -191,7 +191,7 @@ fn parts(plan: &PlannedService, name: &str) -> Option<String> {
             ));
         }
     };
-    Some(format!("its parts get nodes when {wait}"))
+    Some(format!("its replicas get their nodes when {wait}"))
 }
 
 /// Prints the volume copies that determine where replicas are placed.

@@ -366,7 +366,7 @@ fn report(
     let reasons: Vec<&str> = reasons.into_iter().collect();
     let reasons = reasons.join("; ");
     notes.push(format!(
-        "warning: cannot look up what {images} means now, so each node fetches it by its tag: {reasons}"
+        "warning: cannot ask the registry for {images}, so each node fetches it by its tag: {reasons}"
     ));
     Ok(())
 }

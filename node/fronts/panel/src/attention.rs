@@ -154,10 +154,11 @@ fn incident(finding: &Finding) -> Item {
         reason: html! { @if !finding.reason.is_empty() { (prose(&finding.reason)) " " } (details(finding)) },
         button: hints::buttons(&finding.actions)
             .unwrap_or_else(|| html! { a.button href=(link) { (label) } }),
-        command: service.map_or_else(
-            || "dunlin status".to_owned(),
-            |key| format!("dunlin explain {key}"),
-        ),
+        command: match (finding.actions.first(), service) {
+            (Some(action), _) => action.to_string().replace('`', ""),
+            (None, Some(key)) => format!("dunlin explain {key}"),
+            (None, None) => "dunlin status".to_owned(),
+        },
     }
 }
 

@@ -284,6 +284,9 @@ fn replicas(glance: &Glance<'_>) -> Markup {
     if glance.service.job && wanted == 0 {
         return html! { span.soft { "a job" } };
     }
+    if glance.service.job && ready >= wanted {
+        return html! { span.soft { "succeeded" } };
+    }
     let living = glance.replicas.iter().filter(|replica| !replica.superseded);
     let mut states: Vec<State> = living.map(|replica| of_replica(replica).0).collect();
     let vacant = (wanted as usize).saturating_sub(states.len());
