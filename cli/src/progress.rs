@@ -9,6 +9,7 @@ mod rules;
 mod target;
 #[cfg(test)]
 mod tests;
+pub(crate) mod verdicts;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -114,7 +115,7 @@ pub(crate) async fn wait_with(
     watch.display.clear();
     if waited == Some(Exit::Ok) && own != Own::Verdicts && watch.could_fail() {
         let keys = Vec::from_iter(targets.iter().map(|target| &target.service));
-        waited = Some(crate::commands::status::check_requests(&keys, context).await?);
+        waited = Some(verdicts::check_requests(&keys, context).await?);
     }
     match waited {
         Some(exit) if own == Own::Result && (context.json || exit == Exit::Ok) => Ok(exit),

@@ -5,10 +5,11 @@ pub(super) mod call;
 use clap::Args;
 use dunlin_api::{Exit, Explanation, Level, Verdict};
 
-use super::{http_proxy, show, status};
+use super::{http_proxy, show};
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::output::{Cell, Output, Table, Tone};
+use crate::progress::verdicts::details;
 
 /// Arguments of `dunlin explain`.
 #[derive(Debug, Args)]
@@ -81,7 +82,7 @@ fn print(
             if !explanation.summary.contains(finding.summary()) {
                 out.line(format!("  {}", finding.summary()))?;
             }
-            status::details(finding).try_for_each(|line| out.line(line))?;
+            details(finding).try_for_each(|line| out.line(line))?;
         }
     }
     let networks: Vec<&str> = explanation.networks.iter().map(String::as_str).collect();

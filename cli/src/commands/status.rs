@@ -1,6 +1,7 @@
 //! `dunlin status`, and the verdicts that other commands show.
 
 use crate::progress::WaitArgs;
+use crate::progress::verdicts::{details, is_of_requests, query_of, verdicts};
 use dunlin_api::ReplicaQuery;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -24,8 +25,6 @@ pub(crate) const ONLY_SITE: &str =
 const MAX_INCIDENTS: usize = 5;
 const MAX_SERVICES: usize = 15;
 
-/// How long a command waits for the verdict on a service whose requests failed before it.
-const RECHECK: Duration = Duration::from_secs(15);
 /// A shorter wait needs no explanation.
 const QUIET: Duration = Duration::from_secs(5);
 const ASK_EVERY: Duration = Duration::from_millis(250);
@@ -245,17 +244,6 @@ fn unfinished(one: &dunlin_state::model::ListedOperation) -> String {
     format!("Unfinished: {}, {state} {}.", one.title, one.node_name)
 }
 
-/// The program's last lines and the next step, indented.
-pub(super) fn details(finding: &Finding) -> impl Iterator<Item = String> {
-    let lines = finding.last_lines.iter().map(|line| format!("  | {line}"));
-    lines.chain(
-        finding
-            .advice()
-            .into_iter()
-            .map(|(label, next)| format!("  {label}: {next}")),
-    )
-}
-
 /// Ends a deploy with the verdicts on its services and their addresses. `waited` is the outcome of the wait, unless
 /// the deploy is detached. Ready replicas are no success while all requests to them fail, or browsers refuse the
 /// certificate that the file supplies.
@@ -331,36 +319,8 @@ pub(super) async fn report_data_risks(
     Ok(())
 }
 
-/// Ends the wait of another command than a deploy. Ready replicas are no success while all requests to them fail.
-pub(crate) async fn check_requests(
-    keys: &[&ServiceKey],
-    context: &mut Context,
-) -> Result<Exit, Failure> {
-    let (verdicts, mut exit) = (verdicts(keys, true, context).await, Exit::Ok);
-    let findings = verdicts.iter().flat_map(|verdict| &verdict.findings);
-    for finding in findings.filter(|finding| is_of_requests(finding)) {
-        context.out.note(finding.to_string())?;
-        details(finding).try_for_each(|line| context.out.note(line))?;
-        if finding.level == Level::Down {
-            exit = Exit::Failed;
-        }
-    }
-    Ok(exit)
-}
-
 fn keys_of(request: &DeployRequest) -> Vec<&ServiceKey> {
     request.services.iter().map(|one| &one.service).collect()
-}
-
-fn query_of(keys: &[&ServiceKey]) -> ConvergenceQuery {
-    let namespaces = || keys.iter().map(|key| key.namespace());
-    let only = namespaces()
-        .next()
-        .filter(|first| namespaces().all(|other| other == *first));
-    ConvergenceQuery {
-        namespace: only.map(str::to_owned),
-        service: None,
-    }
 }
 
 /// Waits until these services, and those that fail because of them, serve again. Replicas on the nodes that the data has
@@ -440,31 +400,4 @@ pub(super) async fn until_up(
 
 pub(super) fn is_outage(finding: &Finding) -> bool {
     ["service-unready", "crash-loop", "requests-failing"].contains(&finding.rule())
-}
-
-fn is_of_requests(finding: &Finding) -> bool {
-    finding.rule() == "requests-failing"
-}
-
-/// Is empty if the node cannot say, as one of an earlier release.
-async fn verdicts(keys: &[&ServiceKey], is_ready: bool, context: &Context) -> Vec<ServiceVerdict> {
-    let (query, until) = (query_of(keys), Instant::now() + RECHECK);
-    loop {
-        let mut verdicts = context
-            .client
-            .status(&query)
-            .await
-            .unwrap_or_default()
-            .services;
-        verdicts.retain(|verdict| keys.contains(&&verdict.service));
-        let may_recover = is_ready
-            && verdicts
-                .iter()
-                .flat_map(|verdict| &verdict.findings)
-                .any(is_of_requests);
-        if !may_recover || Instant::now() >= until {
-            return verdicts;
-        }
-        sleep(ASK_EVERY).await;
-    }
 }
