@@ -10,6 +10,7 @@ use crate::engine::controller::tests::test_cluster::key;
 struct Cluster {
     desired: Desired,
     removed: Vec<RemovedService>,
+    history: Vec<HistoryEntry>,
 }
 
 impl Before for Cluster {
@@ -33,7 +34,7 @@ impl Before for Cluster {
     }
 
     fn history(&self, _: &ServiceKey) -> Vec<HistoryEntry> {
-        Vec::new()
+        self.history.clone()
     }
 
     fn removed(&self) -> Vec<RemovedService> {
@@ -45,7 +46,7 @@ impl Cluster {
     fn with(spec: ServiceSpec) -> Self {
         Self {
             desired: preview(&Desired::default(), &[deploy("db", spec)]).unwrap(),
-            removed: Vec::new(),
+            ..Self::default()
         }
     }
 
@@ -507,4 +508,27 @@ fn a_service_keeps_the_data_of_a_driver_although_no_node_reports_it() {
         cluster.risks(&[deploy("db", database("nas:/db"))]),
         "other-data:nas!"
     );
+}
+
+#[test]
+fn a_renamed_service_is_known_by_the_variables_that_a_rollback_has_undone() {
+    let version = |name: &str| {
+        let mut spec = database("data:/db");
+        spec.environment.insert("VERSION".into(), name.into());
+        spec
+    };
+    let mut cluster = Cluster::with(version("2"));
+    let renamed = [deploy("sql", version("3"))];
+    assert_eq!(cluster.risks(&renamed), "");
+    cluster.history.push(HistoryEntry {
+        aspect: dunlin_state::desired::Aspect::Spec,
+        counter: 1,
+        time: 0,
+        author: String::new(),
+        summary: String::new(),
+        value: serde_json::to_value(version("3")).ok(),
+        current: false,
+        lost: false,
+    });
+    assert_eq!(cluster.risks(&renamed), "shared-data:data!");
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use dunlin_state::desired::{Aspect, Desired, Rejection, SharedData};
+use dunlin_state::desired::{Aspect, Desired, Rejection, SharedData, read_spec};
 use dunlin_state::model::{
     Constraint, ConstraintOp, ImageRef, Mode, Risk, RiskKind, ServiceKey, ServiceSpec, VolumeMount,
     both_write,
@@ -232,8 +232,17 @@ fn is_twin(cluster: &impl Before, change: &Change<'_>, (other, spec): Named<'_>)
             .filter(|edit| edit.aspect == Aspect::Spec && edit.value.is_some())
             .map(|edit| edit.counter)
     };
+    // After a rollback of the old service, the file has the variables of a version that was undone.
+    let had_same_variables = || {
+        let specs = cluster
+            .history(other)
+            .into_iter()
+            .filter(|edit| edit.aspect == Aspect::Spec);
+        let mut specs = specs.filter_map(|edit| read_spec(edit.value?).ok());
+        specs.any(|old| old.environment == new.environment)
+    };
     match change.is_like((other, spec)) {
-        true => spec.environment == new.environment || is_undo(),
+        true => spec.environment == new.environment || is_undo() || had_same_variables(),
         false => {
             ImageRef::new(&spec.image).name == ImageRef::new(&new.image).name
                 && is_undo()
