@@ -1,7 +1,7 @@
 //! Checks and completes a user's commands with what only the engine knows, before they are written.
 
 use dunlin_gossip::replication;
-use dunlin_state::desired::{Command, MAX_COMMANDS, Rejection, RolloutChange, is_large};
+use dunlin_state::desired::{Command, MAX_COMMANDS, Rejection, RolloutChange, Service, is_large};
 use dunlin_state::model::{Feature, ServiceKey};
 
 use super::Engine;
@@ -98,7 +98,7 @@ impl Engine {
                 }));
             }
             if let Command::Deploy { service, .. } = &command
-                && self.controller.is_proven(service)
+                && self.is_proven(service)
             {
                 let service = service.clone();
                 all.push(Command::Proven { service });
@@ -106,6 +106,19 @@ impl Engine {
             all.push(command);
         }
         all
+    }
+
+    /// A revision for which a deploy has ended with success is proven, even if an old replica has yet to give up its claim.
+    fn is_proven(&self, key: &ServiceKey) -> bool {
+        let has_converged = |service: &Service| {
+            let found = self.comparer(|other| other == key).compare(key, service);
+            found.gaps.is_empty() && found.is_proven && found.wanted > 0
+        };
+        let service = self.desired().services.get(key);
+        self.controller.is_proven(key)
+            || service.is_some_and(|service| {
+                service.is_updating() && !service.is_template() && has_converged(service)
+            })
     }
 
     /// A complete rollout is recorded a few seconds late, and a stop in that time removes the claims that prove it. A
@@ -145,7 +158,7 @@ impl Engine {
         let rollout = &known.rollout;
         let is_open =
             rollout.previous.is_some() && !rollout.done && !rollout.paused && !known.is_job();
-        (is_open && rollout.canary.is_none() && self.controller.is_proven(&service)).then(|| {
+        (is_open && rollout.canary.is_none() && self.is_proven(&service)).then(|| {
             Command::Rollout {
                 revision: Some(known.revision.clone()),
                 service,
