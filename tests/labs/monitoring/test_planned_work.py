@@ -1,4 +1,4 @@
-"""WordPress, Gitea and a shop from git go through planned work without an alert, and through a power cut with one."""
+"""WordPress, Gitea and a shop from git go through planned work without an alert, and through a power cut with few."""
 
 import contextlib
 import json
@@ -130,6 +130,8 @@ def test_planned_work(forge: Forge, wordpress: WordPress, gitea: Gitea, shop: Sh
     require(not forge.alerts, f"planned work has sent alerts: {forge.alerts}")
 
     recover_by_advice(hosts, applications)
-    until("the loss is reported", lambda: forge.alerts)
-    names = [alert["name"] for alert in forge.alerts]
-    require(len(names) == 1 and names[0].startswith("node-lost/"), f"a lost host has sent {forge.alerts}")
+    until("the loss and the promotion are reported", lambda: len(forge.alerts) >= 2)
+    rules = [alert["name"].partition("/")[0] for alert in forge.alerts]
+    promoted = [alert["name"] for alert in forge.alerts if alert["name"].startswith("failed-over/")]
+    assert rules.count("node-lost") == 1 and "failed-over/wordpress" in promoted, forge.alerts
+    assert len(rules) == 1 + len(set(promoted)), forge.alerts
