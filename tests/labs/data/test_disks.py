@@ -55,6 +55,8 @@ def test_hung_holder(database: Database) -> None:
     with running(database) as shop:
         holder, (standby, safe) = shop.holder(), shop.copied()
         holder.hang()
+        # The device counts each flush as a write, although nothing is written.
+        holder.spawn("flusher", "sh", "-c", f"while sleep 3; do sync --file-system {holder.mount}; done")
         shop.fails_over(holder)
         shop.names(standby, holder, "disk")
         shop.check(safe)

@@ -103,7 +103,7 @@ impl Disk {
             self.probe = None;
             self.health.finish(found.unwrap_or_default(), wall);
         }
-        let writes = || completed_writes(self.device.load(Ordering::Relaxed));
+        let writes = || written_sectors(self.device.load(Ordering::Relaxed));
         if let Some(kind) = self.health.tick(writes, wall) {
             let (path, device) = (path.to_owned(), Arc::clone(&self.device));
             let before = self.health.fault().map(|(cause, _)| cause);
@@ -126,11 +126,12 @@ impl Disk {
     }
 }
 
-/// `None` for a file system without a device of its own, such as Btrfs, ZFS or NFS.
-fn completed_writes(device: u64) -> Option<u64> {
+/// `None` for a file system without a device of its own, such as Btrfs, ZFS or NFS. The count of writes would not do: it
+/// grows with each flush, also of a frozen file system.
+fn written_sectors(device: u64) -> Option<u64> {
     let file = format!("/sys/dev/block/{}:{}/stat", major(device), minor(device));
     let counts = fs::read_to_string(file).ok()?;
-    counts.split_whitespace().nth(4)?.parse().ok()
+    counts.split_whitespace().nth(6)?.parse().ok()
 }
 
 fn probe(path: &Path, role: Role, kind: Probe, before: Option<DiskCause>) -> Option<DiskCause> {
