@@ -45,7 +45,7 @@ fn main() -> Result<(), Box<dyn Error>> {
             report(&document, "then");
         }
     }
-    document.compact()?;
+    document.compact(u64::MAX)?;
     report(&document, "compacted");
     Ok(())
 }

@@ -6,6 +6,7 @@
 mod access;
 mod asks;
 mod audit;
+mod budget;
 mod change;
 mod command;
 mod concurrent;
@@ -62,6 +63,7 @@ pub use crate::model::Outcome;
 pub use access::{Grant, GrantKind, GrantRecord, Grants, MAX_TICKET_MS, NoAccess, openid_role};
 pub use asks::{ASKS_PER_CHANGE, Ask, Asks, MAX_ASKS, PastRun};
 pub use audit::AuditRecord;
+pub use budget::{BUDGET_BYTES, CROWDED_BYTES, MAX_LOADED_BYTES};
 pub use change::DesiredChange;
 pub use command::{Command, RolloutChange};
 pub use confined::{
@@ -90,7 +92,7 @@ pub use permit::Permit;
 pub use program_text::ProgramText;
 pub use proven::{Attempt, KeptConfig, ProvenVersion, SiteHistories, SiteHistory};
 pub use published::PublishedPorts;
-pub use rebase::{Adopted, MAX_LOADED_BYTES, TOMBSTONE_AGE_MS};
+pub use rebase::{Adopted, TOMBSTONE_AGE_MS};
 pub use refused::{LoadError, Refused};
 pub use register::{Actor, Stamp};
 pub use rejection::Rejection;

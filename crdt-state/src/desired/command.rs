@@ -53,6 +53,10 @@ pub enum Command {
     RunsOn {
         service: ServiceKey,
     },
+    /// Changes nothing itself, but the other commands bring back an earlier state, so the size of the state does not
+    /// limit them. Only the daemon adds it.
+    #[serde(skip)]
+    Restores,
     /// Replace the replicas of the instance at one site. Other services are restarted by a deploy.
     RestartInstance {
         service: ServiceKey,
@@ -180,7 +184,8 @@ impl Command {
             | Self::RecordRuns { service, .. }
             | Self::RecordEnds { service, .. }
             | Self::Remove { service, .. } => Some(service),
-            Self::SetAvailability { .. }
+            Self::Restores
+            | Self::SetAvailability { .. }
             | Self::SetLabels { .. }
             | Self::SetWindows { .. }
             | Self::SetQuota { .. }

@@ -530,6 +530,7 @@ fn check_command(current: &Desired, command: &Command, bounds: &Bounds) -> Resul
         | Command::Release { .. }
         | Command::Proven { .. }
         | Command::RunsOn { .. }
+        | Command::Restores
         | Command::CancelRun { .. }
         | Command::RecordRuns { .. }
         | Command::RecordEnds { .. }

@@ -13,7 +13,7 @@
 //!
 //! # Bounded history
 //! Automerge keeps every change. When there are too many, [`Document::compact`] starts a new document that holds only
-//! the newest registers. Compaction is a pure function of the registers, so nodes with the same registers compact to
+//! the newest registers. Nodes with the same registers and correct clocks compact to
 //! the same document without coordination. Otherwise the document with the greater [`DocumentId`] wins, and
 //! [`Document::adopt`] carries over the newer registers of the other, so that no accepted write is lost.
 //!
@@ -221,9 +221,17 @@ impl Document {
         *hasher.finalize().as_bytes()
     }
 
-    /// The whole document for the disk or for a peer, compressed.
+    /// The whole document, compressed.
     pub fn save(&self) -> Bytes {
         self.engine.save()
+    }
+
+    /// The whole document, in a form that a peer [adopts](Self::adopt).
+    pub fn save_for_peer(&self) -> Bytes {
+        match self.rules {
+            Some(_) => self.engine.save_padded(),
+            None => self.save(),
+        }
     }
 
     pub fn change_count(&self) -> usize {
@@ -321,6 +329,10 @@ impl Document {
             self.table.keys.seal(self.table.desired(), key, value)?;
         }
         self.table.check_room_for_runs(commands, now.wall)?;
+        if self.lacks_room_for(commands) {
+            let parts = self.largest_parts();
+            return Err(Rejection::NoRoom { parts });
+        }
         self.registers(writes, author, now).map(Some)
     }
 

@@ -103,7 +103,12 @@ impl Draft {
     fn of(current: &Desired, commands: &[Command], is_confined: bool) -> Result<Self, Rejection> {
         let asked = commands.iter();
         let count = asked
-            .filter(|c| !matches!(c, Command::Proven { .. } | Command::RunsOn { .. }))
+            .filter(|c| {
+                !matches!(
+                    c,
+                    Command::Proven { .. } | Command::RunsOn { .. } | Command::Restores
+                )
+            })
             .count();
         if count > MAX_COMMANDS {
             return Err(Rejection::TooManyCommands {
@@ -158,6 +163,7 @@ impl Draft {
                 let spec = self.revise(service, spec);
                 self.specify(service, &spec, *replicas)
             }
+            Command::Restores => Ok(()),
             Command::RunsOn { service } => {
                 self.runs_on.insert(service.clone());
                 Ok(())

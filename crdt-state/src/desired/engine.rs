@@ -27,7 +27,7 @@ use automerge::{ActorId, Automerge, Change, ChangeHash, ROOT, ReadDoc, ScalarVal
 use bytes::Bytes;
 use thiserror::Error;
 
-pub(super) use chunk::Limits;
+pub(super) use chunk::{Limits, without_padding};
 pub(super) use incoming::Incoming;
 pub(super) use sync::{Step, SyncState};
 pub(super) use whole::{Registers, Whole};
@@ -51,6 +51,9 @@ const MANY_OPERATIONS: usize = 64;
 const EPOCH_ACTOR_PREFIX: [u8; 8] = *b"dunlin:\0";
 
 const FORMAT: &[u8] = b"1";
+
+/// The usual ratio of a document's uncompressed to its compressed bytes.
+const INFLATION: usize = 8;
 
 /// An operation failed; the document is unchanged.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
@@ -79,6 +82,9 @@ pub(super) struct Engine {
     checkpoint: Bytes,
     since: Vec<Bytes>,
     since_bytes: usize,
+    /// Uncompressed bytes of the document when it was made or loaded, and those of all changes since.
+    first_bytes: usize,
+    history_bytes: usize,
 }
 
 impl Engine {
@@ -99,7 +105,8 @@ impl Engine {
             tx.commit_with(CommitOptions::default().with_time(0));
             Ok(am)
         })?;
-        Self::adopt(am, None, actor)
+        let bytes = registers.iter().map(|(key, value)| key.len() + value.len());
+        Self::adopt(am, None, bytes.sum(), actor)
     }
 
     /// Loads a saved document if decoding it stays within `limits`.
@@ -107,13 +114,18 @@ impl Engine {
         if saved.is_empty() {
             return Err(EngineFault::Foreign("it is empty"));
         }
-        chunk::check_document(saved, limits)?;
+        let inflated = chunk::check_document(saved, limits)?;
         let am = pieces::load(saved)?;
-        Self::adopt(am, Some(Bytes::copy_from_slice(saved)), actor)
+        Self::adopt(am, Some(Bytes::copy_from_slice(saved)), inflated, actor)
     }
 
     /// Builds the engine's indexes from a newly loaded document.
-    fn adopt(am: Automerge, saved: Option<Bytes>, actor: Actor) -> Result<Self, EngineFault> {
+    fn adopt(
+        am: Automerge,
+        saved: Option<Bytes>,
+        first_bytes: usize,
+        actor: Actor,
+    ) -> Result<Self, EngineFault> {
         contained(move || {
             let mut id = None;
             let mut max_op = 0;
@@ -149,6 +161,8 @@ impl Engine {
                 checkpoint,
                 since: Vec::new(),
                 since_bytes: 0,
+                first_bytes,
+                history_bytes: 0,
             })
         })
     }
@@ -177,6 +191,29 @@ impl Engine {
             let parts = std::iter::once(&self.checkpoint).chain(&self.since);
             parts.flat_map(|part| part.iter().copied()).collect()
         })
+    }
+
+    /// A peer refuses a document that compresses suspiciously well, so such a one is filled up with zeros.
+    pub(super) fn save_padded(&self) -> Bytes {
+        let saved = self.save();
+        let least = (self.first_bytes + self.history_bytes) / (2 * INFLATION);
+        if saved.len() >= least
+            || chunk::check_document(&saved, Limits::of_peer(saved.len())).is_ok()
+        {
+            return saved;
+        }
+        let mut padded = Vec::from(saved);
+        padded.resize(least, 0);
+        padded.into()
+    }
+
+    pub(super) fn size(&self) -> usize {
+        let uncompressed = self.first_bytes + self.history_bytes;
+        (self.checkpoint.len() + self.since_bytes).max(uncompressed / INFLATION)
+    }
+
+    pub(super) fn history_bytes(&self) -> usize {
+        self.history_bytes
     }
 
     pub(super) fn has(&self, hash: &Hash) -> bool {
@@ -311,6 +348,7 @@ impl Engine {
         self.seqs.insert(change.actor.clone(), last);
         self.known.insert(change.hash, change.max_op);
         self.since_bytes += change.bytes.len();
+        self.history_bytes += change.bytes.len();
         self.since.push(change.bytes.clone());
     }
 

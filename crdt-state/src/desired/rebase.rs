@@ -9,10 +9,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use super::access::Grants;
+use super::budget::{BUDGET_BYTES, CROWDED_BYTES, MAX_HISTORY_BYTES, MAX_LOADED_BYTES};
 use super::change::DesiredChange;
 use super::concurrent;
 use super::document::{Document, DocumentId, MAX_CHANGE_BYTES, MAX_REVISIONS};
-use super::engine::{Engine, Limits, Registers};
+use super::engine::{Engine, Limits, Registers, without_padding};
 use super::keys::{Aspect, FORMAT_KEY, Key, TrustKey};
 use super::pieces::{self, COMPACT_AT_PIECES};
 use super::refused::Refused;
@@ -23,10 +24,6 @@ use super::snapshot::Desired;
 use super::table::Table;
 use super::trust::{PERSON, void_records};
 use super::undo::REMOVED_ITEM_AGE_MS;
-
-/// Size limit in bytes for a whole document from a peer. The design size (1,000 services with full history) takes a
-/// tenth of it.
-pub const MAX_LOADED_BYTES: usize = 64 * 1024 * 1024;
 
 /// Age in milliseconds at which the history of a removed object is purged: seven days.
 pub const TOMBSTONE_AGE_MS: u64 = 7 * 24 * 3_600_000;
@@ -45,6 +42,12 @@ const MAX_ITEM_REVISIONS: usize = 1;
 
 /// Versions kept of a recently removed secret or config, which a user may want back.
 const MAX_REMOVED_ITEM_REVISIONS: usize = 2;
+
+/// Revisions kept of each aspect of a service while the state is full.
+const FEW_REVISIONS: usize = 3;
+
+/// The present is the median time of this many of the newest changes, so that a few with a wrong date do not decide it.
+const WITNESSES: usize = 15;
 
 /// Only the newest keyring is used. The others stay in case it becomes void.
 const KEPT_KEYRINGS: usize = 3;
@@ -71,6 +74,15 @@ pub struct Adopted {
     pub carried: Vec<Bytes>,
 }
 
+/// What decides which registers a node lets go.
+#[derive(Debug, Clone, Copy)]
+struct Retention {
+    /// This node's clock. A peer carries over what is not old by its own clock, so one wrong clock deletes nothing.
+    wall: u64,
+    /// Whether removed objects and early revisions give way at once.
+    is_full: bool,
+}
+
 impl Document {
     /// Whether [`Self::compact`] is due. It is due at `at` changes, or later if there are so many registers that the
     /// whole document is expensive to send. It is also due when there are many void records or pieces of large items,
@@ -84,6 +96,7 @@ impl Document {
             .filter(|order| Some(**order) > self.compacted_keyring)
             .count();
         is_long
+            || self.engine.history_bytes() > MAX_HISTORY_BYTES
             || self.table.written_pieces() > COMPACT_AT_PIECES
             || self.table.void_records() >= MAX_VOID_RECORDS
             || new_keyrings > 2 * KEPT_KEYRINGS
@@ -95,11 +108,12 @@ impl Document {
     ///
     /// # Errors
     /// When automerge fails; the document is then unchanged.
-    pub fn compact(&mut self) -> Result<Bytes, Refused> {
+    pub fn compact(&mut self, wall: u64) -> Result<Bytes, Refused> {
         let epoch = self.id().epoch.saturating_add(1);
         let all = self.engine.whole();
         let voids = Voids::read(&all);
-        let kept = without_old(registers(&all, &voids), &voids);
+        let is_full = self.size() >= BUDGET_BYTES;
+        let kept = without_old(registers(&all, &voids), &voids, Retention { wall, is_full });
         let bytes = kept.into_iter().map(|(key, r)| (key, r.bytes)).collect();
         let engine = Engine::rebase(epoch, &bytes, self.actor)
             .map_err(|fault| Refused::Internal(fault.to_string()))?;
@@ -114,7 +128,12 @@ impl Document {
     /// # Errors
     /// When the peer's document does not supersede the local one or does not match its claimed identity; nothing has
     /// changed then.
-    pub fn adopt(&mut self, other_saved: &[u8], other_id: DocumentId) -> Result<Adopted, Refused> {
+    pub fn adopt(
+        &mut self,
+        other_saved: &[u8],
+        other_id: DocumentId,
+        wall: u64,
+    ) -> Result<Adopted, Refused> {
         self.check_adoption(other_saved, other_id)?;
         let malformed = |reason| Refused::Malformed {
             what: "a document",
@@ -125,7 +144,7 @@ impl Document {
             Some(_) => Limits::of_peer(other_saved.len()),
             None => Limits::OWN,
         };
-        let mut engine = Engine::load(other_saved, limits, self.actor)
+        let mut engine = Engine::load(without_padding(other_saved), limits, self.actor)
             .map_err(|fault| malformed(fault.to_string()))?;
         let (ours, theirs) = (self.engine.whole(), engine.whole());
         if let Some(rules) = &mut self.rules {
@@ -146,7 +165,9 @@ impl Document {
             return Err(Refused::CounterLeap);
         }
         let mut carried = Vec::new();
-        for writes in carry_over(&ours, &theirs) {
+        // Sizes differ a little between nodes, and this one must not bring back what a full peer has dropped.
+        let is_full = self.size() >= CROWDED_BYTES;
+        for writes in carry_over(&ours, &theirs, Retention { wall, is_full }) {
             let change = engine.write(&writes, 0);
             carried.push(change.map_err(|fault| malformed(fault.to_string()))?);
             let _differences_follow = table.refresh(&engine, writes.into_keys());
@@ -237,30 +258,50 @@ pub(super) fn registers(all: &impl Registers, voids: &Voids) -> BTreeMap<String,
     chosen.collect()
 }
 
+/// The time of the document by its own registers.
+fn present<'a>(registers: impl Iterator<Item = (&'a String, &'a Chosen)>) -> u64 {
+    // Every node may write the records of tickets, also with a false time.
+    let by_people = registers.filter(|(text, _)| !is_of_tickets(text));
+    let changes = by_people.filter_map(|(_, chosen)| chosen.register.as_ref());
+    let changes = BTreeMap::from_iter(changes.map(|register| (register.stamp, register.time)));
+    let mut times = Vec::from_iter(changes.into_values().rev().take(WITNESSES));
+    times.sort_unstable();
+    times
+        .get(times.len().saturating_sub(1) / 2)
+        .copied()
+        .unwrap_or(0)
+}
+
 /// Drops all but one tombstone of each object that was removed long ago, surplus revisions, and obsolete tickets.
-fn without_old(mut registers: BTreeMap<String, Chosen>, voids: &Voids) -> BTreeMap<String, Chosen> {
-    // Ignore registers that every node may write: one node with a false timestamp could make everything look old.
-    let by_people = registers.iter().filter(|(text, _)| !is_of_tickets(text));
-    let times = by_people.filter_map(|(_, c)| c.register.as_ref());
-    let newest_time = times.map(|r| r.time).max().unwrap_or(0);
-    let horizon = newest_time.saturating_sub(TOMBSTONE_AGE_MS);
+fn without_old(
+    mut registers: BTreeMap<String, Chosen>,
+    voids: &Voids,
+    retention: Retention,
+) -> BTreeMap<String, Chosen> {
+    let now = present(registers.iter()).min(retention.wall);
+    let horizon = now.saturating_sub(TOMBSTONE_AGE_MS);
     drop_tickets(&mut registers, voids, horizon);
     drop_grants(&mut registers, horizon);
     drop_settings(&mut registers);
     drop_keyrings(&mut registers);
     // Only keys that this version understands are judged.
     let old = registers.extract_if(.., |text, chosen| {
-        let old = chosen
-            .register
-            .as_ref()
-            .is_some_and(|r| r.is_tombstone() && r.time < horizon);
-        old && Key::parse(text).is_some_and(|key| may_vanish(&key))
+        let tombstone = chosen.register.as_ref().filter(|r| r.is_tombstone());
+        tombstone.is_some_and(|tombstone| match Key::parse(text) {
+            Some(Key::Service(_, Aspect::Spec) | Key::Item(..)) if retention.is_full => true,
+            key => tombstone.time < horizon && key.is_some_and(|key| may_vanish(&key)),
+        })
     });
     let mut removals = Vec::from_iter(
         old.filter(|(text, _)| Key::parse(text).is_some_and(|key| owner(&key) == key)),
     );
     removals.sort_by_key(|(_, chosen)| chosen.stamp());
-    let mut registers = without_surplus(registers, newest_time);
+    let revisions = if retention.is_full {
+        FEW_REVISIONS
+    } else {
+        MAX_REVISIONS
+    };
+    let mut registers = without_surplus(registers, now, revisions);
     pieces::drop_unused(&mut registers);
     registers.extend(removals.into_iter().rev().take(MAX_OLD_REMOVALS));
     registers
@@ -279,9 +320,10 @@ pub(super) fn owner(key: &Key) -> Key {
 /// Drops the registers of objects that have no current one, and old revisions.
 fn without_surplus(
     mut registers: BTreeMap<String, Chosen>,
-    newest_time: u64,
+    now: u64,
+    revisions: usize,
 ) -> BTreeMap<String, Chosen> {
-    let removed_since = newest_time.saturating_sub(REMOVED_ITEM_AGE_MS);
+    let removed_since = now.saturating_sub(REMOVED_ITEM_AGE_MS);
     let just_removed = registers.iter().filter(|(_, chosen)| {
         let register = chosen.register.as_ref();
         register.is_some_and(|r| r.is_tombstone() && r.time >= removed_since)
@@ -311,7 +353,7 @@ fn without_surplus(
                 existing.contains(&service.template())
             }
             Key::Revision(service, ..) => {
-                existing.contains(&service.template()) && is_among(MAX_REVISIONS)
+                existing.contains(&service.template()) && is_among(revisions)
             }
             Key::NodeRevision(..) | Key::QuotaRevision(..) | Key::RebalancingRevision(_) => {
                 visible.contains(&key.current()) && is_among(MAX_REVISIONS)
@@ -424,26 +466,22 @@ fn may_vanish(key: &Key) -> bool {
 }
 
 /// Registers that are newer in `ours`, one batch per change.
-fn carry_over(ours: &impl Registers, theirs: &impl Registers) -> Vec<BTreeMap<String, Bytes>> {
+fn carry_over(
+    ours: &impl Registers,
+    theirs: &impl Registers,
+    retention: Retention,
+) -> Vec<BTreeMap<String, Bytes>> {
     // Registers that the orders in `ours` make void are not carried over.
     let voids = Voids::read(ours);
-    let their_time = LazyCell::new(|| {
-        let keys = theirs
-            .keys()
-            .into_iter()
-            .filter(|text| !is_of_tickets(text));
-        keys.filter_map(|text| Some(newest(theirs.values(&text))?.1.ok()?.time))
-            .max()
-            .unwrap_or(0)
-    });
+    let their_time = LazyCell::new(|| present(registers(theirs, &voids).iter()));
     let mut batches = Vec::new();
     let mut batch = BTreeMap::new();
     let mut bytes = 0;
-    for (key, chosen) in without_old(registers(ours, &voids), &voids) {
+    for (key, chosen) in without_old(registers(ours, &voids), &voids, retention) {
         let known = newest(theirs.values(&key));
         let beyond =
             known.is_none_or(|(_, register)| chosen.stamp() > register.ok().map(|r| r.stamp));
-        if !beyond || is_purged(&key, &chosen, theirs, &their_time) {
+        if !beyond || is_purged(&key, &chosen, theirs, &their_time, retention.wall) {
             continue;
         }
         bytes += key.len() + chosen.bytes.len();
@@ -466,18 +504,21 @@ fn is_purged(
     ours: &Chosen,
     theirs: &impl Registers,
     their_time: &LazyCell<u64, impl FnOnce() -> u64>,
+    wall: u64,
 ) -> bool {
     let (Some(key), Some(ours)) = (Key::parse(text), &ours.register) else {
         return false;
     };
-    let is_old =
-        |register: &Register| register.time.saturating_add(TOMBSTONE_AGE_MS) < **their_time;
+    let is_old = |register: &Register, now| register.time.saturating_add(TOMBSTONE_AGE_MS) < now;
     let removal =
         newest(theirs.values(&owner(&key).to_string())).and_then(|(_, register)| register.ok());
+    // A host that returns without a clock battery must not make a job run again, so its clock has no say in that.
     theirs.values(text).is_empty()
-        && (matches!(key, Key::Ask(..)) && is_old(ours)
+        && (matches!(key, Key::Ask(..)) && is_old(ours, **their_time)
             || removal.is_some_and(|removal| {
-                removal.is_tombstone() && removal.stamp > ours.stamp && is_old(&removal)
+                removal.is_tombstone()
+                    && removal.stamp > ours.stamp
+                    && is_old(&removal, wall.min(**their_time))
             }))
 }
 

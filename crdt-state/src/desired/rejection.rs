@@ -235,6 +235,10 @@ pub enum Rejection {
         item: ItemKey,
         max: usize,
     },
+    #[error(
+        "the cluster's state has reached its limit of {} MiB; {parts}. Remove secrets, configs or services that are not needed; updates that add nothing still work", super::BUDGET_BYTES >> 20
+    )]
+    NoRoom { parts: String },
     /// The node's disk refused the change.
     #[error(
         "this node's disk refused the change ({reason}); nothing has changed: free some space, or ask another node"

@@ -2,6 +2,7 @@
 
 mod access;
 mod asks;
+mod budget;
 mod commands;
 mod concurrent;
 mod confined;
@@ -38,6 +39,9 @@ use bytes::Bytes;
 use super::*;
 use crate::Now;
 use crate::model::{NodeId, PortSpec, ServiceKey, ServiceSpec};
+
+/// A clock by which everything is old, so that the times of the registers alone decide what a compaction drops.
+const LATE: u64 = u64::MAX;
 
 fn actor(n: u8) -> Actor {
     Actor([n; 16])
@@ -106,6 +110,21 @@ fn write(document: &mut Document, command: Command, wall: u64) -> Bytes {
         .propose(&[command], "ada", at(wall))
         .unwrap()
         .expect("it changes something")
+}
+
+/// Writes enough unrelated changes for a compaction to take `wall` as the present.
+fn pass_time(document: &mut Document, wall: u64) {
+    for n in 0..8 {
+        let labels = [("at".to_owned(), format!("{wall}-{n}"))].into();
+        write(
+            document,
+            Command::SetLabels {
+                node: node(200),
+                labels,
+            },
+            wall,
+        );
+    }
 }
 
 /// Applies one document's changes to another, which must accept them all.

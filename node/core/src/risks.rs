@@ -229,6 +229,7 @@ fn touched<'a>(before: &'a Desired, command: &'a Command) -> Vec<&'a ServiceKey>
         | Command::PutItem { .. }
         | Command::Proven { .. }
         | Command::RunsOn { .. }
+        | Command::Restores
         | Command::AskRun { .. }
         | Command::CancelRun { .. }
         | Command::RecordRuns { .. }

@@ -334,7 +334,7 @@ impl TestCluster {
             self.violation(format!("a deploy is refused: {error}"));
         }
         if self.document.should_compact(COMPACT_AT)
-            && let Err(error) = self.document.compact()
+            && let Err(error) = self.document.compact(u64::MAX)
         {
             self.violation(format!("a compaction fails: {error}"));
         }

@@ -187,7 +187,7 @@ pub fn of(target: &str) -> Vec<Vec<u8>> {
         "document" => {
             let (mut document, _) = document_of(2);
             let grown = document.save().to_vec();
-            match document.compact() {
+            match document.compact(u64::MAX) {
                 Ok(saved) => vec![grown, saved.to_vec()],
                 Err(refused) => panic!("{refused}"),
             }

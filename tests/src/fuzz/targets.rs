@@ -176,7 +176,7 @@ fn document(bytes: &[u8]) {
     };
     let id = loaded.document.id();
     with_document(|document| {
-        let _result = document.adopt(bytes, id);
+        let _result = document.adopt(bytes, id, u64::MAX);
     });
 }
 

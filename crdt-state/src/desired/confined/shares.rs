@@ -27,7 +27,7 @@ const POOLS: [Pool; 5] = [
         size: MAX_ITEMS,
         cost: |kind, _, _| usize::from(kind == ItemKind::Config),
     },
-    // A larger desired state reaches no new node.
+    // Each is stored twice, so this is the budget of the whole state.
     Pool {
         what: "bytes of secrets and configs",
         size: 8 << 20,

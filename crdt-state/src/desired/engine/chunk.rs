@@ -15,8 +15,8 @@ use super::EngineFault;
 /// Maximum rows per column of a whole document: twenty times those of a document that is due for compaction.
 const MAX_DOCUMENT_ROWS: u64 = 4 << 20;
 
-/// Maximum inflated size of a whole document. With 50,000 changes of 400-byte registers it is 43 MB.
-const MAX_INFLATED_BYTES: usize = 128 * 1024 * 1024;
+/// Maximum inflated size of a whole document: a full state on each side of a partition, and as much for its history.
+const MAX_INFLATED_BYTES: usize = 3 * super::INFLATION * crate::desired::BUDGET_BYTES;
 
 /// Rows allowed in a peer's document regardless of its size: reading them takes milliseconds.
 const FREE_ROWS: u64 = 4_096;
@@ -77,7 +77,8 @@ impl Limits {
 }
 
 /// Checks that `bytes` are a document followed by any number of changes, and take a bounded amount of work to decode.
-pub(super) fn check_document(bytes: &[u8], limits: Limits) -> Result<(), EngineFault> {
+/// Returns about how many bytes they have once they are inflated.
+pub(super) fn check_document(bytes: &[u8], limits: Limits) -> Result<usize, EngineFault> {
     let mut reader = Reader(bytes);
     let mut budget = limits.inflated;
     let mut first = true;
@@ -93,7 +94,15 @@ pub(super) fn check_document(bytes: &[u8], limits: Limits) -> Result<(), EngineF
         }
         first = false;
     }
-    Ok(())
+    Ok(bytes.len().max(limits.inflated - budget))
+}
+
+/// A saved document without the zeros that follow it.
+pub(in super::super) fn without_padding(bytes: &[u8]) -> &[u8] {
+    let mut reader = Reader(bytes);
+    let is_padded = reader.chunk().is_ok() && reader.0.iter().all(|byte| *byte == 0);
+    let padding = if is_padded { reader.0.len() } else { 0 };
+    &bytes[..bytes.len() - padding]
 }
 
 /// A change may have at most as many rows as bytes: each operation takes dozens of bytes, and each concurrent value

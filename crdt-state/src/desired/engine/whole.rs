@@ -51,6 +51,18 @@ impl Engine {
         self.part("trust/".to_owned().."trust0".to_owned())
     }
 
+    /// All keys, each with the bytes of its value.
+    pub(in super::super) fn lengths(&self) -> impl Iterator<Item = (String, usize)> {
+        self.am
+            .map_range(ROOT, ..)
+            .filter_map(|entry| match entry.value {
+                ValueRef::Scalar(ScalarValueRef::Bytes(bytes)) => {
+                    Some((entry.key.into_owned(), bytes.len()))
+                }
+                ValueRef::Scalar(_) | ValueRef::Object(_) => None,
+            })
+    }
+
     fn part(&self, keys: impl std::ops::RangeBounds<String> + 'static) -> Whole {
         let entries = self.am.map_range(ROOT, keys).map(|entry| {
             let key = entry.key.into_owned();

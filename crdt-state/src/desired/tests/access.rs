@@ -89,7 +89,7 @@ fn a_removed_admin_leaves_its_grants_and_makes_no_more() {
             Err(NoAccess::Unknown),
         ];
         assert_eq!([20, 21, 22].map(|n| role(&remover, n)), expected);
-        remover.compact().unwrap();
+        remover.compact(LATE).unwrap();
     }
 }
 
@@ -129,12 +129,8 @@ fn compaction_drops_old_grants_and_keeps_the_ends_that_matter() {
     ] {
         write(&mut document, command, NOW);
     }
-    write(
-        &mut document,
-        deploy("web", spec("x:1")),
-        NOW + 2 * MAX_TICKET_MS,
-    );
-    document.compact().unwrap();
+    pass_time(&mut document, NOW + 2 * MAX_TICKET_MS);
+    document.compact(LATE).unwrap();
     assert_eq!(document.snapshot().trust.grants.records.len(), 2);
     let expected = [
         Err(NoAccess::Unknown),

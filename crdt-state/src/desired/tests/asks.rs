@@ -70,7 +70,7 @@ fn begun(ask: &Ask, gang: bool) -> Document {
         &mut there,
         &commands.map(|command| write(&mut here, command, 1)),
     );
-    there.compact().unwrap();
+    there.compact(LATE).unwrap();
     there
 }
 

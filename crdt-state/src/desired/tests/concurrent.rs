@@ -43,8 +43,8 @@ fn edit_on_the_other_side_drops_no_callers() {
     }
     let revision = service(&b, "db").unwrap().revision;
     sync(&mut a, &mut b);
-    a.compact().unwrap();
-    let carried = b.adopt(&a.save(), a.id()).unwrap().carried;
+    a.compact(LATE).unwrap();
+    let carried = b.adopt(&a.save(), a.id(), LATE).unwrap().carried;
     feed(&mut a, &carried);
     assert_same(&a, &b);
     assert_reads_the_same_from_disk(&a);
@@ -112,10 +112,10 @@ fn rules_that_a_later_write_has_seen_stay_removed() {
     for writer in 10..30 {
         b = Document::load(&b.save(), &[], actor(writer)).unwrap();
         write(&mut b, guarded(None, &writer.to_string()), 2);
-        b.compact().unwrap();
+        b.compact(LATE).unwrap();
         assert_eq!(rules(&b), (None, false));
     }
-    let carried = away.adopt(&b.save(), b.id()).unwrap().carried;
+    let carried = away.adopt(&b.save(), b.id(), LATE).unwrap().carried;
     feed(&mut b, &carried);
     assert_eq!([rules(&away), rules(&b)], [(None, false), (None, false)]);
 }

@@ -102,7 +102,7 @@ impl TestCluster {
             Step::Compact(n) => {
                 let peer = &mut self.peers[n];
                 let before = peer.document.snapshot();
-                peer.saved = peer.document.compact().unwrap();
+                peer.saved = peer.document.compact(LATE).unwrap();
                 peer.log.clear();
                 peer.written.clear();
                 assert_eq!(peer.document.snapshot(), before);
@@ -189,7 +189,7 @@ impl TestCluster {
             let saved = greater.document.save();
             let adopted = smaller
                 .document
-                .adopt(&saved, greater.document.id())
+                .adopt(&saved, greater.document.id(), LATE)
                 .unwrap();
             smaller.saved = adopted.saved;
             smaller.log.clear();

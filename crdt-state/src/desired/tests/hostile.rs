@@ -124,7 +124,7 @@ fn damaged_steps_are_contained() {
 #[test]
 fn damaged_documents_are_contained() {
     let mut theirs = base();
-    theirs.compact().unwrap();
+    theirs.compact(LATE).unwrap();
     write(&mut theirs, scale("web", 9), 5);
     let saved = theirs.save();
     let ours = base();
@@ -133,7 +133,7 @@ fn damaged_documents_are_contained() {
     let (mut taken, mut refused) = (0, 0);
     let mut document = Document::load(&ours_saved, &[], actor(4)).unwrap();
     for _ in 0..1_000 {
-        match document.adopt(&damage(&saved, &mut rng), theirs.id()) {
+        match document.adopt(&damage(&saved, &mut rng), theirs.id(), LATE) {
             Ok(_) => {
                 taken += 1;
                 assert_whole(&mut document);
@@ -246,8 +246,8 @@ fn a_leaping_counter_is_refused() {
     // A whole document with such a counter is refused as well.
     let mut evil = Document::load(&document.save(), &[], actor(6)).unwrap();
     evil.engine.write(&writes(&register), 0).unwrap();
-    evil.compact().unwrap();
-    let refused = document.adopt(&evil.save(), evil.id()).unwrap_err();
+    evil.compact(LATE).unwrap();
+    let refused = document.adopt(&evil.save(), evil.id(), LATE).unwrap_err();
     assert_eq!(refused, Refused::CounterLeap);
     write(&mut document, scale("web", 8), 9);
 }
@@ -297,7 +297,7 @@ fn a_register_that_cannot_be_used_is_put_aside_and_its_last_valid_version_stands
     assert!(document.invalid()[1].reason.contains("from-the-future"));
     assert_reads_the_same_from_disk(&document);
     // The invalid register survives a compaction, and a later valid write replaces it.
-    document.compact().unwrap();
+    document.compact(LATE).unwrap();
     assert_eq!(service(&document, "web"), Some(before));
     assert_eq!(document.invalid().len(), 2);
     write(&mut document, scale("web", 11), 10);

@@ -200,7 +200,7 @@ fn old_versions_go_with_a_compaction_and_an_old_one_that_is_sent_again_changes_n
             .count()
     };
     assert_eq!(versions(&document), 5);
-    document.compact().unwrap();
+    document.compact(LATE).unwrap();
     assert_eq!(versions(&document), 1);
     assert_eq!(secret(&document, "pw").unwrap().version, 5);
     let mut liar = Document::load(&document.save(), &[], actor(7)).unwrap();
@@ -230,7 +230,7 @@ fn the_losing_value_of_a_secret_outlives_compactions_until_a_write_has_seen_it()
     write(&mut a, put(ItemKind::Secret, "shop/pw", b"one"), 1);
     write(&mut b, put(ItemKind::Secret, "shop/pw", b"two"), 2);
     sync(&mut a, &mut b);
-    a.compact().unwrap();
+    a.compact(LATE).unwrap();
     let values = |document: &Document| {
         let desired = document.snapshot();
         let versions = desired.items.versions(&item("shop/pw")).into_iter();
@@ -275,13 +275,13 @@ fn a_large_item_fits_one_change_and_outlives_compactions_and_its_removal() {
         let change = write(&mut a, put(ItemKind::Config, "ini", &content), seed.into());
         assert!(change.len() <= MAX_CHANGE_BYTES);
         if a.should_compact(COMPACT_AT) {
-            a.compact().unwrap();
+            a.compact(LATE).unwrap();
         }
         assert!(a.save().len() < 3 << 20, "replaced content stays");
         if a.id() == b.id() {
             sync(&mut a, &mut b);
         } else {
-            drop(b.adopt(&a.save(), a.id()).unwrap());
+            drop(b.adopt(&a.save(), a.id(), LATE).unwrap());
         }
         assert!(stored(&b, "ini").unwrap() == content);
         assert_eq!(b.snapshot().items.configs.len(), 1, "pieces are no items");
@@ -289,7 +289,7 @@ fn a_large_item_fits_one_change_and_outlives_compactions_and_its_removal() {
     assert_reads_the_same_from_disk(&b);
     let (kind, item) = (ItemKind::Config, item("ini"));
     write(&mut a, Command::RemoveItem { kind, item }, 20);
-    a.compact().unwrap();
+    a.compact(LATE).unwrap();
     assert!(a.removed().items[0].new.stored == noise(11, MAX_LARGE_ITEM_BYTES));
 }
 
@@ -314,7 +314,7 @@ fn large_items_never_outgrow_the_document_that_a_node_can_receive() {
             );
         }
         if document.should_compact(COMPACT_AT) {
-            document.compact().unwrap();
+            document.compact(LATE).unwrap();
         }
         assert!(document.save().len() < 7 << 20, "{seed}");
     }

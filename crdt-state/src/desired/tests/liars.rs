@@ -19,7 +19,7 @@ fn a_small_document_that_asks_for_much_work_is_refused_before_automerge_reads_it
         epoch: 1,
         root: [0; 32],
     };
-    let refused = document.adopt(&bomb, id).unwrap_err().to_string();
+    let refused = document.adopt(&bomb, id, LATE).unwrap_err().to_string();
     assert!(refused.contains("too many operations"), "{refused}");
 }
 
@@ -35,7 +35,7 @@ fn large(mut document: Document, services: usize, scales: u32, compact: bool) ->
         write(&mut document, scale(&names[0], replicas), NOW);
     }
     if compact {
-        document.compact().unwrap();
+        document.compact(LATE).unwrap();
     }
     document
 }
@@ -148,7 +148,7 @@ fn what_a_removed_member_has_piled_up_goes_with_a_compaction_that_is_due_at_once
     );
     assert!(honest.should_compact(usize::MAX));
     let keys = honest.engine.len();
-    honest.compact().unwrap();
+    honest.compact(LATE).unwrap();
     assert_eq!(honest.engine.len(), keys - 700);
     assert_eq!(honest.snapshot(), before);
     assert!(!honest.should_compact(usize::MAX));
@@ -179,10 +179,10 @@ fn tickets_that_ended_go_a_week_later_by_the_time_of_people_and_not_of_nodes() {
         (trust.invites.len(), uses)
     };
     write(&mut operator, deploy("web", spec("x")), NOW + DAY);
-    operator.compact().unwrap();
+    operator.compact(LATE).unwrap();
     assert_eq!(count(&operator), (3, 2));
-    write(&mut operator, deploy("web", spec("y")), NOW + 9 * DAY);
-    operator.compact().unwrap();
+    pass_time(&mut operator, NOW + 9 * DAY);
+    operator.compact(LATE).unwrap();
     // Membership records are kept.
     assert_eq!(count(&operator), (1, 1));
     assert_eq!(operator.snapshot().trust.hosts.len(), 1);
@@ -226,7 +226,7 @@ fn what_a_removed_operator_signs_under_an_old_number_counts_for_nothing() {
         assert_eq!(honest.snapshot(), before, "{name}");
     }
     // The key's writes from before its removal stay.
-    honest.compact().unwrap();
+    honest.compact(LATE).unwrap();
     assert_eq!(honest.snapshot(), before);
     assert_eq!(service(&honest, "db").unwrap().spec.image, "x:1");
     assert_reads_the_same_from_disk(&honest);

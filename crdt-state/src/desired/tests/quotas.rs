@@ -135,7 +135,7 @@ fn quotas_travel_converge_and_survive_compaction() {
     sync(&mut a, &mut b);
     assert_same(&a, &b);
     assert_eq!(snapshot_of(&a).quotas.get("shop"), Some(&replicas(3)));
-    a.compact().unwrap();
+    a.compact(LATE).unwrap();
     assert_eq!(snapshot_of(&a).quotas.get("other"), Some(&replicas(7)));
     assert_reads_the_same_from_disk(&a);
     assert_eq!(

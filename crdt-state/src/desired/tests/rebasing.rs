@@ -18,7 +18,7 @@ fn parted(n: usize) -> (Document, Document) {
 fn meet(a: &mut Document, b: &mut Document) {
     let (smaller, greater) = if a.id() < b.id() { (a, b) } else { (b, a) };
     if smaller.id() != greater.id() {
-        let adopted = smaller.adopt(&greater.save(), greater.id()).unwrap();
+        let adopted = smaller.adopt(&greater.save(), greater.id(), LATE).unwrap();
         assert_eq!(adopted.saved, smaller.save());
         feed(greater, &adopted.carried);
     }
@@ -33,7 +33,11 @@ fn nodes_with_the_same_registers_compact_to_the_same_document() {
     feed(&mut a, &[by_b]);
     feed(&mut b, &[by_a]);
     let before = a.snapshot();
-    assert_eq!(a.compact().unwrap(), b.compact().unwrap(), "byte by byte");
+    assert_eq!(
+        a.compact(LATE).unwrap(),
+        b.compact(LATE).unwrap(),
+        "byte by byte"
+    );
     assert_same(&a, &b);
     assert_eq!((a.id().epoch, a.change_count()), (1, 1));
     assert_eq!(a.snapshot(), before);
@@ -48,7 +52,7 @@ fn nodes_with_the_same_registers_compact_to_the_same_document() {
 fn what_a_minority_wrote_survives_the_majority_s_compaction() {
     let (mut a, mut b) = parted(3);
     write(&mut a, scale("s0", 3), 10);
-    a.compact().unwrap();
+    a.compact(LATE).unwrap();
     write(&mut a, scale("s1", 3), 11);
     // Meanwhile, on the old document.
     write(&mut b, deploy("minority", spec("m:1")), 10);
@@ -72,9 +76,9 @@ fn what_a_minority_wrote_survives_the_majority_s_compaction() {
 fn adopting_reports_what_it_changes() {
     let (mut a, mut b) = parted(2);
     write(&mut a, scale("s0", 3), 10);
-    a.compact().unwrap();
+    a.compact(LATE).unwrap();
     write(&mut b, scale("s1", 5), 10);
-    let adopted = b.adopt(&a.save(), a.id()).unwrap();
+    let adopted = b.adopt(&a.save(), a.id(), LATE).unwrap();
     let expected = DesiredChange::ScaleChanged {
         service: key("s0"),
         replicas: 3,
@@ -103,7 +107,7 @@ fn both_sides_may_have_compacted_differently() {
             write(document, scale(&format!("s{i}"), 10 + n), 10);
             write(document, scale("s0", 20 + n), 11);
             for _ in 0..=i % 2 {
-                document.compact().unwrap();
+                document.compact(LATE).unwrap();
             }
             write(document, scale("s2", 30 + n), 12);
         }
@@ -127,11 +131,11 @@ fn both_sides_may_have_compacted_differently() {
 #[test]
 fn only_a_greater_and_truly_named_document_is_adopted() {
     let (mut a, mut b) = parted(1);
-    a.compact().unwrap();
-    let refused = a.adopt(&b.save(), b.id()).unwrap_err();
+    a.compact(LATE).unwrap();
+    let refused = a.adopt(&b.save(), b.id(), LATE).unwrap_err();
     assert!(matches!(refused, Refused::NotGreater { .. }));
     let claimed = DocumentId { epoch: 2, ..a.id() };
-    let refused = b.adopt(&a.save(), claimed).unwrap_err();
+    let refused = b.adopt(&a.save(), claimed, LATE).unwrap_err();
     assert_eq!(
         refused,
         Refused::WrongDocument {
@@ -140,25 +144,28 @@ fn only_a_greater_and_truly_named_document_is_adopted() {
         }
     );
     for bytes in engine::craft::foreign_documents() {
-        let refused = b.adopt(&bytes, claimed).unwrap_err();
+        let refused = b.adopt(&bytes, claimed, LATE).unwrap_err();
         assert!(matches!(refused, Refused::Malformed { .. }), "{refused}");
     }
     let far = DocumentId {
         epoch: u64::MAX,
         ..a.id()
     };
-    assert_eq!(b.adopt(&a.save(), far).unwrap_err(), Refused::CounterLeap);
+    assert_eq!(
+        b.adopt(&a.save(), far, LATE).unwrap_err(),
+        Refused::CounterLeap
+    );
 }
 
 #[test]
 fn only_one_tombstone_outlives_a_week_and_no_returning_node_undoes_it() {
     let (mut a, mut away) = parted(2);
     write(&mut a, remove("s0"), DAY);
-    a.compact().unwrap();
+    a.compact(LATE).unwrap();
     assert_eq!(a.history(&key("s0")).len(), 8, "still young");
-    write(&mut a, scale("s1", 2), 9 * DAY);
-    a.compact().unwrap();
-    let _ = away.adopt(&a.save(), a.id()).unwrap();
+    pass_time(&mut a, 9 * DAY);
+    a.compact(LATE).unwrap();
+    let _ = away.adopt(&a.save(), a.id(), LATE).unwrap();
     for document in [&a, &away] {
         let left = document
             .engine
@@ -188,7 +195,7 @@ fn keys_of_newer_versions_are_carried_along() {
     ];
     let change = b.engine.write(&foreign.clone().into(), 0).unwrap();
     feed(&mut a, &[change]);
-    a.compact().unwrap();
+    a.compact(LATE).unwrap();
     let holds = |document: &Document| {
         foreign
             .iter()
@@ -197,9 +204,9 @@ fn keys_of_newer_versions_are_carried_along() {
     assert!(holds(&a));
     // They are also carried over to a document that has never had them.
     let mut c = Document::new(actor(3));
-    c.compact().unwrap();
-    c.compact().unwrap();
-    let _ = a.adopt(&c.save(), c.id()).unwrap();
+    c.compact(LATE).unwrap();
+    c.compact(LATE).unwrap();
+    let _ = a.adopt(&c.save(), c.id(), LATE).unwrap();
     assert!(holds(&a));
     assert!(service(&a, "s0").is_some());
     assert_eq!(a.invalid(), []);
@@ -208,7 +215,7 @@ fn keys_of_newer_versions_are_carried_along() {
 #[test]
 fn a_large_carry_over_travels_in_changes_that_peers_take() {
     let (mut a, mut b) = parted(1);
-    a.compact().unwrap();
+    a.compact(LATE).unwrap();
     let big = ServiceSpec {
         command: vec!["x".repeat(30_000)],
         ..spec("x")
@@ -216,7 +223,7 @@ fn a_large_carry_over_travels_in_changes_that_peers_take() {
     for n in 0..40 {
         write(&mut b, deploy(&format!("big{n}"), big.clone()), 2);
     }
-    let adopted = b.adopt(&a.save(), a.id()).unwrap();
+    let adopted = b.adopt(&a.save(), a.id(), LATE).unwrap();
     assert!(adopted.carried.len() > 2);
     assert!(adopted.carried.iter().all(|c| c.len() < MAX_CHANGE_BYTES));
     feed(&mut a, &adopted.carried);
@@ -252,10 +259,65 @@ fn five_thousand_changes_are_compacted() {
     let saved = a.save();
     let mut b = Document::load(&saved, &[], actor(2)).unwrap();
     let (before, history) = (a.snapshot(), a.history(&key("s3")));
-    let compact = a.compact().unwrap();
-    b.compact().unwrap();
+    let compact = a.compact(LATE).unwrap();
+    b.compact(LATE).unwrap();
     assert_same(&a, &b);
     assert_eq!((a.snapshot(), a.history(&key("s3"))), (before, history));
     assert!(!a.should_compact(COMPACT_AT) && a.change_count() == 1);
     assert!(compact.len() < saved.len() / 10);
+}
+
+/// Two nodes with a token of 90 days, and a service that has just been removed.
+fn with_token_and_removal() -> (Document, Document) {
+    let (mut a, mut b) = parted(2);
+    let grant = Grant {
+        expires_at: Some(91 * DAY),
+        ..Grant::new(GrantKind::Token, "ci")
+    };
+    let id = signed::secret(7).public().to_string();
+    let grant = Box::new(grant);
+    write(
+        &mut a,
+        Command::Trust(TrustCommand::Grant { id, grant }),
+        DAY,
+    );
+    write(&mut a, remove("s0"), DAY);
+    sync(&mut a, &mut b);
+    (a, b)
+}
+
+fn assert_nothing_is_lost(document: &Document) {
+    assert_eq!(document.snapshot().trust.grants.records.len(), 1);
+    assert_eq!(document.removed().services.len(), 1);
+}
+
+#[test]
+fn one_change_under_a_wrong_date_deletes_nothing() {
+    for clock in [2 * DAY, 731 * DAY] {
+        let (mut a, _) = with_token_and_removal();
+        write(&mut a, scale("s1", 2), 731 * DAY);
+        a.compact(clock).unwrap();
+        assert_nothing_is_lost(&a);
+    }
+}
+
+#[test]
+fn many_changes_under_a_wrong_date_delete_nothing_once_it_is_corrected() {
+    let (mut a, _) = with_token_and_removal();
+    pass_time(&mut a, 731 * DAY);
+    a.compact(2 * DAY).unwrap();
+    assert_nothing_is_lost(&a);
+}
+
+#[test]
+fn a_peer_brings_back_what_a_node_with_a_wrong_clock_has_dropped() {
+    let (mut wrong, mut right) = with_token_and_removal();
+    pass_time(&mut wrong, 731 * DAY);
+    sync(&mut wrong, &mut right);
+    wrong.compact(731 * DAY).unwrap();
+    assert!(wrong.snapshot().trust.grants.records.is_empty());
+    let adopted = right.adopt(&wrong.save(), wrong.id(), 2 * DAY).unwrap();
+    feed(&mut wrong, &adopted.carried);
+    assert_nothing_is_lost(&right);
+    assert_nothing_is_lost(&wrong);
 }

@@ -48,7 +48,7 @@ fn a_role_goes_on_without_the_admin_who_gave_it_if_it_is_on_record() {
     feed(&mut remover, &[last]);
     assert_eq!(service(&remover, "web").unwrap().replicas, 3);
     assert_reads_the_same_from_disk(&remover);
-    remover.compact().unwrap();
+    remover.compact(LATE).unwrap();
     assert_eq!(service(&remover, "web").unwrap().replicas, 3);
     let refused = late.propose(&[scale("web", 9)], "", at(NOW + 2));
     assert_eq!(refused, Err(Rejection::GrantorRemoved));
@@ -109,7 +109,7 @@ fn a_role_that_has_ended_writes_nothing_until_it_is_given_again() {
             .roles
             .contains_key(&secret(4).public())
     );
-    remover.compact().unwrap();
+    remover.compact(LATE).unwrap();
     assert_eq!(service(&remover, "web").unwrap().replicas, 1);
     assert!(
         !remover
@@ -124,7 +124,7 @@ fn a_role_that_has_ended_writes_nothing_until_it_is_given_again() {
     let again = Credential::new(secret(4), chain, &root()).unwrap();
     write(&mut remover, record(&again), NOW + 2_000);
     let mut raised = signed(5, again);
-    let _adopted = raised.adopt(&remover.save(), remover.id()).unwrap();
+    let _adopted = raised.adopt(&remover.save(), remover.id(), LATE).unwrap();
     let change = write(&mut raised, scale("web", 5), NOW + 3_000);
     feed(&mut remover, &[change]);
     assert_eq!(service(&remover, "web").unwrap().replicas, 5);

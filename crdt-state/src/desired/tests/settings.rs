@@ -32,7 +32,7 @@ fn only_admins_order_upgrades_and_the_newest_order_counts() {
     );
     for _before_and_after in 0..2 {
         assert_eq!(document.snapshot().trust.settings.upgrade().unwrap().id, 12);
-        document.compact().unwrap();
+        document.compact(LATE).unwrap();
     }
 }
 
@@ -60,6 +60,6 @@ fn a_node_cannot_revive_a_revoked_ticket() {
         )],
     );
     feed(&mut revoker, &[write(&mut node, ticket, NOW + 1)]);
-    revoker.compact().unwrap();
+    revoker.compact(LATE).unwrap();
     assert_eq!([open(&revoker), open(&node)], [0, 0]);
 }

@@ -85,9 +85,9 @@ fn what_an_operator_writes_is_taken_by_all_and_survives_compaction_without_him()
     let mut other = signed(2, with_role(5, "node"));
     feed(&mut other, &changes);
     assert_same(&author, &other);
-    other.compact().unwrap();
+    other.compact(LATE).unwrap();
     let mut third = signed(3, with_role(6, "node"));
-    let _adopted = third.adopt(&other.save(), other.id()).unwrap();
+    let _adopted = third.adopt(&other.save(), other.id(), LATE).unwrap();
     assert_eq!(service(&third, "web").unwrap().replicas, 3);
     let saved = third.save();
     let rules = rules(with_role(6, "node"));
@@ -201,9 +201,9 @@ fn forged_documents_and_disks_are_refused() {
     write(&mut honest, deploy("web", spec("x:1")), NOW);
     let mut liar = lying(7, &honest);
     write(&mut liar, scale("web", 9), NOW);
-    liar.compact().unwrap();
+    liar.compact(LATE).unwrap();
     let before = honest.fingerprint();
-    let refused = honest.adopt(&liar.save(), liar.id()).unwrap_err();
+    let refused = honest.adopt(&liar.save(), liar.id(), LATE).unwrap_err();
     assert!(refused.to_string().contains("not signed"), "{refused}");
     assert_eq!(honest.fingerprint(), before);
     let rules = rules(with_role(4, "operator"));
@@ -238,7 +238,7 @@ fn an_old_version_that_is_sent_again_changes_nothing() {
     }
     assert_eq!(honest.snapshot(), snapshot);
     assert_reads_the_same_from_disk(&honest);
-    honest.compact().unwrap();
+    honest.compact(LATE).unwrap();
     assert_eq!(honest.snapshot(), snapshot);
 }
 
@@ -283,7 +283,7 @@ fn what_a_removed_author_wrote_before_stays_and_what_it_writes_later_counts_for_
     let trust = remover.snapshot().trust.clone();
     assert_eq!(trust.revoked[&removed].by, Some(secret(3).public()));
     assert_reads_the_same_from_disk(&remover);
-    remover.compact().unwrap();
+    remover.compact(LATE).unwrap();
     assert_eq!(service(&remover, "web").unwrap().replicas, 1);
     assert_eq!(service(&remover, "evil"), None);
     assert_reads_the_same_from_disk(&remover);
@@ -337,8 +337,8 @@ fn admins_who_remove_each_other_in_two_parts_are_both_removed() {
         assert!(refused.is_err(), "{refused:?}");
     }
     assert_reads_the_same_from_disk(&one);
-    one.compact().unwrap();
-    two.compact().unwrap();
+    one.compact(LATE).unwrap();
+    two.compact(LATE).unwrap();
     assert_same(&one, &two);
 }
 
@@ -428,10 +428,10 @@ fn keyrings_of_two_thousand_members_are_replaced_and_do_not_pile_up() {
         );
     }
     assert!(other.should_compact(usize::MAX));
-    other.compact().unwrap();
+    other.compact(LATE).unwrap();
     assert!(
         author
-            .adopt(&other.save(), other.id())
+            .adopt(&other.save(), other.id(), LATE)
             .unwrap()
             .carried
             .is_empty()

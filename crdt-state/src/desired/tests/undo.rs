@@ -41,7 +41,7 @@ fn removed_services_and_secrets_are_known_as_they_were() {
     };
     write(&mut document, gone, 9);
     // This also holds after a compaction.
-    document.compact().unwrap();
+    document.compact(LATE).unwrap();
     let removed = document.removed();
     let [web] = &removed.services[..] else {
         panic!("{removed:?}")
@@ -76,7 +76,7 @@ fn a_removed_secret_is_forgotten_after_a_day() {
         item: "shop/key".parse().unwrap(),
     };
     write(&mut document, gone, 2);
-    write(&mut document, deploy("shop/db", spec("b")), 3 + DAY);
-    document.compact().unwrap();
+    pass_time(&mut document, 3 + DAY);
+    document.compact(LATE).unwrap();
     assert!(document.removed().items.is_empty());
 }

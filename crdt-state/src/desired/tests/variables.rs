@@ -132,7 +132,7 @@ fn only_nodes_with_the_key_read_variables_in_any_version() {
     write(&mut hub, deploy("shop/web", with("later")), 4);
     write(&mut hub, remove("shop/web"), 5);
     sync(&mut hub, &mut van);
-    hub.compact().unwrap();
+    hub.compact(LATE).unwrap();
     assert!(format!("{:?}", hub.removed()).contains("later") && !all_of(&van).contains("later"));
 }
 

@@ -19,7 +19,7 @@ fn a_service_keeps_its_address_until_it_is_removed() {
     }
     write(&mut document, deploy("web", spec("b")), 3);
     assert_eq!(vip(&document, &key("web")), Some(first));
-    let _saved = document.compact().unwrap();
+    let _saved = document.compact(LATE).unwrap();
     assert_eq!(vip(&document, &key("web")), Some(first));
     write(&mut document, remove("web"), 4);
     assert_eq!(vip(&document, &key("web")), None);

@@ -88,7 +88,7 @@ fn a_conflict_outlives_compaction() {
     feed(&mut a, &[by_b]);
     feed(&mut b, &[by_a]);
     let before = (a.conflicts(), a.history(&key("web")), a.snapshot());
-    a.compact().unwrap();
+    a.compact(LATE).unwrap();
     assert_eq!(
         (a.conflicts(), a.history(&key("web")), a.snapshot()),
         before

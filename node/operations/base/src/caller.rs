@@ -115,6 +115,7 @@ impl Caller {
     }
 
     /// A rollback makes no backup. That would hold what the undone update has written, and pass for the one from before it.
+    /// The size of the cluster's state does not limit it either, nor a recovery.
     #[must_use]
     pub fn going_back(self) -> Self {
         Self {
@@ -399,7 +400,9 @@ impl Caller {
             | Command::SetLabels { .. }
             | Command::SetWindows { .. }
             | Command::SetRebalancing(_) => self.to(Verb::Nodes).check(Right::Everywhere, None),
-            Command::SetQuota { .. } | Command::Trust(_) => self.check(Right::Admin, None),
+            Command::SetQuota { .. } | Command::Trust(_) | Command::Restores => {
+                self.check(Right::Admin, None)
+            }
         }
     }
 

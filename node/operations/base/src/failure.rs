@@ -109,6 +109,7 @@ fn rejection_code(rejection: &Rejection) -> ErrorCode {
         | Rejection::NoJob(_)
         | Rejection::JobStopped(_)
         | Rejection::TooManyRuns { .. }
+        | Rejection::NoRoom { .. }
         | Rejection::NoRoomForRuns { .. }
         | Rejection::BadRun { .. }
         | Rejection::BadQueue { .. }

@@ -273,9 +273,10 @@ impl EngineHandle {
     async fn write(
         &self,
         caller: &Caller,
-        commands: Vec<Command>,
+        mut commands: Vec<Command>,
         assumed: Assumed,
     ) -> Result<bool, Unanswered> {
+        commands.extend(caller.is_going_back.then_some(Command::Restores));
         let commands = self.check(caller, commands).await?;
         let author = caller.author();
         let (reply, answer) = oneshot::channel();

@@ -104,7 +104,7 @@ fn meet(nodes: &mut [Node], one: usize, other: usize) {
     if a.document.id() != b.document.id() {
         let _synced_below = a
             .document
-            .adopt(&b.document.save(), b.document.id())
+            .adopt(&b.document.save(), b.document.id(), u64::MAX)
             .unwrap();
     }
     let (mut with_b, mut with_a, mut is_done) = (SyncSession::new(), SyncSession::new(), false);
@@ -143,7 +143,7 @@ fn object_stays_until_a_node_that_has_seen_it_replaces_it() {
             match draw(1, 10) {
                 0..4 => nodes[node].change(draw(2, 6), true, step),
                 4..6 => nodes[node].change(draw(2, 6), false, step),
-                6 => drop(nodes[node].document.compact().unwrap()),
+                6 => drop(nodes[node].document.compact(u64::MAX).unwrap()),
                 _ => meet(&mut nodes, node, draw(2, 4)),
             }
             nodes[node].check(seed);
