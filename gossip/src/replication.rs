@@ -5,10 +5,12 @@
 //! every few seconds, and whenever a connection comes up, two peers compare summaries of a hundred bytes and exchange
 //! only the differences. Any message may be lost, duplicated or reordered.
 //!
-//! - `documents`: changes of desired state, automerge's sync protocol, whole documents.
+//! - `documents`: changes of desired state, automerge's sync protocol.
+//! - `transfers`: whole documents.
 //! - `disk`: local writes, which are durable before they become visible.
 //! - `registers`, `table`: observed state.
 
+mod differences;
 mod disk;
 mod documents;
 mod io;
@@ -22,6 +24,7 @@ mod seen;
 mod table;
 #[cfg(test)]
 mod tests;
+mod transfers;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -43,6 +46,7 @@ pub use metrics::Metrics;
 pub use pushed::Pushed;
 
 use crate::membership::{Distance, Profile};
+use differences::Differences;
 use disk::Disk;
 use documents::Inbox;
 use peers::{Misbehaviour, Peer, Topic, Warnings};
@@ -110,6 +114,7 @@ pub struct Replication {
     timers: RegisterTimers,
     peers: BTreeMap<NodeId, Peer>,
     distances: BTreeMap<NodeId, Distance>,
+    differences: Differences,
     seen: Seen,
     inbox: Inbox,
     misbehaviour: Misbehaviour,
@@ -152,6 +157,7 @@ impl Replication {
             timers: RegisterTimers::default(),
             peers: BTreeMap::new(),
             distances: BTreeMap::new(),
+            differences: Differences::default(),
             seen: Seen::default(),
             inbox: Inbox::default(),
             misbehaviour: Misbehaviour::default(),
@@ -320,6 +326,11 @@ impl Replication {
         self.document.change_count()
     }
 
+    /// The peers that have had another desired state for minutes.
+    pub fn differing(&self) -> impl Iterator<Item = NodeId> {
+        self.differences.lasting()
+    }
+
     /// Totals since this process started, and the current queue depths.
     pub fn metrics(&self) -> Metrics {
         Metrics {
@@ -394,6 +405,15 @@ impl Replication {
             Message::Document { document, saved } => {
                 self.take_document(from, document, saved, mono);
             }
+            Message::Piece {
+                document,
+                total,
+                offset,
+                bytes,
+            } => self.take_piece(from, document, total, offset, &bytes, mono),
+            Message::NextPiece { document, offset } => {
+                self.send_piece(from, document, offset, mono)
+            }
             Message::Registers(pushes) => self.take_registers(from, pushes, mono),
             Message::Want(wanted) => self.take_want(from, &wanted, mono),
             Message::Buckets(theirs) => self.take_buckets(from, &theirs, mono),
@@ -416,6 +436,10 @@ impl Replication {
                 self.send_summary(peer, true);
             }
         }
+        for peer in self.differences.due(mono) {
+            self.ask(peer, mono);
+        }
+        self.tend_transfers(mono);
         self.consider_compaction(mono);
     }
 
@@ -492,8 +516,11 @@ impl Replication {
             return;
         }
         match message {
-            // Pushes are counted where they are made: a register may also answer a digest.
-            Message::Changes { .. } | Message::Registers(_) => {}
+            // Pushes and transfers are counted where they begin: a register may also answer a digest.
+            Message::Changes { .. }
+            | Message::Registers(_)
+            | Message::Piece { .. }
+            | Message::NextPiece { .. } => {}
             Message::Document { .. } => self.metrics.documents_sent += 1,
             Message::Summary { .. }
             | Message::Sync { .. }

@@ -48,11 +48,13 @@ pub enum Feature {
     Paths,
     /// Takes over the data of a node that answers, but has yielded it.
     Yielding,
+    /// Sends and takes the desired state in pieces, so that it may exceed one message.
+    LargeState,
 }
 
 impl Feature {
     /// The level that this release reports.
-    pub const LEVEL: u32 = 12;
+    pub const LEVEL: u32 = 13;
 
     /// The first level that has the feature.
     fn level(self) -> u32 {
@@ -75,6 +77,7 @@ impl Feature {
             Self::Bindings => 10,
             Self::Paths => 11,
             Self::Yielding => 12,
+            Self::LargeState => 13,
         }
     }
 }

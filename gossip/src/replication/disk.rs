@@ -49,6 +49,14 @@ struct Proposal {
     work: Work,
 }
 
+impl Proposal {
+    /// Whether it would be refused for the size of a document that has a history to drop.
+    fn needs_compaction(&self, document: &Document) -> bool {
+        document.change_count() > 1
+            && matches!(&self.work, Work::Commands(commands, _) if document.lacks_room_for(commands))
+    }
+}
+
 #[derive(Debug)]
 pub(super) enum Work {
     /// With their author.
@@ -194,7 +202,7 @@ impl Replication {
 
     /// Submits the next request, if there is one and the disk is idle.
     pub(super) fn pump(&mut self, now: Now) {
-        let mut successor = self.next_successor(now.mono);
+        let mut successor = self.next_successor(now);
         while self.disk.request.is_none() {
             let what = match successor.take() {
                 Some(successor) => successor,
@@ -212,17 +220,17 @@ impl Replication {
 
     /// Replaces the document if that is due and needs no write; otherwise returns the content to persist first. Waits
     /// for local changes in flight, since they were made on the current document.
-    fn next_successor(&mut self, mono: u64) -> Option<Content> {
+    fn next_successor(&mut self, now: Now) -> Option<Content> {
         match self.disk.request.as_ref().map(|request| &request.what) {
             Some(Content::Batch { .. } | Content::Successor { .. }) => return None,
             Some(Content::Nothing) | None => {}
         }
         if std::mem::take(&mut self.disk.compact) {
-            self.compact(mono);
+            self.compact(now);
         }
         let busy = self.disk.request.is_some();
         let mut offer = self.disk.offer.take_if(|offer| !(busy && offer.waits))?;
-        let (document, carried) = self.adopt(&offer, mono)?;
+        let (document, carried) = self.adopt(&offer, now)?;
         if carried.is_empty() {
             self.metrics.documents_adopted += 1;
             self.succeed_unsaved(document);
@@ -249,6 +257,14 @@ impl Replication {
     /// Builds the changes of the waiting proposals. A proposal that changes nothing is answered at once, unless an
     /// earlier one waits for the disk.
     fn next_batch(&mut self, now: Now) -> Content {
+        if self
+            .disk
+            .queue
+            .front()
+            .is_some_and(|first| first.needs_compaction(&self.document))
+        {
+            self.compact(now);
+        }
         if self.disk.queue.len() < 2 {
             return self.next_single(now);
         }
@@ -257,7 +273,8 @@ impl Replication {
         let mut answers = Vec::new();
         let mut bytes = 0;
         while answers.len() < MAX_BATCH && bytes < MAX_BATCH_BYTES {
-            let Some(proposal) = self.disk.queue.pop_front() else {
+            let fits = |next: &mut Proposal| changes.is_empty() || !next.needs_compaction(&copy);
+            let Some(proposal) = self.disk.queue.pop_front_if(fits) else {
                 break;
             };
             let result = match &proposal.work {
@@ -308,30 +325,30 @@ impl Replication {
         }
     }
 
-    fn adopt(&mut self, offer: &Offer, mono: u64) -> Option<(Document, Vec<Bytes>)> {
+    fn adopt(&mut self, offer: &Offer, now: Now) -> Option<(Document, Vec<Bytes>)> {
         if offer.id <= self.document.id() {
             return None;
         }
         let mut document = self.document.clone();
-        match document.adopt(&offer.saved, offer.id) {
+        match document.adopt(&offer.saved, offer.id, now.wall) {
             Ok(adopted) => Some((document, adopted.carried)),
             Err(refused) => {
-                self.note_misbehaviour(offer.from, &refused.to_string(), mono);
+                self.note_misbehaviour(offer.from, &refused.to_string(), now.mono);
                 None
             }
         }
     }
 
-    fn compact(&mut self, mono: u64) {
+    fn compact(&mut self, now: Now) {
         let mut document = self.document.clone();
-        match document.compact() {
+        match document.compact(now.wall) {
             Ok(_) => {
                 self.metrics.compactions += 1;
                 self.succeed_unsaved(document);
             }
             Err(refused) => {
                 let text = format!("cluster state could not be compacted: {refused}");
-                self.warn(Topic::Compaction, &text, mono);
+                self.warn(Topic::Compaction, &text, now.mono);
             }
         }
     }

@@ -7,8 +7,9 @@ use bytes::Bytes;
 use dunlin_state::desired::{Applied, Document, DocumentId, SyncSession};
 use dunlin_state::model::NodeId;
 
-use super::limits::{self, MAX_BUNDLE_BYTES, MAX_CHANGES, MAX_DOCUMENT_BYTES};
-use super::peers::{Session, Topic, may_again};
+use super::limits::{self, MAX_BUNDLE_BYTES, MAX_CHANGES};
+use super::peers::{Session, may_again};
+use super::transfers::DOCUMENT_GAP_MS;
 use super::{Effect, Message, Replication};
 
 /// Milliseconds between two summaries to one peer outside the regular rounds.
@@ -17,16 +18,6 @@ const SUMMARY_GAP_MS: u64 = 200;
 /// Number of gathering periods after which no more changes are expected to be in flight: about the number of hops
 /// across a large cluster.
 const BUSY_GATHERINGS: u64 = 4;
-
-/// Milliseconds between two whole documents to one peer: it needs time to load and to save one.
-const DOCUMENT_GAP_MS: u64 = 1_000;
-
-/// A large document is repeated only once it could have arrived at this rate. Until then, all that the peer sends is outdated.
-const DOCUMENT_BYTES_A_MS: u64 = 100;
-
-/// Minimum milliseconds between two whole documents accepted from one peer; loading one takes up to 0.1 s. It is below
-/// an honest sender's gap, since its messages may bunch up.
-const DOCUMENT_TAKE_GAP_MS: u64 = 500;
 
 /// Milliseconds without a step after which a sync exchange counts as lost and is reopened.
 const SYNC_STALL_MS: u64 = 1_500;
@@ -168,14 +159,17 @@ impl Replication {
         reply: bool,
         mono: u64,
     ) {
+        let is_same = document == self.document.id() && heads == self.document.fingerprint();
+        if is_same || document != self.document.id() || mono >= self.inbox.busy_until {
+            self.differences.compared(from, is_same, mono);
+        }
         match self.document.id().cmp(&document) {
             Ordering::Greater => self.send_document(from, mono),
             Ordering::Less if reply && self.wants(document, mono) => {
                 self.send_summary(from, false);
             }
             Ordering::Less => {}
-            Ordering::Equal if heads == self.document.fingerprint() => {}
-            Ordering::Equal if mono < self.inbox.busy_until => {}
+            Ordering::Equal if is_same || mono < self.inbox.busy_until => {}
             Ordering::Equal if self.me < from => self.open_sync(from, mono),
             Ordering::Equal if reply => self.send_summary(from, false),
             Ordering::Equal => {}
@@ -254,32 +248,6 @@ impl Replication {
                 step,
             };
             self.send(with, step);
-        }
-    }
-
-    pub(super) fn take_document(
-        &mut self,
-        from: NodeId,
-        document: DocumentId,
-        saved: Bytes,
-        mono: u64,
-    ) {
-        if saved.len() > MAX_DOCUMENT_BYTES {
-            self.note_misbehaviour(from, "a document is too large", mono);
-            return;
-        }
-        match self.document.id().cmp(&document) {
-            Ordering::Greater => self.send_document(from, mono),
-            Ordering::Equal => {}
-            Ordering::Less => {
-                let Some(peer) = self.peers.get_mut(&from) else {
-                    return;
-                };
-                let fresh = may_again(&mut peer.document_taken_at, DOCUMENT_TAKE_GAP_MS, mono);
-                if fresh && !self.disk.awaits(document) {
-                    self.disk.offer(from, document, saved);
-                }
-            }
         }
     }
 
@@ -376,7 +344,7 @@ impl Replication {
     }
 
     /// Sends a summary outside the regular rounds, because the two sides are known to differ.
-    fn ask(&mut self, peer: NodeId, mono: u64) {
+    pub(super) fn ask(&mut self, peer: NodeId, mono: u64) {
         let Some(known) = self.peers.get_mut(&peer) else {
             return;
         };
@@ -400,35 +368,5 @@ impl Replication {
             table,
             reply,
         }
-    }
-
-    fn send_document(&mut self, to: NodeId, mono: u64) {
-        let Some(peer) = self.peers.get_mut(&to) else {
-            return;
-        };
-        let document = self.document.id();
-        let same = peer.document_sent.filter(|(sent, _)| *sent == document);
-        let gap = same
-            .map_or(0, |(_, bytes)| bytes / DOCUMENT_BYTES_A_MS)
-            .max(DOCUMENT_GAP_MS);
-        let in_turn = may_again(&mut peer.document_sent_at, gap, mono);
-        // A turn that the rate limit takes must not count as a transfer.
-        peer.document_sent.take_if(|_| in_turn);
-        if !in_turn || !self.rate_limiter.may_ask(to, mono) {
-            return;
-        }
-        let saved = self.document.save();
-        peer.document_sent = Some((document, saved.len() as u64));
-        if saved.len() > MAX_DOCUMENT_BYTES {
-            let text = format!(
-                "cluster state takes {} MiB, and at most {} MiB can be sent to a node that joins; \
-                 remove services that are not needed",
-                saved.len() >> 20,
-                MAX_DOCUMENT_BYTES >> 20
-            );
-            self.warn(Topic::DocumentSize, &text, mono);
-            return;
-        }
-        self.send(to, Message::Document { document, saved });
     }
 }

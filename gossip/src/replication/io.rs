@@ -138,6 +138,17 @@ pub enum Message {
         document: dunlin_state::desired::DocumentId,
         saved: Bytes,
     },
+    /// A part of a whole document of `total` bytes. Only for releases with [`dunlin_state::model::Feature::LargeState`].
+    Piece {
+        document: dunlin_state::desired::DocumentId,
+        total: usize,
+        offset: usize,
+        bytes: Bytes,
+    },
+    NextPiece {
+        document: dunlin_state::desired::DocumentId,
+        offset: usize,
+    },
     /// Push: whole registers or deltas.
     Registers(Vec<Pushed>),
     /// The sender lacks the base of a pushed delta. It lists the versions that it has, if any, and requests newer ones.
@@ -166,15 +177,24 @@ impl Message {
             | Self::Want(_)
             | Self::Buckets(_)
             | Self::Digest { .. } => true,
-            Self::Changes { .. } | Self::Document { .. } | Self::Registers(_) => false,
+            // A transfer that has begun is finished.
+            Self::NextPiece { .. } => false,
+            Self::Changes { .. }
+            | Self::Document { .. }
+            | Self::Piece { .. }
+            | Self::Registers(_) => false,
         }
     }
 
-    /// Approximate size on the wire in bytes; not an underestimate for large messages.
+    /// The bytes that count against the receiver's rate limit: about the size on the wire. A document in pieces counts
+    /// once, and no more than one in a message, so that the limit lets any document through.
     pub(super) fn size(&self) -> usize {
         match self {
             Self::Changes { changes, .. } => changes.iter().map(limits::change_weight).sum(),
-            Self::Summary { .. } => 100,
+            Self::Piece {
+                offset: 0, total, ..
+            } => limits::MAX_DOCUMENT_BYTES.min(*total),
+            Self::Summary { .. } | Self::Piece { .. } | Self::NextPiece { .. } => 100,
             Self::Sync { step, .. } => step.len(),
             Self::Document { saved, .. } => saved.len(),
             Self::Registers(pushes) => pushes.iter().map(Pushed::size).sum(),

@@ -9,7 +9,7 @@ pub const MAX_PUSH_BYTES: usize = 256 * 1024;
 /// Most bytes of changes that are forwarded together. A large cluster gathers less than this in one batch.
 pub(super) const MAX_BUNDLE_BYTES: usize = 4 * MAX_PUSH_BYTES;
 
-/// Bytes of a whole document on the wire; what the control connection carries at most.
+/// Bytes of a document in one message; what the control connection carries at most.
 pub const MAX_DOCUMENT_BYTES: usize = 8 * 1024 * 1024;
 
 /// Most changes accepted in one message. An honest sender splits larger pushes by size.

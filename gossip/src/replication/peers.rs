@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use dunlin_state::desired::{DocumentId, SyncSession};
 use dunlin_state::model::{NodeId, Version};
 
+use super::transfers::{Download, Upload};
+
 /// Limit of tracked offenders; the one warned about longest ago is dropped first.
 const MAX_OFFENDERS: usize = 256;
 
@@ -20,10 +22,12 @@ pub(super) struct Peer {
     pub(super) summary_at: Option<u64>,
     /// Mono milliseconds of the last whole document sent to it.
     pub(super) document_sent_at: Option<u64>,
-    /// That document, and its size in bytes.
+    /// That document, and the bytes of its first message.
     pub(super) document_sent: Option<(DocumentId, u64)>,
     /// Mono milliseconds of the last whole document accepted from it for loading.
     pub(super) document_taken_at: Option<u64>,
+    pub(super) upload: Option<Upload>,
+    pub(super) download: Option<Download>,
 }
 
 impl Peer {
@@ -91,7 +95,7 @@ pub(super) enum Topic {
     Disk,
     /// Another daemon uses this node's identity.
     Impostor,
-    /// The document does not fit into a message.
+    /// The document is larger than a peer accepts.
     DocumentSize,
     /// This node's own report exceeds a limit.
     OwnReport,

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use dunlin_state::model::NodeId;
 
-/// Burst size in bytes: the largest document plus the fullest register table.
+/// Burst size in bytes: the largest message with a document plus the fullest register table.
 const MOST: u64 = 24 * 1024 * 1024;
 
 /// Refill rate in bytes per second, which is the sustained limit.

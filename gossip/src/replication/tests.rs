@@ -4,6 +4,7 @@ mod cluster;
 mod deltas;
 mod durable;
 mod hostile;
+mod large;
 mod observed;
 mod scale;
 mod world;

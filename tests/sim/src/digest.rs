@@ -161,7 +161,9 @@ impl Entry {
             Message::Changes { changes, .. } => self.kind("changes").number(changes.len() as u64),
             Message::Summary { table, reply, .. } => self.kind("summary").value(&(table, reply)),
             Message::Sync { round, .. } => self.kind("sync").number(*round),
-            Message::Document { .. } => self.kind("document"),
+            Message::Document { .. } | Message::Piece { .. } | Message::NextPiece { .. } => {
+                self.kind("document")
+            }
             Message::Registers(pushed) => self.kind("registers").number(pushed.len() as u64),
             Message::Want(wanted) => self.kind("want").value(wanted),
             Message::Buckets(hashes) => self.kind("buckets").value(hashes),

@@ -36,7 +36,7 @@ fn foreign() -> (DocumentId, Bytes, Bytes) {
         .propose(&[deploy("theirs")], "x", at(1))
         .unwrap()
         .unwrap();
-    document.compact().unwrap();
+    document.compact(u64::MAX).unwrap();
     (document.id(), document.save(), change)
 }
 
@@ -95,8 +95,15 @@ fn messages() -> impl Strategy<Value = Message> {
             round,
             step,
         });
-    let document = (documents(), payloads())
-        .prop_map(|(document, saved)| Message::Document { document, saved });
+    let sizes = || prop_oneof![0..300usize, any::<usize>()];
+    let document = prop_oneof![
+        2 => (documents(), payloads()).prop_map(|(document, saved)| Message::Document { document, saved }),
+        1 => (documents(), sizes(), payloads()).prop_map(|(document, offset, bytes)| {
+            let total = offset.saturating_add(bytes.len());
+            Message::Piece { document, total, offset, bytes }
+        }),
+        1 => (documents(), sizes()).prop_map(|(document, offset)| Message::NextPiece { document, offset }),
+    ];
     let register = versions().prop_map(|(node, version)| sealed(node, version, *named("x")));
     let genuine = register.clone().prop_map(|register| whole(&register));
     let damaged = (register, any::<prop::sample::Index>(), any::<u8>());
@@ -338,7 +345,7 @@ fn a_large_document_is_not_repeated_while_it_may_be_on_its_way() {
         };
         document.propose(&[command], "x", at(1)).unwrap();
     }
-    assert!(document.compact().unwrap().len() > 200_000);
+    assert!(document.compact(u64::MAX).unwrap().len() > 200_000);
     let mut machine = Replication::new(node(0), 1, document, seal(node(0)), 7, at(0));
     machine.handle(Input::Connected(node(1)), at(0));
     let sent = [10, 1_500, 30_000].map(|mono| {

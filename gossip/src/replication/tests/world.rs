@@ -333,7 +333,12 @@ impl TestCluster {
     fn send(&mut self, from: usize, to: NodeId, message: Message) {
         let to = self.ids.iter().position(|id| *id == to).unwrap();
         self.messages += 1;
-        self.bytes += encoded(&message) as u64;
+        let bytes = encoded(&message);
+        assert!(
+            bytes < MAX_DOCUMENT_BYTES + 1_000,
+            "no connection carries this"
+        );
+        self.bytes += bytes as u64;
         if self.rng.random_bool(self.weather.loss) {
             self.lost += 1;
             return;

@@ -42,7 +42,9 @@ fn kind(message: &PeerMessage) -> &'static str {
             Message::Changes { .. } => "changes",
             Message::Summary { .. } => "summary",
             Message::Sync { .. } => "sync",
-            Message::Document { .. } => "document",
+            Message::Document { .. } | Message::Piece { .. } | Message::NextPiece { .. } => {
+                "document"
+            }
             Message::Registers(_) => "registers",
             Message::Want(_) => "want",
             Message::Buckets(_) => "buckets",
@@ -69,7 +71,8 @@ fn weight(message: &PeerMessage) -> usize {
             }
             PeerMessage::Replication(message) => match message {
                 Message::Changes { changes, .. } => changes.iter().map(|c| c.len() + 4).sum(),
-                Message::Summary { .. } => 2 * FRAME,
+                Message::Summary { .. } | Message::NextPiece { .. } => 2 * FRAME,
+                Message::Piece { bytes, .. } => FRAME + bytes.len(),
                 Message::Sync { step, .. } => FRAME + step.len(),
                 Message::Document { saved, .. } => FRAME + saved.len(),
                 Message::Registers(pushes) => pushes.iter().map(|p| p.size() + 4).sum(),
