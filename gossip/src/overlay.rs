@@ -50,6 +50,8 @@ const BACKOFF_MIN_MS: u64 = 500;
 const BACKOFF_MAX_MS: u64 = 15_000;
 /// Failures in a row after which a neighbour no longer counts as a working edge.
 const FAILURES_TO_REPLACE: u32 = 2;
+/// Failures in a row that take about two minutes.
+const FAILURES_TO_REPORT: u32 = 10;
 /// Milliseconds between two prunings: slow, so that views settle before edges are cut.
 const PRUNE_MS: u64 = 1_000;
 /// Milliseconds a connection lives before it may be pruned.
@@ -174,6 +176,13 @@ impl Overlay {
 
     pub fn is_connected(&self, node: NodeId) -> bool {
         self.connected.contains_key(&node)
+    }
+
+    /// Members that are alive, and to which no connection has succeeded for minutes.
+    pub fn unreached(&self) -> impl Iterator<Item = NodeId> {
+        let attempts = self.attempts.iter();
+        attempts
+            .filter_map(|(node, attempt)| (attempt.failures >= FAILURES_TO_REPORT).then_some(*node))
     }
 
     pub fn wanted(&self) -> &BTreeSet<NodeId> {

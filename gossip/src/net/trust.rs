@@ -45,6 +45,8 @@ pub enum TrustEvent {
         at: Option<SocketAddr>,
         reason: String,
     },
+    /// This node refused another one, because a certificate is not valid by this node's clock.
+    OutOfDate { node: NodeId, reason: String },
     /// An admin removed this node; the removal order was verified.
     Removed,
 }

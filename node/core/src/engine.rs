@@ -6,6 +6,7 @@
 //! and the controller apart. It decides only two things itself: when this process has stalled, and when to forget a
 //! departed node.
 
+mod agreement;
 mod before;
 mod bundles;
 mod circle;
@@ -110,6 +111,7 @@ pub struct Engine {
     /// The earliest time for another warning about a peer's messages.
     next_complaint: u64,
     removed: BTreeSet<NodeId>,
+    refusals: agreement::Refusals,
 }
 
 impl Engine {
@@ -181,6 +183,7 @@ impl Engine {
             forget: BTreeMap::new(),
             next_complaint: 0,
             removed: BTreeSet::new(),
+            refusals: agreement::Refusals::default(),
             config,
         };
         engine.expel_removed(&mut out);

@@ -106,6 +106,8 @@ pub enum Input {
     /// A control connection with a peer is up.
     Connected(NodeId),
     Disconnected(NodeId),
+    /// One side has refused a connection with this node, for this reason.
+    Refused(NodeId, String),
     /// A message from a peer over its control connection, still encoded: see `wire`.
     Message {
         /// The authenticated sender.

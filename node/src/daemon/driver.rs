@@ -414,6 +414,7 @@ impl Driver {
                     })?;
                 }
                 TrustAction::Expel(node) => self.outbox.control.expel(node),
+                TrustAction::Refused(node, reason) => self.input(Input::Refused(node, reason))?,
                 TrustAction::Joined => {
                     for address in self.trust_manager.invited() {
                         self.input(Input::Admitted(address))?;

@@ -44,6 +44,8 @@ pub(super) enum TrustAction {
     Propose(Command),
     /// Close all connections with a node.
     Expel(NodeId),
+    /// A connection with this node was refused, by either side.
+    Refused(NodeId, String),
     /// This node was admitted: contact the known members.
     Joined,
     /// A newer keyring exists but was not encrypted for this node: ask for it at a member's gate.
@@ -171,18 +173,22 @@ impl TrustManager {
             TrustEvent::NewKeyring(keyring) => self.take_keyring(*keyring, now),
             TrustEvent::Removed => self.removed(),
             TrustEvent::Refused { by, at, reason } => {
-                let again = self.last_refusal.as_ref() == Some(&reason);
+                // The seconds since a certificate's end differ each time.
+                let words = reason.replace(|letter: char| letter.is_ascii_digit(), "");
+                let again = self.last_refusal.as_ref() == Some(&words);
                 if self.is_invited() && is_final(&reason, at, &self.invited()) {
                     self.barred.send_replace(Some(reason));
                     return Vec::new();
                 }
                 let text = format!("{} does not let this node in: {reason}", by.short());
-                self.last_refusal = Some(reason);
-                match again {
-                    true => Vec::new(),
-                    false => vec![report(true, text)],
-                }
+                self.last_refusal = Some(words);
+                let event = (!again).then(|| report(true, text));
+                event
+                    .into_iter()
+                    .chain([TrustAction::Refused(by, reason)])
+                    .collect()
             }
+            TrustEvent::OutOfDate { node, reason } => vec![TrustAction::Refused(node, reason)],
         }
     }
 
@@ -239,7 +245,8 @@ impl TrustManager {
             self.ends = None;
             return self.removed();
         }
-        let has_role = self.belonging.renew_role(&self.data_dir, now);
+        let has_role =
+            !desired.trust.orders.has_lost_root() && self.belonging.renew_role(&self.data_dir, now);
         let mut actions = match self.belonging.renew(now) || has_role {
             true => self.changed(),
             false => Vec::new(),

@@ -12,9 +12,11 @@ use crate::output::{Cell, Table, Tone};
 use crate::words;
 
 /// The alerts that need no user-defined rule.
-const BUILT_IN: [(&str, &str); 34] = [
+const BUILT_IN: [(&str, &str); 36] = [
     ("node-lost", "a node does not answer"),
     ("node-cloned", "two hosts run with the key of one node"),
+    ("node-refused", "a clock or certificate keeps a node out"),
+    ("nodes-disagree", "live nodes do not share their state"),
     ("sites-lost", "sites of a fleet do not answer"),
     ("site-split", "the leaves of a site do not reach each other"),
     ("engine-lost", "a container engine does not answer"),

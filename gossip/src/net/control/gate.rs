@@ -14,7 +14,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use dunlin_state::model::NodeId;
-use dunlin_trust::{Answered, GateError as Verdict, MAX_GATE_MESSAGE};
+use dunlin_trust::{Answered, ChainError, GateError as Verdict, MAX_GATE_MESSAGE, Refusal};
 use futures::future::{self, Either};
 use futures::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use libp2p::PeerId;
@@ -93,6 +93,14 @@ impl Gate {
                     return;
                 }
                 Verdict::WasRemoved => self.trust.report(TrustEvent::Removed),
+                Verdict::Refused(
+                    refusal
+                    @ Refusal::Chain(ChainError::Expired { .. } | ChainError::NotYet { .. }),
+                ) => {
+                    self.counters.outsiders_refused.add_one();
+                    let (node, reason) = (*node, refusal.to_string());
+                    self.trust.report(TrustEvent::OutOfDate { node, reason });
+                }
                 Verdict::Refused(_) | Verdict::Foreign | Verdict::Malformed(_) => {
                     self.counters.outsiders_refused.add_one();
                 }

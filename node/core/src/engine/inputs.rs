@@ -50,6 +50,7 @@ impl Engine {
             | Input::Decoded { from: node, .. } => Some(*node).filter(|n| self.removed.contains(n)),
             Input::Datagram { .. }
             | Input::Disconnected(_)
+            | Input::Refused(..)
             | Input::ProbeDone { .. }
             | Input::Propose { .. }
             | Input::Import { .. }
@@ -91,6 +92,7 @@ impl Engine {
         match input {
             Input::Datagram { from, bytes } => self.on_datagram(from, bytes, out),
             Input::Connected(node) => self.set_connected(node, true, out),
+            Input::Refused(node, reason) => self.on_refused(node, &reason),
             Input::Import { id, registers } => {
                 self.replication_input(replication::Input::Import { id, registers }, out)
             }
@@ -149,10 +151,7 @@ impl Engine {
             Input::Measured(samples) => self.on_measured(samples, out),
             Input::InUse(slots) => self.controller.set_in_use(slots),
             Input::ClosedPorts(ports) => self.on_ports_closed(ports, out),
-            Input::Problems(problems) => {
-                let requests = self.controller.problems_found(problems, now);
-                self.carry_out(requests, out);
-            }
+            Input::Problems(problems) => self.on_problems(problems, out),
             Input::Scheduled(answer) => self.on_scheduled(&answer, out),
             Input::Notified { id, delivered } => self.on_notified(id, delivered, out),
             Input::Timeout => self.on_timeout(out),
@@ -330,6 +329,8 @@ impl Engine {
     }
 
     fn on_peer(&mut self, from: NodeId, message: PeerMessage, out: &mut Vec<Effect>) {
+        // A connection proves less: the dialer may refuse this node after it was let in itself.
+        self.refusals.forget(from);
         match message {
             PeerMessage::Uplink(id, message) if self.is_leaf() => {
                 self.on_uplink(from, id, message, out)

@@ -69,17 +69,19 @@ fn is_of_proxy(problem: &Problem) -> bool {
 
 fn reported(problem: &Problem) -> Fault {
     if let (
-        rule @ (rule::PARTLY_SAVED | rule::PATH_BLOCKED | rule::LONG_PAUSE | rule::BACKUP_AT_RISK),
+        rule @ (rule::PARTLY_SAVED
+        | rule::PATH_BLOCKED
+        | rule::LONG_PAUSE
+        | rule::BACKUP_AT_RISK
+        | rule::STATE_LARGE),
         subject,
     ) = split(&problem.alert)
-        && let Some((namespace, impact)) = problem.namespace.as_ref().zip(problem.impact.as_ref())
+        && let Some(impact) = &problem.impact
     {
-        return super::risks::risk_in(
-            namespace,
-            (rule, subject),
-            problem.text.clone(),
-            impact.next.clone(),
-        );
+        return Fault {
+            namespace: problem.namespace.clone(),
+            ..super::risks::risk(rule, subject, problem.text.clone(), impact.next.clone())
+        };
     }
     let level = problem.level().min(Level::Changing);
     let mut fault = Fault::new(problem.alert.clone(), level, problem.text.clone());

@@ -36,6 +36,7 @@ struct Node {
     connections: u64,
     health: u8,
     changes: u64,
+    state_bytes: u64,
     replication: Replication,
 }
 
@@ -100,6 +101,7 @@ impl Node {
             connections: engine.connection_count() as u64,
             health: engine.local_health(),
             changes: engine.change_count() as u64,
+            state_bytes: engine.state_size() as u64,
             replication: engine.replication_metrics(),
         }
     }
@@ -179,6 +181,12 @@ fn of_replication(text: &mut Text, node: &Node) {
         Kind::Gauge,
         "Changes in the history of desired state.",
         node.changes,
+    );
+    text.one(
+        "dunlin_document_bytes",
+        Kind::Gauge,
+        "Size of desired state; from 16 MiB on, nothing can be added.",
+        node.state_bytes,
     );
     text.family(
         "dunlin_proposals_total",

@@ -132,13 +132,18 @@ pub(super) fn as_before(mut found: Vec<Problem>, before: &[Problem]) -> Vec<Prob
     for problem in &mut found {
         // These alerts have several causes, and advice for one that is over would mislead.
         let words = |one: &Problem| {
-            [rule::UNPROTECTED, rule::DRAIN_BLOCKED]
-                .iter()
-                .any(|rule| one.alert.starts_with(rule))
-                .then(|| one.text.replace(|letter: char| letter.is_ascii_digit(), ""))
+            [
+                rule::UNPROTECTED,
+                rule::DRAIN_BLOCKED,
+                rule::NODE_REFUSED,
+                rule::NODES_DISAGREE,
+            ]
+            .iter()
+            .any(|rule| one.alert.starts_with(rule))
+            .then(|| one.text.replace(|letter: char| letter.is_ascii_digit(), ""))
         };
         // Their figures are what a user acts on, and the engine holds them steady.
-        let is_steady = [rule::LONG_PAUSE, rule::BACKUP_AT_RISK]
+        let is_steady = [rule::LONG_PAUSE, rule::BACKUP_AT_RISK, rule::STATE_LARGE]
             .iter()
             .any(|rule| problem.alert.starts_with(rule));
         let is_same =
@@ -166,7 +171,8 @@ async fn look(
             let users = users(engine, &volume);
             (volume, users)
         });
-        let late = unprotected(engine, &known, wall_millis());
+        let mut late = unprotected(engine, &known, wall_millis());
+        late.extend(engine.size_problem(&known));
         (
             engine.report().name,
             volumes.collect::<Vec<_>>(),
@@ -206,22 +212,29 @@ async fn look(
         undrained,
         forbidden,
         Engine::identity_problems,
+        Engine::agreement_problems,
     ] {
         found.extend(context.engine.ask(find).await.unwrap_or_default());
     }
     found.extend(cloned(context, &node));
     found.extend(unshipped(context, &node));
-    found.extend(context.unsaved.borrow().iter().map(|(target, why)| {
-        let text = format!(
-            "a recovery from the target {target} would lack settings or built images: {why}"
-        );
-        problem(format!("state-unsaved/{target}"), None, &text)
-    }));
+    found.extend(unsaved(context));
     if context.runtimes.offer().ignores_memory_limits {
         found.extend(context.engine.ask(unlimited).await.unwrap_or_default());
     }
     found.extend(late);
     found
+}
+
+fn unsaved(context: &Monitor) -> Vec<Problem> {
+    let targets = context.unsaved.borrow();
+    let found = targets.iter().map(|(target, why)| {
+        let text = format!(
+            "a recovery from the target {target} would lack settings or built images: {why}"
+        );
+        problem(format!("state-unsaved/{target}"), None, &text)
+    });
+    found.collect()
 }
 
 fn cloned(context: &Monitor, node: &str) -> Option<Problem> {

@@ -173,6 +173,7 @@ fn the_text_is_as_prometheus_wants_it() {
         connections: 2,
         health: 0,
         changes: 9,
+        state_bytes: 0,
         replication: Replication::default(),
     };
     let mut text = Text::default();

@@ -229,7 +229,7 @@ impl Mallory {
                 TrustEvent::Welcomed(welcome) => self.welcome = Some(*welcome),
                 TrustEvent::Refused { reason, .. } => self.refusals.push(reason),
                 TrustEvent::Removed => self.removed = true,
-                TrustEvent::Admitted { .. } | TrustEvent::Redeemed { .. } | TrustEvent::NewKeyring(_) => {}
+                TrustEvent::OutOfDate { .. } | TrustEvent::Admitted { .. } | TrustEvent::Redeemed { .. } | TrustEvent::NewKeyring(_) => {}
             },
             Some(datagram) = self.net.received.recv() => {
                 if !self.deaf_to.contains(&datagram.sender) {
