@@ -103,6 +103,8 @@ pub struct InviteRecord {
     /// 0 means any number of times.
     pub uses: u32,
     pub author: String,
+    /// Milliseconds since the Unix epoch.
+    pub made_at: u64,
     pub labels: BTreeMap<String, String>,
     /// Whether an admin's node has signed it.
     pub by_admin: bool,
@@ -211,6 +213,18 @@ impl TrustRecords {
         admins.filter_map(|(key, record)| (record.role == Role::Admin).then_some(key))
     }
 
+    /// Whether a time, in milliseconds since the Unix epoch, is before the certificates of all members with a role.
+    pub fn predates(&self, wall: u64) -> bool {
+        let chains = self
+            .roles
+            .values()
+            .filter_map(|record| record.chain.as_ref());
+        chains
+            .map(Chain::begins)
+            .min()
+            .is_some_and(|first| wall / 1_000 < first)
+    }
+
     /// Reads all trust records of a document, and counts the void ones. Unreadable records are skipped.
     pub(super) fn read(all: &impl Registers, voids: &Voids) -> (Self, usize) {
         let mut chosen = Vec::new();
@@ -280,6 +294,7 @@ impl TrustRecords {
                     by_admin: chain_of(bytes).is_some_and(|by| by.role() == Some(&Role::Admin)),
                     signer: author(bytes).map(|(key, _)| key),
                     author: register.author.clone(),
+                    made_at: register.time,
                     role,
                     labels: BTreeMap::deserialize(&register.value["labels"]).unwrap_or_default(),
                     not_after: number("not_after").unwrap_or(0),

@@ -151,6 +151,12 @@ impl Chain {
             .map_or(0, |certificate| certificate.not_before)
     }
 
+    /// The earliest end of its certificates; not verified.
+    pub fn ends(&self) -> Seconds {
+        let ends = self.links.iter().map(|certificate| certificate.not_after);
+        ends.min().unwrap_or(0)
+    }
+
     /// The number of certificates.
     pub fn length(&self) -> usize {
         self.links.len()

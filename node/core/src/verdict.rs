@@ -9,6 +9,7 @@ mod concurrent;
 mod data;
 mod disks;
 mod drift;
+mod endings;
 mod expected;
 mod failover;
 mod gaps;
@@ -35,6 +36,7 @@ use dunlin_state::model::names_namespace;
 use dunlin_state::model::{Advice, ClusterStatus, Finding, Level, ServiceKey, ServiceVerdict};
 
 use self::replicas::Replicas;
+pub(crate) use self::risks::some;
 use crate::cluster::ClusterView;
 use crate::cluster::liveness::NodeHealth;
 use crate::cluster::volumes::names;
@@ -44,6 +46,9 @@ use crate::comparison::Comparer;
 pub mod rule {
     pub const NODE_LOST: &str = "node-lost";
     pub const NODE_CLONED: &str = "node-cloned";
+    pub const NODE_REFUSED: &str = "node-refused";
+    pub const NODES_DISAGREE: &str = "nodes-disagree";
+    pub const STATE_LARGE: &str = "state-large";
     pub const SITES_LOST: &str = "sites-lost";
     pub const SITE_SPLIT: &str = "site-split";
     pub const ENGINE_LOST: &str = "engine-lost";
@@ -85,6 +90,7 @@ pub mod rule {
     pub const IDENTITY_MISSING: &str = "identity-missing";
     pub const UNCHECKED: &str = "unchecked";
     pub const ONE_ADMIN: &str = "one-admin";
+    pub const ACCESS_ENDING: &str = "access-ending";
     pub const LOOSE: &str = "loose-cluster";
     pub const OLD_RECOVERY_FILE: &str = "old-recovery-file";
     pub const LEAF_KEY: &str = "leaf-has-backups";
@@ -296,6 +302,7 @@ pub(crate) fn faults(view: &ClusterView, scope: Scope<'_>, now: Now) -> Faults {
     }
     risks::faults(view, now.wall)
         .chain(members::risks(view))
+        .chain(endings::risks(view, now.wall))
         .chain(leftovers::risks(view, now.wall))
         .chain(concurrent::faults(&view.desired))
         .for_each(|risk| add(&mut faults, risk));

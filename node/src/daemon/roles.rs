@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use dunlin_members::cluster::read_root;
 use dunlin_state::desired::{Command, TrustCommand, TrustRecords};
-use dunlin_trust::{Chain, PublicKey, Role, Seconds, issue_admin, issue_role};
+use dunlin_trust::{ADMIN_SECONDS, Chain, PublicKey, Role, Seconds, issue_admin, issue_role};
 use tokio::time::Instant;
 
 use super::trust::{TrustAction, TrustManager, report};
@@ -85,7 +85,9 @@ impl TrustManager {
         }
         // Shorten other admins' chains: a shorter chain is less likely to break when a node is removed.
         let before = root.as_ref().map_or(admin.chain().length(), |_root| 0);
-        let is_far = |chain: &Chain| chain.length() > before + 1;
+        // The root key may be here only for a moment, so it renews all admins, also absent ones.
+        let is_ending = |chain: &Chain| root.is_some() && chain.ends() < now + ADMIN_SECONDS / 2;
+        let is_far = |chain: &Chain| chain.length() > before + 1 || is_ending(chain);
         let mut others = records.roles.iter().filter(|(key, _)| **key != me);
         let (key, far, has_root) = others.find_map(|(key, record)| {
             let chain = record.chain.as_ref().filter(|chain| is_far(chain))?;

@@ -47,6 +47,7 @@ class Host(Namespace):
         self.api = f"unix://{OPTIONS.work}/{name}/api.sock"
         self.binary = OPTIONS.binary
         self.engine = ""
+        self.environment: list[str] = []
 
     def start_engine(self) -> None:
         """Gives the host a dockerd of its own, or the engine of the fixture `engine`."""
@@ -68,7 +69,8 @@ class Host(Namespace):
         self.nft("add table inet off; delete table inet off")
         own = ["--name", name or self.name, "--data-dir", str(OPTIONS.work / self.name), "--api", self.api]
         own += ["--runtime", "docker" if self.engine else "process", "--no-mdns"]
-        self.daemon = self.spawn(self.name, "env", f"DOCKER_HOST={self.engine}", self.binary, "up", *own, *flags)
+        environment = [f"DOCKER_HOST={self.engine}", *self.environment]
+        self.daemon = self.spawn(self.name, "env", *environment, self.binary, "up", *own, *flags)
 
     def stop(self) -> None:
         self.daemon.terminate()

@@ -223,17 +223,17 @@ impl Belonging {
         Ok(())
     }
 
-    /// Reissues the admin certificate with the root key if it is not valid now, because changes are refused without it.
-    /// The certificate starts in the future if the clock was ahead when the cluster was founded. Returns whether a new
-    /// one was issued.
+    /// Reissues the admin certificate with the root key if half of its lifetime has passed, or if it is not valid yet.
+    /// It starts in the future if the clock was ahead when the cluster was founded. Returns whether a new one was
+    /// issued.
     pub fn renew_role(&mut self, dir: &Path, now: Seconds) -> bool {
-        let role = |node: &Self| {
-            let member = node.membership.as_ref()?;
-            member.role.as_ref()?.verify(&member.root).ok()
+        let is_due = |node: &Self| {
+            let member = node.membership.as_ref();
+            let role = member.and_then(|member| member.role.as_ref()?.verify(&member.root).ok());
+            role.is_some_and(|role| role.check_time(now).is_err() || role.is_half_over(now))
         };
-        let is_invalid = |node: &Self| role(node).is_some_and(|role| role.check_time(now).is_err());
         // An unreadable root key was already reported at startup.
-        is_invalid(self) && self.use_root(dir, now).is_ok() && !is_invalid(self)
+        is_due(self) && self.use_root(dir, now).is_ok() && !is_due(self)
     }
 
     /// Renews the node's certificate with the admission key that every member holds. Renews when half of its lifetime

@@ -12,8 +12,8 @@ use dunlin_core::engine::Engine;
 use dunlin_state::desired::{Command, RoleRecord, Setting, TrustCommand};
 use dunlin_state::model::{Feature, NodeId};
 use dunlin_trust::{
-    Chain, ClusterId, Credential, PublicKey, Role, SKEW_SECONDS, Seconds, SecretKey, issue_admin,
-    issue_role,
+    Chain, ClusterId, Credential, OPERATOR_SECONDS, PublicKey, Role, SKEW_SECONDS, Seconds,
+    SecretKey, issue_admin, issue_role,
 };
 
 use crate::Members;
@@ -65,6 +65,15 @@ impl Member {
     fn role(&self) -> Role {
         let record = self.record.as_ref();
         record.map_or(Role::Node, |record| record.role.clone())
+    }
+
+    /// Whether naming the member's role again gives it a new certificate.
+    fn is_ending(&self, admin: &Credential, now: Seconds) -> bool {
+        let held = self
+            .record
+            .as_ref()
+            .and_then(|record| record.chain.as_ref());
+        held.is_some_and(|held| held.ends() < admin.chain().ends().min(now + OPERATOR_SECONDS / 2))
     }
 
     /// Whether the member may get a role by default, without the command naming it: too few others have the role, and
@@ -123,7 +132,7 @@ impl Member {
         let held = record.and_then(|record| record.chain.as_ref());
         let mut last = held.map(Chain::begins).max(self.ended);
         let mut commands = Vec::new();
-        if record.is_some() && *role != Role::Admin {
+        if record.is_some_and(|record| record.role != *role) && *role != Role::Admin {
             // If the certificate is not on record, allow for its issuer's clock having been ahead.
             let begun = held.map_or(now.saturating_add(SKEW_SECONDS), |_known| now);
             let until = last.map_or(begun, |last| last.max(begun));
@@ -177,7 +186,7 @@ pub async fn set(context: &Members, call: Call<op::Role>) -> Answer<RoleResponse
         let key = "trust/role".to_owned();
         return Err(context.engine.not_allowed(key).await.into());
     };
-    if member.role() == role
+    if member.role() == role && !member.is_ending(admin, wall_millis() / 1_000)
         || request
             .up_to
             .is_some_and(|most| !member.is_free(others, most))
