@@ -19,6 +19,9 @@ pub struct Leftovers {
     pub secrets: BTreeSet<String>,
     /// The short ids of the tokens and users that a person has created.
     pub tokens: BTreeSet<String>,
+    /// The short ids of the open tickets with which a node has joined.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub tickets: BTreeSet<String>,
     /// The services in which a person has run commands, each with the time of the last one.
     pub commands: BTreeMap<ServiceKey, u64>,
     /// When the last of a node's certificates for services ends.
@@ -45,6 +48,7 @@ impl Leftovers {
     pub fn is_empty(&self) -> bool {
         self.secrets.is_empty()
             && self.tokens.is_empty()
+            && self.tickets.is_empty()
             && self.commands.is_empty()
             && self.identities_until == 0
     }

@@ -26,6 +26,7 @@
 mod entitled;
 pub(crate) mod had;
 pub mod identities;
+pub(crate) mod kinds;
 #[cfg(test)]
 mod tests;
 
@@ -40,6 +41,8 @@ use dunlin_state::model::{
 };
 use dunlin_trust::{Power, PublicKey, rights};
 
+pub use self::had::is_worth_naming;
+pub use self::kinds::SecretKind;
 use crate::cluster::Cluster;
 use crate::hashing::{mix, node_hash};
 pub use crate::io::secrets::{Answer, Order};

@@ -19,6 +19,9 @@ use crate::cluster::liveness::NodeHealth;
 use crate::placement::{NodeView, matches_constraints};
 use crate::services::backups::repository_since;
 
+/// A ticket that ends within these seconds does so before a risk would raise its alert.
+const SHORT_TICKET_S: u64 = 3_600;
+
 /// Whether a leaf can open backup targets by itself.
 pub(crate) fn has_backup_key(desired: &Desired, host: &NodeReport) -> bool {
     host.has_backup_key || !host.supports(Feature::Bindings) && !desired.trust.settings.is_tight()
@@ -66,7 +69,22 @@ pub(crate) fn by(node: NodeId, view: &ClusterView, now: u64) -> Leftovers {
     let lifetimes = run.iter().filter_map(|(key, service)| {
         Some(request_of(service)?.lifetime_ms(host.is_leaf() || key.is_instance()))
     });
+    let has_used = |ticket| {
+        desired
+            .trust
+            .uses
+            .get(ticket)
+            .is_some_and(|keys| keys.contains(&PublicKey(*node.as_bytes())))
+    };
+    let tickets = desired
+        .trust
+        .open_invites(now / 1_000 + SHORT_TICKET_S)
+        .map(|(id, _)| id);
     Leftovers {
+        tickets: tickets
+            .filter(|id| has_used(id))
+            .map(PublicKey::short)
+            .collect(),
         name: match desired.name_of(node, host) {
             "" => node.short(),
             name => name.to_owned(),
@@ -111,7 +129,7 @@ fn services_of<'a>(
 }
 
 /// The others are replaced without a user, are covered by another secret, or open nothing by themselves.
-fn is_worth_naming(key: &ItemKey, item: &Item) -> bool {
+pub fn is_worth_naming(key: &ItemKey, item: &Item) -> bool {
     // Only members reach a repository on a node.
     let is_on_node = key.namespace() == BACKUP_TARGETS
         && item

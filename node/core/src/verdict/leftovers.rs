@@ -3,13 +3,12 @@
 use std::collections::BTreeMap;
 
 use dunlin_state::desired::{Desired, Item, Leftovers, is_own_namespace};
-use dunlin_state::model::{
-    BACKUP_TARGETS, GitRecord, ItemKey, LogTarget, PanelSite, Receiver, RegistryLogin,
-};
+use dunlin_state::model::{GitRecord, ItemKey};
 
 use super::risks::{risk, some};
 use super::{Fault, rule};
 use crate::cluster::ClusterView;
+use crate::secrets::kinds::SecretKind;
 use crate::services::git;
 
 /// One thing that several removed nodes, or several removed people, may have.
@@ -33,6 +32,7 @@ pub(super) fn risks(view: &ClusterView, now: u64) -> Vec<Fault> {
         let mut found = secrets(desired, &all);
         for (id, left) in &all {
             let own = tokens(desired, left, now)
+                .chain(tickets(desired, left, now))
                 .chain(commands(view, left))
                 .chain(identities(desired, (id, left), now));
             for (subject, kept) in own {
@@ -126,7 +126,7 @@ fn secrets<'a>(desired: &Desired, all: &[(&str, &'a Leftovers)]) -> Found<'a> {
 
 /// For a secret that holds a setting: what its holder can do, and the remedy.
 fn setting(desired: &Desired, key: &ItemKey, item: &Item) -> Option<(String, String)> {
-    let (name, labels) = (key.name(), &item.labels);
+    let name = key.name();
     let dunlin = match is_own_namespace(key.namespace()) {
         true => "dunlin".to_owned(),
         false => format!("dunlin -n {}", key.namespace()),
@@ -136,53 +136,67 @@ fn setting(desired: &Desired, key: &ItemKey, item: &Item) -> Option<(String, Str
             .map(|source| source.project)
             .find(|project| record.key(project) == *key)
     };
-    Some(if key.namespace() == BACKUP_TARGETS {
-        (
+    let git = |record| {
+        let project = project(record)?;
+        Some((format!("dunlin -n {} git", project.namespace), project))
+    };
+    Some(match SecretKind::of(key, item) {
+        SecretKind::BackupTarget => (
             format!("can read and delete all backups in {name}, also later ones"),
             format!(
                 "take its access to the storage away, and run `dunlin backup target rekey {name} --to NEW-ADDRESS`"
             ),
-        )
-    } else if let Some(name) = Receiver::name(key).filter(|_| Receiver::is(key, labels)) {
-        (
+        ),
+        SecretKind::Receiver(name) => (
             format!("knows the address of the alert receiver {name}"),
             format!("`{dunlin} alert add {name} NEW-ADDRESS`"),
-        )
-    } else if let Some(name) = LogTarget::name(key).filter(|_| LogTarget::is(key, labels)) {
-        (
+        ),
+        SecretKind::LogTarget(name) => (
             format!("knows the address of the log target {name}"),
             format!("`{dunlin} ship add {name} NEW-ADDRESS`"),
-        )
-    } else if let Some(registry) = labels.get(RegistryLogin::LABEL) {
-        (
+        ),
+        SecretKind::RegistryLogin(registry) => (
             format!("knows the login to {registry}"),
             format!("change it there, and run `{dunlin} login {registry}`"),
-        )
-    } else if let Some(service) = labels.get(PanelSite::WEBHOOK) {
-        (
+        ),
+        SecretKind::Webhook(service) => (
             format!("can call the webhook of {service}"),
             format!("`dunlin webhook create {service}`"),
-        )
-    } else if let Some(record) = GitRecord::of(key) {
-        let project = project(record)?;
-        let git = format!("dunlin -n {} git", project.namespace);
-        match record {
-            GitRecord::Webhook => (
+        ),
+        SecretKind::GitWebhook => {
+            let (git, project) = git(GitRecord::Webhook)?;
+            (
                 format!("can call the webhook of the repository of {project}"),
                 format!("`{git} webhook {}`", project.name),
-            ),
-            GitRecord::Source | GitRecord::State => (
+            )
+        }
+        SecretKind::Git => {
+            let (git, project) = git(GitRecord::of(key)?)?;
+            (
                 format!("knows the credentials and variables of the repository of {project}"),
                 format!("give it new ones with `{git} update {}`", project.name),
-            ),
+            )
         }
-    } else if PanelSite::secret().is_ok_and(|secret| secret == *key) {
-        (
+        SecretKind::LoginProvider => (
             "knows the panel's secret at its login provider".to_owned(),
             "change it there, and repeat `dunlin panel login`".to_owned(),
-        )
-    } else {
-        return None;
+        ),
+        SecretKind::Application => return None,
+    })
+}
+
+fn tickets(desired: &Desired, left: &Leftovers, now: u64) -> impl Iterator<Item = (String, Kept)> {
+    let open = desired
+        .trust
+        .open_invites(now / 1_000)
+        .map(|(id, _)| id.short());
+    open.filter(|id| left.tickets.contains(id)).map(|id| {
+        let kept = Kept {
+            what: format!("has the ticket {id}, which admits hosts"),
+            remedy: format!("`dunlin ticket rm {id}`"),
+            namespace: None,
+        };
+        (format!("ticket/{id}"), kept)
     })
 }
 

@@ -6,9 +6,10 @@ use dunlin_api::{ChangeResponse, ErrorCode, op};
 use dunlin_base::clock::wall_millis;
 use dunlin_base::{Answer, Call, Caller, Failure};
 use dunlin_core::engine::Engine;
+use dunlin_core::secrets::{SecretKind, is_worth_naming};
 use dunlin_runtime::SecretVault;
 use dunlin_state::desired::{Command, GrantKind, Leftovers, Setting, TrustCommand};
-use dunlin_state::model::{GitRecord, ItemKind, LogTarget, NodeId, PanelSite, Receiver};
+use dunlin_state::model::{ItemKind, NodeId};
 use dunlin_trust::PublicKey;
 
 use crate::Members;
@@ -59,6 +60,19 @@ fn of_node(engine: &Engine, vault: &SecretVault, node: NodeId) -> Option<TrustCo
     record(node.to_string(), left)
 }
 
+/// Whether the person who has made a grant may hold its key.
+fn stays_with_author(kind: GrantKind) -> bool {
+    match kind {
+        GrantKind::Token | GrantKind::User => true,
+        // The removal ends the person's tickets and logins, and a role has no key.
+        GrantKind::Ticket(_)
+        | GrantKind::Device
+        | GrantKind::Browser
+        | GrantKind::Certificate
+        | GrantKind::Role => false,
+    }
+}
+
 /// `key` is one of the person's grants.
 pub(crate) async fn of_person(
     context: &Members,
@@ -78,15 +92,12 @@ pub(crate) async fn of_person(
                 .map(|record| record.key),
         );
         let doors = desired.items.secrets.iter().filter(|(key, item)| {
-            let is_door = Receiver::is(key, &item.labels)
-                || LogTarget::is(key, &item.labels)
-                || item.labels.contains_key(PanelSite::WEBHOOK)
-                || GitRecord::of(key) == Some(GitRecord::Webhook);
-            is_door && written.contains(&format!("{}/{key}", ItemKind::Secret))
+            SecretKind::of(key, item).stays_with_author()
+                && is_worth_naming(key, item)
+                && written.contains(&format!("{}/{key}", ItemKind::Secret))
         });
         let tokens = desired.trust.grants.records.iter().filter(|(_, record)| {
-            matches!(record.grant.kind, GrantKind::Token | GrantKind::User)
-                && is_by(&record.author, &name)
+            stays_with_author(record.grant.kind) && is_by(&record.author, &name)
         });
         Leftovers {
             is_person: true,

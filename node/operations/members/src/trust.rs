@@ -8,6 +8,7 @@ use dunlin_base::streams::StreamRequest;
 use dunlin_base::{Answer, Call, Failure, nodes, views};
 use dunlin_core::data::{failing_over_from, leaving_with, lost_with, needing_vote_of, node_name};
 use dunlin_core::engine::Engine;
+use dunlin_core::liveness::NodeHealth;
 use dunlin_data::target_on;
 use dunlin_runtime::SecretVault;
 use dunlin_state::desired::{Command, TrustCommand};
@@ -157,7 +158,8 @@ pub(crate) fn would_lose(engine: &Engine, vault: &SecretVault, node: NodeId) -> 
     ))
 }
 
-/// A dead leaf counts as alive for more than a minute, so the node gets an empty question.
+/// A dead leaf counts as alive for more than a minute, so the node gets an empty question. A full node that leaves it
+/// unanswered and still answers probes is only slow.
 async fn answers(context: &Members, node: NodeId) -> Answer<bool> {
     const PATIENCE: Duration = Duration::from_secs(5);
     let place = move |engine: &Engine| {
@@ -170,10 +172,14 @@ async fn answers(context: &Members, node: NodeId) -> Answer<bool> {
     let question = context
         .streams
         .open(&to, StreamRequest::EngineVolumes(Vec::new()));
-    Ok(matches!(
-        tokio::time::timeout(PATIENCE, question).await,
-        Ok(Ok(_))
-    ))
+    let is_slow = move |engine: &Engine| {
+        engine.health(node) == NodeHealth::Alive
+            && engine.register(node).is_some_and(|of| !of.report.is_leaf())
+    };
+    Ok(match tokio::time::timeout(PATIENCE, question).await {
+        Ok(answer) => answer.is_ok(),
+        Err(_elapsed) => context.engine.ask(is_slow).await?,
+    })
 }
 
 /// Until the keyring is replaced, the removed node can certify others.
