@@ -28,11 +28,6 @@ impl KeptData {
         self.kind == CopyKind::Superseded
     }
 
-    /// Whether it is to be deleted with all that was removed before this time. Only a person removes an older copy.
-    pub fn has_expired(&self, before: u64) -> bool {
-        self.deleted || self.at < before && !self.is_aside()
-    }
-
     /// Whether this records the removal of the volume to which a copy of that line belongs.
     pub fn ends(&self, line: &Lineage) -> bool {
         self.kind == CopyKind::Removed

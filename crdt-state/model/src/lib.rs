@@ -122,7 +122,9 @@ pub use job::{
 };
 pub use kept::{KeptData, MAX_KEPT};
 pub use keys::{Entry, EntryValue, ItemRef, Keys};
-pub use lineage::{BadLineage, Cause, Choice, CopyKind, DataCopy, Fork, Lineage, Wanted};
+pub use lineage::{
+    BadLineage, Cause, Choice, CopyKind, DataCopy, Fork, Lineage, MAX_AHEAD_MS, Wanted,
+};
 pub use log::{LogPattern, LogTarget};
 pub use named::{NamedEndpoint, NamedPort};
 pub use network::{

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use crate::{NodeId, VolumeId};
-pub use choice::{Choice, CopyKind, DataCopy, Wanted};
+pub use choice::{Choice, CopyKind, DataCopy, MAX_AHEAD_MS, Wanted};
 
 /// Every node stores every lineage. Beyond this many ancestors, users choose among copies by id.
 const MAX_ANCESTORS: usize = 6;

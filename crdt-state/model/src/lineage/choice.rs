@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::Lineage;
 
 /// A copy that is dated further ahead comes from a wrong clock, and would stay the newest for as long.
-const MAX_AHEAD_MS: u64 = 10 * 60_000;
+pub const MAX_AHEAD_MS: u64 = 10 * 60_000;
 
 /// Why a copy exists.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -151,7 +151,10 @@ impl Wanted<'_> {
         let earlier = ours().filter(|copy| {
             let is_past =
                 active.distance(&copy.lineage, copy.at).is_some() || copy.at < active.since;
+            // A backup that is dated before its own data has an unknown age.
+            let is_dated = copy.at.saturating_add(MAX_AHEAD_MS) >= copy.lineage.since;
             is_past
+                && is_dated
                 && copy.lineage.identity == active.identity
                 && copy.at <= chosen.at
                 && copy.id != chosen.id

@@ -17,8 +17,8 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(super) use self::needed::needed_files;
 use dunlin_state::Now;
 use dunlin_state::model::{
-    BackupMark, Cause, Feature, Given, HeldVolume, Lineage, MAX_VOLUMES, NodeId, ServiceKey,
-    ServiceSpec, Slot, SlotId, VolumeId, VolumeKind,
+    BackupMark, Cause, Feature, Given, HeldVolume, Lineage, MAX_AHEAD_MS, MAX_VOLUMES, NodeId,
+    ServiceKey, ServiceSpec, Slot, SlotId, VolumeId, VolumeKind,
 };
 
 use super::handovers::Handovers;
@@ -186,7 +186,7 @@ impl Volumes {
             let pinned = mount.pinning(slot).is_some();
             let is_new = || {
                 view.cluster.atlas().home(&volume).is_none()
-                    && continuity::orphan(&view.cluster, &volume).is_none()
+                    && continuity::obstacle(view, &volume).is_none()
             };
             if !pinned || is_new() {
                 let settles = if pinned { SETTLE_MS } else { 0 };
@@ -538,11 +538,12 @@ impl Volumes {
     }
 
     /// Notes the newest backup of a volume that is here.
-    pub(crate) fn mark_saved(&mut self, volume: &VolumeId, mark: BackupMark) {
+    pub(crate) fn mark_saved(&mut self, volume: &VolumeId, mark: BackupMark, wall: u64) {
         let Some(own) = self.own.get_mut(volume) else {
             return;
         };
-        let known = own.held.backup.as_ref();
+        let is_past = |known: &&BackupMark| known.at <= wall.saturating_add(MAX_AHEAD_MS);
+        let known = own.held.backup.as_ref().filter(is_past);
         let due = mark.due.max(known.and_then(|known| known.due));
         let verified = mark.verified.clone().or_else(|| known?.verified.clone());
         let newest = known

@@ -6,7 +6,7 @@
 //! does not repeat one.
 
 use dunlin_state::desired::{Desired, Extent, Item, Service};
-use dunlin_state::model::{BACKUP_TARGETS, BackupMark, ItemKey, Mode};
+use dunlin_state::model::{BACKUP_TARGETS, BackupMark, ItemKey, MAX_AHEAD_MS, Mode};
 use dunlin_state::model::{BackupPolicy, HeldVolume, ServiceKey, ServiceSpec, VolumeId};
 use dunlin_state::timetable::Timetable;
 use thiserror::Error;
@@ -166,15 +166,20 @@ pub(crate) fn due<'a>(
     if services.is_empty() && desired.trust.settings.backups().is_none() {
         return Vec::new();
     }
+    // A time from a clock that was ahead would hold up the schedule. A host that boots in 1970 cannot judge that.
+    let is_past = |at: &u64| *at <= now.saturating_add(MAX_AHEAD_MS) || desired.trust.predates(now);
     let due = held.filter(|held| held.used).filter_map(|held| {
         let own = among(&services, &held.volume);
         let policy = own.or_else(|| default_of(desired, &held.volume))?;
         let at = Timetable::of(&policy.schedule).ok()?.last_until(now)?;
         let mut all = copies(&held.volume);
         all.push(held);
-        let done = all.iter().filter_map(|copy| copy.backup.as_ref()?.due);
+        let done = all
+            .iter()
+            .filter_map(|copy| copy.backup.as_ref()?.due)
+            .filter(is_past);
         // New data has not missed any backup.
-        let begun = all.iter().map(|copy| copy.since).min();
+        let begun = all.iter().map(|copy| copy.since).min().filter(is_past);
         let begun =
             begun.filter(|begun| own.is_some() || now < begun.saturating_add(FIRST_BACKUP_MS));
         let newest = all
@@ -275,6 +280,34 @@ mod tests {
         };
         let due = due([&unused].into_iter(), |_| Vec::new(), &desired, START + DAY);
         assert!(due.is_empty());
+    }
+
+    #[test]
+    fn times_from_a_clock_that_was_ahead_do_not_hold_up_the_schedule() {
+        let (desired, later) = (desired(), START + 730 * DAY);
+        let saved = |at| HeldVolume {
+            backup: Some(BackupMark {
+                at,
+                due: Some(at),
+                target: "nas".to_owned(),
+                node: None,
+                verified: None,
+            }),
+            ..held("shop/shop_data")
+        };
+        let made = HeldVolume {
+            since: later,
+            ..held("shop/shop_data")
+        };
+        let is_due = |held: &HeldVolume| {
+            !due([held].into_iter(), |_| Vec::new(), &desired, START + DAY).is_empty()
+        };
+        assert_eq!(
+            [saved(later), made, saved(START + 3 * HOUR)]
+                .each_ref()
+                .map(is_due),
+            [true, true, false]
+        );
     }
 
     /// Adds a copy of `shop/db` that runs in a container and has a backup command for `source`.

@@ -1,8 +1,10 @@
 //! Users' data: volumes, their moves, standby copies and backups.
 
 pub mod adoption;
+mod ages;
 pub mod backup;
 pub mod bundle;
+pub mod clutter;
 mod copies;
 mod document;
 pub mod files;

@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use dunlin_api::{ErrorBody, ErrorCode};
-use dunlin_base::clock::{Clock, wall_millis};
+use dunlin_base::clock::Clock;
 use dunlin_base::streams::CopyAct;
 use dunlin_core::data::drain::Drain;
 use dunlin_core::data::leftovers::KEEP_MS;
@@ -21,6 +21,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 use tokio_util::sync::CancellationToken;
 
+use crate::ages::Ages;
 use crate::standby::{Pace, Sender, destination, folders, take_over};
 use crate::{Data, volume};
 pub use session::Request;
@@ -99,6 +100,7 @@ impl MoveTask {
         let clock = Clock::start();
         let (mut drain, mut draining) = (Drain::default(), interval(drain::LOOK_EVERY));
         draining.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut ages = Ages::read(self.server.info.data_dir.join("moved-ages.json")).await;
         let mut cleaning = interval(CLEAN_EVERY);
         cleaning.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
@@ -128,7 +130,7 @@ impl MoveTask {
                 Some(_done) = working.join_next() => {}
                 _ = draining.tick() => drain::advance(&self.server, &mut drain, clock.now().mono).await,
                 _ = cleaning.tick() => {
-                    clean(&self.server).await;
+                    clean(&self.server, &mut ages).await;
                     clean_folders(&self.server).await;
                 }
             }
@@ -290,27 +292,36 @@ fn in_words(body: &ErrorBody) -> String {
     }
 }
 
-/// The volumes that moved away a day ago, and whose old data is still here.
-async fn expired(server: &Data) -> Vec<VolumeId> {
-    let (me, now) = (server.node, wall_millis());
+/// The volumes that have moved away and whose old data is still here, each by a key for that move.
+async fn left_behind(server: &Data) -> Option<BTreeMap<String, VolumeId>> {
+    let me = server.node;
     let old = server.engine.ask(move |engine| {
         let copies = engine.volumes().into_iter();
-        let old = copies.filter(|copy| {
-            let given = copy
-                .held
-                .given
-                .map(|given| given.at.saturating_add(KEEP_MS));
-            copy.node == me && !copy.counts && given.is_some_and(|until| until <= now)
-        });
-        old.map(|copy| copy.held.volume).collect::<Vec<_>>()
+        let old = copies.filter(|copy| copy.node == me && !copy.counts);
+        old.filter_map(|copy| {
+            let (at, held) = (copy.held.given?.at, copy.held);
+            Some((
+                format!("{} {} {at}", held.volume, held.generation),
+                held.volume,
+            ))
+        })
+        .collect()
     });
-    old.await.unwrap_or_default()
+    old.await.ok()
 }
 
-async fn clean(server: &Data) {
-    for volume in expired(server).await {
+async fn clean(server: &Data, ages: &mut Ages) {
+    let Some(old) = left_behind(server).await else {
+        return;
+    };
+    ages.count(Vec::from_iter(old.keys().cloned())).await;
+    for (key, volume) in old {
         // Deleting takes long, and the next volume may have moved back meanwhile.
-        if !expired(server).await.contains(&volume) {
+        if !ages.has_expired(&key)
+            || left_behind(server)
+                .await
+                .is_none_or(|old| !old.contains_key(&key))
+        {
             continue;
         }
         match volume::erase(server, &volume).await {

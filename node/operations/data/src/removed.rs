@@ -6,13 +6,14 @@ use std::time::Duration;
 
 use dunlin_api::{ErrorBody, ErrorCode};
 use dunlin_base::clock::wall_millis;
-use dunlin_core::data::leftovers::{self, KEEP_MS, is_remembered};
+use dunlin_core::data::leftovers::{self, is_remembered};
 use dunlin_core::data::rollback;
 use dunlin_core::io::VolumeEvent;
 use dunlin_state::model::{CopyKind, KeptData, VolumeId};
 use dunlin_storage::archive::{delete_kept, kept, kept_path, put_in_place, record_kept};
 use tokio::time::sleep;
 
+use crate::ages::Ages;
 use crate::switch::{self, Change};
 use crate::volume::{self, blocking, unanswered};
 use crate::{Data, standby};
@@ -98,12 +99,24 @@ async fn delete_where(
     deleted.map(|()| had_data)
 }
 
+/// Only a person removes an older copy.
+async fn expire(server: &Data, ages: &mut Ages) -> Result<(), ErrorBody> {
+    let key = |kept: &KeptData| format!("{} {} {}", kept.volume, kept.generation, kept.at);
+    let mut present = all(server).await?;
+    present.retain(|kept| !kept.deleted && !kept.is_aside());
+    ages.count(Vec::from_iter(present.iter().map(key))).await;
+    let ages = &*ages;
+    let has_expired =
+        |kept: &KeptData| kept.deleted || ages.has_expired(&key(kept)) && !kept.is_aside();
+    delete_where(server, has_expired).await.map(drop)
+}
+
 /// Deletes expired data and leftovers for as long as it is polled.
 pub(crate) async fn follow(server: &Data) {
     let expiring = async {
+        let mut ages = Ages::read(server.info.data_dir.join("kept-ages.json")).await;
         loop {
-            let before = wall_millis().saturating_sub(KEEP_MS);
-            if let Err(body) = delete_where(server, |kept| kept.has_expired(before)).await {
+            if let Err(body) = expire(server, &mut ages).await {
                 tracing::warn!("removed data stays: {}", body.message);
             }
             sleep(EXPIRE_EVERY).await;
@@ -171,6 +184,7 @@ pub(crate) async fn keep_last_copies(server: &Data) -> Result<(), ErrorBody> {
 
 async fn clear(server: &Data) -> Result<(), ErrorBody> {
     keep_last_copies(server).await?;
+    let _tried_again = crate::backup::forget_restored(server).await;
     let found = server
         .engine
         .ask(|engine| leftovers::find(engine, wall_millis()));

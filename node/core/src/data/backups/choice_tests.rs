@@ -114,6 +114,22 @@ fn removed(sets: &[Vec<Stored>], last: [Option<u32>; 2]) -> String {
 }
 
 #[test]
+fn a_backup_from_a_host_that_booted_in_1970_is_not_pruned_as_the_oldest() {
+    const START: u64 = 1_800_000_000_000;
+    let active = line(START);
+    let sets = [90_000, START + 1, START + 2].map(|at| set("A", "own", &active, at));
+    let keep = KeepBackups {
+        last: Some(1),
+        ..KeepBackups::default()
+    };
+    let volumes = [(volume("a"), (active, Some(keep)))].into();
+    assert_eq!(
+        ids(&expired(&catalog(&sets), &volumes, "own", START + 3)),
+        "a1800000000001"
+    );
+}
+
+#[test]
 fn backups_of_a_reverted_disk_prune_none_that_has_later_writes() {
     let made = |at, disk: &mut Progress| {
         disk.begin_run(at);

@@ -503,7 +503,9 @@ impl Controller {
 
     pub fn mark_saved(&mut self, volume: &VolumeId, mark: BackupMark, now: Now) -> Outbox {
         let mut out = self.outbox();
-        self.replicas.volumes_mut().mark_saved(volume, mark);
+        self.replicas
+            .volumes_mut()
+            .mark_saved(volume, mark, now.wall);
         self.settle(now, &mut out);
         out
     }

@@ -149,7 +149,7 @@ mod tests {
         fs::write(path.join("rows"), "last").unwrap();
         fs::write(path.with_extension(RECORD), "damaged").unwrap();
         let aside = kept(root).unwrap().remove(0);
-        assert!(aside.is_aside() && !aside.has_expired(u64::MAX));
+        assert!(aside.is_aside());
         assert_eq!(kept_path(root, &aside), path);
 
         discard_aside(root, &aside, 40).unwrap();
@@ -157,7 +157,7 @@ mod tests {
             panic!("the copy is listed twice, or not at all");
         };
         assert_eq!((removed.kind, removed.at), (CopyKind::Discarded, 40));
-        assert!(removed.has_expired(41) && !removed.has_expired(40));
+        assert!(!removed.is_aside());
         let rows = fs::read(kept_path(root, removed).join("rows"));
         assert_eq!(rows.unwrap(), b"last");
     }
