@@ -10,6 +10,7 @@
 //! which is reported.
 
 mod atlas;
+pub(crate) mod awaited;
 pub(crate) mod continuity;
 pub(crate) mod copied;
 pub(crate) mod copies;

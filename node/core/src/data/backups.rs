@@ -5,6 +5,7 @@ mod catalog;
 #[cfg(test)]
 mod choice_tests;
 pub mod finished;
+pub mod holds;
 mod keep;
 pub mod records;
 pub mod recovery;
@@ -13,10 +14,13 @@ mod sets;
 use std::collections::BTreeMap;
 
 use dunlin_state::desired::Command;
-use dunlin_state::model::{BackupPolicy, ProjectKey, Slot, SlotId, VolumeId, VolumeKind};
+use dunlin_state::model::{
+    BackupPolicy, ItemKind, ProjectKey, ServiceKey, Slot, SlotId, VolumeId, VolumeKind,
+};
 
 use super::VolumeError;
 pub use crate::cluster::rollback::{RollbackRecord, RollbackState};
+pub use crate::cluster::volumes::awaited::AwaitedVolumes;
 use crate::engine::VolumeCopy;
 use crate::services::backups::DueBackup;
 pub use catalog::{Catalog, Stored};
@@ -113,6 +117,36 @@ pub fn check_no_backup(
         }
     }
     Ok(())
+}
+
+/// Whether no node has the volume, and no service uses it or waits for it.
+pub fn is_removed(engine: &crate::engine::Engine, volume: &VolumeId) -> bool {
+    let (desired, cluster) = (engine.desired(), engine.cluster());
+    // A site whose device is gone has no instances, so its template counts.
+    let is_used = desired.services.iter().any(|(key, service)| {
+        let at_site = service
+            .is_template()
+            .then(|| ServiceKey::new(volume.namespace(), key.name()).ok())
+            .flatten();
+        let user = at_site.filter(|instance| instance.template() == *key);
+        volume.is_used_by(user.as_ref().unwrap_or(key), &service.spec.volumes)
+    });
+    !is_used
+        && cluster.atlas().home(volume).is_none()
+        && !AwaitedVolumes::has(desired, cluster, volume)
+}
+
+/// Removes the records of awaited volumes that are all back, so that a later volume of such a name may begin empty.
+pub fn restored_records(engine: &crate::engine::Engine) -> Vec<Command> {
+    let (desired, me) = (engine.desired(), engine.me().node);
+    let over = AwaitedVolumes::all(desired, engine.cluster()).filter(|(key, open)| {
+        open.is_empty() && desired.trust.role_of(me).may_write_in(key.namespace())
+    });
+    let removals = over.map(|(key, _)| Command::RemoveItem {
+        kind: ItemKind::Config,
+        item: key.clone(),
+    });
+    removals.collect()
 }
 
 /// The project's rollback with data, unless it is over.

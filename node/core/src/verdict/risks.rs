@@ -8,6 +8,7 @@ use super::{Fault, data, failover, rule};
 use crate::cluster::ClusterView;
 use crate::cluster::liveness::NodeHealth;
 use crate::cluster::rollback::{RollbackRecord, RollbackState};
+use crate::cluster::volumes::awaited::AwaitedVolumes;
 
 /// Milliseconds until a risk raises an alert. A person who is setting the cluster up needs none.
 const PATIENCE_MS: u64 = 3_600_000;
@@ -15,6 +16,7 @@ const PATIENCE_MS: u64 = 3_600_000;
 pub(super) fn faults(view: &ClusterView, wall: u64) -> impl Iterator<Item = Fault> {
     recovery(view)
         .into_iter()
+        .chain(awaited(view))
         .chain(rollbacks(view))
         .chain(super::operations::risks(view))
         .chain(admins(view).into_iter().filter(|_| !view.is_leaf()))
@@ -45,7 +47,7 @@ pub(super) fn risk_in(
 }
 
 /// The first few names.
-pub(super) fn some(names: impl IntoIterator<Item = impl ToString>) -> String {
+pub(crate) fn some(names: impl IntoIterator<Item = impl ToString>) -> String {
     const SHOWN: usize = 4;
     let names = BTreeSet::from_iter(names.into_iter().map(|name| name.to_string()));
     let first = Vec::from_iter(names.iter().take(SHOWN).cloned()).join(", ");
@@ -76,6 +78,22 @@ fn recovery(view: &ClusterView) -> Option<Fault> {
     );
     fault.finding.reason = record.lacking.join("; ");
     Some(fault)
+}
+
+fn awaited(view: &ClusterView) -> Option<Fault> {
+    let open =
+        AwaitedVolumes::all(&view.desired, &view.cluster).filter(|(_, open)| !open.is_empty());
+    let (keys, volumes): (Vec<_>, Vec<_>) = open.unzip();
+    let (first, volumes) = (keys.first()?, some(volumes.iter().flatten()));
+    Some(risk(
+        rule::RECOVERY,
+        "volumes",
+        format!("these volumes wait for their restore: {volumes}"),
+        format!(
+            "run `dunlin backup restore {}` once a host for it has joined; `dunlin config rm {first}` lets its volumes begin empty",
+            first.namespace()
+        ),
+    ))
 }
 
 fn rollbacks(view: &ClusterView) -> impl Iterator<Item = Fault> {

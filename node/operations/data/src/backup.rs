@@ -292,6 +292,16 @@ async fn mark(server: &Data, backup: &Backup) -> Result<(), ErrorBody> {
     switch::tell(server, VolumeEvent::Saved(backup.volume.clone(), mark)).await
 }
 
+pub(crate) async fn forget_restored(server: &Data) -> Result<(), ErrorBody> {
+    let over = server
+        .engine
+        .ask(dunlin_core::data::backups::restored_records)
+        .await;
+    let caller = Caller::local(format!("recovery on {}", server.name));
+    let over = over.map_err(crate::volume::unanswered)?;
+    crate::saved_state::propose(&server.engine, over, &caller).await
+}
+
 fn record<T>(server: &Data, what: &str, done: &Result<T, ErrorBody>) {
     let text = match done {
         Ok(_) => what.to_owned(),

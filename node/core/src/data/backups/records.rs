@@ -7,9 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use dunlin_state::desired::{
-    Command, Desired, Grant, GrantKind, NodeIntent, Setting, TrustCommand, TrustRecords,
+    Command, Desired, Grant, GrantKind, Leftovers, NodeIntent, Setting, TrustCommand, TrustRecords,
 };
-use dunlin_state::model::{DEFAULT_POOL, NodeId, Window};
+use dunlin_state::model::{BACKUP_TARGETS, DEFAULT_POOL, ItemKey, NodeId, Window};
 use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -20,6 +20,9 @@ pub struct Records {
     grants: BTreeMap<String, Grant>,
     /// By name.
     nodes: BTreeMap<String, Host>,
+    /// The secrets that removed nodes and people know, by their marks. A recovery seals them anew, which changes those.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    exposed: BTreeMap<String, ItemKey>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -45,6 +48,7 @@ pub struct Restoration {
 #[derive(Debug, PartialEq, Eq)]
 enum Fate {
     Returns(String),
+    ReturnsAfterSecrets,
     Address(IpAddr),
     LeftOut(String),
     /// It is over, or the exported state has it.
@@ -69,12 +73,13 @@ fn fate(setting: &Setting) -> Fate {
             "{subnet} was a private network; run `dunlin private-network add {subnet}` if it still is one"
         )),
         Setting::Tight { .. } => Fate::Returns("the tightening".to_owned()),
+        Setting::Leftovers(_, Some(_)) => Fate::ReturnsAfterSecrets,
         // `Namespace` is derived from `Right`. The recovery of a plugin's service says that it is disabled. Pools
         // return by the names of hosts.
         Setting::Namespace(..)
         | Setting::Pool(..)
         | Setting::Binding(..)
-        | Setting::Leftovers(..)
+        | Setting::Leftovers(_, None)
         | Setting::Plugin(..)
         | Setting::Queue(..)
         | Setting::PluginOptions(..)
@@ -92,10 +97,11 @@ fn fate(setting: &Setting) -> Fate {
 
 impl Records {
     pub fn of(desired: &Desired, name_of: impl Fn(NodeId) -> String, now: u64) -> Self {
-        // The exported state has services, items, quotas and rebalancing. Virtual addresses are given anew.
+        // The exported state has services, items, quotas and rebalancing, and `HeldSites` what counts of instances.
+        // Virtual addresses are given anew.
         let Desired {
             services: _,
-            items: _,
+            items,
             quotas: _,
             rebalancing: _,
             vips: _,
@@ -147,7 +153,16 @@ impl Records {
         let grants = grants
             .lasting(now)
             .filter(|(_, grant)| grant.account.is_none());
+        let known = BTreeSet::from_iter(settings.leftovers().flat_map(|(_, left)| &left.secrets));
+        let marks = items
+            .secrets
+            .iter()
+            .map(|(key, item)| (Leftovers::mark(key, item), key.clone()));
         Self {
+            // A target is added anew, and its mark shows whether it still has the same repository.
+            exposed: marks
+                .filter(|(mark, key)| known.contains(mark) && key.namespace() != BACKUP_TARGETS)
+                .collect(),
             settings: settings
                 .all()
                 .map(|setting| serde_json::json!(setting))
@@ -184,7 +199,7 @@ impl Records {
                 Fate::Returns(name) => plan.add(name, Command::Trust(TrustCommand::Set(setting))),
                 Fate::Address(address) => plan.addresses.push(address),
                 Fate::LeftOut(text) => drop(plan.left_out.insert(text)),
-                Fate::Needless => {}
+                Fate::ReturnsAfterSecrets | Fate::Needless => {}
             }
         }
         self.restore_grants(desired, now, &mut plan);
@@ -219,6 +234,34 @@ impl Records {
             }
         }
         plan
+    }
+
+    /// Restores the open risks of removed nodes and people, once the secrets are back.
+    pub fn restore_leftovers(&self, desired: &Desired) -> Vec<Command> {
+        let saved = self
+            .settings
+            .iter()
+            .filter_map(|value| Setting::deserialize(value).ok());
+        let lacking = saved.filter(|setting| !desired.trust.settings.has(setting));
+        let restored = lacking.filter_map(|setting| {
+            let Setting::Leftovers(id, Some(mut left)) = setting else {
+                return None;
+            };
+            let exposed = left
+                .secrets
+                .iter()
+                .filter_map(|mark| self.exposed.get(mark));
+            let marks = Vec::from_iter(
+                exposed
+                    .filter_map(|key| Some(Leftovers::mark(key, desired.items.secrets.get(key)?))),
+            );
+            left.secrets.extend(marks);
+            Some(Command::Trust(TrustCommand::Set(Setting::Leftovers(
+                id,
+                Some(left),
+            ))))
+        });
+        restored.collect()
     }
 
     fn is_tight(&self) -> bool {

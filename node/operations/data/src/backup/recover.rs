@@ -3,6 +3,7 @@
 //! What exists in the cluster stays, so a second run completes the first.
 
 mod source;
+mod volumes;
 
 use super::images;
 use dunlin_api::ChangeResponse;
@@ -15,24 +16,21 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::path::PathBuf;
 
-use dunlin_api::{
-    Backup, ErrorBody, RecoverOrder, Recovered, RestoredVolume, SavedService, SavedState,
-};
+use dunlin_api::{ErrorBody, RecoverOrder, Recovered, SavedService, SavedState};
 use dunlin_base::Caller;
 use dunlin_base::clock::wall_millis;
-use dunlin_base::streams::Restore;
 use dunlin_core::data::backups::finished::FinishedJobs;
+use dunlin_core::data::backups::holds::HeldSites;
 use dunlin_core::data::backups::recovery::{Lost, Recovery};
 use dunlin_state::desired::{Command, Desired};
-use dunlin_state::model::{INSTANCE_MARK, ImageRef, Mode, ServiceKey, Slot, SlotId, VolumeId};
+use dunlin_state::model::{ImageRef, Mode, ServiceKey, Slot, SlotId, VolumeId};
 
 use tokio::io::AsyncWrite;
 use tokio::task::spawn_blocking;
 
 use super::catalog::active_lines;
-use super::restore::restore;
 use super::state::Document;
-use super::{Listing, names, note, patiently, unknown};
+use super::{Listing, note, patiently, unknown};
 use crate::Data;
 use crate::saved_state::{adapt, deploy, differences, items, propose, restore_images};
 use crate::targets::addresses;
@@ -52,6 +50,7 @@ struct Run<'a> {
     server: &'a Data,
     caller: &'a Caller,
     finished: FinishedJobs,
+    held: HeldSites,
     is_dry: bool,
     report: Recovered,
     /// The volumes that are not restored, each with the reason.
@@ -113,8 +112,9 @@ pub(super) async fn recover(
     let mut run = Run {
         listing: &listing,
         server,
-        caller,
+        caller: &caller.clone().going_back(),
         finished: document.finished.clone(),
+        held: document.held.clone(),
         is_dry: order.dry_run,
         report,
         lacks: lacks.collect(),
@@ -171,24 +171,18 @@ impl Run<'_> {
             self.record(&["it is still running, or was interrupted".to_owned()]),
         )
         .await?;
-        patiently(to, self.restore_records(document.records, floating)).await?;
+        patiently(to, self.restore_records(document.records.clone(), floating)).await?;
         // A repository must not deploy its project before the data is back.
         let (of_git, commands): (Vec<_>, _) = commands.into_iter().partition(|command| matches!(command, Command::PutItem { item, .. } if GitRecord::of(item).is_some()));
         patiently(to, self.propose(commands)).await?;
-        for set in sets {
-            self.restore(self.listing.backups_of(set), to).await;
+        if let Some(records) = document.records {
+            let leftovers = self
+                .server
+                .engine
+                .ask(move |engine| records.restore_leftovers(engine.desired()));
+            patiently(to, self.propose(leftovers.await.map_err(unanswered)?)).await?;
         }
-        self.report.lacking.extend(self.lacks.values().cloned());
-        self.note_moments();
-        if let Some(namespace) = self
-            .report
-            .volumes
-            .iter()
-            .map(|one| one.volume.namespace())
-            .find(|namespace| namespace.contains(INSTANCE_MARK))
-        {
-            self.report.notes.push(format!("each site waits for its data: once it has joined, restore it as in `dunlin backup restore {namespace}`, or keep a surviving device's data with `dunlin volume promote {namespace} --node NODE --force`"));
-        }
+        self.restore_volumes(sets, to).await?;
         patiently(to, self.finish(document.state, desired)).await?;
         patiently(to, self.propose(of_git)).await?;
         patiently(to, self.record(&self.report.lacking)).await
@@ -294,25 +288,6 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Says where a later backup of one part of a project has replaced that of the whole.
-    fn note_moments(&mut self) {
-        let times = BTreeMap::from_iter(
-            self.report
-                .volumes
-                .iter()
-                .map(|one| (&one.volume, one.backup.at)),
-        );
-        for RestoredVolume { volume, backup, .. } in &self.report.volumes {
-            if let Some(other) = backup
-                .project
-                .iter()
-                .find(|other| times.get(other).is_some_and(|at| *at != backup.at))
-            {
-                self.report.notes.push(format!("{volume} and {other} were saved at different moments; `dunlin backup restore {} --at {}` takes both back to one", volume.namespace(), backup.id));
-            }
-        }
-    }
-
     async fn restore_built(&self, saved: &SavedService) -> Vec<String> {
         let mut lacking = Vec::new();
         for (id, used) in images::built(std::slice::from_ref(saved)) {
@@ -350,103 +325,6 @@ impl Run<'_> {
         }
     }
 
-    /// Holds back volumes whose scheduled backups are in a target that was not added: those found here may be old.
-    fn check_targets(
-        &mut self,
-        document: &Document,
-        added: &BTreeMap<String, String>,
-        here: &BTreeSet<VolumeId>,
-    ) {
-        let is_absent = |(name, address): &(&String, &String)| {
-            !added.contains_key(*name) && !added.values().any(|known| known == *address)
-        };
-        // The only target is the one that had this state, under whatever name.
-        let absent: BTreeMap<_, _> = document
-            .targets
-            .iter()
-            .filter(is_absent)
-            .filter(|_| document.targets.len() > 1)
-            .collect();
-        for (name, address) in &absent {
-            self.report.notes.push(format!("the lost cluster also had the backup target {name} at {address}, which may have newer backups"));
-        }
-        for saved in &document.state.services {
-            let named: BTreeSet<_> = saved
-                .spec
-                .policy
-                .backups
-                .values()
-                .filter_map(|policy| policy.to.as_ref())
-                .collect();
-            for name in named.into_iter().filter(|name| !added.contains_key(*name)) {
-                self.report.notes.push(format!(
-                    "the scheduled backups of {} fail until a target is called {name}",
-                    saved.service
-                ));
-                for volume in needed_by(saved)
-                    .difference(here)
-                    .filter(|_| absent.contains_key(name))
-                {
-                    let text = format!(
-                        "volume {volume} was backed up to {name}; add that target and recover again, or take another backup with `dunlin backup restore {volume}`"
-                    );
-                    self.lacks.insert(volume.clone(), text);
-                }
-            }
-        }
-    }
-
-    async fn restore(&mut self, mut set: Vec<Backup>, to: &mut (impl AsyncWrite + Unpin)) {
-        let volumes: Vec<_> = set.iter().map(|backup| backup.volume.clone()).collect();
-        let lacking = set
-            .iter()
-            .flat_map(|backup| &backup.with)
-            .chain(&volumes)
-            .find(|volume| self.lacks.contains_key(volume))
-            .cloned();
-        let restored = if let Some(other) = lacking {
-            Err(failed(&format!("it belongs with volume {other}")))
-        } else if self.is_dry {
-            let planned = |backup: Backup| RestoredVolume {
-                volume: backup.volume.clone(),
-                node_name: self.server.name.clone(),
-                files: backup.files,
-                bytes: backup.bytes,
-                backup,
-                before: None,
-                kept: false,
-            };
-            Ok(set.into_iter().map(planned).collect())
-        } else {
-            note(to, format!("restoring {}", names(&volumes))).await;
-            let backup = Backup {
-                foreign: false,
-                ..set.remove(0)
-            };
-            restore(
-                self.server,
-                &Restore {
-                    volume: backup.volume.clone(),
-                    backup,
-                    path: None,
-                    with: set,
-                },
-                to,
-            )
-            .await
-        };
-        match restored {
-            Ok(restored) => self.report.volumes.extend(restored),
-            Err(body) => {
-                for volume in volumes {
-                    self.lacks.entry(volume).or_insert_with_key(|volume| {
-                        format!("volume {volume} is not restored: {}", body.message)
-                    });
-                }
-            }
-        }
-    }
-
     fn commands(&mut self, saved: SavedService) -> Vec<Command> {
         let mut commands = Vec::from(deploy(saved));
         if let Command::Deploy { service, spec, .. } = &commands[0]
@@ -475,7 +353,7 @@ impl Run<'_> {
         services: Vec<SavedService>,
         desired: &Desired,
     ) -> Result<(), ErrorBody> {
-        let mut changes = Vec::new();
+        let (mut changes, mut holds) = (Vec::new(), Vec::new());
         for mut saved in services {
             let (service, needed) = (saved.service.clone(), needed_by(&saved));
             let known = desired.services.get(&service);
@@ -504,6 +382,12 @@ impl Run<'_> {
                 self.report.stopped.push(service.clone());
             }
             self.report.lacking.extend(absent);
+            let held = self.held.commands(&service, desired);
+            if !held.is_empty() {
+                // A site can be held only once its template exists, and must not start before.
+                let running = std::mem::take(&mut saved.running);
+                holds.push((service.clone(), held, running));
+            }
             if known.is_none() {
                 self.report.notes.extend(differences(&saved));
                 self.report
@@ -524,6 +408,38 @@ impl Run<'_> {
                 ));
             }
         }
+        self.write(changes).await;
+        for (service, commands, running) in holds {
+            self.hold(service, commands, running).await;
+        }
+        Ok(())
+    }
+
+    async fn hold(&mut self, service: ServiceKey, commands: Vec<Command>, running: bool) {
+        let sites = commands.iter().filter_map(Command::service);
+        let names = Vec::from_iter(sites.map(|site| format!("the hold of {site}")));
+        let written = async {
+            // Each hold has a whole specification.
+            for command in commands {
+                self.propose(vec![command]).await?;
+            }
+            let service = service.clone();
+            self.propose(vec![Command::SetRunning { service, running }])
+                .await
+        };
+        match written.await {
+            Ok(()) => self.report.settings.extend(names),
+            Err(body) => {
+                self.report.lacking.push(format!(
+                    "the held sites of {service} are not restored: {}",
+                    body.message
+                ));
+                self.report.stopped.push(service);
+            }
+        }
+    }
+
+    async fn write(&mut self, changes: Vec<(ServiceKey, Vec<Command>)>) {
         let all = changes
             .iter()
             .flat_map(|(_, commands)| commands.clone())
@@ -541,7 +457,6 @@ impl Run<'_> {
                 self.report.services.push(service);
             }
         }
-        Ok(())
     }
 }
 

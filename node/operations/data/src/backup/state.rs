@@ -14,6 +14,7 @@ use dunlin_api::{ErrorBody, SavedState};
 use dunlin_backup::{Backup as Snapshot, Fault, Subject};
 use dunlin_base::clock::{background_period, wall_millis};
 use dunlin_core::data::backups::finished::FinishedJobs;
+use dunlin_core::data::backups::holds::HeldSites;
 use dunlin_core::data::backups::retained;
 use dunlin_core::engine::Engine;
 use dunlin_core::liveness::NodeHealth;
@@ -69,6 +70,8 @@ pub(super) struct Document {
     pub(super) records: Option<Records>,
     #[serde(default)]
     pub(super) finished: FinishedJobs,
+    #[serde(default, skip_serializing_if = "HeldSites::is_empty")]
+    pub(super) held: HeldSites,
 }
 
 fn look(engine: &Engine) -> Document {
@@ -78,6 +81,7 @@ fn look(engine: &Engine) -> Document {
         state: gather(engine),
         origin: None,
         finished: FinishedJobs::of(engine.desired()),
+        held: HeldSites::of(engine),
         volumes: Some(volumes),
         targets: addresses(engine),
         records: Some(Records::of(
@@ -235,7 +239,9 @@ async fn tidy(server: &Data, target: &str) -> Result<(), ErrorBody> {
     let listing = Listing::read(server, Some(target)).await?;
     let states = own(server, &listing);
     let kept = retained(&Vec::from_iter(states.iter().map(|state| state.at)), &KEEP);
-    let unneeded = images::unneeded(server, &listing, &states);
+    // A state that is in the future by this node's clock needs its images too.
+    let all = Vec::from_iter(listing.states.iter().map(|(_, state)| state.clone()));
+    let unneeded = images::unneeded(server, &listing, &all);
     let old = states
         .into_iter()
         .enumerate()

@@ -1,0 +1,181 @@
+//! Restores the volumes of a recovery, and records those that must wait.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use dunlin_api::{Backup, ErrorBody, RestoredVolume};
+use dunlin_base::streams::Restore;
+use dunlin_core::data::backups::{AwaitedVolumes, Stored};
+use dunlin_state::model::{INSTANCE_MARK, VolumeId};
+use tokio::io::AsyncWrite;
+
+use super::{Run, needed_by};
+use crate::backup::restore::restore;
+use crate::backup::state::Document;
+use crate::backup::{names, note, patiently};
+use crate::volume::{failed, unanswered};
+
+fn is_of_site(volume: &VolumeId) -> bool {
+    volume.namespace().contains(INSTANCE_MARK)
+}
+
+impl Run<'_> {
+    pub(super) async fn restore_volumes(
+        &mut self,
+        sets: &[Vec<&Stored>],
+        to: &mut (impl AsyncWrite + Unpin),
+    ) -> Result<(), ErrorBody> {
+        let trust = self
+            .server
+            .engine
+            .ask(|engine| engine.desired().trust.clone());
+        let (trust, me) = (trust.await.map_err(unanswered)?, self.server.node);
+        let mut awaited = BTreeSet::new();
+        for set in sets {
+            let volumes = Vec::from_iter(set.iter().map(|backup| backup.volume.clone()));
+            awaited.extend(volumes.clone());
+            if volumes
+                .iter()
+                .all(|volume| trust.may_run(me, volume.namespace()))
+            {
+                self.restore(self.listing.backups_of(set), to).await;
+                continue;
+            }
+            // The other sites run while one waits for its device.
+            for volume in volumes.into_iter().filter(|volume| !is_of_site(volume)) {
+                let text = format!(
+                    "volume {volume} may not be on {}; once a host of its pool has joined, run `dunlin backup restore {volume}`, and recover again",
+                    self.server.name
+                );
+                self.lacks.insert(volume, text);
+            }
+        }
+        if let Some(volume) = awaited.iter().find(|volume| is_of_site(volume)) {
+            let site = volume.namespace();
+            self.report.notes.push(format!("each site waits for its data: once it has joined, restore it as in `dunlin backup restore {site}`, or keep a surviving device's data with `dunlin volume promote {site} --node NODE --force`"));
+        }
+        let is_saved = |volume: &&VolumeId| self.listing.catalog.of(volume).next().is_some();
+        awaited.extend(self.lacks.keys().filter(is_saved).cloned());
+        for restored in &self.report.volumes {
+            awaited.remove(&restored.volume);
+        }
+        self.report.lacking.extend(self.lacks.values().cloned());
+        self.note_moments();
+        patiently(to, self.propose(AwaitedVolumes::record(&awaited))).await
+    }
+
+    /// Says where a later backup of one part of a project has replaced that of the whole.
+    fn note_moments(&mut self) {
+        let times = BTreeMap::from_iter(
+            self.report
+                .volumes
+                .iter()
+                .map(|one| (&one.volume, one.backup.at)),
+        );
+        for RestoredVolume { volume, backup, .. } in &self.report.volumes {
+            if let Some(other) = backup
+                .project
+                .iter()
+                .find(|other| times.get(other).is_some_and(|at| *at != backup.at))
+            {
+                self.report.notes.push(format!("{volume} and {other} were saved at different moments; `dunlin backup restore {} --at {}` takes both back to one", volume.namespace(), backup.id));
+            }
+        }
+    }
+
+    /// Holds back volumes whose scheduled backups are in a target that was not added: those found here may be old.
+    pub(super) fn check_targets(
+        &mut self,
+        document: &Document,
+        added: &BTreeMap<String, String>,
+        here: &BTreeSet<VolumeId>,
+    ) {
+        let is_absent = |(name, address): &(&String, &String)| {
+            !added.contains_key(*name) && !added.values().any(|known| known == *address)
+        };
+        // The only target is the one that had this state, under whatever name.
+        let absent: BTreeMap<_, _> = document
+            .targets
+            .iter()
+            .filter(is_absent)
+            .filter(|_| document.targets.len() > 1)
+            .collect();
+        for (name, address) in &absent {
+            self.report.notes.push(format!("the lost cluster also had the backup target {name} at {address}, which may have newer backups"));
+        }
+        for saved in &document.state.services {
+            let named: BTreeSet<_> = saved
+                .spec
+                .policy
+                .backups
+                .values()
+                .filter_map(|policy| policy.to.as_ref())
+                .collect();
+            for name in named.into_iter().filter(|name| !added.contains_key(*name)) {
+                self.report.notes.push(format!(
+                    "the scheduled backups of {} fail until a target is called {name}",
+                    saved.service
+                ));
+                for volume in needed_by(saved)
+                    .difference(here)
+                    .filter(|_| absent.contains_key(name))
+                {
+                    let text = format!(
+                        "volume {volume} was backed up to {name}; add that target and recover again, or take another backup with `dunlin backup restore {volume}`"
+                    );
+                    self.lacks.insert(volume.clone(), text);
+                }
+            }
+        }
+    }
+
+    async fn restore(&mut self, mut set: Vec<Backup>, to: &mut (impl AsyncWrite + Unpin)) {
+        let volumes: Vec<_> = set.iter().map(|backup| backup.volume.clone()).collect();
+        let lacking = set
+            .iter()
+            .flat_map(|backup| &backup.with)
+            .chain(&volumes)
+            .find(|volume| self.lacks.contains_key(volume))
+            .cloned();
+        let restored = if let Some(other) = lacking {
+            Err(failed(&format!("it belongs with volume {other}")))
+        } else if self.is_dry {
+            let planned = |backup: Backup| RestoredVolume {
+                volume: backup.volume.clone(),
+                node_name: self.server.name.clone(),
+                files: backup.files,
+                bytes: backup.bytes,
+                backup,
+                before: None,
+                kept: false,
+            };
+            Ok(set.into_iter().map(planned).collect())
+        } else {
+            note(to, format!("restoring {}", names(&volumes))).await;
+            let backup = Backup {
+                foreign: false,
+                ..set.remove(0)
+            };
+            restore(
+                self.server,
+                &Restore {
+                    volume: backup.volume.clone(),
+                    backup,
+                    path: None,
+                    with: set,
+                },
+                to,
+            )
+            .await
+        };
+        match restored {
+            Ok(restored) => self.report.volumes.extend(restored),
+            Err(body) => {
+                for volume in volumes {
+                    self.lacks.entry(volume).or_insert_with_key(|volume| {
+                        format!("volume {volume} is not restored: {}", body.message)
+                    });
+                }
+            }
+        }
+    }
+}
