@@ -3,6 +3,7 @@
 mod answers;
 mod recover;
 pub(super) mod recovery_file;
+mod remove;
 mod restore;
 mod schedule;
 pub(super) mod target;
@@ -14,8 +15,8 @@ use clap::{Args, Subcommand};
 use dunlin_api::client::ClientError;
 use dunlin_api::client::ExecOutput;
 use dunlin_api::{
-    Backup, BackupCheck, BackupChecked, BackupOrder, BackupQuery, BackupRemoval, Coverage,
-    ErrorBody, ErrorCode, Exit, NodeState, ServiceQuery, Volume, VolumeCopy, VolumeQuery, WithSet,
+    Backup, BackupCheck, BackupChecked, BackupOrder, BackupQuery, Coverage, ErrorBody, ErrorCode,
+    Exit, NodeState, ServiceQuery, Volume, VolumeCopy, VolumeQuery, WithSet,
 };
 use dunlin_state::model::{DataOperation, INSTANCE_MARK, VolumeId};
 use serde::Serialize;
@@ -27,7 +28,6 @@ use super::volume::coverage;
 use crate::context::{Context, names};
 use crate::failure::Failure;
 use crate::output::{Cell, Table, counted, size, timestamp};
-use crate::prompt::confirm;
 use crate::words::{self, Since};
 
 /// Arguments of `dunlin backup`.
@@ -57,23 +57,9 @@ pub enum BackupCommand {
     /// Restore a backup into scratch space, and run a command on it in the service's image
     Verify(verify::VerifyArgs),
     /// Delete backups for good, each with the other volumes of its set
-    Rm(RmArgs),
+    Rm(remove::RmArgs),
     /// Recover a lost cluster from its backups: secrets, configs, volumes and services
     Recover(recover::RecoverArgs),
-}
-
-/// Arguments of `dunlin backup rm`.
-#[derive(Debug, Args)]
-pub struct RmArgs {
-    /// The backups, as `dunlin backup ls` shows them
-    #[arg(value_name = "ID", required = true)]
-    pub ids: Vec<String>,
-    /// The backup target; all are searched by default
-    #[arg(long, value_name = "TARGET")]
-    pub from: Option<String>,
-    /// Do not ask
-    #[arg(short, long)]
-    pub yes: bool,
 }
 
 /// Arguments of `dunlin backup run`.
@@ -118,7 +104,7 @@ pub async fn run(args: &BackupArgs, context: &mut Context) -> Result<Exit, Failu
         BackupCommand::Check(args) => check(args, context).await,
         BackupCommand::Restore(args) => restore::run(args, context).await,
         BackupCommand::Verify(args) => verify::run(args, context).await,
-        BackupCommand::Rm(args) => remove(args, context).await,
+        BackupCommand::Rm(args) => remove::run(args, context).await,
         BackupCommand::Recover(args) => recover::run(args, context).await,
     }
 }
@@ -465,6 +451,7 @@ async fn list(args: &LsArgs, context: &mut Context) -> Result<Exit, Failure> {
         ]);
     }
     context.out.table(&table)?;
+    remove::advise(&list.backups, context)?;
     Ok(exit)
 }
 
@@ -558,6 +545,7 @@ fn remarks(backup: &Backup) -> String {
         (backup.foreign, "other cluster"),
         (backup.cluster.is_none(), "unknown origin"),
         (backup.incomplete, "incomplete set"),
+        (backup.removed, "volume removed"),
         (backup.safety, "before a restore"),
         (!backup.before_update.is_empty(), "before an update"),
         (is_sound == Some(true), "verified"),
@@ -568,33 +556,4 @@ fn remarks(backup: &Backup) -> String {
             .filter_map(|(applies, text)| applies.then_some(text)),
     )
     .join(", ")
-}
-
-async fn remove(args: &RmArgs, context: &mut Context) -> Result<Exit, Failure> {
-    if !args.yes {
-        confirm("Delete these backups for good, each with the other volumes of its set?")?;
-    }
-    let mut all = Vec::<Backup>::new();
-    for id in args.ids.iter().map(|id| id.to_lowercase()) {
-        if all.iter().any(|gone| id.starts_with(&gone.id)) {
-            continue;
-        }
-        let removal = BackupRemoval {
-            id,
-            target: args.from.clone(),
-        };
-        for gone in context.client.remove_backup(&removal).await?.backups {
-            if !context.json {
-                context.out.line(format!(
-                    "backup {} of {} is deleted from {}",
-                    gone.id, gone.volume, gone.target
-                ))?;
-            }
-            all.push(gone);
-        }
-    }
-    if context.json {
-        context.out.json(&all)?;
-    }
-    Ok(Exit::Ok)
 }

@@ -315,7 +315,7 @@ async fn list(context: &mut Context) -> Result<Exit, Failure> {
 
 async fn remove(args: &RmArgs, context: &mut Context) -> Result<Exit, Failure> {
     if !args.yes && !context.json && context.out.look().live && std::io::stdin().is_terminal() {
-        super::confirm(
+        crate::prompt::confirm(
             "The cluster forgets the passphrase, without which the backups cannot be read. Continue?",
         )?;
     }

@@ -191,6 +191,9 @@ pub struct Backup {
     /// For a backup before an update: the revisions that the project's services had.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub before_update: Vec<String>,
+    /// Whether the volumes of its set were removed, so that no schedule thins it out.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub removed: bool,
     /// What only the pruning of backups reads, on the node that has listed them.
     #[serde(skip)]
     pub progress: Option<dunlin_model::Progress>,

@@ -15,8 +15,12 @@ const PLENTY: u64 = 20 << 30;
 /// Milliseconds after a replica's start in which its spare image may still be on its way.
 const COPYING_MS: u64 = 180_000;
 
+/// Time for the engine to measure its data.
+const PATIENCE: std::time::Duration = std::time::Duration::from_secs(5);
+
 pub async fn checks(context: &Context) -> Vec<Check> {
     let mut checks = Vec::from_iter(space(&context.runtimes.image_disks().await));
+    checks.extend(build_cache(context).await);
     let mut missing = Vec::new();
     for image in context.engine.ask(overdue).await.unwrap_or_default() {
         if !context.runtimes.has_image(&image).await {
@@ -35,6 +39,37 @@ pub async fn checks(context: &Context) -> Vec<Check> {
         ));
     }
     checks
+}
+
+/// Nodes build only for repositories, with Docker's client. The host's users share that cache, so Dunlin never sweeps it.
+async fn build_cache(context: &Context) -> Option<Check> {
+    let builds = |engine: &Engine| dunlin_core::git::sources(engine.desired()).next().is_some();
+    context.engine.ask(builds).await.ok()?.then_some(())?;
+    let (address, _) = context.runtimes.engine_address()?;
+    let scheme = if address.contains("://") {
+        ""
+    } else {
+        "unix://"
+    };
+    let mut docker = tokio::process::Command::new("docker");
+    docker.args([
+        "--host",
+        &format!("{scheme}{address}"),
+        "system",
+        "df",
+        "--format",
+        "{{.Type}}: {{.Size}}",
+    ]);
+    let output = tokio::time::timeout(PATIENCE, docker.kill_on_drop(true).output()).await;
+    let text = String::from_utf8(output.ok()?.ok()?.stdout).ok()?;
+    let size = text
+        .lines()
+        .find_map(|line| line.strip_prefix("Build Cache: "))?;
+    Some(check(
+        "build cache",
+        format!("{size}; `docker builder prune` empties it"),
+        None,
+    ))
 }
 
 fn check(name: &str, detail: String, fix: Option<&str>) -> Check {

@@ -121,6 +121,7 @@ pub async fn doctor(context: &Members, _call: Call<op::Doctor>) -> Answer<Doctor
     checks.extend(context.engine.ask(crate::clustered::checks).await?);
     checks.extend(dunlin_images::doctor::checks(context).await);
     checks.extend(dunlin_data::backup::doctor::checks(context).await);
+    checks.extend(dunlin_data::clutter::checks(context).await);
     checks.extend(
         context
             .runtimes
@@ -290,9 +291,9 @@ fn certificates<'a>(all: impl Iterator<Item = &'a Verified>, now: Seconds) -> Ch
         "certificates",
         CheckStatus::Warn,
         ends.is_empty(),
-        "none ends soon",
+        "none of this node ends soon",
         &ends.join("; "),
-        "on another admin's host: `dunlin node update NODE --role node`, then the same with --role ROLE",
+        "on an admin's host: `dunlin node update NODE --role ROLE`; an admin needs `dunlin root import FILE`",
     )
 }
 

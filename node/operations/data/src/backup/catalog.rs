@@ -74,6 +74,7 @@ pub(super) fn shown(found: &Snapshot, target: &str) -> Option<Backup> {
         safety: tagged(found, WHY).any(|why| why == SAFETY),
         foreign: false,
         incomplete: false,
+        removed: false,
         node: tagged(found, NODE).next().map(str::to_owned),
         verified: None,
         progress: tagged(found, PROGRESS).find_map(|text| text.parse().ok()),

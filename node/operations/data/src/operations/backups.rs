@@ -8,7 +8,7 @@ use dunlin_base::streams::BackupReason;
 use dunlin_core::data::backups::ProjectSet;
 use dunlin_core::data::is_per_node;
 use futures::{StreamExt, stream};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use dunlin_api::{Backup, BackupList, ErrorBody, ErrorCode, RestoreOrder, VolumeTarget, op};
@@ -16,6 +16,7 @@ use dunlin_base::nodes::{self, place};
 use dunlin_base::streams::relay::converse;
 use dunlin_base::streams::{BackupRequest, Destination, Restore, StreamRequest, Verify};
 use dunlin_base::{Answer, ByteStream, Call, Caller, Failure, Upload};
+use dunlin_core::data::backups::is_removed;
 use dunlin_core::data::backups::saved_with;
 use dunlin_core::data::create::mounting;
 use dunlin_core::data::moves::new_home;
@@ -66,7 +67,21 @@ pub async fn list(context: &Data, call: Call<op::Backups>) -> Answer<BackupList>
     let verified: BTreeMap<_, _> = active
         .filter_map(|copy| Some((copy.held.volume, *copy.held.backup?.verified?)))
         .collect();
+    let mut gone = BTreeSet::from_iter(
+        list.backups
+            .iter()
+            .flat_map(|backup| backup.with.iter().chain([&backup.volume]))
+            .cloned(),
+    );
+    let gone = context.engine.ask(move |engine| {
+        gone.retain(|volume| is_removed(engine, volume));
+        gone
+    });
+    let gone = gone.await?;
     for backup in &mut list.backups {
+        let mut set = backup.with.iter().chain([&backup.volume]);
+        backup.removed =
+            !backup.foreign && backup.cluster.is_some() && set.all(|volume| gone.contains(volume));
         backup.verified = verified
             .get(&backup.volume)
             .filter(|last| last.backup == backup.id)
@@ -144,7 +159,7 @@ pub async fn delete(context: &Data, call: Call<op::RemoveBackup>) -> Answer<Back
 }
 
 /// The volumes that have a backup in any target.
-pub async fn saved_volumes(context: &Data) -> Answer<std::collections::BTreeSet<VolumeId>> {
+pub async fn saved_volumes(context: &Data) -> Answer<BTreeSet<VolumeId>> {
     Ok(find(context, None)
         .await?
         .backups
@@ -532,7 +547,7 @@ fn narrowed(
     order: &RestoreOrder,
     (node, is_own): (&str, bool),
 ) -> Answer<Listing> {
-    let owners = std::collections::BTreeSet::from_iter(
+    let owners = BTreeSet::from_iter(
         listing
             .backups
             .iter()
