@@ -40,6 +40,14 @@ impl Document {
         self.size() >= BUDGET_BYTES && self.grows_by(commands)
     }
 
+    /// Whether a compaction may bring the state below its budget. Otherwise each refused command would make the
+    /// cluster send the whole state around.
+    pub fn may_shrink(&self) -> bool {
+        self.change_count() > 1
+            && (self.size().saturating_sub(self.engine.history_bytes()) < BUDGET_BYTES
+                || self.table.has_new_removal())
+    }
+
     /// Whether these commands add a service, run, secret or config, or enlarge one.
     pub fn grows_by(&self, commands: &[Command]) -> bool {
         // Many small enlargements must not add up to a document that no peer takes.

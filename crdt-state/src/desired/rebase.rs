@@ -112,11 +112,16 @@ impl Document {
         let epoch = self.id().epoch.saturating_add(1);
         let all = self.engine.whole();
         let voids = Voids::read(&all);
-        let is_full = self.size() >= BUDGET_BYTES;
-        let kept = without_old(registers(&all, &voids), &voids, Retention { wall, is_full });
-        let bytes = kept.into_iter().map(|(key, r)| (key, r.bytes)).collect();
-        let engine = Engine::rebase(epoch, &bytes, self.actor)
-            .map_err(|fault| Refused::Internal(fault.to_string()))?;
+        let rebase = |is_full| {
+            let kept = without_old(registers(&all, &voids), &voids, Retention { wall, is_full });
+            let bytes = kept.into_iter().map(|(key, r)| (key, r.bytes)).collect();
+            Engine::rebase(epoch, &bytes, self.actor)
+                .map_err(|fault| Refused::Internal(fault.to_string()))
+        };
+        let mut engine = rebase(false)?;
+        if engine.size() >= BUDGET_BYTES {
+            engine = rebase(true)?;
+        }
         let table = Table::read(&engine.whole(), &self.table.keys);
         self.replace(engine, table);
         Ok(self.save())

@@ -55,6 +55,8 @@ pub(super) struct Table {
     void_records: usize,
     /// Pieces of large items that have been written since the document was read.
     written_pieces: usize,
+    /// Whether a service, secret or config was removed since then.
+    has_new_removal: bool,
     /// Registers that are not used, with the reason.
     invalid: BTreeMap<String, String>,
     /// Services and instances with a confined signer's specification that joins another container.
@@ -134,6 +136,10 @@ impl Table {
         self.written_pieces
     }
 
+    pub(super) fn has_new_removal(&self) -> bool {
+        self.has_new_removal
+    }
+
     pub(super) fn next_counter(&self) -> u64 {
         self.max_counter.saturating_add(1)
     }
@@ -180,6 +186,12 @@ impl Table {
             Some(all) => self.refresh_keys(all, keys),
             None => self.refresh_keys(engine, keys),
         };
+        self.has_new_removal |= changes.iter().any(|change| match change {
+            DesiredChange::ItemChanged(kind, item) => {
+                !self.desired.items.of(*kind).contains_key(item)
+            }
+            other => matches!(other, DesiredChange::ServiceRemoved(_)),
+        });
         if let Some(all) = &trust {
             let (records, void) = TrustRecords::read(all, &self.voids);
             self.void_records = void;

@@ -14,7 +14,7 @@ const LEAST_COMPARISONS: u32 = 8;
 const AGAIN_MS: u64 = 10_000;
 
 /// A peer with the same state does not answer, so a difference ends after this many milliseconds without a comparison.
-const SILENCE_MS: u64 = 45_000;
+const SILENCE_MS: u64 = 25_000;
 
 /// Outlives connections, which a failing exchange may break again and again.
 #[derive(Debug, Default)]
@@ -27,11 +27,23 @@ struct Difference {
     last: u64,
     comparisons: u32,
     ask_at: Option<u64>,
+    /// Whether the peer had a document with another identity.
+    had_other: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Comparison {
+    Same,
+    OtherChanges,
+    OtherDocument,
 }
 
 impl Differences {
-    pub(super) fn compared(&mut self, peer: NodeId, is_same: bool, mono: u64) {
-        if is_same {
+    pub(super) fn compared(&mut self, peer: NodeId, found: Comparison, mono: u64) {
+        let has_other = found == Comparison::OtherDocument;
+        // An adoption has made the two agree, even if new changes are under way by now.
+        let has_adopted = !has_other && self.0.get(&peer).is_some_and(|known| known.had_other);
+        if found == Comparison::Same || has_adopted {
             self.0.remove(&peer);
             return;
         }
@@ -40,7 +52,9 @@ impl Differences {
             last: mono,
             comparisons: 0,
             ask_at: None,
+            had_other: false,
         });
+        difference.had_other = has_other;
         difference.last = mono;
         difference.comparisons = difference.comparisons.saturating_add(1);
         difference

@@ -22,6 +22,7 @@ use dunlin_state::desired::Signed;
 use dunlin_state::desired::{Command, Document, DocumentId, Rejection};
 use dunlin_state::model::NodeId;
 
+use super::differences::Comparison;
 use super::peers::Topic;
 use super::{Effect, PersistId, ProposalId, Replication, Write};
 
@@ -50,9 +51,9 @@ struct Proposal {
 }
 
 impl Proposal {
-    /// Whether it would be refused for the size of a document that has a history to drop.
+    /// Whether it would be refused for the size of a document that a compaction may shrink.
     fn needs_compaction(&self, document: &Document) -> bool {
-        document.change_count() > 1
+        document.may_shrink()
             && matches!(&self.work, Work::Commands(commands, _) if document.lacks_room_for(commands))
     }
 }
@@ -233,6 +234,8 @@ impl Replication {
         let (document, carried) = self.adopt(&offer, now)?;
         if carried.is_empty() {
             self.metrics.documents_adopted += 1;
+            self.differences
+                .compared(offer.from, Comparison::Same, now.mono);
             self.succeed_unsaved(document);
             return None;
         }

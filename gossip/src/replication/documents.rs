@@ -7,6 +7,7 @@ use bytes::Bytes;
 use dunlin_state::desired::{Applied, Document, DocumentId, SyncSession};
 use dunlin_state::model::NodeId;
 
+use super::differences::Comparison;
 use super::limits::{self, MAX_BUNDLE_BYTES, MAX_CHANGES};
 use super::peers::{Session, may_again};
 use super::transfers::DOCUMENT_GAP_MS;
@@ -160,8 +161,14 @@ impl Replication {
         mono: u64,
     ) {
         let is_same = document == self.document.id() && heads == self.document.fingerprint();
-        if is_same || document != self.document.id() || mono >= self.inbox.busy_until {
-            self.differences.compared(from, is_same, mono);
+        if is_same {
+            self.differences.compared(from, Comparison::Same, mono);
+        } else if document != self.document.id() {
+            self.differences
+                .compared(from, Comparison::OtherDocument, mono);
+        } else if mono >= self.inbox.busy_until {
+            self.differences
+                .compared(from, Comparison::OtherChanges, mono);
         }
         match self.document.id().cmp(&document) {
             Ordering::Greater => self.send_document(from, mono),

@@ -22,7 +22,7 @@ pub(super) struct Peer {
     pub(super) summary_at: Option<u64>,
     /// Mono milliseconds of the last whole document sent to it.
     pub(super) document_sent_at: Option<u64>,
-    /// That document, and the bytes of its first message.
+    /// That document, and the bytes that must have arrived before it is offered again.
     pub(super) document_sent: Option<(DocumentId, u64)>,
     /// Mono milliseconds of the last whole document accepted from it for loading.
     pub(super) document_taken_at: Option<u64>,

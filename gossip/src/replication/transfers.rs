@@ -29,11 +29,12 @@ const PIECE_BYTES: usize = MAX_PUSH_BYTES;
 /// Size from which a document goes in pieces to a peer that knows them.
 const PIECES_FROM: usize = 4 * PIECE_BYTES;
 
-/// Milliseconds after which a piece counts as lost.
-const STALL_MS: u64 = 10_000;
+/// Milliseconds after which a piece counts as lost. A connection gives up a message sooner, so copies of a piece never
+/// queue up on a slow link.
+const STALL_MS: u64 = 35_000;
 
 /// Milliseconds without progress after which both sides give a transfer up.
-const ABANDON_MS: u64 = 6 * STALL_MS;
+const ABANDON_MS: u64 = 4 * STALL_MS;
 
 /// A second download starts if the first takes long, so that one slow or lying peer cannot hold this node back.
 const MAX_DOWNLOADS: usize = 2;
@@ -74,13 +75,16 @@ impl Replication {
         let Some(peer) = self.peers.get_mut(&to) else {
             return;
         };
+        let document = self.document.id();
+        // An offer of an earlier document that the peer has not taken up is outdated.
         let is_running = |upload: &Upload| {
-            upload.sent < upload.saved.len() && mono < upload.sent_at.saturating_add(STALL_MS)
+            (upload.document == document || upload.sent > PIECE_BYTES)
+                && upload.sent < upload.saved.len()
+                && mono < upload.sent_at.saturating_add(STALL_MS)
         };
         if peer.upload.as_ref().is_some_and(is_running) {
             return;
         }
-        let document = self.document.id();
         let same = peer.document_sent.filter(|(sent, _)| *sent == document);
         let gap = same
             .map_or(0, |(_, bytes)| bytes / DOCUMENT_BYTES_A_MS)
@@ -93,23 +97,30 @@ impl Replication {
         }
         let saved = self.saved_for_peers();
         let register = self.registers.table().get(to);
-        let in_pieces = saved.len() > MAX_DOCUMENT_BYTES
-            || saved.len() > PIECES_FROM
-                && register.is_some_and(|known| known.report.supports(Feature::LargeState));
+        let takes_pieces = register.map(|known| known.report.supports(Feature::LargeState));
+        let (whole, most) = match takes_pieces {
+            Some(true) => (PIECES_FROM, MAX_LOADED_BYTES),
+            Some(false) => (MAX_DOCUMENT_BYTES, MAX_DOCUMENT_BYTES),
+            None => (MAX_DOCUMENT_BYTES, MAX_LOADED_BYTES),
+        };
         let Some(peer) = self.peers.get_mut(&to) else {
             return;
         };
-        let first = if in_pieces { PIECE_BYTES } else { saved.len() };
+        let first = if saved.len() > whole {
+            PIECES_FROM
+        } else {
+            saved.len()
+        };
         peer.document_sent = Some((document, first as u64));
-        if saved.len() > MAX_LOADED_BYTES {
+        if saved.len() > most {
             let text = format!(
-                "cluster state takes {} MiB, and at most {} MiB can be sent to another node; {}",
+                "cluster state takes {} MiB, and node {} takes at most {} MiB; upgrade it, or remove what is not needed",
                 saved.len() >> 20,
-                MAX_LOADED_BYTES >> 20,
-                self.document.largest_parts()
+                to.short(),
+                most >> 20
             );
             self.warn(Topic::DocumentSize, &text, mono);
-        } else if in_pieces {
+        } else if saved.len() > whole {
             peer.upload = Some(Upload {
                 document,
                 saved,
@@ -148,9 +159,10 @@ impl Replication {
         let Some(upload) = upload.filter(|upload| upload.document == document) else {
             return;
         };
-        // The rate limit counts a transfer once, so it must not be read again and again.
-        let is_repeated = offset < upload.sent;
-        if offset >= upload.saved.len() || is_repeated && mono < upload.sent_at + STALL_MS / 2 {
+        // The rate limit counts a transfer once, so only the last piece is repeated.
+        let may_repeat = upload.sent.saturating_sub(offset) <= PIECE_BYTES
+            && mono >= upload.sent_at + STALL_MS / 2;
+        if offset >= upload.saved.len() || offset < upload.sent && !may_repeat {
             return;
         }
         let total = upload.saved.len();

@@ -64,7 +64,7 @@ mod long {
 
     /// Writes as a node does, which compacts when that is due and before it refuses a change.
     fn propose(document: &mut Document, commands: &[Command]) -> Result<(), Rejection> {
-        let needs_room = document.lacks_room_for(commands) && document.change_count() > 1;
+        let needs_room = document.lacks_room_for(commands) && document.may_shrink();
         if needs_room || document.should_compact(COMPACT_AT) {
             document.compact(NOW).unwrap();
         }
