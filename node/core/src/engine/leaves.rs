@@ -140,9 +140,10 @@ impl Engine {
         }
     }
 
-    /// The leaf may have had a second connection all along, and then has seen no interruption.
+    /// The leaf may have had a second connection all along, and then has seen no interruption. This connection may be
+    /// replaced as well, so each one carries the message until the leaf attaches.
     pub(super) fn leaf_connected(&mut self, node: NodeId, out: &mut Vec<Effect>) {
-        if let Some((id, _)) = self.leaves.lost.remove(&node) {
+        if let Some(&(id, _)) = self.leaves.lost.get(&node) {
             self.send(node, PeerMessage::Uplink(id, Message::End), out);
         }
     }
@@ -189,6 +190,7 @@ impl Engine {
             && (self.leaves.has(from) || self.leaves.sessions.len() < MAX_LEAVES)
             && !self.controller.view().leaving
         {
+            self.leaves.lost.remove(&from);
             let peers = up.peers.iter().copied().take(MAX_KNOWN).collect();
             self.leaves.sessions.insert(
                 from,

@@ -9,6 +9,7 @@ use crate::io::Input;
 #[test]
 fn a_leaf_attaches_again_when_only_its_uplink_has_seen_the_connection_replaced() {
     let mut net = Net::new(1);
+    net.propose(0, deploy(0, "1"));
     net.add_leaf(1, "shop");
     let leaf = node_id(1);
     let is_listed = |net: &Net| {
@@ -17,6 +18,17 @@ fn a_leaf_attaches_again_when_only_its_uplink_has_seen_the_connection_replaced()
     };
     net.run_until(30_000, is_listed).expect("the leaf attaches");
     net.run(20_000);
+    net.input(node_id(0), Input::Disconnected(leaf));
+    net.input(node_id(0), Input::Connected(leaf));
+    net.run(3_000);
+    assert!(is_listed(&net), "{:?}", net.events);
+
+    // A leaf that asks for a new keyring knocks several times, and what the hub sent on the replaced connection is lost.
+    let now = net.time();
+    let hub = net.host(0).engine.as_mut().expect("the full node");
+    for input in [Input::Disconnected(leaf), Input::Connected(leaf)] {
+        let _lost = hub.handle(input, now);
+    }
     net.input(node_id(0), Input::Disconnected(leaf));
     net.input(node_id(0), Input::Connected(leaf));
     net.run(3_000);
