@@ -172,24 +172,26 @@ impl TrustManager {
             }
             TrustEvent::NewKeyring(keyring) => self.take_keyring(*keyring, now),
             TrustEvent::Removed => self.removed(),
-            TrustEvent::Refused { by, at, reason } => {
-                // The seconds since a certificate's end differ each time.
-                let words = reason.replace(|letter: char| letter.is_ascii_digit(), "");
-                let again = self.last_refusal.as_ref() == Some(&words);
-                if self.is_invited() && is_final(&reason, at, &self.invited()) {
-                    self.barred.send_replace(Some(reason));
-                    return Vec::new();
-                }
-                let text = format!("{} does not let this node in: {reason}", by.short());
-                self.last_refusal = Some(words);
-                let event = (!again).then(|| report(true, text));
-                event
-                    .into_iter()
-                    .chain([TrustAction::Refused(by, reason)])
-                    .collect()
-            }
+            TrustEvent::Refused { by, at, reason } => self.refused(by, at, reason),
             TrustEvent::OutOfDate { node, reason } => vec![TrustAction::Refused(node, reason)],
         }
+    }
+
+    fn refused(&mut self, by: NodeId, at: Option<SocketAddr>, reason: String) -> Vec<TrustAction> {
+        // The seconds since a certificate's end differ each time.
+        let words = reason.replace(|letter: char| letter.is_ascii_digit(), "");
+        let again = self.last_refusal.as_ref() == Some(&words);
+        if self.is_invited() && is_final(&reason, at, &self.invited()) {
+            self.barred.send_replace(Some(reason));
+            return Vec::new();
+        }
+        let text = format!("{} does not let this node in: {reason}", by.short());
+        self.last_refusal = Some(words);
+        let event = (!again).then(|| report(true, text));
+        event
+            .into_iter()
+            .chain([TrustAction::Refused(by, reason)])
+            .collect()
     }
 
     /// Labels in the document override a node's own, so a leaf cannot choose another site and get its secrets.

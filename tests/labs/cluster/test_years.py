@@ -62,7 +62,7 @@ def test_eleven_years() -> None:
     clock, key = Clock("all"), OPTIONS.work / "root-key"
     hosts = first, second, operator = start_cluster(clock, {"second": "admin", "operator": "operator"})
     first.ask("token", "create", "pipeline", "--role", "operator", "--ttl", "365d")
-    first.ask("ticket", "--ttl", "2y")
+    first.ask("ticket", "--ttl", "2y", "--leaf", "--label", "zone=it's")
     root(first, "export", key)
     assert not endings(first)
 
@@ -72,6 +72,7 @@ def test_eleven_years() -> None:
         clock.set(day, *hosts)
         for risk in endings(first):
             seen.add(risk["name"].split("/")[1])
+            assert "ticket" not in risk["name"] or "--leaf --label" in risk["next"]
             follow(first, risk, key)
         until(f"the operator can change something on day {day}", lambda: operator.ask("label", "first", f"day={day}"))  # noqa: B023
     assert seen == {"token", "ticket", "role", "admins"}

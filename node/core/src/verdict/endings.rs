@@ -1,7 +1,7 @@
 //! Open risks of rights that end soon. Nothing here is extended without a person.
 
-use dunlin_state::desired::{GrantKind, GrantRecord, MAX_TICKET_MS, TrustRecords};
-use dunlin_state::model::NodeId;
+use dunlin_state::desired::{GrantKind, GrantRecord, InviteRecord, MAX_TICKET_MS, TrustRecords};
+use dunlin_state::model::{LEAF_LABEL, NodeId};
 use dunlin_state::windows::in_words;
 use dunlin_trust::{PublicKey, Role};
 
@@ -89,10 +89,22 @@ fn tickets(trust: &TrustRecords, now: u64) -> impl Iterator<Item = Fault> {
         let (id, end) = (id.short(), ticket.not_after.saturating_mul(1_000));
         let is_lasting = end > ticket.made_at.saturating_add(MAX_TICKET_MS + DAY_MS);
         (is_lasting && is_near(ticket.made_at, end, now)).then(|| {
-            let next = format!("give new hosts one from `dunlin ticket --ttl 1y`, then run `dunlin ticket rm {id}`; members need none");
+            let next = format!("give new hosts one from `dunlin ticket {}`, then run `dunlin ticket rm {id}`; members need none", flags(ticket));
             ending(&format!("ticket/{id}"), &format!("the ticket {id}"), (end, now), next)
         })
     })
+}
+
+/// The flags for a ticket that admits the same kind of host, and no more of them.
+fn flags(ticket: &InviteRecord) -> String {
+    let quoted = |text: &str| format!("'{}'", text.replace('\'', r"'\''"));
+    let labels = ticket.labels.iter().map(|(key, value)| match key.as_str() {
+        LEAF_LABEL => " --leaf".to_owned(),
+        InviteRecord::POOL => format!(" --pool {}", quoted(value)),
+        _ => format!(" --label {}", quoted(&format!("{key}={value}"))),
+    });
+    let uses = (ticket.uses > 0).then(|| format!(" --uses {}", ticket.uses));
+    format!("--ttl 1y{}", String::from_iter(labels.chain(uses)))
 }
 
 fn roles(view: &ClusterView, now: u64) -> Vec<Fault> {
@@ -122,8 +134,12 @@ fn roles(view: &ClusterView, now: u64) -> Vec<Fault> {
         }
     }
     faults.extend(admins.iter().min().map(|(end, _)| {
-        let next = "on an admin's host, run `dunlin root import FILE` with the root key or the recovery file. When this risk has ended, \
-            `dunlin root export FILE` takes the key away again. Without the key, move to a new cluster with `dunlin backup recover`";
+        let next = if view.desired.trust.orders.has_lost_root() {
+            "the root key was removed with its host, so move to a new cluster with `dunlin backup recover`"
+        } else {
+            "on an admin's host, run `dunlin root import FILE` with the root key or the recovery file. When this risk has ended, \
+            `dunlin root export FILE` takes the key away again. Without the key, move to a new cluster with `dunlin backup recover`"
+        };
         let what = format!("the admin role of {}", some(admins.iter().map(|(_, name)| name)));
         let mut fault = ending("admins", &what, (*end, now), next.to_owned());
         fault.finding.reason = "without an admin, the cluster takes no changes and its nodes cannot connect".to_owned();
