@@ -24,6 +24,7 @@ use dunlin_state::model::{
 use super::handovers::Handovers;
 use super::replica::LocalReplica;
 use crate::cluster::ClusterView;
+use crate::cluster::volumes::awaited::AwaitedVolumes;
 use crate::cluster::volumes::{self, continuity, copies, files};
 use crate::io::{Effect, Event, Outbox};
 
@@ -180,13 +181,14 @@ impl Volumes {
             let Some(volume) = mount
                 .volume(slot)
                 .filter(|_| !spec.is_left_to_driver(mount))
+                .filter(|volume| !AwaitedVolumes::has(&view.desired, &view.cluster, volume))
             else {
                 continue;
             };
             let pinned = mount.pinning(slot).is_some();
             let is_new = || {
                 view.cluster.atlas().home(&volume).is_none()
-                    && continuity::obstacle(view, &volume).is_none()
+                    && continuity::orphan(&view.cluster, &volume).is_none()
             };
             if !pinned || is_new() {
                 let settles = if pinned { SETTLE_MS } else { 0 };

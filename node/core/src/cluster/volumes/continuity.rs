@@ -4,7 +4,6 @@
 
 use dunlin_state::model::{NodeId, StandbyCopy, VolumeId};
 
-use super::awaited::AwaitedVolumes;
 use super::copies;
 use crate::cluster::liveness::NodeHealth;
 use crate::cluster::{Cluster, ClusterView};
@@ -75,11 +74,6 @@ pub(crate) fn copied_generation(cluster: &Cluster, volume: &VolumeId) -> u64 {
 
 /// Why no replica may start on this node: its data is missing, or older than a standby copy.
 pub(crate) fn obstacle(view: &ClusterView, volume: &VolumeId) -> Option<String> {
-    if AwaitedVolumes::has(&view.desired, &view.cluster, volume) {
-        return Some(format!(
-            "volume {volume} waits for `dunlin backup restore {volume}`"
-        ));
-    }
     if let Some((node, _)) = orphan(&view.cluster, volume) {
         let name = view.name(node);
         return Some(format!(

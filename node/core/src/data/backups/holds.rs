@@ -38,6 +38,11 @@ impl HeldSites {
         Self(failed.chain(held).collect())
     }
 
+    /// The held specifications, each with its template.
+    pub fn versions(&self) -> impl Iterator<Item = (ServiceKey, &ServiceSpec)> {
+        self.0.iter().map(|(key, (spec, _))| (key.template(), spec))
+    }
+
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }

@@ -8,6 +8,7 @@ use dunlin_state::model::{
 };
 
 use crate::cluster::ClusterView;
+use crate::cluster::volumes::awaited::AwaitedVolumes;
 use crate::cluster::volumes::continuity;
 
 /// The replicas with mounts that have run on this node, for as long as it holds their slots.
@@ -106,7 +107,11 @@ pub(in crate::replicas) fn superseded(
 /// Why a replica may not start on the data here.
 pub(super) fn obstacle(slot: &SlotId, spec: &ServiceSpec, view: &ClusterView) -> Option<String> {
     let mut pinning = spec.volumes.iter().filter_map(|mount| mount.pinning(slot));
-    leftover(slot, spec, view)
+    let mut mounted = spec.volumes.iter().filter_map(|mount| mount.volume(slot));
+    mounted
+        .find(|volume| AwaitedVolumes::has(&view.desired, &view.cluster, volume))
+        .map(|volume| format!("volume {volume} waits for `dunlin backup restore {volume}`"))
+        .or_else(|| leftover(slot, spec, view))
         .or_else(|| rival(slot, spec, view))
         .or_else(|| pinning.find_map(|volume| continuity::obstacle(view, &volume)))
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use dunlin_api::{ErrorBody, SavedService};
 use dunlin_backup::{Backup as Snapshot, Subject};
+use dunlin_core::data::backups::holds::HeldSites;
 use dunlin_core::engine::Engine;
 use dunlin_runtime::{ImageNotLent, ImagePiles, LentImage};
 use dunlin_state::model::{ImageRef, NodeId, NodeReport, Slot, SlotId};
@@ -31,11 +32,20 @@ pub(super) const IMAGE: &str = "image=";
 const ARCHIVE: &str = "image.tar";
 
 /// The built images of these services by their ids, each with its name and a slot that uses it.
-pub(super) fn built(services: &[SavedService]) -> BTreeMap<String, (String, SlotId)> {
-    let all = services.iter().flat_map(|saved| {
-        saved.spec.containers().filter_map(|spec| {
+pub(super) fn built(
+    services: &[SavedService],
+    held: &HeldSites,
+) -> BTreeMap<String, (String, SlotId)> {
+    let held = held
+        .versions()
+        .filter(|(key, _)| services.iter().any(|saved| saved.service == *key));
+    let own = services
+        .iter()
+        .map(|saved| (saved.service.clone(), &saved.spec));
+    let all = own.chain(held).flat_map(|(service, spec)| {
+        spec.containers().filter_map(move |spec| {
             let slot = SlotId {
-                service: saved.service.clone(),
+                service: service.clone(),
                 slot: Slot::Replica(0),
             };
             Some((

@@ -290,7 +290,7 @@ impl Run<'_> {
 
     async fn restore_built(&self, saved: &SavedService) -> Vec<String> {
         let mut lacking = Vec::new();
-        for (id, used) in images::built(std::slice::from_ref(saved)) {
+        for (id, used) in images::built(std::slice::from_ref(saved), &self.held) {
             if let Err(body) = Box::pin(images::restore(
                 self.server,
                 self.listing,

@@ -39,6 +39,8 @@ const MAX_BYTES: u64 = 256 << 20;
 
 /// Interval between checks for a changed desired state.
 const LOOK: Duration = Duration::from_secs(60);
+/// Interval between checks for access that was taken away.
+const GLANCE: Duration = Duration::from_secs(5);
 /// Time that a node gives each node before it to save the state.
 const TURN: Duration = Duration::from_secs(20);
 /// Maximum nodes that take turns. Further nodes share the last turn.
@@ -140,6 +142,7 @@ pub(super) async fn follow(server: &Data) {
     }
     let (mut saved, mut failing) = (BTreeMap::new(), BTreeMap::new());
     loop {
+        let closed = server.engine.ask(closures).await.ok();
         let mut before = server.engine.ask(nodes_before).await.unwrap_or(0);
         let reported = std::mem::take(&mut failing);
         for target in server.backups.names().await.unwrap_or_default() {
@@ -170,8 +173,28 @@ pub(super) async fn follow(server: &Data) {
             }
         }
         server.unsaved.send_replace(failing.clone());
-        sleep(background_period(LOOK)).await;
+        for _ in 0..LOOK.as_secs() / GLANCE.as_secs() {
+            sleep(background_period(GLANCE)).await;
+            if server.engine.ask(closures).await.ok() != closed {
+                break;
+            }
+        }
     }
+}
+
+/// Changes when access is taken away. A recovery from an earlier state would give it back, so that is saved sooner.
+fn closures(engine: &Engine) -> [u64; 3] {
+    let trust = &engine.desired().trust;
+    let ended = trust
+        .grants
+        .records
+        .keys()
+        .filter(|id| trust.grants.has_ended(id));
+    [
+        trust.settings.generation(),
+        trust.revoked.len() as u64,
+        ended.count() as u64,
+    ]
 }
 
 /// This cluster's states, the newest first.
@@ -194,7 +217,7 @@ pub(crate) async fn save(server: &Data, target: &str) -> Result<Option<String>, 
     else {
         return Ok(None);
     };
-    let built = images::built(&document.state.services);
+    let built = images::built(&document.state.services, &document.held);
     if own(server, &Listing::read(server, Some(target)).await?)
         .first()
         .is_some_and(|newest| newest.tags.contains(&tag))
