@@ -294,3 +294,25 @@ volumes: {{data: {{name: shared, {volume}}}}}"
         .expect(0, &[]);
     assert_eq!(fs::read_to_string(marker).expect("it has run"), "guest\n");
 }
+
+#[test]
+fn only_the_backups_of_a_removed_volume_are_marked_and_deleted_together() {
+    let place = tempfile::tempdir().expect("a directory");
+    let address = place.path().join("repository").display().to_string();
+    let one = Daemon::start("n1", &[]);
+    one.deploy(COMPOSE, &["--timeout", "60s"]).expect(0, &[]);
+    one.ask(&["backup", "target", "add", "offsite", &address])
+        .expect(0, &[]);
+    one.ask(&["backup", "run", VOLUME]).expect(0, &[]);
+    let remove = ["backup", "rm", "--removed", "--yes"];
+    // The data of a removed service stays, and so do its backups.
+    one.ask(&["rm", "db"]).expect(0, &[]);
+    one.ask(&remove)
+        .expect(0, &["no removed volume has a backup"]);
+
+    one.ask(&["volume", "rm", VOLUME]).expect(0, &[]);
+    one.ask(&["backup", "ls"])
+        .expect(0, &["volume removed", "take about", "backup rm --removed"]);
+    one.ask(&remove).expect(0, &["is deleted from offsite"]);
+    assert_eq!(one.ask(&["--json", "backup", "ls"]).text.trim(), "[]");
+}

@@ -191,6 +191,11 @@ fn services_move_with_their_folders_and_back() {
             hosts.read(&format!("n1/{}/log", old.expect("the old folder"))),
             left
         );
+        let shown = hosts.one.ask(&["doctor"]).text;
+        assert!(
+            shown.contains("1 MiB") && shown.contains("/n1/data.before-move-"),
+            "{shown}"
+        );
 
         hosts.one.ask(&["uncordon", "n2"]).expect(0, &[]);
         hosts.write("n2/data/own", "own");

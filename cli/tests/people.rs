@@ -457,3 +457,19 @@ fn tickets_end_with_the_rights_of_the_admin_who_made_them() {
         }
     }
 }
+
+#[test]
+fn a_backup_target_that_a_removed_admin_has_added_is_an_open_risk() {
+    let (a, place) = (node("a", None), tempfile::tempdir().expect("a directory"));
+    let laptop = Computer::logged_in(&a, &admin(&a, "user add ann --role admin"));
+    let add = |name: &str| format!("backup target add {name} {}/{name}", place.path().display());
+    laptop.says(&add("hers")).expect(0, &[]);
+    admin(&a, &add("ours"));
+    admin(&a, "user rm ann");
+    let status = admin(&a, "status");
+    assert!(
+        status.contains("user ann can read and delete all backups in hers"),
+        "{status}"
+    );
+    assert!(!status.contains("backups in ours"), "{status}");
+}

@@ -63,6 +63,7 @@ def test_hung_holder(database: Database) -> None:
 
         holder.thaw()
         until("the old holder knows of its older copy", lambda: shop.has(holder, "older-copy"))
+        assert "MiB; once you need nothing from them, run `dunlin volume rm" in output(holder, "doctor")
         shop.check()
 
 

@@ -10,6 +10,8 @@ const CALLERS: &[(&str, &[&str])] = &[
     (
         "Caller::local(",
         &[
+            // Removes the record of awaited volumes once all of them have data.
+            "node/operations/data/src/backup.rs",
             // Writes a backup to a target of the cluster, and gives the deployer no data.
             "node/operations/data/src/operations/backups/updates.rs",
             "node/fronts/docker/src/migration.rs",

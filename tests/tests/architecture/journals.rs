@@ -23,6 +23,7 @@ const STATES: &[&str] = &[
     "node/operations/base/src/host/data_disk.rs",
     "node/operations/base/src/identity.rs",
     "node/operations/data/src/adoption.rs",
+    "node/operations/data/src/ages.rs",
     "node/host/files/src/durable.rs",
     "node/operations/ingress/src/http_proxy/certificates/store.rs",
     "node/operations/ingress/src/identities/store.rs",

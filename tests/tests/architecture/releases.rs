@@ -7,6 +7,7 @@ use super::{assert_same, code, of_tests, set};
 
 /// Files that read the sentences of other programs: engines, git, the kernel, libraries.
 const FOREIGN_WORDS: &[&str] = &[
+    "node/operations/images/src/doctor.rs",
     // The syntax of Go's templates.
     "crdt-state/model/src/template.rs",
     "node/host/runtime/src/docker/execute.rs",

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use clap::Args;
 use dunlin_api::{Backup, BackupQuery, BackupRemoval, Exit};
+use dunlin_state::model::template_namespace;
 
 use crate::context::Context;
 use crate::failure::Failure;
@@ -62,7 +63,14 @@ async fn of_removed_volumes(args: &RmArgs, context: &mut Context) -> Result<Vec<
     }
     let namespace = context.namespace.as_deref();
     list.backups.retain(|backup| {
-        backup.removed && namespace.is_none_or(|only| backup.volume.namespace() == only)
+        backup.removed
+            && namespace.is_none_or(|only| {
+                [
+                    backup.volume.namespace(),
+                    template_namespace(backup.volume.namespace()),
+                ]
+                .contains(&only)
+            })
     });
     Ok(list.backups)
 }
