@@ -6,7 +6,7 @@ import time
 
 import pytest
 
-from harness.checks import report, require, run
+from harness.checks import report, require, run, until
 from harness.docker_client import front
 from harness.hosts import Host, public
 from harness.images import IMAGE, form
@@ -28,7 +28,8 @@ def test_frozen_exec() -> None:
     while (begun := time.monotonic()) < until_then:
         run(OPTIONS.binary, "__supervise", "--freeze", stdin=order + "\n")
         pauses.append(time.monotonic() - begun)
-        host.docker("exec", "busy", "sleep", "0")
+        # A late event of the pause makes Docker take the container for paused once more, for a moment.
+        until("the container is thawed", lambda: host.docker("exec", "busy", "echo", "entered"), 10)
     report("pauses, the longest", f"{len(pauses)}, {max(pauses):.1f} s")
 
 

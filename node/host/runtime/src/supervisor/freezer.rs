@@ -36,6 +36,8 @@ const LOOK: Duration = Duration::from_millis(1);
 /// How long a process may be stuck waiting for a child that it is spawning and that has already stopped. Then both are
 /// resumed briefly.
 const STUCK: Duration = Duration::from_millis(100);
+/// Docker takes a container's state from events, and a late one of the previous pause overwrites it. The kernel knows better.
+const OUTDATED: &str = "the container engine has an outdated state of the container";
 /// Maximum number of bytes read from an engine's response.
 const MAX_ANSWER: u64 = 16 * 1024;
 
@@ -136,10 +138,10 @@ fn freeze_all(
             Target::Container { engine, name } => Switch::find(engine, name),
             Target::Processes { .. } => None,
         };
-        touched.push((target.clone(), switch));
+        touched.push((target.clone(), switch.clone()));
         match target {
             Target::Container { engine, name } => {
-                match pause(engine, name, until, unanswered)? {
+                match pause((engine, name), switch.as_ref(), until, unanswered)? {
                     Said::Done => {}
                     // A user paused the container, and only that user should unpause it.
                     Said::AsItWas => drop(touched.pop()),
@@ -155,8 +157,8 @@ fn freeze_all(
 
 /// On a busy host the engine may give up before all processes have frozen. It thaws them, so it can be asked again.
 fn pause(
-    engine: &Path,
-    name: &str,
+    (engine, name): (&Path, &str),
+    switch: Option<&Switch>,
     until: Instant,
     unanswered: &mut Option<UnixStream>,
 ) -> io::Result<Said> {
@@ -169,6 +171,13 @@ fn pause(
                     && retries.next().is_some() =>
             {
                 *unanswered = None
+            }
+            Ok(Said::AsItWas) if switch.and_then(Switch::is_frozen) == Some(false) => {
+                *unanswered = None;
+                if Instant::now() >= until {
+                    return Err(io::Error::other(OUTDATED));
+                }
+                std::thread::sleep(THAW_AGAIN);
             }
             result => return result.inspect(|_| *unanswered = None),
         }
@@ -229,7 +238,13 @@ impl Target {
         match self {
             Self::Container { engine, name } => {
                 let until = Instant::now() + THAW_LIMIT;
-                let mut said = ask(engine, name, "unpause");
+                let checked = |said| match said {
+                    Ok(Said::AsItWas) if switch.and_then(Switch::is_frozen) == Some(true) => {
+                        Err(io::Error::other(OUTDATED))
+                    }
+                    other => other,
+                };
+                let mut said = checked(ask(engine, name, "unpause"));
                 while let Err(error) = &said
                     && Instant::now() < until
                 {
@@ -243,6 +258,7 @@ impl Target {
                     if said.is_ok() {
                         set(false);
                     }
+                    said = checked(said);
                 }
                 said.map(drop)
             }
@@ -482,7 +498,7 @@ mod tests {
         });
         let until = Instant::now() + ENGINE_LIMIT;
         assert!(matches!(
-            pause(&socket, "web", until, &mut None),
+            pause((&socket, "web"), None, until, &mut None),
             Ok(Said::Done)
         ));
         engine.join().unwrap();

@@ -13,7 +13,7 @@ use super::ENGINE_LIMIT;
 const MAX_DESCRIPTION: u64 = 1 << 20;
 
 /// The file of a container's cgroup that freezes it, and its words for thawed and frozen.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Switch(PathBuf, [&'static str; 2]);
 
 impl Switch {
@@ -50,6 +50,11 @@ impl Switch {
         })
     }
 
+    /// `None` once the container has ended.
+    pub(super) fn is_frozen(&self) -> Option<bool> {
+        Some(fs::read_to_string(&self.0).ok()?.trim() != self.1[0])
+    }
+
     pub(super) fn set(&self, is_frozen: bool) {
         // The container may have ended.
         let _ended = fs::write(&self.0, self.1[usize::from(is_frozen)]);
@@ -58,7 +63,49 @@ impl Switch {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::net::UnixListener;
+    use std::time::{Duration, Instant};
+
+    use super::super::{Said, Target, pause};
     use super::*;
+
+    #[test]
+    fn an_engine_whose_state_lags_behind_the_kernel_is_asked_again() {
+        let folder = tempfile::tempdir().unwrap();
+        let (engine, file) = (folder.path().join("engine"), folder.path().join("freeze"));
+        let (listener, switch) = (
+            UnixListener::bind(&engine).unwrap(),
+            Switch(file, ["0", "1"]),
+        );
+        switch.set(false);
+        let kernel = switch.clone();
+        std::thread::spawn(move || {
+            for (answer, is_frozen) in [
+                (
+                    "409 Conflict\r\n\r\n{\"message\":\"is already paused\"}",
+                    false,
+                ),
+                ("204 No Content\r\n\r\n", true),
+                ("500 Error\r\n\r\n{\"message\":\"is not paused\"}", true),
+                ("204 No Content\r\n\r\n", false),
+            ] {
+                let (mut stream, _) = listener.accept().unwrap();
+                assert!(stream.read(&mut [0; 1024]).unwrap() > 0);
+                kernel.set(is_frozen);
+                stream
+                    .write_all(format!("HTTP/1.1 {answer}").as_bytes())
+                    .unwrap();
+            }
+        });
+        let until = Instant::now() + Duration::from_secs(60);
+        let said = pause((&engine, "db"), Some(&switch), until, &mut None);
+        assert!(matches!(said, Ok(Said::Done)));
+        let name = "db".to_owned();
+        Target::Container { engine, name }
+            .thaw(Some(&switch))
+            .unwrap();
+        assert_eq!(switch.is_frozen(), Some(false));
+    }
 
     #[test]
     fn only_the_containers_own_group_is_switched() {
