@@ -132,6 +132,7 @@ pub(crate) struct Driver {
     trust_manager: TrustManager,
     /// Addresses discovered on the local network before this node was admitted.
     discovered: BTreeSet<SocketAddr>,
+    knocked: Instant,
     /// Whether desired state changed since the trust manager last checked it.
     look: bool,
     numbers: ReplicaNumbers,
@@ -165,6 +166,7 @@ impl Driver {
             elsewhere: Elsewhere::default(),
             trust_manager,
             discovered: BTreeSet::new(),
+            knocked: Instant::now(),
             look: true,
             numbers: ReplicaNumbers::new(dunlin_lb::publish::replica_listeners()),
             ports: LastingPorts::default(),
@@ -263,6 +265,7 @@ impl Driver {
                     let actions = self.trust_manager.tick(desired, keyring, wall_millis() / 1_000);
                     self.fulfil(actions)?;
                     self.call_missed()?;
+                    self.knock_again();
                 }
                 event = self.inbox.runtime.recv() => {
                     self.input(Input::Runtime(event.ok_or(DriverError::Ended("the runtimes"))?))?;

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use dunlin_core::engine::Member;
 use dunlin_core::io::Input;
@@ -10,6 +11,8 @@ use dunlin_state::model::NodeId;
 use tokio::time::Instant;
 
 use super::{Driver, DriverError, MAX_DISCOVERED};
+
+const KNOCK_AGAIN: Duration = Duration::from_secs(10);
 
 /// Discovered addresses of members that are down or are known at a different address.
 #[derive(Debug, Default)]
@@ -74,6 +77,17 @@ impl Driver {
             }
         }
         self.input(Input::Seen(membership))
+    }
+
+    /// A member that has just started may not know the ticket yet, and mDNS reports its address only once.
+    pub(super) fn knock_again(&mut self) {
+        if self.discovered.is_empty() || self.knocked.elapsed() < KNOCK_AGAIN {
+            return;
+        }
+        self.knocked = Instant::now();
+        for address in &self.discovered {
+            self.outbox.control.knock(*address);
+        }
     }
 
     /// Calls members that are down at their discovered addresses until they answer. All hosts may have changed address
