@@ -473,3 +473,54 @@ fn a_backup_target_that_a_removed_admin_has_added_is_an_open_risk() {
     );
     assert!(!status.contains("backups in ours"), "{status}");
 }
+
+fn with_token(node: &Daemon, token: &str) -> Computer {
+    Computer::new(vec![
+        ("DUNLIN_HOST", tcp(node)),
+        ("DUNLIN_TOKEN", token.to_owned()),
+    ])
+}
+
+fn new_token(computer: &Computer, name: &str) -> String {
+    let text = computer
+        .says(&format!("--json token create {name} --role admin"))
+        .expect(0, &[])
+        .text;
+    let mut answers = serde_json::Deserializer::from_str(&text).into_iter::<dunlin_api::NewToken>();
+    answers.next().expect("an answer").expect("a token").token
+}
+
+#[test]
+fn the_risk_of_a_removed_admin_follows_the_tokens_that_her_tokens_make() {
+    let a = node("a", None);
+    let laptop = Computer::logged_in(&a, &admin(&a, "user add ann --role admin"));
+    let second = new_token(&with_token(&a, &new_token(&laptop, "first")), "second");
+    laptop.says("token rm first").expect(0, &[]);
+    admin(&a, "user rm ann");
+    a.ask(&["status"])
+        .expect(0, &["user ann has created the token second"]);
+
+    new_token(&with_token(&a, &second), "third");
+    admin(&a, "token rm second");
+    a.ask(&["status"])
+        .expect(0, &["user ann has created the token third"]);
+    admin(&a, "token rm third");
+    assert!(!admin(&a, "status").contains("user ann"));
+}
+
+#[test]
+fn a_token_that_was_made_on_a_removed_host_is_an_open_risk() {
+    let a = node("a", None);
+    let b = node("b", Some((&a, "admin")));
+    admin(&a, "token create ours --role admin");
+    admin(&b, "token create theirs --role admin");
+    until("the token has spread", || {
+        admin(&a, "token ls").contains("theirs")
+    });
+    admin(&a, "node rm b --force");
+    let status = a.ask(&["status"]).text;
+    assert!(
+        status.contains("`dunlin token rm theirs`") && !status.contains("token ours"),
+        "{status}"
+    );
+}

@@ -106,6 +106,8 @@ impl Grant {
 pub struct GrantRecord {
     pub grant: Grant,
     pub author: String,
+    /// The node on which it was made.
+    pub signer: Option<PublicKey>,
     pub at: u64,
 }
 
@@ -201,7 +203,7 @@ impl Grants {
         self.records.contains_key(id) || self.has_ended(id)
     }
 
-    pub(super) fn add(&mut self, id: PublicKey, register: &Register) {
+    pub(super) fn add(&mut self, id: PublicKey, register: &Register, signer: Option<PublicKey>) {
         // A kind of a later release gives no access here.
         let Ok(grant) = Grant::deserialize(&register.value) else {
             return;
@@ -213,7 +215,15 @@ impl Grants {
                 .max((register.stamp, grant.role.clone(), grant.bounded));
         }
         let (author, at) = (register.author.clone(), register.time);
-        self.records.insert(id, GrantRecord { grant, author, at });
+        self.records.insert(
+            id,
+            GrantRecord {
+                grant,
+                author,
+                signer,
+                at,
+            },
+        );
     }
 
     pub(super) fn end(&mut self, id: PublicKey, register: &Register) {

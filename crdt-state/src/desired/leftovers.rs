@@ -17,7 +17,7 @@ pub struct Leftovers {
     pub at: u64,
     /// The [marks](Self::mark) of secrets.
     pub secrets: BTreeSet<String>,
-    /// The short ids of the tokens and users that a person has created.
+    /// The short ids of the tokens and users that a person has created, or that were created on a node.
     pub tokens: BTreeSet<String>,
     /// The short ids of the open tickets with which a node has joined.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]

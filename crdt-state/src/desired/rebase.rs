@@ -559,7 +559,7 @@ fn drop_grants(registers: &mut BTreeMap<String, Chosen>, horizon: u64) {
     let mut grants = Grants::default();
     registers.retain(|text, chosen| match (Key::parse(text), &chosen.register) {
         (Some(Key::Trust(TrustKey::Grant(id))), Some(register)) => {
-            grants.add(id, register);
+            grants.add(id, register, None);
             true
         }
         (Some(Key::Trust(TrustKey::Ended(id))), Some(register)) => {

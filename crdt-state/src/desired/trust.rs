@@ -286,7 +286,9 @@ impl TrustRecords {
                 self.grants.end(key, register);
             }
             TrustKey::Kept(..) | TrustKey::Lowered(..) | TrustKey::Role(_) => {}
-            TrustKey::Grant(id) => self.grants.add(id, register),
+            TrustKey::Grant(id) => self
+                .grants
+                .add(id, register, author(bytes).map(|(key, _)| key)),
             TrustKey::Ended(id) => self.grants.end(id, register),
             TrustKey::Setting(name, version) => self.settings.add(name, version, &register.value),
             TrustKey::Invite(role, invite) => {

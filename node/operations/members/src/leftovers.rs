@@ -8,7 +8,7 @@ use dunlin_base::{Answer, Call, Caller, Failure};
 use dunlin_core::engine::Engine;
 use dunlin_core::secrets::{SecretKind, is_worth_naming};
 use dunlin_runtime::SecretVault;
-use dunlin_state::desired::{Command, GrantKind, Leftovers, Setting, TrustCommand};
+use dunlin_state::desired::{Command, GrantKind, Grants, Leftovers, Setting, TrustCommand};
 use dunlin_state::model::{ItemKind, NodeId};
 use dunlin_trust::PublicKey;
 
@@ -57,6 +57,12 @@ fn of_node(engine: &Engine, vault: &SecretVault, node: NodeId) -> Option<TrustCo
     let repositories =
         Vec::from_iter(known.filter_map(|(key, _)| dunlin_data::repository_of(vault, key.name())));
     left.secrets.extend(repositories);
+    let made = desired.trust.grants.records.iter().filter(|(_, record)| {
+        record.signer == Some(PublicKey(*node.as_bytes()))
+            && stays_with_author(record.grant.kind)
+            && record.grant.account.is_none()
+    });
+    left.tokens.extend(made.map(|(id, _)| id.short()));
     record(node.to_string(), left)
 }
 
@@ -73,22 +79,62 @@ fn stays_with_author(kind: GrantKind) -> bool {
     }
 }
 
+/// The names under which an author has acted: its own, and those of the tokens that it or those tokens have made.
+fn names_of(grants: &Grants, author: String) -> Vec<String> {
+    let (mut names, mut next) = (vec![author], 0);
+    while let Some(name) = names.get(next).cloned() {
+        for record in grants.records.values() {
+            if record.grant.kind == GrantKind::Token && is_by(&record.author, &name) {
+                let token = format!("token {}", record.grant.name);
+                names.extend((!names.contains(&token)).then_some(token));
+            }
+        }
+        next += 1;
+    }
+    names
+}
+
 /// `key` is one of the person's grants.
 pub(crate) async fn of_person(
     context: &Members,
     name: &str,
     key: &PublicKey,
 ) -> Answer<Option<TrustCommand>> {
+    Ok(record(key.to_string(), set_up_by(context, name).await?))
+}
+
+/// What a removed node or person has set up with a token outlives the token, so its risk passes on.
+pub(crate) async fn of_token(
+    context: &Members,
+    name: &str,
+    key: &PublicKey,
+) -> Answer<Option<TrustCommand>> {
+    let view = context.access();
+    let mut removed = view.trust.settings.leftovers();
+    let Some((_, holder)) = removed.find(|(_, left)| left.tokens.contains(&key.short())) else {
+        return Ok(None);
+    };
+    let left = Leftovers {
+        name: holder.name.clone(),
+        is_person: holder.is_person,
+        ..set_up_by(context, &format!("token {name}")).await?
+    };
+    Ok(record(key.to_string(), left))
+}
+
+async fn set_up_by(context: &Members, name: &str) -> Answer<Leftovers> {
     let (commands, name) = (peers::commands_of(context, name).await?, name.to_owned());
     let left = context.engine.ask(move |engine| {
         let (desired, mut seen) = (engine.desired(), BTreeSet::new());
+        let names = names_of(&desired.trust.grants, name.clone());
+        let is_theirs = |author: &str| names.iter().any(|name| is_by(author, name));
         let newest = engine
             .audit()
             .into_iter()
             .filter(|record| seen.insert(record.key.clone()));
         let written = BTreeSet::from_iter(
             newest
-                .filter(|record| is_by(&record.author, &name))
+                .filter(|record| is_theirs(&record.author))
                 .map(|record| record.key),
         );
         let doors = desired.items.secrets.iter().filter(|(key, item)| {
@@ -97,7 +143,7 @@ pub(crate) async fn of_person(
                 && written.contains(&format!("{}/{key}", ItemKind::Secret))
         });
         let tokens = desired.trust.grants.records.iter().filter(|(_, record)| {
-            stays_with_author(record.grant.kind) && is_by(&record.author, &name)
+            stays_with_author(record.grant.kind) && is_theirs(&record.author)
         });
         Leftovers {
             is_person: true,
@@ -111,7 +157,7 @@ pub(crate) async fn of_person(
             ..Leftovers::default()
         }
     });
-    Ok(record(key.to_string(), left.await?))
+    Ok(left.await?)
 }
 
 pub async fn forget_node(context: &Members, call: Call<op::ForgetNode>) -> Answer<ChangeResponse> {

@@ -80,15 +80,16 @@ pub async fn create(context: &Members, call: Call<op::CreateToken>) -> Answer<Ne
 
 pub async fn remove(context: &Members, call: Call<op::RemoveToken>) -> Answer<ChangeResponse> {
     let name = &call.target;
-    let mut commands: Vec<_> = tokens(&context.access())
-        .filter(|(_, record)| record.grant.name == *name)
-        .map(|(id, record)| end(id, &record.grant))
-        .collect();
+    let (view, mut commands) = (context.access(), Vec::new());
+    for (id, record) in Vec::from_iter(tokens(&view).filter(|(_, one)| one.grant.name == *name)) {
+        commands.extend(crate::leftovers::of_token(context, name, id).await?);
+        commands.push(end(id, &record.grant));
+    }
     if commands.is_empty() {
         let text = format!("there is no token '{name:.64}': `dunlin token ls` lists them");
         return Err(Failure::new(ErrorCode::NoSuchItem, text));
     }
-    commands.extend(end_tickets_by(&context.access(), &format!("token {name}")));
+    commands.extend(end_tickets_by(&view, &format!("token {name}")));
     context
         .record(&call.caller, commands, &format!("removed the token {name}"))
         .await
