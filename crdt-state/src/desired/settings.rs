@@ -331,6 +331,13 @@ impl Settings {
         self.0.get(name).map_or(0, |(version, _)| *version)
     }
 
+    /// Applies a setting to this copy alone, to show what writing it would do.
+    pub fn assume(&mut self, setting: &Setting) {
+        let name = setting.name();
+        let version = self.version(&name).saturating_add(1);
+        self.add(name, version, &serde_json::json!(setting));
+    }
+
     pub(super) fn add(&mut self, name: String, version: u64, value: &serde_json::Value) {
         if version > self.version(&name) {
             let setting = Setting::deserialize(value)

@@ -81,3 +81,39 @@ def test_fleet_in_pool() -> None:
     assert in_till(hub, "held", "cat sales; echo $VERSION").split() == ["held", "1"]
     until("the recovery is finished", lambda: not any(name.startswith("recovery") for name in risks(hub)))
     until("no record is left", lambda: "awaited" not in hub.ask("config", "ls"))
+
+
+@pytest.mark.long
+@pytest.mark.also("data")
+def test_fleet_at_a_moment() -> None:
+    """a site's restore keeps to the moment of `recover --at`, and a site without a backup waits and is named"""
+    hub, saved, unsaved = map(public, ["hub", "saved1", "unsaved1"])
+    found(hub)
+    hub.ask("tighten", "--yes")
+    hub.ask("namespace", "set", "p", "--pools", "shops")
+    join(hub, saved, "saved", "--pool", "shops")
+    join(hub, unsaved, "unsaved", "--pool", "shops")
+    hub.compose(project("1"))
+    add_target(hub)
+    in_till(hub, "unsaved", "echo only > sales")
+    for sales in "good", "damaged":
+        in_till(hub, "saved", f"echo {sales} > sales")
+        hub.ask("backup", "run", "p--at-saved")
+    good = min(json.loads(hub.ask("backup", "ls", "--json"))["backups"], key=lambda backup: backup["at"])
+    for host in hub, saved, unsaved:
+        host.power_off()
+
+    found(hub := public("hub2"))
+    add_target(hub)
+    for flags in ["--dry-run"], []:
+        told = all_output(hub, "backup", "recover", "--at", good["id"], *flags)
+        assert "each site waits for its data" in told, told
+        assert "no target has a backup of" in told and "p--at-unsaved" in told, told
+    join(hub, public("unsaved2"), "unsaved", "--pool", "shops")
+    until("it waits", lambda: "waits for" in all_output(hub, "explain", "p--at-unsaved/till"))
+    join(hub, public("saved2"), "saved", "--pool", "shops")
+    until("it waits", lambda: "backup restore" in all_output(hub, "explain", "p--at-saved/till"))
+    hub.ask("backup", "restore", "p--at-saved")
+    until("the restored site runs", lambda: holders(hub, "p--at-saved/till"))
+    assert in_till(hub, "saved", "cat sales") == "good"
+    assert not holders(hub, "p--at-unsaved/till")

@@ -7,23 +7,28 @@ use dunlin_state::model::{ItemKey, ItemKind, VolumeId};
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::Cluster;
+use crate::engine::Engine;
 
 /// A config in the namespace of its volumes, so that a leaf gets that of its site.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AwaitedVolumes {
     volumes: BTreeSet<VolumeId>,
+    /// The moment that the recovery has gone back to, in milliseconds since the Unix epoch.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    until: Option<u64>,
 }
 
 impl AwaitedVolumes {
     pub const NAME: &str = "awaited.volumes";
 
     /// The commands that record these volumes.
-    pub fn record(volumes: &BTreeSet<VolumeId>) -> Vec<Command> {
+    pub fn record(volumes: &BTreeSet<VolumeId>, until: Option<u64>) -> Vec<Command> {
         let namespaces = BTreeSet::from_iter(volumes.iter().map(VolumeId::namespace));
         let records = namespaces.into_iter().filter_map(|namespace| {
             let own = volumes.iter().filter(|one| one.namespace() == namespace);
             let record = Self {
                 volumes: own.cloned().collect(),
+                until,
             };
             Some(Command::PutItem {
                 kind: ItemKind::Config,
@@ -49,18 +54,26 @@ impl AwaitedVolumes {
             .configs
             .iter()
             .filter(|(key, _)| key.name() == Self::NAME);
-        records.filter_map(|(key, item)| Some((key, Self::open(key, item, cluster)?)))
+        records.filter_map(|(key, item)| Some((key, Self::open(key, item, cluster)?.volumes)))
     }
 
     pub(crate) fn has(desired: &Desired, cluster: &Cluster, volume: &VolumeId) -> bool {
-        let open = ItemKey::new(volume.namespace(), Self::NAME)
-            .ok()
-            .and_then(|key| Self::open(&key, desired.items.configs.get(&key)?, cluster));
-        open.is_some_and(|open| open.contains(volume))
+        Self::with(desired, cluster, volume).is_some()
     }
 
-    fn open(key: &ItemKey, item: &Item, cluster: &Cluster) -> Option<BTreeSet<VolumeId>> {
-        let Self { mut volumes } = serde_json::from_slice(&item.stored).ok()?;
+    /// The moment to which a volume that waits is restored by default, so that it matches the rest of the recovery.
+    pub fn moment(engine: &Engine, volume: &VolumeId) -> Option<u64> {
+        Self::with(engine.desired(), engine.cluster(), volume)?.until
+    }
+
+    fn with(desired: &Desired, cluster: &Cluster, volume: &VolumeId) -> Option<Self> {
+        let key = ItemKey::new(volume.namespace(), Self::NAME).ok()?;
+        Self::open(&key, desired.items.configs.get(&key)?, cluster)
+            .filter(|open| open.volumes.contains(volume))
+    }
+
+    fn open(key: &ItemKey, item: &Item, cluster: &Cluster) -> Option<Self> {
+        let Self { mut volumes, until } = serde_json::from_slice(&item.stored).ok()?;
         let has_data = |volume: &VolumeId| {
             cluster
                 .atlas()
@@ -69,6 +82,6 @@ impl AwaitedVolumes {
         };
         // Its writer may have no rights beyond this namespace.
         volumes.retain(|volume| volume.namespace() == key.namespace() && !has_data(volume));
-        Some(volumes)
+        Some(Self { volumes, until })
     }
 }

@@ -6,7 +6,7 @@ use dunlin_api::{Backup, ErrorBody, ErrorCode, RestoreOrder};
 use dunlin_backup::Backup as Snapshot;
 use dunlin_base::clock::wall_millis;
 use dunlin_base::{Answer, Failure};
-use dunlin_core::data::backups::{Catalog, Stored};
+use dunlin_core::data::backups::{AwaitedVolumes, Catalog, Stored};
 use dunlin_core::engine::Engine;
 use dunlin_state::model::{Lineage, VolumeId, Wanted};
 use dunlin_state::windows::in_words;
@@ -231,7 +231,14 @@ impl Listing {
     ) -> Answer<Vec<Backup>> {
         let mut set = match order.id.as_deref().filter(|id| !id.is_empty()) {
             Some(id) => self.set_of(volume, id)?,
-            None => self.newest(server, volume, order.at).await?,
+            None => {
+                let asked = volume.clone();
+                let awaited = server
+                    .engine
+                    .ask(move |engine| AwaitedVolumes::moment(engine, &asked));
+                self.newest(server, volume, order.at.or(awaited.await?))
+                    .await?
+            }
         };
         // The other services of the project may be on other nodes, and get requests of their own.
         let others = set

@@ -22,7 +22,7 @@ use dunlin_base::clock::wall_millis;
 use dunlin_core::data::backups::finished::FinishedJobs;
 use dunlin_core::data::backups::holds::HeldSites;
 use dunlin_core::data::backups::recovery::{Lost, Recovery};
-use dunlin_state::desired::{Command, Desired};
+use dunlin_state::desired::{Command, Desired, Setting, TrustCommand};
 use dunlin_state::model::{ImageRef, Mode, ServiceKey, Slot, SlotId, VolumeId};
 
 use tokio::io::AsyncWrite;
@@ -55,6 +55,11 @@ struct Run<'a> {
     report: Recovered,
     /// The volumes that are not restored, each with the reason.
     lacks: BTreeMap<VolumeId, String>,
+    /// The volumes of sites that no target has. Their services run at the other sites.
+    unsaved: BTreeSet<VolumeId>,
+    /// The settings that a dry run would have written.
+    assumed: Vec<Setting>,
+    until: Option<u64>,
 }
 
 pub(super) async fn recover(
@@ -105,10 +110,8 @@ pub(super) async fn recover(
         needed: &needed,
     };
     let plan = recovery.plan(&listing.catalog, &lost, &here);
-    let lacks = plan
-        .lacks
-        .into_iter()
-        .map(|(volume, lack)| (volume, lack.to_string()));
+    let lacks = plan.lacks.iter();
+    let lacks = lacks.map(|(volume, lack)| (volume.clone(), lack.to_string()));
     let mut run = Run {
         listing: &listing,
         server,
@@ -118,6 +121,9 @@ pub(super) async fn recover(
         is_dry: order.dry_run,
         report,
         lacks: lacks.collect(),
+        unsaved: volumes::unsaved(&document, &plan, &here),
+        assumed: Vec::new(),
+        until: recovery.until,
     };
     run.check_targets(&document, &targets, &here.into_keys().collect());
     run.perform(document, &plan.sets, (&desired, floating), to)
@@ -185,7 +191,10 @@ impl Run<'_> {
         self.restore_volumes(sets, to).await?;
         patiently(to, self.finish(document.state, desired)).await?;
         patiently(to, self.propose(of_git)).await?;
-        patiently(to, self.record(&self.report.lacking)).await
+        patiently(to, self.record(&self.report.lacking)).await?;
+        // The record of awaited volumes shows these, and ends by itself when their devices join.
+        self.report.lacking.extend(self.describe_unsaved());
+        Ok(())
     }
 
     /// The cluster's own items open doors, such as the panel. They are named, and stay away once a person has removed them here.
@@ -264,6 +273,11 @@ impl Run<'_> {
         });
         let plan = plan.await.map_err(unanswered)?;
         self.report.notes.extend(plan.left_out);
+        for command in plan.commands.iter().filter(|_| self.is_dry) {
+            if let Command::Trust(TrustCommand::Set(setting)) = command {
+                self.assumed.push(setting.clone());
+            }
+        }
         match self.propose(plan.commands).await {
             Ok(()) => self.report.settings.extend(plan.restored),
             Err(body) => self.report.lacking.push(format!(

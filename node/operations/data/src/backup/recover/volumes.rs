@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_api::{Backup, ErrorBody, RestoredVolume};
 use dunlin_base::streams::Restore;
-use dunlin_core::data::backups::{AwaitedVolumes, Stored};
-use dunlin_state::model::{INSTANCE_MARK, VolumeId};
+use dunlin_core::data::backups::{AwaitedVolumes, Stored, recovery::Plan};
+use dunlin_state::model::{INSTANCE_MARK, Lineage, ServiceKey, Slot, SlotId, VolumeId};
 use tokio::io::AsyncWrite;
 
 use super::{Run, needed_by};
@@ -18,7 +18,51 @@ fn is_of_site(volume: &VolumeId) -> bool {
     volume.namespace().contains(INSTANCE_MARK)
 }
 
+/// The volumes that sites had, and that come back neither from a backup nor from a node that is here.
+pub(super) fn unsaved(
+    document: &Document,
+    plan: &Plan<'_>,
+    here: &BTreeMap<VolumeId, Lineage>,
+) -> BTreeSet<VolumeId> {
+    let saved = BTreeSet::from_iter(plan.sets.iter().flatten().map(|backup| &backup.volume));
+    let is_needed = |volume: &VolumeId| {
+        document.state.services.iter().any(|saved| {
+            let at_site = ServiceKey::new(volume.namespace(), saved.service.name()).ok();
+            at_site
+                .filter(|user| user.template() == saved.service)
+                .is_some_and(|service| {
+                    let slot = SlotId {
+                        service,
+                        slot: Slot::Replica(0),
+                    };
+                    saved
+                        .spec
+                        .volumes
+                        .iter()
+                        .any(|mount| mount.pinning(&slot).as_ref() == Some(volume))
+                })
+        })
+    };
+    let known = document.volumes.iter().flat_map(BTreeMap::keys);
+    let lost = known.filter(|volume| {
+        is_of_site(volume)
+            && !saved.contains(volume)
+            && !here.contains_key(volume)
+            && !plan.lacks.contains_key(volume)
+    });
+    lost.filter(|volume| is_needed(volume)).cloned().collect()
+}
+
 impl Run<'_> {
+    pub(super) fn describe_unsaved(&self) -> Option<String> {
+        let site = self.unsaved.first()?.namespace();
+        Some(format!(
+            "no target has a backup of {}, so each of these sites waits for its device; add the target that has one and recover again, or let a site begin empty as in `dunlin config rm {site}/{}`",
+            names(&Vec::from_iter(self.unsaved.iter().cloned())),
+            AwaitedVolumes::NAME
+        ))
+    }
+
     pub(super) async fn restore_volumes(
         &mut self,
         sets: &[Vec<&Stored>],
@@ -27,8 +71,11 @@ impl Run<'_> {
         let trust = self
             .server
             .engine
-            .ask(|engine| engine.desired().trust.clone());
-        let (trust, me) = (trust.await.map_err(unanswered)?, self.server.node);
+            .ask(|engine| (*engine.desired().trust).clone());
+        let (mut trust, me) = (trust.await.map_err(unanswered)?, self.server.node);
+        self.assumed
+            .iter()
+            .for_each(|setting| trust.settings.assume(setting));
         let mut awaited = BTreeSet::new();
         for set in sets {
             let volumes = Vec::from_iter(set.iter().map(|backup| backup.volume.clone()));
@@ -43,8 +90,9 @@ impl Run<'_> {
             // The other sites run while one waits for its device.
             for volume in volumes.into_iter().filter(|volume| !is_of_site(volume)) {
                 let text = format!(
-                    "volume {volume} may not be on {}; once a host of its pool has joined, run `dunlin backup restore {volume}`, and recover again",
-                    self.server.name
+                    "{} is not in the pool of volume {volume}; once a host of that pool has joined, run `dunlin backup restore {}`, and `dunlin start` its services",
+                    self.server.name,
+                    volume.namespace()
                 );
                 self.lacks.insert(volume, text);
             }
@@ -54,13 +102,23 @@ impl Run<'_> {
             self.report.notes.push(format!("each site waits for its data: once it has joined, restore it as in `dunlin backup restore {site}`, or keep a surviving device's data with `dunlin volume promote {site} --node NODE --force`"));
         }
         let is_saved = |volume: &&VolumeId| self.listing.catalog.of(volume).next().is_some();
-        awaited.extend(self.lacks.keys().filter(is_saved).cloned());
+        awaited.extend(
+            self.lacks
+                .keys()
+                .filter(is_saved)
+                .chain(&self.unsaved)
+                .cloned(),
+        );
         for restored in &self.report.volumes {
             awaited.remove(&restored.volume);
         }
         self.report.lacking.extend(self.lacks.values().cloned());
         self.note_moments();
-        patiently(to, self.propose(AwaitedVolumes::record(&awaited))).await
+        patiently(
+            to,
+            self.propose(AwaitedVolumes::record(&awaited, self.until)),
+        )
+        .await
     }
 
     /// Says where a later backup of one part of a project has replaced that of the whole.
