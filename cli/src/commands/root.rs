@@ -129,7 +129,9 @@ fn import(args: &RootArgs, dir: &Path, file: &Path) -> Result<Exit, Failure> {
         });
     }
     write_root(dir, &root).map_err(ended)?;
-    say("the root key is on this host: restart its daemon to make this host an admin");
+    say(
+        "the root key is on this host, whose daemon now renews the admins; if this host is no admin yet, restart its daemon",
+    );
     Ok(Exit::Ok)
 }
 

@@ -111,6 +111,10 @@ pub(super) async fn run(args: &RmArgs, context: &mut Context) -> Result<Exit, Fa
     }
     if context.json {
         context.out.json(&all)?;
+    } else if args.removed && !all.is_empty() {
+        context.out.note(
+            "their space is freed a day or more from now, when `keep` or you next delete a backup there",
+        )?;
     }
     Ok(Exit::Ok)
 }

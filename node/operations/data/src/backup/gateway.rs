@@ -220,7 +220,7 @@ impl Relayed<'_> {
             .is_none_or(|at| at.abs_diff(wall_millis()) > DAY_MS)
         {
             return Err(failed(&format!(
-                "the node's clock differs from that of {} by more than a day",
+                "the clock of the node with volume {volume} differs from that of {} by more than a day; correct the wrong one",
                 server.name
             )));
         }
