@@ -136,6 +136,11 @@ pub fn is_removed(engine: &crate::engine::Engine, volume: &VolumeId) -> bool {
         && !AwaitedVolumes::has(desired, cluster, volume)
 }
 
+/// The moment to which a volume that waits is restored by default, so that it matches the rest of the recovery.
+pub fn awaited_moment(engine: &crate::engine::Engine, volume: &VolumeId) -> Option<u64> {
+    AwaitedVolumes::moment(engine.desired(), engine.cluster(), volume)
+}
+
 /// Removes the records of awaited volumes that are all back, so that a later volume of such a name may begin empty.
 pub fn restored_records(engine: &crate::engine::Engine) -> Vec<Command> {
     let (desired, me) = (engine.desired(), engine.me().node);

@@ -7,7 +7,6 @@ use dunlin_state::model::{ItemKey, ItemKind, VolumeId};
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::Cluster;
-use crate::engine::Engine;
 
 /// A config in the namespace of its volumes, so that a leaf gets that of its site.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -61,9 +60,8 @@ impl AwaitedVolumes {
         Self::with(desired, cluster, volume).is_some()
     }
 
-    /// The moment to which a volume that waits is restored by default, so that it matches the rest of the recovery.
-    pub fn moment(engine: &Engine, volume: &VolumeId) -> Option<u64> {
-        Self::with(engine.desired(), engine.cluster(), volume)?.until
+    pub(crate) fn moment(desired: &Desired, cluster: &Cluster, volume: &VolumeId) -> Option<u64> {
+        Self::with(desired, cluster, volume)?.until
     }
 
     fn with(desired: &Desired, cluster: &Cluster, volume: &VolumeId) -> Option<Self> {

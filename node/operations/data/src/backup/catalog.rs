@@ -6,7 +6,7 @@ use dunlin_api::{Backup, ErrorBody, ErrorCode, RestoreOrder};
 use dunlin_backup::Backup as Snapshot;
 use dunlin_base::clock::wall_millis;
 use dunlin_base::{Answer, Failure};
-use dunlin_core::data::backups::{AwaitedVolumes, Catalog, Stored};
+use dunlin_core::data::backups::{Catalog, Stored, awaited_moment};
 use dunlin_core::engine::Engine;
 use dunlin_state::model::{Lineage, VolumeId, Wanted};
 use dunlin_state::windows::in_words;
@@ -235,7 +235,7 @@ impl Listing {
                 let asked = volume.clone();
                 let awaited = server
                     .engine
-                    .ask(move |engine| AwaitedVolumes::moment(engine, &asked));
+                    .ask(move |engine| awaited_moment(engine, &asked));
                 self.newest(server, volume, order.at.or(awaited.await?))
                     .await?
             }
