@@ -104,6 +104,6 @@ def test_wrong_clock() -> None:
     for host in first, second:
         until(f"{host.name} names the refusal", lambda: refusals(host), 120)  # noqa: B023
     assert "second" in refusals(first)[0]["title"] and "clocks" in refusals(first)[0]["next"]
-    wrong.set(0, second)
+    wrong.set(0)
     until("the incidents end", lambda: not status(first)["incidents"] and not status(second)["incidents"], 120)
     second.ask("label", "first", "clock=set")

@@ -36,7 +36,7 @@ class Clock:
 
 
 def ahead(host: Host) -> float:
-    """Seconds by which the daemon's clock is ahead."""
+    """Seconds by which the daemon's clock is ahead. The server's cached date never goes back."""
     socket = host.api.removeprefix("unix://")
     date = run("curl", "-so", "/dev/null", "-w", "%header{date}", "--unix-socket", socket, "http://node/v1/node")
     return parsedate_to_datetime(date).timestamp() - time.time()

@@ -99,7 +99,7 @@ def test_fleet_at_a_moment() -> None:
     for sales in "good", "damaged":
         in_till(hub, "saved", f"echo {sales} > sales")
         hub.ask("backup", "run", "p--at-saved")
-    good = min(json.loads(hub.ask("backup", "ls", "--json"))["backups"], key=lambda backup: backup["at"])
+    good = min(json.loads(hub.ask("backup", "ls", "--json")), key=lambda backup: backup["at"])
     for host in hub, saved, unsaved:
         host.power_off()
 
