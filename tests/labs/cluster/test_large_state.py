@@ -50,7 +50,7 @@ def test_full_sides() -> None:
     until("the sides have merged", lambda: min(secrets(a), secrets(b)) >= both - 1, 180)
     a.ask("token", "rm", "ci")
     until("the removal has arrived", lambda: "ci" not in b.ask("token", "ls").split())
-    b.ask("scale", "hello/hello=2")
+    b.ask("scale", "hello=2")
 
     (new := public("new")).start("--join", ticket)
     until("the new node has the state", lambda: secrets(new) == secrets(a), 180)
