@@ -29,7 +29,7 @@ def test_frozen_exec() -> None:
         run(OPTIONS.binary, "__supervise", "--freeze", stdin=order + "\n")
         pauses.append(time.monotonic() - begun)
         # A late event of the pause makes Docker take the container for paused once more, for a moment.
-        until("the container is thawed", lambda: host.docker("exec", "busy", "echo", "entered"), 10)
+        until("the container is thawed", lambda: host.docker("exec", "busy", "sleep", "0") == "", 10)
     report("pauses, the longest", f"{len(pauses)}, {max(pauses):.1f} s")
 
 
