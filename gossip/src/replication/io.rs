@@ -192,8 +192,8 @@ impl Message {
         match self {
             Self::Changes { changes, .. } => changes.iter().map(limits::change_weight).sum(),
             Self::Piece {
-                offset: 0, total, ..
-            } => limits::MAX_DOCUMENT_BYTES.min(*total),
+                offset: 0, bytes, ..
+            } => bytes.len(),
             Self::Summary { .. } | Self::Piece { .. } | Self::NextPiece { .. } => 100,
             Self::Sync { step, .. } => step.len(),
             Self::Document { saved, .. } => saved.len(),

@@ -29,6 +29,9 @@ const PIECE_BYTES: usize = MAX_PUSH_BYTES;
 /// Size from which a document goes in pieces to a peer that knows them.
 const PIECES_FROM: usize = 4 * PIECE_BYTES;
 
+/// Bytes of changes that a document in pieces may lack.
+const MAX_LACKED_BYTES: usize = MAX_DOCUMENT_BYTES / 2;
+
 /// Milliseconds after which a piece counts as lost. A connection gives up a message sooner, so copies of a piece never
 /// queue up on a slow link.
 const STALL_MS: u64 = 35_000;
@@ -44,6 +47,8 @@ const MAX_DOWNLOADS: usize = 2;
 pub(super) struct Upload {
     document: DocumentId,
     saved: Bytes,
+    /// The document's size when it was saved.
+    size: usize,
     /// The end of the last piece that was sent, and when, in monotonic milliseconds.
     sent: usize,
     sent_at: u64,
@@ -95,7 +100,7 @@ impl Replication {
         if !in_turn || !self.rate_limiter.may_ask(to, mono) {
             return;
         }
-        let saved = self.saved_for_peers();
+        let (saved, size) = self.saved_for_peers();
         let register = self.registers.table().get(to);
         let takes_pieces = register.map(|known| known.report.supports(Feature::LargeState));
         let (whole, most) = match takes_pieces {
@@ -124,6 +129,7 @@ impl Replication {
             peer.upload = Some(Upload {
                 document,
                 saved,
+                size,
                 sent: 0,
                 sent_at: mono,
             });
@@ -134,14 +140,16 @@ impl Replication {
         }
     }
 
-    /// Uploads of one document share their bytes. Anti-entropy delivers the changes that those lack.
-    fn saved_for_peers(&self) -> Bytes {
+    /// Uploads of one document share their bytes. Anti-entropy delivers the changes that those lack, which must be few:
+    /// all that a merge has added would exceed the peer's rate limit.
+    fn saved_for_peers(&self) -> (Bytes, usize) {
+        let (document, size) = (self.document.id(), self.document.size());
         let mut uploads = self.peers.values().filter_map(|peer| peer.upload.as_ref());
         uploads
-            .find(|upload| upload.document == self.document.id())
+            .find(|upload| upload.document == document && size < upload.size + MAX_LACKED_BYTES)
             .map_or_else(
-                || self.document.save_for_peer(),
-                |upload| upload.saved.clone(),
+                || (self.document.save_for_peer(), size),
+                |upload| (upload.saved.clone(), upload.size),
             )
     }
 
@@ -166,6 +174,11 @@ impl Replication {
             return;
         }
         let total = upload.saved.len();
+        // The first piece is only an offer, which a peer passes over while it loads from another node.
+        if offset > 0 && upload.sent <= PIECE_BYTES {
+            let bytes = MAX_DOCUMENT_BYTES.min(total);
+            self.rate_limiter.charge(to, bytes, mono);
+        }
         let end = total.min(offset + PIECE_BYTES);
         (upload.sent, upload.sent_at) = (end, mono);
         let bytes = upload.saved.slice(offset..end);

@@ -131,6 +131,6 @@ mod long {
         world.link_all();
         assert!(world.run_until(world.now + 60_000, TestCluster::agrees));
         assert_eq!(world.machine(2).desired().items.secrets.len(), stored);
-        assert_eq!(world.misbehaviour(), 0);
+        assert_eq!(world.misbehaviour(), 0, "{:?}", world.warnings);
     }
 }
