@@ -22,7 +22,7 @@ pub fn of(engine: &Engine, volume: &VolumeId) -> Vec<VolumeStandby> {
             at: standby.copy.at,
         });
     let mut found: Vec<VolumeStandby> = found.collect();
-    found.sort_by_key(|standby| (Reverse(standby.at), standby.node));
+    found.sort_by_cached_key(|standby| (Reverse(standby.at), standby.node_name.clone()));
     found
 }
 
