@@ -153,14 +153,12 @@ fn strict_singletons_are_never_two() {
 /// not even one after the other, and missing writes are reported.
 #[test]
 fn data_has_one_writer_although_copies_take_over() {
-    // In these, users promote the copies first.
-    for seed in [2, 3] {
-        assert!(assert_holds_in(Scenario::Standby, (5, 4), seed).promoted > 0);
-    }
-    for seed in [1, 4, 5] {
-        let run = assert_holds_in(Scenario::Standby, (5, 4), seed);
-        assert!(run.inherited > 0, "a copy takes over");
-    }
+    // Each change of the core changes what happens in a seed, so the cases are counted and not tied to seeds.
+    let runs = Vec::from_iter((1..=8).map(|seed| assert_holds_in(Scenario::Standby, (5, 4), seed)));
+    let promotions = runs.iter().filter(|run| run.promoted > 0).count();
+    let takeovers = runs.iter().filter(|run| run.inherited > 0).count();
+    assert!(promotions >= 2, "users promote in {promotions} runs");
+    assert!(takeovers >= 3, "a copy takes over in {takeovers} runs");
 }
 
 /// The replica goes on with both copies or with neither, and its data has one writer.
