@@ -59,6 +59,8 @@ pub(crate) struct Key {
     class: u16,
     dnssec_ok: bool,
     checking_disabled: bool,
+    /// Whether it goes to the upstreams of systemd-resolved, and not to its stub.
+    bypasses_stub: bool,
 }
 
 impl Key {
@@ -77,6 +79,7 @@ impl Key {
             class: query.class.into(),
             dnssec_ok: query.edns.is_some_and(|edns| edns.dnssec_ok),
             checking_disabled: fourth & flag::CD != 0,
+            bypasses_stub: false,
         }
     }
 }
@@ -149,11 +152,18 @@ pub(crate) fn forwarder(upstreams: Upstreams, own: Vec<SocketAddr>) -> (Forwarde
 }
 
 impl Forwarder {
+    fn key(&self, query: &Query<'_>, client: IpAddr) -> Key {
+        Key {
+            bypasses_stub: self.policy.bypasses_stub(client),
+            ..Key::of(query)
+        }
+    }
+
     /// Answers immediately if possible: for special-use names and from the cache.
     pub(crate) fn try_now(
         &self,
         query: &Query<'_>,
-        transport: Transport,
+        (transport, client): (Transport, IpAddr),
         now: Instant,
         reply: &mut Vec<u8>,
     ) -> Now {
@@ -177,8 +187,9 @@ impl Forwarder {
             answer.write(&mut out);
             return Now::Answered;
         }
+        let key = self.key(query, client);
         let mut cache = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
-        match cache.get(&Key::of(query), now) {
+        match cache.get(&key, now) {
             Some((stored, age)) => {
                 let stored = stored.clone();
                 drop(cache);
@@ -199,7 +210,7 @@ impl Forwarder {
             back,
             permits: self.permits.clone(),
         };
-        let job = Job::Ask(Arc::new(Key::of(query)), waiter);
+        let job = Job::Ask(Arc::new(self.key(query, client)), waiter);
         self.jobs.try_send(job).is_ok()
     }
 

@@ -30,6 +30,8 @@ pub(super) struct Policy {
     private_upstreams: AtomicBool,
     /// Whether a name without a dot is looked for in the host's search domains.
     searches: AtomicBool,
+    /// Whether the upstream is systemd-resolved, and asks this server in turn.
+    stub_asks_back: AtomicBool,
 }
 
 /// An answer that needs no upstream.
@@ -46,6 +48,7 @@ impl Policy {
             nonce: rand::random(),
             private_upstreams: AtomicBool::new(false),
             searches: AtomicBool::new(false),
+            stub_asks_back: AtomicBool::new(false),
         }
     }
 
@@ -55,6 +58,15 @@ impl Policy {
 
     pub(super) fn set_searches(&self, searches: bool) {
         self.searches.store(searches, Ordering::Relaxed);
+    }
+
+    pub(super) fn set_stub_asks_back(&self, asks_back: bool) {
+        self.stub_asks_back.store(asks_back, Ordering::Relaxed);
+    }
+
+    /// Whether the query may come from systemd-resolved, and must therefore not go to it.
+    pub(super) fn bypasses_stub(&self, client: IpAddr) -> bool {
+        self.stub_asks_back.load(Ordering::Relaxed) && crate::server::is_of_this_host(client)
     }
 
     /// The name of the loop probe for the upstream with this index, in wire form with the root label.

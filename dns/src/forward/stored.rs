@@ -52,9 +52,9 @@ impl Stored {
         }
     }
 
-    /// Whether the name exists, with or without records of the type.
-    pub(super) fn has_name(&self) -> bool {
-        self.code == ResponseCode::NoError
+    /// Whether the name does not exist. A failure says nothing about that.
+    pub(super) fn is_denial(&self) -> bool {
+        self.code == ResponseCode::NXDomain
     }
 
     /// Parses the reply to the query that was sent with `id`.

@@ -11,6 +11,7 @@ use tokio::time::{MissedTickBehavior, interval};
 
 use super::local::is_inside;
 use super::stored::Stored;
+use super::upstreams::{STUB, Stub};
 use super::{Forwarder, Job, Key, Upstreams, Waiter, exchange};
 use hickory_proto::rr::{DNSClass, RecordType};
 
@@ -37,6 +38,8 @@ pub(crate) struct Asking {
     source: Upstreams,
     own: Vec<SocketAddr>,
     upstreams: Arc<[SocketAddr]>,
+    /// Read only if the stub of systemd-resolved is an upstream. Only the stub knows which server has the names of a VPN.
+    stub: Stub,
     domains: Vec<Box<[u8]>>,
     /// Upstreams that forward queries back to this server.
     looped: Vec<SocketAddr>,
@@ -65,6 +68,7 @@ impl Asking {
             source,
             own,
             upstreams: Arc::default(),
+            stub: Stub::default(),
             domains: Vec::new(),
             looped: Vec::new(),
             first: 0,
@@ -119,7 +123,9 @@ impl Asking {
                 .map(|(stored, _)| stored.clone());
             drop(cache);
             match known {
-                Some(stored) if stored.has_name() => return waiter.deliver(Some(&stored), manner),
+                Some(stored) if !stored.is_denial() => {
+                    return waiter.deliver(Some(&stored), manner);
+                }
                 Some(_denied) => {}
                 None => {
                     waiter.search = Some((lone, index + 1));
@@ -137,7 +143,11 @@ impl Asking {
             let all = self.waiting.values().flatten();
             all.filter(|w| w.client == ip).count()
         };
-        if of_client(waiter.client) >= MAX_PER_CLIENT || self.upstreams.is_empty() {
+        let upstreams = match key.bypasses_stub {
+            true => self.stub.upstreams.as_slice().into(),
+            false => self.upstreams.clone(),
+        };
+        if of_client(waiter.client) >= MAX_PER_CLIENT || upstreams.is_empty() {
             return waiter.deliver(None, manner);
         }
         if let Some(others) = self.waiting.get_mut(&key) {
@@ -149,7 +159,7 @@ impl Asking {
         if self.exchanges.len() >= MAX_IN_FLIGHT {
             return waiter.deliver(None, manner);
         }
-        let asked = exchange::ask(self.upstreams.clone(), self.first, key.clone());
+        let asked = exchange::ask(upstreams, self.first, key.clone());
         let id = self.exchanges.spawn(asked).id();
         self.keys.insert(id, key.clone());
         self.waiting.insert(key, vec![waiter]);
@@ -181,7 +191,7 @@ impl Asking {
             cache.put(key.clone(), stored.clone(), Instant::now());
         }
         for mut waiter in self.waiting.remove(&key).unwrap_or_default() {
-            match waiter.search.take().filter(|_| !stored.has_name()) {
+            match waiter.search.take().filter(|_| stored.is_denial()) {
                 Some((lone, next)) => self.search(lone, next, waiter),
                 None => waiter.deliver(Some(&stored), self.forwarder.manner()),
             }
@@ -192,10 +202,16 @@ impl Asking {
     /// disk, so it runs on a blocking thread.
     async fn read_upstreams(&mut self) {
         let (source, own) = (self.source.clone(), self.own.clone());
-        let read = move || (source.read(&own), source.search_domains());
-        let Ok((found, domains)) = tokio::task::spawn_blocking(read).await else {
+        let read = move || {
+            let found = source.read(&own);
+            let stub = found.contains(&STUB).then(|| Stub::read(&own));
+            (found, stub.unwrap_or_default(), source.search_domains())
+        };
+        let Ok((found, stub, domains)) = tokio::task::spawn_blocking(read).await else {
             return;
         };
+        self.stub = stub;
+        self.follow_stub();
         self.domains = if found.is_empty() {
             Vec::new()
         } else {
@@ -215,9 +231,15 @@ impl Asking {
         }
     }
 
-    /// Uses only upstreams that do not forward queries back to this server.
+    fn follow_stub(&self) {
+        let asks_back = self.stub.asks_back || self.looped.contains(&STUB);
+        self.forwarder.policy.set_stub_asks_back(asks_back);
+    }
+
+    /// Uses only upstreams that do not forward queries back to this server. The stub may: its queries bypass it.
     fn use_upstreams(&mut self) {
-        let usable = self.probed.iter().filter(|a| !self.looped.contains(a));
+        let is_usable = |one: &&SocketAddr| **one == STUB || !self.looped.contains(one);
+        let usable = self.probed.iter().filter(is_usable);
         self.upstreams = usable.copied().collect();
         self.first = 0;
         let inside = self.upstreams.iter().all(|a| is_inside(a.ip()));
@@ -233,6 +255,7 @@ impl Asking {
                 class: DNSClass::IN.into(),
                 dnssec_ok: false,
                 checking_disabled: false,
+                bypasses_stub: false,
             });
             self.probes.spawn(exchange::probe(*upstream, key));
         }
@@ -245,6 +268,9 @@ impl Asking {
         };
         if !self.looped.contains(&upstream) {
             self.looped.push(upstream);
+            if upstream == STUB {
+                return self.follow_stub();
+            }
             tracing::warn!(
                 %upstream,
                 "this resolver forwards queries back to this server, so it is not used; choose another one with --upstream-dns"

@@ -1,19 +1,23 @@
 //! Selects the upstream resolvers for names outside the cluster.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use hickory_proto::rr::Name;
 
 const PORT: u16 = 53;
 
-/// Most search domains, as in older C libraries, and the most bytes that leave room for any first label.
-const MAX_DOMAINS: usize = 6;
+/// Most search domains, as in Kubernetes, and the most bytes that leave room for any first label.
+const MAX_DOMAINS: usize = 32;
 const MAX_DOMAIN: usize = 190;
 
 /// The stub of systemd-resolved, and the file that lists its upstreams.
-const STUB: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(127, 0, 0, 53)), PORT);
+pub(super) const STUB: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(127, 0, 0, 53)), PORT);
 const BEHIND_STUB: &str = "/run/systemd/resolve/resolv.conf";
+
+/// Written by `dunlin dns install` for a systemd-resolved that cannot delegate a domain, and then asks this server for
+/// other names too.
+const INSTALLED: &str = "/etc/systemd/resolved.conf.d/dunlin.conf";
 
 /// Most upstreams in use, as in the C library. With more, a failure would take longer than clients wait.
 const MAX_UPSTREAMS: usize = 3;
@@ -47,39 +51,45 @@ impl Upstreams {
 
     /// Resolver addresses, without duplicates and without this server's own.
     pub(super) fn read(&self, own: &[SocketAddr]) -> Vec<SocketAddr> {
-        let others = |list: Vec<SocketAddr>| {
-            let mut others: Vec<SocketAddr> = Vec::new();
-            for address in list {
-                if !is_own(address, own) && !others.contains(&address) {
-                    others.push(address);
-                }
-            }
-            others.truncate(MAX_UPSTREAMS);
-            others
-        };
         match self {
-            Self::Fixed(list) => others(list.clone()),
+            Self::Fixed(list) => others(list.clone(), own),
             Self::Files(files) => files
                 .iter()
                 .filter_map(|file| std::fs::read_to_string(file).ok())
-                .map(|text| others(behind_stub(name_servers(&text))))
+                .map(|text| others(name_servers(&text), own))
                 .find(|list| !list.is_empty())
                 .unwrap_or_default(),
         }
     }
 }
 
-/// If the host lists only the stub of systemd-resolved, returns the stub's upstreams, because the stub may be
-/// configured to forward to this server.
-fn behind_stub(servers: Vec<SocketAddr>) -> Vec<SocketAddr> {
-    if servers != [STUB] {
-        return servers;
+/// The settings of systemd-resolved that matter when its stub is the upstream.
+#[derive(Debug, Default)]
+pub(super) struct Stub {
+    /// Whether it is known to send queries for other names to this server.
+    pub(super) asks_back: bool,
+    pub(super) upstreams: Vec<SocketAddr>,
+}
+
+impl Stub {
+    pub(super) fn read(own: &[SocketAddr]) -> Self {
+        let listed = name_servers(&std::fs::read_to_string(BEHIND_STUB).unwrap_or_default());
+        Self {
+            asks_back: Path::new(INSTALLED).exists() || listed.iter().any(|one| is_own(*one, own)),
+            upstreams: others(listed, own),
+        }
     }
-    let behind = std::fs::read_to_string(BEHIND_STUB).map(|text| name_servers(&text));
-    behind
-        .ok()
-        .filter(|list| !list.is_empty())
-        .unwrap_or(servers)
+}
+
+fn others(list: Vec<SocketAddr>, own: &[SocketAddr]) -> Vec<SocketAddr> {
+    let mut others: Vec<SocketAddr> = Vec::new();
+    for address in list {
+        if !is_own(address, own) && !others.contains(&address) {
+            others.push(address);
+        }
+    }
+    others.truncate(MAX_UPSTREAMS);
+    others
 }
 
 fn is_own(address: SocketAddr, own: &[SocketAddr]) -> bool {

@@ -159,7 +159,7 @@ impl Current {
         };
 
         match &self.forwarder {
-            Some(forwarder) => match forwarder.try_now(&query, transport, now, reply) {
+            Some(forwarder) => match forwarder.try_now(&query, (transport, client), now, reply) {
                 Now::Answered if forwarder.is_permitted(client, reply) => Answer::Ready,
                 Now::Answered | Now::Ask => Answer::Ask(query),
             },
