@@ -13,9 +13,10 @@ use dunlin_lb::proxy::node_link::PORT_OFFSET;
 use dunlin_members::cluster::Belonging;
 use dunlin_members::cluster::{ClusterError, earlier_tickets};
 use dunlin_members::{HostOptions, clones, rejoin, upgrade};
+use dunlin_runtime::BoundIp;
 use dunlin_trust::{InviteKey, SecretKey, Ticket};
 
-use super::{UpError, publishing};
+use super::UpError;
 use crate::config::UpConfig;
 
 pub(super) struct Own {
@@ -27,6 +28,8 @@ pub(super) struct Own {
     pub(super) seed: [u8; 32],
     /// Whether the node's address is detected and may change.
     pub(super) follows: bool,
+    /// Behind NAT, it differs from the address in `member`, which other nodes use.
+    pub(super) bound: BoundIp,
     pub(super) publish_ip: IpAddr,
     /// Receives connections from peers to this node's replicas.
     pub(super) data_plane: UdpSocket,
@@ -74,15 +77,9 @@ pub(super) fn settle(
         boot: identity.boot,
         address,
     };
-    let publish_ip = publishing::bind_ip(config.advertise, &membership)
-        .map_err(|source| UpError::Bind { address, source })?;
-    let everywhere = membership
-        .local_addr()
-        .is_ok_and(|own| own.ip().is_unspecified());
-    let publish_ip = match everywhere && publish_ip.is_unspecified() {
-        true => Ipv4Addr::UNSPECIFIED.into(),
-        false => publish_ip,
-    };
+    let bound = BoundIp::of(&membership).map_err(|source| UpError::Bind { address, source })?;
+    // Only an address that the user has set confines published ports.
+    let publish_ip = config.advertise.map_or(BoundIp::ALL, |_| bound).ip();
     let data_plane = bind_data_plane(&membership)?;
     Ok((
         Own {
@@ -93,7 +90,8 @@ pub(super) fn settle(
             name,
             belonging,
             seed,
-            follows: everywhere && is_found(config),
+            follows: bound == BoundIp::ALL && is_found(config),
+            bound,
             publish_ip,
             data_plane,
             identity,

@@ -1,7 +1,6 @@
 //! Published ports: sets up the load balancer's listeners on this node and reports their events.
 
-use std::io;
-use std::net::{IpAddr, Ipv4Addr, UdpSocket};
+use std::net::IpAddr;
 
 use dunlin_api::EventRecord;
 use dunlin_base::clock::wall_millis;
@@ -16,15 +15,6 @@ pub(super) fn publisher(bind_ip: IpAddr, node: NodeId, events: EventLog) -> Publ
         ..Limits::default()
     };
     Publisher::new(bind_ip, move |event| report(&events, node, &event)).limits(limits)
-}
-
-/// The address on which the node publishes ports. If the user set the node's address, ports listen only there. If that
-/// address is not local (behind NAT), `membership` already listens on all addresses, and so do the ports.
-pub(super) fn bind_ip(advertise: Option<IpAddr>, membership: &UdpSocket) -> io::Result<IpAddr> {
-    match advertise {
-        Some(_) => Ok(membership.local_addr()?.ip()),
-        None => Ok(Ipv4Addr::UNSPECIFIED.into()),
-    }
 }
 
 fn report(events: &EventLog, node: NodeId, event: &PublishEvent) {
@@ -61,18 +51,6 @@ mod tests {
     use tokio_util::sync::CancellationToken;
 
     use super::*;
-
-    #[test]
-    fn publishes_where_the_node_is_said_to_be() {
-        let any: IpAddr = Ipv4Addr::UNSPECIFIED.into();
-        let own: IpAddr = [127, 0, 5, 1].into();
-        let foreign: IpAddr = [192, 0, 2, 1].into();
-        let on_own = UdpSocket::bind((own, 0)).unwrap();
-        let on_all = UdpSocket::bind((any, 0)).unwrap();
-        assert_eq!(bind_ip(Some(own), &on_own).unwrap(), own);
-        assert_eq!(bind_ip(Some(foreign), &on_all).unwrap(), any);
-        assert_eq!(bind_ip(None, &on_own).unwrap(), any);
-    }
 
     fn table(ports: Vec<PortSpec>) -> Arc<RouteTable> {
         let mut table = RouteTable::default();

@@ -3,7 +3,7 @@
 mod listeners;
 mod tunnel;
 
-use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
+use std::net::{SocketAddr, UdpSocket};
 use std::num::NonZeroU16;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -521,10 +521,7 @@ fn runtimes_config(config: &UpConfig, me: &Own) -> RuntimesConfig {
         node: me.member.node,
         cluster: me.belonging.name(),
         data_dir: config.data_dir.clone(),
-        advertise: match me.follows {
-            true => Ipv4Addr::UNSPECIFIED.into(),
-            false => me.member.address.ip(),
-        },
+        bound: me.bound,
         supervisor_command: vec![own.into_os_string(), supervisor::SUBCOMMAND.into()],
         allowed: config.runtime,
         resolver: None,

@@ -136,7 +136,7 @@ fn show(
     Ok(Exit::Ok)
 }
 
-/// The names that a resolver with these search domains and `ndots:2` tries, in order.
+/// The names that a resolver with these search domains and `ndots:4` tries, in order.
 fn candidates(name: &str, namespace: &str, suffix: &str) -> Vec<String> {
     if let Some(whole) = name.strip_suffix('.') {
         return vec![whole.to_owned()];
@@ -147,7 +147,7 @@ fn candidates(name: &str, namespace: &str, suffix: &str) -> Vec<String> {
     ];
     let whole = [name.to_owned()];
     match name.matches('.').count() {
-        0 | 1 => searched.into_iter().chain(whole).collect(),
+        0..=3 => searched.into_iter().chain(whole).collect(),
         _more => whole.into_iter().chain(searched).collect(),
     }
 }
@@ -161,7 +161,9 @@ mod tests {
         let of = |name| candidates(name, "shop", "d.internal");
         assert_eq!(of("web"), ["web.shop.d.internal", "web.d.internal", "web"]);
         assert_eq!(of("web.other")[1], "web.other.d.internal");
-        assert_eq!(of("a.b.c")[0], "a.b.c");
+        assert_eq!(of("tasks.web.app")[2], "tasks.web.app");
+        assert_eq!(of("_80._tcp.web.app")[2], "_80._tcp.web.app");
+        assert_eq!(of("a.b.c.d.e")[0], "a.b.c.d.e");
         assert_eq!(of("web."), ["web"]);
     }
 }

@@ -1,7 +1,8 @@
 //! The daemon's configuration for its runtimes.
 
 use std::ffi::OsString;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,9 +18,8 @@ pub struct RuntimesConfig {
     pub cluster: String,
     /// Holds `workloads/` and `volumes/`.
     pub data_dir: PathBuf,
-    /// The address at which replicas without their own address are reached. If the host's addresses may change, this is
-    /// the unspecified address, and the daemon reaches the replicas on loopback.
-    pub advertise: IpAddr,
+    /// Where replicas without their own address listen.
+    pub bound: BoundIp,
     /// The command that supervises a process, to which the attempt's directory is appended. Usually the daemon's own
     /// executable and [`crate::supervisor::SUBCOMMAND`]. Its first element is also run when a replica's program name is
     /// `dunlin`.
@@ -68,12 +68,34 @@ impl Default for ImageSettings {
     }
 }
 
-impl RuntimesConfig {
-    /// A stable address at which the daemon reaches replicas that have no address of their own.
-    pub(crate) fn own_address(&self) -> IpAddr {
-        match self.advertise {
-            IpAddr::V4(any) if any.is_unspecified() => Ipv4Addr::LOCALHOST.into(),
-            fixed => fixed,
+/// The address on which the daemon listens: one that this host has, or all of them. Only a socket gives one, since the
+/// address that other nodes use may belong to a router.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct BoundIp(IpAddr);
+
+impl BoundIp {
+    pub const LOOPBACK: Self = Self(IpAddr::V4(Ipv4Addr::LOCALHOST));
+    pub const ALL: Self = Self(IpAddr::V4(Ipv4Addr::UNSPECIFIED));
+
+    pub fn of(socket: &UdpSocket) -> io::Result<Self> {
+        let ip = socket.local_addr()?.ip();
+        Ok(if ip.is_unspecified() {
+            Self::ALL
+        } else {
+            Self(ip)
+        })
+    }
+
+    pub fn ip(self) -> IpAddr {
+        self.0
+    }
+
+    /// A stable address at which the daemon reaches a program that listens here.
+    pub(crate) fn reached_at(self) -> IpAddr {
+        if self == Self::ALL {
+            Self::LOOPBACK.0
+        } else {
+            self.0
         }
     }
 }
@@ -87,10 +109,10 @@ pub struct Resolver {
 }
 
 impl Resolver {
-    /// Number of dots from which a name is first tried as an absolute name. With two, `web.shop` resolves as a service
-    /// and its namespace before it is tried as an internet site, and so do names such as `tasks.web`. Other names with
-    /// one dot cost two more negative answers, which this host gives locally.
-    pub const DOTS: &str = "ndots:2";
+    /// Number of dots from which a name is first tried as an absolute name. The cluster's short names have up to three,
+    /// as in `_80._tcp.web.shop`, and an upstream's wildcard record must not capture them. Other names with so few
+    /// dots cost two more negative answers, which this host gives locally.
+    pub const DOTS: &str = "ndots:4";
 
     /// The DNS search domains of a replica in this namespace.
     pub fn search(&self, namespace: &str) -> [String; 2] {
@@ -137,5 +159,19 @@ impl Names {
             address: self.server.ip(),
             suffix: self.suffix.clone(),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_program_that_listens_on_all_addresses_is_reached_on_loopback() {
+        let of =
+            |ip: [u8; 4]| BoundIp::of(&UdpSocket::bind((IpAddr::from(ip), 0)).unwrap()).unwrap();
+        assert_eq!(of([0; 4]), BoundIp::ALL);
+        assert_eq!(of([0; 4]).reached_at(), Ipv4Addr::LOCALHOST);
+        assert_eq!(of([127, 0, 5, 1]).reached_at(), Ipv4Addr::new(127, 0, 5, 1));
     }
 }

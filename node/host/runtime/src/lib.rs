@@ -81,7 +81,7 @@ pub mod supervisor;
 mod trial;
 mod usage;
 
-pub use config::{ImageSettings, Names, Resolver, RuntimesConfig};
+pub use config::{BoundIp, ImageSettings, Names, Resolver, RuntimesConfig};
 pub use dunlin_files::durable;
 pub use exec::{ExecInput, ExecOrder, ExecOutput, ExecStdio, FileAct};
 pub use files::volatile_dir;

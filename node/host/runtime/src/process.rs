@@ -77,7 +77,7 @@ struct Inner {
     /// Address at which the daemon reaches the ports of replicas.
     address: IpAddr,
     /// Listen address of replicas that publish ports in host mode.
-    advertise: IpAddr,
+    bound: IpAddr,
     files: Files,
     outputs: OutputFiles,
     supervisor: Vec<OsString>,
@@ -123,8 +123,8 @@ impl ProcessRuntime {
             inner: Arc::new(Inner {
                 workloads,
                 volumes: VolumeRoot::below(&config.data_dir),
-                address: config.own_address(),
-                advertise: config.advertise,
+                address: config.bound.reached_at(),
+                bound: config.bound.ip(),
                 files,
                 outputs: OutputFiles::below(&config.data_dir),
                 supervisor: config.supervisor_command.clone(),

@@ -222,7 +222,7 @@ fn runtimes(node: NodeId, folder: &Path) -> RuntimesConfig {
         node,
         cluster: "model".to_owned(),
         data_dir: folder.to_owned(),
-        advertise: Ipv4Addr::LOCALHOST.into(),
+        bound: dunlin_runtime::BoundIp::LOOPBACK,
         supervisor_command: ["sh", "-c", FREEZER].map(Into::into).to_vec(),
         allowed: RuntimeKind::Docker,
         resolver: None,

@@ -332,7 +332,7 @@ mod tests {
         assert_eq!(host.dns.unwrap(), ["10.93.0.1"]);
         let search = ["shop.dunlin.internal", "dunlin.internal"];
         assert_eq!(host.dns_search.unwrap(), search);
-        assert_eq!(host.dns_options.unwrap(), ["ndots:2"]);
+        assert_eq!(host.dns_options.unwrap(), ["ndots:4"]);
     }
 
     #[test]

@@ -218,7 +218,7 @@ impl Inner {
     ) -> Option<IpAddr> {
         let mode = found.host_config.as_ref()?.network_mode.as_deref()?;
         if mode == "host" {
-            return Some(self.advertise);
+            return Some(self.host_address);
         }
         let other = engine
             .inspect(mode.strip_prefix(OF_CONTAINER)?)

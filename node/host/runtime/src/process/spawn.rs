@@ -286,7 +286,7 @@ impl Inner {
         let mut ports = workload.spec.ports.iter();
         let traffic = &workload.spec.traffic;
         match ports.any(|port| port.publish_mode == PublishMode::Host) {
-            true => self.advertise,
+            true => self.bound,
             // Refused clients must not reach its own port either.
             false if !(traffic.allow.is_empty() && traffic.deny.is_empty()) => {
                 std::net::Ipv4Addr::LOCALHOST.into()

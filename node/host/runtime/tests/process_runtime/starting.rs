@@ -66,7 +66,7 @@ async fn a_replica_finds_names_where_its_node_answers_them() {
             said.contains(&format!("127.64.0.1:{port}\n{search}\n")),
             "{said}"
         );
-        let own = format!("nameserver 127.64.0.1\nsearch {search}\noptions ndots:2\n");
+        let own = format!("nameserver 127.64.0.1\nsearch {search}\noptions ndots:4\n");
         let may = rustix::process::geteuid().is_root() && !of_host.is_empty();
         if port == 53 && may {
             assert!(said.contains(&own), "{said}");

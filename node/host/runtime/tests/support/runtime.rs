@@ -128,7 +128,7 @@ impl Lab {
             node,
             cluster: "test".into(),
             data_dir: directory.path().to_owned(),
-            advertise: "127.0.0.1".parse().unwrap(),
+            bound: dunlin_runtime::BoundIp::LOOPBACK,
             supervisor_command: vec![env!("CARGO_BIN_EXE_dunlin_test_supervisor").into()],
             allowed,
             resolver: None,

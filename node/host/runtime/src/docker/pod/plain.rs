@@ -96,7 +96,7 @@ impl Inner {
         match value {
             EntryValue::Template(text) => Ok(environment::fill_in(text, whole)),
             EntryValue::PodAddress if !is_on_host => whole.addresses.first().map(|own| own.ip.to_string()).ok_or_else(|| "it asks for its address, which this node cannot choose before the start; `dunlin doctor` says why".to_owned()),
-            _ => Ok(host_address(self.advertise).to_string()),
+            _ => Ok(host_address(self.host_address).to_string()),
         }
     }
 }
