@@ -537,6 +537,17 @@ impl ContainerOptions {
         network.into_iter().chain(others)
     }
 
+    /// Whether it may change its routes and its packet filter. A VPN client does, and lets out only its own subnets.
+    pub fn manages_its_network(&self) -> bool {
+        self.privileged || self.cap_add.iter().any(|name| Self::gives_net_admin(name))
+    }
+
+    /// Whether this entry of `cap_add` gives the capability `NET_ADMIN`.
+    pub fn gives_net_admin(name: &str) -> bool {
+        let name = name.to_ascii_uppercase();
+        name.ends_with("NET_ADMIN") || name == "ALL"
+    }
+
     /// Prefix of a service name in an option that shares that service's kernel namespace.
     pub const OF_SERVICE: &'static str = "service:";
 }

@@ -84,8 +84,8 @@ impl<'z> Caller<'z> {
                 .then(|| self.own_records(&target, kind))
                 .flatten();
         }
-        // Resolvers apply no search domain to a name with two dots, such as the alias `db.example.com`. The suffix
-        // alone is the last search domain, so the caller's own project has come first.
+        // Some resolvers apply no search domain to an alias such as `db.example.com`. The suffix alone is the last
+        // search domain, so the caller's own project has come first.
         let aliases: Vec<_> = self
             .namespaces()
             .into_iter()
@@ -327,10 +327,16 @@ fn gets_own_addresses(caller: &Replica<'_>, key: &ServiceKey, spec: &ServiceSpec
     let is_peer = caller.key == key
         || (caller.key.namespace() == key.namespace()
             && !caller.spec.policy.peers.is_disjoint(&spec.policy.peers));
+    // Virtual addresses lie outside of its subnets.
+    let is_vpn = caller
+        .spec
+        .container
+        .as_ref()
+        .is_some_and(|options| options.manages_its_network());
     !wakes
         && !spec.traffic.needs_proxy()
         && spec
             .traffic
             .endpoint_mode
-            .map_or(is_peer, |mode| mode == EndpointMode::Dnsrr)
+            .map_or(is_peer || is_vpn, |mode| mode == EndpointMode::Dnsrr)
 }

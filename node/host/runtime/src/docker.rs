@@ -60,6 +60,7 @@ mod follow;
 mod foreign;
 mod freeze;
 mod front;
+mod gateway_dns;
 mod gateways;
 mod gpus;
 mod guard;
@@ -161,7 +162,7 @@ pub(super) struct DockerRuntime {
 struct Inner {
     owner: Owner,
     places: Places,
-    advertise: IpAddr,
+    host_address: IpAddr,
     resolver: Option<Resolver>,
     files: Files,
     outputs: OutputFiles,
@@ -248,7 +249,7 @@ impl DockerRuntime {
             inner: Arc::new(Inner {
                 owner: Owner::new(&config.cluster, config.node),
                 places,
-                advertise: config.own_address(),
+                host_address: config.bound.reached_at(),
                 resolver: config.resolver.clone(),
                 pods: pod::Pods::new(&config.data_dir, &files),
                 partners: join::Partners::default(),

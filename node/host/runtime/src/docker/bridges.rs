@@ -399,6 +399,7 @@ impl Inner {
             return;
         };
         seal_again(&networks).await;
+        self.keep_gateway_dns(containers).await;
         self.note_installed(engine).await;
         let Ok(_alone) = alone else {
             return;

@@ -157,7 +157,7 @@ impl Owner {
             .into()
     }
 
-    fn node_part(&self) -> String {
+    pub(super) fn node_part(&self) -> String {
         let mut node = self.node.to_string();
         node.truncate(NODE_CHARS);
         node

@@ -25,6 +25,7 @@ use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use tracing::{debug, info, warn};
 
 use super::super::StartError;
+use super::translation::manages_its_network;
 use super::{Engine, Inner};
 use crate::network::{iptables, tools};
 
@@ -161,7 +162,8 @@ impl Inner {
         let (Some(pid), Some(own)) = (pid.filter(|pid| *pid > 0), own) else {
             return Ok(());
         };
-        if self.reach.is_certain() {
+        // A VPN container may block the test itself.
+        if self.reach.is_certain() || manages_its_network(found) {
             return Ok(());
         }
         if !self.reach.had_nat.load(Ordering::Relaxed) {
@@ -202,7 +204,8 @@ impl super::DockerRuntime {
         let found = tokio::time::timeout(PATIENCE, engine.inspect(container))
             .await
             .ok()?
-            .ok()?;
+            .ok()
+            .filter(|found| !manages_its_network(found))?;
         let (pid, own) = (found.state.as_ref()?.pid?, super::start::address(&found)?);
         let tried = match address {
             Some(address) => {

@@ -27,7 +27,8 @@ impl Inner {
         };
         let host = found.host_config.as_ref();
         let asked = host.and_then(|host| host.dns.as_deref());
-        let is_ours = asked.is_some_and(|asked| asked == [server.to_string()]);
+        let is_ours = asked.is_some_and(|asked| asked == [server.to_string()])
+            && !super::translation::manages_its_network(found);
         let path = found.resolv_conf_path.clone();
         let path = path.filter(|path| is_ours && !engine.remote && !path.is_empty());
         let Some(path) = path else {

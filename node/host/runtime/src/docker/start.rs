@@ -1,6 +1,6 @@
 //! Starting a container.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
 use bollard::errors::Error;
@@ -21,7 +21,9 @@ use super::join::Joined;
 use super::naming::{Labelled, setting_label};
 use super::previous::PreviousContainer;
 use super::setting::Setting;
-use super::{Engine, Inner, create, health, hooks, join, segments, sources, translation};
+use super::{
+    Engine, Inner, create, gateway_dns, health, hooks, join, segments, sources, translation,
+};
 
 const MAX_MESSAGE: usize = 300;
 
@@ -32,6 +34,7 @@ const MAX_EXPOSED: usize = 32;
 pub(super) struct Surroundings<'a> {
     pub(super) attached: Option<AttachedBridges>,
     joined: Joined,
+    gateway_dns: Option<Ipv4Addr>,
     /// A hash of all these settings.
     pub(super) setting: String,
     /// Prevents the bridges from being removed before the container is attached.
@@ -118,7 +121,7 @@ impl Inner {
         let setting = Setting {
             outputs: &workload.given,
             resolver: self.resolver.as_ref(),
-            publish_on: engine.rootless.then_some(self.advertise),
+            publish_on: engine.rootless.then_some(self.host_address),
             bridges: local.as_ref().map(|all| (&*all.first, &*all.others)),
             joined: &joined,
         };
@@ -128,6 +131,7 @@ impl Inner {
                 .adopted(workload)
                 .values()
                 .fold(setting.label(), |label, name| format!("{label} {name}")),
+            gateway_dns: self.gateway_dns(engine, workload, attached.as_ref()).await,
             attached,
             joined,
             _in_use: in_use,
@@ -168,7 +172,7 @@ impl Inner {
             ..
         } = surroundings;
         let _permit = self.permit(context).await?;
-        let publish_on = engine.rootless.then_some(self.advertise);
+        let publish_on = engine.rootless.then_some(self.host_address);
         let binds = self.files.binds(workload);
         let resolver = self.resolver.as_ref();
         let volumes = self.open_volumes(engine, workload).await?;
@@ -185,6 +189,9 @@ impl Inner {
             attached.apply(&mut body);
         }
         join::apply(joined, &workload.spec, &mut body);
+        if let Some(gateway) = surroundings.gateway_dns {
+            gateway_dns::apply(gateway, engine, &mut body);
+        }
         let labels = body.labels.get_or_insert_default();
         labels.insert(setting_label(), setting.clone());
         super::pod::label(workload, labels);
@@ -412,7 +419,7 @@ impl Inner {
         let named = binding.host_ip.as_ref().and_then(|ip| ip.parse().ok());
         let address = named
             .filter(|ip: &IpAddr| !ip.is_unspecified() && port.publish_mode != PublishMode::Host)
-            .unwrap_or(self.advertise);
+            .unwrap_or(self.host_address);
         Some(SocketAddr::new(address, number))
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bollard::models::ContainerInspectResponse;
 use dunlin_clients::Origin;
-use dunlin_state::model::{Networks, NodeId, SlotId};
+use dunlin_state::model::{ContainerOptions, Networks, NodeId, SlotId};
 
 use super::{DockerRuntime, Engine, Inner, segments};
 use crate::network::tools;
@@ -29,15 +29,10 @@ pub(super) fn started(
     })
 }
 
-fn manages_its_network(found: &ContainerInspectResponse) -> bool {
+pub(super) fn manages_its_network(found: &ContainerInspectResponse) -> bool {
     found.host_config.as_ref().is_some_and(|host| {
-        let mut added = host
-            .cap_add
-            .iter()
-            .flatten()
-            .map(|name| name.to_ascii_uppercase());
-        host.privileged == Some(true)
-            || added.any(|name| name.ends_with("NET_ADMIN") || name == "ALL")
+        let mut added = host.cap_add.iter().flatten();
+        host.privileged == Some(true) || added.any(|name| ContainerOptions::gives_net_admin(name))
     })
 }
 
