@@ -1,7 +1,9 @@
 """Calls between the containers of one host stay in the kernel."""
 
 import json
+import os
 import re
+import shutil
 import signal
 import subprocess
 import time
@@ -13,6 +15,7 @@ from harness import engines
 from harness.checks import repeating, require, until
 from harness.hosts import Host, public
 from harness.images import IMAGE, form
+from harness.options import OPTIONS
 from harness.rules import CALLS, Lab, service
 from harness.services import replicas
 
@@ -176,6 +179,32 @@ def test_kernel_blocked() -> None:
     require(answer.startswith("1 "), f"the answer is {answer}")
     host.nft("delete table bridge wall")
     until("the kernel takes over", lambda: "calls by name: kernel" in host.ask("routes", "p/db"))
+
+
+# Stands for a kernel without the module nft_numgen, which only a rule for several replicas needs.
+WITHOUT_NUMGEN = """#!/bin/sh
+[ "$*" = "-f -" ] || exec {nft} "$@"
+rules=$(cat)
+case $rules in *numgen*) echo "Error: Could not process rule" >&2; exit 1 ;; esac
+echo "$rules" | {nft} -f -
+"""
+
+
+@pytest.mark.long
+def test_kernel_refuses() -> None:
+    """a caller whose new rules do not load loses its old ones, and reaches a restarted replica through the proxy"""
+    (tools := OPTIONS.work / "tools").mkdir()
+    (tools / "nft").write_text(WITHOUT_NUMGEN.format(nft=shutil.which("nft")))
+    (tools / "nft").chmod(0o755)
+    os.environ["PATH"] = f"{tools}:{os.environ['PATH']}"
+    shop = Shop()
+    settings = "/proc/sys/net/netfilter/nf_conntrack_tcp_timeout_close_wait"
+    assert int(shop.host.ask("exec", "p/web", "--", "cat", settings)) >= 3600, "a half-closed call would be forgotten"
+    shop.host.ask("scale", "p/db=2")
+    until("`routes` names the reason", lambda: "Could not process rule" in shop.host.ask("routes", "p/db"))
+    shop.host.ask("restart", "p/db")
+    version, caller = shop.call()
+    assert version == "1" and caller != shop.own
 
 
 # The default rules of ufw and firewalld, as far as they concern containers.

@@ -38,7 +38,10 @@ const HANDSHAKE: Duration = Duration::from_secs(2);
 /// Tags per page, maximum bytes per page, and maximum pages read.
 const PAGE: usize = 1_000;
 const MAX_ANSWER: usize = 4 * 1024 * 1024;
-const MAX_PAGES: usize = 50;
+const MAX_PAGES: usize = 500;
+
+/// Most bytes of all pages together.
+const MAX_LIST: usize = 32 * 1024 * 1024;
 
 /// Redirects and logins before an answer.
 const MAX_STEPS: usize = 6;
@@ -127,7 +130,9 @@ impl Registry {
 
     pub(crate) async fn tags(&self) -> Result<Vec<String>, TagError> {
         let listed = timeout(DEADLINE, self.pages_of_tags()).await;
-        let listed = listed.unwrap_or_else(|_elapsed| Err("it does not answer in time".into()));
+        let listed = listed.unwrap_or_else(|_elapsed| {
+            Err(format!("the list takes longer than {} s", DEADLINE.as_secs()).into())
+        });
         let Self { origin, path, .. } = self;
         listed.map_err(|error| TagError {
             reason: format!(
@@ -139,18 +144,27 @@ impl Registry {
     }
 
     async fn pages_of_tags(&self) -> Result<Vec<String>, TagError> {
-        let mut next = Some(format!("/v2/{}/tags/list?n={PAGE}", self.path));
-        let mut found = Vec::new();
+        let mut page = format!("/v2/{}/tags/list?n={PAGE}", self.path);
+        let (mut found, mut bytes) = (Vec::new(), 0);
         for _ in 0..MAX_PAGES {
-            let Some(page) = next else {
-                break;
-            };
             let answer = whole(self.request(Method::GET, &page, &[]).await?).await?;
             let Tags { tags } = read(&answer)?;
             found.extend(tags.into_iter().flatten());
-            next = next_page(&answer);
+            bytes += answer.body().len();
+            match next_page(&answer) {
+                None => return Ok(found),
+                Some(_) if bytes > MAX_LIST => break,
+                Some(next) => page = next,
+            }
         }
-        Ok(found)
+        // Some registries list the newest tags last.
+        Err(TagError {
+            reason: format!(
+                "it has more than {} tags; follow one tag instead of a range",
+                found.len()
+            ),
+            is_final: true,
+        })
     }
 
     /// The media type and the bytes of a manifest or an index.

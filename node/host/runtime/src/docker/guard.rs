@@ -306,18 +306,23 @@ impl Inner {
     async fn pass(&self, state: &mut State, depth: Depth) -> Result<(), String> {
         let guarding = &self.guarding;
         let table = guarding.routes.get().map(|routes| routes.borrow().clone());
-        // Without a table or an engine, the rules of the previous daemon are the best there are.
-        let Some((table, engine)) = table.filter(|t| !t.nodes.is_empty()).zip(self.client()) else {
+        // Containers may outlive their engine, and their callers' addresses go on changing.
+        let engine = self.client();
+        let knows_guests = engine.is_some() || !state.kernel.enforced.is_empty();
+        // Otherwise the rules of the previous daemon are the best there are.
+        let Some(table) = table.filter(|table| !table.nodes.is_empty() && knows_guests) else {
             return Ok(());
         };
-        let obstacle = self.host_obstacle(&engine);
+        let obstacle = engine.as_ref().and_then(|one| self.host_obstacle(one));
         if depth == Depth::Kernel && obstacle.is_none() {
             // A user may have restarted a container at the engine.
             let host = links::of_host().await?;
             (state.guests).retain(|_, guest| guest.ports.iter().all(|port| host.has(port)));
         }
-        if depth >= Depth::Containers || !state.is_listed {
-            self.list_guests(&engine, state, obstacle.is_none()).await?;
+        if let Some(engine) = &engine
+            && (depth >= Depth::Containers || !state.is_listed)
+        {
+            self.list_guests(engine, state, obstacle.is_none()).await?;
         }
         for (container, guest) in &mut state.guests {
             guest.follow(&table);

@@ -43,7 +43,7 @@ impl Inner {
             return Ok(());
         }
         places.sort_unstable();
-        let inherited = self.engines_volumes(engine, previous).await;
+        let inherited = self.engines_volumes(engine, previous).await?;
         let mut mounts = Vec::new();
         for place in places {
             if let Some(name) = inherited.get(plain(&place)) {
@@ -84,18 +84,27 @@ impl Inner {
         &self,
         engine: &Engine,
         previous: &[PreviousContainer],
-    ) -> BTreeMap<String, String> {
+    ) -> Result<BTreeMap<String, String>, StartError> {
         let Some(newest) = previous.first() else {
-            return BTreeMap::new();
+            return Ok(BTreeMap::new());
         };
-        let found = engine.inspect(&newest.container).await.unwrap_or_default();
+        let found = match engine.inspect(&newest.container).await {
+            Ok(found) => found,
+            Err(error) if super::start::status(&error) == Some(404) => return Ok(BTreeMap::new()),
+            // The replica would start with empty volumes.
+            Err(error) => {
+                return Err(StartError::transient(format!(
+                    "its previous container cannot be inspected: {error}"
+                )));
+            }
+        };
         let mounts = found.mounts.into_iter().flatten();
         let volumes = mounts.filter(|mount| mount.typ.as_deref() == Some("volume"));
         let named = volumes.filter_map(|mount| Some((mount.destination?, mount.name?)));
-        named
+        Ok(named
             .filter(|(_, name)| is_engines(name))
             .map(|(place, name)| (plain(&place).to_owned(), name))
-            .collect()
+            .collect())
     }
 
     /// Anonymous volumes of a container.

@@ -47,6 +47,11 @@ async fn serve(listener: TcpListener) {
             "/v2/team/web/manifests/1" if !std::mem::replace(&mut is_pulled, true) => {
                 ("200 OK", String::new(), INDEX)
             }
+            "/v2/endless/tags/list?n=1000" => (
+                "200 OK",
+                "Link: </v2/endless/tags/list?n=1000>; rel=\"next\"\r\n".to_owned(),
+                r#"{"tags":["1.0"]}"#,
+            ),
             "/v2/limited/tags/list?n=1000" => ("429 Too Many Requests", String::new(), ""),
             "/v2/none/tags/list?n=1000" => {
                 ("200 OK", String::new(), r#"{"name":"none","tags":null}"#)
@@ -88,6 +93,18 @@ async fn all_tags_are_listed_with_a_token_for_the_login() {
     registry.path = "limited".to_owned();
     let limited = registry.tags().await.unwrap_err().reason;
     assert!(limited.contains("Too Many Requests"), "{limited}");
+    server.abort();
+}
+
+#[tokio::test]
+async fn a_list_of_tags_that_does_not_end_is_an_error() {
+    let (mut registry, server) = registry(None).await;
+    registry.path = "endless".to_owned();
+    let error = registry.pages_of_tags().await.unwrap_err();
+    assert!(
+        error.is_final && error.reason.contains("more than 500 tags"),
+        "{error:?}"
+    );
     server.abort();
 }
 

@@ -17,9 +17,14 @@ use crate::network::tools;
 /// Timeout for a test packet, which only crosses a bridge.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// Without it, a segment that the tracking finds out of its window is not translated, and the caller answers it with a
-/// reset.
-const LIBERAL: &str = "/proc/sys/net/netfilter/nf_conntrack_tcp_be_liberal";
+/// Settings of the tracking of connections.
+const TRACKING: [(&str, &str); 2] = [
+    // Without it, a segment that the tracking finds out of its window is not translated, and the caller answers it
+    // with a reset.
+    ("be_liberal", "1"),
+    // A caller that has closed its sending side would lose an answer that takes more than the usual minute.
+    ("timeout_close_wait", "86400"),
+];
 
 /// It holds no descriptor, which would keep the container's interfaces and addresses alive after its end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -70,7 +75,15 @@ impl Namespace {
         let mut command = tools::command("nft", &["-f", "-"])?;
         let child = self.run(move || command.spawn()).await;
         tools::finish("nft", child, script).await?;
-        let _read_only = self.run(|| fs::write(LIBERAL, "1")).await;
+        let set = |(name, value): (&str, &str)| {
+            fs::write(
+                format!("/proc/sys/net/netfilter/nf_conntrack_tcp_{name}"),
+                value,
+            )
+        };
+        let _read_only = self
+            .run(move || TRACKING.into_iter().try_for_each(set))
+            .await;
         Ok(())
     }
 

@@ -10,7 +10,6 @@ use futures::StreamExt as _;
 use tokio::time::Instant;
 use tracing::warn;
 
-use super::namespace::Namespace;
 use super::plan::{Detour, Plan, Rules, ServicePort, Target};
 use super::proofs::{Proofs, Test};
 use super::{AT_ONCE, Caller, RETRY, Translation, netfilter, script, tally};
@@ -104,13 +103,14 @@ impl Translation {
         let loading = Vec::from_iter(
             loads
                 .into_iter()
-                .map(|(id, caller, rules)| self.load(id, caller.namespace, rules)),
+                .map(|(id, caller, rules)| self.load(id, caller, rules)),
         );
         let loading = futures::stream::iter(loading).buffer_unordered(AT_ONCE);
         loading.collect::<()>().await;
     }
 
-    async fn load(&self, id: String, namespace: Namespace, rules: Rules) {
+    async fn load(&self, id: String, before: Caller, rules: Rules) {
+        let namespace = before.namespace;
         let marked = match self.mark.exists() {
             true => Ok(()),
             false => std::fs::write(&self.mark, "").map_err(|error| error.to_string()),
@@ -120,6 +120,11 @@ impl Translation {
             namespace.load(&script::script(&rules)).await
         }
         .await;
+        // The old rules may lead to replicas that are gone. Without rules, calls reach the proxy.
+        let has_rules = before.loaded.is_none_or(|old| !old.is_empty());
+        let is_emptied = result.is_err()
+            && has_rules
+            && namespace.load(&script::script(&Rules::new())).await.is_ok();
         let mut known = self.known();
         for target in rules.values().flat_map(|rule| &rule.targets) {
             known
@@ -136,6 +141,9 @@ impl Translation {
                     warn!(slot = %one.container.slot, why, "its calls cannot be kept in the kernel");
                 }
                 caller.failure = Some((Instant::now(), why));
+                if is_emptied {
+                    caller.loaded = Some(Arc::default());
+                }
             }
             (Ok(()), Some(caller)) => {
                 (caller.loaded, caller.has_table, caller.failure) =
