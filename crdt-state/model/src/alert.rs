@@ -143,7 +143,7 @@ pub struct Notice {
     pub alert: String,
     /// The text that was sent.
     pub text: String,
-    /// How many times the alert has fired.
+    /// Rises each time that the alert fires.
     pub episode: u32,
     /// Whether the message reported the alert as resolved.
     pub solved: bool,

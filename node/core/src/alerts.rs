@@ -299,7 +299,7 @@ impl Alerts {
             .filter_map(|(name, notes)| Some((name.as_str(), last(Some(notes), view)?)));
         for (name, next) in self
             .incidents
-            .outstanding(receiver, &latest.collect(), view, now.mono)
+            .outstanding(receiver, &latest.collect(), view, now)
         {
             let topic = (receiver.clone(), name);
             let since = *self.pending.entry(topic.clone()).or_insert(now.mono);

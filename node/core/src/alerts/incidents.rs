@@ -5,12 +5,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use dunlin_state::Now;
 use dunlin_state::model::{
     Finding, Impact, ItemKey, Level, NodeId, Notice, NoticeStage, Phrase, Receiver, ServiceKey,
 };
 use dunlin_trust::PublicKey;
 
-use super::notices::Next;
+use super::notices::{Next, first_episode};
 use crate::cluster::ClusterView;
 use crate::cluster::liveness::NodeHealth;
 use crate::verdict::{Fault, Faults, rule, split};
@@ -162,7 +163,7 @@ impl Incidents {
         receiver: &ItemKey,
         last: &BTreeMap<&str, Notice>,
         view: &ClusterView,
-        now: u64,
+        Now { mono: now, wall }: Now,
     ) -> Vec<(String, Next)> {
         let open: Vec<&Notice> = last.values().filter(|notice| !notice.solved).collect();
         let ended = self.note_open(receiver, &open, now);
@@ -197,10 +198,11 @@ impl Incidents {
                 firing.reported.contains(receiver) && last.contains_key(name.as_str());
             let is_news = open.iter().any(|notice| is_renewed(notice, fault));
             if is_due && !cause.is_some_and(hears) && (is_news || !is_reported && !is_covered()) {
-                let episode = last
-                    .get(name.as_str())
-                    .map_or(0, |last| last.episode)
-                    .saturating_add(1);
+                let last = last.get(name.as_str());
+                let episode = last.map_or_else(
+                    || first_episode(wall),
+                    |last| last.episode.saturating_add(1),
+                );
                 messages.push((
                     name.clone(),
                     Next {

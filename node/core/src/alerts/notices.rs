@@ -59,6 +59,13 @@ pub(super) fn topic(notice: &Notice) -> Topic {
     (notice.receiver.clone(), notice.alert.clone())
 }
 
+/// The number of an episode that follows no known one: the beginning of this hour, in seconds. Notices are forgotten
+/// after a day, and counting from 1 again would repeat an id, which mailboxes take for a duplicate. Two senders agree
+/// on the hour, and an alert has fewer episodes than the hour has seconds.
+pub(super) fn first_episode(wall: u64) -> u32 {
+    u32::try_from(wall / 3_600_000 * 3_600).unwrap_or(1).max(1)
+}
+
 /// Identifies one episode of an alert, identically on every node.
 pub(super) fn id(name: &str, episode: u32) -> String {
     format!("{:016x}", mix(text_hash(name), episode.into()))

@@ -75,6 +75,30 @@ fn a_lost_node_is_reported_once_and_once_more_when_it_is_back() {
 }
 
 #[test]
+fn an_outage_has_a_new_id_after_the_last_one_is_forgotten() {
+    let mut cluster = cluster(3);
+    for round in 0..2 {
+        cluster.kill(node_id(2));
+        cluster.run(60_000);
+        cluster.boot(node_id(2));
+        cluster.run(26 * 3_600_000);
+        // Any change makes the nodes look at their notices again.
+        add(&mut cluster, &receiver(&format!("shop{round}")));
+        cluster.run(60_000);
+        let mut reports = (0..3).map(|node| cluster.controller(node).report());
+        assert!(reports.all(|report| report.notices.is_empty()));
+    }
+    let ids = Vec::from_iter(
+        cluster
+            .notified
+            .iter()
+            .map(|(.., message)| &message.alerts[0].id),
+    );
+    assert_eq!((ids.len(), ids[0], ids[2]), (4, ids[1], ids[3]));
+    assert_ne!(ids[0], ids[2]);
+}
+
+#[test]
 fn another_node_sends_what_the_first_one_cannot() {
     let mut cluster = cluster(4);
     cluster.kill(node_id(0));
