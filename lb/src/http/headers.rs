@@ -159,12 +159,18 @@ pub(super) fn behind_proxy(headers: &HeaderMap, arrival: Arrival, trusted: &[Cid
             break;
         }
     }
-    let proto = headers.get("x-forwarded-proto");
-    let secure = arrival.secure || proto.is_some_and(|proto| proto == "https");
+    let secure = arrival.secure || says_https(headers);
     if secure && !arrival.secure {
         to.set_port(443);
     }
     Arrival { from, to, secure }
+}
+
+/// Whether a proxy in front says that its client has used HTTPS.
+pub(super) fn says_https(headers: &HeaderMap) -> bool {
+    headers
+        .get("x-forwarded-proto")
+        .is_some_and(|proto| proto == "https")
 }
 
 /// Takes the memory of headers that are no longer needed, unless it is too much for an idle connection to keep.

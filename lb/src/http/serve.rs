@@ -28,6 +28,8 @@ use crate::proxy::{Pool, TurnedAway, add};
 /// The path prefix of ACME challenges (RFC 8555).
 const CHALLENGE: &str = "/.well-known/acme-challenge/";
 
+const TOO_OLD: &str = "this node's release is too old to serve this; ask another one";
+
 #[derive(Debug, Clone, Copy)]
 pub struct Arrival {
     pub from: SocketAddr,
@@ -160,20 +162,19 @@ impl HttpProxy {
     ) -> Result<Response<Answer>, Box<Response<Answer>>> {
         state.counters.begin();
         if !entry.known {
-            let text = "this node's release is too old to serve this; ask another one";
-            return Err(say(StatusCode::SERVICE_UNAVAILABLE, text));
+            return Err(say(StatusCode::SERVICE_UNAVAILABLE, TOO_OLD));
         }
         if !incoming.arrival.secure && !entry.route.plain {
-            self.refuse_plain(request.uri(), entry, incoming)?;
+            self.refuse_plain(request.uri(), entry, incoming)
+                .inspect_err(|_| note_loop(request, incoming, state))?;
         }
         if PanelSite::is(&entry.service) {
             return Box::pin(self.answer_itself(take(request), *incoming.arrival)).await;
         }
         let pool = self.pool(entry, incoming)?;
         let hop = take_over_headers(request, incoming);
-        let upgrade = hop
-            .upgrade
-            .filter(|_| request.version() == Version::HTTP_11);
+        let is_http_11 = request.version() == Version::HTTP_11;
+        let upgrade = hop.upgrade.filter(|_| is_http_11);
         let takes_over = upgrade.map(|protocol| (protocol, hyper::upgrade::on(&mut *request)));
         let mut identity = Some(Identity::new(incoming.arrival, incoming.written));
         if !state.steps.is_empty() {
@@ -299,6 +300,14 @@ impl HttpProxy {
                 "too many requests; wait a moment",
             )),
         }
+    }
+}
+
+fn note_loop(request: &Request<Upload>, incoming: ClientRequest<'_>, state: &State) {
+    if headers::says_https(request.headers()) {
+        state
+            .counters
+            .looped(incoming.arrival.from.ip().to_canonical());
     }
 }
 

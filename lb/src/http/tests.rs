@@ -255,6 +255,38 @@ async fn requests_are_routed_by_host_and_name_the_client() {
     assert_eq!(tallies.iter().map(|t| t.statuses[1]).sum::<u64>(), 2);
 }
 
+#[tokio::test]
+async fn redirects_of_a_proxy_that_ends_tls_are_noticed() {
+    let services = vec![("web", at("a.lan"), vec![replica("web").await])];
+    let house = House::with(services, Certificates { of: Some("a.lan") }).await;
+    let arrival = Arrival {
+        from: ([192, 0, 2, 9], 5000).into(),
+        to: ([127, 0, 0, 1], 80).into(),
+        secure: false,
+    };
+    for (scheme, times, expected) in [
+        ("http", 20, None),
+        ("https", 1, None),
+        ("https", 19, Some(arrival.from.ip())),
+    ] {
+        for _ in 0..times {
+            let mut request = request("a.lan", "/").map(|_none| Upload::Nothing);
+            request
+                .headers_mut()
+                .insert("x-forwarded-proto", scheme.parse().unwrap());
+            assert!(
+                house
+                    .proxy
+                    .answer(&mut request, &arrival)
+                    .await
+                    .status()
+                    .is_redirection()
+            );
+        }
+        assert_eq!(house.proxy.tallies()[0].looping_proxy, expected);
+    }
+}
+
 /// Certificate authorities follow redirects, also to HTTPS.
 #[tokio::test]
 async fn the_token_of_an_authority_is_shown_on_both_ports() {

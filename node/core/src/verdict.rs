@@ -58,6 +58,7 @@ pub mod rule {
     pub const DOWN: &str = "service-down";
     pub const CRASH_LOOP: &str = "crash-loop";
     pub const REQUESTS: &str = "requests-failing";
+    pub const REDIRECT_LOOP: &str = "redirect-loop";
     pub const UNHEALTHY: &str = "check-failing";
     pub const PORT_CLOSED: &str = "port-closed";
     pub const INPUT_MISSING: &str = "input-missing";

@@ -12,7 +12,7 @@ use crate::output::{Cell, Table, Tone};
 use crate::words;
 
 /// The alerts that need no user-defined rule.
-const BUILT_IN: [(&str, &str); 36] = [
+const BUILT_IN: [(&str, &str); 37] = [
     ("node-lost", "a node does not answer"),
     ("node-cloned", "two hosts run with the key of one node"),
     ("node-refused", "a clock or certificate keeps a node out"),
@@ -24,6 +24,7 @@ const BUILT_IN: [(&str, &str); 36] = [
     ("service-down", "a degraded service has gone down"),
     ("crash-loop", "a replica crashes again and again"),
     ("requests-failing", "a fifth of a site's requests fail"),
+    ("redirect-loop", "a proxy in front causes endless redirects"),
     ("check-failing", "the health check of an image fails"),
     ("port-closed", "a published port cannot be opened"),
     ("input-missing", "a secret, config or label does not exist"),

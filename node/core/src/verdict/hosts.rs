@@ -61,6 +61,7 @@ pub(super) fn faults(view: &ClusterView, now: Now) -> Faults {
 fn is_of_proxy(problem: &Problem) -> bool {
     [
         rule::REQUESTS,
+        rule::REDIRECT_LOOP,
         rule::CERTIFICATE_ENDING,
         rule::CERTIFICATE_INVALID,
     ]

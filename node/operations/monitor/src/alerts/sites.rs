@@ -1,4 +1,5 @@
-//! Detects the problems of the sites that this node's HTTP proxy serves: failing requests and bad certificates.
+//! Detects the problems of the sites that this node's HTTP proxy serves: failing requests, redirect loops and bad
+//! certificates.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -7,14 +8,14 @@ use std::time::{Duration, Instant};
 use dunlin_core::verdict::requests::{Counts, Meter, Probe};
 use dunlin_core::verdict::rule;
 use dunlin_ingress::http_proxy::{CertificateFault, HttpProxyView};
-use dunlin_lb::http::Router;
+use dunlin_lb::http::{RouteTally, Router};
 use dunlin_state::model::{Level, Problem, ServiceKey, Split};
 use dunlin_state::route::RouteTable;
 use futures::future::join_all;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::problems::problem;
+use super::problems::{as_before, problem};
 use crate::Monitor;
 use crate::operations::logs::last_lines;
 
@@ -43,6 +44,7 @@ struct Site {
 pub(super) struct Sites {
     all: BTreeMap<ServiceKey, Site>,
     certificates: Vec<Problem>,
+    loops: Vec<Problem>,
 }
 
 impl Sites {
@@ -60,6 +62,7 @@ impl Sites {
             .values()
             .flat_map(|site| &site.problem)
             .chain(&self.certificates)
+            .chain(&self.loops)
     }
 
     pub(super) async fn look(&mut self, context: &Monitor) {
@@ -69,7 +72,9 @@ impl Sites {
         let table = context.traffic.routes.borrow().clone();
         self.certificates = certificates(view, &table);
         let mut totals: BTreeMap<ServiceKey, Counts> = BTreeMap::new();
-        for tally in view.tallies() {
+        let tallies = view.tallies();
+        self.loops = as_before(loops(&tallies, &context.name), &self.loops);
+        for tally in tallies {
             let counts = totals.entry(tally.service).or_default();
             counts.begun += tally.begun;
             counts.answered += tally.statuses.iter().sum::<u64>();
@@ -198,6 +203,22 @@ fn silent_port(context: &Monitor, key: &ServiceKey) -> Option<u16> {
         entry.service == *key && entry.route.host == tally.host && entry.route.path == tally.path
     })?;
     entry.port.as_ref().map(|port| port.target)
+}
+
+/// Only a warning, since any client can send the header that shows such a loop.
+fn loops(tallies: &[RouteTally], node: &str) -> Vec<Problem> {
+    let looping = tallies
+        .iter()
+        .filter_map(|tally| Some((&tally.host, (&tally.service, tally.looping_proxy?))));
+    let problems = BTreeMap::from_iter(looping).into_iter().map(|(host, (service, proxy))| {
+        let text = format!("visitors of {host} are redirected in a loop: a proxy at {proxy} ends TLS, and calls {node} by plain HTTP");
+        let next = format!(
+            "if that proxy is yours, start the daemon on {node} with `--http-trusted-proxies` and the proxy's addresses, or let the proxy call by HTTPS"
+        );
+        problem(format!("{}/{host}", rule::REDIRECT_LOOP), Some(service.namespace().to_owned()), &text)
+            .affecting(vec![service.clone()], Level::Warning, &next)
+    });
+    problems.collect()
 }
 
 fn certificates(view: &HttpProxyView, table: &RouteTable) -> Vec<Problem> {
