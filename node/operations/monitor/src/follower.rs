@@ -9,7 +9,7 @@ use std::time::Duration;
 use std::{fs, io};
 
 use dunlin_core::engine::Engine;
-use dunlin_runtime::{LogChunk, LogFilter, LogLine, LogQuery, RuntimesHandle};
+use dunlin_runtime::{LogChunk, LogError, LogFilter, LogLine, LogQuery, RuntimesHandle};
 use dunlin_state::model::{ServiceKey, SlotId};
 use futures::future::join_all;
 use serde::{Deserialize, Serialize};
@@ -51,6 +51,12 @@ struct Place {
     attempt: Option<(u64, u32)>,
     cursor: Option<u64>,
     last_at: u64,
+    /// Whether the log is being read again, up to the line at `last_at`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    repeats: bool,
+    /// Whether the log has more lines already.
+    #[serde(skip)]
+    is_behind: bool,
 }
 
 /// Lines that were read. The positions advance only when [`Follower::accept`] gets the batch.
@@ -131,7 +137,8 @@ impl Follower {
             for (slot, (lines, place)) in some.iter().zip(join_all(reads).await) {
                 let [shortest, longest] = PAUSES;
                 let pause = match (lines.is_empty(), self.turns.get(slot)) {
-                    (true, Some((_, pause))) => (*pause * 2).min(longest),
+                    _ if place.is_some_and(|place| place.is_behind) => Duration::ZERO,
+                    (true, Some((_, pause))) => (*pause * 2).clamp(shortest, longest),
                     _ => shortest,
                 };
                 self.turns.insert(slot.clone(), (now + pause, pause));
@@ -247,11 +254,17 @@ async fn step(
             newest.map_or((Vec::new(), Some(place)), |chunk| after(chunk, place))
         }
         Ok(chunk) => after(chunk, place),
-        Err(_gone) if place.attempt.is_some() => {
+        Err(LogError::Unknown(_)) if place.attempt.is_some() => {
             let (lines, place) = gone(runtimes, slot, place).await;
             (lines, Some(place))
         }
-        Err(_never_there) => (Vec::new(), Some(place)),
+        Err(_not_now) => (
+            Vec::new(),
+            Some(Place {
+                is_behind: false,
+                ..place
+            }),
+        ),
     }
 }
 
@@ -281,13 +294,60 @@ fn attempt(chunk: &LogChunk) -> (u64, u32) {
 fn after(chunk: LogChunk, before: Place) -> (Vec<LogLine>, Option<Place>) {
     let attempt = attempt(&chunk);
     let mut lines = chunk.lines;
-    if before.cursor.is_none() || before.attempt != Some(attempt) {
+    let repeats = before.repeats || before.cursor.is_none() || before.attempt != Some(attempt);
+    if repeats {
         lines.retain(|line| line.at > before.last_at);
     }
     let place = Place {
         attempt: Some(attempt),
         cursor: Some(chunk.next),
         last_at: lines.last().map_or(before.last_at, |line| line.at),
+        repeats: repeats && lines.is_empty() && !chunk.at_end,
+        is_behind: !chunk.at_end && before.cursor != Some(chunk.next),
     };
     (lines, Some(place))
+}
+
+#[cfg(test)]
+mod tests {
+    use dunlin_core::io::WorkloadId;
+    use dunlin_state::model::Slot;
+
+    use super::*;
+
+    #[test]
+    fn a_log_that_is_read_again_repeats_no_line_and_is_read_without_pauses() {
+        let slot = SlotId {
+            service: "web".parse().unwrap(),
+            slot: Slot::Replica(0),
+        };
+        let mut place = Place {
+            last_at: 5,
+            ..Place::default()
+        };
+        let mut read = Vec::new();
+        for (next, times) in [(1, [1, 2]), (2, [3, 4]), (3, [5, 6]), (4, [6, 7])] {
+            let chunk = LogChunk {
+                id: WorkloadId {
+                    slot: slot.clone(),
+                    epoch: 1,
+                    attempt: 1,
+                },
+                lines: Vec::from(times.map(|at| LogLine {
+                    at,
+                    stream: dunlin_runtime::LogStream::Out,
+                    text: Vec::new(),
+                    partial: false,
+                })),
+                next,
+                eof: false,
+                at_end: next == 4,
+            };
+            let (lines, after) = after(chunk, place);
+            place = after.unwrap();
+            assert_eq!(place.is_behind, next < 4);
+            read.extend(lines.iter().map(|line| line.at));
+        }
+        assert_eq!(read, [6, 6, 7]);
+    }
 }

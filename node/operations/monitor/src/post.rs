@@ -18,6 +18,8 @@ pub(crate) struct Undelivered {
     pub(crate) reason: String,
     /// Whether a retry is pointless.
     pub(crate) permanent: bool,
+    /// The status of an HTTP server's answer.
+    pub(crate) status: Option<StatusCode>,
     /// Whether some recipients got the message, so that no node may send it again.
     pub(crate) partial: bool,
     /// The recipients for which a mail server has asked to try again later.
@@ -29,6 +31,7 @@ impl Undelivered {
         Self {
             reason: reason.into(),
             permanent: false,
+            status: None,
             partial: false,
             deferred: Vec::new(),
         }
@@ -36,10 +39,8 @@ impl Undelivered {
 
     pub(crate) fn permanent(reason: impl Into<String>) -> Self {
         Self {
-            reason: reason.into(),
             permanent: true,
-            partial: false,
-            deferred: Vec::new(),
+            ..Self::transient(reason)
         }
     }
 
@@ -117,9 +118,10 @@ fn judge(host: &str, status: StatusCode, answer: &[u8]) -> Result<(), Undelivere
             status,
             StatusCode::REQUEST_TIMEOUT | StatusCode::TOO_MANY_REQUESTS
         );
-    Err(match may_pass {
-        true => Undelivered::transient(reason),
-        false => Undelivered::permanent(reason),
+    Err(Undelivered {
+        permanent: !may_pass,
+        status: Some(status),
+        ..Undelivered::transient(reason)
     })
 }
 

@@ -134,8 +134,8 @@ fn takes(target: &ItemKey, service: &dunlin_state::model::ServiceKey) -> bool {
     LogTarget::takes(target, service.namespace())
 }
 
-/// Retries until the lines are accepted or permanently refused. Refused lines are dropped, so that they do not block
-/// later ones.
+/// Retries until the lines are accepted, since a wrong token or address can be corrected. Only lines that are refused
+/// themselves are dropped, so that they do not block later ones.
 async fn deliver(context: &Monitor, target: &ItemKey, lines: &[(SlotId, LogLine)]) {
     let name = LogTarget::name(target).unwrap_or_default();
     let report = |warning, text: String| {
@@ -163,8 +163,15 @@ async fn deliver(context: &Monitor, target: &ItemKey, lines: &[(SlotId, LogLine)
             // The target was removed in the meantime.
             return;
         }
+        let status = problem.status.map(|status| status.as_u16());
+        if status == Some(413) && lines.len() > 1 {
+            for half in lines.chunks(lines.len().div_ceil(2)) {
+                Box::pin(deliver(context, target, half)).await;
+            }
+            return;
+        }
         let is_new = context.unshipped.note(target, Some(&problem.reason));
-        if problem.permanent {
+        if matches!(status, Some(400 | 413 | 422)) {
             let count = lines.len();
             report(
                 true,

@@ -74,6 +74,7 @@ pub(super) async fn send(
     Err(Undelivered {
         reason: format!("{} refuses {reasons}{others}", address.url.host),
         permanent: is_accepted || refused.iter().all(|one| one.permanent),
+        status: None,
         partial: is_accepted,
         deferred,
     })
