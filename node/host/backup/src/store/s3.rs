@@ -23,6 +23,16 @@ use crate::{Access, Network};
 
 const REGION: &str = "us-east-1";
 
+/// Errors with a status below 500 that Amazon's own clients retry, or that its reference says to retry.
+const TRANSIENT: [&str; 6] = [
+    "RequestTimeout",
+    "RequestTimeoutException",
+    "IncompleteBody",
+    "BadDigest",
+    "OperationAborted",
+    "ConditionalRequestConflict",
+];
+
 pub(super) struct S3 {
     endpoint: Mutex<Arc<Endpoint>>,
     network: Network,
@@ -175,6 +185,11 @@ impl S3 {
                 let code = element(&body, "Code").unwrap_or_default();
                 let message = element(&body, "Message").unwrap_or_default();
                 let text = format!("{} {code}: {message}", answer.status());
+                let kind = if TRANSIENT.contains(&code.as_str()) {
+                    io::ErrorKind::Other
+                } else {
+                    kind
+                };
                 Err(io::Error::new(
                     kind,
                     text.chars().take(300).collect::<String>(),
@@ -240,8 +255,14 @@ impl S3 {
                 found.push((name.to_owned(), bytes));
             }
             next = element(&body, "NextContinuationToken").filter(|token| !token.is_empty());
-            if next.is_none() {
-                return Ok(found);
+            match (&next, element(&body, "IsTruncated").as_deref()) {
+                (Some(_), _) => {}
+                // A repair or a prune would take the other files for missing.
+                (None, Some("true")) => {
+                    let text = "it cuts its list of files, and lacks the paging of ListObjectsV2";
+                    return Err(io::Error::new(io::ErrorKind::InvalidInput, text));
+                }
+                (None, _) => return Ok(found),
             }
         }
     }
@@ -308,9 +329,18 @@ fn host_in(host: &str, region: &str) -> String {
 impl Store for S3 {
     fn create(&self) -> io::Result<()> {
         match self.below("config") {
-            Err(error) if lacks_bucket(&error) => self
-                .ask(Method::PUT, &self.bucket, &[], None, Vec::new())
-                .map(drop),
+            Err(error) if lacks_bucket(&error) => {
+                // Amazon wants the region named, except for its first one.
+                let region = locked(&self.endpoint).region.clone();
+                let body = (region != REGION).then(|| {
+                    Bytes::from(format!(
+                        "<CreateBucketConfiguration xmlns=\"http://s3.amazonaws.com/doc/2006-03-01/\">\
+                         <LocationConstraint>{region}</LocationConstraint></CreateBucketConfiguration>"
+                    ))
+                });
+                self.ask(Method::PUT, &self.bucket, &[], None, Vec::from_iter(body))
+                    .map(drop)
+            }
             found => found.map(drop),
         }
     }

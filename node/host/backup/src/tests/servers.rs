@@ -134,3 +134,58 @@ fn the_config_is_written_only_if_it_is_absent() {
             .eq([true, true, false])
     );
 }
+
+#[test]
+fn a_timeout_of_s3_may_pass_although_its_status_is_400() {
+    let lab = Lab::new();
+    let kind = |answers| {
+        let written =
+            store(&lab, "s3", answers)
+                .0
+                .write(Kind::Pack, &Id::random(), vec!["a".into()]);
+        written.unwrap_err().kind()
+    };
+    let transient = kind(&[(503, "")]);
+    assert_eq!(
+        kind(&[(400, "<Error><Code>RequestTimeout</Code></Error>")]),
+        transient
+    );
+    assert_ne!(
+        kind(&[(400, "<Error><Code>InvalidArgument</Code></Error>")]),
+        transient
+    );
+}
+
+#[test]
+fn a_list_that_is_cut_without_a_next_page_is_an_error() {
+    const CUT: (u16, &str) = (
+        200,
+        "<ListBucketResult><IsTruncated>true</IsTruncated></ListBucketResult>",
+    );
+    let lab = Lab::new();
+    let error = store(&lab, "s3", &[CUT]).0.list(Kind::Pack).unwrap_err();
+    assert!(error.to_string().contains("cuts its list"), "{error}");
+}
+
+#[test]
+fn a_bucket_is_created_in_its_region() {
+    const NO_BUCKET: (u16, &str) = (404, "<Error><Code>NoSuchBucket</Code></Error>");
+    const ELSEWHERE: (u16, &str) = (400, "<Error><Region>eu-north-1</Region></Error>");
+    let lab = Lab::new();
+    let checksum = |answers| {
+        let (store, seen) = store(&lab, "s3", answers);
+        store.create().unwrap();
+        seen.lock()
+            .unwrap()
+            .last()
+            .unwrap()
+            .get("content-md5")
+            .cloned()
+    };
+    assert_eq!(checksum(&[NO_BUCKET, (200, "")]), None);
+    // That of the CreateBucketConfiguration with this region.
+    assert_eq!(
+        checksum(&[ELSEWHERE, NO_BUCKET, (200, "")]).unwrap(),
+        "ELC5MY6yoOfvAzpPGPEnCA=="
+    );
+}
