@@ -21,15 +21,19 @@ openssl x509 -req -in "$3.csr" -CA ca.pem -CAkey ca.key -copy_extensions copy -d
     return Path(file)
 
 
-def acme_authority(address: str) -> tuple[str, ssl.SSLContext]:
-    """Starts Pebble, which signs any name unchecked. Returns its directory, and a client that trusts only its root."""
+def acme_authority(address: str, resolver: str = "") -> tuple[str, ssl.SSLContext]:
+    """Starts Pebble, and returns its directory and a client that trusts only its root.
+
+    It validates names at port 80 of the address that `resolver` gives. Without one, it signs any name unchecked.
+    """
     key = str(certificate(f"IP:{address}"))
     listeners = {"listenAddress": f"{address}:14000", "managementListenAddress": f"{address}:15000"}
     (settings := OPTIONS.work / "pebble.json").write_text(
-        json.dumps({"pebble": {**listeners, "certificate": key, "privateKey": key}})
+        json.dumps({"pebble": {**listeners, "httpPort": 80, "certificate": key, "privateKey": key}})
     )
-    variables = "PEBBLE_VA_ALWAYS_VALID=1", "PEBBLE_VA_NOSLEEP=1", "PEBBLE_WFE_NONCEREJECT=0"
-    internet().spawn("pebble", "env", *variables, "pebble", "-config", str(settings))
+    variables = f"PEBBLE_VA_ALWAYS_VALID={not resolver:d}", "PEBBLE_VA_NOSLEEP=1", "PEBBLE_WFE_NONCEREJECT=0"
+    flags = ["-config", str(settings), *(["-dnsserver", f"{resolver}:53"] if resolver else [])]
+    internet().spawn("pebble", "env", *variables, "pebble", *flags)
     fetch = f"curl -sf --noproxy '*' --cacert {OPTIONS.work}/ca.pem https://{address}:15000/roots/0"
     until("Pebble answers", lambda: internet().sh(fetch))
     return f"https://{address}:14000/dir", ssl.create_default_context(cadata=internet().sh(fetch))

@@ -10,6 +10,7 @@
 //! - a public certificate authority, through ACME ([`acme`]),
 //! - the cluster's own authority ([`internal`]), for names that no public authority can certify.
 
+mod account;
 mod acme;
 mod alpn;
 mod authority;
@@ -72,8 +73,9 @@ const HANDSHAKE: Duration = Duration::from_secs(10);
 /// A failed renewal matters once the certificate expires within this many seconds.
 const LASTS: u64 = 14 * 86_400;
 
-/// Maximum concurrent challenge lookups on other nodes.
-const MAX_UNKNOWN_HOSTS: usize = 8;
+/// Maximum concurrent challenge lookups on other nodes. Further ones wait: an authority validates each name from several
+/// places at once.
+const MAX_LOOKUPS: usize = 32;
 
 pub struct Setup {
     pub own: SecretKey,
@@ -101,6 +103,8 @@ pub struct Certificates {
     records: OnceLock<Arc<dyn Members>>,
     /// Limits queries to other nodes that outside clients can trigger.
     asking: Semaphore,
+    /// Held while this node looks for the ACME account, or registers it.
+    registering: tokio::sync::Mutex<()>,
 }
 
 #[derive(Default)]
@@ -116,6 +120,8 @@ struct State {
     fallback: Option<Arc<CertifiedKey>>,
     /// Pending ACME challenges: the response for each token.
     challenges: BTreeMap<String, String>,
+    /// Whether this node is about to register an ACME account.
+    is_registering: bool,
     /// The status of names that have no certificate yet, or one that is due for renewal.
     troubles: BTreeMap<String, Trouble>,
     /// The cluster's setting, and the configuration that this node has made of it.
@@ -215,7 +221,8 @@ impl Certificates {
                 quic: Arc::new(quic),
                 streams: OnceLock::new(),
                 records: OnceLock::new(),
-                asking: Semaphore::new(MAX_UNKNOWN_HOSTS),
+                asking: Semaphore::new(MAX_LOOKUPS),
+                registering: tokio::sync::Mutex::default(),
             }
         }))
     }

@@ -9,8 +9,8 @@ use std::time::Duration;
 use dunlin_outbound::Client;
 use dunlin_state::model::Phrase;
 use instant_acme::{
-    Account, AuthorizationStatus, CertificateIdentifier, ChallengeType, ExternalAccountKey,
-    Identifier, NewAccount, NewOrder, Order, OrderStatus, RetryPolicy,
+    Account, AccountBuilder, AuthorizationStatus, CertificateIdentifier, ChallengeType,
+    ExternalAccountKey, Identifier, NewAccount, NewOrder, Order, OrderStatus, RetryPolicy,
 };
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
@@ -38,38 +38,55 @@ const DNS_PATIENCE: Duration = Duration::from_secs(900);
 /// Initial delay between polls of an order's status. It doubles with each poll.
 const FIRST_LOOK: Duration = Duration::from_millis(150);
 
-/// Intermediate results that an order reports.
-pub(super) enum Progress<'a> {
-    /// Publishes the response for a challenge token, or withdraws it (`None`).
-    Proof(&'a str, Option<String>),
-    /// A new account. Later orders use it even if this order fails.
-    Account(String),
+/// Publishes the response for a challenge token, or withdraws it (`None`).
+pub(super) trait Publish: Fn(&str, Option<String>) + Send + Sync {}
+
+impl<T: Fn(&str, Option<String>) + Send + Sync> Publish for T {}
+
+#[derive(Debug)]
+pub(super) struct Refused {
+    pub(super) reason: String,
+    pub(super) is_unknown_account: bool,
 }
 
-/// Orders a certificate for a name. `known` is the existing account, and whether a removed node has its key.
+/// Returns the credentials of a new account. With `lost`, that account gets a new key instead, since a removed node has
+/// the old one; `None` if the authority does not change it.
+pub(super) async fn register(
+    config: &AcmeConfig,
+    lost: Option<&str>,
+) -> Result<Option<String>, Refused> {
+    let registering = async {
+        if let Some(lost) = lost {
+            let mut account = account(config, lost).await?;
+            match again!(account.update_key()) {
+                Ok(credentials) => return Ok(Some(serde_json::to_string(&credentials)?)),
+                Err(error) if is_unknown_account(&error) => {}
+                Err(error) => {
+                    let directory = &config.directory;
+                    tracing::warn!(
+                        %error,
+                        "a removed node knows the key of the account at {directory}, which does not change it"
+                    );
+                    return Ok(None);
+                }
+            }
+        }
+        create(config).await.map(Some)
+    };
+    within(PATIENCE, config, registering).await
+}
+
+/// Orders a certificate for a name.
 pub(super) async fn order(
     config: &AcmeConfig,
-    known: Option<(String, bool)>,
+    credentials: &str,
     wanted: (&str, Option<&Bundle>, bool),
-    report: impl Fn(Progress<'_>) + Send + Sync,
+    report: &impl Publish,
     now: u64,
-) -> Result<Bundle, String> {
-    let https = Https(Client::trusting(config.root.clone()));
+) -> Result<Bundle, Refused> {
     let ordering = async {
-        let is_lost = known.as_ref().is_some_and(|(_, is_lost)| *is_lost);
-        let known = known.map(|(account, _)| account);
-        let mut account = account(config, known.clone(), &https, &report).await?;
-        if is_lost {
-            change_key(&mut account, config, &report).await?;
-        }
-        let ordered = match ordered(config, &account, wanted, &report).await {
-            Err(error) if known.is_some() && is_unknown_account(&error) => {
-                let account = self::account(config, None, &https, &report).await?;
-                ordered(config, &account, wanted, &report).await
-            }
-            ordered => ordered,
-        };
-        let (chain, key) = ordered?;
+        let account = account(config, credentials).await?;
+        let (chain, key) = ordered(config, &account, wanted, report).await?;
         Ok(Bundle {
             chain,
             key,
@@ -82,19 +99,30 @@ pub(super) async fn order(
         Some(_) => DNS_PATIENCE,
         None => PATIENCE,
     };
-    let ordered: Result<Bundle, instant_acme::Error> = match timeout(patience, ordering).await {
-        Ok(ordered) => ordered,
-        Err(_elapsed) => return Err(format!("{} took too long", config.directory)),
+    within(patience, config, ordering).await
+}
+
+async fn within<T>(
+    patience: Duration,
+    config: &AcmeConfig,
+    work: impl Future<Output = Result<T, instant_acme::Error>>,
+) -> Result<T, Refused> {
+    let directory = &config.directory;
+    let (is_unknown_account, reason) = match timeout(patience, work).await {
+        Ok(Ok(done)) => return Ok(done),
+        Ok(Err(instant_acme::Error::Other(cause))) if cause.is::<dunlin_outbound::Error>() => (
+            false,
+            format!("{directory} {}: {cause}", Phrase::AuthorityUnreachable),
+        ),
+        Ok(Err(error)) => (
+            is_unknown_account(&error),
+            format!("{directory} refused: {error}"),
+        ),
+        Err(_elapsed) => (false, format!("{directory} took too long")),
     };
-    ordered.map_err(|error| match error {
-        instant_acme::Error::Other(cause) if cause.is::<dunlin_outbound::Error>() => {
-            format!(
-                "{} {}: {cause}",
-                config.directory,
-                Phrase::AuthorityUnreachable
-            )
-        }
-        error => format!("{} refused: {error}", config.directory),
+    Err(Refused {
+        reason,
+        is_unknown_account,
     })
 }
 
@@ -102,33 +130,12 @@ async fn ordered(
     config: &AcmeConfig,
     account: &Account,
     (name, old, only_tls): (&str, Option<&Bundle>, bool),
-    report: &(impl Fn(Progress<'_>) + Send + Sync),
+    report: &impl Publish,
 ) -> Result<(String, String), instant_acme::Error> {
     match &config.dns {
         Some(program) => by_dns(account, (name, old), Records::new(program)).await,
         None => certificate(account, (name, old, only_tls), report).await,
     }
-}
-
-/// Rotates the account's key, so that the authority no longer accepts the old one.
-async fn change_key(
-    account: &mut Account,
-    config: &AcmeConfig,
-    report: &(impl Fn(Progress<'_>) + Send + Sync),
-) -> Result<(), instant_acme::Error> {
-    match again!(account.update_key()) {
-        Ok(credentials) => report(Progress::Account(serde_json::to_string(&credentials)?)),
-        // The order will find that the account is gone and create a new one.
-        Err(error) if is_unknown_account(&error) => {}
-        Err(error) => {
-            let directory = &config.directory;
-            tracing::warn!(
-                %error,
-                "a removed node knows the key of the account at {directory}, which does not change it"
-            );
-        }
-    }
-    Ok(())
 }
 
 /// The authority's renewal window for a certificate, in seconds since 1970, and the seconds until it should be queried
@@ -138,9 +145,8 @@ pub(super) async fn window(
     account: String,
     bundle: &Bundle,
 ) -> Result<((u64, u64), u64), String> {
-    let https = Https(Client::trusting(config.root.clone()));
     let asking = async {
-        let account = self::account(config, Some(account), &https, &|_: Progress<'_>| {}).await?;
+        let account = self::account(config, &account).await?;
         let id = identifier(bundle).ok_or("a certificate that can be named")?;
         account.renewal_info(&id).await
     };
@@ -182,20 +188,18 @@ async fn begin(
     again!(account.new_order(&new))
 }
 
-/// Loads the known account, or creates a new one.
-async fn account(
-    config: &AcmeConfig,
-    known: Option<String>,
-    https: &Https,
-    report: &(impl Fn(Progress<'_>) + Send + Sync),
-) -> Result<Account, instant_acme::Error> {
-    let builder = || Account::builder_with_http(Box::new(https.clone()));
-    if let Some(known) = known {
-        return again!(async {
-            let credentials = serde_json::from_str(&known)?;
-            builder().from_credentials(credentials).await
-        });
-    }
+fn builder(config: &AcmeConfig) -> AccountBuilder {
+    Account::builder_with_http(Box::new(Https(Client::trusting(config.root.clone()))))
+}
+
+async fn account(config: &AcmeConfig, credentials: &str) -> Result<Account, instant_acme::Error> {
+    again!(async {
+        let credentials = serde_json::from_str(credentials)?;
+        builder(config).from_credentials(credentials).await
+    })
+}
+
+async fn create(config: &AcmeConfig) -> Result<String, instant_acme::Error> {
     let contact = config.contact.as_ref().map(|mail| format!("mailto:{mail}"));
     let contact: Vec<&str> = contact.iter().map(String::as_str).collect();
     let new = NewAccount {
@@ -206,16 +210,15 @@ async fn account(
     };
     let binding = config.binding.as_ref();
     let binding = binding.map(|known| ExternalAccountKey::new(known.id.clone(), &known.key));
-    let created = again!(builder().create(&new, config.directory.clone(), binding.as_ref()));
-    let (account, credentials) = created?;
-    report(Progress::Account(serde_json::to_string(&credentials)?));
-    Ok(account)
+    let created = again!(builder(config).create(&new, config.directory.clone(), binding.as_ref()));
+    let (_, credentials) = created?;
+    Ok(serde_json::to_string(&credentials)?)
 }
 
 async fn certificate(
     account: &Account,
     (name, old, only_tls): (&str, Option<&Bundle>, bool),
-    report: &(impl Fn(Progress<'_>) + Send + Sync),
+    report: &impl Publish,
 ) -> Result<(String, String), instant_acme::Error> {
     let mut order = begin(account, name, old).await?;
     let mut tokens = Vec::new();
@@ -225,7 +228,7 @@ async fn certificate(
         Err(error) => Err(error),
     };
     for token in &tokens {
-        report(Progress::Proof(token, None));
+        report(token, None);
     }
     finish(order, ready?).await
 }
@@ -235,7 +238,7 @@ async fn prove(
     order: &mut Order,
     (name, only_tls): (&str, bool),
     tokens: &mut Vec<String>,
-    report: &(impl Fn(Progress<'_>) + Send + Sync),
+    report: &impl Publish,
 ) -> Result<(), instant_acme::Error> {
     let mut authorizations = order.authorizations();
     while let Some(authorization) = authorizations.next().await {
@@ -254,7 +257,7 @@ async fn prove(
             true => (alpn::key(name), proof.dns_value()),
             false => (challenge.token.clone(), proof.as_str().to_owned()),
         };
-        report(Progress::Proof(&key, Some(proof)));
+        report(&key, Some(proof));
         tokens.push(key);
         challenge.set_ready().await?;
     }

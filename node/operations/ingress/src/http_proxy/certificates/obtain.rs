@@ -7,14 +7,13 @@ use dunlin_api::tls::provider;
 use dunlin_base::streams::CertificateRequest;
 use dunlin_state::model::NodeId;
 
-use super::acme::{self, ACCOUNT, Progress};
+use super::acme;
 use super::authority::SIGNED;
 use super::bundle::Bundle;
 use super::peers::{Reply, replies};
 use super::plan::{self, Next, OrderState};
 use super::wanted::is_authority;
 use super::{Certificates, now};
-use crate::http_proxy::AcmeConfig;
 
 /// Attempts to reach an unresponsive node before another node takes over its work.
 const CHANCES: u32 = 3;
@@ -197,37 +196,28 @@ impl Certificates {
         let Some(config) = &self.acme() else {
             return Err("no ACME authority is configured".to_owned());
         };
-        let account = format!("{ACCOUNT}{}", config.directory);
-        let known = self.known_account(&account).await;
         let removals = self.with_state(|state| state.membership.removals());
-        let report = |progress: Progress<'_>| {
-            self.with_state(|state| match progress {
-                Progress::Proof(token, Some(proof)) => {
-                    state.challenges.insert(token.to_owned(), proof);
-                }
-                Progress::Proof(token, None) => drop(state.challenges.remove(token)),
-                Progress::Account(credentials) => {
-                    let bundle = Bundle {
-                        key: credentials,
-                        made: now(),
-                        by: "account".to_owned(),
-                        removals: Some(removals),
-                        ..Bundle::default()
-                    };
-                    state.put(account.clone(), bundle);
-                }
+        let publish = |token: &str, proof: Option<String>| {
+            self.with_state(|state| match proof {
+                Some(proof) => state.challenges.insert(token.to_owned(), proof),
+                None => state.challenges.remove(token),
             });
         };
-        // With the account's key, a removed node could order certificates for our hosts for weeks.
-        let is_lost = known
-            .as_ref()
-            .is_some_and(|known| self.with_state(|state| state.membership.has_lost(known)));
-        let credentials = known.map(|bundle| (bundle.key, is_lost));
         let old = self.with_state(|state| state.bundles.get(name).cloned());
         let wanted = (name, old.as_ref(), self.only_tls());
         let directory = &config.directory;
         tracing::info!("ordering a certificate for {name} from {directory}");
-        let ordered = acme::order(config, credentials, wanted, report, now()).await?;
+        let ordering = async {
+            let account = self.shared_account(config, None).await?;
+            match acme::order(config, &account, wanted, &publish, now()).await {
+                Err(refused) if refused.is_unknown_account => {
+                    let account = self.shared_account(config, Some(&account)).await?;
+                    acme::order(config, &account, wanted, &publish, now()).await
+                }
+                ordered => ordered,
+            }
+        };
+        let ordered = ordering.await.map_err(|refused| refused.reason)?;
         Ok(Bundle {
             removals: Some(removals),
             directory: Some(directory.clone()),
@@ -237,44 +227,6 @@ impl Certificates {
                 .max(old.map_or(0, |old| old.made.saturating_add(1))),
             ..ordered
         })
-    }
-
-    /// The ACME account that this node or another one has created.
-    async fn known_account(&self, account: &str) -> Option<Bundle> {
-        let (known, membership) = self.with_state(|state| {
-            (
-                state.bundles.get(account).cloned(),
-                state.membership.clone(),
-            )
-        });
-        if known
-            .as_ref()
-            .is_some_and(|known| !membership.has_lost(known))
-        {
-            return known;
-        }
-        let order = plan::order(account, self.members(), 0);
-        let asked = CertificateRequest::Certificate(account.to_owned());
-        let is_good = |reply: &Reply| {
-            let bundle = reply.bundle.as_ref();
-            bundle.is_some_and(|bundle| !membership.has_lost(bundle))
-        };
-        let replies = replies(
-            self.asking(&plan::asked(&order, self.me()), &asked),
-            is_good,
-        );
-        let bundles = replies.await.into_iter().filter_map(|(_, r)| r.bundle);
-        // Accounts have no chain by which to compare them.
-        let rank = |bundle: &Bundle| (!membership.has_lost(bundle), bundle.made);
-        bundles.chain(known).max_by_key(rank)
-    }
-
-    /// The configured ACME authority and this node's account there, if it has one.
-    pub(super) fn account(&self) -> Option<(AcmeConfig, String)> {
-        let config = self.acme()?;
-        let name = format!("{ACCOUNT}{}", config.directory);
-        let account = self.with_state(|state| state.bundles.get(&name).cloned())?;
-        Some((config, account.key))
     }
 }
 

@@ -9,6 +9,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
+use super::acme::ACCOUNT;
 use super::authority::SIGNED;
 use super::bundle::{Bundle, MAX_PEM};
 use super::plan::{self, OrderState};
@@ -19,6 +20,9 @@ const PATIENCE: Duration = Duration::from_secs(2);
 
 /// The shorter timeout for a node that may be down.
 const UNSURE: Duration = Duration::from_millis(500);
+
+/// How long the lookup of a challenge waits for its turn. Authorities give up after 10 s.
+const TURN: Duration = Duration::from_secs(8);
 
 /// Maximum reply size: a chain, its key and some overhead.
 const MAX_REPLY: u64 = 3 * MAX_PEM as u64;
@@ -102,6 +106,8 @@ impl Certificates {
                 order: OrderState {
                     able,
                     directory,
+                    making: trouble.order.making
+                        || state.is_registering && name.starts_with(ACCOUNT),
                     pause: trouble.barred.saturating_sub(super::now()),
                     reason: trouble.reason,
                     ..trouble.order
@@ -155,7 +161,8 @@ impl Certificates {
         let fits = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_');
         let is_token = (16..=128).contains(&token.len()) && token.bytes().all(fits);
         let is_token = is_token || (token == alpn::key(host) && self.shown(host).is_some());
-        let _place = self.asking.try_acquire().ok().filter(|_| is_token)?;
+        let turn = is_token.then(|| timeout(TURN, self.asking.acquire()))?;
+        let _place = turn.await.ok()?.ok()?;
         let order = plan::order(host, self.members(), 0);
         let asked = CertificateRequest::Challenge(token.to_owned());
         let asking = self.asking(&plan::asked(&order, self.me()), &asked);
