@@ -74,7 +74,7 @@ async fn call(
     }
     if !is_intended(&context, &service, key, &fields).await {
         return format!(
-            "{service} has this webhook; the event is for another branch, or for a pull request\n"
+            "{service} has this webhook; the event is for a pull request, or for a branch or tag that `webhook create --branch` has not named\n"
         )
         .into_response();
     }

@@ -204,12 +204,14 @@ async fn look_here(
     if is_repeated {
         return Ok(Looked::Repeated);
     }
+    let mut may_pass = false;
     let renewal = async {
         let Some(query) = query else {
             return Ok(Looked::Newest);
         };
         let newest = resolve(context, &query)
             .await
+            .inspect_err(|error| may_pass = !error.is_final)
             .map_err(|error| error.reason)?;
         let choice = update(context, (&service, &follower), &newest, author.clone()).await;
         choice.map(|choice| match choice {
@@ -220,7 +222,8 @@ async fn look_here(
     };
     let looked = renewal.await;
     match looked {
-        _ if !is_job => looked,
+        // The call announces a new image, so the job must not run with the old one while its registry is away.
+        _ if !is_job || may_pass => looked,
         // A job that has no schedule and is not manual runs once for each new image.
         Ok(Looked::Updated) if runs_by_itself(&follower.spec) && parameters.is_empty() => {
             Ok(Looked::Runs)

@@ -29,6 +29,17 @@ pub(super) const FIELDS: &[&str] = &[
     "object_attributes.ref",
     "object_attributes.source",
     "object_attributes.tag",
+    "run.event",
+    "run.is_fork_pull_request",
+    "run.prettyref",
+    "run.repository.default_branch",
+];
+
+/// Where the events of builds name their branch or tag, without saying which of the two it is.
+const BUILT: [&str; 3] = [
+    "workflow_run.head_branch",
+    "check_suite.head_branch",
+    "run.prettyref",
 ];
 
 /// Whether the event is about code that the repository has not taken in yet.
@@ -40,6 +51,8 @@ pub(super) fn is_of_fork(body: &Fields) -> bool {
     is_nameless
         || !origin.is_empty() && origin != body.get("repository.full_name")
         || body.get("workflow_run.event").starts_with("pull_request")
+        || body.get("run.event").starts_with("pull_request")
+        || body.get("run.is_fork_pull_request") == "true"
         || body
             .get("object_attributes.source")
             .ends_with("_request_event")
@@ -53,12 +66,7 @@ pub(super) fn is_of_branch(body: &Fields, branches: Option<&str>) -> bool {
             .map(|path| body.get(path))
             .find(|value| !value.is_empty())
     };
-    let Some(named) = first(&[
-        "ref",
-        "workflow_run.head_branch",
-        "check_suite.head_branch",
-        "object_attributes.ref",
-    ]) else {
+    let Some(named) = first(&["ref", "object_attributes.ref"]).or(first(&BUILT)) else {
         return true;
     };
     let (tag, branch) = (
@@ -74,11 +82,27 @@ pub(super) fn is_of_branch(body: &Fields, branches: Option<&str>) -> bool {
         None => {
             tag.is_some()
                 || body.get("object_attributes.tag") == "true"
-                || body.get("workflow_run.event") == "release"
-                || first(&["repository.default_branch", "project.default_branch"])
-                    .is_none_or(|default| default == branch)
+                || first(&["workflow_run.event", "run.event"]) == Some("release")
+                || first(&BUILT).is_some_and(is_version)
+                || first(&[
+                    "repository.default_branch",
+                    "project.default_branch",
+                    "run.repository.default_branch",
+                ])
+                .is_none_or(|default| default == branch)
         }
     }
+}
+
+/// Whether a name is like `v1.2` or `1.2.3-rc1`. Branches for maintenance are called `1.2` or `v1.x`.
+fn is_version(name: &str) -> bool {
+    let (numbers, least) = name.strip_prefix('v').map_or((name, 3), |rest| (rest, 2));
+    let numbers = numbers
+        .split(['-', '+'])
+        .next()
+        .unwrap_or_default()
+        .split('.');
+    numbers.clone().count() >= least && numbers.into_iter().all(|part| part.parse::<u64>().is_ok())
 }
 
 /// Recognises a registry by the shape of the body.
@@ -113,6 +137,8 @@ pub(super) fn is_trigger(headers: &HeaderMap, body: &Fields) -> bool {
         "check_suite" => {
             body.get("action") == "completed" && body.get("check_suite.conclusion") == "success"
         }
+        // Forgejo sends `action_run_recover` beside it, not in its place.
+        "action_run_success" => true,
         "pipeline" => body.get("object_attributes.status") == "success",
         "package" | "registry_package" => {
             matches!(body.get("action"), "published" | "updated" | "created")
@@ -144,6 +170,9 @@ yes||{"type":"nightly"}
 yes|push|{"after":"0a1b"}
 no|push|{"after":"0000000000000000000000000000000000000000"}
 no|ping|{}
+yes|action_run_success|{"action":"success","run":{"status":"success"}}
+no|action_run_recover|{"action":"recover","run":{"status":"success"}}
+no|action_run_failure|{"action":"failure","run":{"status":"failure"}}
 no|issues|{"action":"created"}
 yes|package|{"action":"published"}
 no|package|{"action":"deleted"}
@@ -183,6 +212,24 @@ no||{"events":[{"action":"pull","target":{"tag":"1"}}]}"#;
             (true, None, r#""ref":"refs/heads/main""#),
             (false, None, r#""ref":"refs/heads/try""#),
             (true, None, r#""ref":"refs/tags/v1""#),
+            (false, None, r#""ref":"refs/heads/v1.2.3""#),
+            (true, None, r#""workflow_run":{"head_branch":"v1.2"}"#),
+            (true, None, r#""workflow_run":{"head_branch":"1.2.3-rc1"}"#),
+            (false, None, r#""workflow_run":{"head_branch":"1.2"}"#),
+            (false, None, r#""workflow_run":{"head_branch":"v1.x"}"#),
+            (true, None, r#""run":{"prettyref":"main"}"#),
+            (true, None, r#""run":{"prettyref":"v2.0.1"}"#),
+            (false, None, r#""run":{"prettyref":"try"}"#),
+            (
+                false,
+                Some("*"),
+                r#""run":{"prettyref":"main","event":"pull_request_target"}"#,
+            ),
+            (
+                false,
+                Some("*"),
+                r#""run":{"prettyref":"main","is_fork_pull_request":true}"#,
+            ),
             (true, None, r#""object_attributes":{"tag":true,"ref":"v1"}"#),
             (
                 false,

@@ -375,21 +375,26 @@ impl<'a> Attempt<'a> {
                 if state.on_trial.is_empty() {
                     state.proven = last;
                 }
-                state.revisions = deployed
-                    .services
-                    .into_iter()
-                    .take(100)
-                    .map(|one| (one.service, one.revision))
-                    .collect();
-                let changed = state.revisions.iter().filter(|(key, revision)| {
-                    state.on_trial.contains(key)
-                        || before
-                            .services
-                            .get(key)
-                            .is_none_or(|known| known.revision != **revision)
-                });
-                state.on_trial = changed.map(|(key, _)| key.clone()).collect();
+                let (changed, same): (Vec<_>, Vec<_>) =
+                    deployed.services.into_iter().partition(|one| {
+                        let known = before.services.get(&one.service);
+                        state.on_trial.contains(&one.service)
+                            || known.is_none_or(|known| known.revision != one.revision)
+                    });
                 run.reason.clone_from(&self.warning);
+                if changed.len() > MAX_WATCHED {
+                    run.reason = format!(
+                        "the commit changes {} services, and only {MAX_WATCHED} are watched: see `dunlin status`",
+                        changed.len()
+                    );
+                }
+                state.on_trial = changed
+                    .iter()
+                    .take(MAX_WATCHED)
+                    .map(|one| one.service.clone())
+                    .collect();
+                let watched = changed.into_iter().chain(same).take(MAX_WATCHED);
+                state.revisions = watched.map(|one| (one.service, one.revision)).collect();
                 if state.on_trial.is_empty() {
                     run.phase = GitPhase::Deployed;
                 }
@@ -530,6 +535,9 @@ impl<'a> Attempt<'a> {
         )
     }
 }
+
+/// Most services whose revisions the record of a deploy has.
+const MAX_WATCHED: usize = 100;
 
 /// The approval that accepts each kind of risk.
 const QUESTIONS: [(RiskKind, GitQuestion); 6] = [

@@ -287,7 +287,15 @@ impl<'a> LocalCopy<'a> {
         } else {
             format!("refs/tags/{name}")
         };
-        download(self.connected(), &self.source.url, &wanted).await.map_err(|_absent| format!("the server gives no tag or commit '{name}'; a commit before the branch's last 50 needs its whole hash"))?;
+        if let Err(said) = download(self.connected(), &self.source.url, &wanted).await {
+            let absent = ["find remote ref", "not our ref", "unadvertised object"];
+            return Err(match absent.iter().any(|words| said.contains(words)) {
+                true => format!(
+                    "the server gives no tag or commit '{name}'; a commit before the branch's last 50 needs its whole hash"
+                ),
+                false => self.explain(&said),
+            });
+        }
         self.describe("FETCH_HEAD").await
     }
 

@@ -334,7 +334,7 @@ impl Attempt<'_> {
         state.revisions = report
             .services
             .into_iter()
-            .take(100)
+            .take(super::MAX_WATCHED)
             .map(|one| (one.service, one.revision))
             .collect();
         Ok(())
