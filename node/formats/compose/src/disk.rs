@@ -1,5 +1,6 @@
 //! Reads project files from the local file system.
 
+use std::fs::File;
 use std::io::{Error, ErrorKind, Read};
 use std::path::{Component, Path, PathBuf};
 use std::sync::OnceLock;
@@ -16,7 +17,7 @@ impl Files for Disk {
     fn read_bytes(&self, path: &Path) -> std::io::Result<Vec<u8>> {
         match path == Path::new(STDIN) {
             true => standard_input(),
-            false => read_bytes(open(path)?),
+            false => read_file(path),
         }
     }
 
@@ -83,16 +84,43 @@ impl Files for Look {
     }
 }
 
-/// Opens a regular file only: a pipe or a device could block the reader forever.
-fn open(path: &Path) -> std::io::Result<std::fs::File> {
-    let file = std::fs::File::open(path)?;
-    match file.metadata()?.is_file() {
-        true => Ok(file),
+/// Reads a regular file or a pipe. A device could go on for ever.
+fn read_file(path: &Path) -> std::io::Result<Vec<u8>> {
+    let metadata = path.metadata()?;
+    #[cfg(unix)]
+    if std::os::unix::fs::FileTypeExt::is_fifo(&metadata.file_type()) {
+        return read_pipe(path, &metadata);
+    }
+    match metadata.is_file() {
+        true => read_bytes(File::open(path)?),
         false => Err(Error::new(
             ErrorKind::InvalidInput,
             "it is not a regular file",
         )),
     }
+}
+
+/// Tools for secrets offer env files as pipes. A pipe gives its bytes once, and a command reads a project several times.
+#[cfg(unix)]
+fn read_pipe(path: &Path, metadata: &std::fs::Metadata) -> std::io::Result<Vec<u8>> {
+    use std::collections::BTreeMap;
+    use std::os::unix::fs::MetadataExt as _;
+    use std::sync::{Mutex, PoisonError};
+
+    static READ: Mutex<BTreeMap<(u64, u64), Vec<u8>>> = Mutex::new(BTreeMap::new());
+    let mut read = READ.lock().unwrap_or_else(PoisonError::into_inner);
+    let pipe = (metadata.dev(), metadata.ino());
+    if let Some(bytes) = read.get(&pipe) {
+        return Ok(bytes.clone());
+    }
+    let bytes = read_bytes(File::open(path)?)?;
+    // The shell does not report that the tool has failed, and the deploy would drop all variables.
+    if bytes.is_empty() {
+        return Err(Error::other(
+            "it is a pipe that gave nothing; check the program that writes to it",
+        ));
+    }
+    Ok(read.entry(pipe).or_insert(bytes).clone())
 }
 
 /// Reads standard input once, and returns the same bytes on every call.
@@ -120,4 +148,31 @@ pub(super) fn too_large() -> Error {
     let limit = MAX_FILE_BYTES / 1024;
     let text = format!("it has more than {limit} KiB");
     Error::new(ErrorKind::FileTooLarge, text)
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use std::io::Write as _;
+    use std::os::fd::AsRawFd as _;
+
+    use super::*;
+
+    #[test]
+    fn a_pipe_is_read_once_and_must_give_something() {
+        for text in ["A=1", ""] {
+            let (reader, mut writer) = std::io::pipe().unwrap();
+            writer.write_all(text.as_bytes()).unwrap();
+            drop(writer);
+            let read = |folder| {
+                Disk.read(Path::new(&format!("{folder}/{}", reader.as_raw_fd())))
+                    .ok()
+            };
+            let expected = (!text.is_empty()).then(|| text.to_owned());
+            assert_eq!(
+                [read("/dev/fd"), read("/proc/self/fd")],
+                [expected.clone(), expected]
+            );
+        }
+        assert!(Disk.read_bytes(Path::new("/dev/zero")).is_err());
+    }
 }

@@ -22,7 +22,7 @@ Unknown keys fail with the nearest known key as a hint, except those that start 
 
 - **Files.** Without `-f`: those that `COMPOSE_FILE` names, or the Compose file here or above it with its `compose.override.yaml`.
   `dunlin deploy --dry-run --format compose` prints the result. A file has at most 1 MiB, 64 levels, and 200,000 values.
-- **Variables** have all forms of Compose, such as `${NAME:-default}`. They come from the environment of `dunlin deploy`, then from `.env` beside the file, or from the files of `--env-file` or `COMPOSE_ENV_FILES` in its place.
+- **Variables** have all forms of Compose, such as `${NAME:-default}`. They come from the environment of `dunlin deploy`, then from `.env` beside the file, or from the files of `--env-file` or `COMPOSE_ENV_FILES` in its place. An env file may be a pipe, as in `--env-file <(sops -d .env.enc)`; an empty pipe is an error.
 - **Containers.** Options for containers keep a service on nodes with an engine. For processes, options that protect (`read_only`, `cap_drop`, …) are refused.
 - **Swarm.** `{{.Task.Slot}}`, `{{.Node.Hostname}}`, `{{.Service.Name}}` and the like work in `environment` and `hostname`.
 - **Ports.** A port without a host port (`\"80\"`) is reachable by the service's name and not published. Processes share their host's network: each declared
