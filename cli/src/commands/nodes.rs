@@ -209,7 +209,13 @@ async fn inspect(name: &str, context: &mut Context) -> Result<Exit, Failure> {
             || node.id.to_string().starts_with(name)
             || (name == "self" && node.this)
     };
-    let found: Vec<&Node> = nodes.iter().filter(is_it).collect();
+    let mut found: Vec<&Node> = nodes.iter().filter(is_it).collect();
+    if found
+        .iter()
+        .any(|node| node.state != dunlin_api::NodeState::Left)
+    {
+        found.retain(|node| node.state != dunlin_api::NodeState::Left);
+    }
     match found.as_slice() {
         [node] => context.out.json(node)?,
         [] => {

@@ -117,7 +117,7 @@ pub struct NodeReport {
     /// The leaves whose uplink this node is, in order.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub leaves: Vec<NodeId>,
-    /// Set by a leaf that leaves the cluster, since full nodes do not get its membership messages.
+    /// Set by a node that leaves the cluster, for the nodes that do not get its last membership message.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub left: bool,
     /// Set by a leaf that still has the key of a backup target, which an earlier release gave it.

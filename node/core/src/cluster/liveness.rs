@@ -139,6 +139,8 @@ struct Entry {
     last_probe: Option<u64>,
     /// The silence after which the node may be marked gone.
     patience: u64,
+    /// Whether its register says that it leaves. Membership tells that only to the nodes that run at the time.
+    is_leaving: bool,
     due: Option<u64>,
 }
 
@@ -293,6 +295,15 @@ impl Liveness {
         }
     }
 
+    /// Notes whether the node's register says that it leaves the cluster.
+    pub fn expect_departure(&mut self, node: NodeId, is_expected: bool, now: u64) -> Vec<Effect> {
+        let entry = self.nodes.get_mut(&node);
+        match entry.map(|entry| std::mem::replace(&mut entry.is_leaving, is_expected)) {
+            Some(was_expected) if was_expected != is_expected => self.review(node, &|_| None, now),
+            _ => Vec::new(),
+        }
+    }
+
     pub fn forget(&mut self, node: NodeId) {
         self.nodes.remove(&node);
     }
@@ -370,6 +381,7 @@ impl Entry {
             unanswered: None,
             last_probe: None,
             patience: SILENCE_MS,
+            is_leaving: false,
             due: None,
         }
     }
@@ -401,6 +413,9 @@ impl Entry {
             Belief::Member(MemberState::Down) => true,
             Belief::Unknown { since } => now >= since.saturating_add(UNKNOWN_GRACE_MS),
         };
+        if given_up && self.is_leaving {
+            return NodeHealth::Left;
+        }
         let silent = now >= self.silent_at();
         let unreachable = self.unreachable || self.address.is_none();
         // A gone node stays gone while it is probed again; only a sign of life reverts that.

@@ -10,12 +10,31 @@ use crate::streams::Destination;
 use crate::views;
 
 /// Resolves a node by id, by name or by an unambiguous id prefix.
+/// A node that has left keeps its name only until a member has it.
 pub fn resolve(engine: &Engine, text: &str) -> Result<NodeId, Failure> {
+    resolve_preferring(engine, text, |state| state != NodeState::Left)
+}
+
+/// Like [`resolve`], for a removal: of two namesakes, the one that no longer answers has been replaced.
+pub fn resolve_absent(engine: &Engine, text: &str) -> Result<NodeId, Failure> {
+    resolve_preferring(engine, text, |state| {
+        matches!(state, NodeState::Down | NodeState::Left)
+    })
+}
+
+fn resolve_preferring(
+    engine: &Engine,
+    text: &str,
+    is_preferred: impl Fn(NodeState) -> bool,
+) -> Result<NodeId, Failure> {
     let nodes = views::nodes(engine);
-    let exact: Vec<_> = nodes
+    let mut exact: Vec<_> = nodes
         .iter()
         .filter(|node| node.name.eq_ignore_ascii_case(text) || node.id.to_string() == text)
         .collect();
+    if exact.iter().any(|node| is_preferred(node.state)) {
+        exact.retain(|node| is_preferred(node.state));
+    }
     let found = if exact.is_empty() {
         nodes
             .iter()

@@ -17,6 +17,7 @@ use dunlin_api::{
 use dunlin_core::comparison::{self, Gap};
 use dunlin_core::data::{ending, with_short_names};
 use dunlin_core::engine::Engine;
+use dunlin_core::liveness::NodeHealth;
 use dunlin_gossip::membership::MemberState;
 use dunlin_state::desired::{Aspect, Conflict, NodeIntent, Service};
 use dunlin_state::model::names_namespace;
@@ -128,6 +129,10 @@ pub fn states(engine: &Engine) -> BTreeMap<NodeId, NodeState> {
         .iter()
         .map(|m| (m.id.node, node_state(m.state)))
         .collect();
+    // Membership tells of a departure only to the nodes that run at the time.
+    let nodes = engine.observed().map(|register| register.node);
+    let left = nodes.filter(|node| engine.health(*node) == NodeHealth::Left);
+    states.extend(left.map(|node| (node, NodeState::Left)));
     states.insert(engine.me().node, NodeState::Alive);
     states
 }

@@ -169,6 +169,10 @@ impl Controller {
                 let effects = self.liveness.registered(register.node, address, now.mono);
                 self.on_liveness(effects, now, &mut out);
             }
+            let effects =
+                self.liveness
+                    .expect_departure(register.node, register.report.left, now.mono);
+            self.on_liveness(effects, now, &mut out);
             let upgrade = register.report.upgrade.as_ref();
             self.liveness.expect_restart(
                 register.node,
@@ -384,7 +388,7 @@ impl Controller {
     pub fn leave(&mut self, now: Now) -> Outbox {
         let mut out = self.outbox();
         self.view.leaving = true;
-        self.view.host.left = self.view.is_leaf();
+        self.view.host.left = true;
         self.publish_own(now);
         let held = self.replicas.commitments.claims();
         self.dirty.extend(held.map(|c| c.slot.service.clone()));

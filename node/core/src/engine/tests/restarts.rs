@@ -97,3 +97,23 @@ fn a_daemon_that_stops_saves_the_addresses_that_wait_for_their_write() {
     net.input(node_id(0), Input::Exit);
     assert_eq!(net.host(0).recovered.peers.len(), 20);
 }
+
+#[test]
+fn a_node_that_restarts_after_a_departure_does_not_miss_the_host() {
+    let mut net = Net::new(3);
+    net.propose(0, deploy(1, "1"));
+    net.run(5_000);
+    net.kill(1);
+    net.input(node_id(2), Input::Leave);
+    net.run(2_000);
+    net.kill(2);
+    net.boot(1);
+    net.run(60_000);
+    for engine in net.engines() {
+        assert_eq!(
+            engine.health(node_id(2)),
+            crate::cluster::liveness::NodeHealth::Left
+        );
+        assert_eq!(engine.status(None, net.time().wall).incidents, []);
+    }
+}
