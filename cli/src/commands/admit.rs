@@ -1,15 +1,17 @@
 //! `dunlin admit`
 
+use std::io::IsTerminal as _;
 use std::time::{Duration, Instant};
 
 use clap::Args;
 use dunlin_api::{AdmitRequest, Exit, LanStatus, NodeState, WaitingHost};
 
+use super::role::EQUALS;
 use super::user::millis;
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::output::{Cell, Table, to_the_second};
-use crate::words;
+use crate::{prompt, words};
 
 const PATIENCE: Duration = Duration::from_secs(30);
 const ASK_EVERY: Duration = Duration::from_millis(100);
@@ -29,13 +31,18 @@ pub struct AdmitArgs {
     /// Also admit all that come in this time, up to 24h; 0 ends that
     #[arg(long = "for", requires = "all", conflicts_with = "hosts", value_parser = words::duration, value_name = "DURATION")]
     window: Option<Duration>,
+    /// Make the hosts admins until the cluster has three, without asking. Name them by their codes
+    #[arg(long, requires = "hosts")]
+    admins: bool,
 }
 
 pub async fn run(args: AdmitArgs, context: &mut Context) -> Result<Exit, Failure> {
     if args.hosts.is_empty() && !args.all {
         return list(context).await;
     }
+    let makes_admins = args.admins || offer_admins(&args.hosts, context).await?;
     let request = AdmitRequest {
+        admins_up_to: makes_admins.then_some(EQUALS),
         hosts: args.hosts,
         all: args.all,
         for_ms: args.window.map(millis),
@@ -52,14 +59,26 @@ pub async fn run(args: AdmitArgs, context: &mut Context) -> Result<Exit, Failure
     }
     let (cluster, began) = (context.client.node().await?.cluster, Instant::now());
     let mut exit = Exit::Ok;
+    if makes_admins && admitted.admins.is_none() {
+        context.out.note(
+            "this node's release admits no admins: use `dunlin node update NODE --role admin`",
+        )?;
+        exit = Exit::Failed;
+    }
     for host in &admitted.hosts {
+        let is_admin = admitted
+            .admins
+            .iter()
+            .flatten()
+            .any(|code| *code == host.code());
+        let role = if is_admin { " as an admin" } else { "" };
         let state = if !host.would_join() {
-            format!("is admitted for an hour: run `dunlin join auto {cluster}` on it")
+            format!("is admitted{role} for an hour: run `dunlin join auto {cluster}` on it")
         } else if joins(host, began, context).await? {
-            "has joined".to_owned()
+            format!("has joined{role}")
         } else {
             exit = Exit::TimedOut;
-            "is admitted for an hour, but has not joined yet: look at its log".to_owned()
+            format!("is admitted{role} for an hour, but has not joined yet: look at its log")
         };
         if !context.json {
             context.out.line(format!(
@@ -80,6 +99,43 @@ pub async fn run(args: AdmitArgs, context: &mut Context) -> Result<Exit, Failure
         ))?;
     }
     Ok(exit)
+}
+
+/// Asks a person whether hosts that were named by their codes should become admins, if the cluster has too few.
+async fn offer_admins(words: &[String], context: &mut Context) -> Result<bool, Failure> {
+    if words.is_empty() || context.json || !std::io::stdin().is_terminal() {
+        return Ok(false);
+    }
+    let (lan, nodes) = tokio::try_join!(context.client.lan(), context.client.nodes())?;
+    let admins = nodes
+        .iter()
+        .filter(|node| node.role == "admin" && node.state != NodeState::Left);
+    let (admins, is_at_admin) = (
+        admins.clone().count(),
+        admins.into_iter().any(|node| node.this),
+    );
+    let named = |word: &String| {
+        lan.waiting
+            .iter()
+            .find(|host| host.code().eq_ignore_ascii_case(word))
+    };
+    let names: Option<Vec<&str>> = words
+        .iter()
+        .map(|word| Some(named(word)?.name.as_str()))
+        .collect();
+    let Some(mut names) = names.filter(|_| is_at_admin && admins < EQUALS as usize) else {
+        return Ok(false);
+    };
+    names.truncate(EQUALS as usize - admins);
+    let question = format!(
+        "With three admins, the cluster can be changed after the loss of any one; it has {admins}.\n\
+         Give the role admin to {}? Agree only if you have read the code on the host itself. [y/N] ",
+        names.join(" and ")
+    );
+    Ok(matches!(
+        prompt::line(&question, "")?.trim(),
+        "y" | "Y" | "yes"
+    ))
 }
 
 /// Waits until the host has used its ticket, and answers as a node.

@@ -5,7 +5,7 @@ use dunlin_api::{Exit, RoleRequest, RoleResponse};
 use crate::context::Context;
 use crate::failure::Failure;
 
-/// How many hosts `dunlin add` makes admins: if one is lost, two remain.
+/// How many hosts `dunlin add` and `admit` make admins: if one is lost, two remain.
 pub(super) const EQUALS: u32 = 3;
 
 /// Parses a role, also under its Swarm name.

@@ -1,14 +1,18 @@
 """Hosts join on a LAN, or from one disk image."""
 
 import json
+import os
+import pty
 import shutil
+import subprocess
 import time
+from functools import partial
 from typing import Any
 
 import pytest
 
 from harness.checks import report, require, run, until
-from harness.hosts import Host, beside, boot, home
+from harness.hosts import Host, all_alive, beside, boot, cluster, home, output
 from harness.options import EXAMPLES, OPTIONS
 
 LOSE_ANSWERS = """table ip lossy {
@@ -57,6 +61,80 @@ def test_rack() -> None:
     others[0].refuses("may not admit", "admit", "--all", "--for", "1h")
     boot(beside(first, "late"), "--join", "auto", hostname="a")
     until("a late host joins under a name of its own", lambda: named(first) == 7)
+
+
+def at_terminal(host: Host, answer: str, *words: str) -> str:
+    ours, theirs = pty.openpty()
+    os.write(ours, f"{answer}\n".encode())
+    line = [OPTIONS.binary, "--host", host.api, *words]
+    return subprocess.run(line, stdin=theirs, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True).stdout
+
+
+def code_of(host: Host, member: Host) -> str:
+    until(f"{host.name} waits", lambda: host.name in waiting(member))
+    return str(listing(host)["search"]["code"])
+
+
+@pytest.mark.long
+def test_founder_is_lost() -> None:
+    """hosts that a person admits by their codes become admins, and deploy after the loss of the founder"""
+    first, plain, b, c = lan("first", "plain", "b", "c")
+    boot(first)
+    boot(plain, "--join", "auto")
+    until("the founder answers", first.nodes)
+    code = code_of(plain, first)
+    first.refuses("named by its code", "admit", "--admins", "plain")
+    # A script is not asked, and gives no role.
+    assert first.ask("admit", code).endswith("has joined\n")
+
+    for host in b, c:
+        boot(host, "--join", "auto")
+    said = at_terminal(first, "y", "admit", code_of(b, first), code_of(c, first))
+    assert "admin to b and c?" in said and said.count("has joined as an admin") == 2, said
+    roles = {"first": "admin", "plain": "node", "b": "admin", "c": "admin"}
+    until("all know the roles", lambda: all(roles_at(host) == roles for host in (b, c)))
+
+    first.power_off()
+    for host in b, c:
+        port = host.deploy(f"from-{host.name}", on=plain)
+        until(f"the deploy of {host.name} runs", partial(host.whoami, port))
+
+    # The lost founder still counts as an admin. Its removal by name spares the new host of that name.
+    boot(again := beside(first, "again"), "--join", "auto", "--name", "first")
+    until("it waits", lambda: "first" in waiting(b))
+    assert b.ask("admit", "--admins", listing(again)["search"]["code"]).endswith("has joined\n")
+    until("the founder is down", lambda: states(b, "first") == ["alive", "down"])
+    b.ask("node", "rm", "first")
+    until("its successor remains", lambda: states(b, "first") == ["alive"])
+
+
+def roles_at(host: Host) -> dict[str, str]:
+    return {name: node["role"] for name, node in host.nodes().items()}
+
+
+def states(host: Host, name: str) -> list[str]:
+    return sorted(node["state"] for node in json.loads(host.ask("nodes", "--json")) if node["name"] == name)
+
+
+@pytest.mark.long
+def test_leave_and_return() -> None:
+    """a node that restarts or joins after another has left does not miss it, and that host returns under its name"""
+    first, away, gone, late = lan("first", "away", "gone", "late")
+    ticket = cluster(first, away, gone)
+    away.stop()
+    gone.ask("leave")
+    until("its daemon ends", lambda: gone.daemon.poll() is not None)
+    away.start()
+    late.start("--join", ticket)
+    all_alive(first, away, late)
+    until("both know that it has left", lambda: states(away, "gone") == states(late, "gone") == ["left"])
+    assert "gone" not in output(away, "status") + output(late, "status")
+
+    gone.start("--join", ticket)
+    until("it is back", lambda: "alive" in states(first, "gone"))
+    first.ask("label", "gone", "disk=ssd")
+    port = first.deploy("back", on=gone)
+    until("it runs a replica", lambda: late.whoami(port) == "gone")
 
 
 @pytest.mark.long

@@ -196,7 +196,10 @@ impl Search {
             .collect();
         let latest = all.iter().map(|(.., sighting)| sighting.stage).max();
         all.retain(|(.., sighting)| Some(sighting.stage) == latest);
-        all.sort_by_key(|(failures, _, sighting)| (sighting.cluster.0, *failures));
+        // Only some members may be able to give this host its role.
+        all.sort_by_key(|(failures, _, sighting)| {
+            (sighting.cluster.0, *failures, !sighting.admits)
+        });
         all.dedup_by_key(|(.., sighting)| sighting.cluster);
         all.into_iter()
             .map(|(_, address, sighting)| (address, sighting))

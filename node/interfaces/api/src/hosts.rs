@@ -68,7 +68,7 @@ pub struct LanCluster {
     pub admits: bool,
 }
 
-/// Admits waiting hosts with the role `node`.
+/// Admits waiting hosts, by default with the role `node`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(default)]
@@ -79,6 +79,9 @@ pub struct AdmitRequest {
     pub all: bool,
     /// Also those that come within this many milliseconds; 0 ends that.
     pub for_ms: Option<u64>,
+    /// Makes the hosts admins, in their order, until the cluster has this many. They must be named by their codes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub admins_up_to: Option<u32>,
 }
 
 /// The hosts that were admitted.
@@ -88,6 +91,9 @@ pub struct AdmitRequest {
 pub struct AdmittedHosts {
     /// The hosts, as they were listed.
     pub hosts: Vec<WaitingHost>,
+    /// The codes of those that become admins. Absent unless that was asked for, and from earlier releases.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub admins: Option<Vec<String>>,
 }
 
 /// The tickets that can still be used, without their secrets.

@@ -8,12 +8,13 @@ mod search;
 
 use std::collections::BTreeMap;
 
-use dunlin_api::{AdmittedHosts, ErrorBody, ErrorCode, LanStatus, WaitingHost, op};
+use dunlin_api::{AdmitRequest, AdmittedHosts, ErrorBody, ErrorCode, LanStatus, WaitingHost, op};
 use dunlin_base::clock::wall_millis;
 use dunlin_base::{Answer, Call, Failure};
 use dunlin_core::engine::Engine;
 use dunlin_core::hosts::lan::Stage;
 use dunlin_state::desired::{Command, Setting, TrustCommand, TrustRecords};
+use dunlin_state::model::NodeId;
 use dunlin_trust::Role;
 pub(crate) use search::{CONSENT_FILE, SearchState, set_consent};
 use serde::{Deserialize, Serialize};
@@ -97,10 +98,22 @@ fn is_revoked(trust: &TrustRecords, host: &WaitingHost) -> bool {
         .is_ok_and(|id| trust.grants.has_ended(&id))
 }
 
-fn admission(host: &WaitingHost, seconds: u64) -> Command {
+/// Whether this node can give an admitted host its role. Otherwise the host has to ask another one.
+fn can_admit(trust: &TrustRecords, host: &WaitingHost, me: NodeId) -> bool {
+    let invite = host
+        .invite
+        .parse()
+        .ok()
+        .and_then(|id| trust.invites.get(&id));
+    let is_plain = !trust.settings.is_tight()
+        && invite.is_some_and(|invite| invite.role == Role::Node.to_string());
+    is_admitted(trust, host) && (is_plain || *trust.role_of(me) == Role::Admin)
+}
+
+fn admission(host: &WaitingHost, role: &Role, seconds: u64) -> Command {
     Command::Trust(TrustCommand::Invite {
         invite: host.invite.clone(),
-        role: Role::Node.to_string(),
+        role: role.to_string(),
         not_after: wall_millis() / 1_000 + seconds,
         uses: 1,
         labels: BTreeMap::new(),
@@ -157,7 +170,7 @@ pub async fn admit(context: &Members, call: Call<op::Admit>) -> Answer<AdmittedH
         Some(0) => Some(0),
         span => span.map(|span| wall_millis() + span),
     };
-    let hosts = context
+    let (hosts, admins) = context
         .engine
         .ask(move |engine| {
             let mut hosts = waiting(engine);
@@ -169,19 +182,55 @@ pub async fn admit(context: &Members, call: Call<op::Admit>) -> Answer<AdmittedH
             let all = request.all && window != Some(0);
             hosts
                 .retain(|host| named.contains(&host.invite) || (all && is_among_all(engine, host)));
-            Ok::<_, Failure>(hosts)
+            let admins = request
+                .admins_up_to
+                .map(|most| admins(&engine.desired().trust, &request, &hosts, most));
+            Ok::<_, Failure>((hosts, admins.transpose()?))
         })
         .await??;
     let window = window.map(|until| Command::Trust(TrustCommand::Set(Setting::AdmitUntil(until))));
     let commands = hosts
         .iter()
-        .map(|host| admission(host, ADMISSION_SECONDS))
+        .map(
+            |host| match admins.iter().flatten().any(|code| *code == host.code()) {
+                true => admission(host, &Role::Admin, ADMISSION_SECONDS),
+                false => admission(host, &Role::Node, ADMISSION_SECONDS),
+            },
+        )
         .chain(window);
     context
         .engine
         .propose(&call.caller, commands.collect())
         .await?;
-    Ok(AdmittedHosts { hosts })
+    Ok(AdmittedHosts { hosts, admins })
+}
+
+/// The codes of the hosts that become admins. The role is in a host's own ticket, so no other host can get it.
+fn admins(
+    trust: &TrustRecords,
+    request: &AdmitRequest,
+    hosts: &[WaitingHost],
+    most: u32,
+) -> Answer<Vec<String>> {
+    let coded = |word: &String| {
+        hosts
+            .iter()
+            .map(WaitingHost::code)
+            .find(|code| code.eq_ignore_ascii_case(word))
+    };
+    let codes: Option<Vec<String>> = request.hosts.iter().map(coded).collect();
+    let Some(mut codes) = codes.filter(|_| !request.all) else {
+        let body = ErrorBody::new(
+            ErrorCode::Refused,
+            "only a host that is named by its code can become an admin, since any device can claim a name",
+        );
+        return Err(Failure(body.with_hint(
+            "use the code that `dunlin nodes` shows on the host itself",
+        )));
+    };
+    codes.dedup();
+    codes.truncate((most as usize).saturating_sub(trust.admins().count()));
+    Ok(codes)
 }
 
 /// The ticket of the host with this code or name. A host that takes another's code as its name gains nothing.

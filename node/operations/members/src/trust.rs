@@ -24,7 +24,7 @@ pub async fn remove(context: &Members, call: Call<op::RemoveNode>) -> Answer<Rem
     let resolved = context
         .engine
         .ask(move |engine| {
-            nodes::resolve(engine, &asked).or_else(|unknown| {
+            nodes::resolve_absent(engine, &asked).or_else(|unknown| {
                 departed(engine, &asked)
                     .filter(|_| unknown.0.code == ErrorCode::NoSuchNode)
                     .ok_or(unknown)

@@ -11,12 +11,12 @@ use dunlin_core::hosts::lan::{Consent, Stage, WaitingList};
 use dunlin_core::io::ReportPart;
 use dunlin_gossip::net::Visit;
 use dunlin_state::model::check_label;
-use dunlin_trust::{InviteKey, PublicKey, Signature};
+use dunlin_trust::{InviteKey, PublicKey, Role, Signature};
 use tokio::time::MissedTickBehavior;
 
 use super::{
-    Introduction, MAX_LISTED, NO_CLUSTER, Reply, admission, is_admitted, is_among_all, search,
-    use_of,
+    Introduction, MAX_LISTED, NO_CLUSTER, Reply, admission, can_admit, is_admitted, is_among_all,
+    search, use_of,
 };
 use crate::Members;
 
@@ -88,7 +88,7 @@ async fn answer(
         consents: consent != Consent::None,
         undecided: said.undecided,
     };
-    let admits = is_admitted(&context.access().trust, &host);
+    let admits = can_admit(&context.access().trust, &host, context.node);
     match consent {
         Consent::Only(other) if other != context.info.cluster => list.remove(&host.invite),
         _ => list.note(host, now),
@@ -126,7 +126,10 @@ async fn admit_all(context: &Members, mut hosts: Vec<WaitingHost>) {
     for host in chosen.await.unwrap_or_default() {
         match context
             .engine
-            .propose(&Caller::member(), vec![admission(&host, JOIN_SECONDS)])
+            .propose(
+                &Caller::member(),
+                vec![admission(&host, &Role::Node, JOIN_SECONDS)],
+            )
             .await
         {
             Ok(_) => context.record(
