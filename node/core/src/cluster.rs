@@ -47,6 +47,7 @@ pub(crate) use watch::Watch;
 
 use crate::cluster::liveness::NodeHealth;
 use crate::cluster::volumes::Atlas;
+use crate::cluster::volumes::stacks::Stacks;
 use crate::hashing::node_hash;
 
 /// The nodes, their registers, and the index of the watched services.
@@ -68,6 +69,7 @@ pub(crate) struct Cluster {
     held: BTreeSet<ServiceKey>,
     needs: Needs,
     atlas: Atlas,
+    pub(crate) stacks: Stacks,
     /// Nodes of releases without queues.
     earlier: BTreeSet<NodeId>,
     /// This node's place among those that would award the slots of queues.
@@ -142,6 +144,7 @@ impl Cluster {
             held: BTreeSet::new(),
             needs: Needs::default(),
             atlas: Atlas::default(),
+            stacks: Stacks::default(),
             earlier: BTreeSet::new(),
             queue_rank: Rank::of_queues(hash),
             knows_use: false,

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use dunlin_state::desired::Desired;
 use dunlin_state::model::{Claim, Mode, NodeId, ServiceKey};
 
+use super::volumes::stacks;
 use super::{Cluster, find_claim};
 
 /// The dependency graph of the services that this node acts for.
@@ -83,7 +84,11 @@ impl Cluster {
             acts || known.spec.mode == Mode::Global
         });
         let needs = known.iter().flat_map(|known| &known.spec.depends_on);
-        let needs = needs.map(|dependency| dependency.service.clone()).collect();
+        let owners = known
+            .iter()
+            .flat_map(|known| stacks::joined(service, &known.spec));
+        let needs = needs.map(|dependency| dependency.service.clone());
+        let needs = needs.chain(owners).collect();
         for changed in self.needs.set(service, needs) {
             let acts = self.acts_for(&changed, desired);
             self.watch_or_not(&changed, acts, desired);

@@ -19,6 +19,7 @@ pub(crate) mod fences;
 pub(crate) mod files;
 mod known;
 pub(crate) mod names;
+pub(crate) mod stacks;
 mod standby;
 #[cfg(test)]
 mod tests;
@@ -271,8 +272,20 @@ fn binding<'a>(
     named.chain(unnamed)
 }
 
-/// The data that this slot needs and that is not on `node`.
+/// The data that this slot needs, or that its [guests](stacks) need, and that is not on `node`.
 pub(crate) fn lacks(
+    cluster: &Cluster,
+    service: &ServiceKey,
+    spec: &ServiceSpec,
+    slot: Slot,
+    node: NodeId,
+) -> Vec<Elsewhere> {
+    let mut lacks = lacks_itself(cluster, service, spec, slot, node);
+    lacks.extend(cluster.stacks.lacks(cluster, service, spec, node));
+    lacks
+}
+
+pub(crate) fn lacks_itself(
     cluster: &Cluster,
     service: &ServiceKey,
     spec: &ServiceSpec,
@@ -328,12 +341,18 @@ pub(crate) fn homes(
         return BTreeSet::new();
     }
     let id = slot_id(service, slot);
-    binding(cluster, spec, &id).map(|(_, home)| home).collect()
+    let of_guests = cluster.stacks.anchors(cluster, service, spec);
+    let homes = binding(cluster, spec, &id).map(|(_, home)| home);
+    homes
+        .chain(of_guests.first().map(|anchor| anchor.node))
+        .collect()
 }
 
 /// Whether volume data may determine which nodes run the service's slots.
 pub(crate) fn may_bind(cluster: &Cluster, service: &ServiceKey, spec: &ServiceSpec) -> bool {
-    !spec.volumes.is_empty() || cluster.atlas().has_unnamed(service)
+    !spec.volumes.is_empty()
+        || cluster.atlas().has_unnamed(service)
+        || cluster.stacks.has_guests(service)
 }
 
 /// The first volume that keeps a slot on this node, if any. A volume that does not exist yet will be created on the
@@ -346,7 +365,9 @@ pub(crate) fn keeps(
     node: NodeId,
 ) -> Option<VolumeId> {
     let id = slot_id(service, slot);
-    let mut binding = binding(cluster, spec, &id);
+    let of_guests = cluster.stacks.anchors(cluster, service, spec).into_iter();
+    let mut binding =
+        binding(cluster, spec, &id).chain(of_guests.map(|anchor| (anchor.volume, anchor.node)));
     pin(service, spec, slot).or_else(|| binding.find(|(_, home)| *home == node).map(|(v, _)| v))
 }
 

@@ -138,7 +138,7 @@ pub fn obstacles(engine: &Engine, wall: u64) -> Vec<Obstacle> {
         if !covered.contains(volume)
             && let Some((reason, next)) = obstacle(engine, volume, wall)
         {
-            covered.extend(Together::find(engine.desired(), volume, &here).volumes);
+            covered.extend(Together::moving(engine.desired(), volume, &here).volumes);
             let volume = volume.clone();
             found.push(Obstacle {
                 volume,

@@ -26,6 +26,8 @@ pub enum VolumeError {
     UnreportedFiles(ServiceKey, HostPath),
     #[error("{0} uses {1}, and its file names its node")]
     NodeConstraint(ServiceKey, HostPath),
+    #[error("{0} shares a network with the services that would move, and needs {1} of this node")]
+    TiedFollower(ServiceKey, HostPath),
     #[error("no service mounts {0} any more")]
     UnmountedFiles(VolumeId),
     #[error("{0} belongs to the system, and is never moved")]
@@ -178,6 +180,9 @@ impl VolumeError {
             Self::Quorum(_) => "try again when all members are ready, or stop the service first",
             Self::UnreportedFiles(..) => "start it once, and try again",
             Self::NodeConstraint(..) => "remove that constraint, deploy the file, and try again",
+            Self::TiedFollower(..) => {
+                "stop that service first, or give it a volume in place of the path"
+            }
             Self::UnmountedFiles(_) => "deploy it again",
             Self::SystemPath(_) => {
                 "name a volume in its place in the Compose file: the next deploy copies the files"

@@ -33,7 +33,7 @@ pub fn plan(engine: &Engine, volume: &VolumeId, to: NodeId) -> Result<Together> 
             return Err(VolumeError::AllowsEmpty(key.clone(), volume.clone()));
         }
     }
-    let plan = Together::find(engine.desired(), volume, &here);
+    let plan = Together::moving(engine.desired(), volume, &here);
     let moving: BTreeSet<&ServiceKey> = plan.slots.iter().map(|slot| &slot.service).collect();
     for (key, service) in services.iter().filter(|(key, _)| moving.contains(key)) {
         check_pin(engine, key, &service.spec)?;
@@ -51,6 +51,7 @@ pub fn plan(engine: &Engine, volume: &VolumeId, to: NodeId) -> Result<Together> 
             check_placement(engine, key, service, to)?;
         }
     }
+    check_followers(engine, &moving, to)?;
     if let Some(slot) = plan.slots.iter().find(|slot| engine.awaits_quorum(slot)) {
         return Err(VolumeError::Quorum(slot.service.clone()));
     }
@@ -79,6 +80,29 @@ pub fn rebalance(engine: &Engine, slot: &SlotId, to: NodeId) -> Option<Result<To
     let volume = mounts.iter().find_map(|mount| mount.pinning(slot));
     let volume = volume.or_else(|| mounts.iter().find_map(|mount| mount.files(slot)))?;
     (!engine.moves_data()).then(|| plan(engine, &volume, to))
+}
+
+/// Checks the services without data that share a network stack with the moving ones, and so have to follow them.
+fn check_followers(engine: &Engine, moving: &BTreeSet<&ServiceKey>, to: NodeId) -> Result {
+    let (cluster, me) = (engine.cluster(), engine.me().node);
+    let members = BTreeSet::from_iter(moving.iter().flat_map(|key| cluster.stacks.members(key)));
+    for key in &members - moving {
+        let is_here = cluster.all_claims(key).iter().any(|(node, _)| *node == me);
+        let Some(service) = engine.desired().services.get(key).filter(|_| is_here) else {
+            continue;
+        };
+        // Only a move of its own data gives a service another node for its files.
+        if let Some(mount) = service
+            .spec
+            .host_files()
+            .next()
+            .filter(|_| service.spec.files_node().is_some())
+        {
+            return Err(VolumeError::TiedFollower(key.clone(), mount.source.clone()));
+        }
+        check_placement(engine, key, service, to)?;
+    }
+    Ok(())
 }
 
 /// Checks that a service with bind mounts may leave this node, and that the plan has all files that it writes to.

@@ -29,6 +29,7 @@ use dunlin_state::model::{
 use crate::alerts::Alerts;
 use crate::auction::{Auctioneer, Bidder};
 use crate::cluster::liveness::{self, Heard, Liveness, NodeHealth};
+use crate::cluster::volumes::stacks::Stacks;
 use crate::cluster::{ClusterView, addresses, volumes};
 use crate::commitments::lease::Memory;
 use crate::io::{NodeConfig, Outbox, Request, Write};
@@ -411,6 +412,21 @@ impl Controller {
         self.auctioneer.retry_now(now.mono);
     }
 
+    /// A changed guest may need its owner on another node.
+    fn follow_stacks(&mut self, now: Now) {
+        let (stacks, cluster) = (Stacks::of(&self.view.desired), &mut self.view.cluster);
+        if stacks != cluster.stacks {
+            let owners = stacks.owners().chain(cluster.stacks.owners());
+            self.dirty.extend(
+                owners
+                    .filter(|owner| cluster.watch(owner).is_some())
+                    .cloned(),
+            );
+            cluster.stacks = stacks;
+            self.auctioneer.retry_now(now.mono);
+        }
+    }
+
     /// Derives desired state again from the document that users wrote.
     fn derive_desired(&mut self, now: Now, out: &mut Outbox) {
         self.take_desired(self.services.written(), now, out);
@@ -445,6 +461,7 @@ impl Controller {
                 inputs::report_port_clash((&new, &ports), service, &known.spec, out);
             }
         }
+        self.follow_stacks(now);
         // Ended runs stay only until their job's record has passed them.
         let held = self
             .replicas

@@ -11,6 +11,7 @@ mod ports;
 mod proofs;
 mod recall;
 mod restarts;
+mod stacks;
 mod yielding;
 
 use std::collections::BTreeSet;

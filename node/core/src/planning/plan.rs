@@ -92,7 +92,7 @@ pub(crate) fn plan(
     }
     let runs = begin_runs(&mut desired, &keys);
     let mut room = FreeCapacity::new(cluster, &desired);
-    let mut data = Data::new(cluster);
+    let mut data = Data::new(cluster, &desired);
     let services = keys.into_iter().filter_map(|key| {
         let after = desired.services.get(key)?;
         let before = current.services.get(key).cloned();
@@ -159,7 +159,10 @@ pub(super) fn replacements(
         .flatten()
         .map(|claim| &claim.slot.service);
     let keys: BTreeSet<&ServiceKey> = keys.collect();
-    let (mut room, mut data) = (FreeCapacity::new(cluster, desired), Data::new(cluster));
+    let (mut room, mut data) = (
+        FreeCapacity::new(cluster, desired),
+        Data::new(cluster, desired),
+    );
     let mut found = Vec::new();
     for key in keys {
         let Some(service) = desired.services.get(key) else {

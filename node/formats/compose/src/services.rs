@@ -103,6 +103,7 @@ fn linked(
     together::share_volumes(&mut found);
     together::stay_near(report, &mut found);
     together::restart(&mut found);
+    together::share_constraints(&mut found);
     clustered::recognize(&mut found);
     for Read { service, .. } in &mut found {
         if let Some(standby) = scope.standby {

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dunlin_state::model::{ContentId, NetworkOptions, ServiceKey, ServiceSpec};
+use dunlin_state::model::{Constraint, ContentId, Mode, NetworkOptions, ServiceKey, ServiceSpec};
 
 use super::names;
 use super::read::View;
@@ -100,6 +100,50 @@ pub(super) fn stay_near(report: &mut Report, found: &mut [Read]) {
         fix_subnets(found, &members);
         if !fixed.is_empty() && members.len() > 1 {
             follow_one(found, &members);
+        }
+    }
+}
+
+/// Gives services that share a network stack the constraints of all of them, since they need one node.
+pub(super) fn share_constraints(found: &mut [Read]) {
+    let is_single = |read: &Read| {
+        let spec = &read.service.spec;
+        spec.mode == Mode::Replicated
+            && spec.job.is_none()
+            && spec.autoscale.is_none()
+            && read.service.replicas.is_none_or(|number| number <= 1)
+    };
+    let mut pairs = Vec::new();
+    for (guest, read) in found.iter().enumerate().filter(|(_, read)| is_single(read)) {
+        for name in read
+            .service
+            .spec
+            .container
+            .iter()
+            .flat_map(|options| options.joined())
+        {
+            let owner = found
+                .iter()
+                .position(|other| other.service.key.name() == name && is_single(other));
+            pairs.extend(
+                owner
+                    .into_iter()
+                    .flat_map(|owner| [(guest, owner), (owner, guest)]),
+            );
+        }
+    }
+    // These follow from a service's own options, and are checked against them.
+    let is_derived = |one: &Constraint| {
+        one.key().starts_with(Constraint::DEVICE_PREFIX) || one.key() == "node.engine"
+    };
+    let mut has_changed = true;
+    while std::mem::take(&mut has_changed) {
+        for (from, to) in &pairs {
+            let mut missing = found[*from].service.spec.placement.constraints.clone();
+            let own = &mut found[*to].service.spec.placement.constraints;
+            missing.retain(|one| !own.contains(one) && !is_derived(one));
+            has_changed |= !missing.is_empty();
+            own.extend(missing);
         }
     }
 }

@@ -8,6 +8,7 @@ use dunlin_state::desired::{Desired, Service};
 use dunlin_state::model::{Mode, ServiceKey, Slot, SlotId, VolumeId};
 
 use super::path_of_files;
+use super::stacks::Stacks;
 
 /// Slots and the volumes that they need.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -20,12 +21,31 @@ impl Together {
     /// The transitive closure from `volume`: the slots that need it, the volumes in `here` that those slots need, and
     /// so on.
     pub fn find(desired: &Desired, volume: &VolumeId, here: &BTreeSet<VolumeId>) -> Self {
+        Self::close(desired, volume, here, &Stacks::default())
+    }
+
+    /// Like [`Self::find`], with the data of the services that share a network stack with one of the slots.
+    pub fn moving(desired: &Desired, volume: &VolumeId, here: &BTreeSet<VolumeId>) -> Self {
+        Self::close(desired, volume, here, &Stacks::of(desired))
+    }
+
+    fn close(
+        desired: &Desired,
+        volume: &VolumeId,
+        here: &BTreeSet<VolumeId>,
+        stacks: &Stacks,
+    ) -> Self {
         let mut found = Self {
             volumes: BTreeSet::from([volume.clone()]),
             slots: BTreeSet::new(),
         };
         loop {
             let before = found.clone();
+            let near = before
+                .slots
+                .iter()
+                .flat_map(|slot| stacks.members(&slot.service));
+            let near = BTreeSet::from_iter(near);
             for (key, service) in desired
                 .services
                 .iter()
@@ -35,7 +55,9 @@ impl Together {
                 for slot in slots(key, service, here) {
                     let mut needed = needed(service, &slot, here);
                     needed.extend(files.iter().cloned());
-                    if !needed.is_disjoint(&found.volumes) {
+                    if !needed.is_disjoint(&found.volumes)
+                        || near.contains(key) && !needed.is_empty()
+                    {
                         found.volumes.extend(needed);
                         found
                             .slots

@@ -75,6 +75,7 @@ pub(super) fn config(index: u8, boot: u64) -> NodeConfig {
         facts: Facts {
             os: "linux".to_owned(),
             cpus: 4,
+            devices: [(dunlin_state::model::ContainerOptions::FACT.to_owned(), 1)].into(),
             ..Facts::default()
         },
         capacity: Resources {
@@ -82,7 +83,7 @@ pub(super) fn config(index: u8, boot: u64) -> NodeConfig {
             memory: 8 << 30,
             disk: 100 << 30,
         },
-        runtimes: vec!["process".to_owned()],
+        runtimes: vec!["process".to_owned(), "docker".to_owned()],
         dunlin_version: "test".to_owned(),
         vips: Default::default(),
     }

@@ -5,9 +5,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use dunlin_state::desired::Desired;
 use dunlin_state::model::{NodeId, ServiceKey, ServiceSpec, SlotId, VolumeId};
 
 use crate::cluster::Cluster;
+use crate::cluster::volumes::stacks::Stacks;
 use crate::cluster::volumes::{self, DataNode, Elsewhere};
 use crate::placement::Reason;
 use crate::placement::together::nodes_of;
@@ -29,20 +31,24 @@ pub struct VolumePlan {
 /// The volumes of the cluster, and those that the plan would create.
 pub(super) struct Data<'d> {
     cluster: &'d Cluster,
+    /// Of the planned state.
+    stacks: Stacks,
     begun: BTreeMap<VolumeId, NodeId>,
 }
 
 impl<'d> Data<'d> {
-    pub(super) fn new(cluster: &'d Cluster) -> Self {
+    pub(super) fn new(cluster: &'d Cluster, planned: &Desired) -> Self {
         Self {
             cluster,
+            stacks: Stacks::of(planned),
             begun: BTreeMap::new(),
         }
     }
 
     /// Data that a slot needs and this node does not have.
     pub(super) fn lacks(&self, slot: &SlotId, spec: &ServiceSpec, node: NodeId) -> Vec<Reason> {
-        let lacks = volumes::lacks(self.cluster, &slot.service, spec, slot.slot, node);
+        let mut lacks = volumes::lacks_itself(self.cluster, &slot.service, spec, slot.slot, node);
+        lacks.extend(self.stacks.lacks(self.cluster, &slot.service, spec, node));
         let mut lacks: Vec<Reason> = lacks.into_iter().map(Reason::from).collect();
         for volume in pinning(spec, slot) {
             let Some(begun) = self.begun.get(&volume).filter(|begun| **begun != node) else {

@@ -5,13 +5,16 @@ mod wanted;
 
 use dunlin_state::Now;
 use dunlin_state::desired::{NodeIntent, Service};
-use dunlin_state::model::{Availability, Claim, ServiceKey, Slot, SlotId, Trial, YieldStage};
+use dunlin_state::model::{
+    Availability, Claim, Phase, ServiceKey, Slot, SlotId, Trial, YieldStage,
+};
 use dunlin_state::windows::in_words;
 
 use super::defer::Hold;
 use super::waits::Bar;
 use super::{LocalReplica, Stage, surge};
 use crate::cluster::liveness::NodeHealth;
+use crate::cluster::volumes::stacks;
 use crate::cluster::{ClusterView, volumes};
 use crate::commitments::Evicted;
 use crate::placement::{NodeView, Reason, Verdict, judge, matches_constraints};
@@ -138,13 +141,10 @@ fn decide(
     if let Some(winner) = beaten_by(held, service, view) {
         return Decision::Stop(format!("{} holds the slot", view.name(winner)));
     }
-    let (_, target) = service.target(claim.slot.slot);
-    if !held.may_run() && held.stage != Stage::Ended {
-        let (key, slot, me) = (&claim.slot.service, claim.slot.slot, view.me());
-        let lacks = volumes::lacks(&view.cluster, key, target, slot, me);
-        if let Some(reason) = lacks.first() {
-            return Decision::Stop(reason.to_string());
-        }
+    if let Some(why) =
+        lacks_data(held, service, view).or_else(|| parted_from_stack(claim, service, view))
+    {
+        return Decision::Stop(why);
     }
     let outdated = !service.allows(claim.slot.slot, &claim.revision);
     if held.stage == Stage::Ended && !outdated {
@@ -179,6 +179,40 @@ fn decide(
         };
     }
     update(held, service, view, now, node)
+}
+
+/// Why a replica that has yet to start cannot do so here.
+fn lacks_data(held: &LocalReplica, service: &Service, view: &ClusterView) -> Option<String> {
+    if held.may_run() || held.stage == Stage::Ended {
+        return None;
+    }
+    let SlotId { service: key, slot } = &held.claim.slot;
+    let (_, target) = service.target(*slot);
+    let lacks = volumes::lacks(&view.cluster, key, target, *slot, view.me());
+    lacks.first().map(ToString::to_string)
+}
+
+/// Why a replica is useless here, because the services that share its network stack are on another node.
+fn parted_from_stack(claim: &Claim, service: &Service, view: &ClusterView) -> Option<String> {
+    let (cluster, key, me) = (&view.cluster, &claim.slot.service, view.me());
+    if !stacks::is_member(service) || claim.phase == Phase::Completed {
+        return None;
+    }
+    let is_alive = |node| cluster.health(node) == NodeHealth::Alive;
+    let data = cluster.stacks.lacks(cluster, key, &service.spec, me);
+    if let Some(data) = data.filter(|data| is_alive(data.node)) {
+        return Some(format!(
+            "it follows the services that share its network to {}",
+            data.name
+        ));
+    }
+    let spec = service.spec_of(&claim.revision)?;
+    stacks::joined(key, spec).find_map(|owner| {
+        let claims = cluster.all_claims(&owner);
+        let (node, _) = claims.iter().find(|(node, _)| is_alive(*node))?;
+        let is_here = claims.iter().any(|(node, _)| *node == me);
+        (!is_here).then(|| format!("it follows {} to {}", owner.name(), view.name(*node)))
+    })
 }
 
 /// The decision for a slot that is not wanted any more.
@@ -416,6 +450,7 @@ pub(crate) fn is_closed(verdict: &Verdict) -> bool {
                 | Reason::Pool
                 | Reason::Leaf
                 | Reason::HostPort(_)
+                | Reason::Affinity(_)
                 | Reason::AntiAffinity(_)
         )
     };

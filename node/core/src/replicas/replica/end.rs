@@ -215,7 +215,10 @@ impl LocalReplica {
         let (id, failures) = (self.id(), self.failures);
         let condemned = self.condemned.take();
         self.set_dead();
-        let well = condemned.is_none() && exit.as_ref().is_some_and(|e| e.code == 0 && !e.oom);
+        // A sidecar ends whenever its main container is replaced, which says nothing about its own revision or its work.
+        let was_detached = self.detached.take().as_ref() == Some(&id);
+        let is_own_end = condemned.is_none() && !was_detached;
+        let well = is_own_end && exit.as_ref().is_some_and(|e| e.code == 0 && !e.oom);
         let clean = well && outputs.is_ok();
         let how = match (condemned, &outputs) {
             (Some(why), _) => format!("was stopped: {why}"),
@@ -239,8 +242,6 @@ impl LocalReplica {
             }
             Sequel::Fail => self.set_ended(Phase::Failed),
         }
-        // A sidecar ends whenever its main container is replaced, which says nothing about its own revision.
-        let was_detached = self.detached.take().as_ref() == Some(&id);
         let previous = self.residue.replace(id);
         around.save();
         self.set_timer(around);

@@ -133,6 +133,19 @@ fn others_are_joined_on_their_node() {
 }
 
 #[test]
+fn services_of_one_network_stack_share_the_constraints_that_the_file_gives() {
+    let text = "services:\n  fetch: {image: a, network_mode: 'service:vpn', \
+                deploy: {placement: {constraints: [node.labels.disk == big]}}}\n  \
+                ui: {image: a, network_mode: 'service:vpn'}\n  vpn: {image: a}\n  web: {image: a}\n";
+    let project = good(text);
+    let constraints = |at: usize| &project.services[at].spec.placement.constraints;
+    let disk = "node.labels.disk == big".parse().unwrap();
+    assert!(constraints(1).contains(&disk));
+    assert_eq!(*constraints(2), [disk]);
+    assert_eq!(*constraints(3), []);
+}
+
+#[test]
 fn a_profile_of_system_calls_is_read_from_its_file() {
     let files = [("/srv/shop/calls.json", "{\n \"defaultAction\": \"X\" }\n")];
     let text = file(

@@ -76,7 +76,7 @@ pub(crate) fn copied(engine: &Engine, all: &BTreeSet<VolumeId>) -> BTreeSet<Volu
 
 /// The slots and the data that move together with this data of the node `from`.
 fn moving(engine: &Engine, volume: &VolumeId, from: NodeId) -> Together {
-    Together::find(engine.desired(), volume, &active_on(engine, from))
+    Together::moving(engine.desired(), volume, &active_on(engine, from))
 }
 
 /// The services that move together with these files.
