@@ -57,6 +57,25 @@ async fn a_replica_that_keeps_answering_500_is_set_aside() {
     assert!(failed <= 12, "{failed}");
 }
 
+/// The replica's close crosses the second request on the connection.
+#[tokio::test]
+async fn an_upload_avoids_a_connection_that_its_replica_may_be_closing() {
+    let (mut house, mut connections) = by_hand(at("a.lan")).await;
+    house.tasks.spawn(async move {
+        while let Some(mut stream) = connections.recv().await {
+            tokio::spawn(async move {
+                until(&mut stream, "xxxx").await;
+                let answer = b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n";
+                stream.write_all(answer).await.unwrap();
+                let _next = stream.read(&mut [0]).await;
+            });
+        }
+    });
+    assert_eq!(house.ask(upload(Method::POST, 4)).await.status(), 200);
+    sleep(Duration::from_millis(1_500)).await;
+    assert_eq!(house.ask(upload(Method::POST, 4)).await.status(), 200);
+}
+
 /// `PUT` is idempotent; a repeated `POST` may place an order twice.
 #[tokio::test]
 async fn an_upload_is_sent_again_if_that_does_no_harm() {

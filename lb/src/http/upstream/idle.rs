@@ -16,6 +16,10 @@ use crate::balance::Target;
 /// request costs a retry.
 pub(super) const LONGEST: Duration = Duration::from_secs(20);
 
+/// How long a connection for uploads is kept. An upload may not be repeated, and some servers close an idle connection
+/// without notice after 2 s.
+pub(super) const FOR_UPLOADS: Duration = Duration::from_secs(1);
+
 /// A connection is dropped this long before its replica would close it. Servers count in whole seconds.
 const MARGIN: Duration = Duration::from_secs(1);
 

@@ -13,7 +13,7 @@ use tracing::debug;
 
 use super::super::body::Upload;
 use super::super::tasks::Tasks;
-use super::idle::Idle;
+use super::idle::{FOR_UPLOADS, Idle};
 use super::refused::Refusable;
 use super::stream::Stream;
 use super::{Lent, Line, Speech, Upstreams, Way};
@@ -106,7 +106,7 @@ impl Lent<Sender> {
         let Some((lease, line)) = lease.zip(self.line.take()) else {
             return;
         };
-        let (target, way, keep) = (lease.target, self.way, self.keep);
+        let (target, way, keep) = (lease.target, self.way, self.keep.min(FOR_UPLOADS));
         drop(lease);
         if self.pool.names_client() || !self.upstreams.lasts(&target) {
             return;
