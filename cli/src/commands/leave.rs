@@ -39,6 +39,11 @@ pub async fn run(args: &LeaveArgs, context: &mut Context) -> Result<Exit, Failur
             target.name
         ))?;
     }
+    if status.removed {
+        context.out.note(format!(
+            "warning: an admin has removed {name}, so it can return to that cluster only with an empty data directory"
+        ))?;
+    }
     if context.json {
         context.out.json(&answer)?;
     } else {

@@ -60,7 +60,8 @@ pub async fn run(args: &StatusArgs, context: &mut Context) -> Result<Exit, Failu
     super::sites::narrow(&mut status, site, args.all || context.json)?;
     if context.client.node().await.is_ok_and(|node| node.removed) {
         context.out.note(
-            "An admin has removed this node from its cluster, so the others no longer answer it.",
+            "An admin has removed this node from its cluster, so the others no longer answer it, and what follows is out of date. \
+             To join again, stop its daemon and move its data directory away.",
         )?;
     }
     // A check with a mistyped name must not stay green.

@@ -39,14 +39,7 @@ pub async fn ask(context: &Members, call: Call<op::Join>) -> Answer<ChangeRespon
         .parse()
         .map_err(|bad: BadTicket| Failure::new(ErrorCode::BadRequest, bad.to_string()))?;
     if ticket.cluster == context.info.cluster {
-        if context.removed.is_cancelled() {
-            let hint = "stop its daemon, move its data directory away, and join with the ticket as a new node";
-            let body = ErrorBody::new(
-                ErrorCode::Refused,
-                "this node was removed from that cluster",
-            );
-            return Err(Failure(body.with_hint(hint)));
-        }
+        check_not_removed(context)?;
         let invite = InviteKey::of(&ticket.secret).id();
         let began = Instant::now();
         let is_known = move |engine: &Engine| engine.desired().trust.invites.contains_key(&invite);
@@ -66,6 +59,16 @@ pub async fn ask(context: &Members, call: Call<op::Join>) -> Answer<ChangeRespon
         .map_err(|error| Failure::new(ErrorCode::NotDurable, error.to_string()))?;
     context.left.cancel();
     Ok(ChangeResponse { changed: true })
+}
+
+/// The cluster has banned the key of a removed node, so no admission can bring that node back.
+pub(crate) fn check_not_removed(context: &Members) -> Answer<()> {
+    if !context.removed.is_cancelled() {
+        return Ok(());
+    }
+    let body = ErrorBody::new(ErrorCode::Refused, "this node was removed from its cluster");
+    let hint = "stop its daemon, move its data directory away, and join as a new node";
+    Err(Failure(body.with_hint(hint)))
 }
 
 /// Refuses a ticket for a different role than this member has: joining again does not change a member's role.

@@ -94,7 +94,9 @@ fn counts(engine: &Engine) -> Counts {
 pub async fn leave(context: &Members, call: Call<op::Leave>) -> Answer<ChangeResponse> {
     let vault = context.vault.clone();
     let at_risk = move |engine: &Engine| trust::would_lose(engine, &vault, engine.me().node);
+    // A removed node knows only the state from before its removal.
     if !call.query.force
+        && !context.removed.is_cancelled()
         && let Some(refusal) = context.engine.ask(at_risk).await?
     {
         return Err(refusal);

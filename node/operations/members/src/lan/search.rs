@@ -44,6 +44,9 @@ pub(crate) async fn set_consent(context: &Members, text: &str) -> Answer<ChangeR
     let new = text
         .parse::<Consent>()
         .map_err(|bad| Failure::new(ErrorCode::BadRequest, bad.to_string()))?;
+    if new != Consent::None {
+        crate::join::check_not_removed(context)?;
+    }
     if new == Consent::Only(context.info.cluster)
         || (new == Consent::Any && context.host.invite.is_some())
     {
