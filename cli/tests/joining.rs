@@ -131,6 +131,10 @@ fn three_hosts_go_on_without_the_first() {
     until("a removed node refuses to join", || {
         n2.ask(&["join", &unused]).text.contains("was removed from")
     });
+    n2.ask(&["join", "auto"])
+        .expect(6, &["was removed from", "move its data directory away"]);
+    n2.ask(&["leave", "--force"])
+        .expect(0, &["only with an empty data directory"]);
     n2.end();
     until("they are three", || fourth.sees(3) && n3.sees(3));
     fourth.ask(&["remove", "n3"]).expect(0, &[]);
@@ -206,6 +210,17 @@ fn export(daemon: &Daemon) -> Said {
     let mut command = base(&["root", "export", &file, "--data-dir", &directory]);
     command.env("DUNLIN_PASSPHRASE", "correct horse");
     said(command).expect(0, &[])
+}
+
+#[test]
+fn without_its_only_admin_a_node_advises_what_it_can_do() {
+    let mut first = Daemon::start("n1", &[]);
+    let second = Daemon::start("n2", &["--join", &ticket(&first, "node")]);
+    until("it is seen", || second.sees(2));
+    first.end();
+    until("the risk names the root key", || {
+        second.ask(&["status"]).text.contains("root import")
+    });
 }
 
 #[test]

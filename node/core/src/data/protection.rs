@@ -14,6 +14,7 @@ use crate::cluster::sites::is_metered;
 use crate::cluster::volumes::copied::{copied_sets, setting};
 use crate::cluster::volumes::copies::BLOCKED_BY_OLDER;
 use crate::cluster::volumes::{age, costs, fences};
+use crate::cluster::voters;
 use crate::engine::Engine;
 use crate::planning::standby::places;
 use crate::services::backups::first_target;
@@ -219,6 +220,13 @@ impl Protection {
         for voter in policy.voters.iter().filter(|voter| {
             **voter != engine.me().node && engine.health(**voter) != NodeHealth::Alive
         }) {
+            if policy.chooses_voters && voters::is_gone(*voter, engine.cluster(), engine.desired())
+            {
+                let lapse =
+                    "a voter is no member any more, and no node has taken its place: add a host";
+                self.lapses.push(lapse.to_owned());
+                continue;
+            }
             // Only its whole id names a node that the cluster has forgotten.
             let name = engine
                 .register(*voter)

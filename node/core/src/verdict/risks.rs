@@ -123,6 +123,17 @@ fn admins(view: &ClusterView) -> Option<Fault> {
     let (other, _) = view.cluster.peers().find(|(node, known)| {
         *node != only && !view.is_leaf() && known.health != NodeHealth::Left
     })?;
+    let next = if view.cluster.health(only).holds_claims() {
+        format!(
+            "run `dunlin node update {} --role admin`, or let `dunlin setup` make three hosts admins",
+            view.name(other)
+        )
+    } else {
+        format!(
+            "start {} again, or make another host an admin's with the root key: `dunlin root import FILE`",
+            view.name(only)
+        )
+    };
     Some(risk(
         rule::ONE_ADMIN,
         "cluster",
@@ -130,9 +141,6 @@ fn admins(view: &ClusterView) -> Option<Fault> {
             "only {} is an admin: without it, this cluster cannot be administered",
             view.name(only)
         ),
-        format!(
-            "run `dunlin node update {} --role admin`, or let `dunlin setup` make three hosts admins",
-            view.name(other)
-        ),
+        next,
     ))
 }

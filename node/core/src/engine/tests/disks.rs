@@ -86,6 +86,21 @@ fn a_voter_with_a_failing_disk_is_a_lapse_and_one_with_a_full_disk_is_not() {
 }
 
 #[test]
+fn a_voter_that_has_left_needs_a_successor_and_no_removal() {
+    let mut net = cluster_with(3, auto);
+    net.input(node_id(2), Input::Leave);
+    net.run(2_000);
+    net.kill(2);
+    net.run(20_000);
+    let safe = protection::of(engine(&net, 0), &volume("data"), net.time().wall);
+    let lapses = safe.unwrap().lapses.join("\n");
+    assert!(
+        lapses.contains("add a host") && !lapses.contains("node rm"),
+        "{lapses}"
+    );
+}
+
+#[test]
 fn the_disks_of_data_and_of_copies_are_probed() {
     let net = cluster();
     let both = [(volume("data"), true), (volume("log"), true)];
