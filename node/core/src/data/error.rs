@@ -179,7 +179,9 @@ impl VolumeError {
             Self::IncompleteRollout(_) => "finish it or roll it back first",
             Self::Quorum(_) => "try again when all members are ready, or stop the service first",
             Self::UnreportedFiles(..) => "start it once, and try again",
-            Self::NodeConstraint(..) => "remove that constraint, deploy the file, and try again",
+            Self::NodeConstraint(..) => {
+                "remove that constraint, also from services that share its network, deploy the file, and try again"
+            }
             Self::TiedFollower(..) => {
                 "stop that service first, or give it a volume in place of the path"
             }

@@ -154,6 +154,7 @@ fn plan(
     project.services = folded(&project.services);
     notes.extend(project.warnings.iter().map(ToString::to_string));
     if !matches!(options.kind, Kind::Once(_)) {
+        crate::shared_network::check(&project, snapshot)?;
         notes.extend(clustered::notes(&project, snapshot));
         limits::note(&project, snapshot, &mut notes);
         crate::dangling::note(&project, snapshot, &mut notes);

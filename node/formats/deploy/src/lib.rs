@@ -34,6 +34,7 @@ mod ownership;
 mod parts;
 mod pods;
 mod refusal;
+mod shared_network;
 mod stack;
 mod stopping;
 mod submission;
