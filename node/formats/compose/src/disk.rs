@@ -115,7 +115,7 @@ fn read_pipe(path: &Path, metadata: &std::fs::Metadata) -> std::io::Result<Vec<u
     }
     let bytes = read_bytes(File::open(path)?)?;
     // The shell does not report that the tool has failed, and the deploy would drop all variables.
-    if bytes.is_empty() {
+    if bytes.trim_ascii().is_empty() {
         return Err(Error::other(
             "it is a pipe that gave nothing; check the program that writes to it",
         ));
@@ -159,7 +159,7 @@ mod tests {
 
     #[test]
     fn a_pipe_is_read_once_and_must_give_something() {
-        for text in ["A=1", ""] {
+        for text in ["A=1", "", "\n"] {
             let (reader, mut writer) = std::io::pipe().unwrap();
             writer.write_all(text.as_bytes()).unwrap();
             drop(writer);
@@ -167,7 +167,7 @@ mod tests {
                 Disk.read(Path::new(&format!("{folder}/{}", reader.as_raw_fd())))
                     .ok()
             };
-            let expected = (!text.is_empty()).then(|| text.to_owned());
+            let expected = (!text.trim().is_empty()).then(|| text.to_owned());
             assert_eq!(
                 [read("/dev/fd"), read("/proc/self/fd")],
                 [expected.clone(), expected]
