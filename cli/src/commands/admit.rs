@@ -73,7 +73,9 @@ pub async fn run(args: AdmitArgs, context: &mut Context) -> Result<Exit, Failure
             .any(|code| *code == host.code());
         let role = if is_admin { " as an admin" } else { "" };
         let state = if !host.would_join() {
-            format!("is admitted{role} for an hour: run `dunlin join auto {cluster}` on it")
+            format!(
+                "is admitted{role} for an hour; if it does not join in a moment, run `dunlin join auto {cluster}` on it"
+            )
         } else if joins(host, began, context).await? {
             format!("has joined{role}")
         } else {

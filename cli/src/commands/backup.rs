@@ -68,7 +68,7 @@ pub struct RunArgs {
     /// The volume, or a project for all of its volumes
     #[arg(value_name = "VOLUME")]
     pub volume: String,
-    /// The backup target; by default the one in the volume's Compose file, or the only one
+    /// The backup target; by default the one in the volume's Compose file, or the one that was added first
     #[arg(long, value_name = "TARGET")]
     pub to: Option<String>,
 }

@@ -58,7 +58,7 @@ impl Next {
                 "the services that depend on it start once its check passes; see `dunlin logs {name}`"
             ),
             Self::Update => {
-                format!("nothing was stopped; {back} ends the attempts")
+                format!("{name} was not stopped; {back} ends the attempts")
             }
         }
     }

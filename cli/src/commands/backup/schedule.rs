@@ -23,7 +23,7 @@ pub struct ScheduleArgs {
     /// The times as in crontab, 'nightly' for '0 3 * * *', or 'off'
     #[arg(value_name = "WHEN")]
     when: String,
-    /// The backup target; by default the only one
+    /// The backup target; by default the one that was added first
     #[arg(long, value_name = "TARGET")]
     to: Option<String>,
     /// The zone of the times, such as Europe/Paris

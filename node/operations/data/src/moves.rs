@@ -244,7 +244,7 @@ impl Worker {
         let text = match round {
             Round::Live => format!("sent {sent}"),
             Round::Stopping => format!("sent {sent} while services end"),
-            Round::Last => format!("sent the last {sent}; nothing ran meanwhile"),
+            Round::Last => format!("sent the last {sent} while the services were stopped"),
         };
         if round != Round::Stopping || bytes >= LITTLE {
             let progress = Progress::Copied { text, round };

@@ -151,7 +151,7 @@ pub const VOLUME_BACKUP: Section = Section {
         ),
         yes(
             "to",
-            "a target of `dunlin backup target ls`; not needed if there is only one",
+            "a target of `dunlin backup target ls`; by default the one that was added first",
         ),
         yes("keep", "which backups are kept; default: all"),
         yes(
