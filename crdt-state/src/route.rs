@@ -69,6 +69,7 @@ pub fn of_services(desired: &Desired, range: VipRange) -> RouteTable {
             coming: false,
             replicas: BTreeMap::new(),
             backends: Vec::new(),
+            unheard: Vec::new(),
         };
         (key.clone(), route)
     });
@@ -115,6 +116,7 @@ fn own_route((host, key): (String, ServiceKey)) -> (ServiceKey, ServiceRoute) {
         coming: false,
         replicas: BTreeMap::new(),
         backends: Vec::new(),
+        unheard: Vec::new(),
     };
     (key, route)
 }
@@ -155,37 +157,53 @@ pub fn add_node(table: &mut RouteTable, register: &NodeRegister, desired: &Desir
     if !table.guards.services.is_empty() && !report.supports(Feature::Traffic) {
         table.guards.earlier_nodes.insert(register.node);
     }
-    let claims = report.claims.iter().filter(|_| serving);
-    for claim in claims {
+    add_backends(table, register, desired, serving);
+}
+
+/// Adds the ready replicas of a node: as backends if it is `serving`, and otherwise as unheard.
+pub fn add_backends(
+    table: &mut RouteTable,
+    register: &NodeRegister,
+    desired: &Desired,
+    serving: bool,
+) {
+    let node = register.node;
+    for claim in &register.report.claims {
         let service = desired.services.get(&claim.slot.service);
-        if !service.is_some_and(|s| s.running && fits(s.spec.mode, claim.slot.slot)) {
+        let Some(service) = service.filter(|s| s.running && fits(s.spec.mode, claim.slot.slot))
+        else {
             continue;
-        }
-        for named in service
-            .into_iter()
-            .flat_map(|service| &service.spec.traffic.endpoints)
-        {
-            endpoints::add_claim(table, register.node, claim, named);
+        };
+        for named in &service.spec.traffic.endpoints {
+            endpoints::add_claim(table, (node, serving), claim, named);
         }
         if let Some(route) = table.services.get_mut(&claim.slot.service) {
-            if claim.phase == Phase::Running {
+            if claim.phase == Phase::Running && serving {
                 route.learn(&claim.endpoints);
             }
             if claim.phase != Phase::Running || !claim.ready {
                 // Clients wait until the replica is ready.
-                route.coming |= is_coming(claim);
+                route.coming |= serving && is_coming(claim);
                 continue;
             }
             let backend = Backend {
                 slot: claim.slot.slot,
-                node: register.node,
+                node,
                 epoch: claim.epoch,
                 endpoints: claim.endpoints.clone(),
             };
-            let place = route.backends.partition_point(|b| *b < backend);
-            route.backends.insert(place, backend);
+            insert(route, backend, serving);
         }
     }
+}
+
+fn insert(route: &mut ServiceRoute, backend: Backend, serving: bool) {
+    let list = match serving {
+        true => &mut route.backends,
+        false => &mut route.unheard,
+    };
+    let place = list.partition_point(|known| *known < backend);
+    list.insert(place, backend);
 }
 
 /// Computes a whole table. `serving` says whether a node may get traffic: it is a member and not

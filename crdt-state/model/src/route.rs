@@ -64,6 +64,9 @@ pub struct ServiceRoute {
     pub replicas: BTreeMap<Slot, Vip>,
     /// The ready replicas on nodes that are not suspected, ordered by slot, then by node.
     pub backends: Vec<Backend>,
+    /// The replicas that were ready at the last report of a node that is now suspected or gone. They may still run,
+    /// since containers outlast their daemon.
+    pub unheard: Vec<Backend>,
 }
 
 /// A ready replica.

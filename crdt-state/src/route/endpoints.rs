@@ -2,7 +2,7 @@
 
 use dunlin_model::route::{Backend, Members, RouteTable, ServiceRoute};
 
-use super::is_coming;
+use super::{insert, is_coming};
 use crate::model::{
     Balance, Claim, Endpoint, NamedEndpoint, NodeId, Phase, PortSpec, ServiceKey, Slot,
 };
@@ -90,7 +90,7 @@ fn take_entrances(
 
 pub(super) fn add_claim(
     table: &mut RouteTable,
-    node: NodeId,
+    (node, serving): (NodeId, bool),
     claim: &Claim,
     (name, part): (&String, &NamedEndpoint),
 ) {
@@ -102,7 +102,7 @@ pub(super) fn add_claim(
         return;
     };
     if claim.phase != Phase::Running || !(claim.ready || part.unready) {
-        route.coming |= is_coming(claim);
+        route.coming |= serving && is_coming(claim);
         return;
     }
     let endpoints = part.ports.iter().filter_map(|port| {
@@ -126,6 +126,5 @@ pub(super) fn add_claim(
         epoch,
         endpoints: endpoints.collect(),
     };
-    let place = route.backends.partition_point(|known| *known < backend);
-    route.backends.insert(place, backend);
+    insert(route, backend, serving);
 }

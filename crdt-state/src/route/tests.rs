@@ -133,6 +133,8 @@ fn offers_only_what_is_ready_and_runs_on_a_serving_node() {
     assert_eq!(table.services[&key("web")].ports.len(), 1);
     let serving: Vec<bool> = table.nodes.values().map(|n| n.serving).collect();
     assert_eq!(serving, [true, true, false]);
+    let unheard = table.services[&key("web")].unheard.iter();
+    assert_eq!(Vec::from_iter(unheard.map(|one| one.node)), [node(3)]);
 }
 
 #[test]

@@ -146,11 +146,12 @@ impl Controller {
             if !self.view.cluster.is_outsider(known) {
                 route::add_replicas(&mut table, register, desired, contact);
             }
-            if !known.health.holds_claims() {
-                continue;
+            if known.health.holds_claims() {
+                let serving = known.health == NodeHealth::Alive && known.trusted;
+                route::add_node(&mut table, register, desired, serving);
+            } else {
+                route::add_backends(&mut table, register, desired, false);
             }
-            let serving = known.health == NodeHealth::Alive && known.trusted;
-            route::add_node(&mut table, register, desired, serving);
         }
         for (service, route) in &mut table.services {
             if !desired.trust.may_serve(self.view.me(), service.namespace()) {
