@@ -9,7 +9,7 @@ mod origin;
 mod transparent;
 
 pub use bridges::{Bridges, mac_of};
-pub use direct::{DirectPaths, DirectTargets};
+pub use direct::{DirectPaths, DirectTargets, RemoteReplica};
 pub use heap::FreeHeap;
 pub use origin::{Origin, Origins, Peer, origin};
 pub use transparent::{Handshake, KEEP_ALIVE, SessionSocket, Transparent};

@@ -370,6 +370,8 @@ impl NodeLinkTask {
         // These go on while streams drain, so that a restart interrupts packets only for a moment.
         let (ports, mut datagrams) = (packets::Ports::default(), JoinSet::new());
         datagrams.spawn(Arc::clone(&self.node_link).release_holds());
+        let paths = self.server.transparent.direct().clone();
+        datagrams.spawn(Arc::clone(&self.node_link).hold_called(paths));
         if let Some(bridges) = self.bridges.take() {
             datagrams.spawn(packets::carry(
                 Arc::clone(&self.node_link),

@@ -78,7 +78,7 @@ impl Server {
                 stream = link.connection.accept_bi() => match stream {
                     Ok((send, recv)) => {
                         let (server, link) = (self.clone(), Arc::clone(&link));
-                        streams.spawn(server.stream(link, send, recv));
+                        streams.spawn(server.stream(link, (send, recv), stop.clone()));
                     }
                     Err(error) => {
                         debug!(node = %link.node.short(), %error, "a connection with a node ended");
@@ -105,7 +105,12 @@ impl Server {
         }
     }
 
-    async fn stream(self, link: Arc<Link>, mut send: SendStream, mut recv: RecvStream) {
+    async fn stream(
+        self,
+        link: Arc<Link>,
+        (mut send, mut recv): (SendStream, RecvStream),
+        stop: CancellationToken,
+    ) {
         let request = match timeout(REQUEST_TIME, read_request(&mut recv)).await {
             Ok(Ok(request)) => request,
             Ok(Err(reason)) => {
@@ -116,10 +121,9 @@ impl Server {
         };
         if request.target == NO_PORT {
             let (service, slot) = (request.service, request.slot);
-            if let Some(_place) = self.places.take(link.node) {
-                let _using = self.used.begin(SlotId { service, slot });
-                let _ended = recv.read_to_end(0).await;
-            }
+            // A hold takes no place, since it has no descriptor. Its connections do not need this daemon.
+            let _using = self.used.begin(SlotId { service, slot });
+            stop.run_until_cancelled(recv.read_to_end(0)).await;
             return;
         }
         let counters = &self.counters;

@@ -1,5 +1,7 @@
 //! Connections on the direct path, which the replica's node does not carry.
 
+use dunlin_clients::{DirectPaths, RemoteReplica};
+
 use super::*;
 
 #[tokio::test]
@@ -25,5 +27,12 @@ async fn a_replica_counts_as_used_until_its_last_direct_connection_ends() {
     };
     becomes(true).await;
     drop((first, second));
+    becomes(false).await;
+
+    let (paths, node, slot) = (DirectPaths::default(), target.node, slot.clone());
+    paths.set_called([RemoteReplica { node, slot }].into());
+    tokio::spawn(Arc::clone(&a.node_link).hold_called(paths.clone()));
+    becomes(true).await;
+    paths.set_called([].into());
     becomes(false).await;
 }

@@ -60,6 +60,12 @@ pub(crate) async fn carry(
 ) {
     let left = async { Kernel::open()?.steered().await };
     let mut left = left.await.unwrap_or_default();
+    if left.is_none() {
+        paths.set(DirectTargets {
+            reached: Some(BTreeMap::new()),
+            ..DirectTargets::default()
+        });
+    }
     let is_declared = |table: &Arc<RouteTable>| !table.private.networks.is_empty();
     while left.is_some() || routes.wait_for(is_declared).await.is_ok() {
         let mut manager = DirectManager {
@@ -278,10 +284,8 @@ impl<E: Containers> DirectManager<'_, E> {
         let working: BTreeSet<_> = working
             .map(|((segment, node), _)| (segment, node))
             .collect();
-        let mut targets = DirectTargets {
-            source: self.own.map(proxy_address),
-            containers: BTreeMap::new(),
-        };
+        let mut containers = BTreeMap::<NodeId, BTreeSet<Ipv4Addr>>::new();
+        let mut reached = BTreeMap::new();
         let mut entries = Vec::new();
         for (segment, shared) in &self.plan {
             let Some(device) = self.devices.get(segment) else {
@@ -292,10 +296,11 @@ impl<E: Containers> DirectManager<'_, E> {
                 if !working.contains(&(segment, node)) {
                     continue;
                 }
-                let proxied = targets.containers.entry(*node).or_default();
+                let proxied = containers.entry(*node).or_default();
                 for (ip, reach) in &peer.containers {
                     if *reach != Reach::Nothing {
                         entries.extend(device.to_container(*ip, peer.host));
+                        reached.insert(*ip, *node);
                     }
                     proxied.extend((*reach == Reach::PacketsAndProxy).then_some(*ip));
                 }
@@ -306,7 +311,11 @@ impl<E: Containers> DirectManager<'_, E> {
             debug!(%error, "an entry of a VXLAN device is not set; trying again");
             self.recheck = Instant::now() + RETRY;
         }
-        self.paths.set(targets);
+        self.paths.set(DirectTargets {
+            source: self.own.map(proxy_address),
+            containers,
+            reached: Some(reached),
+        });
     }
 
     fn report(&self) -> Option<PrivateReport> {
