@@ -76,9 +76,10 @@ impl DockerRuntime {
         let inner = &self.inner;
         let obstacle = || inner.translation_obstacle(may_begin);
         let is_listed = || inner.waiters.is_listed();
+        let paths = inner.clients.direct().unwrap_or_default();
         inner
             .translation
-            .run(node, routes, obstacle, is_listed)
+            .run(node, (routes, &paths), obstacle, is_listed)
             .await;
     }
 

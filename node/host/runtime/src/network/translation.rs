@@ -1,4 +1,4 @@
-//! Keeps TCP calls between the containers of this host in the kernel.
+//! Keeps TCP calls between containers in the kernel: on this host, and to hosts of its private network.
 //!
 //! Each caller's network namespace has a table of nftables that translates virtual addresses to the own addresses of
 //! ready replicas. The packets then cross a bridge like any call of an own address, and meet the same checks. The
@@ -9,6 +9,7 @@ mod netfilter;
 mod pass;
 mod plan;
 mod proofs;
+mod remote;
 mod script;
 mod tally;
 
@@ -18,6 +19,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use dunlin_clients::{DirectPaths, RemoteReplica};
 use dunlin_state::model::{NodeId, SlotId};
 use dunlin_state::route::RouteTable;
 use futures::future::OptionFuture;
@@ -27,7 +29,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use self::namespace::Namespace;
 pub(crate) use self::plan::Container;
 pub use self::plan::{Detour, ServicePort};
-use self::plan::{Rules, Target};
+use self::plan::{Remotes, Rules, Target};
 use self::proofs::Proofs;
 pub use self::tally::{KernelCalls, KernelPorts};
 
@@ -86,6 +88,8 @@ struct Caller {
     has_table: bool,
     /// When and why the last load has failed.
     failure: Option<(Instant, String)>,
+    /// The replicas of other hosts that its rules lead to, or have led to connections that may still be open.
+    remotes: Arc<BTreeMap<Ipv4Addr, RemoteReplica>>,
 }
 
 impl Caller {
@@ -160,6 +164,7 @@ impl Translation {
             loaded: (!has_table).then(Arc::default),
             has_table,
             failure: None,
+            remotes: Arc::default(),
         };
         let one = Known {
             container: started.container,
@@ -195,7 +200,8 @@ impl Translation {
                 .filter(|(_, c)| c.slot == *slot)
                 .map(|(id, _)| id),
         );
-        self.without(|target| ids.contains(&target.container)).await;
+        self.without(|target| target.container().is_some_and(|id| ids.contains(id)))
+            .await;
     }
 
     /// Waits until no rule has such a target. Returns false if one still has.
@@ -242,22 +248,26 @@ impl Translation {
     pub(crate) async fn run(
         &self,
         node: NodeId,
-        mut routes: watch::Receiver<Arc<RouteTable>>,
+        (mut routes, paths): (watch::Receiver<Arc<RouteTable>>, &DirectPaths),
         obstacle: impl Fn() -> Option<String>,
         is_listed: impl Fn() -> bool,
     ) {
-        let mut proofs = Proofs::default();
+        let (mut proofs, mut direct) = (Proofs::default(), paths.targets());
         loop {
             let (table, begun) = (routes.borrow_and_update().clone(), Instant::now());
+            let remotes = Remotes::of(&table, direct.borrow_and_update().reached.as_ref());
+            let mut next_look = None;
             if let Some(why) = obstacle() {
                 self.list_ports(&table, |_| Some(Detour::Host(why.clone())))
                     .await;
                 proofs = Proofs::default();
             } else if table.nodes.contains_key(&node) && is_listed() {
                 // Rules are withdrawn first, since a test may take a second.
-                let tests = self.pass(&table, node, &proofs).await;
+                let tests = self.pass((&table, &remotes), node, &proofs).await;
                 self.count_connections().await;
-                if proofs.renew(tests).await {
+                next_look = self.follow_remotes(&remotes, paths).await;
+                let is_outdated = || routes.has_changed().unwrap_or(true);
+                if proofs.renew(tests, is_outdated).await {
                     continue;
                 }
             } else {
@@ -271,9 +281,11 @@ impl Translation {
                 .next_due()
                 .into_iter()
                 .chain(self.next_retry(begun))
+                .chain(next_look)
                 .min();
             tokio::select! {
                 changed = routes.changed() => if changed.is_err() { return },
+                _never_closed = direct.changed() => {}
                 () = self.changed.notified() => {}
                 Some(()) = OptionFuture::from(due.map(sleep_until)) => {}
             }

@@ -126,12 +126,9 @@ pub(crate) async fn ports(
         view.tally.received += calls.received;
         view.tally.sent += calls.sent;
         view.tally.active += u64::from(calls.open.values().sum::<u32>());
-        for own in view
-            .targets
-            .iter_mut()
-            .filter(|t| t.target.node == context.node)
-        {
-            own.open += calls.open.get(&own.target.slot).copied().unwrap_or(0);
+        for one in &mut view.targets {
+            let node = Some(one.target.node).filter(|node| *node != context.node);
+            one.open += calls.open.get(&(node, one.target.slot)).unwrap_or(&0);
         }
     }
     (ports, kernel)
@@ -208,7 +205,7 @@ impl TrafficView<'_> {
         };
         CallWay {
             in_kernel: detour.is_none(),
-            reason: detour.unwrap_or_else(|| "its replicas are containers of this host".to_owned()),
+            reason: detour.unwrap_or_else(|| "it reaches the replicas' own addresses".to_owned()),
         }
     }
 

@@ -7,6 +7,7 @@ use std::os::fd::AsFd as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::time::Duration;
 
+use rustix::net::sockopt::{set_socket_linger, set_tcp_quickack};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use tokio::net::TcpSocket;
 use tokio::runtime::Handle;
@@ -14,7 +15,7 @@ use tokio::sync::oneshot;
 
 use crate::network::tools;
 
-/// Timeout for a test packet, which only crosses a bridge.
+/// Timeout for a test packet, which only crosses a bridge or a private network.
 const PATIENCE: Duration = Duration::from_secs(1);
 
 /// Settings of the tracking of connections.
@@ -87,16 +88,13 @@ impl Namespace {
         Ok(())
     }
 
-    /// Whether a packet from here reaches the address. A refusal proves that too.
-    pub(super) async fn reaches(self, address: SocketAddrV4) -> bool {
-        let Ok(socket) = self.run(TcpSocket::new_v4).await else {
-            return false;
-        };
-        match tokio::time::timeout(PATIENCE, socket.connect(address.into())).await {
-            Ok(Ok(_connected)) => true,
-            Ok(Err(error)) => error.kind() == io::ErrorKind::ConnectionRefused,
-            Err(_dropped) => false,
-        }
+    /// Begins a connection from here, and resets it before the handshake is complete, so that no program accepts it.
+    pub(super) async fn knock(self, address: SocketAddrV4) -> io::Result<()> {
+        let socket = self.run(TcpSocket::new_v4).await?;
+        set_tcp_quickack(&socket, false)?;
+        set_socket_linger(&socket, Some(Duration::ZERO))?;
+        let connecting = socket.connect(address.into());
+        tokio::time::timeout(PATIENCE, connecting).await?.map(drop)
     }
 }
 

@@ -10,7 +10,7 @@ use futures::StreamExt as _;
 use tokio::time::Instant;
 use tracing::warn;
 
-use super::plan::{Detour, Plan, Rules, ServicePort, Target};
+use super::plan::{Detour, Plan, Remotes, Rules, ServicePort, Target};
 use super::proofs::{Proofs, Test};
 use super::{AT_ONCE, Caller, RETRY, Translation, netfilter, script, tally};
 
@@ -18,12 +18,12 @@ impl Translation {
     /// Gives each caller the rules whose targets have passed their tests. Returns the tests of all targets.
     pub(super) async fn pass(
         &self,
-        table: &RouteTable,
+        (table, remotes): (&RouteTable, &Remotes),
         node: NodeId,
         proofs: &Proofs,
     ) -> BTreeMap<Target, Test> {
         let containers = self.containers();
-        let plan = Plan::of(table, node, &containers);
+        let plan = Plan::of(table, node, &containers, remotes);
         let (mut tests, mut loads, mut detours) =
             (BTreeMap::new(), Vec::new(), plan.detours.clone());
         let is_settling = (self.inherited_until()).is_some_and(|until| Instant::now() < until);
@@ -54,6 +54,7 @@ impl Translation {
             rules.retain(|_, rule| rule.targets.iter().all(has_passed));
             let waits = (caller.failure.as_ref()).is_some_and(|(at, _)| at.elapsed() < RETRY);
             if caller.loaded.as_deref() != Some(&rules) && !waits {
+                self.note_remotes(&id, &rules, remotes);
                 loads.push((id, caller, rules));
             }
         }
@@ -64,10 +65,14 @@ impl Translation {
     }
 
     fn test(&self, caller: &Caller, target: &Target, table: &RouteTable) -> Option<(Target, Test)> {
+        let Some(container) = target.container() else {
+            let caller = caller.namespace;
+            return Some((target.clone(), Test::Remote { caller }));
+        };
         let known = self.known();
-        let replica = known.get(&target.container)?;
+        let replica = known.get(container)?;
         let guard = table.guards.services.get(&replica.container.slot.service);
-        let test = Test {
+        let test = Test::Local {
             caller: caller.namespace,
             replica: replica.namespace,
             is_guarded: guard.is_some_and(|guard| guard.callers.is_some()),
@@ -126,9 +131,10 @@ impl Translation {
             && has_rules
             && namespace.load(&script::script(&Rules::new())).await.is_ok();
         let mut known = self.known();
-        for target in rules.values().flat_map(|rule| &rule.targets) {
+        let targets = rules.values().flat_map(|rule| &rule.targets);
+        for container in targets.filter_map(Target::container) {
             known
-                .entry(target.container.clone())
+                .entry(container.clone())
                 .and_modify(|one| one.is_called = true);
         }
         let Some(one) = known.get_mut(&id).filter(|one| one.namespace == namespace) else {
@@ -163,7 +169,7 @@ impl Translation {
             callers
                 .values()
                 .flat_map(Caller::targets)
-                .map(|one| &one.container),
+                .filter_map(Target::container),
         );
         let called = |id: &String| self.known().get(id).is_some_and(|one| one.is_called);
         let idle = containers

@@ -1,13 +1,17 @@
 //! Decides which calls of virtual addresses stay in the kernel, and where they lead. Pure.
 
-use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
+mod remote;
 
-use dunlin_clients::Origin;
+use std::collections::BTreeMap;
+use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
+
+use dunlin_clients::{Origin, RemoteReplica};
 use dunlin_state::model::{Locality, TrafficPolicy};
 use dunlin_state::model::{Networks, NodeId, Protocol, Segment, ServiceKey, Slot, SlotId};
 use dunlin_state::route::{Backend, RouteTable, ServiceRoute};
 use thiserror::Error;
+
+pub(super) use self::remote::{Fate, Remotes};
 
 /// Most translated addresses and ports of one container. Its other calls use the proxy.
 const MAX_RULES: usize = 1_024;
@@ -35,7 +39,7 @@ pub enum Detour {
     Scales,
     #[error("the service has no ready replica with this port")]
     NoReplica,
-    #[error("some replicas are on other hosts")]
+    #[error("some replicas are on other hosts, without a direct path from here")]
     Elsewhere,
     #[error("a replica is not a container, or has no address of its own")]
     NoOwnAddress,
@@ -43,13 +47,38 @@ pub enum Detour {
     NotListening(SocketAddrV4),
     #[error("a test packet has not reached {0}; a firewall may drop it")]
     Blocked(Ipv4Addr),
+    #[error("this kernel cannot end the connections to a failed host; it lacks INET_DIAG_DESTROY")]
+    CannotAbort,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Callee {
+    /// The id of a container of this host.
+    Local(String),
+    Remote(RemoteReplica),
 }
 
 /// A replica's port, at its address in a network of the caller.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Target {
-    pub(super) container: String,
+    pub(super) callee: Callee,
     pub(super) address: SocketAddrV4,
+}
+
+impl Target {
+    pub(super) fn container(&self) -> Option<&String> {
+        match &self.callee {
+            Callee::Local(id) => Some(id),
+            Callee::Remote(_) => None,
+        }
+    }
+
+    pub(super) fn remote(&self) -> Option<(Ipv4Addr, RemoteReplica)> {
+        match &self.callee {
+            Callee::Local(_) => None,
+            Callee::Remote(replica) => Some((*self.address.ip(), replica.clone())),
+        }
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -61,7 +90,7 @@ pub(super) struct Rule {
 /// The rules of one caller, by virtual address and port.
 pub(super) type Rules = BTreeMap<SocketAddrV4, Rule>;
 
-/// A virtual address and port whose replicas are all containers of this host.
+/// A virtual address and port whose replicas are all containers that this host reaches without the proxy.
 #[derive(Debug)]
 struct Offer<'a> {
     at: SocketAddrV4,
@@ -71,10 +100,11 @@ struct Offer<'a> {
     replicas: Vec<Replica<'a>>,
 }
 
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug)]
 struct Replica<'a> {
-    id: &'a str,
-    container: &'a Container,
+    callee: Callee,
+    slot: &'a SlotId,
+    addresses: &'a BTreeMap<Segment, Ipv4Addr>,
     /// Where the proxy calls it.
     address: SocketAddrV4,
 }
@@ -89,6 +119,7 @@ struct Host<'a, 't> {
     table: &'t RouteTable,
     node: NodeId,
     by_address: BTreeMap<Ipv4Addr, (&'a str, &'a Container)>,
+    remotes: &'a Remotes,
 }
 
 impl<'a> Plan<'a> {
@@ -96,6 +127,7 @@ impl<'a> Plan<'a> {
         table: &RouteTable,
         node: NodeId,
         containers: &'a BTreeMap<String, Container>,
+        remotes: &'a Remotes,
     ) -> Self {
         let by_address = containers.iter().flat_map(|(id, container)| {
             let addresses = container.addresses.values();
@@ -105,6 +137,7 @@ impl<'a> Plan<'a> {
             table,
             node,
             by_address: by_address.collect(),
+            remotes,
         };
         let (mut offers, mut detours) = (Vec::new(), BTreeMap::new());
         for (service, route) in &table.services {
@@ -149,14 +182,14 @@ impl<'a> Plan<'a> {
 impl Replica<'_> {
     /// Prefers the address at which the proxy calls, since a program may listen only there.
     fn target_for(&self, caller: &Container) -> Option<Target> {
-        if self.container.slot == caller.slot {
+        if *self.slot == caller.slot {
             return None;
         }
-        let own = self.container.addresses.iter();
+        let own = self.addresses.iter();
         let shared = own.filter(|(segment, _)| caller.addresses.contains_key(segment));
         let (_, ip) = shared.min_by_key(|(_, ip)| *ip != self.address.ip())?;
         Some(Target {
-            container: self.id.to_owned(),
+            callee: self.callee.clone(),
             address: SocketAddrV4::new(*ip, self.address.port()),
         })
     }
@@ -176,35 +209,45 @@ impl<'a> Host<'a, '_> {
         if route.wakes || route.counts_traffic {
             return Err(Detour::Scales);
         }
-        // Backends are ordered by slot.
-        let first = route.backends.partition_point(|b| Some(b.slot) < only);
-        let backends = route.backends[first..].iter();
-        let backends = backends.take_while(|b| only.is_none_or(|slot| slot == b.slot));
-        let ready = Vec::from_iter(backends.flat_map(|backend| {
-            let ends = backend.endpoints.iter();
-            ends.filter_map(move |end| Some((backend, end.at(Protocol::Tcp, *port)?)))
-        }));
+        let ready = ends(&route.backends, only, *port);
         let distance = |backend: &Backend| self.distance(&route.traffic, backend.node);
-        let nearest = ready.iter().map(|(backend, _)| distance(backend)).min();
-        let nearest = nearest.ok_or(Detour::NoReplica)?;
-        let chosen = Vec::from_iter(ready.iter().filter(|(b, _)| distance(b) == nearest));
-        if chosen.iter().any(|(backend, _)| backend.node != self.node) {
-            return Err(Detour::Elsewhere);
+        let Some(nearest) = ready.iter().map(|(backend, _)| distance(backend)).min() else {
+            // A silent daemon may only be restarting, and the proxy has no replica to offer instead.
+            let unheard = ends(&route.unheard, only, *port).into_iter();
+            let last = Vec::from_iter(unheard.flat_map(|end| self.replica(service, end)));
+            return (!last.is_empty()).then_some(last).ok_or(Detour::NoReplica);
+        };
+        let chosen = ready.into_iter().filter(|(b, _)| distance(b) == nearest);
+        chosen.map(|end| self.replica(service, end)).collect()
+    }
+
+    fn replica(
+        &self,
+        service: &ServiceKey,
+        (backend, address): (&Backend, SocketAddr),
+    ) -> Result<Replica<'a>, Detour> {
+        let SocketAddr::V4(address) = address else {
+            return Err(Detour::NoOwnAddress);
+        };
+        let (callee, slot, addresses) = if backend.node == self.node {
+            let found = self.by_address.get(address.ip());
+            let (id, own) = *found.ok_or(Detour::NoOwnAddress)?;
+            (Callee::Local(id.to_owned()), &own.slot, &own.addresses)
+        } else {
+            let found = self.remotes.callable(backend.node, *address.ip());
+            let (id, reached) = found.ok_or(Detour::Elsewhere)?;
+            (Callee::Remote(id.clone()), &id.slot, reached)
+        };
+        // The table may still list a replica whose address has gone to another service.
+        if !self.serves(slot, service) {
+            return Err(Detour::NoOwnAddress);
         }
-        let replicas = chosen.into_iter().map(|(_, address)| {
-            let IpAddr::V4(ip) = address.ip() else {
-                return None;
-            };
-            let (id, container) = *self.by_address.get(&ip)?;
-            let replica = Replica {
-                id,
-                container,
-                address: SocketAddrV4::new(ip, address.port()),
-            };
-            // The table may still list a replica whose address has gone to another service.
-            self.serves(container, service).then_some(replica)
-        });
-        replicas.collect::<Option<_>>().ok_or(Detour::NoOwnAddress)
+        Ok(Replica {
+            callee,
+            slot,
+            addresses,
+            address,
+        })
     }
 
     /// Ranks a node as the balancer does: only the nearest replicas get calls.
@@ -219,13 +262,25 @@ impl<'a> Host<'a, '_> {
         }
     }
 
-    fn serves(&self, container: &Container, service: &ServiceKey) -> bool {
-        let own = &container.slot.service;
+    fn serves(&self, slot: &SlotId, service: &ServiceKey) -> bool {
+        let own = &slot.service;
         let parts = self.table.services.get(own).into_iter();
         let names = parts.flat_map(|route| route.traffic.endpoints.keys());
         let mut names = names.filter_map(|name| ServiceKey::new(own.namespace(), name).ok());
         own == service || names.any(|name| name.of_endpoint() == *service)
     }
+}
+
+/// The addresses of a TCP port at all of these backends, or at those of one slot.
+fn ends(backends: &[Backend], only: Option<Slot>, port: u16) -> Vec<(&Backend, SocketAddr)> {
+    // Backends are ordered by slot.
+    let first = backends.partition_point(|b| Some(b.slot) < only);
+    let backends = backends[first..].iter();
+    let backends = backends.take_while(|b| only.is_none_or(|slot| slot == b.slot));
+    Vec::from_iter(backends.flat_map(|backend| {
+        let ends = backend.endpoints.iter();
+        ends.filter_map(move |end| Some((backend, end.at(Protocol::Tcp, port)?)))
+    }))
 }
 
 #[cfg(test)]

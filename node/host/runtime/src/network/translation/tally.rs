@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use dunlin_state::model::Slot;
+use dunlin_state::model::{NodeId, Slot};
 
 use super::netfilter::{self, Count};
 use super::plan::{Detour, ServicePort};
@@ -18,8 +18,8 @@ pub struct KernelCalls {
     /// Bytes from and to callers, with the headers of their packets.
     pub received: u64,
     pub sent: u64,
-    /// Open connections, by replica.
-    pub open: BTreeMap<Slot, u32>,
+    /// Open connections, by the replica's node and slot. `None` stands for this node.
+    pub open: BTreeMap<(Option<NodeId>, Slot), u32>,
 }
 
 /// Every TCP port that has a virtual address.
@@ -57,15 +57,18 @@ impl Translation {
             for connection in open.unwrap_or_default() {
                 let mut replicas = containers.values();
                 let has_it = |ip: &_| *ip == connection.replica;
-                let Some(replica) = replicas.find(|one| one.addresses.values().any(has_it)) else {
-                    continue;
+                let local = replicas.find(|one| one.addresses.values().any(has_it));
+                let (node, slot) = match (local, caller.remotes.get(&connection.replica)) {
+                    (Some(local), _) => (None, &local.slot),
+                    (None, Some(remote)) => (Some(remote.node), &remote.slot),
+                    (None, None) => continue,
                 };
                 // The rule of a draining replica is gone.
                 let rule = (caller.loaded.as_ref()).and_then(|rules| rules.get(&connection.called));
-                let own = || (replica.slot.service.clone(), connection.called.port());
+                let own = || (slot.service.clone(), connection.called.port());
                 if let Some(calls) = ports.get_mut(&rule.map_or_else(own, |rule| rule.port.clone()))
                 {
-                    *calls.open.entry(replica.slot.slot).or_default() += 1;
+                    *calls.open.entry((node, slot.slot)).or_default() += 1;
                 }
             }
         }

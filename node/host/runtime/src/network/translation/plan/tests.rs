@@ -1,7 +1,8 @@
 use std::sync::Arc;
 
+use dunlin_state::model::route::{Presence, ReplicaRoute, ServiceReplicas};
 use dunlin_state::model::rules::{Guard, Ports};
-use dunlin_state::model::{Endpoint, PortSpec, Vip};
+use dunlin_state::model::{Endpoint, OwnAddress, PortSpec, Vip};
 use dunlin_state::route::NodeRoute;
 
 use super::*;
@@ -54,6 +55,7 @@ fn backend(slot: u32, node: NodeId, address: &str) -> Backend {
 struct Shop {
     table: RouteTable,
     containers: BTreeMap<String, Container>,
+    reached: Option<BTreeMap<Ipv4Addr, NodeId>>,
 }
 
 impl Shop {
@@ -82,7 +84,65 @@ impl Shop {
             container("edge", &["172.18.4.22"]),
         ];
         let containers = containers.into();
-        Self { table, containers }
+        let reached = Some(BTreeMap::new());
+        Self {
+            table,
+            containers,
+            reached,
+        }
+    }
+
+    /// `db` has one replica, on the other host, and the direct path to it works.
+    fn across() -> Self {
+        let mut shop = Self::new();
+        shop.containers.remove("db");
+        shop.db().backends = vec![backend(0, THERE, "172.18.0.30")];
+        shop.claim(THERE, "172.18.0.30", Presence::Ready);
+        shop.reached = Some([([172, 18, 0, 30].into(), THERE)].into());
+        shop
+    }
+
+    /// Sets what a node claims of the first slot of `db`.
+    fn claim(&mut self, node: NodeId, address: &str, presence: Presence) {
+        let (_, own) = container("db", &[address]);
+        let since = 0;
+        let addresses = own.addresses.into_iter();
+        let replicas = self.table.replicas.entry(key("db"));
+        let replicas = replicas.or_insert_with(|| ServiceReplicas {
+            spec: Arc::default(),
+            all: Vec::new(),
+        });
+        replicas.all.retain(|one| one.node != node);
+        replicas.all.push(ReplicaRoute {
+            slot: Slot::Replica(0),
+            node,
+            is_local: node == HERE,
+            presence,
+            leaving: false,
+            host_name: None,
+            container: None,
+            addresses: Vec::from_iter(addresses.map(|(segment, ip)| OwnAddress {
+                segment,
+                ip,
+                since,
+            })),
+        });
+    }
+
+    /// The other host's daemon falls silent.
+    fn lose(&mut self, presence: Presence) {
+        self.db().backends.retain(|one| one.node != THERE);
+        self.db().unheard = vec![backend(0, THERE, "172.18.0.30")];
+        self.claim(THERE, "172.18.0.30", presence);
+    }
+
+    fn remotes(&self) -> Remotes {
+        Remotes::of(&self.table, self.reached.as_ref())
+    }
+
+    fn fate(&self) -> Fate {
+        let (_, Container { slot, .. }) = container("db", &[]);
+        self.remotes().fate(&RemoteReplica { node: THERE, slot })
     }
 
     fn db(&mut self) -> &mut ServiceRoute {
@@ -90,7 +150,8 @@ impl Shop {
     }
 
     fn leads(&self, caller: &str, at: &str) -> Vec<String> {
-        let plan = Plan::of(&self.table, HERE, &self.containers);
+        let remotes = self.remotes();
+        let plan = Plan::of(&self.table, HERE, &self.containers, &remotes);
         let rule = plan
             .rules(&self.containers[caller])
             .remove(&at.parse().unwrap());
@@ -101,7 +162,8 @@ impl Shop {
     /// Checks that `web` gets no rule, and returns the reason.
     fn detour(&self) -> Detour {
         assert_eq!(self.leads("web", DB), [""; 0]);
-        let mut plan = Plan::of(&self.table, HERE, &self.containers);
+        let remotes = self.remotes();
+        let mut plan = Plan::of(&self.table, HERE, &self.containers, &remotes);
         plan.detours.remove(&(key("db"), 5432)).unwrap()
     }
 }
@@ -185,4 +247,59 @@ fn an_address_that_has_gone_to_another_service_gets_no_calls() {
     shop.containers.remove("db");
     shop.containers.extend([container("job", &["172.18.0.20"])]);
     assert_eq!(shop.detour(), Detour::NoOwnAddress);
+}
+
+#[test]
+fn a_call_follows_the_direct_path_while_that_works() {
+    let mut shop = Shop::across();
+    assert_eq!(shop.leads("web", DB), ["172.18.0.30:5432"]);
+    assert_eq!(shop.leads("edge", DB), [""; 0]);
+    for reached in [
+        None,
+        Some([].into()),
+        Some([([172, 18, 0, 30].into(), HERE)].into()),
+    ] {
+        shop.reached = reached;
+        assert_eq!(shop.detour(), Detour::Elsewhere);
+        assert_eq!(shop.fate(), Fate::Stay, "its packets go on by QUIC");
+    }
+}
+
+#[test]
+fn suspicion_diverts_new_calls_but_never_from_the_last_replica() {
+    for presence in [Presence::Doubtful, Presence::Lost] {
+        let mut shop = Shop::across();
+        shop.lose(presence);
+        assert_eq!(shop.leads("web", DB), ["172.18.0.30:5432"]);
+        shop.containers.extend([container("db", &["172.18.0.20"])]);
+        shop.db().backends = vec![backend(1, HERE, "172.18.0.20")];
+        assert_eq!(shop.leads("web", DB), ["172.18.0.20:5432"]);
+        assert_eq!(shop.fate(), Fate::Divert);
+    }
+}
+
+#[test]
+fn open_connections_end_once_their_replica_is_unreachable_replaced_or_removed() {
+    let mut shop = Shop::across();
+    shop.reached = None;
+    shop.lose(Presence::Lost);
+    assert_eq!(
+        shop.fate(),
+        Fate::Divert,
+        "a starting daemon does not know yet"
+    );
+    shop.reached = Some([].into());
+    assert_eq!((shop.fate(), shop.detour()), (Fate::End, Detour::NoReplica));
+    shop.lose(Presence::Doubtful);
+    assert_eq!(shop.fate(), Fate::Divert);
+
+    let mut shop = Shop::across();
+    shop.claim(HERE, "172.18.0.20", Presence::Coming);
+    shop.claim(THERE, "172.18.0.30", Presence::Stopping);
+    assert_eq!(shop.fate(), Fate::Drain, "a move is no replacement");
+    shop.lose(Presence::Lost);
+    assert_eq!((shop.fate(), shop.detour()), (Fate::End, Detour::NoReplica));
+
+    shop.table.replicas.clear();
+    assert_eq!(shop.fate(), Fate::End);
 }
