@@ -19,6 +19,9 @@ pub const SQLITE_LOGS: [&str; 3] = ["-journal", "-shm", "-wal"];
 /// A disk with fewer free bytes counts as full: the size of the largest blob.
 const FULL: u64 = 8 << 20;
 
+/// At this niceness, the threads of a restore together weigh as much as two ordinary ones.
+const NICENESS: i32 = 10;
+
 /// Summary of a restore.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, serde::Serialize, serde::Deserialize)]
 pub struct Restored {
@@ -156,7 +159,20 @@ impl Repository {
         })
     }
 
+    /// The library writes with 20 threads, behind which the applications and the proxy would wait for a processor.
+    /// Those threads inherit the priority of the one that starts them.
     fn write(&self, open: &Indexed, found: &Found, to: &Path) -> Result<Restored, Fault> {
+        std::thread::scope(|scope| {
+            let writing = std::thread::Builder::new().spawn_scoped(scope, || {
+                let _forbidden = rustix::process::nice(NICENESS);
+                self.write_files(open, found, to)
+            });
+            let ended = writing.map_err(failed)?.join();
+            ended.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+        })
+    }
+
+    fn write_files(&self, open: &Indexed, found: &Found, to: &Path) -> Result<Restored, Fault> {
         let target = to
             .to_str()
             .ok_or_else(|| failed("a name in it is not valid text"))?;
