@@ -1,4 +1,4 @@
-//! Measures Redis and a download between containers on two hosts, beside Swarm's overlay and WireGuard.
+//! Measures Redis and a download between containers on two hosts, beside Swarm's overlay, WireGuard and Nebula.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -7,9 +7,11 @@ use std::process::Command;
 use super::results::{Comparison, OWN};
 use super::scripts::{found, lacks, stdout};
 use super::swarm::Swarm;
-use super::wireguard::Tunnel;
+use super::tunnels::Tunnel;
 use super::{Bench, machine};
 use dunlin_tests::lab::{Lab, LabError, Workloads, eventually};
+
+pub(super) const DIRECT: &str = "dunlin direct";
 
 const IMAGE: &str = "dunlin-bench:latest";
 const LAB_NETWORK: &str = "10.98.0.0/24";
@@ -17,6 +19,7 @@ const PROGRAMS: [&str; 4] = ["busybox", "curl", "redis-server", "redis-benchmark
 
 const SERVE: &str = "busybox truncate -s 500M /big; busybox httpd -h /; \
     exec redis-server --protected-mode no --save \"\"";
+const WAIT: &str = "exec busybox sleep 9999";
 
 /// Each load with its arguments for `redis-benchmark`.
 const LOADS: [(&str, &str); 3] = [
@@ -47,28 +50,13 @@ pub(super) async fn run(bench: &Bench, taken: &mut Comparison) -> Result<(), Lab
     // Projects of their own, since containers remember the smaller MTU of the direct path.
     let mut in_kernel = vec![
         ("swarm overlay", start_on_overlay(&lab)?),
-        (
-            "dunlin direct",
-            start_with_dunlin(&lab, "direct-vip", "vip")?,
-        ),
+        (DIRECT, start_with_dunlin(&lab, "direct-vip", "vip")?),
         (
             "dunlin direct, own addresses",
             start_with_dunlin(&lab, "direct-dnsrr", "dnsrr")?,
         ),
     ];
-    let mut _tunnel = None;
-    if let Some(reason) = lacks(&["wireguard-go", "wg"]) {
-        taken.skipped.push(reason);
-    } else {
-        let version = machine::version(&found("wireguard-go"), &["--version"]);
-        taken.versions.insert("wireguard-go".to_owned(), version);
-        _tunnel = Some(Tunnel::open(&lab)?);
-        let server = format!("--add-host=server:{}", Tunnel::address(1));
-        clients.push((
-            "wireguard-go",
-            start_with_docker(&lab, &["--network=host", &server], &["--network=host"])?,
-        ));
-    }
+    let _tunnels = open_tunnels(&lab, &mut clients, taken)?;
     for (_, client) in clients.iter().chain(&in_kernel) {
         eventually("Redis answers from the other host", 60, async || {
             Ok(redis(&lab, client, "-c 1 -n 100").is_ok())
@@ -82,6 +70,35 @@ pub(super) async fn run(bench: &Bench, taken: &mut Comparison) -> Result<(), Lab
         declare_private(&lab, false).await?;
     }
     Ok(())
+}
+
+/// Opens each tunnel whose programs this machine has, and adds a client for it. All use the hosts' networks.
+fn open_tunnels(
+    lab: &Lab,
+    clients: &mut Vec<(&str, String)>,
+    taken: &mut Comparison,
+) -> Result<Vec<Tunnel>, LabError> {
+    type Open = fn(&Lab) -> Result<Tunnel, LabError>;
+    let kinds: [(&str, &str, Open); 2] = [
+        ("wireguard-go", "wg", Tunnel::wireguard),
+        ("nebula", "nebula-cert", Tunnel::nebula),
+    ];
+    start_with_docker(lab, 1, &["--network=host"], SERVE)?;
+    let mut tunnels = Vec::new();
+    for (program, tool, open) in kinds {
+        if let Some(reason) = lacks(&[program, tool]) {
+            taken.skipped.push(reason);
+            continue;
+        }
+        let version = machine::version(&found(program), &["--version"]);
+        taken.versions.insert(program.to_owned(), version);
+        let tunnel = open(lab)?;
+        let server = format!("--add-host=server:{}", tunnel.server);
+        let client = start_with_docker(lab, 0, &["--network=host", &server], WAIT)?;
+        clients.push((program, client));
+        tunnels.push(tunnel);
+    }
+    Ok(tunnels)
 }
 
 /// Takes one sample of each load from each client, and reverses their order for the next round.
@@ -108,7 +125,9 @@ async fn declare_private(lab: &Lab, is_private: bool) -> Result<(), LabError> {
     ask(&[if is_private { "add" } else { "rm" }, LAB_NETWORK])?;
     eventually("both hosts have changed their path", 60, async || {
         if is_private {
-            return Ok(ask(&["ls"])?.matches(" direct ").count() == 2);
+            let routes = stdout(lab.hosts[0].command().args(["routes", "direct-vip/server"]))?;
+            let is_translated = routes.matches("calls by name: kernel").count() == 2;
+            return Ok(is_translated && ask(&["ls"])?.matches(" direct ").count() == 2);
         }
         let has_device = |host: usize| {
             let links =
@@ -163,30 +182,18 @@ fn start_with_dunlin(lab: &Lab, project: &str, mode: &str) -> Result<String, Lab
 /// Like [`start_with_dunlin`]. The client reaches the server directly, without Swarm's load balancer.
 fn start_on_overlay(lab: &Lab) -> Result<String, LabError> {
     lab.hosts[0].docker(&["network", "create", "-d=overlay", "--attachable", "peer"])?;
-    start_with_docker(
-        lab,
-        &["--network=peer"],
-        &["--network=peer", "--name=server"],
-    )
+    start_with_docker(lab, 1, &["--network=peer", "--name=server"], SERVE)?;
+    start_with_docker(lab, 0, &["--network=peer"], WAIT)
 }
 
 fn start_with_docker(
     lab: &Lab,
-    of_client: &[&str],
-    of_server: &[&str],
+    host: usize,
+    options: &[&str],
+    script: &str,
 ) -> Result<String, LabError> {
-    let run = |host: usize, options: &[&str], script| {
-        lab.hosts[host].docker(
-            &[
-                &["run", "--detach"],
-                options,
-                &[IMAGE, "busybox", "sh", "-c", script],
-            ]
-            .concat(),
-        )
-    };
-    run(1, of_server, SERVE)?;
-    run(0, of_client, "exec busybox sleep 9999")
+    let command = [IMAGE, "busybox", "sh", "-c", script];
+    lab.hosts[host].docker(&[&["run", "--detach"], options, &command].concat())
 }
 
 /// Requests per second.

@@ -87,7 +87,9 @@ impl Kind {
             Self::Jobs => "Short jobs, beside Nomad",
             Self::Backup => "Backups, beside restic",
             Self::Standby => "Standby copies, beside PostgreSQL's streaming replica",
-            Self::Across => "Traffic between hosts, beside Swarm's overlay",
+            Self::Across => {
+                "Traffic between hosts, beside Swarm's overlay, wireguard-go and Nebula"
+            }
             Self::Detection => "Failure detection, beside serf",
             Self::Spread => "Spreading a write, beside serf",
             Self::Idle => "Idle daemons",

@@ -21,8 +21,8 @@ mod single;
 mod soak;
 mod summary;
 mod swarm;
+mod tunnels;
 mod update;
-mod wireguard;
 
 use std::path::PathBuf;
 

@@ -18,7 +18,7 @@ added delay or loss; nothing was measured over real links. *Level* means within 
 ";
 
 const FOOT: &str = "\
-Dunlin encrypts traffic between hosts in user space; Swarm's overlay stays in the kernel and is not encrypted. The
+Between hosts, *encrypted* is Dunlin's default, and *plain* is a [private network](../guides/private-networks.md). The
 machine's speed varies between runs, so compare figures only within a row.
 
 More figures: [a fleet](benchmarks/fleet.md), [busy daemons](benchmarks/soak.md), [start and size](benchmarks/start.md), [simulated clusters](benchmarks/simulator.md),

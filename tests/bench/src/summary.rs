@@ -1,5 +1,6 @@
 //! The table on the first page: selected medians, each beside the best of the other programs.
 
+use super::across::DIRECT;
 use super::comparisons::Kind;
 use super::page::{number, unit};
 use super::results::{OWN, Results, Series};
@@ -10,6 +11,7 @@ const LEVEL: f64 = 1.1;
 const PROXIES: &[&str] = &["haproxy", "nginx", "traefik", "caddy"];
 const RESOLVERS: &[&str] = &["unbound", "knot", "dnsmasq"];
 const OVERLAY: &[&str] = &["swarm overlay"];
+const TUNNELS: &[&str] = &["wireguard-go", "nebula"];
 
 /// Label, comparison, quantity, point of the axis, and the subjects that do the same work as Dunlin.
 type Row = (
@@ -32,9 +34,12 @@ const ROWS: &[Row] = &[
     ("Restore of 1.9 GB", Kind::Backup, "backup", "whole restore", &["restic"]),
     ("Backup after 1 % of the files changed", Kind::Backup, "backup", "1 % changed", &["restic"]),
     ("Longest transaction while a database of 3 GB is copied", Kind::Standby, "longest transaction", "3 GB", &["streaming replica"]),
-    ("Redis on another host, 1 client", Kind::Across, "redis", "1 client", OVERLAY),
-    ("Redis on another host, 50 clients", Kind::Across, "redis", "50 clients", OVERLAY),
-    ("Download from a container on another host", Kind::Across, "download", "500 MiB", OVERLAY),
+    ("Between hosts, plain: Redis, 1 client", Kind::Across, "redis", "1 client", OVERLAY),
+    ("Between hosts, plain: Redis, 50 clients", Kind::Across, "redis", "50 clients", OVERLAY),
+    ("Between hosts, plain: download", Kind::Across, "download", "500 MiB", OVERLAY),
+    ("Between hosts, encrypted: Redis, 1 client", Kind::Across, "redis", "1 client", TUNNELS),
+    ("Between hosts, encrypted: Redis, 50 clients", Kind::Across, "redis", "50 clients", TUNNELS),
+    ("Between hosts, encrypted: download", Kind::Across, "download", "500 MiB", TUNNELS),
     ("TCP proxy: requests on one node", Kind::Proxy, "a second", "requests, on one node", PROXIES),
     ("TCP proxy: encrypted requests between nodes", Kind::Proxy, "a second", "requests, between two nodes", PROXIES),
     ("TCP proxy: their latency at half load", Kind::Proxy, "p50 between two nodes, at % of what the slowest carries", "50", PROXIES),
@@ -53,7 +58,9 @@ pub(super) fn table(results: &Results) -> String {
 fn row(results: &Results, (label, kind, what, at, peers): &Row) -> Option<String> {
     let mut series = results.comparisons.get(kind.name())?.table(what);
     series.retain(|s| s.at == *at);
-    let own = series.iter().find(|s| s.subject == OWN)?;
+    // The overlay does not encrypt, and neither does the direct path.
+    let subject = if *peers == OVERLAY { DIRECT } else { OWN };
+    let own = series.iter().find(|s| s.subject == subject)?;
     let others = series.iter().filter(|s| peers.contains(&&*s.subject));
     let best = others.max_by(|a, b| score(a).total_cmp(&score(b)))?;
     let verdict = match score(own) / score(best) {
