@@ -140,6 +140,8 @@ pub fn add_replicas(
             is_local: contact == Contact::Own,
             presence,
             leaving: claim.leaving,
+            epoch: claim.epoch,
+            supersedes: claim.phase == Phase::Running || !spec.volumes.is_empty(),
             host_name: spec.hostname.as_ref().map(|name| task.fill_in(name)),
             container: claim.workload.as_ref().filter(is_id).cloned(),
             addresses: valid_addresses(node, claim, service).cloned().collect(),

@@ -19,6 +19,10 @@ pub struct ReplicaRoute {
     pub presence: Presence,
     /// Whether another replica is to take its slot.
     pub leaving: bool,
+    pub epoch: u64,
+    /// Whether earlier replicas of its slot must get no more calls: it ran at its node's last report, or it takes over
+    /// their data.
+    pub supersedes: bool,
     /// The `hostname` of its specification, with templates filled in.
     pub host_name: Option<String>,
     /// The id of its running container, which is the default host name.

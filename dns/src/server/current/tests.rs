@@ -39,6 +39,8 @@ impl Cluster {
                 is_local: true,
                 presence: *presence,
                 leaving: false,
+                epoch: 1,
+                supersedes: true,
                 host_name: spec
                     .hostname
                     .as_ref()

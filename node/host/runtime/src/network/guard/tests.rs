@@ -221,6 +221,8 @@ fn host(all: &[Drawn], desired: &Desired) -> (RouteTable, BTreeMap<String, Guest
                 is_local: one.is_local,
                 presence: Presence::Ready,
                 leaving: false,
+                epoch: 1,
+                supersedes: true,
                 host_name: None,
                 container: None,
                 addresses,

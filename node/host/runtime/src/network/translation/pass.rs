@@ -26,7 +26,8 @@ impl Translation {
         let plan = Plan::of(table, node, &containers, remotes);
         let (mut tests, mut loads, mut detours) =
             (BTreeMap::new(), Vec::new(), plan.detours.clone());
-        let is_settling = (self.inherited_until()).is_some_and(|until| Instant::now() < until);
+        let is_settling = (self.inherited_until()).is_some_and(|until| Instant::now() < until)
+            && !remotes.is_any_draining();
         for (id, caller) in self.callers() {
             let mut rules = containers
                 .get(&id)

@@ -38,6 +38,8 @@ fn table(hosts: &[&str]) -> RouteTable {
             is_local: number == 1,
             presence: Presence::Ready,
             leaving: false,
+            epoch: 1,
+            supersedes: true,
             host_name: None,
             container: None,
             addresses: vec![OwnAddress {

@@ -41,18 +41,24 @@ impl Remotes {
     ) -> Self {
         let mut remotes = Self::default();
         for (service, replicas) in &table.replicas {
-            let heard = (replicas.all.iter()).filter(|one| one.presence < Presence::Doubtful);
-            let taken = BTreeSet::from_iter(heard.map(|one| one.slot));
+            let (mut latest, mut heard) = (BTreeMap::new(), BTreeSet::new());
+            for one in replicas.all.iter().filter(|one| one.supersedes) {
+                let epoch = latest.entry(one.slot).or_insert(one.epoch);
+                *epoch = one.epoch.max(*epoch);
+                heard.extend((one.presence < Presence::Stopping).then_some(one.slot));
+            }
             for one in replicas.all.iter().filter(|one| !one.is_local) {
                 let works = |ip| reached.is_some_and(|all| all.get(ip) == Some(&one.node));
                 let direct = one.addresses.iter().filter(|own| works(&own.ip));
                 let direct = BTreeMap::from_iter(direct.map(|own| (own.segment.clone(), own.ip)));
                 // The peer's kernel answers the probes, so they tell a dead host from a stopped daemon.
                 let is_unreachable = reached.is_some() && direct.is_empty();
+                let is_replaced = latest.get(&one.slot).is_some_and(|last| *last > one.epoch);
                 let fate = match one.presence {
                     Presence::Ready | Presence::Running => Fate::Stay,
                     Presence::Stopping => Fate::Drain,
-                    Presence::Lost if is_unreachable || taken.contains(&one.slot) => Fate::End,
+                    Presence::Doubtful | Presence::Lost if is_replaced => Fate::End,
+                    Presence::Lost if is_unreachable || heard.contains(&one.slot) => Fate::End,
                     Presence::Coming | Presence::Doubtful | Presence::Lost => Fate::Divert,
                 };
                 let (node, service, slot) = (one.node, service.clone(), one.slot);
@@ -80,6 +86,14 @@ impl Remotes {
 
     pub(in super::super) fn fate(&self, replica: &RemoteReplica) -> Fate {
         self.all.get(replica).map_or(Fate::End, |one| one.fate)
+    }
+
+    pub(in super::super) fn is_any_reached(&self) -> bool {
+        self.all.values().any(|one| !one.reached.is_empty())
+    }
+
+    pub(in super::super) fn is_any_draining(&self) -> bool {
+        self.all.values().any(|one| one.fate == Fate::Drain)
     }
 
     pub(in super::super) fn addresses(&self) -> impl Iterator<Item = (Ipv4Addr, RemoteReplica)> {

@@ -119,6 +119,8 @@ impl Shop {
             is_local: node == HERE,
             presence,
             leaving: false,
+            epoch: if node == THERE { 1 } else { 2 },
+            supersedes: presence != Presence::Coming,
             host_name: None,
             container: None,
             addresses: Vec::from_iter(addresses.map(|(segment, ip)| OwnAddress {
@@ -294,7 +296,7 @@ fn open_connections_end_once_their_replica_is_unreachable_replaced_or_removed() 
     assert_eq!(shop.fate(), Fate::Divert);
 
     let mut shop = Shop::across();
-    shop.claim(HERE, "172.18.0.20", Presence::Coming);
+    shop.claim(HERE, "172.18.0.20", Presence::Running);
     shop.claim(THERE, "172.18.0.30", Presence::Stopping);
     assert_eq!(shop.fate(), Fate::Drain, "a move is no replacement");
     shop.lose(Presence::Lost);
@@ -302,4 +304,22 @@ fn open_connections_end_once_their_replica_is_unreachable_replaced_or_removed() 
 
     shop.table.replicas.clear();
     assert_eq!(shop.fate(), Fate::End);
+}
+
+#[test]
+fn a_successor_replaces_a_silent_replica_once_it_runs_and_also_if_it_falls_silent() {
+    let mut shop = Shop::across();
+    shop.lose(Presence::Lost);
+    let third = NodeId::from_bytes([3; 32]);
+    shop.claim(third, "172.18.0.40", Presence::Coming);
+    assert_eq!(shop.leads("web", DB), ["172.18.0.30:5432"]);
+
+    shop.db().unheard.push(backend(0, third, "172.18.0.40"));
+    let reached = shop.reached.get_or_insert_default();
+    reached.insert([172, 18, 0, 40].into(), third);
+    for presence in [Presence::Doubtful, Presence::Lost] {
+        shop.claim(third, "172.18.0.40", presence);
+        assert_eq!(shop.leads("web", DB), ["172.18.0.40:5432"]);
+        assert_eq!(shop.fate(), Fate::End);
+    }
 }
