@@ -142,6 +142,28 @@ def test_kernel_across() -> None:
     assert kept.works(), "the connection has not gone on by QUIC"
 
 
+def test_kernel_across_undrained() -> None:
+    """a replica that stops without draining, as at a shutdown, refuses no call of another host"""
+    hasty = {"x-dunlin": {"drain": "0s"}}
+    shop = Shop(server("1", "node.hostname==b", replicas=2) | hasty)
+    script = f"until [ -e /done ]; do echo got $({CALL.format(shop.db)} 2>&1); done"
+    with subprocess.Popen(shop.inside("web", script), stdout=subprocess.PIPE, text=True) as calls:
+        try:
+            assert calls.stdout and calls.stdout.readline()
+            asked = time.time()
+            shop.a.ask("scale", "p/db=1")
+            until("one has stopped", lambda: shop.b.docker("ps", "--no-trunc").count("TCP-LISTEN") == 1)
+        finally:
+            subprocess.run(shop.inside("web", "touch /done"), stdin=subprocess.DEVNULL, check=True)
+        answers = set(calls.communicate()[0].splitlines())
+    assert {each for each in answers if not each.startswith("got 1 ")} == set()
+    assert f"got 1 {shop.own}" in answers
+    # Here the news takes no time, so the calls alone would not show a missing wait.
+    span = f"--since={asked}", f"--until={time.time()}"
+    signalled = shop.b.docker("events", *span, "--filter=event=kill", "--format={{.TimeNano}}").split()[0]
+    assert int(signalled) / 1e9 - asked >= 0.5
+
+
 def test_kernel_across_replaced() -> None:
     """a connection ends when its replica is replaced, although the old container still runs"""
     shop = Shop(server("1", "node.hostname!=a"))

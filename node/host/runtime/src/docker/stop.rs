@@ -36,11 +36,14 @@ impl Inner {
             self.waiters.note_stopping(container);
         }
         self.translation.withdrawn(&id.slot).await;
+        // A call that another host translates would be refused. The wait counts as grace, since a fence relies on that.
+        let grace = Duration::from_millis(grace_ms);
+        let spread = self.translation.time_to_spread(&id.slot).min(grace / 2);
+        tokio::time::sleep(spread).await;
         let config = found.config.unwrap_or_default();
         let (usual, labels) = (config.stop_signal, config.labels.unwrap_or_default());
         let signal = signal.or(usual.filter(|signal| !signal.is_empty()));
-        let grace = Duration::from_millis(grace_ms);
-        let left = self.pre_stop(&engine, &name, &labels, grace).await;
+        let left = self.pre_stop(&engine, &name, &labels, grace - spread).await;
         // The grace period begins when the engine has sent the signal.
         while !self
             .kill(&name, signal.as_deref().unwrap_or("SIGTERM"))

@@ -45,6 +45,9 @@ const RETRY: Duration = Duration::from_secs(10);
 /// How long a stop or a start waits for the removal of rules. That takes some milliseconds for each caller.
 const PATIENCE: Duration = Duration::from_secs(3);
 
+/// The time in which other hosts learn that a replica has left the routes, and remove their rules.
+const SPREAD: Duration = Duration::from_millis(500);
+
 /// How long the tables of an earlier daemon stay as they are, while this one learns which replicas are ready and where
 /// they listen. A daemon that ended meanwhile would otherwise leave callers without rules.
 const INHERITANCE: Duration = Duration::from_secs(5);
@@ -78,6 +81,9 @@ struct Known {
     caller: Option<Caller>,
     /// Whether a rule leads to it, or has led to connections that may still be open.
     is_called: bool,
+    /// Whether the routes let other hosts translate calls to it, and when they last ceased to.
+    is_offered: bool,
+    withdrawn_at: Option<Instant>,
 }
 
 #[derive(Debug, Clone)]
@@ -171,6 +177,8 @@ impl Translation {
             namespace,
             caller: Some(caller).filter(|_| !started.manages_its_network),
             is_called: has_table,
+            is_offered: false,
+            withdrawn_at: None,
         };
         known.insert(started.id, one);
         self.changed.notify_one();
@@ -256,6 +264,7 @@ impl Translation {
         loop {
             let (table, begun) = (routes.borrow_and_update().clone(), Instant::now());
             let remotes = Remotes::of(&table, direct.borrow_and_update().reached.as_ref());
+            self.note_offers(&table, node, remotes.is_any_reached());
             let mut next_look = None;
             if let Some(why) = obstacle() {
                 self.list_ports(&table, |_| Some(Detour::Host(why.clone())))

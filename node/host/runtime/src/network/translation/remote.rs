@@ -7,16 +7,44 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dunlin_clients::DirectPaths;
+use dunlin_state::model::{NodeId, SlotId};
+use dunlin_state::route::RouteTable;
 use tokio::time::Instant;
 use tracing::debug;
 
 use super::plan::{Fate, Remotes, Rules, Target};
-use super::{Translation, netfilter};
+use super::{SPREAD, Translation, netfilter};
 
 /// How often the connections of a draining replica are counted.
 const LOOK: Duration = Duration::from_millis(250);
 
 impl Translation {
+    /// Records which replicas of this node may be the targets of other hosts' rules.
+    pub(super) fn note_offers(&self, table: &RouteTable, node: NodeId, has_callers: bool) {
+        for one in self.known().values_mut() {
+            let SlotId { service, slot } = &one.container.slot;
+            let backends = table.services.get(service).map(|route| &route.backends[..]);
+            let backends = backends.unwrap_or_default();
+            let of_slot = &backends[backends.partition_point(|b| b.slot < *slot)..];
+            let mut of_slot = of_slot.iter().take_while(|b| b.slot == *slot);
+            let is_offered = has_callers && of_slot.any(|b| b.node == node);
+            if std::mem::replace(&mut one.is_offered, is_offered) && !is_offered {
+                one.withdrawn_at = Some(Instant::now());
+            }
+        }
+    }
+
+    /// How long other hosts may still translate calls to a replica that is about to stop. Zero if it has drained.
+    pub(crate) fn time_to_spread(&self, slot: &SlotId) -> Duration {
+        let known = self.known();
+        let own = known.values().filter(|one| one.container.slot == *slot);
+        let left = own.filter_map(|one| match one.is_offered {
+            true => Some(SPREAD),
+            false => SPREAD.checked_sub(one.withdrawn_at?.elapsed()),
+        });
+        left.max().unwrap_or_default()
+    }
+
     /// Records where a caller's next rules lead. Those of an earlier daemon may have led to any replica.
     pub(super) fn note_remotes(&self, id: &str, rules: &Rules, remotes: &Remotes) {
         let mut known = self.known();
