@@ -279,7 +279,7 @@ pub const JOB: Section = Section {
         yes("deadline", "a run that takes longer has failed"),
         yes(
             "ttl",
-            "how long logs of a run are kept after its end; default `1h`",
+            "how long the replicas of a run stay listed after its end; default `1h`",
         ),
         yes("manual", "runs only by `dunlin job run`"),
         yes(
