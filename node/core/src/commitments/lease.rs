@@ -483,6 +483,7 @@ impl Leases {
     pub(crate) fn handle_timeout(&mut self, now: u64) -> Vec<Effect> {
         let mut effects = Vec::new();
         let earlier = self.started.saturating_add(HOLD_MS);
+        let fresh_until = self.started.saturating_add(FRESH_MS);
         let due = self.held.iter_mut().filter(|(_, lease)| lease.due() <= now);
         for (slot, lease) in due {
             if lease.valid && !lease.is_valid(now) {
@@ -496,7 +497,9 @@ impl Leases {
             let slot = slot.clone();
             // A successor that all voters refuse blocks no competitor, and should ask soon after their promises end.
             let awaits_expiry = lease.denied && now < lease.eager_until && !lease.valid;
-            if awaits_expiry && lease.granted.is_empty() {
+            // After a restart, the replica may run for too short a time to allow a pause, or a few lost requests.
+            let is_fresh = now < fresh_until && !lease.denied && !lease.valid;
+            if is_fresh || awaits_expiry && lease.granted.is_empty() {
                 lease.lacking = now;
             }
             if !lease.valid && now.saturating_sub(lease.lacking) >= CONTEST_MS {
@@ -510,7 +513,8 @@ impl Leases {
                 }
                 continue;
             }
-            lease.ask_at = now.saturating_add(if awaits_expiry { NOTED_MS } else { ASK_MS });
+            let is_urgent = is_fresh || awaits_expiry;
+            lease.ask_at = now.saturating_add(if is_urgent { NOTED_MS } else { ASK_MS });
             let questions = lease.voters.iter().map(|voter| Effect::Send {
                 to: *voter,
                 message: lease.ask(&slot, voter, now),

@@ -451,3 +451,14 @@ fn a_voter_refuses_a_holder_that_counts_other_voters() {
         );
     }
 }
+
+#[test]
+fn a_restarted_holder_keeps_asking_while_its_replica_may_run() {
+    for seed in 0..20 {
+        let mut holder = Leases::new(id(4), seed, 0);
+        let _nothing_yet = holder.want(BTreeMap::from([(slot(), vec![id(0)])]), 0);
+        let asks = |now: &u64| !for_first_voter(holder.handle_timeout(*now)).is_empty();
+        let times = Vec::from_iter((0..FRESH_MS).step_by(50).filter(asks));
+        assert!(times.last() >= Some(&(FRESH_MS - NOTED_MS)), "{times:?}");
+    }
+}
