@@ -163,7 +163,8 @@ impl Runtime {
             RuntimeCommand::Resize { id, revision, .. } => vec![(1_000, self.resize(id, revision))],
             RuntimeCommand::Extend { id, lease_ms } => {
                 if let Some(process) = self.processes.get_mut(&id) {
-                    process.dies_at = Some(now + lasts(lease_ms, self.drift));
+                    let is_limited = lease_ms < u64::MAX;
+                    process.dies_at = is_limited.then(|| now + lasts(lease_ms, self.drift));
                 }
                 Vec::new()
             }

@@ -472,6 +472,7 @@ impl Reconciler {
                     continue;
                 }
                 votes::Effect::Leased(slot) => (self.shared.votes.users_of(&slot), true),
+                votes::Effect::Unleased(slot) => (BTreeSet::from([slot]), true),
                 votes::Effect::Granted(slot) => (BTreeSet::from([slot]), false),
             };
             for slot in slots {

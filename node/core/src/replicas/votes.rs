@@ -37,6 +37,8 @@ pub(super) enum Effect {
     },
     /// The lease of a slot has begun or been extended.
     Leased(SlotId),
+    /// The replica of this slot uses no lease any more.
+    Unleased(SlotId),
     /// This node may start a part of a job.
     Granted(SlotId),
 }
@@ -150,10 +152,13 @@ impl Votes {
             let of_takeovers = takeovers.groups().iter().flat_map(|(slot, group)| {
                 group.leases.iter().map(move |lease| (lease.clone(), slot))
             });
-            self.users.clear();
+            let mut former =
+                BTreeSet::from_iter(std::mem::take(&mut self.users).into_values().flatten());
             for (lease, user) in of_claims.chain(of_takeovers) {
+                former.remove(user);
                 self.users.entry(lease).or_default().insert(user.clone());
             }
+            effects.extend(former.into_iter().map(Effect::Unleased));
             let resting = self.abandon_halted(view, now);
             let asked = self.users.keys().filter(|lease| !resting.contains(lease));
             let wanted = asked.filter_map(|lease| {

@@ -10,6 +10,8 @@ use serde::{Deserialize, Serialize};
 pub(crate) struct Deadline(pub(crate) u64);
 
 impl Deadline {
+    pub(crate) const LIFTED: Self = Self(u64::MAX);
+
     pub(crate) fn after(ms: u64) -> Self {
         Self(now().saturating_add(ms))
     }

@@ -128,7 +128,7 @@ pub enum RuntimeCommand {
     /// daemon is dead. Not answered.
     Extend {
         id: WorkloadId,
-        /// Milliseconds from now until the deadline.
+        /// Milliseconds from now until the deadline. `u64::MAX` lifts it.
         lease_ms: u64,
     },
     /// Delete what a dead attempt left behind (container, files). Not answered.

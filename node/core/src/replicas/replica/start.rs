@@ -277,9 +277,12 @@ impl LocalReplica {
         }
     }
 
-    /// Sends the runtime the replica's remaining lease time.
+    /// Sends the runtime the replica's remaining lease time, or lifts its deadline if its service needs no lease any more.
     pub(crate) fn extend(&self, around: &mut Surroundings<'_>) {
-        if let Some(lease_ms) = self.lease_ms(around).filter(|_| self.may_run()) {
+        let services = &around.view.desired.services;
+        let unlimited = services.get(&self.claim.slot.service).map(|_| u64::MAX);
+        let lease_ms = self.lease_ms(around).or(unlimited);
+        if let Some(lease_ms) = lease_ms.filter(|_| self.may_run()) {
             let id = self.id();
             around.order(RuntimeCommand::Extend { id, lease_ms });
         }

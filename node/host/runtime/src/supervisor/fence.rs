@@ -120,7 +120,7 @@ fn guard(path: &Path) {
         // A hung disk would take another thread at each try.
         record.on_disk.take_if(|_| is_killed);
         let left = record.left();
-        if record.boot != boot_id() {
+        if record.boot != boot_id() || record.dead_by == Deadline::LIFTED {
             break;
         }
         last = Some(record.clone());

@@ -53,7 +53,7 @@ impl TestCluster {
                 id: workload,
                 lease_ms,
             } => {
-                let until = self.now + lease_ms;
+                let until = self.now.saturating_add(lease_ms);
                 self.leased.insert((id, workload), until);
                 return;
             }
