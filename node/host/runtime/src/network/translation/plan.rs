@@ -41,6 +41,8 @@ pub enum Detour {
     NoReplica,
     #[error("some replicas are on other hosts, without a direct path from here")]
     Elsewhere,
+    #[error("the service is on another host, and has standby copies")]
+    Copied,
     #[error("a replica is not a container, or has no address of its own")]
     NoOwnAddress,
     #[error("the program does not listen at {0}")]
@@ -234,8 +236,7 @@ impl<'a> Host<'a, '_> {
             let (id, own) = *found.ok_or(Detour::NoOwnAddress)?;
             (Callee::Local(id.to_owned()), &own.slot, &own.addresses)
         } else {
-            let found = self.remotes.callable(backend.node, *address.ip());
-            let (id, reached) = found.ok_or(Detour::Elsewhere)?;
+            let (id, reached) = self.remotes.callable(backend.node, *address.ip())?;
             (Callee::Remote(id.clone()), &id.slot, reached)
         };
         // The table may still list a replica whose address has gone to another service.

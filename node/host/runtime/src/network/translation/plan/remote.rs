@@ -7,6 +7,8 @@ use dunlin_clients::RemoteReplica;
 use dunlin_state::model::route::{Presence, RouteTable};
 use dunlin_state::model::{NodeId, Segment, SlotId};
 
+use super::Detour;
+
 /// What becomes of the connections to a replica to which no rule leads any more.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in super::super) enum Fate {
@@ -24,6 +26,8 @@ struct Remote {
     /// Its addresses to which the direct path works.
     reached: BTreeMap<Segment, Ipv4Addr>,
     fate: Fate,
+    /// Whether it has standby copies. No copy would get what it is sent while a daemon is down.
+    is_copied: bool,
 }
 
 /// The replicas of other hosts that have own addresses.
@@ -41,6 +45,7 @@ impl Remotes {
     ) -> Self {
         let mut remotes = Self::default();
         for (service, replicas) in &table.replicas {
+            let is_copied = (replicas.spec.policy.standby.values()).any(|one| one.copies > 0);
             let (mut latest, mut heard) = (BTreeMap::new(), BTreeSet::new());
             for one in replicas.all.iter().filter(|one| one.supersedes) {
                 let epoch = latest.entry(one.slot).or_insert(one.epoch);
@@ -58,7 +63,9 @@ impl Remotes {
                     Presence::Ready | Presence::Running => Fate::Stay,
                     Presence::Stopping => Fate::Drain,
                     Presence::Doubtful | Presence::Lost if is_replaced => Fate::End,
-                    Presence::Lost if is_unreachable || heard.contains(&one.slot) => Fate::End,
+                    Presence::Lost if is_copied || is_unreachable || heard.contains(&one.slot) => {
+                        Fate::End
+                    }
                     Presence::Coming | Presence::Doubtful | Presence::Lost => Fate::Divert,
                 };
                 let (node, service, slot) = (one.node, service.clone(), one.slot);
@@ -67,7 +74,14 @@ impl Remotes {
                 let addresses = one.addresses.iter().map(|own| ((node, own.ip), id.clone()));
                 remotes.by_address.extend(addresses);
                 let reached = direct;
-                remotes.all.insert(id, Remote { reached, fate });
+                remotes.all.insert(
+                    id,
+                    Remote {
+                        reached,
+                        fate,
+                        is_copied,
+                    },
+                );
             }
         }
         remotes
@@ -78,10 +92,16 @@ impl Remotes {
         &self,
         node: NodeId,
         address: Ipv4Addr,
-    ) -> Option<(&RemoteReplica, &BTreeMap<Segment, Ipv4Addr>)> {
-        let id = self.by_address.get(&(node, address))?;
-        let one = self.all.get(id)?;
-        (one.fate != Fate::End && !one.reached.is_empty()).then_some((id, &one.reached))
+    ) -> Result<(&RemoteReplica, &BTreeMap<Segment, Ipv4Addr>), Detour> {
+        let id = self.by_address.get(&(node, address));
+        match id.and_then(|id| self.all.get_key_value(id)) {
+            None => Err(Detour::Elsewhere),
+            Some((_, one)) if one.fate == Fate::End || one.reached.is_empty() => {
+                Err(Detour::Elsewhere)
+            }
+            Some((_, one)) if one.is_copied => Err(Detour::Copied),
+            Some((id, one)) => Ok((id, &one.reached)),
+        }
     }
 
     pub(in super::super) fn fate(&self, replica: &RemoteReplica) -> Fate {
