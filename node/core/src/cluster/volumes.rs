@@ -29,7 +29,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use dunlin_state::model::{
-    BackupMark, NodeId, ServiceKey, ServiceSpec, Slot, SlotId, VolumeId, VolumeKind, VolumeScope,
+    BackupMark, DirectState, NodeId, ServiceKey, ServiceSpec, Slot, SlotId, VolumeId, VolumeKind,
+    VolumeScope,
 };
 use dunlin_state::windows::in_words;
 use serde::{Deserialize, Serialize};
@@ -66,6 +67,9 @@ pub struct Elsewhere {
     /// The data that a move left on another node, if the node with the active copy does not respond.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub left: Option<Box<Spare>>,
+    /// Whether the kernel of a silent node still answers on a private network.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub host_answers: bool,
 }
 
 /// The state of the node that has the data of a volume.
@@ -95,6 +99,13 @@ impl DataNode {
     }
 }
 
+fn only_its_host_answers(cluster: &Cluster, node: NodeId) -> bool {
+    let alive = (cluster.registers()).filter(|one| cluster.health(one.node) == NodeHealth::Alive);
+    let mut paths = alive.filter_map(|one| one.report.private.as_ref()?.paths.get(&node));
+    matches!(DataNode::of(cluster, node), DataNode::Silent { .. })
+        && paths.any(|path| *path == DirectState::Works)
+}
+
 impl Elsewhere {
     fn of(cluster: &Cluster, volume: VolumeId, node: NodeId) -> Self {
         let name = cluster.register(node).map(|of| of.report.name.as_str());
@@ -108,6 +119,7 @@ impl Elsewhere {
             path: None,
             spare: None,
             left: None,
+            host_answers: only_its_host_answers(cluster, node),
         }
     }
 
@@ -126,6 +138,13 @@ impl Elsewhere {
 
     /// Advice on how the user can fix the problem.
     pub(crate) fn fix(&self) -> String {
+        if self.host_answers {
+            let name = &self.name;
+            return format!(
+                "start the daemon on {name}: that host still answers on the private network, so its containers may \
+                 still take calls and write"
+            );
+        }
         let usual = self.usual_fix();
         // A standby copy or a later backup has newer data.
         let is_newest = |left: &&Spare| {

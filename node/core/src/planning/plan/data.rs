@@ -63,6 +63,7 @@ impl<'d> Data<'d> {
                 backup: None,
                 spare: None,
                 left: None,
+                host_answers: false,
             }));
         }
         lacks
