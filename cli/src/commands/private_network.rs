@@ -1,7 +1,7 @@
 //! `dunlin private-network`
 
 use clap::{Args, Subcommand};
-use dunlin_api::{Exit, PrivateNetworkRequest};
+use dunlin_api::{Exit, NodeState, PrivateNetworkRequest};
 use dunlin_state::model::{Cidr, DIRECT_PORT, private_network};
 
 use super::user::report;
@@ -53,16 +53,39 @@ pub async fn run(args: PrivateNetworkArgs, context: &mut Context) -> Result<Exit
             ))?;
         }
         Some(PrivateNetworkCommand::Rm { subnet }) => {
-            let request = request(subnet);
+            let (request, silent) = (request(subnet), silent_hosts(subnet, context).await?);
             let answer = context.client.remove_private_network(&request).await?;
             let text = format!(
                 "{subnet} is no longer private: each running daemon returns to encrypted traffic"
             );
             report(context, &answer, &text)?;
+            for name in &silent {
+                context.out.note(format!(
+                    "{name} does not answer: until its daemon runs, its containers are cut off from other hosts, \
+                     and may still send unencrypted packets"
+                ))?;
+            }
+            if !silent.is_empty() {
+                return Ok(Exit::TimedOut);
+            }
         }
         Some(PrivateNetworkCommand::Ls) | None => list(context).await?,
     }
     Ok(Exit::Ok)
+}
+
+/// The hosts that use the direct path in this subnet, and whose daemons cannot learn of a change.
+async fn silent_hosts(subnet: Cidr, context: &Context) -> Result<Vec<String>, Failure> {
+    let nodes = context.client.nodes().await?;
+    let mut hosts = context.client.private_networks().await?.nodes;
+    hosts.retain(|host| {
+        let address = host.address.as_ref().and_then(|text| text.parse().ok());
+        let mut namesakes = nodes.iter().filter(|node| node.name == host.name);
+        address.is_some_and(|ip| subnet.contains(ip))
+            && !host.paths.is_empty()
+            && !namesakes.any(|node| matches!(node.state, NodeState::Alive | NodeState::Left))
+    });
+    Ok(hosts.into_iter().map(|host| host.name).collect())
 }
 
 async fn list(context: &mut Context) -> Result<(), Failure> {
@@ -71,7 +94,7 @@ async fn list(context: &mut Context) -> Result<(), Failure> {
         return Ok(context.out.json(&found)?);
     }
     if found.subnets.is_empty() {
-        let text = "no network is private: all traffic between hosts is encrypted";
+        let text = "no network is private: daemons encrypt all traffic between hosts";
         return Ok(context.out.line(text)?);
     }
     let subnets = found.subnets.join(", ");
@@ -94,7 +117,8 @@ async fn list(context: &mut Context) -> Result<(), Failure> {
             }
         }
         if node.paths.is_empty() || node.obstacle.is_some() {
-            let idle = "its containers share no network with another host of its private network";
+            let idle =
+                "no path is needed yet: no container here shares a network with another host";
             let to = if direct.is_empty() { "all" } else { "others" };
             row(
                 to,

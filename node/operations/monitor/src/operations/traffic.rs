@@ -205,7 +205,8 @@ impl TrafficView<'_> {
         };
         CallWay {
             in_kernel: detour.is_none(),
-            reason: detour.unwrap_or_else(|| "it reaches the replicas' own addresses".to_owned()),
+            reason: detour
+                .unwrap_or_else(|| "new calls can reach the replicas' own addresses".to_owned()),
         }
     }
 
