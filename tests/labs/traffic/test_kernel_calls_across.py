@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from harness.checks import repeating, report, until
-from harness.hosts import Host, public
+from harness.hosts import Host, output, public
 from harness.images import IMAGE, form
 from harness.network import Router
 from harness.paths import SUBNET, plug
@@ -45,11 +45,12 @@ class Shop:
         self.own = address(self.known["web"])
         self.in_kernel()
 
-    def deploy(self, db: dict[str, Any]) -> None:
+    def deploy(self, db: dict[str, Any], **volume: object) -> None:
         on_a = {"placement": {"constraints": ["node.hostname==a"]}}
         caller = {"image": IMAGE, "command": ["sleep", "9999"], "init": True, "deploy": on_a}
         services = {"db": db, "web": caller, "proxied": caller | {"cap_add": ["NET_ADMIN"]}}
-        self.a.compose(json.dumps({"services": services}))
+        volumes = {"data": {"x-dunlin": volume}} if "volumes" in db else {}
+        self.a.compose(json.dumps({"services": services, "volumes": volumes}))
 
     def routes(self) -> dict[str, Any]:
         return dict(json.loads(self.a.ask("routes", "p/db", "--json"))["services"][0])
@@ -172,6 +173,28 @@ def test_kernel_across_replaced() -> None:
     until("the connection ends", kept.has_ended)
     assert home.docker("ps", "--quiet", "--filter", f"id={old['workload']}")
     shop.in_kernel()
+
+
+def test_kernel_across_data() -> None:
+    """a database takes calls while its daemon is down only if no copy can replace it, and commands say that it may"""
+    db = server("1", "node.hostname!=a") | {"volumes": ["data:/data"]}
+    shop = Shop(db)
+    a, home = shop.a, {"b": shop.b, "c": shop.c}[shop.known["db"]["node_name"]]
+    home.daemon.kill()
+    advice = f"start the daemon on {home.name}: that host still answers"
+    until("status advises against other data", lambda: advice in output(a, "status"))
+    assert shop.call() == ["1", shop.own]
+    a.refuses(f"{home.name} does not answer", "private-network", "rm", SUBNET)
+    a.ask("private-network", "add", SUBNET)
+    home.start()
+    shop.in_kernel()
+
+    shop.deploy(db, standby={"copies": 1})
+    until("the proxy takes the calls", lambda: "has standby copies" in a.ask("routes", "p/db"))
+    assert shop.call()[0] == "1"
+    home.daemon.kill()
+    shop.has_ended(home)
+    assert not subprocess.run(shop.inside("web", f"timeout 3 {CALL.format(shop.db)}"), capture_output=True).stdout
 
 
 def test_kernel_across_death() -> None:
