@@ -101,6 +101,8 @@ struct Peer {
     connections: BTreeMap<ConnectionId, Connection>,
     wanted: bool,
     dialing: Option<ConnectionId>,
+    /// The last dial that began without the peer's address.
+    blind_dial: Option<ConnectionId>,
     dial_failed: Option<Instant>,
     waiting: Vec<Waiting>,
     waiting_bytes: usize,
@@ -113,6 +115,7 @@ impl Peer {
             connections: BTreeMap::new(),
             wanted: false,
             dialing: None,
+            blind_dial: None,
             dial_failed: None,
             waiting: Vec::new(),
             waiting_bytes: 0,
@@ -249,6 +252,19 @@ impl Peers {
 
     pub(super) fn dialing(&mut self, node: NodeId, id: ConnectionId, now: Instant) {
         self.peer(node, now).dialing = Some(id);
+    }
+
+    /// A dial without an address fails only at its time limit. Nothing waits for it once the address is known.
+    pub(super) fn note_address(&mut self, node: NodeId, is_known: bool) {
+        if let Some(peer) = self.peers.get_mut(&node).filter(|_| is_known) {
+            peer.dialing.take_if(|id| peer.blind_dial == Some(*id));
+        }
+    }
+
+    pub(super) fn dialing_blindly(&mut self, node: NodeId) {
+        if let Some(peer) = self.peers.get_mut(&node) {
+            peer.blind_dial = peer.dialing;
+        }
     }
 
     /// `busy` holds the connections that carry operations.

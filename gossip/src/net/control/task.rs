@@ -169,6 +169,7 @@ impl ControlTask {
                 bytes,
             } => self.submit(node, address, Waiting::Message(bytes)),
             Command::Connect { node, address } => {
+                self.peers.note_address(node, address.port() != 0);
                 if self.peers.want(node, Instant::now()) {
                     self.dial(node, address);
                 }
@@ -213,6 +214,7 @@ impl ControlTask {
     }
 
     fn submit(&mut self, node: NodeId, address: SocketAddr, what: Waiting) {
+        self.peers.note_address(node, address.port() != 0);
         match self.peers.route(node, what, Instant::now()) {
             Route::Now(what) => self.deliver(node, what),
             Route::Dial => self.dial(node, address),
@@ -252,6 +254,9 @@ impl ControlTask {
             .flatten()
             .chain([tunnelled::address(&node)]);
         self.dial_at(node, addresses.collect());
+        if membership.port() == 0 {
+            self.peers.dialing_blindly(node);
+        }
     }
 
     fn dial_at(&mut self, node: NodeId, addresses: Vec<Multiaddr>) {

@@ -21,6 +21,14 @@ async fn a_probe_finds_a_peer_that_has_restarted_on_the_same_address() {
 /// A killed daemon never closes its old connections. Until they time out, only its new connection shows that they are
 /// dead.
 #[tokio::test]
+async fn a_request_does_not_wait_for_a_dial_without_an_address() {
+    let (a, b) = (start(1, 1), start(2, 1));
+    let unknown = ([0, 0, 0, 0], 0).into();
+    a.net.control.send(b.net.node, unknown, vec![1].into());
+    assert!(a.net.control.probe(b.net.node, b.address).await);
+}
+
+#[tokio::test]
 async fn a_peer_that_comes_back_is_spoken_to_on_its_new_connection() {
     let mut node = start(1, 1);
     let mut lives = vec![
