@@ -333,7 +333,8 @@ impl Simulation {
                 changes,
             ))
         });
-        let Some((switches, changes)) = planned else {
+        // The daemon writes a journal before it changes anything.
+        let Some((switches, changes)) = planned.filter(|_| !self.hosts[host].disk.full) else {
             return;
         };
         self.keep_replaced(host, &switches);
