@@ -134,7 +134,7 @@ pub enum Command {
     Admit(admit::AdmitArgs),
     /// Print a ticket that lets another host join; list and revoke tickets
     Ticket(ticket::TicketArgs),
-    /// Upgrade Dunlin on all nodes, one at a time
+    /// Upgrade Dunlin on all nodes, step by step
     Upgrade(upgrade::UpgradeArgs),
     /// Manage floating addresses, which move to another node when theirs fails
     Address(address::AddressArgs),

@@ -192,7 +192,7 @@ macro_rules! cluster_rows { ($($before:tt)*) => { $crate::operations! { $($befor
         file() -> UpgradeFile,
         by dunlin_members::upgrade::upload;
 
-    /// Upgrades all nodes, one at a time, to files that the answering node has stored.
+    /// Upgrades all nodes, step by step, to files that the answering node has stored.
     StartUpgrade: POST "/v1/upgrade" in "nodes" needs Admin,
         json(body Upgrade) -> UpgradeStatus,
         by dunlin_members::upgrade::start, client start_upgrade;
