@@ -13,7 +13,8 @@ from harness.checks import repeating, report, until
 from harness.hosts import Host, output, public
 from harness.images import IMAGE, form
 from harness.network import Router
-from harness.paths import SUBNET, plug
+from harness.options import OPTIONS
+from harness.paths import SUBNET, path, plug
 from harness.rules import CALLS, Lab, service
 from harness.services import address, replicas
 
@@ -66,6 +67,10 @@ class Shop:
         """Through the proxy, the server would see another address."""
         until("the server sees its caller", lambda: self.call()[1:] == [self.own])
 
+    def answers_directly(self, host: Host) -> None:
+        """Each side tests the path for itself. Until then, its packets need its daemon."""
+        until(f"{host.name} answers on the direct path", lambda: path(host, self.a) == "is direct")
+
     def has_ended(self, host: Host) -> None:
         until(f"{host.name} is marked down", lambda: self.a.nodes()[host.name]["state"] == "down")
 
@@ -90,6 +95,7 @@ def test_kernel_across() -> None:
     """a call to another host outlasts both daemons, fails in no update, and keeps its replica from stopping"""
     shop = Shop(server("1", "node.hostname==b"))
     a, b, kept = shop.a, shop.b, Kept(shop)
+    shop.answers_directly(b)
     assert "calls by name: kernel" in a.ask("routes", "p/db")
     until("the connection is counted", lambda: shop.routes()["replicas"][0]["ends"][0]["open"] == 1)
     assert "socat" not in a.ask("logs", "p/db"), "the server has noticed the test of its port"
@@ -180,6 +186,7 @@ def test_kernel_across_data() -> None:
     db = server("1", "node.hostname!=a") | {"volumes": ["data:/data"]}
     shop = Shop(db)
     a, home = shop.a, {"b": shop.b, "c": shop.c}[shop.known["db"]["node_name"]]
+    shop.answers_directly(home)
     home.daemon.kill()
     advice = f"start the daemon on {home.name}: that host still answers"
     until("status advises against other data", lambda: advice in output(a, "status"))
@@ -195,6 +202,38 @@ def test_kernel_across_data() -> None:
     home.daemon.kill()
     shop.has_ended(home)
     assert not subprocess.run(shop.inside("web", f"timeout 3 {CALL.format(shop.db)}"), capture_output=True).stdout
+
+
+def test_kernel_across_other_data() -> None:
+    """no command replaces the data of a database that takes calls without its daemon, until its host is off"""
+    shop = Shop(db := server("1", "node.hostname==b") | {"volumes": ["data:/data"]})
+    a, b, c = shop.a, shop.b, shop.c
+    shop.deploy(db | server("1", "node.hostname!=a"))
+    a.ask("backup", "target", "add", "t", "node:a")
+    a.ask("backup", "run", "p/p_data")
+    a.ask("volume", "export", "p/p_data", "-o", archive := str(OPTIONS.work / "data.tar"))
+    # This leaves a copy on b for a promotion.
+    a.ask("volume", "move", "p/p_data", "--node", "c")
+    shop.in_kernel()
+    shop.answers_directly(c)
+    c.daemon.kill()
+    shop.has_ended(c)
+    until("b knows it too", lambda: b.nodes()["c"]["state"] == "down")
+    for words in (
+        ["backup", "restore", "p/p_data"],
+        ["volume", "create", "p/p_data"],
+        ["volume", "create", "p/p_data", "--force"],
+        ["volume", "import", "p/p_data", "-i", archive, "--force", "--node", "b"],
+        ["volume", "promote", "p/p_data", "--force", "--node", "b"],
+    ):
+        a.refuses("the daemon on c does not answer, but its host does", *words)
+    assert shop.call() == ["1", shop.own]
+
+    c.power_off()
+    until("no node hears the host", lambda: all("still answers" not in output(host, "status") for host in (a, b)))
+    a.ask("backup", "restore", "p/p_data")
+    until("the database runs on b", lambda: "socat" in b.docker("ps", "--no-trunc"))
+    shop.in_kernel()
 
 
 def test_kernel_across_death() -> None:

@@ -99,7 +99,7 @@ impl DataNode {
     }
 }
 
-fn only_its_host_answers(cluster: &Cluster, node: NodeId) -> bool {
+pub(crate) fn only_its_host_answers(cluster: &Cluster, node: NodeId) -> bool {
     let alive = (cluster.registers()).filter(|one| cluster.health(one.node) == NodeHealth::Alive);
     let mut paths = alive.filter_map(|one| one.report.private.as_ref()?.paths.get(&node));
     matches!(DataNode::of(cluster, node), DataNode::Silent { .. })

@@ -7,9 +7,9 @@
 use dunlin_state::model::{NodeId, SlotId, VolumeId};
 use dunlin_trust::PublicKey;
 
-use super::VolumeError;
+use super::{VolumeError, node_name};
 use crate::cluster::liveness::NodeHealth;
-use crate::cluster::volumes::continuity;
+use crate::cluster::volumes::{continuity, only_its_host_answers};
 use crate::engine::Engine;
 
 #[derive(Debug, PartialEq, Eq)]
@@ -45,6 +45,7 @@ pub fn plan(
         }
         return Ok(Creation::Exists(home.name.clone()));
     }
+    check_no_calls(engine, volume)?;
     let removed = &engine.desired().trust.revoked;
     for copy in copies.iter().filter(|_| !force) {
         let error = match copy.health {
@@ -62,11 +63,22 @@ pub fn plan(
     })
 }
 
-/// Fails if a replica on a reachable node mounts the volume or may soon do so.
+/// Fails if a replica that others can reach mounts the volume or may soon do so.
 pub fn check_unused(engine: &Engine, volume: &VolumeId) -> Result<(), VolumeError> {
     match mounting(engine, volume).next() {
         Some(slot) => Err(VolumeError::InUse(Box::new(slot.clone()), volume.clone())),
-        None => Ok(()),
+        None => check_no_calls(engine, volume),
+    }
+}
+
+/// Fails while the host with the data takes calls without its daemon. A caller whose own daemon is down would not learn
+/// of other data, and its writes would be lost.
+pub(super) fn check_no_calls(engine: &Engine, volume: &VolumeId) -> Result<(), VolumeError> {
+    match engine.cluster().atlas().home(volume) {
+        Some((home, held)) if held.used && only_its_host_answers(engine.cluster(), home) => Err(
+            VolumeError::HostAnswers(volume.clone(), node_name(engine, home)),
+        ),
+        _ => Ok(()),
     }
 }
 

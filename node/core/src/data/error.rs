@@ -115,6 +115,10 @@ pub enum VolumeError {
     ExistingData(VolumeId, NodeName),
     #[error("{1} has data of volume {0}, does not answer, and may come back")]
     UnreachableData(VolumeId, NodeName),
+    #[error(
+        "the daemon on {1} does not answer, but its host does, so its containers may still take calls and write to volume {0}"
+    )]
+    HostAnswers(VolumeId, NodeName),
     #[error("{0} runs with volume {1}")]
     InUse(Box<SlotId>, VolumeId),
 
@@ -212,6 +216,7 @@ impl VolumeError {
             | Self::OtherCommand(..)
             | Self::Aside(..)
             | Self::CopyAway(..)
+            | Self::ExistingBackup(..)
             | Self::Deleted(_) => return self.choice_hint(),
             Self::NewerStandby(..) => "`dunlin volume promote` takes the copy, --at ID the backup",
             Self::Pool(..) => "name a node of its pools, which `dunlin pool ls` shows",
@@ -226,11 +231,9 @@ impl VolumeError {
                 "wait for it; remove it for good with `dunlin node rm {name}`; or use --force: \
                  then an empty volume is used, even when {name} is back"
             ),
+            Self::HostAnswers(..) => "start that daemon, or shut its host down, and try again",
             Self::InUse(slot, _) => &format!("stop it first: `dunlin stop {}`", slot.service),
             Self::NoTarget(name) => &format!("`dunlin backup target add {name} ADDRESS` adds it"),
-            Self::ExistingBackup(volume, ..) => &format!(
-                "`dunlin backup restore {volume}` brings it back; `dunlin volume create {volume}` begins with an empty one"
-            ),
             Self::UnreadableTarget { volume, .. } => {
                 &format!("`dunlin volume create {volume}` begins with an empty one")
             }
@@ -270,6 +273,9 @@ impl VolumeError {
             }
             Self::Deleted(volume) => format!(
                 "`dunlin volume history {volume}` lists other copies; `dunlin volume create {volume}` begins with an empty one"
+            ),
+            Self::ExistingBackup(volume, ..) => format!(
+                "`dunlin backup restore {volume}` brings it back; `dunlin volume create {volume}` begins with an empty one"
             ),
             _ => return None,
         })

@@ -81,6 +81,10 @@ pub enum Pick<'a> {
 pub fn plan(engine: &Engine, lost: &VolumeCopy, pick: Pick<'_>) -> Result<Promotion, VolumeError> {
     let (cluster, volume) = (engine.cluster(), &lost.held.volume);
     let volumes = set(engine, volume, lost.node);
+    // Calls to a service with standby copies pass the proxy, and so end with the daemon.
+    if setting(engine.desired(), volume).is_none() {
+        super::create::check_no_calls(engine, volume)?;
+    }
     let to = match pick {
         Pick::On(node) => node,
         Pick::Newest => newest(engine, lost, &volumes)?,
