@@ -26,6 +26,7 @@ const FOREIGN_WORDS: &[&str] = &[
     "node/host/runtime/src/docker/previous.rs",
     "node/host/runtime/src/docker/reach.rs",
     "node/host/runtime/src/docker/start.rs",
+    "node/host/runtime/src/network/iptables.rs",
     "node/host/runtime/src/supervisor/freezer.rs",
     "node/host/storage/src/transfer/events.rs",
     "node/operations/services/src/git/repository.rs",

@@ -94,7 +94,11 @@ impl Inner {
         if missing.is_empty() {
             return;
         }
-        fill_chain().await;
+        if let Err(failure) = fill_chain("iptables").await {
+            // Without the jumps to the chain, the next call begins anew.
+            debug!(?failure, "the firewall has taken no rule for services");
+            return;
+        }
         for device in missing {
             let rule = [&["-I", "INPUT"][..], &rule(device, &range)].concat();
             match iptables::run(&rule).await {
@@ -320,22 +324,29 @@ pub(super) async fn close_firewall() {
 
 /// Accepts packets for sockets bound to a specific address, as those of services are, and packets for no socket at all,
 /// which the kernel refuses at once. All other packets return to the calling chain.
-async fn fill_chain() {
-    let _there_already = iptables::run(&["-N", CHAIN]).await;
-    let _emptied = iptables::run(&["-F", CHAIN]).await;
-    let own = ["-A", CHAIN, "-m", "socket", "-j", "ACCEPT"];
-    let any = ["-A", CHAIN, "-m", "socket", "--nowildcard", "-j", "RETURN"];
-    if iptables::run(&own).await.is_some() && iptables::run(&any).await.is_some() {
-        let _added = iptables::run(&["-A", CHAIN, "-j", "ACCEPT"]).await;
-        return;
+async fn fill_chain(program: &str) -> Result<(), iptables::Failure> {
+    let _there_already = iptables::attempt(program, &["-N", CHAIN]).await;
+    iptables::attempt(program, &["-F", CHAIN]).await?;
+    let append = |rule: &'static [&'static str]| async move {
+        let words = [&["-A", CHAIN][..], rule].concat();
+        iptables::attempt(program, &words).await.map(drop)
+    };
+    let narrow = async {
+        append(&["-m", "socket", "-j", "ACCEPT"]).await?;
+        append(&["-m", "socket", "--nowildcard", "-j", "RETURN"]).await
+    };
+    match narrow.await {
+        Ok(()) => append(&["-j", "ACCEPT"]).await,
+        Err(iptables::Failure::Refused) => {
+            // Connectivity between services takes priority over the host's other rules.
+            warn!(
+                "the kernel has no packet match 'socket', so the firewall lets containers reach all programs of \
+                 this host that listen on every address"
+            );
+            append(&["-m", "comment", "--comment", WIDE, "-j", "ACCEPT"]).await
+        }
+        not_tried => not_tried,
     }
-    // Connectivity between services takes priority over the host's other rules.
-    warn!(
-        "the kernel has no packet match 'socket', so the firewall lets containers reach all programs of this \
-         host that listen on every address"
-    );
-    let wide = ["-m", "comment", "--comment", WIDE, "-j", "ACCEPT"];
-    let _added = iptables::run(&[&["-A", CHAIN][..], &wide].concat()).await;
 }
 
 /// Whether a rule is Dunlin's, but differs from the rule that would be added now.
@@ -397,6 +408,34 @@ mod tests {
         );
     }
 
+    #[tokio::test]
+    async fn only_a_missing_match_opens_all_programs_of_the_host() {
+        let locked = "Another app is currently holding the xtables lock. Stopped waiting after 5s.";
+        let missing =
+            "RULE_APPEND failed (No such file or directory): rule in chain DUNLIN-SERVICES";
+        for (failure, is_wide) in [
+            (format!("echo '{locked}' >&2; exit 4"), false),
+            ("kill -9 $$".to_owned(), false),
+            (format!("echo '{missing}' >&2; exit 4"), true),
+        ] {
+            let folder = tempfile::tempdir().unwrap();
+            let program = folder.path().join("iptables");
+            let script = format!(
+                "#!/bin/sh\ncase \"$*\" in *socket*) {failure};; esac\necho \"$*\" >>\"$0.log\""
+            );
+            // A file that this process has open for writing cannot be run while another test forks.
+            let written = std::process::Command::new("sh")
+                .args(["-c", "printf %s \"$1\" >\"$0\" && chmod +x \"$0\""])
+                .args([program.as_os_str(), script.as_ref()])
+                .status();
+            assert!(written.unwrap().success());
+            let filled = fill_chain(program.to_str().unwrap()).await;
+            let rules = std::fs::read_to_string(program.with_extension("log")).unwrap();
+            assert_eq!(rules.contains("ACCEPT"), is_wide, "{failure}: {rules}");
+            assert_eq!(filled.is_ok(), is_wide, "{failure}");
+        }
+    }
+
     /// Needs `iptables` and permission to change its rules, and tests nothing without them.
     // docs/operate/security.md: the host's programs open to containers
     #[test]
@@ -405,7 +444,7 @@ mod tests {
         let address = own.to_string();
         let runtime = tokio::runtime::Runtime::new().unwrap();
         let run = |words: &[&str]| runtime.block_on(iptables::run(words)).is_some();
-        runtime.block_on(fill_chain());
+        let is_filled = runtime.block_on(fill_chain("iptables")).is_ok();
         let rule = rule("lo", &address);
         let keeps_out = ["-d", &address, "-j", "REJECT", "--reject-with"];
         let keeps_out = [&keeps_out[..], &["icmp-host-prohibited"]].concat();
@@ -414,7 +453,7 @@ mod tests {
         let is_wide = !runtime
             .block_on(iptables::list("filter", CHAIN, WIDE))
             .is_empty();
-        if is_wide || !change("-A", &rule) {
+        if !is_filled || is_wide || !change("-A", &rule) {
             runtime.block_on(close_firewall());
             return eprintln!("skipped: needs root, and iptables that can match sockets");
         }

@@ -15,13 +15,31 @@ pub(crate) async fn run(words: &[&str]) -> Option<String> {
 }
 
 pub(crate) async fn run_with(program: &str, words: &[&str]) -> Option<String> {
+    attempt(program, words).await.ok()
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Failure {
+    /// The program or the kernel rejects the rule.
+    Refused,
+    /// The rule was not tried, so a later attempt may succeed.
+    NotTried,
+}
+
+pub(crate) async fn attempt(program: &str, words: &[&str]) -> Result<String, Failure> {
     let mut command = Command::new(program);
     command.arg("-w").arg("5").args(words);
     let command = command.stdin(Stdio::null()).kill_on_drop(true).output();
-    let done = tokio::time::timeout(PATIENCE, command).await;
-    let output = done.ok()?.ok()?;
-    let text = String::from_utf8_lossy(&output.stdout).into_owned();
-    output.status.success().then_some(text)
+    let Ok(Ok(output)) = tokio::time::timeout(PATIENCE, command).await else {
+        return Err(Failure::NotTried);
+    };
+    // The exit code is 4 both for a held lock and, with nftables, for a missing kernel module.
+    let is_locked = String::from_utf8_lossy(&output.stderr).contains("xtables lock");
+    match output.status.code() {
+        Some(0) => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
+        Some(_) if !is_locked => Err(Failure::Refused),
+        _ => Err(Failure::NotTried),
+    }
 }
 
 /// The rules of a chain with this comment: `-A INPUT …`.
