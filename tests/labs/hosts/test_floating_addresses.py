@@ -45,8 +45,11 @@ def test_address() -> None:
     def partition(is_short: bool) -> Host:
         [old] = holders(hosts, V6)
         port_of = f"link set port{10 + hosts.index(old)}"
+        # Each address moves by itself, and one that has not moved when the partition ends stays where it is.
+        held = [each for each in (V4, V6) if old in holders(hosts, each)]
         first.router.ip(f"{port_of} nomaster")
-        until("both sides hold it", lambda: len(holders(hosts, V6)) == 2 and serves(client, V6, port))
+        until("both sides hold them", lambda: all(len(holders(hosts, each)) == 2 for each in held))
+        until("the larger side serves", lambda: serves(client, V6, port))
         present = ("alive",) if is_short else ("alive", "suspect")
         until("the lone host knows it", lambda: sum(node["state"] in present for node in old.nodes().values()) == 1)
         # As a client has it that was on the lone host's side.
