@@ -204,6 +204,8 @@ async fn look_here(
     if is_repeated {
         return Ok(Looked::Repeated);
     }
+    // A built or loaded image waits for no registry: a host without internet would never run the job.
+    let is_local = ImageRef::new(&follower.spec.image).local_id().is_some();
     let mut may_pass = false;
     let renewal = async {
         let Some(query) = query else {
@@ -211,7 +213,7 @@ async fn look_here(
         };
         let newest = resolve(context, &query)
             .await
-            .inspect_err(|error| may_pass = !error.is_final)
+            .inspect_err(|error| may_pass = !error.is_final && !is_local)
             .map_err(|error| error.reason)?;
         let choice = update(context, (&service, &follower), &newest, author.clone()).await;
         choice.map(|choice| match choice {
