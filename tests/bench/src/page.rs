@@ -22,7 +22,7 @@ Between hosts, *encrypted* is Dunlin's default, and *plain* is a [private networ
 machine's speed varies between runs, so compare figures only within a row.
 
 More figures: [a fleet](benchmarks/fleet.md), [busy daemons](benchmarks/soak.md), [start and size](benchmarks/start.md), [simulated clusters](benchmarks/simulator.md),
-and [single measurements](benchmarks/single.md) of volumes, images, sites, the panel and autoscaling.
+and [single measurements](benchmarks/single.md) of calls, volumes, sites and autoscaling.
 
 ```sh
 scripts/bench                # measures everything and writes these pages; needs root on Debian
