@@ -264,8 +264,13 @@ impl<'a, 'o> Story<'a, 'o> {
             .iter()
             .map(f64::to_string)
             .collect();
+        let build = if cfg!(debug_assertions) {
+            "this large debug build"
+        } else {
+            "the program"
+        };
         let text = format!(
-            "Memory of the daemons with replicas running: {} MB",
+            "Resident memory of each daemon after the deploy: {} MB, including the shared pages of {build}",
             rss.join(", ")
         );
         Ok(self.reporter.says(&text)?)
