@@ -130,8 +130,14 @@ def test_planned_work(forge: Forge, wordpress: WordPress, gitea: Gitea, shop: Sh
     require(not forge.alerts, f"planned work has sent alerts: {forge.alerts}")
 
     recover_by_advice(hosts, applications)
-    until("the loss and the promotion are reported", lambda: len(forge.alerts) >= 2)
+    # The alerts of other projects may come first.
+    for name in "node-lost/", "failed-over/wordpress":
+        until(f"{name} is reported", partial(is_reported, forge, name))
     rules = [alert["name"].partition("/")[0] for alert in forge.alerts]
     promoted = [alert["name"] for alert in forge.alerts if alert["name"].startswith("failed-over/")]
     assert rules.count("node-lost") == 1 and "failed-over/wordpress" in promoted, forge.alerts
     assert len(rules) == 1 + len(set(promoted)), forge.alerts
+
+
+def is_reported(forge: Forge, prefix: str) -> bool:
+    return any(alert["name"].startswith(prefix) for alert in forge.alerts)

@@ -229,6 +229,8 @@ def test_kernel_across_other_data() -> None:
         a.refuses("the daemon on c does not answer, but its host does", *words)
     assert shop.call() == ["1", shop.own]
 
+    # Otherwise the next wait would end before `status` has ever said it.
+    until("both nodes say so", lambda: all("still answers" in output(host, "status") for host in (a, b)))
     c.power_off()
     until("no node hears the host", lambda: all("still answers" not in output(host, "status") for host in (a, b)))
     a.ask("backup", "restore", "p/p_data")
