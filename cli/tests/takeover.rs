@@ -42,7 +42,7 @@ const CONTAINERS: &str = r#"[
 {"Id": "web1", "State": {"Running": true}, "HostConfig": {"RestartPolicy": {"Name": "always"}},
  "Config": {"Labels": {"com.docker.compose.service": "web"}}},
 {"Id": "db1", "State": {"Running": true}, "HostConfig": {"RestartPolicy": {"Name": "no"}},
- "Config": {"Labels": {"com.docker.compose.service": "db"}},
+ "Config": {"Labels": {"com.docker.compose.service": "db"}, "Env": ["PASSWORD=old=value", "LANG=C"]},
  "Mounts": [{"Type": "volume", "Name": "p_data", "Destination": "/data"}]}
 ]"#;
 
@@ -215,6 +215,28 @@ fn a_takeover_after_a_start_with_empty_volumes_is_no_silent_success() {
     engine.deploy(&daemon, &["--take-over"]).expect(0, &[]);
     let copied = fs::read_to_string(rows(&daemon)).expect("the rows");
     assert_eq!(copied, "one two three\n");
+}
+
+#[test]
+fn a_takeover_does_not_empty_a_password() {
+    let (engine, daemon) = (Engine::new(), Daemon::start("n1", &[]));
+    let variables = "  db:\n    environment: {PASSWORD: '${DB_PASSWORD}', LANG: C, UNUSED: ''}\n";
+    let file = COMPOSE.replace("  db:\n", variables);
+    let refused = engine.deploy_file(&file, &daemon, &["--take-over"]);
+    let refused = refused.expect(6, &["would be empty: PASSWORD of db;", "--env-file"]);
+    assert!(!refused.text.contains("old=value"), "{}", refused.text);
+    assert_eq!(changes(&engine.asked()), [""; 0]);
+
+    let warning = "than they have under Docker Compose: PASSWORD of db\n";
+    engine.write(".env", "DB_PASSWORD=another\n");
+    engine
+        .deploy_file(&file, &daemon, &[])
+        .expect(6, &[warning]);
+
+    engine.write(".env", "DB_PASSWORD=old=value\n");
+    let taken = engine.deploy_file(&file, &daemon, &["--take-over"]);
+    let taken = taken.expect(0, &["copied p_data: "]);
+    assert!(!taken.text.contains("PASSWORD"), "{}", taken.text);
 }
 
 #[test]

@@ -14,6 +14,7 @@ mod folders;
 mod interrupts;
 #[cfg(test)]
 mod tests;
+mod variables;
 
 use std::io::IsTerminal as _;
 
@@ -106,6 +107,7 @@ pub(super) async fn offer(
             ),
         });
     }
+    variables::compare(project, &found, context)?;
     let (what, question, hint) = found.offer();
     if !args.take_over && !asks(&what, question, context)? {
         return Err(Failure::Refused {

@@ -47,6 +47,7 @@ pub(super) struct Container {
     pub(super) volumes: BTreeMap<String, String>,
     /// Paths of this host by mount path.
     pub(super) folders: BTreeMap<String, String>,
+    pub(super) environment: BTreeMap<String, String>,
 }
 
 impl Container {
@@ -172,6 +173,7 @@ struct State {
 #[serde(rename_all = "PascalCase")]
 struct Config {
     labels: Option<BTreeMap<String, String>>,
+    env: Option<Vec<String>>,
 }
 
 #[derive(Deserialize, Default)]
@@ -213,6 +215,8 @@ pub(super) fn containers(text: &str) -> Result<Vec<Container>, Failure> {
         let labels = one.config.labels.unwrap_or_default();
         let label = |name: &str| labels.get(&format!("com.docker.compose.{name}")).cloned();
         let policy = one.host_config.restart_policy;
+        let variables = one.config.env.iter().flatten();
+        let variables = variables.filter_map(|pair| pair.split_once('='));
         let mounts = |kind: &str, from: fn(&Mount) -> Option<&String>| {
             let mounts = one.mounts.iter().filter(|mount| mount.r#type == kind);
             let places = mounts.map(|m| Some((place(&m.destination).to_owned(), from(m)?.clone())));
@@ -235,6 +239,9 @@ pub(super) fn containers(text: &str) -> Result<Vec<Container>, Failure> {
             },
             volumes: mounts("volume", |mount| mount.name.as_ref()),
             folders: mounts("bind", |mount| mount.source.as_ref()),
+            environment: variables
+                .map(|(name, value)| (name.to_owned(), value.to_owned()))
+                .collect(),
         }
     });
     Ok(containers.collect())
