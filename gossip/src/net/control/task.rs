@@ -439,8 +439,11 @@ impl ControlTask {
         let was_plain = !self.tunnelled.remove(&id);
         if self.peers.disconnected(node, id) {
             self.outbox.push_back(ControlEvent::Disconnected(node));
-        } else if was_used && was_plain {
-            self.on_replaced(node);
+        } else if was_used && (!was_plain || !self.connections_with(node).0.is_empty()) {
+            // Messages may have been lost with a replaced connection, or with one in the tunnel that the peer has
+            // refused as one too many. So the nodes exchange their state anew.
+            self.outbox.push_back(ControlEvent::Disconnected(node));
+            self.outbox.push_back(ControlEvent::Connected(node));
         }
     }
 

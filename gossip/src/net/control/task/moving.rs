@@ -4,7 +4,7 @@ use dunlin_state::model::NodeId;
 use libp2p::swarm::ConnectionId;
 use tokio::time::Instant;
 
-use super::super::{ControlEvent, tunnelled};
+use super::super::tunnelled;
 use super::ControlTask;
 use crate::paths::Reach;
 
@@ -24,7 +24,9 @@ impl ControlTask {
             } else if !inside.is_empty() {
                 // A request must not keep a connection whose path may be gone.
                 for id in outside.into_iter().filter(|id| !busy.contains(id)) {
-                    self.swarm.close_connection(id);
+                    // A clean TCP close may take minutes, and no message may go there meanwhile.
+                    self.abandon(node, id);
+                    self.on_disconnected(node, id);
                 }
             } else if !outside.is_empty()
                 && !outside.iter().any(|id| busy.contains(id))
@@ -55,16 +57,8 @@ impl ControlTask {
     }
 
     /// The connections with a member: those in the tunnel, and the others.
-    fn connections_with(&self, node: NodeId) -> (Vec<ConnectionId>, Vec<ConnectionId>) {
+    pub(super) fn connections_with(&self, node: NodeId) -> (Vec<ConnectionId>, Vec<ConnectionId>) {
         let all = self.peers.connections(node);
         all.partition(|id| self.tunnelled.contains(id))
-    }
-
-    /// Makes the node exchange its state anew, since messages may have been lost with the replaced connection.
-    pub(super) fn on_replaced(&mut self, node: NodeId) {
-        if !self.connections_with(node).0.is_empty() {
-            self.outbox.push_back(ControlEvent::Disconnected(node));
-            self.outbox.push_back(ControlEvent::Connected(node));
-        }
     }
 }
