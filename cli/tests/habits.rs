@@ -105,6 +105,48 @@ fn a_plain_name_means_the_project_of_the_folder() {
     at(&elsewhere, &daemon, "stop shop").expect(0, &["shop/db", "shop/web"]);
 }
 
+#[test]
+fn a_name_of_a_removed_project_does_not_reach_its_copy() {
+    let daemon = Daemon::start("n1", &[]);
+    let [live, staging, new, elsewhere] = [(); 4].map(|()| tempfile::tempdir().expect("a folder"));
+    let write = |folder: &TempDir, project: &str, version: &str| {
+        let text = format!(
+            "
+name: {project}
+services:
+  wiki:
+    command: [sleep, '1000']
+    environment: {{VERSION: {version}}}
+    volumes: ['data:/data']
+    x-dunlin: {{runtime: process}}
+volumes: {{data: {{}}}}"
+        );
+        fs::write(folder.path().join("compose.yaml"), text).expect("it is written");
+    };
+    for (folder, project, version) in [
+        (&live, "wiki", "live"),
+        (&staging, "staging", "first"),
+        (&staging, "staging", "second"),
+    ] {
+        write(folder, project, version);
+        at(folder, &daemon, "deploy").expect(0, &[]);
+    }
+    at(&live, &daemon, "down --volumes --yes").expect(0, &[]);
+    at(&live, &daemon, "restart wiki").expect(5, &["did you mean 'staging/wiki'?"]);
+    let listed = at(&live, &daemon, "volume history data");
+    assert!(!listed.text.contains("active  "), "{}", listed.text);
+    at(&elsewhere, &daemon, "rollback wiki").expect(6, &["-n wiki rollback wiki", "staging/wiki"]);
+
+    // A folder whose project the cluster has never had may belong to one that was deployed with `-p`.
+    write(&new, "new", "none");
+    at(&new, &daemon, "start wiki").expect(0, &["staging/wiki"]);
+
+    at(&live, &daemon, "rollback wiki").expect(0, &["wiki/wiki_data has its data again"]);
+    for (folder, version) in [(&live, "live"), (&staging, "second")] {
+        at(folder, &daemon, "exec wiki printenv VERSION").expect(0, &[version]);
+    }
+}
+
 /// A program that takes a moment to save its work when it is asked to stop.
 const SAVES: &str = "
 services:

@@ -156,7 +156,7 @@ async fn single(
         }
     }
     if let Some(found) = context.volume_among(text, known.iter())? {
-        return Ok(found);
+        return context.own_instead_of(found, text).await;
     }
     // The daemon says why it refuses the volume of a driver.
     let list = context.client.volume_list(&VolumeQuery::default()).await?;
@@ -172,7 +172,11 @@ async fn single(
         let message = format!("'{text}' has no volumes or backups that you may see");
         return Err(Failure::usage(message));
     }
-    Ok(found.unwrap_or(exact))
+    match found {
+        Some(found) => Ok(found),
+        // The daemon then says that this volume has no backup, not that it is unknown.
+        None => context.volume(text).await,
+    }
 }
 
 /// Resolves a name among the volumes that have backups. In a project, an id selects the backups of that moment.

@@ -33,8 +33,8 @@ use crate::progress::{self, Target, WaitArgs};
 
 pub(super) use build::LocalImage;
 pub(super) use draft::Draft;
-pub(crate) use file::namespace_here;
 pub(super) use file::{FileArgs, FileOptions, look, look_at_names, project_variables};
+pub(crate) use file::{namespace_here, project_here};
 pub(super) use report::wait;
 
 /// What to deploy. `plan` takes the same arguments as `deploy`.

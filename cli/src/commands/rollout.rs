@@ -3,7 +3,8 @@
 use clap::{Args, Subcommand};
 use dunlin_api::client::ClientError;
 use dunlin_api::{
-    ErrorCode, Exit, RolloutRequest, RolloutStatus, RolloutStep, ServiceChange, UndoRequest,
+    ErrorBody, ErrorCode, Exit, RolloutRequest, RolloutStatus, RolloutStep, ServiceChange,
+    UndoRequest,
 };
 
 use dunlin_state::model::{INSTANCE_MARK, Phrase, ServiceKey};
@@ -300,6 +301,38 @@ async fn bring_back(
     progress::wait(&targets, &args.wait, context).await
 }
 
+/// A project is often named after its main service, and a copy of the project has that service too.
+async fn check_no_removed_namesake(
+    text: &str,
+    key: &ServiceKey,
+    context: &Context,
+) -> Result<(), Failure> {
+    if text.contains('/')
+        || context.namespace.is_some()
+        || deploy::namespace_here().is_some_and(|here| here == key.namespace())
+    {
+        return Ok(());
+    }
+    let known = context.client.projects().await.unwrap_or_default().projects;
+    let Some(removed) = known.iter().find(|one| {
+        one.removed_at.is_some()
+            && one.project.name.eq_ignore_ascii_case(text)
+            && one.project.namespace != key.namespace()
+    }) else {
+        return Ok(());
+    };
+    // Without such a service, the name means the project.
+    if context.client.rollout(key).await.is_err() {
+        return Ok(());
+    }
+    let message = format!("'{text}' is a removed project, and also the service {key}");
+    let hint = format!(
+        "`dunlin -n {} rollback {text}` brings back the project, and `dunlin rollback {key}` rolls the service back",
+        removed.project.namespace
+    );
+    Err(ClientError::Answered(ErrorBody::new(ErrorCode::Ambiguous, message).with_hint(hint)).into())
+}
+
 pub async fn back(args: &RollbackArgs, context: &mut Context) -> Result<Exit, Failure> {
     if args.at.is_some() {
         return bring_back(args, None, context).await;
@@ -314,6 +347,7 @@ pub async fn back(args: &RollbackArgs, context: &mut Context) -> Result<Exit, Fa
         found => found?,
     };
     let Some(to) = &args.to else {
+        check_no_removed_namesake(&args.service, &key, context).await?;
         let request = RolloutRequest {
             step: RolloutStep::Rollback,
             to: String::new(),

@@ -1,8 +1,8 @@
 //! Resolves names on the command line.
 //!
 //! `web` is looked up in all namespaces that the user may see, since each project has its own namespace and two
-//! services rarely share a name. If they do, the project in the current folder wins. `shop/web`, Swarm's `shop_web`,
-//! and `-n shop` name a service exactly.
+//! services rarely share a name. If they do, the project in the current folder wins, also after its service was
+//! removed. `shop/web`, Swarm's `shop_web`, and `-n shop` name a service exactly.
 
 use std::fmt::Display;
 
@@ -74,7 +74,7 @@ impl Context {
         if !is_clear || texts.len() > 1 {
             let query = ServiceQuery::named(keys.iter().map(ServiceKey::name));
             known = self.client.services(&query).await?;
-            self.find(texts, &known, &mut keys)?;
+            self.find(texts, &known, &mut keys).await?;
         }
         let named = keys.iter().cloned().zip(written.iter().cloned());
         self.named.extend(named);
@@ -91,12 +91,13 @@ impl Context {
     }
 
     /// Fills in the namespaces of unqualified service names.
-    fn find(
+    async fn find(
         &mut self,
         texts: &[String],
         known: &[ServiceSummary],
         keys: &mut [ServiceKey],
     ) -> Result<(), Failure> {
+        let here = deploy::project_here();
         for (text, key) in texts.iter().zip(keys) {
             if self.says_where(text) {
                 continue;
@@ -106,9 +107,24 @@ impl Context {
             if let Some(found) = nearest(("service", text), &same, ServiceKey::namespace)? {
                 key.clone_from(found);
             }
+            let other = here.as_ref().filter(|own| own.namespace != key.namespace());
+            let mut declared = other.iter().flat_map(|own| &own.services);
+            match declared.find(|own| own.key.name() == key.name()) {
+                Some(own) if self.has_had(own.key.namespace()).await => key.clone_from(&own.key),
+                // Messages give the full name, since the user may expect this folder's service.
+                Some(_) => continue,
+                None => {}
+            }
             self.plain.insert(key.namespace().to_owned());
         }
         Ok(())
+    }
+
+    /// Whether the namespace has a project, or had one that a rollback can bring back. If not, the project in this
+    /// folder may run under another name.
+    async fn has_had(&self, namespace: &str) -> bool {
+        let known = self.client.projects().await.unwrap_or_default().projects;
+        known.iter().any(|one| one.project.namespace == namespace)
     }
 
     /// Rewrites an unknown-service error to use the name as the user typed it, and to suggest similar names.
@@ -289,9 +305,19 @@ impl Context {
         let driven = list.driven.iter().map(|known| &known.volume);
         let driven = driven.filter(|one| known.clone().all(|other| other != *one));
         let all = Vec::from_iter(known.clone().chain(driven));
-        Ok(self
-            .volume_among(text, all.iter().copied())?
-            .unwrap_or(exact))
+        match self.volume_among(text, all.iter().copied())? {
+            Some(found) => self.own_instead_of(found, text).await,
+            None => Ok(exact),
+        }
+    }
+
+    /// Keeps a plain name in the project of this folder, if that declares the volume and only another project has it.
+    pub async fn own_instead_of(&self, found: VolumeId, text: &str) -> Result<VolumeId, Failure> {
+        let own = declared_here(&self.exact_volume(text)?);
+        match own.filter(|own| own.namespace() != found.namespace()) {
+            Some(own) if !self.says_where(text) && self.has_had(own.namespace()).await => Ok(own),
+            _ => Ok(found),
+        }
     }
 
     /// Gives the folders and files in a message their short names. It stays as it is if the node does not answer.
@@ -484,6 +510,17 @@ pub(crate) fn is_of_file(volume: &VolumeId, name: &str) -> bool {
     let known = volume.local_name();
     let project = known.strip_suffix(name).and_then(|p| p.strip_suffix('_'));
     project.is_some_and(|project| namespace(project) == volume.namespace())
+}
+
+/// The named volume that the project in this folder mounts under this plain name.
+fn declared_here(plain: &VolumeId) -> Option<VolumeId> {
+    let (project, name) = (deploy::project_here()?, plain.local_name());
+    let mut mounts = project.services.iter().flat_map(|own| &own.spec.volumes);
+    mounts.find_map(|mount| {
+        let id = format!("{}/{}", project.namespace, mount.source);
+        let volume: VolumeId = id.parse().ok()?;
+        (volume.local_name() == name || is_of_file(&volume, &name)).then_some(volume)
+    })
 }
 
 /// The only match, or among several the one of the project in the current folder.

@@ -251,6 +251,10 @@ fn load(
 
 /// The namespace of the project in the current folder, if there is one and its files can be read.
 pub(crate) fn namespace_here() -> Option<String> {
+    project_here().map(|project| project.namespace)
+}
+
+pub(crate) fn project_here() -> Option<Project> {
     let variables = variables();
     let env_files = env_files(&[], &variables);
     let files = compose::find_files(Path::new("."), &env_files, &variables);
@@ -260,8 +264,7 @@ pub(crate) fn namespace_here() -> Option<String> {
         is_look: true,
         ..Asked::default()
     };
-    let project = compose::load(&files, &asked, &variables).ok()?;
-    Some(project.namespace)
+    compose::load(&files, &asked, &variables).ok()
 }
 
 /// The files that replace `.env`: those on the command line, or else the comma-separated list in `COMPOSE_ENV_FILES`.
