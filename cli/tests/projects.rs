@@ -249,6 +249,37 @@ volumes: {{data: {{}}}}
 }
 
 #[test]
+fn a_renamed_checkout_does_not_start_anew_on_its_own_folder() {
+    let (node, folders) = (Daemon::start("n1", &[]), Folders::new());
+    let text = "services: {db: {command: [sleep, '1000'], volumes: ['./rows:/rows'], x-dunlin: {runtime: process}}}";
+    for checkout in ["reg", "reg-new"] {
+        fs::create_dir_all(folders.0.path().join(checkout).join("rows")).expect("a folder");
+    }
+    folders.deploy(&node, "reg", text, &[]).expect(0, &[]);
+    folders
+        .deploy(&node, "reg-new", text, &[])
+        .expect(6, &["nothing was changed", "-p reg`", "-p reg-new`"]);
+    folders
+        .deploy(&node, "reg-new", text, &["-p", "reg-new"])
+        .expect(0, &[]);
+}
+
+#[test]
+fn an_alias_that_a_former_service_hides_is_named() {
+    let (node, folders) = (Daemon::start("n1", &[]), Folders::new());
+    folders
+        .deploy(&node, "shop", &file("old", ""), &[])
+        .expect(0, &[]);
+    let renamed = file("new", "    networks: {default: {aliases: [old]}}");
+    let warning = "the name 'old' leads to the former service, not to 'new'";
+    folders
+        .deploy(&node, "shop", &renamed, &[])
+        .expect(0, &[warning]);
+    let said = folders.deploy(&node, "shop", &renamed, &["--remove-orphans"]);
+    assert!(!said.expect(0, &["removed"]).text.contains(warning));
+}
+
+#[test]
 fn another_folder_does_not_cost_the_data() {
     let (node, folders) = (Daemon::start("n1", &[]), Folders::new());
     let text = file("db", "");

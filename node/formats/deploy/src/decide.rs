@@ -159,7 +159,7 @@ fn plan(
         limits::note(&project, snapshot, &mut notes);
         crate::dangling::note(&project, snapshot, &mut notes);
     }
-    orphans.report(options.remove_orphans, &mut notes);
+    orphans.report(&project, options.remove_orphans, &mut notes);
     manifests::claims::record(&mut project, snapshot);
     label_items(&mut project);
     orphans.mark_successors(&mut project, read, snapshot);

@@ -199,7 +199,7 @@ impl Orphans {
     }
 
     /// Adds notes that list the orphans and say what happens to them.
-    pub(crate) fn report(&self, removes: bool, notes: &mut Vec<String>) {
+    pub(crate) fn report(&self, project: &Project, removes: bool, notes: &mut Vec<String>) {
         for leaving in &self.leaving {
             let name = leaving.key.name();
             notes.push(format!(
@@ -215,6 +215,21 @@ impl Orphans {
                 "not in the file any more, and left as they are: {}; `--remove-orphans` removes them",
                 others.join(", ")
             ));
+        }
+        // A service's own name wins over an alias, even while that service is stopped.
+        for name in self
+            .services
+            .iter()
+            .filter(|_| !removes)
+            .map(ServiceKey::name)
+        {
+            let mut services = project.services.iter();
+            if let Some(heir) = services.find(|one| one.spec.traffic.names.contains(name)) {
+                notes.push(format!(
+                    "warning: the name '{name}' leads to the former service, not to '{}', until `--remove-orphans` removes it",
+                    heir.key.name()
+                ));
+            }
         }
     }
 

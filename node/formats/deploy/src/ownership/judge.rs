@@ -245,9 +245,9 @@ impl DeployContext<'_> {
             let same_data = pairs.iter().all(|(known, ours)| {
                 keys(&known.spec, other) == keys(&ours.spec, &self.project.name)
             });
-            let has_data = pairs
-                .iter()
-                .any(|(_, ours)| !keys(&ours.spec, &self.project.name).is_empty());
+            let has_data = pairs.iter().any(|(known, ours)| {
+                !keys(&ours.spec, &self.project.name).is_empty() || writes_to_folder(&known.spec)
+            });
             let is_configured_alike = |(known, ours): &(&KnownService, &ProjectService)| {
                 configuration(&known.spec) == configuration(&ours.spec)
             };
@@ -261,7 +261,7 @@ impl DeployContext<'_> {
                 );
                 return Err(Refusal::new(message)
                     .project(other, "updates it with its data")
-                    .project(project, "makes a second one with empty volumes"));
+                    .project(project, "makes a second one without that data"));
             }
         }
         Ok(())
@@ -278,6 +278,12 @@ fn keys<'s>(spec: &'s ServiceSpec, project: &str) -> BTreeSet<&'s str> {
     volumes
         .map(|mount| key(&mount.source).unwrap_or(&mount.source))
         .collect()
+}
+
+/// Whether the service has data in a folder. That may have moved to another host, while this checkout has older files.
+fn writes_to_folder(spec: &ServiceSpec) -> bool {
+    let mut mounts = spec.volumes.iter();
+    mounts.any(|mount| mount.kind() == MountKind::HostVolume && !mount.read_only)
 }
 
 /// Whether two specifications run the same program on the same data.
