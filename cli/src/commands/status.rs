@@ -294,7 +294,8 @@ pub(super) async fn report(
     })
 }
 
-/// Says what a backup of the deployed services would lack, and which of them would not start after the loss of a host.
+/// Says what a backup of the deployed services would lack, which of them would not start after the loss of a host, and
+/// which cannot follow their constraints.
 pub(super) async fn report_data_risks(
     request: &DeployRequest,
     context: &mut Context,
@@ -307,7 +308,7 @@ pub(super) async fn report_data_risks(
         .unwrap_or_default();
     let is_own = |risk: &&Finding| {
         let namespace = risk.name.split('/').nth(1);
-        ["no-backup", "unsaved-data", "no-failover"].contains(&risk.rule())
+        ["no-backup", "unsaved-data", "no-failover", "misplaced"].contains(&risk.rule())
             && request
                 .services
                 .iter()

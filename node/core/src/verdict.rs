@@ -18,6 +18,7 @@ mod groups;
 mod hosts;
 mod leftovers;
 mod members;
+mod misplaced;
 mod operations;
 mod ports;
 mod replicas;
@@ -102,6 +103,7 @@ pub mod rule {
     pub const NO_BACKUP: &str = "no-backup";
     pub const UNSAVED: &str = "unsaved-data";
     pub const NO_FAILOVER: &str = "no-failover";
+    pub const MISPLACED: &str = "misplaced";
     pub const STARTED_EMPTY: &str = "started-empty";
     pub const OLDER_COPY: &str = "older-copy";
     pub const FAILED_OVER: &str = "failed-over";

@@ -32,11 +32,13 @@ pub(super) fn cause(
     } else if vacant > 0 {
         let text = counted(vacant, "replica", "replicas");
         let mut text = format!("{text} cannot be placed on any node");
-        if let Some((reason, count)) = main_reason(nodes) {
+        if let Some((reason, names)) = main_reason(nodes) {
+            let count = names.len();
             let nowhere = nowhere(reason).filter(|_| count == nodes.len());
             text.push_str(&match nowhere {
                 Some(nowhere) => format!(": {nowhere}"),
                 None if count == nodes.len() => format!(": {reason}"),
+                None if count == 1 => format!(": {reason} (the reason on {})", names[0]),
                 None => format!(
                     ": {reason} (the reason on {count} of {} nodes)",
                     nodes.len()
@@ -132,8 +134,8 @@ fn counted(count: usize, one: &str, many: &str) -> String {
 
 /// The most informative reason, and how many nodes give it. In order: data on another node, a failed start, any other
 /// missing requirement, and nodes that accept no replicas at all. Ties go to the most common reason.
-fn main_reason(nodes: &[NodeExplanation]) -> Option<(&Reason, usize)> {
-    let mut counts: BTreeMap<String, (&Reason, usize)> = BTreeMap::new();
+fn main_reason(nodes: &[NodeExplanation]) -> Option<(&Reason, Vec<&str>)> {
+    let mut found: BTreeMap<String, (&Reason, Vec<&str>)> = BTreeMap::new();
     for node in nodes {
         let Verdict::Refused(reasons) = &node.verdict else {
             continue;
@@ -142,12 +144,16 @@ fn main_reason(nodes: &[NodeExplanation]) -> Option<(&Reason, usize)> {
         let is_other = reasons.iter().any(|r| weight(r) == 1);
         let relevant = reasons.iter().filter(|r| !is_other || weight(r) != 2);
         if let Some(first) = relevant.max_by_key(|r| weight(r)) {
-            counts.entry(first.to_string()).or_insert((first, 0)).1 += 1;
+            let (_, names) = found
+                .entry(first.to_string())
+                .or_insert((first, Vec::new()));
+            names.push(&node.name);
         }
     }
-    counts
+    // Any reason of the named node says more than that the other nodes have other names.
+    found
         .into_values()
-        .max_by_key(|(reason, count)| (weight(reason), *count))
+        .max_by_key(|(reason, names)| (weight(reason) != 1, weight(reason), names.len()))
 }
 
 /// How much a refusal says about the service rather than the node.
@@ -191,5 +197,27 @@ mod tests {
                 .to_string()
                 .contains("Docker 26")
         );
+    }
+
+    #[test]
+    fn named_node_that_is_gone_gives_the_reason() {
+        let other = Reason::Constraint {
+            constraint: Constraint::new("node.hostname", ConstraintOp::Equal, "n3"),
+            actual: None,
+        };
+        let nodes = [
+            ("n1", vec![other.clone()]),
+            ("n2", vec![Reason::Gone, other]),
+            ("n3", vec![Reason::Gone]),
+        ];
+        let nodes = nodes.map(|(name, reasons)| NodeExplanation {
+            node: NodeId::from_bytes([1; 32]),
+            name: name.to_owned(),
+            health: NodeHealth::Alive,
+            silent_since: None,
+            verdict: Verdict::Refused(reasons),
+            full_ppm: 0,
+        });
+        assert_eq!(main_reason(&nodes), Some((&Reason::Gone, vec!["n3"])));
     }
 }
