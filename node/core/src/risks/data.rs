@@ -163,6 +163,7 @@ pub(super) fn risks(change: &Change<'_>, old: Named<'_>, stored: &[HeldVolume]) 
                 || old.mount.kind() == MountKind::Anonymous);
         if old.has_data() || may_have_data {
             has_data |= new.iter().any(|new| new.is_same(&old));
+            risks.extend(unsaved_updates(change, &old));
             risks.extend(new.iter().filter_map(|new| hidden(&old, new)));
             risks
                 .extend(no_volume_any_more(&old, &new).or_else(|| left_behind(change, &old, &new)));
@@ -394,6 +395,9 @@ fn how_to_keep(old: &Mounted<'_>, new: &[Mounted<'_>]) -> String {
             && new.spec.driver_of(new.mount).is_none()
             && new.held().is_none()
     });
+    let is_folder_now = new
+        .iter()
+        .any(|new| new.target() == old.target() && new.mount.kind().is_bind());
     match (old.held(), empty_volume.map(Mounted::place)) {
         // `status` advises a named volume in place of an anonymous one.
         (Some(from), Some((namespace, name))) if old.mount.kind() == MountKind::Anonymous => {
@@ -402,6 +406,13 @@ fn how_to_keep(old: &Mounted<'_>, new: &[Mounted<'_>]) -> String {
                 old.service, from.volume
             )
         }
+        (Some(from), None) if is_folder_now => format!(
+            "keep {} at {}, or first stop {} and unpack `dunlin volume export {}` into the folder, as root",
+            old.name(),
+            old.target(),
+            old.service,
+            from.volume
+        ),
         _ => format!("keep {} at {}", old.name(), old.target()),
     }
 }
@@ -437,6 +448,18 @@ fn fewer_copies(change: &Change<'_>, old: &Mounted<'_>, new: &[Mounted<'_>]) -> 
             )
         })
         .collect()
+}
+
+/// The update that drops the key, as one from an old checkout may, is the first without a backup.
+fn unsaved_updates(change: &Change<'_>, old: &Mounted<'_>) -> Option<Risk> {
+    let ends = old.spec.policy.backup_before_update && !change.new.spec.policy.backup_before_update;
+    let source = &old.mount.source;
+    ends.then(|| {
+        let message = format!(
+            "{source} is not backed up before this update or later ones, since 'backup_before_update' is gone"
+        );
+        Risk::warning(RiskKind::FewerCopies, source, message)
+    })
 }
 
 /// Whether a variable beside this password names another service, as `DB_HOST=db` does beside `DB_PASSWORD`.

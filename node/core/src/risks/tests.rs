@@ -214,6 +214,16 @@ fn the_password_of_another_service_is_not_in_the_data_of_its_client() {
 }
 
 #[test]
+fn the_end_of_backups_before_updates_warns() {
+    let mut saved = database("data:/db");
+    saved.policy.backup_before_update = true;
+    let cluster = Cluster::with(saved.clone());
+    assert_eq!(cluster.risks(&[deploy("db", saved)]), "");
+    let unsaved = deploy("db", database("data:/db"));
+    assert_eq!(cluster.risks(&[unsaved]), "fewer-copies:data");
+}
+
+#[test]
 fn a_new_password_only_warns_and_ended_copies_stop_only_a_commit() {
     let with = |password: &str, copies| {
         let mut spec = database("data:/db");
