@@ -215,6 +215,57 @@ volumes:
 }
 
 #[test]
+fn setup_adds_a_place_outside_the_cluster_and_fails_if_it_cannot_write_the_recovery_file() {
+    let (place, one) = (
+        tempfile::tempdir().expect("a folder"),
+        Daemon::start("n1", &[]),
+    );
+    let [store, first, second] =
+        ["store", "first", "second"].map(|name| place.path().join(name).display().to_string());
+    one.ask(&["backup", "target", "add", "near", "node:n1"])
+        .expect(0, &[]);
+    one.ask(&["backup", "schedule", "nightly"]).expect(0, &[]);
+    let setup = ["setup", "--yes", "--recovery-file"];
+    one.ask(&[&setup[..], &[&first, "--backups", &store]].concat())
+        .expect(0, &["Backups go to"]);
+    assert!(read(&first).contains(&store));
+    let targets = one.ask(&["backup", "target", "ls"]).text;
+    let scheduled = Vec::from_iter(targets.lines().filter(|line| line.contains("* * *")));
+    assert!(
+        matches!(scheduled[..], [line] if line.starts_with("offsite")),
+        "{targets}"
+    );
+    one.ask(&[&setup[..], &[&second]].concat())
+        .expect(2, &["without the passphrase", "DUNLIN_PASSPHRASE"]);
+}
+
+#[test]
+fn a_constraint_that_the_data_holds_back_is_a_risk_until_the_data_has_moved() {
+    let (one, two) = pair();
+    let deploy = |node: &str| {
+        let file = format!(
+            "
+services:
+  db: {{{IDLE}, volumes: ['data:/data'], deploy: {{placement: {{constraints: [node.hostname == {node}]}}}}}}
+volumes: {{data: {{}}}}"
+        );
+        one.deploy(&file, &[]).expect(0, &[]).text
+    };
+    let title = "default/db is bound to its data on n1, which its constraints exclude";
+    assert!(!deploy("n1").contains(title));
+    one.ask(&["uncordon", "n2"]).expect(0, &[]);
+    let said = deploy("n2");
+    assert!(said.contains(title), "{said}");
+    assert!(said.contains("volume move default/p_data"), "{said}");
+    until("the other node to agree", || {
+        risks(&two, "misplaced").contains(title)
+    });
+    one.ask(&["volume", "move", "p_data", "--node", "n2"])
+        .expect(0, &[]);
+    until("the risk to end", || risks(&one, "misplaced").is_empty());
+}
+
+#[test]
 fn the_standby_copy_of_a_lost_node_outlasts_a_restore_and_a_forced_creation() {
     // The new data is on a third node, or on the one with the copy.
     for target in ["n3", "n2"] {
@@ -298,7 +349,7 @@ fn a_file_is_restored_while_its_services_run_and_a_folder_names_them_all() {
     );
     assert_eq!(read(&photo), "first");
     fs::write(one.directory.join("volumes/blog/blog_db/PG_VERSION"), "17").expect("it is written");
-    restore("uploads/photo").expect(6, &["the file of a database"]);
+    restore("uploads/photo").expect(6, &["a database's file"]);
 }
 
 #[test]

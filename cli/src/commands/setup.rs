@@ -111,7 +111,7 @@ pub async fn run(args: &SetupArgs, context: &mut Context) -> Result<Exit, Failur
     }
     if !setup.skipped.is_empty() {
         setup.context.out.note(format!(
-            "warning: the setup is not complete; repeat it with {}",
+            "warning: some steps were skipped; to do them, repeat the setup with {}",
             setup.skipped.join(", ")
         ))?;
     }

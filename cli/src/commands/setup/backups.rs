@@ -15,6 +15,10 @@ use crate::prompt;
 
 const TARGET: &str = "offsite";
 
+/// What a new recovery file for an existing target needs.
+const NEEDS: &str =
+    "set DUNLIN_PASSPHRASE, and for a bucket also AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY";
+
 fn new_passphrase() -> Result<String, Failure> {
     let mut bytes = [0; 20];
     getrandom::fill(&mut bytes).map_err(|error| Failure::Ended(error.to_string()))?;
@@ -24,8 +28,10 @@ fn new_passphrase() -> Result<String, Failure> {
 impl Setup<'_> {
     pub(super) async fn backups(&mut self) -> Result<(), Failure> {
         let (args, targets) = (self.args, self.context.client.backup_targets().await?);
+        // A target on a node cannot move outside the cluster, so a given place becomes a further target.
         let known = targets
             .iter()
+            .filter(|target| args.backups.is_none() || !target.address.starts_with("node:"))
             .max_by_key(|target| (target.schedule.is_some(), target.name == TARGET));
         let address = self.value(
             "--backups",
@@ -76,6 +82,15 @@ impl Setup<'_> {
             .transpose()?;
         let mut file = before.clone().unwrap_or_default();
         let request = self.request(file.targets.get(name), known, address, path)?;
+        if request.passphrase.is_none() && self.args.recovery_file.is_some() {
+            return Err(Failure::Usage {
+                message: format!(
+                    "cannot write {} without the passphrase of the target {name}",
+                    path.display()
+                ),
+                hint: Some(NEEDS.to_owned()),
+            });
+        }
         target::warn_if_temporary(&request, self.context)?;
         let replaced = file.targets.insert(name.to_owned(), request.clone());
         let is_left = |old: &BackupTargetRequest| {
@@ -113,7 +128,10 @@ impl Setup<'_> {
                 .note("warning: the target has refused a test file, so backups to it may fail")?;
         }
         if request.passphrase.is_none() {
-            return Ok(self.context.out.line(format!("Backups go to {}. Keep its recovery file or passphrase; with the passphrase in DUNLIN_PASSPHRASE, this writes a new file", added.address))?);
+            let address = added.address;
+            let text =
+                format!("Backups go to {address}. No recovery file was written; for one, {NEEDS}");
+            return Ok(self.context.out.line(text)?);
         }
         file.write(path)?;
         #[cfg(feature = "daemon")]

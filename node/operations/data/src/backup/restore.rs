@@ -175,7 +175,7 @@ async fn check_stopped(server: &Data, volume: &VolumeId) -> Result<(), ErrorBody
     let users = server.engine.ask(move |engine| engine.volume_users(&asked));
     refuse_in_use(&users.await.map_err(unanswered)?, volume).map_err(|body| ErrorBody {
         message: format!(
-            "{}, so it must stop before a folder or the file of a database is restored",
+            "{}, so it must stop before you restore any folder, or a database's file",
             body.message
         ),
         ..body
