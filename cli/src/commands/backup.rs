@@ -68,7 +68,7 @@ pub struct RunArgs {
     /// The volume, or a project for all of its volumes
     #[arg(value_name = "VOLUME")]
     pub volume: String,
-    /// The backup target; by default the one in the volume's Compose file, or the one that was added first
+    /// The backup target; by default that of the volume's schedule, or the one that was added first
     #[arg(long, value_name = "TARGET")]
     pub to: Option<String>,
 }

@@ -129,8 +129,8 @@ async fn serving(node: &str, client: &Client) -> BTreeSet<ServiceKey> {
         .collect()
 }
 
-/// A drain moves only the data that replicas use.
-async fn warn_of_data(node: &str, context: &mut Context) -> Result<(), Failure> {
+/// A drain moves only the data that replicas use. Returns whether other data is left.
+async fn warn_of_data(node: &str, context: &mut Context) -> Result<bool, Failure> {
     let is_here = |copy: &VolumeCopy| {
         copy.counts
             && copy.used
@@ -144,13 +144,13 @@ async fn warn_of_data(node: &str, context: &mut Context) -> Result<(), Failure> 
     left.retain(|known| {
         known.volume.kind() != VolumeKind::Anonymous && known.copies.iter().any(is_here)
     });
-    for known in left {
+    for known in &left {
         context.out.note(format!(
             "warning: {node} still has the data of volume {}",
             known.shown()
         ))?;
     }
-    Ok(())
+    Ok(!left.is_empty())
 }
 
 /// Fails if only replicas are left that no other host can ever take: those of a site with one device, or of one node.
@@ -225,9 +225,12 @@ async fn empty(args: &DrainArgs, client: Client, context: &mut Context) -> Resul
                     args.node
                 ))?;
             }
-            warn_of_data(&args.node, context).await?;
+            let state = match warn_of_data(&args.node, context).await? {
+                true => "runs nothing",
+                false => "is empty",
+            };
             if !context.json {
-                context.out.line(format!("{} is empty", args.node))?;
+                context.out.line(format!("{} {state}", args.node))?;
             }
             return Ok(Exit::Ok);
         }

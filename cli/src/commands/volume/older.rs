@@ -106,7 +106,11 @@ pub(super) async fn check_id(
         true => Ok(()),
         false => Err(Failure::Refused {
             message: format!("no older copy of volume {volume} was set aside as '{id}'"),
-            hint: Some("`dunlin volume ls` shows the ids; --node takes other copies".to_owned()),
+            hint: Some(
+                "`dunlin volume ls` shows their ids, and --node takes a copy in place; removed or replaced data needs \
+                 `dunlin rollback VOLUME --at ID` first"
+                    .to_owned(),
+            ),
         }),
     }
 }

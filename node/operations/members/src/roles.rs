@@ -351,7 +351,11 @@ pub(crate) fn admins(nodes: &[Node]) -> Check {
 /// Checks that no host has the root key in plain text: a thief of that disk would own the cluster.
 pub(crate) fn root_key(nodes: &[Node]) -> Check {
     let holders = nodes.iter().filter(|node| node.has_root_key);
-    let holders: Vec<&str> = holders.map(|node| node.name.as_str()).collect();
+    // A new host may have the name of one that has left.
+    let holders = Vec::from_iter(holders.map(|node| match node.state {
+        NodeState::Left => format!("the former {}", node.name),
+        _ => node.name.clone(),
+    }));
     let names = holders.join(", ");
     check(
         "root key",
