@@ -253,6 +253,39 @@ fn a_recovery_names_the_constraints_that_it_drops() {
 }
 
 #[test]
+fn a_recovery_is_not_whole_while_a_hasty_deploy_ignores_the_data() {
+    let shelf = Shelf::new();
+    let (lost, new) = (shelf.cluster("n1"), shelf.cluster("n2"));
+    shelf.deploy(&lost, &project("p", IDLE, ""));
+    write(&lost, "p/p_a", "real");
+    run(&lost, "backup run p").expect(0, &[]);
+    let outdated = project("p", IDLE, "").replace("a: {x-", "old_a: {x-");
+    let outdated = outdated.replace("'a:/a', 'b:/b'", "'old_a:/a'");
+    shelf.deploy(&new, &outdated);
+    let advice = ["p/db was here already", "p/p_a", "`dunlin rm p/db`"];
+    run(&new, "backup recover").expect(1, &advice);
+    run(&new, "status").expect(1, &["not finished"]);
+    run(&new, "rm p/db").expect(0, &[]);
+    run(&new, "backup recover").expect(0, &["p/db is deployed", "behind in p_old_a"]);
+    run(&new, "inspect p/db").expect(0, &["p_b"]);
+    assert!(
+        !run(&new, "backup recover")
+            .expect(0, &[])
+            .text
+            .contains(advice[0])
+    );
+    shelf.deploy(&new, &project("p", "exec sleep 2000", ""));
+    run(&new, "backup recover").expect(0, &["keeps its own settings"]);
+    let other = Daemon::start("n3", &[]);
+    shelf.deploy(&other, &project("p", IDLE, ""));
+    shelf.add(&other, "t");
+    run(&other, "down p --volumes --yes").expect(0, &[]);
+    let first = &backups(&lost, "p/a")[0].id;
+    run(&other, &format!("backup recover --at {first}")).expect(0, &["p/db is deployed"]);
+    assert_eq!(read(&other, "p/p_a"), "real");
+}
+
+#[test]
 fn a_temporary_access_key_gets_a_warning() {
     let node = Daemon::start("n1", &[]);
     let mut add = base(&["-H", &node.host(), "backup", "target", "add", "t", "s3:"]);

@@ -2,6 +2,7 @@
 //!
 //! What exists in the cluster stays, so a second run completes the first.
 
+mod present;
 mod source;
 mod volumes;
 
@@ -10,7 +11,7 @@ use dunlin_api::ChangeResponse;
 use dunlin_base::{Answer, Failure};
 use dunlin_core::data::backups::{Stored, records::Records};
 use dunlin_state::desired::NewItem;
-use dunlin_state::model::{GitRecord, ItemKind, UnfinishedRecovery, alert_text};
+use dunlin_state::model::{GitRecord, ItemKind, RiskKind, UnfinishedRecovery, alert_text};
 use futures::future::BoxFuture;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -339,6 +340,17 @@ impl Run<'_> {
         }
     }
 
+    /// A removed service of the same name, as from a hasty deploy, leaves its data behind. That gets only a warning.
+    async fn propose_anyway(&mut self, commands: Vec<Command>) -> Result<(), ErrorBody> {
+        if let Err(ErrorBody { message, .. }) = self.propose(commands.clone()).await {
+            let caller = self.caller.accepting(RiskKind::OtherData.name(), false);
+            propose(&self.server.engine, commands, &caller).await?;
+            let note = format!("{message}; the recovery has made it anyway");
+            self.report.notes.push(note);
+        }
+        Ok(())
+    }
+
     fn commands(&mut self, saved: SavedService) -> Vec<Command> {
         let mut commands = Vec::from(deploy(saved));
         if let Command::Deploy { service, spec, .. } = &commands[0]
@@ -371,7 +383,9 @@ impl Run<'_> {
         for mut saved in services {
             let (service, needed) = (saved.service.clone(), needed_by(&saved));
             let known = desired.services.get(&service);
-            if known.is_some_and(|known| known.running) {
+            if let Some(known) = known
+                && (!present::compare(&saved, known, &mut self.report) || known.running)
+            {
                 continue;
             }
             let restored = self
@@ -461,7 +475,7 @@ impl Run<'_> {
         let is_done = self.propose(all).await.is_ok();
         for (service, commands) in changes {
             // One refused service must not keep the others away.
-            if !is_done && let Err(body) = self.propose(commands).await {
+            if !is_done && let Err(body) = self.propose_anyway(commands).await {
                 self.report.stopped.retain(|stopped| *stopped != service);
                 self.report.lacking.push(format!(
                     "service {service} is not deployed: {}",
