@@ -265,6 +265,30 @@ fn a_renamed_checkout_does_not_start_anew_on_its_own_folder() {
 }
 
 #[test]
+fn another_application_in_a_folder_of_the_same_name_replaces_nothing() {
+    let (node, folders) = (Daemon::start("n1", &[]), Folders::new());
+    let service = |name: &str, seconds: u32| {
+        format!("{name}: {{command: [sleep, '{seconds}'], x-dunlin: {{runtime: process}}}}")
+    };
+    let text = |web| {
+        format!(
+            "services: {{{}, {}}}",
+            service("web", web),
+            service("db", 900)
+        )
+    };
+    let deploy = |folder, web, more| folders.deploy(&node, folder, &text(web), more);
+    deploy("blog/docker", 1000, &[]).expect(0, &[]);
+    deploy("shop/docker", 2000, &[]).expect(6, &["blog/docker", "'web'", "-p docker`"]);
+    node.ask(&["inspect", "docker/web"]).expect(0, &["1000"]);
+    deploy("shop/docker", 2000, &["-p", "shop"]).expect(0, &[]);
+    // A second checkout has the same programs, and may change them after its first deploy.
+    deploy("copy/docker", 1000, &[]).expect(0, &[]);
+    deploy("copy/docker", 3000, &[]).expect(0, &[]);
+    deploy("blog/docker", 1000, &["-p", "docker"]).expect(0, &[]);
+}
+
+#[test]
 fn an_alias_that_a_former_service_hides_is_named() {
     let (node, folders) = (Daemon::start("n1", &[]), Folders::new());
     folders

@@ -18,6 +18,7 @@ use flate2::read::ZlibDecoder;
 use flate2::write::ZlibEncoder;
 use serde::{Deserialize, Serialize};
 
+use crate::ownership::namesake;
 use crate::{Built, Facts, OnDisk, Options, PROJECT_LABEL};
 
 pub use edit::Editable;
@@ -271,6 +272,7 @@ pub(crate) fn item<'a>(
     };
     kept.version.secrets = secrets::of(decided, (options, facts), snapshot);
     let mut labels = BTreeMap::from([(PROJECT_LABEL.to_owned(), decided.name.clone())]);
+    labels.extend(namesake::folder(project).map(|folder| (namesake::LABEL.to_owned(), folder)));
     let packed = kept
         .pack()
         .or_else(|| kept.without_values().pack())

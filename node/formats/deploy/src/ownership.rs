@@ -6,6 +6,7 @@
 //! the deploy is refused before anything changes, and the refusal names the options that resolve it.
 
 mod judge;
+pub(crate) mod namesake;
 #[cfg(test)]
 mod tests;
 
@@ -16,7 +17,7 @@ use dunlin_compose::Project;
 use dunlin_state::model::ServiceKey;
 
 use self::judge::{DeployContext, Place};
-use crate::{Options, Refusal};
+use crate::{Kind, Options, Refusal};
 
 /// Finds the namespace that the file has to be read again with, if it is another one.
 pub(crate) fn settle(
@@ -36,6 +37,9 @@ pub(crate) fn settle(
             ));
         }
         return Ok(None);
+    }
+    if !matches!(options.kind, Kind::Once(_)) {
+        namesake::check(project, snapshot)?;
     }
     let deploy = DeployContext {
         project,
