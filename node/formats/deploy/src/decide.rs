@@ -158,6 +158,7 @@ fn plan(
         notes.extend(clustered::notes(&project, snapshot));
         limits::note(&project, snapshot, &mut notes);
         crate::dangling::note(&project, snapshot, &mut notes);
+        crate::closed::note(&project, snapshot, &mut notes);
     }
     orphans.report(&project, options.remove_orphans, &mut notes);
     manifests::claims::record(&mut project, snapshot);

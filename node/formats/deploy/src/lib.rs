@@ -12,6 +12,7 @@ mod adaptation;
 mod binds;
 pub mod builds;
 mod choice;
+mod closed;
 mod clustered;
 mod contents;
 pub mod coverage;
