@@ -63,6 +63,7 @@ pub mod rule {
     pub const UNHEALTHY: &str = "check-failing";
     pub const PORT_CLOSED: &str = "port-closed";
     pub const INPUT_MISSING: &str = "input-missing";
+    pub const NEEDS_STOPPED: &str = "needs-stopped";
     pub const UPDATING: &str = "updating";
     pub const WAITING: &str = "waiting";
     pub const UPDATE_FAILED: &str = "update-failed";
@@ -249,6 +250,8 @@ fn of_running(
         }),
         updates::job(key, service, wall),
         ports::fault(&view.cluster, key, service),
+        causes::needs_stopped(&view.desired, key, service)
+            .filter(|_| outage.is_none() && replicas.serves(key)),
     ];
     let faults = effects.chain(others.into_iter().flatten()).collect();
     (outage, faults)
@@ -288,7 +291,7 @@ pub(crate) fn faults(view: &ClusterView, scope: Scope<'_>, now: Now) -> Faults {
         outages.extend(outage.map(|outage| (key, outage)));
     }
     // The cause of a run's wait says more than its job's own line.
-    for fault in gaps::of_runs(view, scope, &comparer) {
+    for fault in gaps::of_runs(view, scope, &comparer, now.wall) {
         let known = faults.get(&fault.finding.name);
         if known.is_none_or(|known| fault.finding.level <= known.finding.level) {
             faults.insert(fault.finding.name.clone(), fault);

@@ -93,6 +93,24 @@ pub(super) fn link(
     add_steps(faults);
 }
 
+/// A replica that has started stays ready without the service that it depends on, but its clients may get errors. The
+/// stop was on purpose, so this raises no alert.
+pub(super) fn needs_stopped(
+    desired: &Desired,
+    key: &ServiceKey,
+    service: &Service,
+) -> Option<Fault> {
+    let required = service.spec.depends_on.iter().filter(|on| on.required);
+    let stopped = required.map(|on| &on.service).find(|other| {
+        let known = desired.services.get(*other);
+        other.namespace() == key.namespace()
+            && known.is_some_and(|one| !one.running && !one.is_job())
+    })?;
+    let reason = format!("it needs {stopped}, which is stopped");
+    let fault = Fault::of_service(rule::NEEDS_STOPPED, key, Level::Warning, reason);
+    Some(fault.next(advice!("{}", Start(stopped))))
+}
+
 /// Gives a lost node one step for each project whose data it has, worst first.
 fn add_steps(faults: &mut Faults) {
     let waiting = faults

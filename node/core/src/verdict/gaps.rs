@@ -4,13 +4,16 @@
 use std::collections::BTreeSet;
 
 use dunlin_state::desired::Service;
-use dunlin_state::model::{Level, ServiceKey, advice};
+use dunlin_state::model::{Level, RunId, ServiceKey, advice};
 
 use super::replicas::{MAX_EXPLAINED, borrows};
 use super::{Fault, Scope, rule};
 use crate::cluster::ClusterView;
 use crate::comparison::{Comparer, Comparison, Gap, Lack};
 use crate::queues;
+
+/// Seconds after its time at which a scheduled run that no node takes needs attention.
+const LATE_S: u64 = 60;
 
 /// The worst line. The instances of a template have their own, and a service that borrows room is well with its share.
 pub(super) fn worst(key: &ServiceKey, service: &Service, found: &Comparison) -> Option<Fault> {
@@ -65,7 +68,12 @@ fn line(key: &ServiceKey, service: &Service, gap: &Gap) -> Fault {
 }
 
 /// For each job, the first of its runs that is due and has no replica on any node.
-pub(super) fn of_runs(view: &ClusterView, scope: Scope<'_>, comparer: &Comparer<'_>) -> Vec<Fault> {
+pub(super) fn of_runs(
+    view: &ClusterView,
+    scope: Scope<'_>,
+    comparer: &Comparer<'_>,
+    wall: u64,
+) -> Vec<Fault> {
     let mut seen = BTreeSet::new();
     let waiting = view.desired.services.iter().filter_map(|(key, service)| {
         let run = service.jobs.run.as_ref()?;
@@ -76,6 +84,9 @@ pub(super) fn of_runs(view: &ClusterView, scope: Scope<'_>, comparer: &Comparer<
         let found = comparer.compare(key, service);
         let gap = Gap::Run(Some(format!("its run waits: {}", found.obstacle()?)));
         let mut fault = line(&run.job, job, &gap);
+        if matches!(run.id, RunId::Instant(due) if (wall / 1_000).saturating_sub(due) > LATE_S) {
+            fault.finding.level = Level::Warning;
+        }
         // Waiting for its turn is what a queue is for.
         if queues::explain(key, view).is_some() {
             fault.finding.level = Level::Ok;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use dunlin_state::model::{ClusterStatus, Level, Problem, UncheckedTag};
+use dunlin_state::model::{ClusterStatus, Condition, Dependency, Level, Problem, UncheckedTag};
 
 use super::alerts::{add, cluster, receiver, sent};
 use super::test_cluster::{TestCluster, key, node_id, process_spec};
@@ -85,6 +85,31 @@ fn a_crashing_database_is_the_incident_of_its_clients() {
         (1, &vec![key("web")])
     );
     recover(cluster, "crash-loop/default/db");
+}
+
+#[test]
+fn a_ready_service_is_not_well_while_one_that_it_depends_on_is_stopped() {
+    let (mut cluster, mut web) = (cluster(2), process_spec());
+    web.depends_on.push(Dependency {
+        service: key("db"),
+        condition: Condition::ServiceStarted,
+        required: true,
+    });
+    cluster.deploy("db", process_spec(), 1);
+    cluster.deploy("web", web, 1);
+    cluster.run(20_000);
+    for (name, running, expected) in [
+        ("db", false, Some("it needs default/db, which is stopped")),
+        ("db", true, None),
+        ("web", false, None),
+        ("db", false, None),
+    ] {
+        cluster.edit(|state| state.services.get_mut(&key(name)).unwrap().running = running);
+        cluster.run(60_000);
+        let incidents = status(&cluster).incidents;
+        assert_eq!(incidents.first().map(|one| one.reason.as_str()), expected);
+    }
+    assert_eq!(sent(&cluster), []);
 }
 
 #[test]

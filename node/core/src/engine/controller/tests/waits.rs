@@ -1,6 +1,6 @@
 //! `status` names every wait, and a wait that makes progress raises no alert.
 
-use dunlin_state::model::{Hook, Hooks, Job, Level, ServiceSpec, Trial};
+use dunlin_state::model::{Hook, Hooks, Job, Level, Schedule, ServiceSpec, Trial};
 
 use super::alerts::{cluster, sent};
 use super::test_cluster::{Absence, TestCluster, key, process_spec};
@@ -59,6 +59,30 @@ fn a_run_that_fits_nowhere_is_named() {
         "{summary}"
     );
     assert_eq!(sent(&cluster), []);
+}
+
+#[test]
+fn a_scheduled_run_that_fits_nowhere_soon_needs_attention() {
+    let mut cluster = cluster(2);
+    let schedule = Some(Schedule {
+        cron: "* * * * *".to_owned(),
+        ..Schedule::default()
+    });
+    let mut spec = ServiceSpec {
+        job: Some(Box::new(Job {
+            schedule,
+            ..Job::default()
+        })),
+        ..process_spec()
+    };
+    let rule = "node.labels.gpu==true".parse().unwrap();
+    spec.placement.constraints.push(rule);
+    cluster.deploy("dump", spec, 1);
+    cluster.run(1_000);
+    for level in [Level::Changing, Level::Warning] {
+        let reached = cluster.run_until(90_000, |all| verdict(all, "dump").0 == level);
+        assert!(reached.is_some(), "{:?}", verdict(&cluster, "dump"));
+    }
 }
 
 #[test]
