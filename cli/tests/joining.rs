@@ -266,3 +266,17 @@ fn a_leaf_says_that_it_does_not_know_what_its_hub_runs() {
     };
     assert!(counts_none("leaf") && !counts_none("hub"), "{nodes}");
 }
+
+#[test]
+fn a_newcomer_forgets_a_removed_host_that_it_has_never_met() {
+    let mut all = equals(&["n1", "n2", "n3"]);
+    all[2].end();
+    let is_missed = |at: &Daemon| at.ask(&["status"]).text.contains("node n3 does not answer");
+    let is_down = |at: &Daemon| at.ask(&["nodes"]).text.contains(" down ");
+    until("the loss", || is_down(&all[0]) && is_down(&all[1]));
+    let new = Daemon::start("n4", &["--join", &ticket(&all[0], "node")]);
+    until("the newcomer misses it", || is_missed(&new));
+    all[0].ask(&["remove", "n3"]).expect(0, &[]);
+    until("the newcomer forgets it", || !is_missed(&new));
+    new.ask(&["status"]).expect(0, &["3 of 3 up"]);
+}

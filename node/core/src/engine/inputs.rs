@@ -458,6 +458,9 @@ impl Engine {
                 .controller
                 .member(MemberEvent::Left(known.id), &|_| None, self.now);
             self.carry_out(requests, out);
+        } else if self.cluster().has(node) {
+            // It was gone before this node joined, so only its register was known.
+            self.drop_node(node, out);
         }
         self.forget_volumes(node, out);
         out.push(note(
