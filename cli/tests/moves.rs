@@ -116,3 +116,29 @@ fn a_drain_passes_over_older_data_and_explain_offers_what_the_move_left() {
     one.ask(&promote).expect(0, &["in use again"]);
     until("the services on n1", || runs_on(&one, "n1"));
 }
+
+#[test]
+fn a_run_that_waits_for_a_drained_node_follows_its_data() {
+    let one = Daemon::start("n1", &[]);
+    let two = Daemon::start("n2", &["--join", &one.ticket()]);
+    until("a cluster of two", || one.sees(2) && two.sees(2));
+    one.ask(&["cordon", "n2"]).expect(0, &[]);
+    let job = "
+services:
+  dump:
+    command: [sh, -c, 'echo $$DUNLIN_NODE >> $$DUNLIN_VOLUME_P_DATA/log']
+    volumes: ['data:/data']
+    x-dunlin: {runtime: process, job: {manual: true}}
+volumes: {data: {}}";
+    one.deploy(job, &[]).expect(0, &[]);
+    one.ask(&["job", "run", "dump"]).expect(0, &[]);
+    one.ask(&["uncordon", "n2"]).expect(0, &[]);
+    one.ask(&["drain", "n1"]).expect(0, &["dunlin volume move"]);
+    one.ask(&["job", "run", "--detach", "dump"]).expect(0, &[]);
+    until("the run waits", || {
+        one.ask(&["status"]).text.contains("its run waits")
+    });
+    one.ask(&["volume", "move", VOLUME, "--node", "n2"])
+        .expect(0, &[]);
+    until("the run on n2", || log(&two) == "n1\nn2\n");
+}

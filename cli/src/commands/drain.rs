@@ -146,7 +146,7 @@ async fn warn_of_data(node: &str, context: &mut Context) -> Result<bool, Failure
     });
     for known in &left {
         context.out.note(format!(
-            "warning: {node} still has the data of volume {}",
+            "warning: {node} still has the data of volume {0}, which no replica uses now; a job that needs it waits until `dunlin volume move {0} --node NODE`",
             known.shown()
         ))?;
     }

@@ -194,7 +194,7 @@ impl VolumeError {
                 "name a volume in its place in the Compose file: the next deploy copies the files"
             }
             Self::SharedPath(..) => "remove that mount or that service first",
-            Self::RunningJob(_) => "wait until it has ended",
+            Self::RunningJob(_) => "wait until it has ended, or end it with `dunlin job cancel`",
             Self::NoReport(_) | Self::OtherSite(..) => "`dunlin nodes` lists the nodes",
             Self::Placement(.., reason) => &reason.fix(),
             Self::PrimaryAlive(volume, _) => &format!(

@@ -198,7 +198,13 @@ pub fn new_home(engine: &Engine, volume: &VolumeId) -> NodeId {
 
 fn check_placement(engine: &Engine, key: &ServiceKey, service: &Service, to: NodeId) -> Result {
     if service.jobs.run.is_some() {
-        return Err(VolumeError::RunningJob(key.clone()));
+        // A run that waits for a node follows its volumes, and on a drained node it would wait for ever.
+        let follows =
+            engine.cluster().all_claims(key).is_empty() && service.spec.files_node().is_none();
+        return match follows {
+            true => Ok(()),
+            false => Err(VolumeError::RunningJob(key.clone())),
+        };
     }
     let name = node_name(engine, to);
     if engine.desired().is_of_other_site(to, key.namespace()) {

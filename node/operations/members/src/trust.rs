@@ -114,7 +114,7 @@ async fn check_data(context: &Members, node: NodeId, name: &str) -> Answer<()> {
         (Some(volume), _) => Err(Failure::new(
             ErrorCode::Refused,
             format!(
-                "{name} has the last writes to volume {volume}, which would fail over to an older copy: run `dunlin drain {name}` while it is up, or add --force"
+                "{name} has the last writes to volume {volume}, which would fail over to an older copy: run `dunlin drain {name}` or `dunlin volume move {volume} --node NODE` while it is up, or add --force"
             ),
         )),
         (None, Some(refusal)) if answers(context, node).await? => Err(refusal),

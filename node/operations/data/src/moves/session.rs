@@ -224,7 +224,10 @@ fn are_ready(engine: &Engine, slots: &BTreeSet<SlotId>, node: NodeId) -> bool {
     let claims = register.map(|register| &register.report.claims);
     slots.iter().all(|slot| {
         let service = engine.desired().services.get(&slot.service);
-        let is_wanted = service.is_some_and(|service| service.running && !service.is_job());
+        // A run may end before it is seen to be ready.
+        let is_wanted = service.is_some_and(|service| {
+            service.running && !service.is_job() && service.jobs.run.is_none()
+        });
         let pinned = service.and_then(|service| service.spec.files_node());
         let mut claims = claims.into_iter().flatten();
         pinned.is_none_or(|pinned| pinned == node)
