@@ -108,3 +108,23 @@ services:
     });
     assert_eq!(begun(), once);
 }
+
+#[test]
+fn a_stopped_project_has_no_scheduled_runs() {
+    let node = Daemon::start("n1", &[]);
+    let file = "
+services:
+  db: {command: [sleep, '1000'], x-dunlin: {runtime: process}}
+  dump: {command: ['true'], x-dunlin: {runtime: process, schedule: '0 3 * * *'}}
+  migrate: {command: ['true'], x-dunlin: {runtime: process, job: {}}}";
+    node.deploy(file, &[]).expect(0, &[]);
+    let said = node.ask(&["stop", "p"]).expect(0, &["db", "dump"]);
+    assert!(!said.text.contains("migrate"), "{said:?}");
+    node.ask(&["job", "run", "dump"]).expect(6, &["is stopped"]);
+    node.ask(&["restart", "p"])
+        .expect(0, &["dump stays paused"]);
+    node.ask(&["start", "p"]).expect(0, &[]);
+    node.ask(&["job", "run", "dump"]).expect(0, &[]);
+    node.ask(&["job", "run", "default/dumb"])
+        .expect(5, &["dumb"]);
+}

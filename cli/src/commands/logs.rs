@@ -13,6 +13,7 @@ use self::merged::{Merged, Source};
 use super::show;
 use crate::context::Context;
 use crate::context::kubernetes::Selector;
+use crate::context::names::Jobs;
 use crate::failure::Failure;
 use crate::output::timestamp;
 use crate::words::{self, Since};
@@ -82,7 +83,7 @@ pub async fn run(args: &LogsArgs, context: &mut Context) -> Result<Exit, Failure
         (Some(selector), _) => context.selected(selector).await?,
         (None, true) if args.all => all(context).await?,
         (None, true) => context.services_here().await?,
-        (None, false) => context.with_projects(&args.services, true).await?,
+        (None, false) => context.with_projects(&args.services, Jobs::All).await?,
     };
     if args.selector.is_some() && services.is_empty() {
         return Err(Failure::usage("no service has these labels"));

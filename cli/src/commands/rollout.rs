@@ -12,6 +12,7 @@ use dunlin_state::model::{INSTANCE_MARK, Phrase, ServiceKey};
 use super::sharing::{self, AcceptArgs, Accepted};
 use super::{deploy, diff, show};
 use crate::context::Context;
+use crate::context::names::Jobs;
 use crate::failure::Failure;
 use crate::progress::{self, Own, Target, WaitArgs};
 
@@ -112,7 +113,7 @@ pub async fn run(args: &RolloutArgs, context: &mut Context) -> Result<Exit, Fail
     let keys = match service.service.contains(INSTANCE_MARK) {
         true => {
             context
-                .with_projects(std::slice::from_ref(&service.service), true)
+                .with_projects(std::slice::from_ref(&service.service), Jobs::All)
                 .await?
         }
         false => vec![service.service.clone()],

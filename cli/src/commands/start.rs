@@ -4,6 +4,7 @@ use clap::Args;
 use dunlin_api::Exit;
 
 use crate::context::Context;
+use crate::context::names::Jobs;
 use crate::failure::Failure;
 use crate::progress::{self, Target, WaitArgs};
 
@@ -20,7 +21,9 @@ pub struct StartArgs {
 
 /// Starts stopped services and waits until they are ready.
 pub async fn run(args: &StartArgs, context: &mut Context) -> Result<Exit, Failure> {
-    let names = context.with_projects(&args.services, false).await?;
+    let names = context
+        .with_projects(&args.services, Jobs::Scheduled)
+        .await?;
     let keys = context.services(&names).await?;
     context.note_namesakes(&args.services, "start").await?;
     let mut targets = Vec::with_capacity(keys.len());

@@ -7,6 +7,7 @@ use dunlin_api::{Exit, TeardownReport};
 
 use super::end;
 use crate::context::Context;
+use crate::context::names::Jobs;
 use crate::failure::Failure;
 use crate::words;
 
@@ -27,7 +28,9 @@ pub struct StopArgs {
 
 /// Stops services, waits until their processes have exited, and prints each service's name, as Docker does.
 pub async fn run(args: &StopArgs, context: &mut Context) -> Result<Exit, Failure> {
-    let names = context.with_projects(&args.services, false).await?;
+    let names = context
+        .with_projects(&args.services, Jobs::Scheduled)
+        .await?;
     let keys = context.services(&names).await?;
     context.note_namesakes(&args.services, "stop").await?;
     let (report, left) = match args.detach {

@@ -19,6 +19,15 @@ use crate::commands::{deploy, ls, status};
 use crate::failure::Failure;
 use crate::words::service_and_slot;
 
+/// The jobs that a project's name stands for, beside its services.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Jobs {
+    None,
+    /// Only these begin by themselves while the project is stopped.
+    Scheduled,
+    All,
+}
+
 impl Context {
     /// Parses a service name without a lookup. An unqualified name gets this command's namespace.
     pub fn exact(&self, text: &str) -> Result<ServiceKey, Failure> {
@@ -49,7 +58,7 @@ impl Context {
         let Some(text) = text else {
             return Ok((None, self.namespace.clone()));
         };
-        let names = self.with_projects(&[text.to_owned()], true).await?;
+        let names = self.with_projects(&[text.to_owned()], Jobs::All).await?;
         let project = names
             .first()
             .filter(|name| !name.eq_ignore_ascii_case(text));
@@ -188,11 +197,11 @@ impl Context {
         })
     }
 
-    /// Expands each project name to the names of its services, including jobs if `with_jobs` is set.
+    /// Expands each project name to the names of its services.
     pub async fn with_projects(
         &self,
         texts: &[String],
-        with_jobs: bool,
+        jobs: Jobs,
     ) -> Result<Vec<String>, Failure> {
         if texts.iter().all(|text| self.says_where(text)) {
             return Ok(texts.to_vec());
@@ -202,6 +211,16 @@ impl Context {
             self.exact(service_and_slot(text).0)?;
         }
         let all = self.client.services(&ServiceQuery::default()).await?;
+        let scheduled = match jobs {
+            Jobs::Scheduled if all.iter().any(|one| one.job) => {
+                self.client.jobs(&Default::default()).await?
+            }
+            _ => Vec::new(),
+        };
+        let is_wanted = |service: &ServiceSummary| {
+            let mut known = scheduled.iter().filter(|job| job.schedule.is_some());
+            !service.job || jobs == Jobs::All || known.any(|job| job.service == service.service)
+        };
         let mut names = Vec::with_capacity(texts.len());
         for text in texts {
             // A full node lists instances only when it is asked for their namespace.
@@ -219,7 +238,7 @@ impl Context {
             };
             let is_part = |service: &&ServiceSummary| {
                 let names = [ls::project(service), ls::shown_project(service)];
-                (at_site.is_some() || names.contains(&text.as_str())) && (with_jobs || !service.job)
+                (at_site.is_some() || names.contains(&text.as_str())) && is_wanted(service)
             };
             let before = names.len();
             if !known.iter().any(is_it) {

@@ -137,11 +137,7 @@ impl Submission {
 
     /// Checks all that is known beforehand, so that a submission is not refused halfway.
     pub fn check(self, desired: &Desired, key: &ServiceKey) -> Result<Runs, Rejection> {
-        let job = desired
-            .services
-            .get(key)
-            .filter(|job| job.is_job())
-            .ok_or_else(|| Rejection::NoJob(key.clone()))?;
+        let job = job_of(desired, key)?;
         let largest = self.largest(key)?;
         self.check_inputs(desired, key)?;
         let instants = self
@@ -269,13 +265,20 @@ pub struct Workflow<'a> {
     retried: BTreeMap<(&'a ServiceKey, &'a RunId), &'a RunId>,
 }
 
+fn job_of<'a>(desired: &'a Desired, key: &ServiceKey) -> Result<&'a Service, Rejection> {
+    match desired.services.get(key) {
+        Some(job) if job.is_job() => Ok(job),
+        Some(_) => Err(Rejection::NoJob(key.clone())),
+        None => Err(Rejection::NoSuchService {
+            service: key.clone(),
+            similar: Vec::new(),
+        }),
+    }
+}
+
 impl<'a> Workflow<'a> {
     pub fn of(desired: &'a Desired, key: &'a ServiceKey) -> Result<Self, Rejection> {
-        let job = desired
-            .services
-            .get(key)
-            .filter(|job| job.is_job())
-            .ok_or_else(|| Rejection::NoJob(key.clone()))?;
+        let job = job_of(desired, key)?;
         let mut dependents: BTreeMap<&ServiceKey, Vec<&ServiceKey>> = BTreeMap::new();
         for (other, _) in desired.services.iter().filter(|(_, other)| other.is_job()) {
             needs(desired, other)
