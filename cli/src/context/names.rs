@@ -325,7 +325,10 @@ impl Context {
         let driven = driven.filter(|one| known.clone().all(|other| other != *one));
         let all = Vec::from_iter(known.clone().chain(driven));
         match self.volume_among(text, all.iter().copied())? {
-            Some(found) => self.own_instead_of(found, text).await,
+            Some(found) => {
+                check_successor((&found, &exact.local_name()), text, &list.volumes)?;
+                self.own_instead_of(found, text).await
+            }
             None => Ok(exact),
         }
     }
@@ -529,6 +532,24 @@ pub(crate) fn is_of_file(volume: &VolumeId, name: &str) -> bool {
     let known = volume.local_name();
     let project = known.strip_suffix(name).and_then(|p| p.strip_suffix('_'));
     project.is_some_and(|project| namespace(project) == volume.namespace())
+}
+
+/// Fails if the short name of an unused volume is also that of a folder in use, as after `data` has become `./data`.
+fn check_successor(
+    (found, name): (&VolumeId, &str),
+    text: &str,
+    all: &[Volume],
+) -> Result<(), Failure> {
+    let used = all
+        .iter()
+        .filter(|known| !known.used_by.is_empty())
+        .map(|known| &known.volume);
+    if is_of_file(found, name) && used.clone().all(|one| one != found) {
+        let folders =
+            used.filter(|one| one.namespace() == found.namespace() && one.has_path_ending(name));
+        only("volume", text, std::iter::once(found).chain(folders))?;
+    }
+    Ok(())
 }
 
 /// The named volume that the project in this folder mounts under this plain name.

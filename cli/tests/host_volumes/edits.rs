@@ -302,6 +302,19 @@ fn a_new_folder_does_not_hide_a_volume_of_its_name() {
 }
 
 #[test]
+fn the_name_of_a_folder_in_use_does_not_lead_to_a_former_volume() {
+    let Some(disks) = Disks::new() else { return };
+    let one = Daemon::start("n1", &[]);
+    disks
+        .deploy(&one, "n1/shop", &file("./data:/data"))
+        .expect(0, &[]);
+    run(&one, "volume create shop/shop_data").expect(0, &[]);
+    run(&one, "volume inspect shop/data").expect(6, &["several volumes", "'shop/shop_data'"]);
+    run(&one, "volume rm shop/shop_data").expect(0, &[]);
+    run(&one, "volume inspect shop/data").expect(0, &[]);
+}
+
+#[test]
 fn earlier_contents_of_a_large_file_give_way() {
     let Some(disks) = Disks::new() else { return };
     let one = Daemon::start("n1", &[]);
