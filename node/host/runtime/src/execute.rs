@@ -27,6 +27,11 @@ pub(super) struct Executed {
 impl Executed {
     pub(super) fn describe(&self) -> ProgramText {
         let text = String::from_utf8_lossy(&self.output);
+        // Most checks are `curl` without `-s`, whose progress meter would leave no room for its error.
+        let after_meter = text
+            .rsplit_once("--:--:--")
+            .and_then(|(_, rest)| rest.split_once('\n'));
+        let text = after_meter.map_or(&*text, |(_, rest)| rest);
         let words: Vec<&str> = text.split_whitespace().collect();
         ProgramText::new(format!("exit code {}", self.code), words.join(" "))
     }
@@ -161,6 +166,15 @@ mod tests {
         assert_eq!(killed.code, 137);
         let loud = run(shell("head -c 300000 /dev/zero"), LONG, |_| {}).await;
         assert_eq!(loud.unwrap().output.len(), MAX_OUTPUT);
+    }
+
+    #[test]
+    fn curls_progress_meter_gives_way_to_its_error() {
+        let meter =
+            "  % Total  Time\n\r  0  0 --:--:-- --:--:--  0\r  0  97 --:--:-- --:--:--  0\n";
+        let output = format!("{meter}curl: (22) error: 503\n").into_bytes();
+        let said = Executed { code: 22, output }.describe().for_log_readers();
+        assert_eq!(said, "exit code 22: curl: (22) error: 503");
     }
 
     #[tokio::test]
