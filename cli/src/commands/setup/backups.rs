@@ -134,16 +134,23 @@ impl Setup<'_> {
             return Ok(self.context.out.line(text)?);
         }
         file.write(path)?;
-        #[cfg(feature = "daemon")]
-        {
-            let node = self.context.client.node().await?;
-            if crate::commands::root::move_into(path, Path::new(&node.data_dir), &node.cluster)? {
-                self.context
-                    .out
-                    .line("The root key has moved from this host into the recovery file")?;
-            }
-        }
+        self.root_key(path).await?;
         Ok(self.context.out.line(format!("Backups go to {}. Move {} to a safe place outside the cluster: it opens all data and secrets", added.address, path.display()))?)
+    }
+
+    async fn root_key(&mut self, path: &Path) -> Result<(), Failure> {
+        let (node, out) = (self.context.client.node().await?, &mut self.context.out);
+        #[cfg(feature = "daemon")]
+        if crate::commands::root::move_into(path, Path::new(&node.data_dir), &node.cluster)? {
+            out.line("The root key has moved from this host into the recovery file")?;
+        }
+        if !RecoveryFile::read(path)?
+            .root_keys
+            .contains_key(&node.cluster)
+        {
+            out.note("warning: this file lacks the cluster's root key; keep the earlier recovery file or the host that has it")?;
+        }
+        Ok(())
     }
 
     fn request(
