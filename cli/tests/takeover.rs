@@ -260,9 +260,10 @@ fn a_folder_that_becomes_a_volume_keeps_its_files() {
     engine
         .deploy_file(&folder, &daemon, &[])
         .expect(0, &["db stays on n1"]);
-    engine
-        .deploy(&daemon, &[])
-        .expect(6, &["these folders are volumes now: ", "--take-over"]);
+    engine.deploy(&daemon, &[]).expect(
+        6,
+        &["replaces these folders by named volumes: ", "--take-over"],
+    );
     assert!(!rows(&daemon).exists());
     engine
         .deploy(&daemon, &["--take-over"])

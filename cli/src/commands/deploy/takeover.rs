@@ -305,9 +305,12 @@ impl Found {
     fn offer(&self) -> (String, &'static str, &'static str) {
         match self.is_ours {
             true => (
-                format!("these folders are volumes now: {}", self.data()),
+                format!(
+                    "this deploy replaces these folders by named volumes: {}",
+                    self.data()
+                ),
                 "Copy their files? The services stop meanwhile, and the folders stay as a backup.",
-                "--take-over copies their files to the volumes; --fresh starts with empty ones",
+                "check that no override file is missing; --take-over copies the files to the volumes; --fresh starts with empty ones",
             ),
             false => (
                 format!("Docker Compose has this project here: {}", self.describe()),

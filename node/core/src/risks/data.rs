@@ -406,8 +406,15 @@ fn how_to_keep(old: &Mounted<'_>, new: &[Mounted<'_>]) -> String {
                 old.service, from.volume
             )
         }
+        (Some(from), Some((namespace, name))) if old.mount.kind() == MountKind::Named => format!(
+            "keep {} at {} (to rename it, stop {} and run `dunlin volume export {} | dunlin volume import {namespace}/{name}` on its host before you accept)",
+            old.name(),
+            old.target(),
+            old.service,
+            from.volume,
+        ),
         (Some(from), None) if is_folder_now => format!(
-            "keep {} at {}, or first stop {} and unpack `dunlin volume export {}` into the folder, as root",
+            "keep {} at {} (to take the files along, stop {} and unpack `dunlin volume export {}` into the folder as root before you accept)",
             old.name(),
             old.target(),
             old.service,

@@ -394,7 +394,7 @@ impl Found {
                 .push(volumes::not_sent(&service.key, facts.local(path)));
         } else if mount.read_only && !here {
             self.notes.push(format!(
-                "warning: {name} reads {path}, which is not copied: each node that may run it needs it"
+                "warning: {name} reads {path}, which Dunlin does not send: copy it to each node that may run {name}, or mount its files one by one with :ro"
             ));
         }
     }

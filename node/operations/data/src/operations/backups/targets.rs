@@ -195,7 +195,7 @@ pub async fn update(
         });
     let (backups, read_only) = opened
         .await
-        .map_err(|body| body.with_hint("the target keeps its address and credentials"))?;
+        .map_err(|body| body.with_hint("the target keeps its address and credentials; to begin anew at another address, first run `dunlin backup target rm`"))?;
     store(context, &call.caller, &target, &passphrase, storing).await?;
     Ok(BackupTargetAdded {
         name: target.name,
