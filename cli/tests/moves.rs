@@ -142,3 +142,66 @@ volumes: {data: {}}";
         .expect(0, &[]);
     until("the run on n2", || log(&two) == "n1\nn2\n");
 }
+
+/// `db` has moved from n1 to n2 with an anonymous volume, and n1 has its standby copy.
+fn moved_with_an_anonymous_volume() -> (Daemon, Daemon) {
+    let one = Daemon::start("n1", &[]);
+    let two = Daemon::start("n2", &["--join", &one.ticket()]);
+    until("a cluster of two", || one.sees(2) && two.sees(2));
+    let file = "
+services:
+  db: {command: [sleep, '1000'], volumes: ['data:/data', /config], x-dunlin: {runtime: process}}
+volumes: {data: {x-dunlin: {standby: {every: 5s}}}}";
+    one.ask(&["cordon", "n2"]).expect(0, &[]);
+    one.deploy(file, &["--detach"]).expect(0, &[]);
+    until("the replica", || one.ask(&["ls"]).text.contains("1/1"));
+    one.ask(&["uncordon", "n2"]).expect(0, &[]);
+    one.ask(&["volume", "move", VOLUME, "--node", "n2"])
+        .expect(0, &["anonymous.config"]);
+    until_copied(&one, "n1");
+    (one, two)
+}
+
+fn until_copied(at: &Daemon, node: &str) {
+    until("a standby copy", || {
+        let (listed, node) = (at.ask(&["volume", "ls"]).text, format!(" {node} "));
+        listed
+            .lines()
+            .any(|line| line.contains(&node) && line.contains("standby copy, "))
+    });
+}
+
+fn promote_without(one: &Daemon, two: &mut Daemon) {
+    two.end();
+    until("the loss", || one.ask(&["nodes"]).text.contains(" down "));
+    one.ask(&["volume", "promote", VOLUME, "--timeout", "30s"])
+        .expect(0, &[]);
+}
+
+#[test]
+fn an_anonymous_volume_that_has_moved_does_not_block_the_way_back() {
+    let (mut one, mut two) = moved_with_an_anonymous_volume();
+    let older = ["goes on with older data"];
+    promote_without(&one, &mut two);
+    one.ask(&["ps", "--node", "n1"]).expect(0, &older);
+    two.restart(|_| {}, &[]);
+    until("its older copy makes way", || {
+        two.ask(&["volume", "ls"]).text.contains("set aside")
+    });
+    until_copied(&two, "n2");
+    promote_without(&two, &mut one);
+    two.ask(&["ps", "--node", "n2"]).expect(0, &older);
+}
+
+#[test]
+fn an_anonymous_volume_on_a_host_that_returns_does_not_hold_the_slot() {
+    let (one, mut two) = moved_with_an_anonymous_volume();
+    one.ask(&["stop", "db"]).expect(0, &[]);
+    promote_without(&one, &mut two);
+    two.restart(|_| {}, &[]);
+    until("its older copy is gone", || {
+        let older = ["volume", "rm", VOLUME, "--older", "--node", "n2"];
+        one.sees(2) && one.ask(&older).code == Some(0)
+    });
+    one.ask(&["start", "db", "--timeout", "30s"]).expect(0, &[]);
+}

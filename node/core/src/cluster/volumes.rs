@@ -29,8 +29,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use dunlin_state::model::{
-    BackupMark, DirectState, NodeId, ServiceKey, ServiceSpec, Slot, SlotId, VolumeId, VolumeKind,
-    VolumeScope,
+    BackupMark, Cause, DirectState, NodeId, ServiceKey, ServiceSpec, Slot, SlotId, VolumeId,
+    VolumeKind, VolumeScope,
 };
 use dunlin_state::windows::in_words;
 use serde::{Deserialize, Serialize};
@@ -265,11 +265,22 @@ fn binding<'a>(
     let atlas = cluster.atlas();
     let heir = standby::heir(cluster, spec, slot);
     // Once a standby copy replaces a node's named volumes, its anonymous ones cannot hold the slot there.
-    let is_left = move |node: NodeId| {
+    let is_left = move |node: NodeId, since: u64| {
         let mut pinning = spec.volumes.iter().filter_map(|mount| mount.pinning(slot));
         pinning.any(|volume| {
-            let is_home = atlas.home(&volume).is_some_and(|(home, _)| home == node);
-            atlas.kept_on(&volume).any(|other| other == node) && (heir.is_some() || !is_home)
+            let home = atlas.home(&volume);
+            let is_home = home.is_some_and(|(home, _)| home == node);
+            // The node may have returned, and set its data aside, before the slot has started elsewhere.
+            let is_replaced = || {
+                let line = home.and_then(|(_, held)| held.lineage.as_ref());
+                line.is_some_and(|line| {
+                    matches!(line.cause, Cause::Failover | Cause::Promote) && line.since > since
+                }) || copies::aside(cluster, &volume)
+                    .iter()
+                    .any(|older| older.node == node)
+            };
+            let is_kept = atlas.kept_on(&volume).any(|other| other == node);
+            is_kept && heir.is_some() || !is_home && (is_kept || is_replaced())
         })
     };
     let named = spec.volumes.iter().filter_map(move |mount| {
@@ -285,7 +296,7 @@ fn binding<'a>(
             NodeHealth::Alive | NodeHealth::Suspect => true,
             NodeHealth::Gone | NodeHealth::Left => false,
         };
-        (held.used && lives && !is_left(home) && !volume.is_displaced_by(&spec.volumes))
+        (held.used && lives && !is_left(home, held.since) && !volume.is_displaced_by(&spec.volumes))
             .then(|| (volume.clone(), home))
     });
     named.chain(unnamed)

@@ -10,6 +10,7 @@
 mod confirmation;
 mod needed;
 mod succession;
+mod unnamed;
 pub(super) mod writers;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -346,6 +347,7 @@ impl Volumes {
             Some(_) if held.volume.kind() == VolumeKind::PlainBind => {
                 Some("its files are being moved".to_owned())
             }
+            Some(_) if unnamed::may_resume(held, slot, spec, view) => None,
             Some(given) => Some(given_away(&held.volume, given.to, view)),
             None if handovers.stops(&held.volume) => {
                 Some(match held.volume.kind() == VolumeKind::PlainBind {
@@ -368,6 +370,7 @@ impl Volumes {
                 self.has_changed |= !std::mem::replace(&mut own.held.used, true);
             }
         }
+        self.resume_unnamed(replica, view, now);
         self.fill_files(slot, view, now);
         if let Some(spec) = &replica.spec {
             self.writers.note_start(slot, spec);

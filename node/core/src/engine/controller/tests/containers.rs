@@ -95,6 +95,24 @@ fn a_slot_whose_node_is_gone_begins_anew_and_says_so() {
 }
 
 #[test]
+fn an_older_copy_does_not_replace_the_newer_one_by_being_used() {
+    let (mut cluster, first) = running(2);
+    let lose = |cluster: &mut TestCluster| {
+        let lost = holder(cluster);
+        cluster.kill(lost);
+        assert!(cluster.run_until(60_000, |f| f.is_exact("db")).is_some());
+        cluster.run(1_000);
+        cluster.boot(lost);
+        cluster.run(20_000);
+    };
+    lose(&mut cluster);
+    lose(&mut cluster);
+    let copies = cluster.controller(0).volumes();
+    assert!(copies.iter().all(|one| one.counts == (one.node != first)));
+    assert_eq!(copies.len(), 2);
+}
+
+#[test]
 fn a_stopped_service_keeps_its_container_until_it_is_removed() {
     let (mut cluster, home) = running(1);
     set_running(&mut cluster, false);
