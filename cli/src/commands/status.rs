@@ -246,8 +246,8 @@ fn unfinished(one: &dunlin_state::model::ListedOperation) -> String {
 }
 
 /// Ends a deploy with the verdicts on its services and their addresses. `waited` is the outcome of the wait, unless
-/// the deploy is detached. Ready replicas are no success while all requests to them fail, or browsers refuse the
-/// certificate that the file supplies.
+/// the deploy is detached. Ready replicas are no success while all requests to them fail, their data is missing, or
+/// browsers refuse the certificate that the file supplies.
 pub(super) async fn report(
     request: &DeployRequest,
     waited: Option<Exit>,
@@ -258,13 +258,16 @@ pub(super) async fn report(
         None | Some(Exit::Interrupted) => Vec::new(),
         Some(_) => verdicts(&keys_of(request), is_ready, context).await,
     };
-    let mut fails = false;
+    let (mut fails, mut shown) = (false, BTreeSet::new());
     for verdict in &verdicts {
         // The addresses come with the state of their certificates, which is newer.
         let is_shown = |finding: &&Finding| {
             finding.level.is_wrong() && !finding.rule().starts_with("certificate-")
         };
-        let Some(finding) = verdict.findings.iter().find(is_shown) else {
+        fails |= verdict.findings.iter().any(is_of_missing_data);
+        // Services that share a volume have the same finding.
+        let finding = verdict.findings.iter().find(is_shown);
+        let Some(finding) = finding.filter(|finding| shown.insert(&finding.name)) else {
             continue;
         };
         if is_ready {
@@ -285,6 +288,7 @@ pub(super) async fn report(
             .filter(|verdict| verdict.service == *service);
         own.flat_map(|verdict| &verdict.findings).any(|finding| {
             finding.level == Level::Down && !finding.rule().starts_with("certificate-")
+                || is_of_missing_data(finding)
         })
     };
     fails |= super::http_proxy::report(request, is_ready, is_down, context).await?;
@@ -319,6 +323,10 @@ pub(super) async fn report_data_risks(
         details(risk).try_for_each(|line| context.out.note(line))?;
     }
     Ok(())
+}
+
+fn is_of_missing_data(finding: &Finding) -> bool {
+    finding.rule() == "data-missing"
 }
 
 fn keys_of(request: &DeployRequest) -> Vec<&ServiceKey> {
@@ -382,11 +390,7 @@ pub(super) async fn until_up(
         let is_over = !wait.timeout.is_zero() && began.elapsed() > wait.timeout;
         for verdict in open.iter().filter(|_| is_over || began.elapsed() > QUIET) {
             if shown.insert(verdict.service.clone()) || is_over {
-                // The summary may name a lesser matter, such as a missing standby copy.
-                let why = match verdict.findings.iter().find(|finding| is_outage(finding)) {
-                    Some(outage) => outage.summary(),
-                    None => "its only ready replicas are on a node that it has left",
-                };
+                let why = why_not_up(verdict);
                 context
                     .out
                     .note(format!("{} is not up yet: {why}", verdict.service))?;
@@ -398,6 +402,23 @@ pub(super) async fn until_up(
         sleep(ASK_EVERY).await;
     }
     Ok(Exit::Ok)
+}
+
+/// The summary may name a lesser matter, such as a missing standby copy.
+fn why_not_up(verdict: &ServiceVerdict) -> &str {
+    match verdict.findings.iter().find(|finding| is_outage(finding)) {
+        Some(outage) => outage.summary(),
+        None => "its only ready replicas are on a node that it has left",
+    }
+}
+
+/// Whether the service serves, and only further hosts could give it the rest of its replicas.
+fn lacks_only_hosts(verdict: &ServiceVerdict, all: &[Replica]) -> bool {
+    let own = all.iter().filter(|one| one.service == verdict.service);
+    let mut outages = verdict.findings.iter().filter(|finding| is_outage(finding));
+    own.clone().next().is_some()
+        && own.clone().all(|replica| replica.ready)
+        && outages.all(|outage| outage.rule() == "service-unready")
 }
 
 pub(super) fn is_outage(finding: &Finding) -> bool {

@@ -110,3 +110,18 @@ fn a_move_keeps_parents_private_and_what_copies_would_lack_is_named() {
         0o750
     );
 }
+
+#[test]
+fn a_deploy_fails_at_once_while_the_folder_of_a_running_service_is_gone() {
+    let Some(disks) = Disks::new() else { return };
+    let one = Daemon::start("n1", &[]);
+    let file = format!("services: {{db: {{{IDLE}, volumes: ['./data:/data']}}}}");
+    disks.write("n1/shop/data/table", "first");
+    disks.deploy(&one, "n1/shop", &file).expect(0, &[]);
+    fs::rename(disks.at("n1/shop/data"), disks.at("n1/away")).unwrap();
+    disks
+        .deploy(&one, "n1/shop", &file)
+        .expect(1, &["cannot use the data of shop/data"]);
+    fs::rename(disks.at("n1/away"), disks.at("n1/shop/data")).unwrap();
+    disks.deploy(&one, "n1/shop", &file).expect(0, &[]);
+}

@@ -102,6 +102,7 @@ pub(super) async fn stale(
 pub(super) async fn survey(server: &Data, namespace: &str) -> Result<PathSurvey, ErrorBody> {
     let (mut all, shared) = (Local::all(server).await?, server.clone());
     all.retain(|local| local.volume.namespace() == namespace);
+    super::watch::hasten(server, namespace, &all).await?;
     let stale = stale(server, Some(namespace))
         .await?
         .into_iter()

@@ -29,6 +29,9 @@ const LONGEST_REST: Duration = Duration::from_secs(300);
 /// Containers are compared at every sixth look, since that takes a request to the engine for each.
 const CONTAINERS_EVERY: u64 = 6;
 
+/// Time in which a new report reaches the other nodes.
+const SPREAD: Duration = Duration::from_secs(1);
+
 /// The delivered versions of a folder that one service names.
 struct Versions {
     wanted: Option<String>,
@@ -147,7 +150,9 @@ async fn report(server: &Data) {
                 tracing::debug!("{}", body.message);
             }
         }
-        if let Ok(mut found) = of_volumes(server).await {
+        if let Ok(all) = Local::all(server).await
+            && let Ok(mut found) = of_volumes(server, all).await
+        {
             found.extend_from_slice(&stale);
             if *server.path_problems.borrow() != found {
                 server.path_problems.send_replace(found);
@@ -157,6 +162,37 @@ async fn report(server: &Data) {
             .min(LONGEST_REST)
             .max(background_period(EVERY));
     }
+}
+
+/// Reports at once that data has gone or come back, because the deploy that asks ends with the verdicts.
+pub(super) async fn hasten(server: &Data, namespace: &str, own: &[Local]) -> Result<(), ErrorBody> {
+    let is_missing = |problem: &Problem| {
+        problem.alert.starts_with(rule::DATA_MISSING)
+            && problem.namespace.as_deref() == Some(namespace)
+    };
+    let (all, root) = (own.to_vec(), server.volumes.clone());
+    let lacking = blocking("the paths cannot be read", move || {
+        let active = all.iter().filter(|local| local.holding == Holding::Active);
+        Ok(active
+            .filter(|local| root.watch(&local.volume, &local.layout).is_err())
+            .count())
+    })
+    .await?;
+    let known = server
+        .path_problems
+        .borrow()
+        .iter()
+        .filter(|one| is_missing(one))
+        .count();
+    if lacking != known {
+        let found = of_volumes(server, own.to_vec()).await?;
+        server.path_problems.send_modify(|known| {
+            known.retain(|problem| !is_missing(problem));
+            known.extend(found.into_iter().filter(is_missing));
+        });
+        sleep(SPREAD).await;
+    }
+    Ok(())
 }
 
 async fn of_containers(server: &Data) -> Vec<Problem> {
@@ -183,9 +219,9 @@ async fn of_containers(server: &Data) -> Vec<Problem> {
     .collect()
 }
 
-async fn of_volumes(server: &Data) -> Result<Vec<Problem>, ErrorBody> {
+async fn of_volumes(server: &Data, all: Vec<Local>) -> Result<Vec<Problem>, ErrorBody> {
     let mut problems = Vec::new();
-    for local in Local::all(server).await? {
+    for local in all {
         let asked = local.clone();
         let known = server.engine.ask(move |engine| {
             let users = remove::users(engine, &asked.volume);
