@@ -432,3 +432,37 @@ fn a_drain_ends_when_the_moved_service_answers() {
         .expect(0, &["moving db", "n1 is empty"]);
     one.ask(&["status"]).expect(0, &["1 ok"]);
 }
+
+#[test]
+fn a_recovery_ends_although_one_host_cannot_take_all_replicas() {
+    let (lost, folder) = (
+        Daemon::start("n1", &[]),
+        tempfile::tempdir().expect("a folder"),
+    );
+    let [store, file] =
+        ["store", "recovery.json"].map(|name| folder.path().join(name).display().to_string());
+    let setup = [
+        "setup",
+        "--yes",
+        "--backups",
+        &store,
+        "--recovery-file",
+        &file,
+    ];
+    lost.ask(&setup).expect(0, &[]);
+    let project = format!(
+        "
+services:
+  db: {{{IDLE}, volumes: ['data:/data']}}
+  web: {{{IDLE}, deploy: {{replicas: 2, placement: {{max_replicas_per_node: 1}}}}}}
+volumes: {{data: {{}}}}"
+    );
+    lost.deploy(&project, &["--detach"]).expect(0, &[]);
+    until("the backup", || {
+        lost.ask(&["backup", "run", "p_data"]).code == Some(0)
+    });
+    let recover = ["backup", "recover", "--file", &file, "--timeout", "60s"];
+    Daemon::start("n2", &[])
+        .ask(&recover)
+        .expect(0, &["warning: ", "1 of 2 replicas"]);
+}

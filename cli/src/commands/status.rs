@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use clap::Args;
 use dunlin_api::{
-    ClusterStatus, ConvergenceQuery, DeployRequest, Exit, Finding, Level, ServiceVerdict,
+    ClusterStatus, ConvergenceQuery, DeployRequest, Exit, Finding, Level, Replica, ServiceVerdict,
 };
 use dunlin_state::model::ServiceKey;
 use dunlin_state::windows::in_words;
@@ -341,6 +341,24 @@ pub(super) async fn until_up(
     wait: &WaitArgs,
     context: &mut Context,
 ) -> Result<Exit, Failure> {
+    wait_for(services, (left, false), wait, context).await
+}
+
+/// Like [`until_up`], in a new cluster that may have too few hosts for all replicas.
+pub(super) async fn until_recovered(
+    services: &BTreeSet<ServiceKey>,
+    wait: &WaitArgs,
+    context: &mut Context,
+) -> Result<Exit, Failure> {
+    wait_for(services, (&[], true), wait, context).await
+}
+
+async fn wait_for(
+    services: &BTreeSet<ServiceKey>,
+    (left, may_lack_hosts): (&[&String], bool),
+    wait: &WaitArgs,
+    context: &mut Context,
+) -> Result<Exit, Failure> {
     let (began, mut awaited, mut shown) = (Instant::now(), services.clone(), BTreeSet::new());
 
     while !wait.detach && !awaited.is_empty() {
@@ -376,14 +394,21 @@ pub(super) async fn until_up(
                 && ready.peek().is_some()
                 && ready.all(|replica| left.contains(&&replica.node_name))
         };
-        let open = Vec::from_iter(status.services.iter().filter(|verdict| {
+        let open = status.services.iter().filter(|verdict| {
             awaited.contains(&verdict.service)
                 && verdict.level != Level::Stopped
                 && (verdict.findings.iter().any(is_outage) || lingers(&verdict.service))
-        }));
+        });
+        let (short, open): (Vec<_>, Vec<_>) = open.partition(|verdict| {
+            may_lack_hosts && began.elapsed() > QUIET && lacks_only_hosts(verdict, &all)
+        });
+        for service in shown.extract_if(.., |key| open.iter().all(|one| one.service != *key)) {
+            context.out.note(format!("{service} is up"))?;
+        }
         if open.is_empty() {
-            for service in &shown {
-                context.out.note(format!("{service} is up"))?;
+            let outages = short.iter().flat_map(|verdict| &verdict.findings);
+            for outage in outages.filter(|finding| is_outage(finding)) {
+                context.out.note(format!("warning: {outage}"))?;
             }
             break;
         }
@@ -412,7 +437,7 @@ fn why_not_up(verdict: &ServiceVerdict) -> &str {
     }
 }
 
-/// Whether the service serves, and only further hosts could give it the rest of its replicas.
+/// Whether all replicas that have a node are ready.
 fn lacks_only_hosts(verdict: &ServiceVerdict, all: &[Replica]) -> bool {
     let own = all.iter().filter(|one| one.service == verdict.service);
     let mut outages = verdict.findings.iter().filter(|finding| is_outage(finding));

@@ -2,7 +2,7 @@
 
 use super::recovery_file::RecoveryFile;
 use crate::commands::operation::perform;
-use crate::commands::status::until_up;
+use crate::commands::status::until_recovered;
 use crate::progress::WaitArgs;
 use clap::Args;
 use dunlin_api::BackupTargetRequest;
@@ -108,7 +108,7 @@ async fn recover(args: &RecoverArgs, context: &mut Context) -> Result<Exit, Fail
         .into_iter()
         .map(|verdict| verdict.service)
         .filter(|_| args.file.is_some() && !args.dry_run);
-    until_up(&awaited.collect(), &[], &args.wait, context).await
+    until_recovered(&awaited.collect(), &args.wait, context).await
 }
 
 async fn add_targets(
