@@ -31,7 +31,7 @@ pub(crate) fn note(project: &Project, snapshot: &Snapshot, notes: &mut Vec<Strin
     }
 }
 
-fn ways_in(spec: &ServiceSpec) -> BTreeSet<String> {
+pub(crate) fn ways_in(spec: &ServiceSpec) -> BTreeSet<String> {
     let ports = spec.ports.iter().flat_map(PortSpec::publications);
     let routes = spec.traffic.http.iter();
     ports

@@ -1,11 +1,14 @@
 //! Tells apart two applications whose folders have the same name, such as `docker/` or `app/`.
 
+use std::collections::BTreeSet;
+
 use dunlin_api::{KnownService, Snapshot};
 use dunlin_compose::{Project, ProjectService};
-use dunlin_state::model::ProjectFiles;
+use dunlin_state::model::{ProjectFiles, ServiceSpec};
 
 use super::judge::runs_same;
 use crate::Refusal;
+use crate::closed::ways_in;
 
 /// The label of a project's stored files that names the folder of their deploy.
 pub(crate) const LABEL: &str = "io.dunlin.folder";
@@ -16,7 +19,7 @@ pub(crate) fn folder(project: &Project) -> Option<String> {
     Some(path.chars().filter(|c| !c.is_control()).take(256).collect())
 }
 
-/// Refuses a file from another folder if it would replace a program, and has at most half of the project's services.
+/// Refuses a file from another folder if it would replace a program or its address, and has at most half of the project's services.
 /// A second checkout has the same services, and an edit in the same folder may change anything.
 pub(super) fn check(project: &Project, snapshot: &Snapshot) -> Result<(), Refusal> {
     let (name, origin) = (&project.name, &project.origin);
@@ -40,7 +43,7 @@ pub(super) fn check(project: &Project, snapshot: &Snapshot) -> Result<(), Refusa
     match replaced.first() {
         Some((known, _)) if kept.len() * 2 <= deployed.len() => Err(Refusal::new(format!(
             "project '{name}' was deployed from {folder}, and this file would replace its service '{}' with another \
-             program; only the name of the folder is the same, so nothing was changed",
+             program or site; only the name of the folder is the same, so nothing was changed",
             known.service.name()
         ))
         .project(name, "updates that project")
@@ -49,11 +52,14 @@ pub(super) fn check(project: &Project, snapshot: &Snapshot) -> Result<(), Refusa
     }
 }
 
-/// Built images and base images such as `python` run many programs, which their ports tell apart.
+/// Two sites may run one image, and base images such as `python` run many programs. Their ports and routes differ.
 fn is_alike(known: &KnownService, ours: &ProjectService) -> bool {
-    let (old, new) = (&known.spec.ports, &ours.spec.ports);
-    let shares_port = old
-        .iter()
-        .any(|old| new.iter().any(|new| new.target == old.target));
-    runs_same(ours, &known.spec) && (shares_port || old.is_empty() || new.is_empty())
+    let inner = |spec: &ServiceSpec| {
+        BTreeSet::from_iter(spec.ports.iter().map(|port| port.target.to_string()))
+    };
+    let overlap = |of: fn(&ServiceSpec) -> BTreeSet<String>| {
+        let (old, new) = (of(&known.spec), of(&ours.spec));
+        old.is_empty() || new.is_empty() || !old.is_disjoint(&new)
+    };
+    runs_same(ours, &known.spec) && overlap(inner) && overlap(ways_in)
 }

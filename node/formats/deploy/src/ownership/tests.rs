@@ -1,9 +1,9 @@
 use dunlin_api::Snapshot;
 use dunlin_compose::Project;
-use dunlin_state::model::ServiceSpec;
+use dunlin_state::model::{ContentId, ServiceSpec};
 
 use super::judge::{DeployContext, Place, place, runs_same};
-use super::known;
+use super::{known, namesake};
 use crate::tests::{known_service, read, volume};
 
 const STACK: &str = "
@@ -55,6 +55,30 @@ fn two_projects_have_services_of_one_name() {
     let cluster = Cluster::default().with(&blog, Some("blog"));
     assert_eq!(cluster.place(&blog, false), Ok(Place::Own));
     assert_eq!(cluster.place(&forum, false), Ok(Place::Own));
+}
+
+#[test]
+fn a_second_site_of_one_image_is_no_second_checkout() {
+    let site = |folder, port: u16| {
+        let text = format!("services: {{web: {{image: isso, ports: ['{port}:80']}}}}");
+        read(&text, folder, None, None)
+    };
+    let Cluster(mut snapshot) = Cluster::default().with(&site("/blog/isso", 8080), Some("isso"));
+    let files = serde_json::json!({
+        "name": "isso/compose.isso", "version": 1, "updated": 0, "content": ContentId::of(b""),
+        "labels": {namesake::LABEL: "/blog/isso"},
+    });
+    snapshot
+        .secrets
+        .push(serde_json::from_value(files).unwrap());
+    for (folder, port, is_same) in [
+        ("/shop/isso", 8081, false),
+        ("/copy/isso", 8080, true),
+        ("/blog/isso", 8081, true),
+    ] {
+        let checked = namesake::check(&site(folder, port), &snapshot);
+        assert_eq!(checked.is_ok(), is_same, "{folder}");
+    }
 }
 
 #[test]
