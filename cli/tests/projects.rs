@@ -456,3 +456,20 @@ fn a_large_project_comes_and_goes_in_several_changes() {
     node.ask(&["down", "p"]).expect(0, &["s129"]);
     assert_eq!(node.ask(&["ls", "-q"]).text, "");
 }
+
+#[test]
+fn the_rollback_of_a_failed_change_of_mounts_needs_no_consent() {
+    let (node, folders) = (Daemon::start("n1", &[]), Folders::new());
+    let file = |volume: &str, command: &str| {
+        format!(
+            "services: {{db: {{command: [sh, -c, '{command}'], volumes: ['{volume}:/data'], x-dunlin: {{runtime: process}}}}}}\nvolumes: {{{volume}: {{}}}}"
+        )
+    };
+    let deploy = |text: String| folders.deploy(&node, "shop", &text, &["--accept", "other-data"]);
+    deploy(file("real", "exec sleep 1000")).expect(0, &[]);
+    deploy(file("wrong", "exit 1")).expect(1, &["dunlin rollback"]);
+    node.ask(&["rollback", "shop/db"]).expect(0, &[]);
+    deploy(file("other", "exec sleep 1000")).expect(0, &[]);
+    node.ask(&["rollback", "shop/db"])
+        .expect(6, &["--accept other-data"]);
+}

@@ -22,7 +22,7 @@ use dunlin_state::desired::{
     Command, Desired, Fleet, HistoryEntry, MAX_COMMANDS, Rejection, RemovedService, RolloutChange,
     Service, mounted_items, preview,
 };
-use dunlin_state::model::{Consent, HeldVolume, ItemKind, Risk, ServiceKey, ServiceSpec};
+use dunlin_state::model::{Consent, HeldVolume, ItemKind, Mode, Risk, ServiceKey, ServiceSpec};
 
 pub use self::successors::{co_writers, contemporaries};
 
@@ -267,6 +267,21 @@ impl<'a> Change<'a> {
     /// Whether this may be the same service under another name.
     fn is_like(&self, other @ (_, spec): Named<'_>) -> bool {
         self.is_of_project(other) && successors::is_same_program(spec, &self.new.spec)
+    }
+
+    /// Whether the only replica has failed with an update, and returns to the mounts with which it last worked.
+    fn undoes_failure(&self) -> bool {
+        self.before.services.get(self.key).is_some_and(|old| {
+            let earlier = old
+                .rollout
+                .previous
+                .as_ref()
+                .filter(|_| !old.rollout.is_rollback);
+            old.replicas == 1
+                && old.spec.mode == Mode::Replicated
+                && old.rollout.failure().is_some()
+                && earlier.is_some_and(|earlier| earlier.spec.volumes == self.new.spec.volumes)
+        })
     }
 
     /// How well an earlier service fits as this one's predecessor.

@@ -170,6 +170,12 @@ pub(super) fn risks(change: &Change<'_>, old: Named<'_>, stored: &[HeldVolume]) 
         }
     }
     risks.extend(passwords(change, old.1).filter(|_| has_data));
+    for risk in risks
+        .iter_mut()
+        .filter(|risk| risk.kind == RiskKind::OtherData)
+    {
+        risk.fix.take_if(|_| change.undoes_failure());
+    }
     risks
 }
 
@@ -303,7 +309,7 @@ fn left_behind(change: &Change<'_>, old: &Mounted<'_>, new: &[Mounted<'_>]) -> O
         }
         (None, Some(kept)) => (
             format!(
-                "{key} finds its data at {} and no longer at {target}",
+                "{key} gets its volume at {} and no longer at {target}, so its program may not find the data",
                 kept.target()
             ),
             // The program may have been told about the new place.
