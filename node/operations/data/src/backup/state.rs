@@ -154,13 +154,16 @@ pub(super) async fn follow(server: &Data) {
             if now.is_none() || saved.get(&target) == Some(&now) {
                 continue;
             }
-            sleep(TURN * u32::try_from(std::mem::take(&mut before).min(TURNS)).unwrap_or(0)).await;
+            if !reported.contains_key(&target) {
+                sleep(TURN * u32::try_from(std::mem::take(&mut before).min(TURNS)).unwrap_or(0))
+                    .await;
+            }
             let done = async {
                 saved.insert(target.clone(), save(server, &target).await?);
                 tidy(server, &target).await
             };
             let done = done.await;
-            // A failure is retried every minute but reported only once.
+            // A failure is retried, but reported only once.
             if let Err(body) = &done {
                 failing.insert(target.clone(), body.message.clone());
             }
@@ -173,7 +176,9 @@ pub(super) async fn follow(server: &Data) {
             }
         }
         server.unsaved.send_replace(failing.clone());
-        for _ in 0..LOOK.as_secs() / GLANCE.as_secs() {
+        // The incident lasts until the next attempt.
+        let pause = if failing.is_empty() { LOOK } else { 2 * GLANCE };
+        for _ in 0..pause.as_secs() / GLANCE.as_secs() {
             sleep(background_period(GLANCE)).await;
             if server.engine.ask(closures).await.ok() != closed {
                 break;

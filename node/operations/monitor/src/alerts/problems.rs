@@ -218,7 +218,7 @@ async fn look(
     }
     found.extend(cloned(context, &node));
     found.extend(unshipped(context, &node));
-    found.extend(unsaved(context));
+    found.extend(unsaved(context, &node));
     if context.runtimes.offer().ignores_memory_limits {
         found.extend(context.engine.ask(unlimited).await.unwrap_or_default());
     }
@@ -226,11 +226,11 @@ async fn look(
     found
 }
 
-fn unsaved(context: &Monitor) -> Vec<Problem> {
+fn unsaved(context: &Monitor, node: &str) -> Vec<Problem> {
     let targets = context.unsaved.borrow();
     let found = targets.iter().map(|(target, why)| {
         let text = format!(
-            "a recovery from the target {target} would lack settings or built images: {why}"
+            "{node} cannot save to {target}, so a recovery would lack settings or built images: {why}"
         );
         problem(format!("state-unsaved/{target}"), None, &text)
     });
