@@ -274,9 +274,11 @@ fn a_newcomer_forgets_a_removed_host_that_it_has_never_met() {
     let is_missed = |at: &Daemon| at.ask(&["status"]).text.contains("node n3 does not answer");
     let is_down = |at: &Daemon| at.ask(&["nodes"]).text.contains(" down ");
     until("the loss", || is_down(&all[0]) && is_down(&all[1]));
-    let new = Daemon::start("n4", &["--join", &ticket(&all[0], "node")]);
+    let new = Daemon::start("n3", &["--join", &ticket(&all[0], "node")]);
     until("the newcomer misses it", || is_missed(&new));
-    all[0].ask(&["remove", "n3"]).expect(0, &[]);
+    let advice = new.ask(&["status"]).expect(1, &["was reinstalled"]).text;
+    let (_, rest) = advice.split_once("`dunlin node rm ").expect("a command");
+    all[0].ask(&["remove", &rest[..10]]).expect(0, &[]);
     until("the newcomer forgets it", || !is_missed(&new));
     new.ask(&["status"]).expect(0, &["3 of 3 up"]);
 }

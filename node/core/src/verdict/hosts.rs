@@ -136,6 +136,8 @@ fn of_node(
             // The fault may be this node's own, and the others well.
             Some(fault.after(patience).next(if view.isolation.is_cut_off() {
                 advice!("start {name} again; if it runs, check the network of this node, which reaches fewer than half of the nodes")
+            } else if view.cluster.registers().any(|other| other.node != node && other.report.name == *name) {
+                advice!("another node has its name; if the host was reinstalled, remove the former node with {}", RemoveNode(node.short()))
             } else {
                 advice!("start {name} again; if it is gone for good, {}", RemoveNode(name))
             }))
