@@ -153,7 +153,7 @@ pub async fn run(args: &NodesArgs, context: &mut Context) -> Result<Exit, Failur
             report(
                 context,
                 &answer,
-                &format!("What {node} has had is no longer listed as a risk"),
+                &format!("The open risks of the removed node {node} are closed"),
             )?;
             Ok(Exit::Ok)
         }

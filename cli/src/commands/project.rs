@@ -351,6 +351,10 @@ fn export(
             left_out.join(", ")
         ))?;
     }
+    context.out.note(format!(
+        "to update this project, deploy these files with `-p {}`",
+        project.name
+    ))?;
     if stored.objects.is_concurrent {
         context.out.note("warning: objects were applied on several nodes at the same time; where the files have one twice, remove the wrong one")?;
     }

@@ -245,6 +245,9 @@ impl Setup<'_> {
             return Ok(());
         };
         self.context.out.line("Tightening is recommended: until then, a thief with one host can add more hosts, and read all variables and backups.")?;
+        self.context
+            .out
+            .line("It is not done yet, and would change this:")?;
         for note in &plan.notes {
             self.context.out.line(format!("- {note}"))?;
         }

@@ -134,7 +134,7 @@ pub async fn run(args: UserArgs, context: &mut Context) -> Result<Exit, Failure>
             report(
                 context,
                 &answer,
-                &format!("What {name} has set up is no longer listed as a risk"),
+                &format!("The open risks of the removed user {name} are closed"),
             )?;
         }
     }

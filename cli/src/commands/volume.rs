@@ -16,7 +16,8 @@ use bytes::Bytes;
 use clap::{Args, Subcommand};
 use dunlin_api::client::{ExecInput, ExecOutput, ExecReply};
 use dunlin_api::{
-    ExecFrame, Exit, PING_EVERY, Volume, VolumeCopy, VolumeCreated, VolumeQuery, VolumeTarget,
+    ExecFrame, Exit, PING_EVERY, Volume, VolumeCopy, VolumeCreated, VolumeQuery, VolumeStandby,
+    VolumeTarget,
 };
 use tokio::fs::File;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
@@ -193,10 +194,8 @@ async fn list(context: &mut Context) -> Result<Exit, Failure> {
                 Cell::from(pause(volume).filter(|_| copy.counts).unwrap_or_default()),
             ]);
         }
-        let standbys = volume.standbys.iter().map(|standby| {
-            let age = context.out.age(standby.at);
-            (&standby.node_name, format!("standby copy, {age} old"))
-        });
+        let text = |one| format!("standby copy, {}", age_of(one, context));
+        let standbys = volume.standbys.iter().map(|s| (&s.node_name, text(s)));
         let aside = volume.aside.iter();
         for (node, state) in standbys.chain(aside.map(|one| (&one.node_name, older::state(one)))) {
             table.row(unused_row(volume, node, state));
@@ -227,6 +226,14 @@ async fn list(context: &mut Context) -> Result<Exit, Failure> {
 
 fn pause(volume: &Volume) -> Option<String> {
     volume.protection.as_ref()?.pause()
+}
+
+fn age_of(standby: &VolumeStandby, context: &Context) -> String {
+    let age = context.out.age(standby.at);
+    match standby.reachable {
+        true => format!("{age} old"),
+        false => format!("{age} old; its node does not answer"),
+    }
 }
 
 fn unused_row(volume: &Volume, node: &str, state: String) -> [Cell; 8] {
@@ -305,8 +312,11 @@ async fn inspect(args: &VolumeName, context: &mut Context) -> Result<Exit, Failu
         context.out.line(text)?;
     }
     for standby in &found.standbys {
-        let age = context.out.age(standby.at);
-        let text = format!("Copy on:  {}, {age} old", standby.node_name);
+        let text = format!(
+            "Copy on:  {}, {}",
+            standby.node_name,
+            age_of(standby, context)
+        );
         context.out.line(text)?;
     }
     if let Some(pause) = pause(&found) {

@@ -147,7 +147,7 @@ fn report(
         return Ok(());
     }
     let text = format!(
-        "{} keeps its changes since then; `dunlin volume history` lists that data",
+        "later writes are only on {}; `dunlin volume history` lists that data",
         promoted.lost
     );
     context.out.note(text)?;
