@@ -16,7 +16,7 @@ pub(crate) fn note(project: &Project, snapshot: &Snapshot, notes: &mut Vec<Strin
             continue;
         };
         let had = ways_in(&known.spec);
-        // Whoever replaces a port or a name means it.
+        // A file that replaces one port or route with another does so on purpose, and needs no warning.
         if ways_in(&service.spec).len() >= had.len() {
             continue;
         }

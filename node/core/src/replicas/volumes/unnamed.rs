@@ -1,6 +1,6 @@
 //! Anonymous volumes of a slot that returns to this node without their newest data, as in a failover after a move.
 //!
-//! No standby copy has such a volume. The slot goes on with what it has left here, which is better than an empty one.
+//! Anonymous volumes have no standby copies. So the replica starts with this node's older copy, not an empty volume.
 
 use dunlin_state::Now;
 use dunlin_state::model::{Cause, HeldVolume, Lineage, ServiceSpec, SlotId, VolumeKind};
