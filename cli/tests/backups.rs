@@ -99,6 +99,26 @@ fn what_was_lost_comes_back() {
 }
 
 #[test]
+fn a_target_is_ready_only_while_it_can_be_read() {
+    let place = tempfile::tempdir().expect("a directory");
+    let [here, away] = ["disk", "unmounted"].map(|name| place.path().join(name));
+    let one = Daemon::start("n1", &[]);
+    one.ask(&["backup", "target", "add", "disk", &here.to_string_lossy()])
+        .expect(0, &[]);
+    let list = ["backup", "target", "ls"];
+    one.ask(&list).expect(0, &["ready"]);
+
+    fs::rename(&here, &away).expect("it is moved");
+    let listed = one.ask(&list).expect(0, &["no repository"]).text;
+    assert!(!listed.contains("ready"), "{listed}");
+    one.ask(&["--json", "backup", "target", "ls"])
+        .expect(0, &["\"fault\""]);
+
+    fs::rename(&away, &here).expect("it is moved back");
+    one.ask(&list).expect(0, &["ready"]);
+}
+
+#[test]
 fn a_backup_is_neither_overlooked_nor_taken_for_the_newest() {
     let place = tempfile::tempdir().expect("a directory");
     let one = Daemon::start("n1", &[]);

@@ -2,9 +2,11 @@
 
 use std::io::{IsTerminal as _, Read as _};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use dunlin_api::{BackupTargetAdded, BackupTargetRequest, Exit};
+use dunlin_api::client::{Client, ClientError};
+use dunlin_api::{BackupQuery, BackupTargetAdded, BackupTargetRequest, Exit};
 
 use crate::context::Context;
 use crate::environment::variable;
@@ -13,6 +15,8 @@ use crate::output::{Cell, Table, Tone};
 
 /// The maximum size of a passphrase file, in bytes.
 const MAX_PASSPHRASE: u64 = 4 * 1024;
+/// How long `ls` waits for each target.
+const READ_TIMEOUT: Duration = Duration::from_secs(15);
 
 const EXAMPLES: &str = "\
 Addresses:
@@ -287,8 +291,30 @@ fn show(added: &BackupTargetAdded, context: &mut Context) -> Result<Exit, Failur
     Ok(Exit::Ok)
 }
 
+/// Why a target's backups cannot be listed now. The daemon's list of targets contacts none of them.
+async fn read_fault(client: &Client, name: &str) -> Result<Option<String>, Failure> {
+    let query = BackupQuery {
+        target: Some(name.to_owned()),
+        volume: None,
+    };
+    match tokio::time::timeout(READ_TIMEOUT, client.backups(&query)).await {
+        Ok(Ok(_)) => Ok(None),
+        Ok(Err(ClientError::Answered(body))) => Ok(Some(body.message)),
+        Ok(Err(other)) => Err(other.into()),
+        Err(_elapsed) => Ok(Some(format!(
+            "no answer within {} s",
+            READ_TIMEOUT.as_secs()
+        ))),
+    }
+}
+
 async fn list(context: &mut Context) -> Result<Exit, Failure> {
-    let targets = context.client.backup_targets().await?;
+    let mut targets = context.client.backup_targets().await?;
+    for target in &mut targets {
+        if target.fault.is_none() && (target.opens_here || target.is_relayed) {
+            target.fault = read_fault(&context.client, &target.name).await?;
+        }
+    }
     if context.json {
         context.out.json(&targets)?;
         return Ok(Exit::Ok);
