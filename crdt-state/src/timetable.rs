@@ -168,6 +168,17 @@ mod tests {
         }
     }
 
+    /// Nodes validate each specification that they receive, so another grammar would split a cluster during its upgrade.
+    #[test]
+    fn the_patterns_are_those_of_earlier_releases() {
+        for stored in ["0 0 5, * *", "1,,2 * * * *", "0 0 * * jan", "0 0 * * 1,L"] {
+            assert!(table(stored, "UTC").is_ok(), "{stored}");
+        }
+        for refused in ["@midnight", "*,5 * * * *"] {
+            assert!(table(refused, "UTC").is_err(), "{refused}");
+        }
+    }
+
     #[test]
     fn what_never_fires_is_refused() {
         let never = table("0 0 30 2 *", "UTC").unwrap_err();

@@ -343,7 +343,7 @@ pub async fn back(args: &RollbackArgs, context: &mut Context) -> Result<Exit, Fa
         Err(nothing) if args.to.is_none() => {
             let is_volume =
                 args.service.contains('/') && context.exact_volume(&args.service).is_ok();
-            return bring_back(args, Some(nothing).filter(|_| !is_volume), context).await;
+            return bring_back(args, (!is_volume).then_some(nothing), context).await;
         }
         found => found?,
     };

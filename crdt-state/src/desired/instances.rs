@@ -108,7 +108,7 @@ impl Desired {
             self.services.iter().filter_map(move |(key, template)| {
                 let place = match template.spec.policy.per? {
                     Per::Site => host.site.as_ref()?,
-                    Per::Node => Some(&host.name).filter(|_| self.fleet.has_its_name(host))?,
+                    Per::Node => self.fleet.has_its_name(host).then_some(&host.name)?,
                 };
                 let found = self.services.get_key_value(
                     &ServiceKey::new(&instance_namespace(key.namespace(), place), key.name())

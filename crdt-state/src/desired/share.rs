@@ -56,7 +56,7 @@ impl Share {
             let instance = |host: &Host| {
                 let place = match service.spec.policy.per? {
                     Per::Site => site,
-                    Per::Node => Some(&host.name).filter(|_| desired.fleet.has_its_name(host))?,
+                    Per::Node => desired.fleet.has_its_name(host).then_some(&host.name)?,
                 };
                 ServiceKey::new(&instance_namespace(key.namespace(), place), key.name()).ok()
             };

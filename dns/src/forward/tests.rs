@@ -202,7 +202,7 @@ async fn a_dead_upstream_is_passed_over() {
 #[tokio::test]
 async fn what_is_cut_is_fetched_over_tcp() {
     let long = |query: &Message, tcp: bool| {
-        let text = RData::TXT(TXT::new(vec!["x".repeat(200); 10]));
+        let text = RData::TXT(TXT::try_new([[b'x'; 200]; 10].into_iter()).unwrap());
         let mut reply = reply_to(query, ResponseCode::NoError, &[]);
         reply.metadata.truncation = !tcp;
         if tcp {

@@ -26,7 +26,7 @@ pub(super) async fn dial(
 ) -> Option<Path> {
     let node_link = shared.link_to(target.node)?;
     let is_tcp = pool.key.protocol == Protocol::Tcp;
-    let transparent = Some(&shared.transparent).filter(|_| is_tcp)?;
+    let transparent = is_tcp.then_some(&shared.transparent)?;
     let source = transparent.direct_source(target.node, target.address, to)?;
     let dialing = async {
         let hold = node_link.hold(target, &pool.key.service).await?;

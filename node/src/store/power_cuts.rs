@@ -7,7 +7,7 @@ use bytes::Bytes;
 use dunlin_core::io::Write;
 use rand::{RngExt as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;
-use redb::StorageBackend;
+use redb::{BackendError, StorageBackend};
 
 use super::database::Database;
 
@@ -101,23 +101,23 @@ impl Content {
 }
 
 impl StorageBackend for Disk {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         Ok(self.lock().cached.len() as u64)
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         let at = offset as usize;
         let content = self.lock();
         let found = content.cached.get(at..at + out.len());
-        out.copy_from_slice(found.ok_or(io::ErrorKind::UnexpectedEof)?);
+        out.copy_from_slice(found.ok_or(io::Error::from(io::ErrorKind::UnexpectedEof))?);
         Ok(())
     }
 
-    fn set_len(&self, length: u64) -> io::Result<()> {
-        self.change(Change::Length(length as usize))
+    fn set_len(&self, length: u64) -> Result<(), BackendError> {
+        Ok(self.change(Change::Length(length as usize))?)
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         let mut content = self.lock();
         content.take_power()?;
         content.synced = content.cached.clone();
@@ -125,8 +125,8 @@ impl StorageBackend for Disk {
         Ok(())
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        self.change(Change::Bytes(offset as usize, data.to_vec()))
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
+        Ok(self.change(Change::Bytes(offset as usize, data.to_vec()))?)
     }
 }
 

@@ -82,13 +82,14 @@ fn read_names(line: &str, load: &str, taken: &mut Comparison) {
 /// `round 1: dunlin 81038/s (3.6 us each) unbound 44794/s (6.3 us each)`
 fn round_of_names(line: &str) -> Vec<(&str, f64, f64)> {
     let words: Vec<&str> = line.split_whitespace().skip(2).collect();
-    let rounds = words.chunks_exact(5).filter_map(|words| match words {
-        [who, rate, cost, _us, _each] => {
+    let rounds = words
+        .as_chunks()
+        .0
+        .iter()
+        .filter_map(|[who, rate, cost, _us, _each]| {
             let rate = rate.trim_end_matches("/s").parse().ok()?;
             Some((*who, rate, cost.trim_start_matches('(').parse().ok()?))
-        }
-        _ => None,
-    });
+        });
     rounds.collect()
 }
 

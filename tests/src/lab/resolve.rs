@@ -123,12 +123,9 @@ fn read(reply: &[u8], id: u16, question: &[u8]) -> Option<Said> {
         _other => return Some(Said::Trouble),
     }
     let count = usize::from(u16::from_be_bytes([header[6], header[7]]));
-    let records = reply
-        .get(12 + question.len()..)?
-        .chunks_exact(16)
-        .take(count);
-    let address = |record: &[u8]| <[u8; 4]>::try_from(&record[12..]).ok().map(Ipv4Addr::from);
-    Some(Said::these(records.filter_map(address)))
+    let (records, _rest) = reply.get(12 + question.len()..)?.as_chunks();
+    let address = |&[.., a, b, c, d]: &[u8; 16]| Ipv4Addr::new(a, b, c, d);
+    Some(Said::these(records.iter().take(count).map(address)))
 }
 
 /// A resolver in the lab's own namespace that knows one address for every name.

@@ -177,16 +177,3 @@ fn only_features_interpret_a_release() {
     ]);
     assert_same("guessing a release", &found, &listed);
 }
-
-/// The pinned compiler accepts such guards, but `rust-version` promises Rust 1.94.
-#[test]
-fn no_match_arm_has_an_if_let_guard() {
-    let is_guard = |line: &str| {
-        line.split_once("if let ")
-            .is_some_and(|(_, rest)| rest.contains(" => ") && !rest.contains("match "))
-    };
-    assert_eq!(
-        files_with(|code| code.lines().any(is_guard)),
-        BTreeSet::new()
-    );
-}

@@ -45,7 +45,7 @@ pub(super) async fn deployed(
     if matches!(exit, Ok(Exit::Failed)) {
         new_secrets(project, context)?;
     }
-    let waited = Some(exit?).filter(|_| !args.wait.detach);
+    let waited = (!args.wait.detach).then_some(exit?);
     let exit = status::report(request, waited, context).await?;
     if exit != Exit::Ok {
         return Ok(exit);

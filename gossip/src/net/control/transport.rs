@@ -1,4 +1,8 @@
 //! The transports and limits of the control plane.
+#![expect(
+    unreachable_code,
+    reason = "libp2p's derive wraps events that cannot occur"
+)]
 
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};

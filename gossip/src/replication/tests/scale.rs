@@ -10,8 +10,8 @@ fn overlaid(size: usize, seed: u64) -> TestCluster {
     let mut world = TestCluster::new(size, seed);
     for host in 0..size {
         let mut overlay = Overlay::new(world.ids[host], 1);
-        for other in 0..size {
-            overlay.handle(overlay::Input::Alive(world.ids[other]), Now::default());
+        for other in &world.ids[..size] {
+            overlay.handle(overlay::Input::Alive(*other), Now::default());
         }
         for wanted in overlay.wanted() {
             let other = world.ids.iter().position(|id| id == wanted).unwrap();

@@ -453,7 +453,7 @@ impl Framing {
 
 #[cfg(test)]
 mod tests {
-    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    use tokio::io::AsyncReadExt as _;
     use tokio::net::{TcpListener, TcpStream};
 
     use super::*;
@@ -502,7 +502,7 @@ mod tests {
         } = answered.map_err(|error| error.to_string())?;
         // Closes the server's end for bodies that end with their connection.
         let far = served.await.unwrap();
-        let _open = Some(far).filter(|_| lasts);
+        let _open = lasts.then_some(far);
         let mut body = Vec::new();
         while let Some(frame) = std::future::poll_fn(|cx| near.poll_body(&mut rest, cx)).await {
             let frame = frame.map_err(|error| error.to_string())?;

@@ -31,6 +31,7 @@ impl fmt::Debug for Sender {
 }
 
 impl Sender {
+    #[expect(clippy::result_large_err, reason = "hyper returns the unsent request")]
     pub(super) async fn send(
         &mut self,
         request: Request<Upload>,

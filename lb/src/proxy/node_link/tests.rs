@@ -202,9 +202,9 @@ async fn the_last_words_of_a_server_reach_its_client() {
     join(&[&a, &b], 1, at, |_| {});
     let proxy = proxy(0, &a).await;
     tokio::spawn(async move {
-        for number in 0.. {
+        for is_first_of_two in [true, false].into_iter().cycle() {
             let (mut server, _) = replica.accept().await.unwrap();
-            if number % 2 == 0 {
+            if is_first_of_two {
                 server.peek(&mut [0]).await.unwrap();
             }
             server.write_all(b"421 full").await.unwrap();

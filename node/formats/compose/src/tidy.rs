@@ -112,6 +112,9 @@ mod tests {
         let tidy = Tidy::of("a:\n  b: \"c\nd\ne\"\n  f: g\n");
         assert_eq!(tidy.misplaced(), None);
         assert_eq!(tidy.shifted.len(), 2);
+        let in_a_list = Tidy::of("a:\n  - \"b\n  c\"\n  - 'd\ne'\n");
+        assert_eq!(in_a_list.misplaced(), None);
+        assert_eq!(Vec::from_iter(in_a_list.shifted.into_keys()), [3, 5]);
     }
 
     #[test]

@@ -147,7 +147,7 @@ impl Cluster {
         finish(
             &mut spec,
             present,
-            Some(record).filter(|_| !is_compose),
+            (!is_compose).then_some(record),
             (&before, &sent),
         )?;
         warnings.extend(stopped.then(|| format!("{key} stays stopped until `dunlin start {key}`")));

@@ -321,7 +321,6 @@ impl Names {
 
 #[cfg(test)]
 mod tests {
-    use futures::TryStreamExt as _;
     use serde_json::json;
     use tar::Archive;
 

@@ -10,11 +10,10 @@ use std::sync::Arc;
 use dunlin_clients::{Origin, Origins, Peer};
 use dunlin_state::model::Networks;
 use dunlin_state::model::rules::lists_callers;
-use futures::TryStreamExt as _;
-use rtnetlink::packet_route::address::{AddressAttribute, AddressMessage};
-use tokio_util::task::AbortOnDropHandle;
 
 use super::RuntimesHandle;
+use crate::netlink::{dump, own_address};
+use crate::network::tap;
 
 impl Origins for RuntimesHandle {
     fn known(&self, peer: &Peer, target: &Networks) -> Option<Origin> {
@@ -67,16 +66,11 @@ fn is_from_host(peer: &Peer) -> bool {
 
 /// Whether this host has the address. The kernel drops packets that bring such a source from elsewhere.
 async fn is_local(address: IpAddr) -> bool {
-    let Ok((connection, handle, _messages)) = rtnetlink::new_connection() else {
+    let Ok((handle, _connection)) = tap::connect() else {
         return false;
     };
-    let _connection = AbortOnDropHandle::new(tokio::spawn(connection));
-    let found = handle.address().get().set_address_filter(address).execute();
-    let found: Result<Vec<AddressMessage>, _> = found.try_collect().await;
-    // The filter also matches the far end of a point-to-point link.
-    let is_far =
-        |one: &AddressAttribute| matches!(one, AddressAttribute::Local(own) if *own != address);
-    found.is_ok_and(|all| all.iter().any(|one| !one.attributes.iter().any(is_far)))
+    let all = dump(|| handle.address().dump().execute()).await;
+    all.is_ok_and(|all| all.iter().any(|one| own_address(one) == Some(address)))
 }
 
 type Asking<'a> = futures::future::BoxFuture<'a, Option<Arc<Networks>>>;

@@ -85,8 +85,8 @@ pub(super) fn offload(head: &mut [u8; HEAD], headers: usize, segment_size: Optio
         ETHERNET + ip::HEADER,
         ip::TCP_CHECKSUM - ip::HEADER,
     ];
-    for (place, number) in head[2..].chunks_exact_mut(2).zip(numbers) {
-        place.copy_from_slice(&(number as u16).to_ne_bytes());
+    for (place, number) in head[2..].as_chunks_mut().0.iter_mut().zip(numbers) {
+        *place = (number as u16).to_ne_bytes();
     }
 }
 

@@ -170,7 +170,7 @@ fn rank(services: &mut [&mut Vec<Ranked>], host: &str) {
     let all = services.iter_mut().flat_map(|routes| routes.iter_mut());
     for ranked in all.filter(|ranked| ranked.route.host == host) {
         let is_raised = ranked.wanted > ranked.length;
-        let priority = Some(ranked.priority()).filter(|_| differs || is_raised);
+        let priority = (differs || is_raised).then_some(ranked.priority());
         ranked.route.priority = priority.and_then(|priority| u32::try_from(priority).ok());
     }
 }

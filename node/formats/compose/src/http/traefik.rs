@@ -173,7 +173,7 @@ fn ranked(routers: Vec<Router>) -> Vec<Ranked> {
                 route,
                 wanted,
                 // In Traefik, a router that only redirects to HTTPS listens on another port, so it is not ranked.
-                length: Some(length).filter(|_| !router.to_https),
+                length: (!router.to_https).then_some(length),
                 is_closed: router.is_closed,
             });
         }

@@ -67,13 +67,16 @@ async fn save(
         http: Some(fields.get("http").to_owned()),
         files: Default::default(),
         preview_variables: fields.given("preview_variables"),
-        previews: Some(dunlin_state::model::Previews {
-            branches: fields.get("previews").to_owned(),
-            domain: fields.get("preview_domain").to_owned(),
-            max: number(fields, "max_previews", "the most previews", 20)?
-                .map_or(5, |max| max as u32),
-        })
-        .filter(|_| reader.frame.person.may_manage()),
+        previews: reader
+            .frame
+            .person
+            .may_manage()
+            .then_some(dunlin_state::model::Previews {
+                branches: fields.get("previews").to_owned(),
+                domain: fields.get("preview_domain").to_owned(),
+                max: number(fields, "max_previews", "the most previews", 20)?
+                    .map_or(5, |max| max as u32),
+            }),
         variables: fields.raw("variables").to_owned(),
         unset: fields
             .below("unset:")

@@ -55,8 +55,8 @@ impl Piles {
     /// Decodes the list from another node. Invalid input gives an empty list.
     pub fn decode(text: &str) -> Self {
         let bytes = BASE64URL_NOPAD.decode(text.as_bytes()).unwrap_or_default();
-        let names = bytes.chunks_exact(NAME).take(MAX_PILES);
-        Self(names.filter_map(|name| name.try_into().ok()).collect())
+        let names = bytes.as_chunks::<NAME>().0.iter().take(MAX_PILES);
+        Self(names.copied().collect())
     }
 }
 

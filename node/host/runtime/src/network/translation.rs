@@ -175,7 +175,7 @@ impl Translation {
         let one = Known {
             container: started.container,
             namespace,
-            caller: Some(caller).filter(|_| !started.manages_its_network),
+            caller: (!started.manages_its_network).then_some(caller),
             is_called: has_table,
             is_offered: false,
             withdrawn_at: None,

@@ -46,12 +46,10 @@ impl Unfetched {
     pub(crate) fn add_filtered(&mut self, attributes: &str) {
         const HARMLESS: [&str; 5] = ["unspecified", "unset", "", "lfs", "nbstripout"];
         let words = Vec::from_iter(attributes.split('\0'));
-        self.filtered.extend(
-            words
-                .chunks_exact(3)
-                .filter(|entry| !HARMLESS.contains(&entry[2]))
-                .map(|entry| entry[0].into()),
-        );
+        let entries = words.as_chunks().0.iter();
+        let filtered = entries.filter(|[_, _, filter]| !HARMLESS.contains(filter));
+        self.filtered
+            .extend(filtered.map(|[path, _, _]| path.into()));
     }
 
     /// Takes note that a sealed file has replaced this one.
