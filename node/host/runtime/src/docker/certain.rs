@@ -66,7 +66,7 @@ impl Inner {
         let gate = self.open_gate(engine, container).await.map_err(unguarded)?;
         match engine.patient().start_container(container, None).await {
             Err(error) if status(&error).is_none() && self.is_running(container).await => {}
-            answer => answer?,
+            answer => answer.map(drop)?,
         }
         if let Some(gate) = gate
             && let Err(why) = self.close_gate(gate).await

@@ -3,9 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use bollard::{API_DEFAULT_VERSION, BollardRequest, Docker};
-use hyper::Uri;
-use hyper::header::HeaderValue;
+use bollard::{API_DEFAULT_VERSION, Docker};
 use tracing::{debug, info};
 
 use super::super::RuntimesConfig;
@@ -140,8 +138,6 @@ async fn try_connect(place: &str) -> Result<Engine, bollard::errors::Error> {
         Docker::connect_with_socket(place, REQUEST_TIMEOUT_S, API_DEFAULT_VERSION)?
     };
     let client = client.negotiate_version().await?;
-    let version = format!("/v{}", client.client_version());
-    let client = client.with_request_modifier(move |request| mend(request, &version));
     let info = client.info().await?;
     let security = info.security_options.unwrap_or_default();
     let pools = info.default_address_pools.into_iter().flatten();
@@ -158,33 +154,6 @@ async fn try_connect(place: &str) -> Result<Engine, bollard::errors::Error> {
         rootless: security.iter().any(|option| option.contains("rootless")),
         remote,
     })
-}
-
-/// Works around two bugs in the engine's API library: it omits the negotiated API version, and it encodes logins in
-/// standard instead of URL-safe base64, which engines then ignore.
-fn mend(mut request: BollardRequest, version: &str) -> BollardRequest {
-    const LOGIN: &str = "x-registry-auth";
-    let written = request.headers().get(LOGIN).and_then(|v| v.to_str().ok());
-    let for_urls = written.map(|text| text.replace('+', "-").replace('/', "_"));
-    if let Some(Ok(mut value)) = for_urls.map(|text| HeaderValue::from_str(&text)) {
-        value.set_sensitive(true);
-        request.headers_mut().insert(LOGIN, value);
-    }
-    if let Some(uri) = versioned(request.uri(), version) {
-        *request.uri_mut() = uri;
-    }
-    request
-}
-
-/// Prefixes the URI's path with the API version, if it has none.
-fn versioned(uri: &Uri, version: &str) -> Option<Uri> {
-    let path = uri.path_and_query()?.as_str();
-    if path.starts_with("/v1.") || path.starts_with("/_ping") {
-        return None;
-    }
-    let mut parts = uri.clone().into_parts();
-    parts.path_and_query = format!("{version}{path}").parse().ok();
-    Uri::from_parts(parts).ok()
 }
 
 #[cfg(test)]
@@ -210,20 +179,6 @@ mod tests {
             listener.accept().is_ok()
         });
         assert_eq!(was_asked, [true, false]);
-    }
-
-    #[test]
-    fn every_request_says_which_version_it_means() {
-        let of = |uri: &str| {
-            let uri = versioned(&uri.parse().unwrap(), "/v1.41");
-            uri.map(|uri| uri.to_string())
-        };
-        assert_eq!(
-            of("unix://2f61/containers/json?all=true").as_deref(),
-            Some("unix://2f61/v1.41/containers/json?all=true")
-        );
-        assert_eq!(of("unix://2f61/v1.41/info"), None);
-        assert_eq!(of("unix://2f61/_ping"), None);
     }
 
     #[test]

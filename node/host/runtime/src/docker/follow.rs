@@ -400,7 +400,7 @@ pub(super) fn is_alive(state: bollard::models::ContainerSummaryStateEnum) -> boo
 pub(super) fn ending(state: &ContainerState) -> Option<Ending> {
     use bollard::models::ContainerStateStatusEnum as Status;
     match state.status? {
-        Status::EXITED | Status::DEAD | Status::REMOVING => {
+        Status::EXITED | Status::STOPPED | Status::DEAD | Status::REMOVING => {
             let code = state.exit_code.and_then(|code| i32::try_from(code).ok());
             let code = code.unwrap_or(255);
             Some(Ending::Exited {

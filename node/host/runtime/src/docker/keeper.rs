@@ -8,7 +8,8 @@ use std::collections::BTreeSet;
 use bollard::errors::Error;
 use bollard::models::{ContainerCreateBody, HostConfig, Mount, MountType, MountVolumeOptions};
 use bollard::query_parameters::{
-    CreateContainerOptions, CreateImageOptions, RemoveContainerOptions, StartContainerOptions,
+    CreateContainerOptions, CreateImageOptions, InspectImageOptions, RemoveContainerOptions,
+    StartContainerOptions,
 };
 use futures::TryStreamExt as _;
 
@@ -62,7 +63,13 @@ async fn keep(engine: &Engine, keeper: &str, names: &BTreeSet<String>) -> Result
     if wanted.is_empty() {
         return Ok(());
     }
-    if if_present(client.inspect_image(IMAGE).await)?.is_none() {
+    if if_present(
+        client
+            .inspect_image(IMAGE, None::<InspectImageOptions>)
+            .await,
+    )?
+    .is_none()
+    {
         import(engine, IMAGE).await?;
     }
     let options = CreateContainerOptions {
@@ -93,12 +100,11 @@ pub(super) async fn import(engine: &Engine, image: &str) -> Result<(), Error> {
 /// On a processor without the program, the container stays created, which is enough for `docker volume prune`.
 async fn start(engine: &Engine, keeper: &str) -> Result<(), Error> {
     match pause::program() {
-        Some(_) => {
-            engine
-                .client
-                .start_container(keeper, None::<StartContainerOptions>)
-                .await
-        }
+        Some(_) => engine
+            .client
+            .start_container(keeper, None::<StartContainerOptions>)
+            .await
+            .map(drop),
         None => Ok(()),
     }
 }

@@ -5,7 +5,7 @@ use std::sync::{Mutex, PoisonError};
 
 use bollard::errors::Error;
 use bollard::models::{ContainerCreateBody, ImageConfig, ImageInspect};
-use bollard::query_parameters::{ListImagesOptions, RemoveContainerOptions};
+use bollard::query_parameters::{InspectImageOptions, ListImagesOptions, RemoveContainerOptions};
 use dunlin_state::model::ImageRef;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use serde_json::Value;
@@ -210,7 +210,11 @@ pub(super) async fn inspect(
     name: &str,
     reference: &str,
 ) -> Result<Option<Image>, Error> {
-    let found = match engine.client.inspect_image(name).await {
+    let found = match engine
+        .client
+        .inspect_image(name, None::<InspectImageOptions>)
+        .await
+    {
         Ok(found) => found,
         Err(error) if status(&error) == Some(404) => return Ok(None),
         Err(error) => hollow(&error).ok_or(error)?,

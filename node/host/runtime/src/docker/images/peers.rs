@@ -9,7 +9,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bollard::query_parameters::ImportImageOptions;
+use bollard::query_parameters::{ExportImageOptions, ImportImageOptions};
 use bytes::Bytes;
 use dunlin_files::image::{Omitted, Seen, rewritten};
 use dunlin_state::model::{ImageRef, NodeId, SlotId};
@@ -190,7 +190,7 @@ fn rest(
 /// Exports an image by id, so that the archive names no tags.
 pub(super) fn export(engine: &Engine, id: &str) -> BoxStream<'static, io::Result<Bytes>> {
     let client = engine.client.clone().with_timeout(TRANSFER);
-    let pieces = client.export_image(id);
+    let pieces = client.export_image(id, None::<ExportImageOptions>);
     pieces.map_err(io::Error::other).boxed()
 }
 
