@@ -62,6 +62,7 @@ mod images;
 mod kept_logs;
 mod kernel_calls;
 mod logs;
+pub mod netlink;
 mod network;
 pub mod ooms;
 mod origins;

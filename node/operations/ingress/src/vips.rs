@@ -16,6 +16,7 @@ use std::{fmt, fs, io};
 
 use dunlin_lb::publish::Sockets;
 use dunlin_state::model::{Cidr, NodeId, VipRange};
+use futures::FutureExt as _;
 use rtnetlink::packet_route::route::{RouteMessage, RouteProtocol, RouteScope, RouteType};
 use rtnetlink::{Handle, RouteMessageBuilder};
 use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType, bind, socket_with};
@@ -344,7 +345,7 @@ impl Routes {
         Ok(Self {
             handle,
             // Ends when the handle is dropped, or with `remove`.
-            connection: tokio::spawn(connection),
+            connection: tokio::spawn(connection.map(drop)),
             // The loopback device is the first of every network namespace.
             loopback: index.trim().parse().unwrap_or(1),
             added: Vec::new(),
@@ -352,7 +353,7 @@ impl Routes {
     }
 
     async fn add_v4(&mut self, base: Ipv4Addr) -> io::Result<()> {
-        let builder = RouteMessageBuilder::<Ipv4Addr>::new();
+        let builder = RouteMessageBuilder::<Ipv4Addr>::new_static();
         let route = builder
             .destination_prefix(base, VipRange::V4_PREFIX)
             .output_interface(self.loopback)
@@ -364,7 +365,7 @@ impl Routes {
     }
 
     async fn add_v6(&mut self, base: Ipv6Addr) -> io::Result<()> {
-        let builder = RouteMessageBuilder::<Ipv6Addr>::new();
+        let builder = RouteMessageBuilder::<Ipv6Addr>::new_static();
         let route = builder
             .destination_prefix(base, VipRange::V6_PREFIX)
             .output_interface(self.loopback)
@@ -376,7 +377,7 @@ impl Routes {
 
     /// Adds a route, or takes over one that a killed daemon left behind.
     async fn add(&mut self, route: RouteMessage) -> io::Result<()> {
-        let adding = self.handle.route().add(route.clone()).replace().execute();
+        let adding = self.handle.route().replace(route.clone()).execute();
         adding.await.map_err(|error| match error {
             rtnetlink::Error::NetlinkError(message) => message.to_io(),
             other => io::Error::other(other.to_string()),

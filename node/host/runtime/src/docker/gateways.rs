@@ -52,7 +52,7 @@ impl Gateway {
     async fn restore(&self) -> io::Result<()> {
         let (handle, _connection) = tap::connect()?;
         let index = tap::find(&handle, &self.device).await?.header.index;
-        let up = LinkUnspec::new_with_index(index).up().build();
+        let up = LinkUnspec::new_with_ifindex(index).up().build();
         handle.link().set(up).execute().await.map_err(to_io)?;
         let (IpAddr::V4(first), prefix) = (self.subnet.address(), self.subnet.prefix()) else {
             return Ok(());
@@ -60,11 +60,11 @@ impl Gateway {
         added(
             handle
                 .address()
-                .add(index, self.address.into(), prefix)
+                .add_ip(index, self.address.into(), prefix)
                 .execute()
                 .await,
         )?;
-        let route = RouteMessageBuilder::<Ipv4Addr>::new()
+        let route = RouteMessageBuilder::<Ipv4Addr>::new_static()
             .destination_prefix(first, prefix)
             .output_interface(index)
             .pref_source(self.address)

@@ -2,7 +2,6 @@
 
 use std::io;
 
-use rtnetlink::sys::protocols::NETLINK_NETFILTER;
 use rtnetlink::sys::{AsyncSocket as _, AsyncSocketExt as _, SocketAddr, TokioSocket};
 
 /// `NFNLGRP_NFTABLES`, as a mask of groups.
@@ -17,9 +16,9 @@ pub(crate) struct Flushes(Option<TokioSocket>);
 impl Flushes {
     pub(crate) fn watch() -> Self {
         let open = || {
-            let mut socket = TokioSocket::new(NETLINK_NETFILTER)?;
+            let socket = TokioSocket::new(libc::NETLINK_NETFILTER)?;
             let groups = SocketAddr::new(0, CHANGES_OF_TABLES);
-            socket.socket_mut().bind(&groups)?;
+            socket.socket_ref().bind(&groups)?;
             io::Result::Ok(socket)
         };
         Self(open().ok())

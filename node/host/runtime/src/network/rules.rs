@@ -14,15 +14,15 @@ use std::collections::BTreeSet;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use futures::TryStreamExt as _;
-use rtnetlink::packet_route::IpProtocol;
 use rtnetlink::packet_route::route::{RouteProtocol, RouteScope, RouteType};
 use rtnetlink::packet_route::rule::{RuleAction, RuleAttribute, RuleMessage, RulePortRange};
-use rtnetlink::{Error, Handle, IpVersion, RouteMessageBuilder};
-use tokio::task::JoinHandle;
+use rtnetlink::packet_route::{AddressFamily, IpProtocol};
+use rtnetlink::{Error, Handle, RouteMessageBuilder, RuleMessageBuilder};
+use tokio_util::task::AbortOnDropHandle;
 use tracing::warn;
 
-use super::marks;
+use super::{marks, tap};
+use crate::netlink::dump;
 
 /// Rule priorities. Returns come first, because a container in an internal network must reply to its clients too.
 const RETURNS: u32 = 93;
@@ -38,17 +38,18 @@ const TABLE: u32 = 93;
 /// have IPv6 addresses.
 pub(crate) async fn seal(device: &str, has_ipv6: bool) -> io::Result<()> {
     let rules = Rules::open()?;
-    let new = || {
-        let rule = rules.new_rule(SEALS, RuleAction::Unreachable);
-        rule.input_interface(device.to_owned())
+    let new = |family| {
+        let mut rule = new_rule(SEALS, RuleAction::Unreachable).input_interface(device);
+        rule.get_mut().header.family = family;
+        rules.add(rule)
     };
     // A host without IPv6 forwards no IPv6 traffic anyway.
-    match added(new().v6().execute().await) {
+    match new(AddressFamily::Inet6).await {
         Err(error) if has_ipv6 && super::has_ipv6() => return Err(error),
         Err(error) => tracing::debug!(%error, device, "no rule for IPv6"),
         Ok(()) => {}
     }
-    added(new().v4().execute().await)?;
+    new(AddressFamily::Inet).await?;
     for program in &FILTERS[..=usize::from(has_ipv6)] {
         if !filter(program, "-C", device).await {
             filter(program, "-A", device).await;
@@ -71,7 +72,7 @@ pub(crate) async fn unseal(device: &str) {
     for program in FILTERS {
         filter(program, "-D", device).await;
     }
-    let name = RuleAttribute::Iifname(device.to_owned());
+    let name = RuleAttribute::IifName(device.to_owned());
     let chosen = |rule: &RuleMessage| rule.attributes.contains(&name);
     let removed = match Rules::open() {
         Ok(rules) => rules.remove(SEALS, chosen).await,
@@ -85,23 +86,16 @@ pub(crate) async fn unseal(device: &str) {
 /// Routes a container's TCP packets from this port back to the proxy.
 pub(crate) async fn bring_back(container: impl Into<IpAddr>, port: u16) -> io::Result<()> {
     let (container, rules) = (container.into(), Rules::open()?);
-    let mut rule = rules.new_rule(RETURNS, RuleAction::ToTable).table_id(TABLE);
-    let range = RulePortRange {
-        start: port,
-        end: port,
-    };
-    let attributes = &mut rule.message_mut().attributes;
-    attributes.push(RuleAttribute::IpProtocol(IpProtocol::Tcp));
-    attributes.push(RuleAttribute::SourcePortRange(range));
-    match container {
-        IpAddr::V4(container) => {
-            rules.add_table().await?;
-            added(rule.v4().source_prefix(container, 32).execute().await)
-        }
-        IpAddr::V6(container) => {
-            rules.add_ipv6_table().await?;
-            added(rule.v6().source_prefix(container, 128).execute().await)
-        }
+    let rule = new_rule(RETURNS, RuleAction::ToTable)
+        .table_id(TABLE)
+        .ip_protocol(IpProtocol::Tcp)
+        .source_port_range(RulePortRange::new(port, port));
+    if container.is_ipv4() {
+        rules.add_table().await?;
+        rules.add(rule.source_prefix(container, 32)).await
+    } else {
+        rules.add_ipv6_table().await?;
+        rules.add(rule.source_prefix(container, 128)).await
     }
 }
 
@@ -109,9 +103,9 @@ pub(crate) async fn bring_back(container: impl Into<IpAddr>, port: u16) -> io::R
 pub(crate) async fn bring_back_marked(container: Ipv4Addr) -> io::Result<()> {
     let rules = Rules::open()?;
     rules.add_table().await?;
-    let rule = rules.new_rule(RETURNS, RuleAction::ToTable).table_id(TABLE);
-    let rule = rule.fw_mark(marks::MARK).v4();
-    added(rule.source_prefix(container, 32).execute().await)
+    let rule = new_rule(RETURNS, RuleAction::ToTable).table_id(TABLE);
+    let rule = rule.fw_mark(marks::MARK);
+    rules.add(rule.source_prefix(container.into(), 32)).await
 }
 
 /// Removes the return rules of all other containers.
@@ -143,9 +137,7 @@ impl Installed {
 }
 
 pub(crate) async fn installed() -> io::Result<Installed> {
-    let rules = Rules::open()?;
-    let found = rules.handle.rule().get(IpVersion::V4).execute();
-    let found: Vec<RuleMessage> = found.try_collect().await.map_err(to_io)?;
+    let found = Rules::open()?.list(AddressFamily::Inet).await?;
     let mut installed = Installed::default();
     for rule in found {
         let has = |priority| rule.attributes.contains(&RuleAttribute::Priority(priority));
@@ -155,7 +147,7 @@ pub(crate) async fn installed() -> io::Result<Installed> {
                 RuleAttribute::Source(IpAddr::V4(container)) if returns => {
                     installed.returns.insert(container);
                 }
-                RuleAttribute::Iifname(device) if seals => drop(installed.seals.insert(device)),
+                RuleAttribute::IifName(device) if seals => drop(installed.seals.insert(device)),
                 _ => {}
             }
         }
@@ -163,53 +155,57 @@ pub(crate) async fn installed() -> io::Result<Installed> {
     Ok(installed)
 }
 
-struct Rules {
-    handle: Handle,
-    connection: JoinHandle<()>,
+fn new_rule(priority: u32, action: RuleAction) -> RuleMessageBuilder<IpAddr> {
+    RuleMessageBuilder::<IpAddr>::new()
+        .protocol(RouteProtocol::Other(PROTOCOL))
+        .action(action)
+        .table_id(0)
+        .priority(priority)
 }
 
-impl Drop for Rules {
-    fn drop(&mut self) {
-        self.connection.abort();
-    }
+struct Rules {
+    handle: Handle,
+    _connection: AbortOnDropHandle<()>,
 }
 
 impl Rules {
     fn open() -> io::Result<Self> {
-        let (connection, handle, _messages) = rtnetlink::new_connection()?;
+        let (handle, _connection) = tap::connect()?;
         Ok(Self {
             handle,
-            connection: tokio::spawn(connection),
+            _connection,
         })
     }
 
-    fn new_rule(&self, priority: u32, action: RuleAction) -> rtnetlink::RuleAddRequest {
-        let mut rule = self.handle.rule().add();
-        let attributes = &mut rule.message_mut().attributes;
-        attributes.push(RuleAttribute::Protocol(RouteProtocol::Other(PROTOCOL)));
-        rule.action(action).table_id(0).priority(priority)
+    async fn list(&self, family: AddressFamily) -> io::Result<Vec<RuleMessage>> {
+        let found = dump(|| self.handle.rule().dump().match_family(family).execute());
+        found.await.map_err(to_io)
+    }
+
+    async fn add(&self, rule: RuleMessageBuilder<IpAddr>) -> io::Result<()> {
+        added(self.handle.rule().add(rule.build()).execute().await)
     }
 
     async fn add_table(&self) -> io::Result<()> {
-        let route = RouteMessageBuilder::<Ipv4Addr>::new()
+        let route = RouteMessageBuilder::<Ipv4Addr>::new_static()
             .destination_prefix(Ipv4Addr::UNSPECIFIED, 0)
             .output_interface(loopback())
             .table_id(TABLE)
             .protocol(RouteProtocol::Other(PROTOCOL))
             .scope(RouteScope::Host)
             .kind(RouteType::Local);
-        let added = self.handle.route().add(route.build()).replace();
+        let added = self.handle.route().replace(route.build());
         added.execute().await.map_err(to_io)
     }
 
     async fn add_ipv6_table(&self) -> io::Result<()> {
-        let route = RouteMessageBuilder::<Ipv6Addr>::new()
+        let route = RouteMessageBuilder::<Ipv6Addr>::new_static()
             .destination_prefix(Ipv6Addr::UNSPECIFIED, 0)
             .output_interface(loopback())
             .table_id(TABLE)
             .protocol(RouteProtocol::Other(PROTOCOL))
             .kind(RouteType::Local);
-        let added = self.handle.route().add(route.build()).replace();
+        let added = self.handle.route().replace(route.build());
         added.execute().await.map_err(to_io)
     }
 
@@ -219,9 +215,8 @@ impl Rules {
             RuleAttribute::Priority(priority),
             RuleAttribute::Protocol(RouteProtocol::Other(PROTOCOL)),
         ];
-        for family in [IpVersion::V4, IpVersion::V6] {
-            let found = self.handle.rule().get(family).execute();
-            let found: Vec<RuleMessage> = found.try_collect().await.map_err(to_io)?;
+        for family in [AddressFamily::Inet, AddressFamily::Inet6] {
+            let found = self.list(family).await?;
             let is_ours = |rule: &RuleMessage| ours.iter().all(|a| rule.attributes.contains(a));
             for rule in found.into_iter().filter(|r| is_ours(r) && chosen(r)) {
                 let removed = self.handle.rule().del(rule).execute();
@@ -269,13 +264,12 @@ pub(crate) mod tests {
 
     /// Counts the seal rules of a bridge.
     pub(crate) async fn seals(device: &str) -> usize {
-        count(SEALS, RuleAttribute::Iifname(device.to_owned())).await
+        count(SEALS, RuleAttribute::IifName(device.to_owned())).await
     }
 
     async fn count(priority: u32, attribute: RuleAttribute) -> usize {
         let rules = Rules::open().unwrap();
-        let found = rules.handle.rule().get(IpVersion::V4).execute();
-        let found: Vec<RuleMessage> = found.try_collect().await.unwrap();
+        let found = rules.list(AddressFamily::Inet).await.unwrap();
         let wanted = [RuleAttribute::Priority(priority), attribute];
         let has_all = |rule: &&RuleMessage| wanted.iter().all(|a| rule.attributes.contains(a));
         found.iter().filter(has_all).count()

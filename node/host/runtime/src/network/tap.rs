@@ -5,7 +5,7 @@ use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
 
 use dunlin_state::model::Segment;
-use futures::TryStreamExt;
+use futures::{FutureExt as _, TryStreamExt};
 use rtnetlink::packet_route::link::{LinkAttribute, LinkMessage};
 use rtnetlink::{Handle, LinkUnspec};
 use rustix::fs::{Mode, OFlags};
@@ -70,7 +70,7 @@ pub(crate) async fn attach(segment: &Segment, bridge: &str) -> io::Result<()> {
     {
         return Ok(());
     }
-    let mut change = LinkUnspec::new_with_index(tap.header.index)
+    let mut change = LinkUnspec::new_with_ifindex(tap.header.index)
         .address(MAC.to_vec())
         .controller(bridge.header.index)
         .up()
@@ -88,16 +88,23 @@ pub(crate) async fn attach(segment: &Segment, bridge: &str) -> io::Result<()> {
 pub(crate) async fn delete(device: &str) -> io::Result<()> {
     let (handle, _connection) = connect()?;
     let index = find(&handle, device).await?.header.index;
-    handle.link().del(index).execute().await.map_err(to_io)
+    handle
+        .link()
+        .del_ifindex(index)
+        .execute()
+        .await
+        .map_err(to_io)
 }
 
 pub(crate) fn connect() -> io::Result<(Handle, AbortOnDropHandle<()>)> {
     let (connection, handle, _messages) = rtnetlink::new_connection()?;
-    Ok((handle, AbortOnDropHandle::new(tokio::spawn(connection))))
+    // If the connection fails, so do its requests.
+    let connection = tokio::spawn(connection.map(drop));
+    Ok((handle, AbortOnDropHandle::new(connection)))
 }
 
 pub(crate) async fn find(handle: &Handle, name: &str) -> io::Result<LinkMessage> {
-    let mut found = handle.link().get().match_name(name.to_owned()).execute();
+    let mut found = handle.link().dump().match_name(name).execute();
     Ok(found
         .try_next()
         .await

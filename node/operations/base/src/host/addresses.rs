@@ -10,15 +10,12 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::time::Duration;
 use std::{fs, io};
 
+use dunlin_runtime::netlink::{dump, own_address};
 use futures::TryStreamExt as _;
-use rtnetlink::constants::{
-    RTMGRP_IPV4_IFADDR, RTMGRP_IPV4_ROUTE, RTMGRP_IPV6_IFADDR, RTMGRP_IPV6_ROUTE, RTMGRP_LINK,
-};
 use rtnetlink::packet_route::address::{
     AddressAttribute, AddressFlags, AddressMessage, AddressScope,
 };
 use rtnetlink::packet_route::link::{LinkAttribute, LinkFlags, LinkMessage};
-use rtnetlink::sys::protocols::NETLINK_ROUTE;
 use rtnetlink::sys::{AsyncSocket as _, AsyncSocketExt as _, TokioSocket};
 
 /// Debounce time. An interface that comes up causes about ten messages within this time, and its first address may not
@@ -101,15 +98,15 @@ pub struct Changes(Option<TokioSocket>);
 impl Changes {
     /// Subscribes to link, address and route changes.
     pub fn watch() -> Self {
-        let groups = RTMGRP_LINK
-            | RTMGRP_IPV4_IFADDR
-            | RTMGRP_IPV6_IFADDR
-            | RTMGRP_IPV4_ROUTE
-            | RTMGRP_IPV6_ROUTE;
+        let groups = libc::RTMGRP_LINK
+            | libc::RTMGRP_IPV4_IFADDR
+            | libc::RTMGRP_IPV6_IFADDR
+            | libc::RTMGRP_IPV4_ROUTE
+            | libc::RTMGRP_IPV6_ROUTE;
         let open = || -> io::Result<TokioSocket> {
-            let mut socket = TokioSocket::new(NETLINK_ROUTE)?;
-            let all = rtnetlink::sys::SocketAddr::new(0, groups);
-            socket.socket_mut().bind(&all)?;
+            let socket = TokioSocket::new(libc::NETLINK_ROUTE)?;
+            let all = rtnetlink::sys::SocketAddr::new(0, groups.cast_unsigned());
+            socket.socket_ref().bind(&all)?;
             Ok(socket)
         };
         let socket = open().inspect_err(|error| {
@@ -125,14 +122,13 @@ impl Changes {
             return;
         };
         // An error means that messages were lost, so something has changed.
-        let _anything = socket.recv(&mut Vec::with_capacity(4_096)).await;
+        let _anything = socket.recv_from_full().await;
         let calm = tokio::time::sleep(CALM);
         tokio::pin!(calm);
         loop {
-            let mut rest = Vec::with_capacity(4_096);
             tokio::select! {
                 () = &mut calm => return,
-                _more = socket.recv(&mut rest) => {}
+                _more = socket.recv_from_full() => {}
             }
         }
     }
@@ -141,8 +137,7 @@ impl Changes {
 async fn candidates(members: &[IpAddr]) -> io::Result<Vec<Candidate>> {
     let (connection, handle, _messages) = rtnetlink::new_connection()?;
     let connection = tokio::spawn(connection);
-    let addresses = handle.address().get().execute();
-    let addresses = addresses.try_collect::<Vec<_>>().await;
+    let addresses = dump(|| handle.address().dump().execute()).await;
     // Each container has an interface without such an address, and each start of one is a change. Listing them all
     // would take time in the square of their number.
     let used = addresses.iter().flatten().filter(|m| lasting(m).is_some());
@@ -150,7 +145,7 @@ async fn candidates(members: &[IpAddr]) -> io::Result<Vec<Candidate>> {
     let mut links = BTreeMap::new();
     for index in used {
         // An interface that has just been removed is left out.
-        let mut asked = handle.link().get().match_index(index).execute();
+        let mut asked = handle.link().dump().match_ifindex(index).execute();
         let found = asked.try_next().await.ok().flatten();
         links.extend(found.as_ref().and_then(link));
     }
@@ -196,25 +191,22 @@ pub(super) fn link(message: &LinkMessage) -> Option<(u32, (String, bool))> {
 
 /// The address in a netlink message, if it is global and not temporary.
 pub(super) fn lasting(message: &AddressMessage) -> Option<IpAddr> {
-    let (mut flags, mut local, mut address) = (AddressFlags::empty(), None, None);
-    for attribute in &message.attributes {
-        match attribute {
-            AddressAttribute::Flags(all) => flags = *all,
-            // If the message also has a peer address, `Local` is this host's.
-            AddressAttribute::Local(ip) => local = Some(*ip),
-            AddressAttribute::Address(ip) => address = Some(*ip),
-            _ => {}
-        }
-    }
-    let ip = local.or(address)?;
+    let flags = message
+        .attributes
+        .iter()
+        .find_map(|attribute| match attribute {
+            AddressAttribute::Flags(all) => Some(*all),
+            _ => None,
+        });
+    let ip = own_address(message)?;
     let mut temporary =
-        AddressFlags::Tentative | AddressFlags::Dadfailed | AddressFlags::Deprecated;
+        AddressFlags::Tentative | AddressFlags::DadFailed | AddressFlags::Deprecated;
     if ip.is_ipv6() {
         // For IPv6 this flag marks privacy addresses, which change daily.
         temporary |= AddressFlags::Secondary;
     }
     let is_global = message.header.scope == AddressScope::Universe;
-    (is_global && !flags.intersects(temporary)).then_some(ip)
+    (is_global && flags.is_none_or(|flags| !flags.intersects(temporary))).then_some(ip)
 }
 
 /// The interfaces with a default route, according to the tables in `/proc/net`.

@@ -5,8 +5,9 @@ use std::io;
 use std::net::IpAddr;
 use std::net::Ipv6Addr;
 
+use dunlin_runtime::netlink::dump;
 use futures::TryStreamExt;
-use rtnetlink::packet_route::address::AddressMessage;
+use rtnetlink::packet_route::AddressFamily;
 use rtnetlink::packet_route::link::{LinkAttribute, LinkFlags};
 
 use super::addresses::{is_inner, lasting, link, outer_devices};
@@ -40,7 +41,7 @@ impl Subnet {
 /// The subnets of the interfaces that have a carrier.
 pub async fn list() -> io::Result<Vec<Subnet>> {
     with_netlink(async |handle| {
-        let addresses: Vec<AddressMessage> = handle.address().get().execute().try_collect().await?;
+        let addresses = dump(|| handle.address().dump().execute()).await?;
         let (outer, mut subnets) = (outer_devices(), Vec::new());
         for message in &addresses {
             let Some(own) = lasting(message) else {
@@ -48,13 +49,13 @@ pub async fn list() -> io::Result<Vec<Subnet>> {
             };
             let mut asked = handle
                 .link()
-                .get()
-                .match_index(message.header.index)
+                .dump()
+                .match_ifindex(message.header.index)
                 .execute();
             if let Ok(Some(device)) = asked.try_next().await
                 && let Some((interface, (name, true))) = link(&device)
                 && (outer.contains(&name) || !is_inner(&name))
-                && !device.header.flags.contains(LinkFlags::Noarp)
+                && !device.header.flags.contains(LinkFlags::NoArp)
             {
                 let mut prefix = message.header.prefix_len;
                 if let (IpAddr::V6(own), 128) = (own, prefix) {
@@ -83,13 +84,8 @@ pub async fn list() -> io::Result<Vec<Subnet>> {
 
 /// DHCPv6 gives single addresses, and a route without a gateway says which others are neighbours (RFC 5942).
 async fn on_link(handle: &rtnetlink::Handle, interface: u32, own: Ipv6Addr) -> Option<u8> {
-    let routes: Vec<_> = handle
-        .route()
-        .get(rtnetlink::RouteMessageBuilder::<Ipv6Addr>::new().build())
-        .execute()
-        .try_collect()
-        .await
-        .ok()?;
+    let request = || handle.route().dump().match_family(AddressFamily::Inet6);
+    let routes = dump(|| request().execute()).await.ok()?;
     let direct = routes.iter().filter(|route| {
         let (length, all) = (route.header.destination_prefix_length, &route.attributes);
         (1..128).contains(&length)

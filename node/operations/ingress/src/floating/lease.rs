@@ -8,35 +8,21 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use dunlin_base::host::subnets::{Subnet, with_netlink};
-use futures::TryStreamExt;
-use rtnetlink::packet_route::address::{
-    AddressAttribute, AddressFlags, AddressHeaderFlags, AddressMessage, CacheInfo,
-};
-use rtnetlink::{AddressAddRequest, Handle};
+use dunlin_runtime::netlink::{dump, own_address};
+use rtnetlink::packet_route::address::{AddressFlags, AddressHeaderFlags, AddressMessage};
+use rtnetlink::{AddressMessageBuilder, Handle};
 
 const SECONDS: u32 = 3;
 pub(super) const LIFETIME: Duration = Duration::from_secs(SECONDS as u64);
 
-fn request(handle: &Handle, subnet: &Subnet, address: IpAddr) -> AddressAddRequest {
-    let mut request = handle.address().add(
-        subnet.interface,
-        address,
-        if address.is_ipv4() { 32 } else { 128 },
-    );
-    let mut lifetime = CacheInfo::default();
-    lifetime.ifa_valid = SECONDS;
-    let attributes = &mut request.message_mut().attributes;
-    attributes.retain(|attribute| !matches!(attribute, AddressAttribute::Broadcast(_)));
-    // The probe has been made, and the kernel's own would take another second.
-    attributes.extend([
-        AddressAttribute::CacheInfo(lifetime),
-        AddressAttribute::Flags(AddressFlags::Nodad | AddressFlags::Noprefixroute),
-    ]);
-    request.replace()
-}
-
 pub(super) async fn renew(subnet: &Subnet, address: IpAddr) -> io::Result<()> {
-    with_netlink(async |handle| request(&handle, subnet, address).execute().await).await
+    let lease = AddressMessageBuilder::<IpAddr>::new()
+        .ifindex(subnet.interface)
+        .address(address, if address.is_ipv4() { 32 } else { 128 })
+        .lifetimes(0, SECONDS)
+        // The probe has been made, and the kernel's own would take another second.
+        .flags(AddressFlags::NoDad | AddressFlags::NoPrefixRoute);
+    with_netlink(async |handle| handle.address().replace(lease.build()).execute().await).await
 }
 
 async fn find(
@@ -44,17 +30,11 @@ async fn find(
     subnet: &Subnet,
     address: IpAddr,
 ) -> Result<Option<AddressMessage>, rtnetlink::Error> {
-    let asked = handle
-        .address()
-        .get()
-        .set_link_index_filter(subnet.interface)
-        .set_address_filter(address);
-    let found: Vec<_> = asked.execute().try_collect().await?;
+    let request = || handle.address().dump().match_ifindex(subnet.interface);
+    let found = dump(|| request().execute()).await?;
     Ok(found.into_iter().find(|message| {
-        message
-            .header
-            .flags
-            .contains(AddressHeaderFlags::Deprecated)
+        let flags = message.header.flags;
+        own_address(message) == Some(address) && flags.contains(AddressHeaderFlags::Deprecated)
     }))
 }
 

@@ -6,7 +6,6 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use dunlin_clients::mac_of;
 use dunlin_state::model::{DIRECT_PORT, PrivateRoutes, Segment};
-use futures::TryStreamExt as _;
 use rtnetlink::packet_route::AddressFamily;
 use rtnetlink::packet_route::address::AddressAttribute;
 use rtnetlink::packet_route::link::{LinkAttribute, LinkFlags, LinkMessage};
@@ -21,6 +20,7 @@ use super::super::interlock::Interlock;
 use super::super::rules::to_io;
 use super::super::tap;
 use super::plan::{Plan, proxy_address};
+use crate::netlink::dump;
 use crate::network::tools;
 
 pub(super) const PREFIX: &str = "vx-";
@@ -85,7 +85,7 @@ impl Entry {
         let (mut mac, mut ip) = (None, None);
         for attribute in &message.attributes {
             match attribute {
-                NeighbourAttribute::LinkLocalAddress(bytes) => mac = Mac::try_from(&bytes[..]).ok(),
+                NeighbourAttribute::LinkLayerAddress(bytes) => mac = Mac::try_from(&bytes[..]).ok(),
                 NeighbourAttribute::Destination(NeighbourAddress::Inet(address)) => {
                     ip = Some(*address);
                 }
@@ -124,9 +124,9 @@ impl Entry {
         (message.header.family, message.header.flags) = (family, flags);
         message.header.ifindex = index;
         // For a bridge, a permanent entry is an address of the host itself.
-        message.header.state = ip.map_or(NeighbourState::Noarp, |_| NeighbourState::Permanent);
+        message.header.state = ip.map_or(NeighbourState::NoArp, |_| NeighbourState::Permanent);
         let to = ip.map(|ip| NeighbourAttribute::Destination(NeighbourAddress::Inet(ip)));
-        message.attributes = vec![NeighbourAttribute::LinkLocalAddress(mac.to_vec())];
+        message.attributes = vec![NeighbourAttribute::LinkLayerAddress(mac.to_vec())];
         message.attributes.extend(to);
         message
     }
@@ -152,8 +152,8 @@ impl Kernel {
         private: &PrivateRoutes,
         usual: Option<SocketAddr>,
     ) -> io::Result<Option<Ipv4Addr>> {
-        let all = self.handle.address().get().execute();
-        let all: Vec<_> = all.try_collect().await.map_err(to_io)?;
+        let all = dump(|| self.handle.address().dump().execute());
+        let all = all.await.map_err(to_io)?;
         let found = all.iter().filter_map(|message| {
             let mut attributes = message.attributes.iter();
             let is_of_containers = attributes.clone().any(|attribute| {
@@ -170,8 +170,8 @@ impl Kernel {
 
     /// Dunlin's VXLAN devices by their names.
     async fn devices(&self) -> io::Result<BTreeMap<String, u32>> {
-        let links = self.handle.link().get().execute();
-        let links: Vec<LinkMessage> = links.try_collect().await.map_err(to_io)?;
+        let links = dump(|| self.handle.link().dump().execute());
+        let links = links.await.map_err(to_io)?;
         let named = links.into_iter().filter_map(|link| {
             let mut attributes = link.attributes.into_iter();
             attributes.find_map(|attribute| match attribute {
@@ -187,9 +187,9 @@ impl Kernel {
     async fn entries(&self, devices: &BTreeSet<u32>) -> io::Result<BTreeSet<(u32, Entry)>> {
         let mut entries = BTreeSet::new();
         for family in [AddressFamily::Bridge, AddressFamily::Inet] {
-            let mut request = self.handle.neighbours().get();
-            request.message_mut().header.family = family;
-            let all: Vec<_> = request.execute().try_collect().await.map_err(to_io)?;
+            let neighbours = self.handle.neighbour();
+            let all = dump(|| neighbours.dump().match_family(family).execute());
+            let all = all.await.map_err(to_io)?;
             let ours = all
                 .iter()
                 .filter(|one| devices.contains(&one.header.ifindex));
@@ -216,7 +216,7 @@ impl Kernel {
         let wanted: BTreeSet<String> = plan.keys().map(name).collect();
         for (name, index) in self.devices().await? {
             if !wanted.contains(&name) {
-                let deletion = self.handle.link().del(index);
+                let deletion = self.handle.link().del_ifindex(index);
                 deletion.execute().await.map_err(to_io)?;
             }
         }
@@ -251,7 +251,7 @@ impl Kernel {
                 }
                 return self.receive_answers(&known, host).await.map(Some);
             }
-            let deletion = links.del(known.header.index);
+            let deletion = links.del_ifindex(known.header.index);
             deletion.execute().await.map_err(to_io)?;
         }
         let Some(bridge) = bridge else {
@@ -265,7 +265,7 @@ impl Kernel {
             .learning(false)
             .proxy(true)
             .mtu(mtu(&bridge))
-            .append_extra_attribute(address)
+            .append_attribute(address)
             .controller(bridge.header.index)
             .down();
         links.add(new.build()).execute().await.map_err(to_io)?;
@@ -277,14 +277,14 @@ impl Kernel {
         let port = links.set_port(port.learning(false).hairpin(true).build());
         port.execute().await.map_err(to_io)?;
         interlock(&name).await?;
-        let up = links.set(LinkUnspec::new_with_index(link.header.index).up().build());
+        let up = links.set(LinkUnspec::new_with_ifindex(link.header.index).up().build());
         up.execute().await.map_err(to_io)?;
         self.receive_answers(&link, host).await.map(Some)
     }
 
     /// Makes the proxy's address local. A route, unlike an address, is never chosen as a source or advertised.
     async fn receive_answers(&self, link: &LinkMessage, host: Ipv4Addr) -> io::Result<Device> {
-        let route = RouteMessageBuilder::<Ipv4Addr>::new()
+        let route = RouteMessageBuilder::<Ipv4Addr>::new_static()
             .destination_prefix(proxy_address(host), 32)
             .output_interface(link.header.index)
             .priority(link.header.index)
@@ -318,13 +318,12 @@ impl Kernel {
             return Ok(());
         }
         let (present, wanted) = (self.entries(&devices).await?, BTreeSet::from_iter(wanted));
-        let (neighbours, mut outcome) = (self.handle.neighbours(), Ok(()));
+        let (neighbours, mut outcome) = (self.handle.neighbour(), Ok(()));
         for (index, entry) in present.iter().rev().filter(|one| !wanted.contains(one)) {
             outcome = outcome.and(neighbours.del(entry.message(*index)).execute().await);
         }
         for (index, entry) in wanted.difference(&present) {
-            let mut request = neighbours.add_bridge(*index, &[]).replace();
-            *request.message_mut() = entry.message(*index);
+            let request = neighbours.replace(entry.message(*index));
             outcome = outcome.and(request.execute().await);
         }
         outcome.map_err(to_io)

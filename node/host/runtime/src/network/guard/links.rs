@@ -7,11 +7,11 @@ use std::net::Ipv4Addr;
 use std::os::fd::AsFd as _;
 
 use dunlin_state::model::Cidr;
-use futures::TryStreamExt as _;
 use rtnetlink::Handle;
 use rtnetlink::packet_route::link::{InfoKind, LinkAttribute, LinkInfo};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
+use crate::netlink::dump;
 use crate::network::tap;
 
 /// A port of a bridge that leads to a container.
@@ -40,7 +40,7 @@ pub(crate) struct Links(BTreeMap<u32, Link>);
 
 impl Links {
     async fn read(handle: &Handle) -> Result<Self, String> {
-        let all: Result<Vec<_>, _> = handle.link().get().execute().try_collect().await;
+        let all = dump(|| handle.link().dump().execute()).await;
         let all = all.map_err(|error| format!("the interfaces cannot be listed: {error}"))?;
         let links = all.into_iter().map(|message| {
             let mut link = Link::default();
