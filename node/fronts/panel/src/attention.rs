@@ -3,13 +3,13 @@
 
 use dunlin_api::{ClusterStatus, Finding, Level, Node, NodeState, Replica};
 use dunlin_model::PanelSite;
-use maud::{Markup, Render as _, html};
+use maud::{Html, ToHtml as _, html};
 
 use crate::frame::Frame;
 use crate::hints::{self, linked};
 use crate::lost_data::LostData;
 use crate::overview::Overview;
-use crate::parts::{command, node_link, node_path, path, prose};
+use crate::parts::{command, is_blank, node_link, node_path, path, prose};
 use crate::state::{State, of_level};
 use crate::words::{self, sentence};
 
@@ -18,9 +18,9 @@ const MOST: usize = 8;
 
 pub(crate) struct Item {
     state: State,
-    title: Markup,
-    reason: Markup,
-    button: Markup,
+    title: Html,
+    reason: Html,
+    button: Html,
     command: String,
 }
 
@@ -70,7 +70,7 @@ pub(crate) fn find(of: &Overview, frame: &Frame) -> Vec<Item> {
     items
 }
 
-pub(crate) fn section(items: &[Item]) -> Markup {
+pub(crate) fn section(items: &[Item]) -> Html {
     html! {
         section aria-labelledby="todo" {
             div.bar { h2 #todo { "Needs attention" } }
@@ -91,7 +91,7 @@ pub(crate) fn section(items: &[Item]) -> Markup {
 }
 
 /// What needs no action.
-pub(crate) fn notes(status: &ClusterStatus) -> Markup {
+pub(crate) fn notes(status: &ClusterStatus) -> Html {
     html! {
         @for finding in status.expected.iter().take(MOST) {
             p.note.soft { "Expected until " (words::clock(finding.expected_until.unwrap_or_default())) ": " (finding.title) "." }
@@ -100,7 +100,7 @@ pub(crate) fn notes(status: &ClusterStatus) -> Markup {
     }
 }
 
-pub(crate) fn risks(risks: &[Finding]) -> Markup {
+pub(crate) fn risks(risks: &[Finding]) -> Html {
     html! {
         section aria-labelledby="risks" {
             div.bar { h2 #risks { "Open risks" } }
@@ -163,7 +163,7 @@ fn incident(finding: &Finding) -> Item {
 }
 
 /// The affected services, the program's last lines and the next step.
-pub(crate) fn details(finding: &Finding) -> Markup {
+pub(crate) fn details(finding: &Finding) -> Html {
     html! {
         @if !finding.affects.is_empty() { "This affects " (words::list(&finding.affects, 5)) ". " }
         @if !finding.last_lines.is_empty() {
@@ -204,7 +204,7 @@ fn lost(node: &Node, of: &Overview, now: u64) -> Option<Item> {
             Some(Item {
                 state: State::Lost,
                 title: title("is lost"),
-                reason: reason.render(),
+                reason: reason.to_html(),
                 button: button("See what it ran"),
                 command,
             })
@@ -212,7 +212,8 @@ fn lost(node: &Node, of: &Overview, now: u64) -> Option<Item> {
         NodeState::Suspect => Some(Item {
             state: State::Wait,
             title: title("does not answer"),
-            reason: "If this continues, the others take over its replicas within seconds.".render(),
+            reason: "If this continues, the others take over its replicas within seconds."
+                .to_html(),
             button: button("See what it runs"),
             command,
         }),
@@ -221,7 +222,7 @@ fn lost(node: &Node, of: &Overview, now: u64) -> Option<Item> {
             (until < now.saturating_sub(hours)).then(|| Item {
                 state: State::Wait,
                 title: title("is still in maintenance"),
-                reason: "Its window is over.".render(),
+                reason: "Its window is over.".to_html(),
                 button: button("See the node"),
                 command: format!("dunlin uncordon {}", words::shell_word(&node.name)),
             })
@@ -254,7 +255,7 @@ fn stranded(lost: &[LostData<'_>], of: &Overview, frame: &Frame) -> Item {
             @for project in lost { (project.reason()) br; }
             @if !others.is_empty() { "Also down: " (words::list(&others, 10)) ". Mounted folders of that host have no copy." }
         },
-        button: if buttons.0.is_empty() {
+        button: if is_blank(&buttons) {
             html! { a.button href="/volumes" { "See volumes" } }
         } else {
             buttons

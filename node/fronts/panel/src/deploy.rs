@@ -1,7 +1,7 @@
 //! The editor of a project: its Compose file, variables, mounted files and secrets, beside the plan.
 
 use dunlin_api::{ErrorBody, FileKind, ProjectEdit, ProjectKey, StoredFile, StoredFiles};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::forms::{Fields, hidden};
 use crate::frame::{Frame, Screen, Writes};
@@ -60,7 +60,7 @@ impl Deploy {
         self.stored.files.iter().find(|file| file.name == name)
     }
 
-    pub fn page(&self, frame: &Frame) -> Markup {
+    pub fn page(&self, frame: &Frame) -> Html {
         let title = match (&self.answer, &self.project) {
             (Some(Ok(plan)), _) => format!("Deploy {}", plan.project.project),
             (_, Some(project)) => format!("Edit {project}"),
@@ -91,7 +91,7 @@ impl Deploy {
         frame.page(Some(Screen::Deploy), &title, false, content)
     }
 
-    fn remarks(&self, project: &ProjectKey, now: u64) -> Markup {
+    fn remarks(&self, project: &ProjectKey, now: u64) -> Html {
         let StoredFiles {
             history,
             version,
@@ -115,7 +115,7 @@ impl Deploy {
         }
     }
 
-    fn files(&self, frame: &Frame) -> Markup {
+    fn files(&self, frame: &Frame) -> Html {
         let fields = &self.fields;
         html! {
             div.fields {
@@ -152,7 +152,7 @@ impl Deploy {
         }
     }
 
-    fn new_file(&self) -> Markup {
+    fn new_file(&self) -> Html {
         let fields = &self.fields;
         let content = html! {
             (fields.optional("new_name", "Path, as in the Compose file", "config/app.conf"))
@@ -167,7 +167,7 @@ impl Deploy {
         )
     }
 
-    fn file(&self, name: &str) -> Markup {
+    fn file(&self, name: &str) -> Html {
         let kind = self.stored_file(name).map(|file| file.kind);
         let (label, example) = match kind {
             Some(FileKind::Secret) => (
@@ -196,11 +196,11 @@ impl Deploy {
     }
 
     /// Fields that “Plan” writes into the files.
-    fn helper(&self, id: &str, title: &str, is_filled: bool, fields: Markup) -> Markup {
+    fn helper(&self, id: &str, title: &str, is_filled: bool, fields: Html) -> Html {
         html! { details.helper id=(id) open[is_filled || self.fields.get("open") == id] { summary { (title) } div.fields { (fields) } } }
     }
 
-    fn host(&self) -> Markup {
+    fn host(&self) -> Html {
         let fields = &self.fields;
         html! {
             (fields.choose("host_service", "Service", &self.services))
@@ -210,7 +210,7 @@ impl Deploy {
         }
     }
 
-    fn backup(&self) -> Markup {
+    fn backup(&self) -> Html {
         let (fields, volumes) = (
             &self.fields,
             self.volumes
@@ -231,7 +231,7 @@ impl Deploy {
 }
 
 /// Renders an error in the files, with a button for each way out.
-fn fault(error: &ErrorBody) -> Markup {
+fn fault(error: &ErrorBody) -> Html {
     html! {
         (failure(error))
         @for choice in &error.choices {

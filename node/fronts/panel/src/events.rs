@@ -2,7 +2,7 @@
 
 use dunlin_api::Verb;
 use dunlin_api::{AlertList, AlertReceiver, EventRecord, OpenAlert};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::frame::{Frame, Screen};
 use crate::parts::{command, empty, prose, status};
@@ -30,7 +30,7 @@ pub struct Events {
 }
 
 impl Events {
-    pub fn page(&self, frame: &Frame) -> Markup {
+    pub fn page(&self, frame: &Frame) -> Html {
         let open = &self.alerts.open;
         let title = match open.len() {
             0 => "No alert is open".to_owned(),
@@ -66,7 +66,7 @@ impl Events {
             .collect()
     }
 
-    fn events(&self, now: u64) -> Markup {
+    fn events(&self, now: u64) -> Html {
         let shown = self.shown();
         let days = shown.chunk_by(|one, other| words::is_same_day(one.at, other.at));
         html! {
@@ -97,7 +97,7 @@ impl Events {
         }
     }
 
-    fn receivers(&self, frame: &Frame) -> Markup {
+    fn receivers(&self, frame: &Frame) -> Html {
         html! {
             section aria-labelledby="told" {
                 div.bar { h2 #told { a href="/settings/receivers" { "Receivers" } } }
@@ -112,7 +112,7 @@ impl Events {
     }
 }
 
-fn alerts(open: &[OpenAlert], now: u64) -> Markup {
+fn alerts(open: &[OpenAlert], now: u64) -> Html {
     html! {
         section aria-labelledby="alerts" {
             h2 #alerts class="hide" { "Alerts" }
@@ -129,7 +129,7 @@ fn alerts(open: &[OpenAlert], now: u64) -> Markup {
     }
 }
 
-fn row(event: &EventRecord) -> Markup {
+fn row(event: &EventRecord) -> Html {
     let (state, kind) = match (event.missing, event.warning) {
         (true, _) => (State::Lost, "missing:"),
         (_, true) => (State::Wait, "look at this:"),
@@ -144,7 +144,7 @@ fn row(event: &EventRecord) -> Markup {
     }
 }
 
-fn receiver(receiver: &AlertReceiver, frame: &Frame) -> Markup {
+fn receiver(receiver: &AlertReceiver, frame: &Frame) -> Html {
     let name = words::plain(&receiver.name);
     let silent = receiver.silent_until.filter(|until| *until > frame.at);
     let may = |verb| frame.person.may(verb, receiver.secret.namespace());

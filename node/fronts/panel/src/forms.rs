@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use dunlin_api::ErrorBody;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::frame::Frame;
 use crate::parts::{confirmed, failure, prose};
@@ -29,7 +29,7 @@ impl Notice {
     }
 
     /// A page with the notes of an action, since a live page would drop them.
-    pub fn page(frame: &Frame, notes: &[String], back: &str) -> Markup {
+    pub fn page(frame: &Frame, notes: &[String], back: &str) -> Html {
         let content = html! {
             h1 { "Before you go on" }
             @for note in notes { p.gap { (prose(note)) } }
@@ -77,23 +77,23 @@ impl Fields {
             .filter_map(move |(name, value)| Some((name.strip_prefix(prefix)?, value.as_str())))
     }
 
-    fn line(&self, name: &str, label: &str, example: &str, is_required: bool) -> Markup {
+    fn line(&self, name: &str, label: &str, example: &str, is_required: bool) -> Html {
         html! { label.field { span { (label) } input name=(name) value=(self.raw(name)) placeholder=(example) required[is_required] autocapitalize="off" autocomplete="off" spellcheck="false"; } }
     }
 
-    pub(crate) fn required(&self, name: &str, label: &str, example: &str) -> Markup {
+    pub(crate) fn required(&self, name: &str, label: &str, example: &str) -> Html {
         self.line(name, label, example, true)
     }
 
-    pub(crate) fn optional(&self, name: &str, label: &str, example: &str) -> Markup {
+    pub(crate) fn optional(&self, name: &str, label: &str, example: &str) -> Html {
         self.line(name, label, example, false)
     }
 
-    pub(crate) fn password(&self, name: &str, label: &str) -> Markup {
+    pub(crate) fn password(&self, name: &str, label: &str) -> Html {
         html! { label.field { span { (label) } input type="password" name=(name) value=(self.raw(name)) autocomplete="new-password"; } }
     }
 
-    pub(crate) fn area(&self, name: &str, label: &str, example: &str, least_rows: usize) -> Markup {
+    pub(crate) fn area(&self, name: &str, label: &str, example: &str, least_rows: usize) -> Html {
         let rows = (self.raw(name).lines().count() + 1).clamp(least_rows, 32);
         html! {
             label.field.whole {
@@ -110,7 +110,7 @@ impl Fields {
         name: &str,
         label: &str,
         options: impl IntoIterator<Item = (&'a str, &'a str)>,
-    ) -> Markup {
+    ) -> Html {
         html! {
             label.field {
                 span { (label) }
@@ -124,7 +124,7 @@ impl Fields {
         name: &str,
         label: &str,
         values: impl IntoIterator<Item = &'a String>,
-    ) -> Markup {
+    ) -> Html {
         self.select(
             name,
             label,
@@ -134,17 +134,17 @@ impl Fields {
         )
     }
 
-    pub(crate) fn tick(&self, name: &str, label: &str) -> Markup {
+    pub(crate) fn tick(&self, name: &str, label: &str) -> Html {
         html! { label.tick { input type="checkbox" name=(name) checked[self.has(name)]; span { (label) } } }
     }
 }
 
-pub(crate) fn hidden(name: &str, value: impl ToString) -> Markup {
+pub(crate) fn hidden(name: &str, value: impl ToString) -> Html {
     html! { input type="hidden" name=(name) value=(value.to_string()); }
 }
 
 /// A form of the page itself, with fields and one button.
-pub(crate) fn form(frame: &Frame, (act, label): (&str, &str), fields: Markup) -> Markup {
+pub(crate) fn form(frame: &Frame, (act, label): (&str, &str), fields: Html) -> Html {
     html! { form.fields.gap method="post" { (frame.token()) (fields) button name="do" value=(act) { (label) } } }
 }
 
@@ -154,7 +154,7 @@ pub(crate) fn button(
     (act, label): (&str, &str),
     subject: impl ToString,
     question: &str,
-) -> Markup {
+) -> Html {
     html! {
         form.one method="post" {
             (frame.token())
@@ -164,7 +164,7 @@ pub(crate) fn button(
     }
 }
 
-pub(crate) fn result(outcome: &Outcome) -> Markup {
+pub(crate) fn result(outcome: &Outcome) -> Html {
     html! {
         @match outcome {
             None => {},
@@ -180,6 +180,6 @@ pub(crate) fn result(outcome: &Outcome) -> Markup {
 }
 
 /// A value to copy. The keyboard can select text only in a field.
-pub(crate) fn copy(label: &str, value: &str) -> Markup {
+pub(crate) fn copy(label: &str, value: &str) -> Html {
     html! { label.field.whole { span { (label) } input.copy readonly value=(value); } }
 }

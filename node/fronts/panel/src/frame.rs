@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use dunlin_api::ErrorBody;
 use dunlin_api::Verb;
 use dunlin_model::names_namespace;
-use maud::{DOCTYPE, Markup, PreEscaped, html};
+use maud::{DOCTYPE, Html, html};
 
 use crate::{parts, words};
 
@@ -106,8 +106,8 @@ impl Frame {
         screen: Option<Screen>,
         title: &str,
         live: bool,
-        content: Markup,
-    ) -> Markup {
+        content: Html,
+    ) -> Html {
         let current = |one| (screen == Some(one)).then_some("page");
         let body = html! {
             a.skip href="#main" { "Go to the content" }
@@ -138,7 +138,7 @@ impl Frame {
     }
 
     /// The hidden CSRF field for every form that changes state.
-    pub(crate) fn token(&self) -> Markup {
+    pub(crate) fn token(&self) -> Html {
         html! { input type="hidden" name="token" value=(self.token); }
     }
 
@@ -148,7 +148,7 @@ impl Frame {
         let content = html! {
             h1 { (title) }
             p.lead { "Keep this page open until it is done." }
-            section aria-label="Progress" aria-live="polite" { ol.log.notes { (PreEscaped(NOTES)) } }
+            section aria-label="Progress" aria-live="polite" { ol.log.notes { (Html::from_already_escaped_const(NOTES)) } }
             p.note { a href=(back) { "Back" } }
         };
         let page = self.page(None, title, false, content).into_string();
@@ -157,7 +157,7 @@ impl Frame {
     }
 
     /// An error page.
-    pub fn failure(&self, error: &ErrorBody, back: &str) -> Markup {
+    pub fn failure(&self, error: &ErrorBody, back: &str) -> Html {
         let content = html! {
             h1 { "This did not work" }
             section { (parts::failure(error)) }
@@ -171,7 +171,7 @@ impl Frame {
 }
 
 /// An error page without navigation, for users who are not logged in.
-pub fn trouble(edition: &str, title: &str, error: &ErrorBody) -> Markup {
+pub fn trouble(edition: &str, title: &str, error: &ErrorBody) -> Html {
     let body = html! {
         main.login #main {
             p.brand { (brand()) " Dunlin" }
@@ -182,7 +182,7 @@ pub fn trouble(edition: &str, title: &str, error: &ErrorBody) -> Markup {
     document(edition, &format!("{title} – Dunlin"), body)
 }
 
-pub(crate) fn document(edition: &str, title: &str, body: Markup) -> Markup {
+pub(crate) fn document(edition: &str, title: &str, body: Html) -> Html {
     let asset = |name: &str| format!("/assets/{edition}/{name}");
     html! {
         (DOCTYPE)
@@ -201,7 +201,7 @@ pub(crate) fn document(edition: &str, title: &str, body: Markup) -> Markup {
     }
 }
 
-pub(crate) fn brand() -> Markup {
+pub(crate) fn brand() -> Html {
     html! {
         svg viewBox="0 0 24 24" aria-hidden="true" {
             path fill-rule="evenodd" d="M10 3a7 7 0 1 0 0 14 7 7 0 0 0 6.7-5c2.6 .3 4.3 2.6 4.8 6.5 1.2-5.7-.9-9.9-5-10.3A7 7 0 0 0 10 3Zm1.6 3.9a1.3 1.3 0 1 1 0 2.6 1.3 1.3 0 0 1 0-2.6Z" {}

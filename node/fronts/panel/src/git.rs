@@ -1,7 +1,7 @@
 //! A project's git repository: its deploys, their logs, and its settings.
 
 use dunlin_api::{GitLog, GitPhase, ProjectKey, Repository};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::forms::{Fields, Outcome, button, copy, form, result};
 use crate::frame::{Frame, Screen, Writes};
@@ -9,7 +9,7 @@ use crate::parts::{project_path, prose, section, status, table};
 use crate::state::State;
 use crate::words;
 
-pub(crate) fn phase(phase: GitPhase) -> Markup {
+pub(crate) fn phase(phase: GitPhase) -> Html {
     let state = match phase {
         GitPhase::Running => State::Busy,
         GitPhase::Deployed => State::Ok,
@@ -23,7 +23,7 @@ pub(crate) fn phase(phase: GitPhase) -> Markup {
 }
 
 /// The section of the project's page.
-pub(crate) fn deploys(repository: &Repository, previews: &[Repository], frame: &Frame) -> Markup {
+pub(crate) fn deploys(repository: &Repository, previews: &[Repository], frame: &Frame) -> Html {
     let Repository {
         project,
         url,
@@ -78,11 +78,11 @@ pub(crate) fn deploys(repository: &Repository, previews: &[Repository], frame: &
     }
 }
 
-fn cancel(frame: &Frame, run: u64) -> Markup {
+fn cancel(frame: &Frame, run: u64) -> Html {
     html! { div id={ "cancel-" (run) } { (button(frame, ("cancel", "Cancel the deploy"), run, "End the build, or roll back what this commit has changed?")) } }
 }
 
-fn preview_list(of: &Repository, previews: &[Repository]) -> Markup {
+fn preview_list(of: &Repository, previews: &[Repository]) -> Html {
     let rows = previews.iter().map(|one| {
         [
             html! { a href=(project_path(&one.project)) { (words::plain(&one.branch)) } },
@@ -97,7 +97,7 @@ fn preview_list(of: &Repository, previews: &[Repository]) -> Markup {
     section("previews", "Previews", "dunlin git ls", content)
 }
 
-fn deploy_key(key: &str) -> Markup {
+fn deploy_key(key: &str) -> Html {
     copy(
         "Deploy key: add it to the repository on its server, for reading",
         key,
@@ -112,7 +112,7 @@ pub struct GitSettings {
 }
 
 impl GitSettings {
-    pub fn page(&self, frame: &Frame) -> Markup {
+    pub fn page(&self, frame: &Frame) -> Html {
         let title = self.repository.as_ref().map_or_else(
             || "Deploy from git".to_owned(),
             |known| format!("Git settings of {}", known.project),
@@ -134,7 +134,7 @@ impl GitSettings {
         frame.page(Some(Screen::Projects), &title, false, content)
     }
 
-    fn fields(&self, frame: &Frame) -> Markup {
+    fn fields(&self, frame: &Frame) -> Html {
         let fields = &self.fields;
         html! {
             @if self.repository.is_none() {
@@ -160,7 +160,7 @@ impl GitSettings {
         }
     }
 
-    pub fn log_page(frame: &Frame, project: &ProjectKey, log: &GitLog) -> Markup {
+    pub fn log_page(frame: &Frame, project: &ProjectKey, log: &GitLog) -> Html {
         let title = format!("Deploy {} of {project}", log.run);
         let lines =
             html! { samp.last { @for line in log.text.lines() { (words::plain(line)) "\n" } } };
@@ -176,7 +176,7 @@ impl GitSettings {
     }
 }
 
-fn more(known: &Repository, frame: &Frame) -> Markup {
+fn more(known: &Repository, frame: &Frame) -> Html {
     let project = &known.project;
     html! {
         @if let Some(key) = &known.deploy_key { (section("key", "Access", "", deploy_key(key))) }

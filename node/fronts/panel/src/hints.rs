@@ -4,7 +4,7 @@
 
 use dunlin_api::ProjectKey;
 use dunlin_model::{Action, ActionKind, ServiceKey, VolumeId};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::parts::{path, project_path, volume_path};
 
@@ -93,7 +93,7 @@ fn offer(action: &Action) -> Option<(&'static str, String, String)> {
     Some((button, label.replace("{}", &action.subject), address))
 }
 
-pub(crate) fn buttons(actions: &[Action]) -> Option<Markup> {
+pub(crate) fn buttons(actions: &[Action]) -> Option<Html> {
     let offers = Vec::from_iter(actions.iter().filter_map(offer));
     (!offers.is_empty()).then(|| {
         html! { @for (button, _, address) in offers { a.button href=(address) { (button) } " " } }
@@ -129,19 +129,19 @@ fn place(command: &str) -> Option<(String, String)> {
     further.or_else(|| among(actions, &format!("dunlin {}", words.join(" "))))
 }
 
-pub(crate) fn linked(text: &str) -> Markup {
+pub(crate) fn linked(text: &str) -> Html {
     with_links(text, place)
 }
 
 /// A next step with its actions. Without any, it may be the text of another node.
-pub(crate) fn advice(text: &str, actions: &[Action]) -> Markup {
+pub(crate) fn advice(text: &str, actions: &[Action]) -> Html {
     match actions {
         [] => linked(text),
         _ => with_links(text, |command| among(actions.iter().cloned(), command)),
     }
 }
 
-fn with_links(text: &str, place: impl Fn(&str) -> Option<(String, String)>) -> Markup {
+fn with_links(text: &str, place: impl Fn(&str) -> Option<(String, String)>) -> Html {
     let parts = Vec::from_iter(text.split('`'));
     html! {
         @for pair in parts.chunks(2) {

@@ -4,7 +4,7 @@ use dunlin_api::Verb;
 use dunlin_api::routes::{escape, fill};
 use dunlin_api::{JobGraph, JobRun, JobStep, JobSummary};
 use dunlin_model::{Outcome, ServiceKey};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::forms::{Fields, button, form};
 use crate::frame::{Frame, Screen};
@@ -25,7 +25,7 @@ pub(crate) fn job_path(job: &ServiceKey) -> String {
     fill("/jobs/{}/{}", job)
 }
 
-fn state(run: Option<&JobRun>) -> Markup {
+fn state(run: Option<&JobRun>) -> Html {
     let (state, word) = match run.map(|run| (run.outcome, run.active)) {
         None => (State::Off, "has not run"),
         Some((None, 0)) => (State::Wait, "waits"),
@@ -43,7 +43,7 @@ fn took(run: &JobRun, now: u64) -> String {
         .unwrap_or_default()
 }
 
-fn schedule(job: &JobSummary) -> Markup {
+fn schedule(job: &JobSummary) -> Html {
     html! {
         @match &job.schedule {
             _ if !job.running => { "Stopped" },
@@ -54,7 +54,7 @@ fn schedule(job: &JobSummary) -> Markup {
 }
 
 impl Jobs {
-    pub fn page(&self, frame: &Frame) -> Markup {
+    pub fn page(&self, frame: &Frame) -> Html {
         let rows = self.0.iter().map(|job| {
             let last = job.runs.last();
             [
@@ -80,7 +80,7 @@ impl Jobs {
 }
 
 impl Job {
-    pub fn page(&self, frame: &Frame) -> Markup {
+    pub fn page(&self, frame: &Frame) -> Html {
         let (key, none) = (&self.job.service, Fields::default());
         let may_write = frame.person.may(Verb::Run, key.namespace());
         let fields = html! {
@@ -103,7 +103,7 @@ impl Job {
     }
 
     /// Each job stands in the stage after the last job that it needs.
-    fn graph(&self, now: u64) -> Markup {
+    fn graph(&self, now: u64) -> Html {
         let mut stages = Vec::<Vec<&JobStep>>::new();
         for step in &self.graph.steps {
             let needed = stages.iter().rposition(|stage| {
@@ -136,7 +136,7 @@ impl Job {
         }
     }
 
-    fn runs(&self, frame: &Frame, may_write: bool) -> Markup {
+    fn runs(&self, frame: &Frame, may_write: bool) -> Html {
         let rows = self.job.runs.iter().rev().take(MOST_RUNS).map(|run| {
             [
                 html! {

@@ -43,7 +43,7 @@ pub use git::GitSettings;
 pub use jobs::{Job, Jobs};
 pub use login::{Login, onward};
 pub use logs::{LogFilter, log_line, note, outcome};
-pub use maud::Markup;
+pub use maud::Html;
 pub use nodes::Nodes;
 pub use overview::Overview;
 pub use parts::{project_path, volume_path};

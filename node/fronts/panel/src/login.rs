@@ -1,13 +1,13 @@
 //! The login page of a published panel.
 
-use maud::{DOCTYPE, Markup, html};
+use maud::{DOCTYPE, Html, html};
 
 use crate::frame::{brand, document};
 use crate::parts::{command, status};
 use crate::state::State;
 
 /// A page that redirects to `path`, so that the browser treats the navigation as same-site.
-pub fn onward(path: &str) -> Markup {
+pub fn onward(path: &str) -> Html {
     // The path is written anew from plain segments: browsers read `//name` and `/\name` as another site.
     let is_plain = |segment: &&str| {
         segment.starts_with(|c: char| c.is_ascii_alphanumeric())
@@ -41,7 +41,7 @@ pub struct Login {
 }
 
 impl Login {
-    pub fn page(&self) -> Markup {
+    pub fn page(&self) -> Html {
         let body = html! {
             main.login #main {
                 p.brand { (brand()) " Dunlin " span { (self.cluster) } }

@@ -2,7 +2,7 @@
 
 use dunlin_api::{ErrorBody, LogRecord};
 use dunlin_model::Slot;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::parts::prose;
 use crate::words;
@@ -37,7 +37,7 @@ impl LogFilter {
     }
 }
 
-pub fn log_line(record: &LogRecord) -> Markup {
+pub fn log_line(record: &LogRecord) -> Html {
     match record {
         LogRecord::Line {
             slot,
@@ -65,12 +65,12 @@ pub fn log_line(record: &LogRecord) -> Markup {
 }
 
 /// A line from Dunlin itself, not from a replica.
-pub fn note(text: &str) -> Markup {
+pub fn note(text: &str) -> Html {
     html! { li { span {} " " span {} " " span { (prose(text)) } } }
 }
 
 /// The final line of a progress page: success or the error.
-pub fn outcome(done: Result<(), &ErrorBody>) -> Markup {
+pub fn outcome(done: Result<(), &ErrorBody>) -> Html {
     match done {
         Ok(()) => note("Done"),
         Err(error) => html! {

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use dunlin_api::Verb;
 use dunlin_api::{Volume, VolumeCopy, VolumeStandby};
 use dunlin_model::{NodeId, ServiceKey, VolumeKind};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::forms::hidden;
 use crate::frame::Frame;
@@ -124,7 +124,7 @@ impl<'a> LostData<'a> {
         ))
     }
 
-    pub(crate) fn reason(&self) -> Markup {
+    pub(crate) fn reason(&self) -> Html {
         html! {
             (words::list(&self.users(), 3)) " cannot start without the data on it. "
             @for (volume, _) in self.volumes.iter().filter(|(_, remedy)| matches!(remedy, Remedy::None)) {
@@ -146,7 +146,7 @@ impl<'a> LostData<'a> {
     }
 
     /// Empty if nothing can be recovered, or not by this user.
-    pub(crate) fn button(&self, frame: &Frame) -> Markup {
+    pub(crate) fn button(&self, frame: &Frame) -> Html {
         let age = |at| words::span(frame.at.saturating_sub(at));
         html! {
             @if frame.person.may(Verb::Data, self.namespace) && self.volumes.iter().any(|(_, remedy)| !matches!(remedy, Remedy::None)) {

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use dunlin_api::{LanStatus, Node, NodeState, Replica};
 use dunlin_model::{Availability, NodeId, ServiceKey, SlotId};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::frame::{Frame, Person, Screen};
 use crate::parts::{
@@ -37,7 +37,7 @@ pub struct Nodes {
 }
 
 impl Nodes {
-    pub fn page(&self, frame: &Frame) -> Markup {
+    pub fn page(&self, frame: &Frame) -> Html {
         let members = self
             .nodes
             .iter()
@@ -98,7 +98,7 @@ impl Nodes {
         }
     }
 
-    fn table(&self, frame: &Frame) -> Markup {
+    fn table(&self, frame: &Frame) -> Html {
         html! {
             section aria-labelledby="all" {
                 div.bar {
@@ -121,7 +121,7 @@ impl Nodes {
         }
     }
 
-    pub(crate) fn waiting(&self, frame: &Frame) -> Markup {
+    pub(crate) fn waiting(&self, frame: &Frame) -> Html {
         html! {
             @if !self.lan.waiting.is_empty() {
                 section aria-labelledby="waiting" {
@@ -158,7 +158,7 @@ impl Nodes {
         }
     }
 
-    fn row(&self, node: &Node, frame: &Frame) -> Markup {
+    fn row(&self, node: &Node, frame: &Frame) -> Html {
         let (state, text) = of_node(node, frame.at);
         let states: Vec<State> = self
             .on(node.id)
@@ -219,7 +219,7 @@ impl Nodes {
     }
 
     /// The detail view of one node.
-    fn one(&self, node: &Node, frame: &Frame) -> Markup {
+    fn one(&self, node: &Node, frame: &Frame) -> Html {
         let name = words::plain(&node.name);
         let is_lost = node.state == NodeState::Down;
         let ran: Vec<&Replica> = self
@@ -260,7 +260,7 @@ impl Nodes {
     }
 
     /// A table row with a replica's state or, if it is superseded, the state of its replacement.
-    fn now(&self, replica: &Replica) -> Markup {
+    fn now(&self, replica: &Replica) -> Html {
         let is_same = |other: &&Replica| {
             (&other.service, other.slot) == (&replica.service, replica.slot) && !other.superseded
         };
@@ -281,7 +281,7 @@ impl Nodes {
         }
     }
 
-    fn map(&self) -> Markup {
+    fn map(&self) -> Html {
         let mut services: BTreeMap<&ServiceKey, BTreeMap<NodeId, Vec<State>>> = BTreeMap::new();
         for replica in self.replicas.iter().filter(|replica| !replica.superseded) {
             let places = services.entry(&replica.service).or_default();
@@ -315,7 +315,7 @@ impl Nodes {
         }
     }
 
-    fn maintenance(&self) -> Markup {
+    fn maintenance(&self) -> Html {
         let planned: Vec<&Node> = self
             .nodes
             .iter()
@@ -336,7 +336,7 @@ impl Nodes {
     }
 }
 
-fn cell(states: &[State]) -> Markup {
+fn cell(states: &[State]) -> Html {
     let worst = states.iter().min().copied().unwrap_or(State::Ok);
     html! {
         span.pips aria-hidden="true" { @for state in states.iter().take(12) { i class=(state.class()) {} } }
@@ -344,7 +344,7 @@ fn cell(states: &[State]) -> Markup {
     }
 }
 
-fn action(node: &Node, person: &Person, frame: &Frame) -> Markup {
+fn action(node: &Node, person: &Person, frame: &Frame) -> Html {
     let name = words::plain(&node.name);
     let form = |value: &str, text: &str| {
         html! {
@@ -365,7 +365,7 @@ fn action(node: &Node, person: &Person, frame: &Frame) -> Markup {
     }
 }
 
-fn gone(node: &Node, frame: &Frame, is_admin: bool) -> Markup {
+fn gone(node: &Node, frame: &Frame, is_admin: bool) -> Html {
     let name = words::plain(&node.name);
     html! {
         section aria-labelledby="gone" {

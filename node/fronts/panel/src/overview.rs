@@ -7,7 +7,7 @@ use dunlin_api::{
     Volume,
 };
 use dunlin_model::{ProjectKey, QueueStatus, ServiceKey};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::frame::{Frame, Screen};
 use crate::parts::{autoscale, command, empty, node_link, path, pips, project_path, status};
@@ -68,7 +68,7 @@ impl Overview {
         glances.collect()
     }
 
-    pub fn page(&self, frame: &Frame) -> Markup {
+    pub fn page(&self, frame: &Frame) -> Html {
         let glances = self.glances();
         let items = attention::find(self, frame);
         let title = title(&glances);
@@ -86,7 +86,7 @@ impl Overview {
         frame.page(Some(Screen::Overview), &title, true, content)
     }
 
-    fn lead(&self, glances: &[Glance<'_>]) -> Markup {
+    fn lead(&self, glances: &[Glance<'_>]) -> Html {
         let up = self
             .nodes
             .iter()
@@ -113,7 +113,7 @@ impl Overview {
         }
     }
 
-    fn nodes(&self, used: &Used<'_>) -> Markup {
+    fn nodes(&self, used: &Used<'_>) -> Html {
         let is_wide = self.nodes.len() <= WIDE_NODES;
         html! {
             section aria-labelledby="nodes" {
@@ -125,7 +125,7 @@ impl Overview {
         }
     }
 
-    fn node(&self, node: &Node, load: Option<&Load>) -> Markup {
+    fn node(&self, node: &Node, load: Option<&Load>) -> Html {
         let (state, _) = of_node(node, 0);
         let word = match state {
             State::Ok => "up",
@@ -167,7 +167,7 @@ impl Overview {
         }
     }
 
-    fn services(&self, glances: &[Glance<'_>], used: &Used<'_>) -> Markup {
+    fn services(&self, glances: &[Glance<'_>], used: &Used<'_>) -> Html {
         let (ready, wanted) = glances.iter().fold((0, 0), |(ready, wanted), glance| {
             (ready + glance.service.ready, wanted + glance.service.wanted)
         });
@@ -245,7 +245,7 @@ fn title(glances: &[Glance<'_>]) -> String {
     }
 }
 
-fn rows(project: &str, services: &[&Glance<'_>], used: &Used<'_>, with_curves: bool) -> Markup {
+fn rows(project: &str, services: &[&Glance<'_>], used: &Used<'_>, with_curves: bool) -> Html {
     html! {
         tbody {
             @for (at, glance) in services.iter().enumerate() {
@@ -279,7 +279,7 @@ fn memory(glance: &Glance<'_>, used: &Used<'_>) -> Option<u64> {
     (!loads.is_empty()).then(|| loads.iter().sum())
 }
 
-fn replicas(glance: &Glance<'_>) -> Markup {
+fn replicas(glance: &Glance<'_>) -> Html {
     let (ready, wanted) = (glance.service.ready, glance.service.wanted);
     if glance.service.job && wanted == 0 {
         return html! { span.soft { "a job" } };

@@ -3,7 +3,7 @@
 use dunlin_api::routes::{escape, fill};
 use dunlin_api::{AutoscaleStatus, ErrorBody, HttpProxyRoute};
 use dunlin_model::{ProjectKey, ServiceKey, VolumeId};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::hints::linked;
 use crate::state::State;
@@ -13,18 +13,18 @@ use crate::words;
 const MAX_PIPS: usize = 12;
 
 /// A status icon with its text.
-pub(crate) fn status(state: State, text: impl AsRef<str>) -> Markup {
+pub(crate) fn status(state: State, text: impl AsRef<str>) -> Html {
     let text = words::plain(text.as_ref());
     html! { span class={ "s " (state.class()) } { @if text.contains('`') { span { (linked(&text)) } } @else { (text) } } }
 }
 
 /// The equivalent CLI command. One click selects it.
-pub(crate) fn command(text: impl AsRef<str>) -> Markup {
+pub(crate) fn command(text: impl AsRef<str>) -> Html {
     html! { code.cmd { (text.as_ref()) } }
 }
 
 /// A form's button for the action `value`, which asks first. It needs no script.
-pub(crate) fn confirmed(label: &str, value: &str, question: &str) -> Markup {
+pub(crate) fn confirmed(label: &str, value: &str, question: &str) -> Html {
     html! {
         details.ask.removes[value == "remove"] {
             summary.button { (label) }
@@ -35,7 +35,7 @@ pub(crate) fn confirmed(label: &str, value: &str, question: &str) -> Markup {
 }
 
 /// An icon for each state, followed by `text`.
-pub(crate) fn pips(states: &[State], text: impl AsRef<str>) -> Markup {
+pub(crate) fn pips(states: &[State], text: impl AsRef<str>) -> Html {
     html! {
         @if !states.is_empty() && states.len() <= MAX_PIPS {
             span.pips aria-hidden="true" { @for state in states { i class=(state.class()) {} } }
@@ -49,11 +49,11 @@ pub(crate) fn path(service: &ServiceKey) -> String {
     format!("/services/{}/{}", service.namespace(), service.name())
 }
 
-pub(crate) fn service_link(service: &ServiceKey) -> Markup {
+pub(crate) fn service_link(service: &ServiceKey) -> Html {
     html! { a href=(path(service)) { (service) } }
 }
 
-pub(crate) fn node_link(name: &str) -> Markup {
+pub(crate) fn node_link(name: &str) -> Html {
     html! { a href=(node_path(name)) { (words::plain(name)) } }
 }
 
@@ -62,7 +62,7 @@ pub(crate) fn node_path(name: &str) -> String {
 }
 
 /// A usage bar from 0 to 100, with a tick at the amount that services reserve.
-pub(crate) fn gauge(used: u64, reserved: Option<u64>) -> Markup {
+pub(crate) fn gauge(used: u64, reserved: Option<u64>) -> Html {
     html! {
         svg.gauge.high[used >= 85] viewBox="0 0 100 5" preserveAspectRatio="none" aria-hidden="true" {
             rect width=(used) height="5" {}
@@ -72,7 +72,7 @@ pub(crate) fn gauge(used: u64, reserved: Option<u64>) -> Markup {
 }
 
 /// Renders an error with its hint.
-pub(crate) fn failure(error: &ErrorBody) -> Markup {
+pub(crate) fn failure(error: &ErrorBody) -> Html {
     html! {
         div.empty role="alert" {
             // The message repeats the faults in the form of a terminal.
@@ -91,12 +91,12 @@ pub(crate) fn failure(error: &ErrorBody) -> Markup {
 }
 
 /// A sentence of the daemon, with links or code for its `commands`.
-pub(crate) fn prose(text: &str) -> Markup {
+pub(crate) fn prose(text: &str) -> Html {
     linked(&words::sentence(text))
 }
 
 /// A section with its heading, and the command that shows the same.
-pub(crate) fn section(id: &str, title: &str, hint: &str, content: Markup) -> Markup {
+pub(crate) fn section(id: &str, title: &str, hint: &str, content: Html) -> Html {
     html! {
         section id=(id) aria-label=(title) {
             div.bar { h2 { (title) } @if !hint.is_empty() { " " (command(hint)) } }
@@ -105,12 +105,16 @@ pub(crate) fn section(id: &str, title: &str, hint: &str, content: Markup) -> Mar
     }
 }
 
+pub(crate) fn is_blank(html: &Html) -> bool {
+    html.clone().into_string().is_empty()
+}
+
 /// A table whose first column names the rows, or `nothing` without rows. A column without a name holds buttons.
 pub(crate) fn table<const N: usize>(
     columns: [&str; N],
-    rows: impl IntoIterator<Item = [Markup; N]>,
+    rows: impl IntoIterator<Item = [Html; N]>,
     nothing: &str,
-) -> Markup {
+) -> Html {
     let rows = Vec::from_iter(rows);
     html! {
         @if rows.is_empty() {
@@ -127,7 +131,7 @@ pub(crate) fn table<const N: usize>(
                                 } @else if columns[at].is_empty() {
                                     td.act { (cell) }
                                 } @else {
-                                    td data-l=(columns[at]) { @if !cell.0.is_empty() { div { (cell) } } }
+                                    td data-l=(columns[at]) { @if !is_blank(&cell) { div { (cell) } } }
                                 }
                             }
                         }
@@ -138,7 +142,7 @@ pub(crate) fn table<const N: usize>(
     }
 }
 
-pub(crate) fn text(text: impl ToString) -> Markup {
+pub(crate) fn text(text: impl ToString) -> Html {
     html! { (words::plain(&text.to_string())) }
 }
 
@@ -158,7 +162,7 @@ pub fn volume_path(volume: &VolumeId) -> String {
     fill("/volumes/{}/{}", volume)
 }
 
-pub(crate) fn route_link(route: &HttpProxyRoute) -> Markup {
+pub(crate) fn route_link(route: &HttpProxyRoute) -> Html {
     let is_public = route
         .certificate
         .as_ref()
@@ -177,7 +181,7 @@ pub(crate) fn route_link(route: &HttpProxyRoute) -> Markup {
 }
 
 /// A placeholder for an empty list, with the command that adds an entry.
-pub(crate) fn empty(text: &str, hint: &str) -> Markup {
+pub(crate) fn empty(text: &str, hint: &str) -> Html {
     html! { div.empty { p { (text) } @if !hint.is_empty() { (command(hint)) } } }
 }
 

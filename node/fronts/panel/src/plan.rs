@@ -4,7 +4,7 @@ use dunlin_api::{
     DeployPlan, DeployedProject, PlannedChange, PlannedService, PlannedSlot, PlannedStep,
     changed_lines,
 };
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::forms::{Fields, hidden};
 use crate::parts::{command, prose, status};
@@ -45,7 +45,7 @@ impl Plan {
         )
     }
 
-    pub(crate) fn show(&self, fields: &Fields) -> Markup {
+    pub(crate) fn show(&self, fields: &Fields) -> Html {
         let DeployedProject {
             plan,
             notes,
@@ -85,7 +85,7 @@ impl Plan {
 }
 
 /// The note of a warning about a file has an excerpt for terminals, which the page leaves out.
-fn note(text: &str, warning: Option<&dunlin_api::FileWarning>) -> Markup {
+fn note(text: &str, warning: Option<&dunlin_api::FileWarning>) -> Html {
     html! {
         p {
             @if let Some(one) = warning.filter(|one| one.line > 0) { b { (words::plain(&one.file)) ", line " (one.line) ": " } }
@@ -94,7 +94,7 @@ fn note(text: &str, warning: Option<&dunlin_api::FileWarning>) -> Markup {
     }
 }
 
-fn lines(file: &ChangedFile) -> Markup {
+fn lines(file: &ChangedFile) -> Html {
     let name = words::plain(&file.name);
     let Some((before, after)) = &file.texts else {
         return html! { h3 { (name) " " span { "is a secret, and changes" } } };
@@ -114,7 +114,7 @@ fn lines(file: &ChangedFile) -> Markup {
     }
 }
 
-fn planned(plan: &DeployPlan) -> Markup {
+fn planned(plan: &DeployPlan) -> Html {
     let same = plan
         .services
         .iter()
@@ -135,7 +135,7 @@ fn planned(plan: &DeployPlan) -> Markup {
     }
 }
 
-fn change(service: &PlannedService) -> Markup {
+fn change(service: &PlannedService) -> Html {
     let is_new = service.change == PlannedChange::Create;
     html! {
         h3 { (service.service.name()) " " span { @if is_new { "is new" } @else { "changes" } } }
@@ -148,7 +148,7 @@ fn change(service: &PlannedService) -> Markup {
     }
 }
 
-fn step(service: &str, slot: &PlannedSlot) -> Markup {
+fn step(service: &str, slot: &PlannedSlot) -> Html {
     let name = format!("{service}.{}", slot.slot);
     let node = slot
         .node_name

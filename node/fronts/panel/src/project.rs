@@ -8,14 +8,15 @@ use dunlin_api::{
     ServiceSummary, ServiceVerdict, Volume,
 };
 use dunlin_model::{BackupPolicy, VolumeId};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::attention::details;
 use crate::forms::{Fields, button, form};
 use crate::frame::{Frame, Screen};
 use crate::lost_data::LostData;
 use crate::parts::{
-    command, editor_path, empty, path, prose, route_link, section, status, table, text, volume_path,
+    command, editor_path, empty, is_blank, path, prose, route_link, section, status, table, text,
+    volume_path,
 };
 use crate::state::{State, of_level};
 use crate::{git, volume, volumes, words};
@@ -41,7 +42,7 @@ pub struct Project {
 }
 
 impl Project {
-    pub fn page(&self, frame: &Frame) -> Markup {
+    pub fn page(&self, frame: &Frame) -> Html {
         let project = &self.summary.project;
         let (title, may_write) = (
             format!("{project} {}", self.headline()),
@@ -112,7 +113,7 @@ impl Project {
         }
     }
 
-    fn lead(&self, now: u64) -> Markup {
+    fn lead(&self, now: u64) -> Html {
         let ProjectHistory {
             versions, current, ..
         } = &self.history;
@@ -128,7 +129,7 @@ impl Project {
         }
     }
 
-    fn wrong(&self, frame: &Frame) -> Markup {
+    fn wrong(&self, frame: &Frame) -> Html {
         let lost = LostData::all(&self.volumes);
         let verdicts = self.verdicts.iter().filter(|verdict| {
             lost.iter()
@@ -154,7 +155,7 @@ impl Project {
         }
     }
 
-    fn rollout(&self) -> Markup {
+    fn rollout(&self) -> Html {
         let rows = self.services.iter().map(|service| {
             let (key, level) = (&service.service, self.level(service));
             let progress = self.progress(service).filter(|_| service.running && !service.job);
@@ -183,7 +184,7 @@ impl Project {
         )
     }
 
-    fn logs(&self) -> Markup {
+    fn logs(&self) -> Html {
         let lines = html! {
             @for (service, record) in &self.logs {
                 @if let LogRecord::Line { at, text, .. } = record { li { (words::clock(*at)) " " span { (service) } " " span { (words::plain(text)) } } }
@@ -193,14 +194,14 @@ impl Project {
             div data-often {
                 @if self.progress.iter().any(|service| service.per_site.is_some()) {
                     (empty("Each site has its own logs. The page of a service leads to them.", ""))
-                } @else if lines.0.is_empty() { (empty("No service has written a line yet.", "")) }
+                } @else if is_blank(&lines) { (empty("No service has written a line yet.", "")) }
                 @else { ol.log.named tabindex="0" aria-label="Log lines, oldest first" data-end { (lines) } }
             }
         };
         section("logs", "Logs", "", content)
     }
 
-    fn data(&self, frame: &Frame, may_write: bool) -> Markup {
+    fn data(&self, frame: &Frame, may_write: bool) -> Html {
         let rows = self.volumes.iter().map(|one| {
             let saved = one.copies.iter().filter_map(|copy| copy.backed_up).max();
             [
@@ -220,7 +221,7 @@ impl Project {
         }
     }
 
-    fn versions(&self, may_write: bool) -> Markup {
+    fn versions(&self, may_write: bool) -> Html {
         let project = &self.summary.project;
         let rows = self.history.versions.iter().enumerate().map(|(index, version)| {
             [
@@ -242,7 +243,7 @@ impl Project {
         )
     }
 
-    fn actions(&self, frame: &Frame, may_deploy: bool) -> Markup {
+    fn actions(&self, frame: &Frame, may_deploy: bool) -> Html {
         let project = &self.summary.project;
         let (what, stays) = match self.has_manifests {
             true => (
@@ -288,7 +289,7 @@ impl Project {
         section("actions", "Actions", "", content)
     }
 
-    fn secrets(&self, frame: &Frame) -> Markup {
+    fn secrets(&self, frame: &Frame) -> Html {
         let none = Fields::default();
         let fields = html! { (none.choose("subject", "Secret", &self.external_secrets)) (none.area("value", "New value", "", 2)) };
         html! { @if !self.external_secrets.is_empty() { (section("secrets", "External secrets", "", form(frame, ("secret", "Save the secret"), fields))) } }

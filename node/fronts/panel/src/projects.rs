@@ -2,7 +2,7 @@
 
 use dunlin_api::Verb;
 use dunlin_api::{ClusterStatus, ProjectSummary, Repository};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::frame::{Frame, Screen};
 use crate::parts::{project_path, section, status, table, text};
@@ -16,7 +16,7 @@ pub struct Projects {
 }
 
 impl Projects {
-    pub fn page(&self, frame: &Frame) -> Markup {
+    pub fn page(&self, frame: &Frame) -> Html {
         let rows = self.projects.iter().map(|one| {
             let own = self
                 .status

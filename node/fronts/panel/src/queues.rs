@@ -1,13 +1,13 @@
 //! The queues in which work runs or waits.
 
 use dunlin_model::QueueStatus;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::words;
 
 const SHOWN_PLACES: usize = 3;
 
-pub(crate) fn section(queues: &[QueueStatus]) -> Markup {
+pub(crate) fn section(queues: &[QueueStatus]) -> Html {
     let busy = Vec::from_iter(
         queues
             .iter()
@@ -31,7 +31,7 @@ pub(crate) fn section(queues: &[QueueStatus]) -> Markup {
     }
 }
 
-fn row(queue: &QueueStatus) -> Markup {
+fn row(queue: &QueueStatus) -> Html {
     html! {
         tr {
             th scope="row" { (queue.name) }

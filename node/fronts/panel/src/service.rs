@@ -6,7 +6,7 @@ use dunlin_api::{
     ServiceDetail, ServiceVerdict, StatsRecord, Verdict,
 };
 use dunlin_model::{ContainerOptions, ImageRef, Mode, Phase, Phrase, ProjectKey, Slot};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::attention::details;
 use crate::frame::{Frame, Screen};
@@ -47,7 +47,7 @@ pub struct Service {
 }
 
 impl Service {
-    pub fn page(&self, frame: &Frame) -> Markup {
+    pub fn page(&self, frame: &Frame) -> Html {
         let key = &self.detail.service;
         let (state, words) = self.state();
         let may_write = frame.person.may_deploy_in(key.namespace());
@@ -79,7 +79,7 @@ impl Service {
         )
     }
 
-    fn sites(&self) -> Markup {
+    fn sites(&self) -> Html {
         let instances = std::collections::BTreeSet::from_iter(
             self.detail.replicas.iter().map(|replica| &replica.service),
         );
@@ -125,7 +125,7 @@ impl Service {
             .filter(|replica| !replica.superseded)
     }
 
-    fn explain(&self) -> Markup {
+    fn explain(&self) -> Html {
         let key = &self.detail.service;
         let findings: Vec<_> = self
             .verdict()
@@ -151,7 +151,7 @@ impl Service {
         }
     }
 
-    fn replicas(&self, now: u64) -> Markup {
+    fn replicas(&self, now: u64) -> Html {
         let key = &self.detail.service;
         let used = Used::of(&self.used);
         let cell = |value: Option<String>| value.unwrap_or_else(|| "–".to_owned());
@@ -207,7 +207,7 @@ impl Service {
         Some(words::span(now.saturating_sub(started)))
     }
 
-    fn logs(&self) -> Markup {
+    fn logs(&self) -> Html {
         let key = &self.detail.service;
         let filter = &self.filter;
         let slots = self
@@ -238,7 +238,7 @@ impl Service {
         }
     }
 
-    fn history(&self, frame: &Frame, may_write: bool) -> Markup {
+    fn history(&self, frame: &Frame, may_write: bool) -> Html {
         let key = &self.detail.service;
         let changes = &self.past.changes;
         html! {
@@ -282,7 +282,7 @@ impl Service {
         Some((older.next()?, after))
     }
 
-    fn facts(&self, now: u64) -> Markup {
+    fn facts(&self, now: u64) -> Html {
         let (detail, wanted) = (&self.detail, &self.detail.spec);
         let changed = self.past.revisions.iter().find(|entry| entry.current);
         let age =
@@ -316,7 +316,7 @@ impl Service {
         }
     }
 
-    fn actions(&self, frame: &Frame) -> Markup {
+    fn actions(&self, frame: &Frame) -> Html {
         let (detail, key) = (&self.detail, &self.detail.service);
         let [scales, deploys, enters] = [Verb::Scale, Verb::Deploy, Verb::Exec]
             .map(|verb| frame.person.may(verb, key.namespace()));
@@ -378,7 +378,7 @@ impl Service {
     }
 
     /// The form that opens a shell. The shell needs JavaScript; without it, the target page says so.
-    fn shell(&self) -> Markup {
+    fn shell(&self) -> Html {
         let key = &self.detail.service;
         let running: Vec<&Replica> = self
             .living()
@@ -403,7 +403,7 @@ impl Service {
     }
 
     /// A terminal in one replica.
-    pub fn shell_page(frame: &Frame, service: &dunlin_model::ServiceKey, slot: &str) -> Markup {
+    pub fn shell_page(frame: &Frame, service: &dunlin_model::ServiceKey, slot: &str) -> Html {
         let slot = words::plain(slot);
         let which = match slot.is_empty() {
             true => service.to_string(),
@@ -425,7 +425,7 @@ impl Service {
     }
 }
 
-fn verdicts(explanation: &Explanation) -> Markup {
+fn verdicts(explanation: &Explanation) -> Html {
     html! {
         table.list {
             thead { tr { th scope="col" { "Node" } th scope="col" { "Can run another?" } th scope="col" { "Reason" } th scope="col" { "What would help" } } }
@@ -450,7 +450,7 @@ fn is_together(one: &HistoryEntry, other: &HistoryEntry) -> bool {
     (one.at, &one.author, one.lost) == (other.at, &other.author, other.lost)
 }
 
-fn headline(changes: &[HistoryEntry]) -> Markup {
+fn headline(changes: &[HistoryEntry]) -> Html {
     let first = changes.first();
     let what = changes
         .iter()

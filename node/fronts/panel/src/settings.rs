@@ -8,7 +8,7 @@ use dunlin_api::{
     PluginSummary, Repository,
 };
 use dunlin_model::{AcmeSetting, PanelSite, RegistryLogin};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::forms::{Fields, Outcome, button, form, result};
 use crate::frame::{Frame, Screen, Writes};
@@ -70,7 +70,7 @@ impl Settings {
         ("plugins", "Plugins"),
     ];
 
-    pub fn page(&self, frame: &Frame) -> Markup {
+    pub fn page(&self, frame: &Frame) -> Html {
         let content = html! {
             nav.say aria-label="Settings" {
                 ul.links.tabs { @for page in Self::PAGES { li { a href={ "/settings/" (page.0) } aria-current=[(page == self.page).then_some("page")] { (page.1) } } } }
@@ -102,11 +102,11 @@ impl Settings {
         )
     }
 
-    fn role(&self) -> Markup {
+    fn role(&self) -> Html {
         html! { (self.fields.select("role", "Role", ROLES)) (self.fields.optional("only", "An operator only of these projects", "all projects")) }
     }
 
-    fn namespace(&self, frame: &Frame) -> Markup {
+    fn namespace(&self, frame: &Frame) -> Html {
         match &frame.person.writes {
             Writes::In(namespaces) => self.fields.choose("only", "For the project", namespaces),
             _ => self
@@ -115,7 +115,7 @@ impl Settings {
         }
     }
 
-    fn people(&self, people: &[Access], frame: &Frame) -> Markup {
+    fn people(&self, people: &[Access], frame: &Frame) -> Html {
         let rows = people.iter().map(|person| {
             let name = &person.name;
             let buttons = html! {
@@ -140,7 +140,7 @@ impl Settings {
         }
     }
 
-    fn tokens(&self, tokens: &[Access], frame: &Frame) -> Markup {
+    fn tokens(&self, tokens: &[Access], frame: &Frame) -> Html {
         let rows = tokens.iter().map(|token| {
             let remove = button(
                 frame,
@@ -168,7 +168,7 @@ impl Settings {
         routes: &[HttpProxyRoute],
         acme: Option<&AcmeSetting>,
         frame: &Frame,
-    ) -> Markup {
+    ) -> Html {
         let rows = routes.iter().map(|route| {
             let certificate = match route.certificate.as_ref().map(|certificate| certificate.by.as_str()) {
                 Some("acme") => status(State::Ok, "public"),
@@ -212,7 +212,7 @@ impl Settings {
         }
     }
 
-    fn registries(&self, logins: &[ItemSummary], frame: &Frame) -> Markup {
+    fn registries(&self, logins: &[ItemSummary], frame: &Frame) -> Html {
         let rows = logins.iter().filter_map(|login| {
             let (registry, namespace) = (login.labels.get(RegistryLogin::LABEL)?, login.name.namespace());
             let question = format!("Forget the login to {registry}? Nodes can no longer pull its private images.");
@@ -235,7 +235,7 @@ impl Settings {
         }
     }
 
-    fn receivers(&self, receivers: &[AlertReceiver], frame: &Frame) -> Markup {
+    fn receivers(&self, receivers: &[AlertReceiver], frame: &Frame) -> Html {
         let rows = receivers.iter().map(|receiver| {
             [
                 text(&receiver.name),
@@ -260,7 +260,7 @@ impl Settings {
         }
     }
 
-    fn backups(&self, targets: &[BackupTarget], frame: &Frame) -> Markup {
+    fn backups(&self, targets: &[BackupTarget], frame: &Frame) -> Html {
         let (fields, may) = (&self.fields, frame.person.may_manage());
         let rows = targets.iter().map(|target| {
             let question = format!("Remove {}? Its backups stay, but only your copy of its passphrase opens them again.", target.name);
@@ -294,7 +294,7 @@ impl Settings {
         services: &[String],
         repositories: &[Repository],
         frame: &Frame,
-    ) -> Markup {
+    ) -> Html {
         let may = frame.person.may_manage();
         let of_services = hooked.iter().map(|service| {
             let remove = html! { @if may { (button(frame, ("remove", "Remove"), service, &format!("Remove the webhook of {service}?"))) } };
@@ -314,7 +314,7 @@ impl Settings {
     }
 }
 
-fn last_use(access: &Access, frame: &Frame) -> Markup {
+fn last_use(access: &Access, frame: &Frame) -> Html {
     text(
         access
             .last_used_at
@@ -322,7 +322,7 @@ fn last_use(access: &Access, frame: &Frame) -> Markup {
     )
 }
 
-fn expiry(at: Option<u64>, frame: &Frame) -> Markup {
+fn expiry(at: Option<u64>, frame: &Frame) -> Html {
     match at.map(|at| at.saturating_sub(frame.at)) {
         None => html! {},
         Some(0) => status(State::Fail, "expired"),

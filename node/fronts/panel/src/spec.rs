@@ -2,7 +2,7 @@
 
 use dunlin_api::differences;
 use dunlin_model::{FileMount, ImageRef, ServiceSpec};
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::Value;
 
 use crate::words;
@@ -11,7 +11,7 @@ use crate::words;
 const MOST: usize = 40;
 
 /// The lines that a change adds and removes. Empty if no user-visible field differs.
-pub(crate) fn diff(before: &ServiceSpec, after: &ServiceSpec, scale: Option<(u32, u32)>) -> Markup {
+pub(crate) fn diff(before: &ServiceSpec, after: &ServiceSpec, scale: Option<(u32, u32)>) -> Html {
     let changes = differences(before, after).unwrap_or_default();
     // The name of a mounted file's config ends with a hash of its content, which tells a reader nothing.
     let unnamed = |mount: &FileMount| FileMount {

@@ -1,7 +1,7 @@
 //! The catalogue of templates, and the form that installs one.
 
 use dunlin_api::{Catalogue, ProjectEdit, ProjectKey, Template};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::forms::{Fields, Outcome, form, result};
 use crate::frame::{Frame, Screen, Writes};
@@ -11,7 +11,7 @@ use crate::words;
 pub struct Templates;
 
 impl Templates {
-    pub fn list(frame: &Frame, catalogue: &Catalogue) -> Markup {
+    pub fn list(frame: &Frame, catalogue: &Catalogue) -> Html {
         let rows = catalogue.templates.iter().map(|one| {
             [
                 html! { a.button href={ "/templates/" (one.name) } { (one.name) } },
@@ -29,7 +29,7 @@ impl Templates {
         frame.page(Some(Screen::Projects), "Templates", false, content)
     }
 
-    pub fn form(frame: &Frame, template: &Template, fields: &Fields, outcome: &Outcome) -> Markup {
+    pub fn form(frame: &Frame, template: &Template, fields: &Fields, outcome: &Outcome) -> Html {
         let inputs = html! {
             (fields.required("name", "Project name", "shop"))
             @if let Writes::In(namespaces) = &frame.person.writes { (fields.choose("space", "Namespace", namespaces)) }
@@ -59,7 +59,7 @@ impl Templates {
         project: &ProjectKey,
         generated: &[(String, String)],
         notes: &[String],
-    ) -> Markup {
+    ) -> Html {
         let title = format!("{project} is being deployed");
         let content = html! {
             h1 { (title) }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use dunlin_api::{ImageContent, ServiceProgress, ServiceSummary};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::frame::{Frame, Screen};
 use crate::parts::{command, confirmed, empty, path, prose, service_link};
@@ -65,7 +65,7 @@ pub struct Updates {
 }
 
 impl Updates {
-    pub fn page(&self, frame: &Frame) -> Markup {
+    pub fn page(&self, frame: &Frame) -> Html {
         let found = self.found.as_ref();
         let is_newer =
             |service: &&ServiceSummary| found.is_some_and(|found| found.is_newer(service));
@@ -93,7 +93,7 @@ impl Updates {
         frame.page(Some(Screen::Updates), &title, true, content)
     }
 
-    fn lead(&self, frame: &Frame) -> Markup {
+    fn lead(&self, frame: &Frame) -> Html {
         html! {
             form.lead.row method="post" action="/updates" {
                 (frame.token())
@@ -106,7 +106,7 @@ impl Updates {
         }
     }
 
-    fn under_way(&self, frame: &Frame) -> Markup {
+    fn under_way(&self, frame: &Frame) -> Html {
         let services = self
             .services
             .iter()
@@ -131,7 +131,7 @@ impl Updates {
         }
     }
 
-    fn remarks(&self) -> Markup {
+    fn remarks(&self) -> Html {
         let remark = |service| Some((service, self.found.as_ref()?.remark(service)?));
         let remarks = Vec::from_iter(self.services.iter().filter_map(remark));
         html! {
@@ -146,7 +146,7 @@ impl Updates {
         }
     }
 
-    fn faults(&self) -> Markup {
+    fn faults(&self) -> Html {
         let Some(found) = &self.found else {
             return html! {};
         };
@@ -175,7 +175,7 @@ impl Updates {
     }
 }
 
-fn rollout(service: &ServiceSummary, progress: &ServiceProgress, frame: &Frame) -> Markup {
+fn rollout(service: &ServiceSummary, progress: &ServiceProgress, frame: &Frame) -> Html {
     let key = &service.service;
     let state = match progress.halted {
         Some(_) => State::Wait,
@@ -202,7 +202,7 @@ fn rollout(service: &ServiceSummary, progress: &ServiceProgress, frame: &Frame) 
     }
 }
 
-fn table(newer: &[&ServiceSummary], frame: &Frame, was_asked: bool) -> Markup {
+fn table(newer: &[&ServiceSummary], frame: &Frame, was_asked: bool) -> Html {
     html! {
         section aria-labelledby="newer" {
             div.bar { h2 #newer { "Newer images" } }

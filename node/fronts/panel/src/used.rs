@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use dunlin_api::{Replica, StatsRecord};
 use dunlin_model::{NodeId, ServiceKey, Slot};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::words;
 
@@ -39,7 +39,7 @@ impl Load {
     }
 
     /// The latest CPU usage in cores, optionally with a sparkline.
-    pub(crate) fn cpu(&self, with_curve: bool) -> Markup {
+    pub(crate) fn cpu(&self, with_curve: bool) -> Html {
         let now = self.trend.last().copied().unwrap_or(self.cpu);
         let most = self
             .trend
@@ -59,12 +59,12 @@ impl Load {
     }
 
     /// A CPU sparkline for a host with `whole` millicores.
-    pub(crate) fn curve(&self, whole: u64) -> Markup {
+    pub(crate) fn curve(&self, whole: u64) -> Html {
         curve(&self.trend, whole.max(LEAST))
     }
 }
 
-fn curve(trend: &[u64], most: u64) -> Markup {
+fn curve(trend: &[u64], most: u64) -> Html {
     let last = trend.len().saturating_sub(1).max(1);
     let mut line = format!("M-2 {}", HEIGHT + 2);
     for (at, value) in trend.iter().enumerate() {

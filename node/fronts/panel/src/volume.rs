@@ -3,7 +3,7 @@
 use dunlin_api::Verb;
 use dunlin_api::{HistoryCopy, ProjectKey, Volume, VolumeHistory};
 use dunlin_model::{BackupPolicy, CopyKind};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::forms::button;
 use crate::frame::{Frame, Screen};
@@ -52,7 +52,7 @@ impl VolumePage {
         counting(&self.volume).is_some_and(|copy| !copy.reachable)
     }
 
-    pub fn page(&self, frame: &Frame) -> Markup {
+    pub fn page(&self, frame: &Frame) -> Html {
         let (volume, id) = (&self.volume, &self.volume.volume);
         let may_write = frame.person.may(Verb::Data, id.namespace());
         let is_free = self.is_lost() || !self.is_in_use;
@@ -94,7 +94,7 @@ impl VolumePage {
         frame.page(Some(Screen::Volumes), &id.to_string(), false, content)
     }
 
-    fn restore(&self, copy: &HistoryCopy, frame: &Frame) -> Markup {
+    fn restore(&self, copy: &HistoryCopy, frame: &Frame) -> Html {
         let act = match copy.kind {
             CopyKind::Backup | CopyKind::SafetyBackup => "restore",
             CopyKind::Removed | CopyKind::Replaced | CopyKind::RolledBack => "undo",

@@ -3,7 +3,7 @@
 use dunlin_api::Verb;
 use dunlin_api::{Backup, BackupTarget, Volume, VolumeCopy};
 use dunlin_model::VolumeId;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::frame::{Frame, Screen};
 use crate::lost_data::LostData;
@@ -104,7 +104,7 @@ impl Volumes {
         known.filter(|protection| !protection.lapses.is_empty())
     }
 
-    pub fn page(&self, frame: &Frame) -> Markup {
+    pub fn page(&self, frame: &Frame) -> Html {
         let title = self.title(frame);
         let content = html! {
             h1 { (title) }
@@ -130,7 +130,7 @@ impl Volumes {
             .filter(move |backup| backup.volume == *volume && !backup.foreign && !backup.incomplete)
     }
 
-    fn table(&self, frame: &Frame) -> Markup {
+    fn table(&self, frame: &Frame) -> Html {
         html! {
             section aria-labelledby="all" {
                 div.bar { h2 #all { "Volumes" } " " (command("dunlin volume ls")) }
@@ -153,7 +153,7 @@ impl Volumes {
         }
     }
 
-    fn row(&self, volume: &Volume, frame: &Frame) -> Markup {
+    fn row(&self, volume: &Volume, frame: &Frame) -> Html {
         let id = &volume.volume;
         let size = self.of(id).last().map(|backup| words::bytes(backup.bytes));
         let may_write = frame.person.may(Verb::Data, id.namespace());
@@ -199,7 +199,7 @@ impl Volumes {
     }
 
     /// An icon for each day, the latest on the right.
-    fn nights(&self, volume: &VolumeId, now: u64) -> Markup {
+    fn nights(&self, volume: &VolumeId, now: u64) -> Html {
         let days = (0..NIGHTS).rev().map(|back| {
             let end = now.saturating_sub(back * DAY);
             self.of(volume)
@@ -217,7 +217,7 @@ impl Volumes {
         }
     }
 
-    fn restore(&self, frame: &Frame) -> Markup {
+    fn restore(&self, frame: &Frame) -> Html {
         let newest: Vec<&Backup> = self.backups.iter().rev().take(MOST_BACKUPS).collect();
         html! {
             section aria-labelledby="restore" {
@@ -252,7 +252,7 @@ impl Volumes {
         }
     }
 
-    fn targets(&self) -> Markup {
+    fn targets(&self) -> Html {
         html! {
             section aria-labelledby="targets" {
                 div.bar { h2 #targets { a href="/settings/backups" { "Backup targets" } } " " (command("dunlin backup target ls")) }
@@ -277,7 +277,7 @@ fn is_removed(volume: &Volume) -> bool {
     counting(volume).is_none() && !volume.copies.is_empty()
 }
 
-pub(crate) fn place(volume: &Volume) -> Markup {
+pub(crate) fn place(volume: &Volume) -> Html {
     html! {
         @match counting(volume) {
             Some(copy) if copy.reachable => { (words::plain(&copy.node_name)) },

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::fmt;
 
 use chrono::{DateTime, Datelike as _, Timelike as _, Utc};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 const SECOND: u64 = 1_000;
 const MINUTE: u64 = 60 * SECOND;
@@ -51,7 +51,7 @@ pub(crate) fn day(at: u64) -> String {
 }
 
 /// A time of day in UTC. The page's script converts it to the user's time zone.
-pub(crate) fn clock(at: u64) -> Markup {
+pub(crate) fn clock(at: u64) -> Html {
     let t = utc(at);
     let (hour, minute, second) = (t.hour(), t.minute(), t.second());
     html! {
@@ -62,7 +62,7 @@ pub(crate) fn clock(at: u64) -> Markup {
 }
 
 /// A date and a time, converted like [`clock`].
-pub(crate) fn date(at: u64) -> Markup {
+pub(crate) fn date(at: u64) -> Html {
     let t = utc(at);
     html! {
         time datetime=(instant(at)) data-as="date" title="UTC" {

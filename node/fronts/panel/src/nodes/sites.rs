@@ -1,7 +1,7 @@
 //! The nodes of a fleet, summed up by site and by version.
 
 use dunlin_api::{Node, NodeFilter, NodeGroup};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::Nodes;
 use crate::parts::command;
@@ -24,7 +24,7 @@ impl Nodes {
         self.nodes.iter().filter(|node| self.admits(node))
     }
 
-    pub(super) fn sites(&self) -> Markup {
+    pub(super) fn sites(&self) -> Html {
         let (mut sites, versions) = (
             NodeGroup::of(&self.nodes, Node::site),
             NodeGroup::of(&self.nodes, |node| &node.version),

@@ -2,7 +2,7 @@
 
 use dunlin_api::{PermittedImages, PluginSummary};
 use dunlin_model::{ImageRef, Plugin};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::forms::{Fields, button, form, hidden};
 use crate::frame::Frame;
@@ -15,7 +15,7 @@ pub(super) fn page(
     images: &PermittedImages,
     is_admin: bool,
     frame: &Frame,
-) -> Markup {
+) -> Html {
     html! {
         p.lead { "A plugin is a service that checks deploys, watches the cluster or places replicas. It has no effect until an admin enables it." }
         @if plugins.is_empty() { div.gap { (empty("No service declares itself a plugin.", "")) } }
@@ -27,7 +27,7 @@ pub(super) fn page(
     }
 }
 
-fn facts(one: &PluginSummary) -> Markup {
+fn facts(one: &PluginSummary) -> Html {
     let state = match (&one.approved, &one.fault) {
         (None, _) => State::Off,
         (_, Some(_)) => State::Fail,
@@ -51,7 +51,7 @@ fn facts(one: &PluginSummary) -> Markup {
     }
 }
 
-fn powers(title: &str, plugin: &Plugin) -> Markup {
+fn powers(title: &str, plugin: &Plugin) -> Html {
     html! {
         p.gap {
             strong { (title) }
@@ -61,7 +61,7 @@ fn powers(title: &str, plugin: &Plugin) -> Markup {
     }
 }
 
-fn controls(one: &PluginSummary, frame: &Frame) -> Markup {
+fn controls(one: &PluginSummary, frame: &Frame) -> Html {
     let (service, name) = (&one.service, one.service.name());
     let values = Fields(
         one.options
@@ -90,7 +90,7 @@ fn controls(one: &PluginSummary, frame: &Frame) -> Markup {
     }
 }
 
-fn permitted(images: &PermittedImages) -> Markup {
+fn permitted(images: &PermittedImages) -> Html {
     let Some(policy) = &images.policy else {
         return empty("All images are permitted.", "");
     };

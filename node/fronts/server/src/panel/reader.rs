@@ -13,7 +13,7 @@ use dunlin_api::{ErrorBody, ErrorCode, Right};
 use dunlin_base::Caller;
 use dunlin_base::clock::wall_millis;
 use dunlin_core::engine::Engine;
-use dunlin_panel::{Fields, Frame, Markup, Person, Writes};
+use dunlin_panel::{Fields, Frame, Html, Person, Writes};
 
 use super::ask::{Api, Patience};
 use super::{EDITION, Panel};
@@ -211,13 +211,13 @@ impl IntoResponse for Trouble {
 
 pub(super) type Answer<T> = Result<T, Trouble>;
 
-fn page(error: &ErrorBody, markup: Markup) -> Response {
+fn page(error: &ErrorBody, markup: Html) -> Response {
     let status = StatusCode::from_u16(error.code.status());
     let status = status.unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     (status, html(markup)).into_response()
 }
 
-pub(super) fn html(markup: Markup) -> impl IntoResponse {
+pub(super) fn html(markup: Html) -> impl IntoResponse {
     let kind = [(header::CONTENT_TYPE, "text/html; charset=utf-8")];
     (kind, markup.into_string())
 }
