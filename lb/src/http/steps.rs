@@ -112,7 +112,8 @@ impl Steps {
                 let prefix = step.prefix(request.uri().path());
                 if let Some(prefix) = prefix.filter(|prefix| *prefix != "/" && !prefix.is_empty()) {
                     // Programs prepend it to the links that they generate.
-                    let prefix = HeaderValue::try_from(prefix).map_err(|_bad| bad_path())?;
+                    let prefix =
+                        HeaderValue::from_bytes(prefix.as_bytes()).map_err(|_bad| bad_path())?;
                     request.headers_mut().append(PREFIX, prefix);
                 }
                 set_path(request, &path)?;
@@ -302,7 +303,9 @@ impl Step {
 }
 
 fn header((name, value): (&String, &String)) -> Option<(HeaderName, Option<HeaderValue>)> {
-    let value = HeaderValue::from_str(value).ok().filter(|v| !v.is_empty());
+    let value = HeaderValue::from_bytes(value.as_bytes())
+        .ok()
+        .filter(|v| !v.is_empty());
     Some((name.parse().ok()?, value))
 }
 
@@ -362,7 +365,7 @@ fn bad_path() -> Box<Response<Answer>> {
 fn ask_for_password(realm: Option<&str>) -> Box<Response<Answer>> {
     let mut answer = say(StatusCode::UNAUTHORIZED, "user name and password required");
     let text = format!("Basic realm=\"{}\"", realm.unwrap_or("dunlin"));
-    if let Ok(value) = HeaderValue::try_from(text) {
+    if let Ok(value) = HeaderValue::from_bytes(text.as_bytes()) {
         answer.headers_mut().insert(WWW_AUTHENTICATE, value);
     }
     answer
@@ -399,7 +402,7 @@ fn sent_on(elsewhere: String, permanent: bool) -> Box<Response<Answer>> {
     };
     let mut answer = Box::new(Response::new(Answer::nothing()));
     *answer.status_mut() = status;
-    if let Ok(value) = HeaderValue::try_from(elsewhere) {
+    if let Ok(value) = HeaderValue::from_bytes(elsewhere.as_bytes()) {
         answer.headers_mut().insert(LOCATION, value);
     }
     answer

@@ -71,7 +71,7 @@ impl<'r> Sticky<'r> {
             "{}={slot}.{}{path}{}",
             self.name, self.draw, self.attributes
         );
-        if let Ok(cookie) = HeaderValue::try_from(cookie) {
+        if let Ok(cookie) = HeaderValue::from_bytes(cookie.as_bytes()) {
             headers.append(SET_COOKIE, cookie);
         }
     }

@@ -90,7 +90,7 @@ impl ForwardAuth {
             .map_or("/", |path| path.as_str());
         let described = [
             ("x-forwarded-method", method),
-            ("x-forwarded-uri", HeaderValue::from_str(path)),
+            ("x-forwarded-uri", HeaderValue::from_bytes(path.as_bytes())),
         ];
         for (name, value) in described {
             if let Ok(value) = value {

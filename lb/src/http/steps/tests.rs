@@ -97,6 +97,39 @@ async fn a_refused_client_gets_an_answer() {
 }
 
 #[tokio::test]
+async fn headers_carry_text_beyond_ascii() {
+    let text = |headers: &HeaderMap, name: &str| headers[name].as_bytes().to_vec();
+    let labelled = [HttpStep::Headers {
+        request: [("x-site".to_owned(), "Zürich".to_owned())].into(),
+        response: [].into(),
+    }];
+    let request = after(&labelled, "/").await.unwrap();
+    assert_eq!(text(request.headers(), "x-site"), "Zürich".as_bytes());
+    let request = after(&[strip("/é")], "/é/x").await.unwrap();
+    assert_eq!(request.uri(), "/x");
+    let locked = [HttpStep::BasicAuth {
+        users: Vec::new(),
+        realm: Some("Büro".to_owned()),
+        remove_header: false,
+    }];
+    let answer = after(&locked, "/").await.unwrap_err();
+    assert_eq!(
+        text(answer.headers(), "www-authenticate"),
+        "Basic realm=\"Büro\"".as_bytes()
+    );
+    let moved = [HttpStep::Redirect {
+        regex: "^http://a.org/(.*)".to_owned(),
+        replacement: "https://a.org/${1}".to_owned(),
+        permanent: true,
+    }];
+    let answer = after(&moved, "/x?é").await.unwrap_err();
+    assert_eq!(
+        text(answer.headers(), "location"),
+        "https://a.org/x?é".as_bytes()
+    );
+}
+
+#[tokio::test]
 async fn browsers_learn_which_sites_may_ask() {
     let cors = [HttpStep::Cors {
         origins: vec!["https://b.org".to_owned()],

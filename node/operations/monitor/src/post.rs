@@ -89,7 +89,7 @@ pub(crate) async fn send(
         request = request.header(AUTHORIZATION, format!("Basic {login}"));
     }
     for (name, value) in headers {
-        request = request.header(*name, value);
+        request = request.header(*name, value.as_bytes());
     }
     let request = request.body(body.to_string().into());
     let request = request.map_err(|error| Undelivered::permanent(error.to_string()))?;
