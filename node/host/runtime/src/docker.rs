@@ -73,6 +73,7 @@ mod keeper;
 mod kept;
 pub(super) mod listening;
 mod log_files;
+mod log_frames;
 mod lost;
 mod mount_test;
 mod mounted_file;

@@ -1,11 +1,13 @@
 //! Lists the kernel's interfaces, addresses, routes and rules.
 
+use std::future::ready;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use futures::{Stream, TryStreamExt as _};
+use futures::{Stream, StreamExt as _, TryStreamExt as _};
 use rtnetlink::Error;
 use rtnetlink::packet_route::address::{AddressAttribute, AddressMessage};
+use rtnetlink::proto::NetlinkProtoError::MalformedMessage;
 
 const ATTEMPTS: u32 = 50;
 const PAUSE: Duration = Duration::from_millis(10);
@@ -16,6 +18,14 @@ pub async fn dump<T, S>(request: impl Fn() -> S) -> Result<Vec<T>, Error>
 where
     S: Stream<Item = Result<T, Error>>,
 {
+    // The library cannot read an interface whose name is not UTF-8, which must not hide the others.
+    let is_readable = |entry: &Result<T, Error>| {
+        !matches!(
+            entry,
+            Err(Error::NetlinkProtoError(MalformedMessage { .. }))
+        )
+    };
+    let request = || request().filter(move |entry| ready(is_readable(entry)));
     for _ in 1..ATTEMPTS {
         match request().try_collect().await {
             Err(Error::IncompleteDump) => {}

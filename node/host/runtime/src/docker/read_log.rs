@@ -21,12 +21,12 @@ use bollard::models::ContainerInspectResponse;
 use bollard::query_parameters::LogsOptions;
 use dunlin_state::model::ServiceKey;
 use dunlin_workloads::WorkloadId;
-use futures::StreamExt as _;
+use futures::{Stream, StreamExt as _};
 
 use super::super::logs::{LogChunk, LogError, LogFilter, LogLine, LogQuery, LogStream, SEARCH};
 use super::naming::Labelled;
 use super::previous::PreviousContainer;
-use super::{Engine, Inner, follow, log_files};
+use super::{Engine, Inner, follow, log_files, log_frames};
 
 /// Nanoseconds per second.
 pub(super) const SECOND: u64 = 1_000_000_000;
@@ -163,7 +163,7 @@ async fn read_piece(
         (None, Some(lines)) => tail(engine, container, lines).await?.not_before(begun),
         _ => Reading::of(query, begun),
     };
-    let mut frames = pin!(engine.client.logs(container, Some(reading.options())));
+    let mut frames = pin!(reading.frames(engine, container));
     let mut taking = Taking::new(reading, query);
     while let Some(frame) = frames.next().await {
         if let Some((at, line)) = parse(&frame?)
@@ -299,16 +299,21 @@ impl Reading {
         }
     }
 
-    fn options(&self) -> LogsOptions {
+    fn frames(
+        self,
+        engine: &Engine,
+        container: &str,
+    ) -> impl Stream<Item = Result<LogOutput, bollard::errors::Error>> {
         let tail = self.tail.map(|lines| lines.to_string());
-        LogsOptions {
+        let options = LogsOptions {
             stdout: true,
             stderr: true,
             timestamps: true,
             since: i32::try_from(self.since).unwrap_or(i32::MAX),
             tail: tail.unwrap_or_else(|| "all".to_owned()),
             ..LogsOptions::default()
-        }
+        };
+        log_frames::by_line(engine.client.logs(container, Some(options)))
     }
 }
 
@@ -321,9 +326,7 @@ async fn tail(
     lines: u32,
 ) -> Result<Reading, bollard::errors::Error> {
     let by_engine = Reading::last(lines);
-    let first = pin!(engine.client.logs(container, Some(by_engine.options())))
-        .next()
-        .await;
+    let first = pin!(by_engine.frames(engine, container)).next().await;
     let at = match first {
         Some(frame) => parse(&frame?).map(|(at, _)| at),
         None => None,
@@ -335,7 +338,7 @@ async fn tail(
         after: 0,
         ..Reading::after(at)
     };
-    let mut frames = pin!(engine.client.logs(container, Some(second.options())));
+    let mut frames = pin!(second.frames(engine, container));
     let mut total = 0_usize;
     while let Some(frame) = frames.next().await {
         total += usize::from(parse(&frame?).is_some());
