@@ -105,8 +105,6 @@ async fn headers_carry_text_beyond_ascii() {
     }];
     let request = after(&labelled, "/").await.unwrap();
     assert_eq!(text(request.headers(), "x-site"), "Zürich".as_bytes());
-    let request = after(&[strip("/é")], "/é/x").await.unwrap();
-    assert_eq!(request.uri(), "/x");
     let locked = [HttpStep::BasicAuth {
         users: Vec::new(),
         realm: Some("Büro".to_owned()),

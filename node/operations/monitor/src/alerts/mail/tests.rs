@@ -73,12 +73,12 @@ async fn deliver_to(
 
 #[tokio::test]
 async fn a_relay_may_have_its_own_certificate_only_on_this_host_or_if_the_address_says_so() {
-    // The resolver takes `0x7f000001` for loopback, but it counts as a name.
+    // The resolver takes `LOCALHOST` for loopback, but it counts as any other name.
     for (server, option, arrives) in [
         ("smtp://u:p@127.0.0.1", "", true),
         ("smtps://u:p@127.0.0.1", "", true),
-        ("smtp://u:p@0x7f000001", "", false),
-        ("smtp://u:p@0x7f000001", "&tls=unverified", true),
+        ("smtp://u:p@LOCALHOST", "", false),
+        ("smtp://u:p@LOCALHOST", "&tls=unverified", true),
     ] {
         let (sent, heard) = deliver(server, &format!("to=a@b.test&helo=c.test{option}")).await;
         assert_eq!(
@@ -87,6 +87,9 @@ async fn a_relay_may_have_its_own_certificate_only_on_this_host_or_if_the_addres
             "{server}: {sent:?}"
         );
         assert!(heard.is_none_or(|heard| heard.contains("EHLO c.test\r\nAUTH PLAIN")));
+        if let Err(refusal) = sent {
+            assert!(refusal.reason.contains("certificate"), "{refusal:?}");
+        }
     }
 }
 
