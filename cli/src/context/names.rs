@@ -12,7 +12,9 @@ use dunlin_api::{
     VolumeQuery,
 };
 use dunlin_compose::{closest, label};
-use dunlin_state::model::{BadVolumeName, INSTANCE_MARK, ItemKey, ItemKind, ServiceKey, VolumeId};
+use dunlin_state::model::{
+    BadVolumeName, INSTANCE_MARK, ItemKey, ItemKind, ServiceKey, VolumeId, template_namespace,
+};
 
 use super::Context;
 use crate::commands::{deploy, ls, status};
@@ -116,7 +118,9 @@ impl Context {
             if let Some(found) = nearest(("service", text), &same, ServiceKey::namespace)? {
                 key.clone_from(found);
             }
-            let other = here.as_ref().filter(|own| own.namespace != key.namespace());
+            // On a leaf, the project's service is the instance of its site.
+            let project = template_namespace(key.namespace());
+            let other = here.as_ref().filter(|own| own.namespace != project);
             let mut declared = other.iter().flat_map(|own| &own.services);
             match declared.find(|own| own.key.name() == key.name()) {
                 Some(own) if self.has_had(own.key.namespace()).await => key.clone_from(&own.key),
@@ -336,7 +340,7 @@ impl Context {
     /// Keeps a plain name in the project of this folder, if that declares the volume and only another project has it.
     pub async fn own_instead_of(&self, found: VolumeId, text: &str) -> Result<VolumeId, Failure> {
         let own = declared_here(&self.exact_volume(text)?);
-        match own.filter(|own| own.namespace() != found.namespace()) {
+        match own.filter(|own| own.namespace() != template_namespace(found.namespace())) {
             Some(own) if !self.says_where(text) && self.has_had(own.namespace()).await => Ok(own),
             _ => Ok(found),
         }
