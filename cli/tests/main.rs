@@ -1,5 +1,6 @@
 //! Tests of the commands against real daemons. They form one binary, since each binary links the whole product.
 
+mod alert_rules;
 mod applies;
 mod archives;
 mod autoscale;

@@ -12,13 +12,16 @@ use crate::output::{Cell, Table, Tone};
 use crate::words;
 
 /// The alerts that need no user-defined rule.
-const BUILT_IN: [(&str, &str); 37] = [
+const BUILT_IN: [(&str, &str); 46] = [
     ("node-lost", "a node does not answer"),
     ("node-cloned", "two hosts run with the key of one node"),
     ("node-refused", "a clock or certificate keeps a node out"),
     ("nodes-disagree", "live nodes do not share their state"),
     ("sites-lost", "sites of a fleet do not answer"),
     ("site-split", "the leaves of a site do not reach each other"),
+    ("address-lost", "no node holds a floating address"),
+    ("upgrade-failed", "a node has gone back from a new program"),
+    ("git-failed", "a commit has failed or needs approval"),
     ("engine-lost", "a container engine does not answer"),
     ("service-unready", "a service lacks ready replicas for 60 s"),
     ("service-down", "a degraded service has gone down"),
@@ -35,6 +38,9 @@ const BUILT_IN: [(&str, &str); 37] = [
     ("volume-full", "a volume with a disk of its own is full"),
     ("data-reverted", "data is older than its standby copy"),
     ("volume-unprotected", "a volume lacks its copies or backups"),
+    ("drain-blocked", "a drain cannot move a volume"),
+    ("data-missing", "a mounted folder or its disk is missing"),
+    ("edit-unused", "a service does not see an edited file"),
     ("missed-write", "a standby copy has lacked a write"),
     ("backup-unverified", "a backup has failed its verification"),
     (
@@ -65,6 +71,9 @@ const BUILT_IN: [(&str, &str); 37] = [
     ),
     ("network-blocked", "packets of containers get no answer"),
     ("limit-ignored", "a node cannot enforce memory limits"),
+    ("image-forbidden", "a running service may not start again"),
+    ("plugin", "a plugin raises an alert"),
+    ("plugin-failing", "a plugin gives no valid answer"),
 ];
 
 /// Arguments of `dunlin alert rule`.
@@ -259,11 +268,15 @@ async fn list(context: &mut Context) -> Result<(), Failure> {
 async fn remove(names: &[String], context: &mut Context) -> Result<(), Failure> {
     let mut found = Vec::with_capacity(names.len());
     for name in names {
-        if let Some((name, _)) = BUILT_IN.iter().find(|(built_in, _)| built_in == name) {
+        let key = key(name, context)?;
+        // A user's rule may have the name of a built-in one.
+        if BUILT_IN.iter().any(|(built_in, _)| built_in == name)
+            && known(context).await?.iter().all(|(own, _)| *own != key)
+        {
             let text = format!("{name} is built in: `dunlin alert silence` keeps a receiver quiet");
             return Err(Failure::usage(text));
         }
-        found.push(key(name, context)?);
+        found.push(key);
     }
     for (key, name) in found.iter().zip(names) {
         context.client.remove_item(ItemKind::Config, key).await?;
