@@ -118,8 +118,8 @@ pub struct UpArgs {
     /// Do not ask the router to forward a port when a member is reached only through a relay
     #[arg(long)]
     pub no_port_mapping: bool,
-    /// The network of 65,536 addresses for the virtual addresses of services; must be the same on all nodes [default:
-    /// 10.93.0.0/16; without CAP_NET_ADMIN, a part of 127.0.0.0/8]
+    /// The network of 65,536 addresses for the virtual addresses of services on this node [default: 10.93.0.0/16;
+    /// without CAP_NET_ADMIN, a part of 127.0.0.0/8]
     #[arg(long, value_name = "CIDR")]
     pub vip_cidr: Option<Cidr>,
     /// How long to keep the listening sockets open after this daemon stops, for the next daemon with the same data
