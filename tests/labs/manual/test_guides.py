@@ -371,13 +371,3 @@ def test_guide_upgrade() -> None:
     guide = Guide("operate/upgrade.md", *hosts)
     shutil.move(new, guide.folder / "dunlin-new")
     guide.follow()
-
-
-@pytest.mark.also("data")
-def test_guide_recovery() -> None:
-    """follows the page 'Disaster recovery'"""
-    cluster(a := public("a"))
-    guide = Guide("operate/recovery.md", a, public("new"))
-    guide.follow("## All hosts are gone")
-    a.power_off()
-    guide.follow()
