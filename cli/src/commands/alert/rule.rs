@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use dunlin_api::{AlertRule, Comparison, ItemQuery, ItemRequest, Trigger};
+use dunlin_api::{
+    AlertRule, Comparison, ItemQuery, ItemRequest, ServiceQuery, Trigger, parse_metrics,
+};
 use dunlin_state::model::{ItemKey, ItemKind, LogPattern, Receiver};
 
 use crate::context::Context;
@@ -187,7 +189,34 @@ async fn add(name: &str, rule: &AlertRule, context: &mut Context) -> Result<(), 
         true => context.out.json(&answer)?,
         false => context.out.line(format!("{name}: {}", sentence(rule)))?,
     }
+    if let Some(missing) = missing_subject(rule, context).await {
+        let warning = format!("warning: the rule matches nothing yet: {missing}");
+        context.out.note(warning)?;
+    }
     Ok(())
+}
+
+/// Names the rule's service or metric if it does not exist. That is no error, since it may appear later.
+async fn missing_subject(rule: &AlertRule, context: &Context) -> Option<String> {
+    if let Some(service) = &rule.service {
+        let query = ServiceQuery::named([service.name()]);
+        let known = context.client.services(&query).await.ok()?;
+        let mut known = known.iter().map(|one| &one.service);
+        if !known.any(|key| key == service || key.template() == *service) {
+            return Some(format!(
+                "no service is named '{service}'; `dunlin ls` lists them, and -n PROJECT covers a whole project"
+            ));
+        }
+    }
+    match &rule.trigger {
+        Trigger::Figure(wanted) if wanted.is_metric() => {
+            let samples = parse_metrics(&context.client.metrics().await.ok()?).ok()?;
+            let metric = &wanted.figure;
+            let is_missing = samples.iter().all(|sample| sample.name != *metric);
+            is_missing.then(|| format!("`dunlin metrics` shows no '{metric}' on this node"))
+        }
+        Trigger::Figure(_) | Trigger::Log(_) => None,
+    }
 }
 
 fn key(name: &str, context: &Context) -> Result<ItemKey, Failure> {

@@ -81,10 +81,15 @@ impl AlertRule {
 }
 
 impl Comparison {
-    fn check(&self) -> Result<(), BadAlertRule> {
-        let is_metric = ["dunlin_", "process_"]
+    /// Whether the figure is the full name of a metric, and no short name such as `cpu`.
+    pub fn is_metric(&self) -> bool {
+        ["dunlin_", "process_"]
             .iter()
-            .any(|p| self.figure.starts_with(p));
+            .any(|p| self.figure.starts_with(p))
+    }
+
+    fn check(&self) -> Result<(), BadAlertRule> {
+        let is_metric = self.is_metric();
         match (self.figure.as_str(), self.unit) {
             ("cpu", Unit::Percent)
             | ("memory" | "disk", Unit::Percent | Unit::Bytes)

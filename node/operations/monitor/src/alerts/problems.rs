@@ -11,8 +11,7 @@ use dunlin_core::data::{drain, pauses, protection};
 use dunlin_core::engine::Engine;
 use dunlin_core::verdict::rule;
 use dunlin_state::model::{
-    Level, LogTarget, MAX_ALERT_NAME, Problem, Receiver, ServiceKey, VolumeId, VolumeKind,
-    alert_text,
+    Level, LogTarget, MAX_ALERT_NAME, Problem, ServiceKey, VolumeId, VolumeKind, alert_text,
 };
 use dunlin_storage::VolumeRoot;
 use tokio::time::{MissedTickBehavior, interval, timeout};
@@ -34,7 +33,7 @@ const FOLDERS_EVERY: u64 = 30;
 /// Interval between checks of requests and certificates, if a service names a host.
 const SITES: Duration = Duration::from_secs(2);
 
-/// Interval between log searches, if any rule matches log lines.
+/// Interval between searches for changed rules, and for the log lines that they match.
 const LINES: Duration = Duration::from_secs(2);
 
 /// How long log shipping must fail before an alert fires. The target may only be restarting.
@@ -101,7 +100,7 @@ pub(crate) async fn watch(context: Monitor, stop: CancellationToken) {
                     let found = look(&context, &host, rules, folders.clone()).await;
                     host = as_before(found, &host);
                 }
-                _ = lines.tick(), if rules.search_logs() => rules.search(&context).await,
+                _ = lines.tick() => rules.search(&context).await,
             }
             let mut found: Vec<Problem> = host
                 .iter()
@@ -163,31 +162,19 @@ async fn look(
 ) -> Vec<Problem> {
     let known = before.to_vec();
     let asked = context.engine.ask(move |engine| {
-        let mut secrets = engine.desired().items.secrets.iter();
         let volumes = engine.report().volumes.into_iter().map(|held| held.volume);
-        // A leaf does not know the receivers.
-        let heard = engine.is_leaf() || secrets.any(|(key, item)| Receiver::is(key, &item.labels));
         let volumes = volumes.map(|volume| {
             let users = users(engine, &volume);
             (volume, users)
         });
         let mut late = unprotected(engine, &known, wall_millis());
         late.extend(engine.size_problem(&known));
-        (
-            engine.report().name,
-            volumes.collect::<Vec<_>>(),
-            late,
-            heard.then(|| engine.desired().items.clone()),
-        )
+        (engine.report().name, volumes.collect::<Vec<_>>(), late)
     });
-    let Ok((node, volumes, late, items)) = asked.await else {
+    let Ok((node, volumes, late)) = asked.await else {
         return before.to_vec();
     };
     if let Some(rules) = rules {
-        match items {
-            Some(items) => rules.update(node.clone(), items).await,
-            None => rules.set(String::new(), Vec::new()),
-        }
         rules.look_at_figures(context).await;
     }
     let data_dir = context.info.data_dir.clone();

@@ -4,7 +4,7 @@
 //! counters are compared as rates per second.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use dunlin_api::{AlertRule, Comparison, Sample, Trigger, Unit, parse_metrics};
@@ -90,6 +90,8 @@ impl Rule {
 #[derive(Debug, Default)]
 pub(super) struct Rules {
     all: Vec<Rule>,
+    /// The items from which the rules were read.
+    source: Weak<Items>,
     node: String,
     before: Option<(Instant, Vec<Sample>)>,
     /// The time at which each figure crossed its threshold.
@@ -122,19 +124,39 @@ fn rules(items: &Items, known: &[Rule]) -> Vec<Rule> {
 }
 
 impl Rules {
-    /// Compiles on a thread of its own, because many large expressions take seconds.
-    pub(super) async fn update(&mut self, node: String, items: Arc<Items>) {
+    /// Reads the rules again if secrets or configs have changed.
+    async fn update(&mut self, context: &Monitor) {
+        let source = self.source.clone();
+        let asked = context.engine.ask(move |engine| {
+            let items = &engine.desired().items;
+            if source.ptr_eq(&Arc::downgrade(items)) {
+                return None;
+            }
+            let mut secrets = items.secrets.iter();
+            // A leaf does not know the receivers.
+            let heard =
+                engine.is_leaf() || secrets.any(|(key, item)| Receiver::is(key, &item.labels));
+            Some((engine.report().name, items.clone(), heard))
+        });
+        let Ok(Some((node, items, heard))) = asked.await else {
+            return;
+        };
+        self.source = Arc::downgrade(&items);
+        if !heard {
+            return self.set(node, Vec::new());
+        }
+        // On a thread of its own, because many large expressions take seconds to compile.
         let known = std::mem::take(&mut self.all);
         let all = tokio::task::spawn_blocking(move || rules(&items, &known)).await;
         self.set(node, all.unwrap_or_default());
     }
 
-    pub(super) fn set(&mut self, node: String, rules: Vec<Rule>) {
+    fn set(&mut self, node: String, rules: Vec<Rule>) {
+        self.lines.retain(|alert, _| {
+            let mut prefixes = rules.iter().map(|rule| format!("rule.{}/", rule.name));
+            prefixes.any(|prefix| alert.starts_with(&prefix))
+        });
         (self.node, self.all) = (node, rules);
-    }
-
-    pub(super) fn search_logs(&self) -> bool {
-        self.all.iter().any(|rule| rule.pattern.is_some()) || !self.lines.is_empty()
     }
 
     pub(super) fn problems(&self) -> impl Iterator<Item = &Problem> {
@@ -212,8 +234,9 @@ impl Rules {
         )
     }
 
-    /// Searches the lines that replicas have logged since the last search.
+    /// Takes up changed rules, and searches the lines that replicas have logged since the last search.
     pub(super) async fn search(&mut self, context: &Monitor) {
+        self.update(context).await;
         let now = Instant::now();
         self.lines.retain(|_, (until, _)| *until > now);
         if self.all.iter().all(|rule| rule.pattern.is_none()) {
@@ -230,6 +253,8 @@ impl Rules {
             rules.any(|rule| rule.pattern.is_some() && rule.is_about(service))
         };
         let batch = follower.read(context, is_wanted).await;
+        // The batch may have lines that were logged after a rule had arrived.
+        self.update(context).await;
         let trust = context.authority.directory.view().trust;
         for (slot, line) in &batch.lines {
             self.match_line(slot, line, &trust, now);
