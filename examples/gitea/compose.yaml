@@ -3,6 +3,7 @@ name: gitea
 services:
   server:
     image: gitea/gitea:1.25.4
+    restart: always
     depends_on: [db]
     environment:
       GITEA__database__DB_TYPE: postgres
@@ -14,6 +15,7 @@ services:
     ports: ["3000:3000"]
   db:
     image: postgres:17
+    restart: always
     environment:
       POSTGRES_USER: gitea
       POSTGRES_PASSWORD: ${DB_PASSWORD:?}
