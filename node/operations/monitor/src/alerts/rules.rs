@@ -66,6 +66,10 @@ pub(super) struct Rule {
 }
 
 impl Rule {
+    fn is_same(&self, other: &Self) -> bool {
+        self.name == other.name && self.namespace == other.namespace && self.rule == other.rule
+    }
+
     fn of_nodes(&self) -> bool {
         self.rule.service.is_none() && self.namespace == Receiver::EVERYTHING
     }
@@ -97,8 +101,8 @@ pub(super) struct Rules {
     /// The time at which each figure crossed its threshold.
     beyond: BTreeMap<String, Instant>,
     figures: Vec<Problem>,
-    /// Matching log lines, with the time at which each alert expires.
-    lines: BTreeMap<String, (Instant, Problem)>,
+    /// Matching log lines, with the time at which each alert expires and the rule that has raised it.
+    lines: BTreeMap<String, (Instant, Problem, Rule)>,
     follower: Option<Follower>,
 }
 
@@ -152,20 +156,20 @@ impl Rules {
     }
 
     fn set(&mut self, node: String, rules: Vec<Rule>) {
-        self.lines.retain(|alert, _| {
-            let mut prefixes = rules.iter().map(|rule| format!("rule.{}/", rule.name));
-            prefixes.any(|prefix| alert.starts_with(&prefix))
-        });
+        self.lines
+            .retain(|_, (.., by)| rules.iter().any(|rule| rule.is_same(by)));
         (self.node, self.all) = (node, rules);
     }
 
     pub(super) fn problems(&self) -> impl Iterator<Item = &Problem> {
-        let lines = self.lines.values().map(|(_, problem)| problem);
+        let lines = self.lines.values().map(|(_, problem, _)| problem);
         self.figures.iter().chain(lines)
     }
 
     /// Compares all metrics with their thresholds.
     pub(super) async fn look_at_figures(&mut self, context: &Monitor) {
+        // After a start, this may run before the first search.
+        self.update(context).await;
         let figures = self.all.iter().any(|rule| rule.pattern.is_none());
         if !figures {
             (self.before, self.figures) = (None, Vec::new());
@@ -238,7 +242,7 @@ impl Rules {
     pub(super) async fn search(&mut self, context: &Monitor) {
         self.update(context).await;
         let now = Instant::now();
-        self.lines.retain(|_, (until, _)| *until > now);
+        self.lines.retain(|_, (until, ..)| *until > now);
         if self.all.iter().all(|rule| rule.pattern.is_none()) {
             if let Some(follower) = self.follower.take() {
                 follower.end();
@@ -289,7 +293,8 @@ impl Rules {
             let text = text.for_all_nodes(trust, slot.service.namespace());
             let namespace = Some(slot.service.namespace().to_owned());
             let new = problem(alert.clone(), namespace, &alert_text(&text));
-            let known = self.lines.entry(alert).or_insert((now, new));
+            let known = self.lines.entry(alert);
+            let known = known.or_insert_with(|| (now, new, rule.clone()));
             known.0 = now + LASTS;
         }
     }
@@ -466,6 +471,15 @@ mod tests {
         assert_eq!(
             texts(&rules),
             ["panics: shop/web.0 on node n1 writes a matching line: panic: a"]
+        );
+        rules.set("n1".to_owned(), vec![rule("panics", "log panic", None, 0)]);
+        assert_eq!(texts(&rules).len(), 1, "the rule is unchanged");
+        let mut namesake = rule("panics", "log panic", None, 0);
+        namesake.namespace = "blog".to_owned();
+        rules.set("n1".to_owned(), vec![namesake]);
+        assert!(
+            texts(&rules).is_empty(),
+            "only another project's rule is left"
         );
     }
 }
