@@ -161,7 +161,8 @@ fn about(text: &mut String, kind: Kind, taken: &Comparison) {
         true => {
             let samples = samples(&taken.series);
             format!(
-                "From an earlier `tests/bench/scripts/soak`, {samples}, read {date} at commit {commit}; {versions}."
+                "From an earlier `tests/bench/scripts/soak`, {samples}, read {date} at commit {commit}; {versions}.\n\
+                 Other programs may have shared the machine during that run."
             )
         }
         false => format!(
