@@ -12,3 +12,12 @@ fn an_override_for_the_program_still_strips_it() {
         "{overrides:?}"
     );
 }
+
+/// At the level for size, a daemon needs seconds to verify its state at each start.
+#[test]
+fn signatures_are_verified_by_code_that_is_made_for_speed() {
+    let manifest = include_str!("../../Cargo.toml");
+    let (_, profiles) = manifest.split_once("[profile.release.package]").unwrap();
+    let mut lines = profiles.lines();
+    assert!(lines.any(|line| line == "curve25519-dalek.opt-level = 2"));
+}
