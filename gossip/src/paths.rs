@@ -173,7 +173,7 @@ impl Paths {
                 peer.ask(now);
             }
         }
-        let chosen = self.peers.get(&node).and_then(Peer::path);
+        let chosen = self.peers.get(&node).and_then(Peer::datagram_path);
         let way = chosen.and_then(|path| self.way(node, path, now));
         self.reschedule(node);
         way.unwrap_or(Way::Direct(Wire::Udp(to)))

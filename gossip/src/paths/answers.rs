@@ -6,7 +6,7 @@ use dunlin_state::model::NodeId;
 
 use super::message::{Kind, Message};
 use super::own::is_private;
-use super::peer::{Backoff, Chosen, Peer, Ping};
+use super::peer::{Chosen, Past, Peer, Ping};
 use super::search::DOUBTED;
 use super::{Effect, Path, Paths, Reach, Wire, short};
 
@@ -26,6 +26,10 @@ impl Paths {
         let (is_tunnelled, is_lost) = (peer.chosen.is_some(), peer.reach == Reach::Lost);
         if !is_tunnelled && peer.is_at_home(by) {
             peer.plain = Some(now);
+            // After a lost path, only the answer to a ping shows whether a router lies in between.
+            if !is_lost {
+                peer.past = Past::Plain;
+            }
         } else if !is_tunnelled && peer.check.is_none() {
             // A router translates its address. Older releases answer no pings, hence the pause.
             peer.check = Some(now.max(peer.pause.until));
@@ -154,7 +158,7 @@ impl Paths {
         // The keep-alives of a plain connection would cost a leaf ten times as much as the tunnel.
         if is_untranslated && is_open && peer.card.is_leaf == self.own.is_leaf {
             (peer.chosen, peer.upgrade) = (None, None);
-            (peer.plain, peer.confirmed) = (Some(now), Some(by));
+            (peer.plain, peer.confirmed, peer.past) = (Some(now), Some(by), Past::Plain);
             peer.pings.clear();
             peer.answered(now);
             return self.report(node, Reach::Plain);
@@ -167,15 +171,15 @@ impl Paths {
             let is_local = is_untranslated
                 || matches!(ping.path, Path::Direct(Wire::Udp(to)) if peer.is_local(to))
                     && seen.is_some_and(|seen| self.own.is_local(seen));
-            choose(peer, &ping, by, now);
-            self.report(
-                node,
-                if is_local {
-                    Reach::Local
-                } else {
-                    Reach::Remote
-                },
-            );
+            let chosen = Chosen {
+                path: ping.path,
+                back: by,
+                round_trip: now.saturating_sub(ping.at),
+                is_local,
+            };
+            peer.choose(chosen, now);
+            let reach = peer.tunnelled_reach();
+            self.report(node, reach);
         }
         if let Some(seen) = seen {
             self.own.is_seen_at(seen);
@@ -210,18 +214,4 @@ fn is_better(peer: &Peer, ping: &Ping) -> bool {
         || peer.misses >= DOUBTED
         || rank < peer.rank(current)
         || (rank == peer.rank(current) && has_moved)
-}
-
-fn choose(peer: &mut Peer, ping: &Ping, back: Path, now: u64) {
-    peer.chosen = Some(Chosen {
-        path: ping.path,
-        back,
-        round_trip: now.saturating_sub(ping.at),
-    });
-    (peer.plain, peer.confirmed) = (None, None);
-    peer.upgrade = match ping.path {
-        Path::Direct(Wire::Udp(_)) => None,
-        Path::Direct(Wire::Tcp(_)) | Path::Relay(_) => peer.upgrade.or(Some(Backoff::at(now))),
-    };
-    peer.answered(now);
 }

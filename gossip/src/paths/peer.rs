@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 
 use super::message::Card;
 use super::own::is_private;
+use super::search::DOUBTED;
 use super::{Carrier, Path, Reach, Wire};
 
 /// Least time for an answer before the path is tested. Two of these pass before another path is taken.
@@ -23,6 +24,9 @@ pub(super) const KEEP_ALIVE: u64 = 25_000;
 /// Silence of the member after which its path is tested: it has missed two keep-alives.
 pub(super) const SILENCE: u64 = 3 * KEEP_ALIVE;
 
+/// Time on a detour after which a member counts as remote. Six attempts to return fit into it.
+const DETOUR: u64 = 10_000;
+
 /// Pings that may wait for their answers: those of three rounds.
 const MAX_PINGS: usize = 48;
 
@@ -36,6 +40,7 @@ pub(super) struct Peer {
     pub(super) plain: Option<u64>,
     /// Where the answer came from that showed it to be plain. A host with several addresses may send from another one.
     pub(super) confirmed: Option<Path>,
+    pub(super) past: Past,
     pub(super) chosen: Option<Chosen>,
     /// As reported last.
     pub(super) reach: Reach,
@@ -52,7 +57,7 @@ pub(super) struct Peer {
     pub(super) unanswered: u8,
     /// The pause after searches that found nothing.
     pub(super) pause: Backoff,
-    /// The next attempt to replace a relay or a carrier.
+    /// The next attempt to replace a relay, a carrier or a detour.
     pub(super) upgrade: Option<Backoff>,
     /// When a connection last gave up on its address.
     pub(super) insisted: Option<u64>,
@@ -69,6 +74,22 @@ pub(super) struct Peer {
     pub(super) scheduled: Option<u64>,
 }
 
+/// Whether a member has been plain at the addresses that both nodes announce now.
+///
+/// When a partition heals, any path may answer first: ARP can take a second longer than a relay or IPv6. Such a detour
+/// does not show that the member has left the site.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Past {
+    NeverPlain,
+    Plain,
+    /// It stays at this node's site until then.
+    OnDetour {
+        until: u64,
+    },
+    /// It was plain, but its address has answered through a router, or the detour has lasted.
+    Parted,
+}
+
 /// The path that the tunnel uses.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Chosen {
@@ -76,6 +97,8 @@ pub(super) struct Chosen {
     /// Where the member's packets come from. A host with several addresses may answer from another one.
     pub(super) back: Path,
     pub(super) round_trip: u64,
+    /// Whether the path shows that the member is at this node's site.
+    pub(super) is_local: bool,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -112,6 +135,7 @@ impl Peer {
             card: Card::default(),
             plain: None,
             confirmed: None,
+            past: Past::NeverPlain,
             chosen: None,
             reach: Reach::Plain,
             source: None,
@@ -134,7 +158,7 @@ impl Peer {
 
     pub(super) fn announces(&mut self, address: SocketAddr) {
         if self.announced.replace(address) != Some(address) {
-            (self.plain, self.confirmed) = (None, None);
+            (self.plain, self.confirmed, self.past) = (None, None, Past::NeverPlain);
         }
     }
 
@@ -146,6 +170,50 @@ impl Peer {
 
     pub(super) fn path(&self) -> Option<Path> {
         self.chosen.map(|chosen| chosen.path)
+    }
+
+    /// Membership sends to the source of a member's last datagram. After a detour, two plain members would keep each
+    /// other there, so the source of the answer from its own address comes first.
+    pub(super) fn datagram_path(&self) -> Option<Path> {
+        let is_sure = self.rumoured.is_none() && self.misses < DOUBTED;
+        self.path().or(self.confirmed.filter(|_| is_sure))
+    }
+
+    /// Takes the path of an answered ping.
+    pub(super) fn choose(&mut self, chosen: Chosen, now: u64) {
+        let is_announced = self.rank(chosen.path) == 0;
+        self.past = match self.past {
+            Past::NeverPlain => Past::NeverPlain,
+            _ if is_announced && chosen.is_local => Past::Plain,
+            _ if is_announced => Past::Parted,
+            Past::Plain => Past::OnDetour {
+                until: now + DETOUR,
+            },
+            past @ (Past::OnDetour { .. } | Past::Parted) => past,
+        };
+        self.chosen = Some(chosen);
+        (self.plain, self.confirmed) = (None, None);
+        let is_detour = self.past != Past::NeverPlain && !is_announced;
+        self.upgrade = match chosen.path {
+            Path::Direct(Wire::Udp(_)) if !is_detour => None,
+            Path::Direct(_) | Path::Relay(_) => self.upgrade.or(Some(Backoff::at(now))),
+        };
+        self.answered(now);
+    }
+
+    /// The reach of a member that has a path in the tunnel.
+    pub(super) fn tunnelled_reach(&self) -> Reach {
+        match self.detour_ends().is_some() || self.chosen.is_some_and(|chosen| chosen.is_local) {
+            true => Reach::Local,
+            false => Reach::Remote,
+        }
+    }
+
+    pub(super) fn detour_ends(&self) -> Option<u64> {
+        match self.past {
+            Past::OnDetour { until } => Some(until),
+            Past::NeverPlain | Past::Plain | Past::Parted => None,
+        }
     }
 
     /// The wire that leads to the member without a relay, if one is known.
@@ -212,7 +280,7 @@ impl Peer {
 
     /// Tests all paths, since this node's network has changed.
     pub(super) fn doubt(&mut self, now: u64) {
-        (self.plain, self.confirmed) = (None, None);
+        (self.plain, self.confirmed, self.past) = (None, None, Past::NeverPlain);
         self.pause = Backoff::default();
         if self.chosen.is_some() || self.check.is_some() {
             self.misses = 1;
@@ -237,6 +305,9 @@ impl Peer {
         let quiet = (self.sent + KEEP_ALIVE).min(self.heard + SILENCE);
         let quiet = (is_direct && self.check.is_none()).then_some(quiet);
         let upgrade = self.upgrade.map(|upgrade| upgrade.until);
-        [self.check, upgrade, quiet].into_iter().flatten().min()
+        [self.check, upgrade, quiet, self.detour_ends()]
+            .into_iter()
+            .flatten()
+            .min()
     }
 }

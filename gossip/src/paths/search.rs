@@ -6,7 +6,7 @@ use rand::seq::SliceRandom as _;
 
 use super::message::{Kind, Message};
 use super::own::is_private;
-use super::peer::{Backoff, KEEP_ALIVE, Peer, Ping, SILENCE};
+use super::peer::{Backoff, KEEP_ALIVE, Past, Peer, Ping, SILENCE};
 use super::{Effect, Hop, Path, Paths, Reach, Wire, short};
 
 /// Misses from which any path that answers replaces the one in use.
@@ -33,6 +33,7 @@ const UPGRADE: (u64, u64) = (250, 600_000);
 impl Paths {
     /// Does what is due for a member.
     pub(super) fn review(&mut self, node: NodeId, now: u64) {
+        self.end_detour(node, now);
         let Some(peer) = self.peers.get_mut(&node) else {
             return;
         };
@@ -57,6 +58,15 @@ impl Paths {
             self.miss(node, now);
         } else if upgrades {
             self.upgrade(node, now);
+        }
+    }
+
+    fn end_detour(&mut self, node: NodeId, now: u64) {
+        let has_lasted = |peer: &&mut Peer| peer.detour_ends().is_some_and(|at| at <= now);
+        if let Some(peer) = self.peers.get_mut(&node).filter(has_lasted) {
+            peer.past = Past::Parted;
+            let reach = peer.tunnelled_reach();
+            self.report(node, reach);
         }
     }
 
@@ -92,6 +102,9 @@ impl Paths {
                 now,
             );
             (peer.plain, peer.upgrade) = (None, None);
+            if peer.detour_ends().is_some() {
+                peer.past = Past::Plain;
+            }
             if peer.chosen.take().is_some() {
                 self.report(node, Reach::Lost);
             }
@@ -105,12 +118,20 @@ impl Paths {
         }
     }
 
-    /// Makes both nodes ping each other's addresses at about the same time, which opens their routers.
+    /// Makes both nodes ping each other's addresses at about the same time, which opens their routers. On a detour over
+    /// UDP, only the announced address is better.
     fn upgrade(&mut self, node: NodeId, now: u64) {
         let Some(peer) = self.peers.get(&node) else {
             return;
         };
         let announced = peer.announced;
+        if matches!(peer.path(), Some(Path::Direct(Wire::Udp(_)))) {
+            // Answers on further paths would each show a new address of this node, and start the attempts anew.
+            if let Some(address) = announced.filter(|address| self.own.may_ping(*address)) {
+                self.ping(node, Path::Direct(Wire::Udp(address)), Kind::Probe, now);
+            }
+            return;
+        }
         if let Some(relay @ Path::Relay(_)) = peer.path() {
             self.ping(node, relay, Kind::Search, now);
             if let Some(address) = announced {

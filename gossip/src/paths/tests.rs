@@ -45,6 +45,77 @@ fn loss_on_one_network_moves_nothing_into_the_tunnel() {
     }
 }
 
+/// Three hosts of one network, of which the first two have left their plain path: for one of so many further networks,
+/// or else for a relay.
+fn on_a_detour(networks: usize, seed: u64) -> Internet {
+    let mut net = settled(&[(Nat::PortRestricted, 3)], seed);
+    for _ in 0..networks {
+        net.add_network();
+    }
+    net.hosts[0].is_up = false;
+    net.run(1_000 * seed, |_| false);
+    net.hosts[0].is_up = true;
+    net.severed.insert((0, 1));
+    let is_tunnelled = |net: &Internet| net.path(0, 1).is_some() && net.path(1, 0).is_some();
+    assert!(net.run(30_000, is_tunnelled), "seed {seed}");
+    net.run(1_000, |_| false);
+    assert_eq!(net.is_direct(0, 1), networks > 0, "seed {seed}");
+    net
+}
+
+fn are_plain(net: &Internet) -> bool {
+    [(0, 1), (1, 0)].into_iter().all(|(from, to)| {
+        net.path(from, to).is_none() && net.hosts[from].sources[&to] == net.hosts[to].address
+    })
+}
+
+#[test]
+fn hosts_of_one_network_stay_at_one_site_on_a_short_detour() {
+    for (networks, seed) in (0..12).flat_map(|seed| [(0, seed), (1, seed), (2, seed)]) {
+        let mut net = on_a_detour(networks, seed);
+        net.severed.clear();
+        assert!(net.run(5_000, are_plain), "{networks}, seed {seed}");
+        let remote = net.reaches.iter().find(|(.., to)| *to == Reach::Remote);
+        assert_eq!(remote, None, "{networks}, seed {seed}");
+        net.run(1_000, |_| false);
+        let before = net.overhead;
+        net.run(10_000, |_| false);
+        assert_eq!(net.overhead, before, "{networks}, seed {seed}");
+    }
+}
+
+#[test]
+fn a_lasting_detour_costs_little_and_parts_the_sites_until_the_plain_path_works_again() {
+    for networks in 0..3 {
+        let mut net = on_a_detour(networks, 1);
+        let is_remote = |net: &Internet| net.reaches.contains(&(0, 1, Reach::Remote));
+        assert!(net.run(11_000, is_remote), "{networks}");
+        let (reports, overhead) = (net.reaches.len(), net.overhead);
+        // This starts the attempts anew.
+        net.hosts[0].paths.set_mapping(Some(5_000), net.now);
+        net.run(10_000, |_| false);
+        let later = &net.reaches[reports..];
+        assert!(!later.contains(&(0, 1, Reach::Local)), "{later:?}");
+        assert!(net.overhead - overhead < 60, "{}", net.overhead - overhead);
+        net.severed.clear();
+        assert!(net.run(60_000, are_plain), "{networks}");
+    }
+}
+
+#[test]
+fn public_hosts_stay_at_one_site_on_each_of_several_detours() {
+    let mut net = settled(&[PUBLIC; 3], 1);
+    for _ in 0..3 {
+        net.severed.insert((0, 1));
+        let detours = |net: &Internet| net.path(0, 1).is_some() && !net.is_direct(0, 1);
+        assert!(net.run(5_000, detours));
+        net.severed.clear();
+        net.run(20_000, |_| false);
+        assert!(net.is_direct(0, 1));
+    }
+    assert!(net.reaches.iter().all(|(.., to)| *to != Reach::Remote));
+}
+
 #[test]
 fn every_pair_of_routers_gets_a_path_and_a_direct_one_where_that_is_possible() {
     let kinds = [Nat::FullCone, Nat::PortRestricted, Nat::Symmetric];

@@ -14,6 +14,7 @@ NO_REPORTS = """table inet late {
   chain in { type filter hook input priority 0; th dport 7401 drop; th sport 7401 drop; }
   chain out { type filter hook output priority 0; th dport 7401 drop; th sport 7401 drop; }
 }"""
+NO_IPV4 = "table ip late { chain out { type filter hook output priority 0; oifname wan drop; }; }"
 
 
 def test_address() -> None:
@@ -78,6 +79,29 @@ def test_address() -> None:
     until("the list agrees", lambda: json.loads(new.ask("address", "ls", "--json"))[0]["holders"] == [new.name])
     new.ask("address", "rm", V4)
     until("the address is released", lambda: not holders(hosts, V4))
+
+
+@pytest.mark.long
+def test_address_stays_through_a_detour() -> None:
+    """hosts that lose IPv4 for a moment stay at one site over IPv6, and then return to their addresses"""
+    hosts, client, port = form()
+    first = hosts[0]
+    first.ask("address", "add", V6)
+    until("a replica answers at the address", lambda: serves(client, V6, port))
+    before = holders(hosts, V6)
+
+    def detours() -> int:
+        assert holders(hosts, V6) == before
+        return sum(host.ask("nodes").count("behind 2001:db8:") for host in hosts)
+
+    # The address belongs to the site of the node that has added it.
+    first.nft(NO_IPV4)
+    until("a host takes a detour", lambda: detours() > 0)
+    first.nft("delete table ip late")
+    all_alive(*hosts)
+    until("the detours have ended", lambda: detours() == 0, 20)
+    [address] = json.loads(first.ask("address", "ls", "--json"))
+    assert len(address["holders"] + address["standbys"]) == len(hosts)
 
 
 @pytest.mark.long

@@ -8,7 +8,7 @@ use dunlin_state::model::NodeId;
 use rand::{RngExt as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;
 
-use crate::paths::{Effect, Hop, Load, Path, Paths, Way, Wire, short};
+use crate::paths::{Effect, Hop, Load, Path, Paths, Reach, Way, Wire, short};
 
 const PORT: u16 = 7_400;
 const PROBE_EVERY: u64 = 400;
@@ -43,10 +43,14 @@ pub(super) struct Host {
     pub(super) address: SocketAddr,
     /// The address that it sends from within its network.
     pub(super) source: SocketAddr,
+    /// Its address in each further network, which no router translates.
+    further: Vec<SocketAddr>,
     pub(super) paths: Paths,
     pub(super) is_up: bool,
     /// When each other host last answered a probe.
     pub(super) answered: BTreeMap<usize, u64>,
+    /// Where each other host's last datagram came from. Membership sends there.
+    pub(super) sources: BTreeMap<usize, SocketAddr>,
 }
 
 #[derive(Clone)]
@@ -81,6 +85,10 @@ pub(super) struct Internet {
     /// Messages and keep-alives that the paths have sent.
     pub(super) overhead: u64,
     pub(super) needs_mapping: BTreeSet<usize>,
+    /// Pairs of hosts between which UDP over IPv4 does not pass, the smaller number first.
+    pub(super) severed: BTreeSet<(usize, usize)>,
+    /// Each reach that a host has reported for another one, oldest first.
+    pub(super) reaches: Vec<(usize, usize, Reach)>,
 }
 
 impl Internet {
@@ -115,9 +123,11 @@ impl Internet {
                     site,
                     address,
                     source: address,
+                    further: Vec::new(),
                     paths,
                     is_up: true,
                     answered: BTreeMap::new(),
+                    sources: BTreeMap::new(),
                 });
             }
         }
@@ -133,6 +143,8 @@ impl Internet {
             carriers: Vec::new(),
             overhead: 0,
             needs_mapping: BTreeSet::new(),
+            severed: BTreeSet::new(),
+            reaches: Vec::new(),
         }
     }
 
@@ -179,6 +191,17 @@ impl Internet {
         host.paths.set_addresses(vec![host.address], self.now);
     }
 
+    /// Connects all hosts by a further IPv6 network.
+    pub(super) fn add_network(&mut self) {
+        for (number, host) in (1..).zip(&mut self.hosts) {
+            let network = host.further.len() as u16;
+            let ip = [0x2001, 0xdb8, network, 0, 0, 0, 0, number];
+            host.further.push((ip, PORT).into());
+            let all = [&[host.address][..], &host.further].concat();
+            host.paths.set_addresses(all, self.now);
+        }
+    }
+
     /// Sends a packet in the tunnel, as a connection does.
     pub(super) fn packet(&mut self, host: usize, other: usize) {
         let to = short(&self.hosts[other].id);
@@ -200,7 +223,9 @@ impl Internet {
         }
         if self.probes && (self.now / 5 + host as u64 * 7).is_multiple_of(PROBE_EVERY / 5) {
             for other in (0..self.hosts.len()).filter(|other| *other != host) {
-                self.datagram(host, other, self.hosts[other].address, Body::Probe);
+                let source = self.hosts[host].sources.get(&other).copied();
+                let to = source.unwrap_or(self.hosts[other].address);
+                self.datagram(host, other, to, Body::Probe);
             }
         }
         self.hosts[host].paths.handle_timeout(self.now);
@@ -243,7 +268,8 @@ impl Internet {
                     }
                 }
                 Effect::NeedsMapping => _ = self.needs_mapping.insert(host),
-                Effect::HangUp(_) | Effect::Changed(..) | Effect::NeedsTcp => {}
+                Effect::Changed(node, reach) => self.reaches.push((host, self.index(node), reach)),
+                Effect::HangUp(_) | Effect::NeedsTcp => {}
             }
         }
     }
@@ -295,11 +321,15 @@ impl Internet {
                 .iter()
                 .position(|h| h.site == site && [h.address, h.source].contains(&to))
         };
+        if to.is_ipv6() {
+            let other = self.hosts.iter().position(|h| h.further.contains(&to))?;
+            let network = self.hosts[other].further.iter().position(|at| *at == to)?;
+            return Some((other, Wire::Udp(self.hosts[host].further[network])));
+        }
         if crate::paths::is_private(to.ip()) {
-            return Some((
-                at(&self.hosts, site, to)?,
-                Wire::Udp(self.hosts[host].source),
-            ));
+            let other = at(&self.hosts, site, to)?;
+            let from = Wire::Udp(self.hosts[host].source);
+            return self.passes(host, other).then_some((other, from));
         }
         let from = self.routers[site].leave(source, to, now)?;
         let there = self
@@ -309,7 +339,12 @@ impl Internet {
         let inside = self.routers[there]
             .enter(from, to, now)
             .filter(|_| there != site)?;
-        Some((at(&self.hosts, there, inside)?, Wire::Udp(from)))
+        let other = at(&self.hosts, there, inside)?;
+        self.passes(host, other).then_some((other, Wire::Udp(from)))
+    }
+
+    fn passes(&self, a: usize, b: usize) -> bool {
+        !self.severed.contains(&(a.min(b), a.max(b)))
     }
 
     fn arrive(&mut self, host: usize, wire: Wire, packet: Packet) {
@@ -343,6 +378,10 @@ impl Internet {
         let by = packet
             .via
             .map_or(Path::Direct(wire), |_| Path::Relay(sender));
+        let back = match by {
+            Path::Direct(Wire::Udp(from)) => from,
+            Path::Direct(Wire::Tcp(_)) | Path::Relay(_) => member.1,
+        };
         match (packet.body, by) {
             (Body::Message(bytes), _) => paths.on_message(member.0, by, &bytes, now),
             (Body::KeepAlive, _) => {}
@@ -350,14 +389,11 @@ impl Internet {
             (Body::Answer, _) => {
                 paths.on_datagram(member, by, now);
                 self.hosts[host].answered.insert(packet.origin, now);
+                self.hosts[host].sources.insert(packet.origin, back);
             }
             (Body::Probe, _) => {
                 paths.on_datagram(member, by, now);
-                let back = if let Path::Direct(Wire::Udp(from)) = by {
-                    from
-                } else {
-                    member.1
-                };
+                self.hosts[host].sources.insert(packet.origin, back);
                 self.datagram(host, packet.origin, back, Body::Answer);
             }
         }
