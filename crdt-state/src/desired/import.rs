@@ -7,9 +7,9 @@ use serde::Deserialize;
 
 use super::engine::{Registers, Whole};
 use super::keys::{Aspect, Key, TrustKey};
-use super::rebase::owner;
 use super::register::{Register, newest};
 use super::remote::MAX_COUNTER_LEAP;
+use super::retention::owner;
 use super::rules::Voids;
 use super::{
     Desired, Document, MAX_CHANGE_BYTES, MAX_REGISTER_BYTES, Rejection, Setting, TOMBSTONE_AGE_MS,
