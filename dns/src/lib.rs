@@ -17,7 +17,7 @@
 //! | `<node>.node` | that node | |
 //!
 //! An address that belongs to exactly one service, ready replica or node also has a reverse name. A service without
-//! ready replicas keeps its names; only names that do not exist get NXDOMAIN. `docs/guides/names.md` covers TTLs,
+//! ready replicas keeps its names; only names that do not exist get NXDOMAIN. `docs/reference/names.md` covers TTLs,
 //! limits and refused clients.
 //!
 //! # Not supported
