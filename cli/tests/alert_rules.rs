@@ -36,6 +36,8 @@ fn the_list_has_the_built_in_rules_of_the_manual() {
 #[test]
 fn a_rule_with_the_name_of_a_built_in_one_can_be_removed() {
     let daemon = Daemon::start("n1", &[]);
+    let missing = daemon.ask(&["alert", "rule", "rm", "nope"]);
+    missing.expect(5, &["no rule is named 'nope'", "alert rule ls"]);
     let remove = ["alert", "rule", "rm", "disk-full"];
     daemon
         .ask(&["alert", "rule", "add", "disk-full", "disk > 95%"])

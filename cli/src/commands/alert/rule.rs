@@ -3,8 +3,10 @@
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use dunlin_api::client::ClientError;
 use dunlin_api::{
-    AlertRule, Comparison, ItemQuery, ItemRequest, ServiceQuery, Trigger, parse_metrics,
+    AlertRule, Comparison, ErrorBody, ErrorCode, ItemQuery, ItemRequest, ServiceQuery, Trigger,
+    parse_metrics,
 };
 use dunlin_state::model::{ItemKey, ItemKind, LogPattern, Receiver};
 
@@ -308,7 +310,15 @@ async fn remove(names: &[String], context: &mut Context) -> Result<(), Failure> 
         found.push(key);
     }
     for (key, name) in found.iter().zip(names) {
-        context.client.remove_item(ItemKind::Config, key).await?;
+        let removed = context.client.remove_item(ItemKind::Config, key).await;
+        removed.map_err(|error| match error {
+            ClientError::Answered(body) if body.code == ErrorCode::NoSuchItem => {
+                let hint = "`dunlin alert rule ls` lists them; a project's rule needs -n PROJECT";
+                let body = ErrorBody::new(body.code, format!("no rule is named '{name}'"));
+                ClientError::Answered(body.with_hint(hint))
+            }
+            other => other,
+        })?;
         if !context.json {
             context.out.line(name)?;
         }
