@@ -98,6 +98,7 @@ async fn list(context: &mut Context) -> Result<Exit, Failure> {
         let state = match (&one.conflict, one.holders.is_empty()) {
             (Some(device), _) => Cell::toned(format!("the device {device} uses it"), Tone::Bad),
             (None, true) => Cell::toned("no node holds it", Tone::Bad),
+            (None, false) if one.unreached => Cell::toned("no standby reaches it", Tone::Bad),
             (None, false) => Cell::from("held"),
         };
         table.row([

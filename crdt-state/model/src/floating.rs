@@ -29,6 +29,9 @@ pub struct FloatingReport {
     pub cut_off: bool,
     /// The hardware address of a device outside the cluster that answers for the address.
     pub conflict: Option<[u8; 6]>,
+    /// Whether the holder answers this standby's probes; `None` if it cannot tell.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub hears: Option<bool>,
 }
 
 pub fn hardware_address(bytes: [u8; 6]) -> String {

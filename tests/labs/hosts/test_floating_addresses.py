@@ -7,7 +7,7 @@ import pytest
 
 from harness.checks import report, until
 from harness.floating import V4, V6, form, holders, serves
-from harness.hosts import Host, all_alive
+from harness.hosts import Host, all_alive, output
 from harness.options import OPTIONS
 
 NO_REPORTS = """table inet late {
@@ -102,6 +102,34 @@ def test_address_stays_through_a_detour() -> None:
     until("the detours have ended", lambda: detours() == 0, 20)
     [address] = json.loads(first.ask("address", "ls", "--json"))
     assert len(address["holders"] + address["standbys"]) == len(hosts)
+
+
+@pytest.mark.long
+def test_address_leaves_a_holder_that_its_link_does_not_hear() -> None:
+    """the cluster talks over IPv4 while the holder's IPv6 fails; with one standby left, status tells of it"""
+    hosts, client, port = form()
+    first = hosts[0]
+    first.ask("address", "add", V6)
+    until("a replica answers at the address", lambda: serves(client, V6, port))
+
+    def break_holder() -> Host:
+        [holder] = holders(hosts, V6)
+        standbys = [host for host in hosts if host is not holder and host.daemon.poll() is None]
+        # A standby's probe leaves its address in the holder's table.
+        links = [host.sh("ip -brief link show wan").split()[2] for host in standbys]
+        until("the standbys probe", lambda: all(link in holder.sh("ip -6 neigh") for link in links))
+        holder.nft(NO_IPV4.replace("table ip ", "table ip6 "))
+        return holder
+
+    old = break_holder()
+    seconds = until("another host serves", lambda: old not in holders(hosts, V6) and serves(client, V6, port), 30)
+    report("the address works again after", f"{seconds:.1f} s")
+
+    old.stop()
+    new = break_holder()
+    until("the list tells of it", lambda: "no standby reaches it" in new.ask("address", "ls"), 30)
+    until("status tells of it", lambda: "no standby reaches the floating address" in output(new, "status"), 30)
+    assert holders(hosts, V6) == [new]
 
 
 @pytest.mark.long

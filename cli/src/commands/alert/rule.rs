@@ -23,7 +23,7 @@ const BUILT_IN: [(&str, &str); 46] = [
     ("nodes-disagree", "live nodes do not share their state"),
     ("sites-lost", "sites of a fleet do not answer"),
     ("site-split", "the leaves of a site do not reach each other"),
-    ("address-lost", "no node holds a floating address"),
+    ("address-lost", "a floating address does not answer"),
     ("upgrade-failed", "a node has gone back from a new program"),
     ("git-failed", "a commit has failed or needs approval"),
     ("engine-lost", "a container engine does not answer"),

@@ -4,10 +4,13 @@
 //! holder is suspected, and takes it only if no device answers. So a false suspicion moves nothing, and there is no
 //! need to wait until the holder is marked down.
 
+mod hearing;
+
 use std::net::IpAddr;
 
 use dunlin_state::model::{Availability, Claim, FloatingAddress, FloatingReport, NodeId};
 
+pub use self::hearing::{Hearing, is_unheard};
 use crate::engine::Engine;
 use crate::hashing::{mix, node_hash, text_hash};
 use crate::liveness::NodeHealth;
@@ -82,6 +85,12 @@ impl Peers {
             .iter()
             .filter(|(_, health, _)| *health == NodeHealth::Alive)
             .count()
+    }
+
+    /// Whether another live node holds the address.
+    pub fn is_held(&self) -> bool {
+        let mut reports = self.reports.iter();
+        reports.any(|(_, health, report)| *health == NodeHealth::Alive && report.holds)
     }
 
     /// A holder keeps the address when a node with a better rank returns: each move resets the open connections.
@@ -233,6 +242,7 @@ mod tests {
                 yields: has(drained, node),
                 cut_off: node == 3,
                 conflict: None,
+                hears: None,
             };
             (NodeId::from_bytes([node; 32]), health, report)
         });
@@ -298,6 +308,7 @@ mod tests {
                     yields: false,
                     cut_off: is_new && reported[usize::from(node)],
                     conflict: None,
+                    hears: None,
                 };
                 (NodeId::from_bytes([node; 32]), health, report)
             });

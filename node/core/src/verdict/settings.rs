@@ -6,6 +6,7 @@ use dunlin_state::model::{Level, UpgradePhase, hardware_address};
 
 use super::{Fault, SOON_MS, rule};
 use crate::cluster::ClusterView;
+use crate::hosts::floating::is_unheard;
 
 pub(super) fn faults(view: &ClusterView) -> impl Iterator<Item = Fault> {
     let addresses = view.desired.trust.settings.addresses();
@@ -31,11 +32,15 @@ fn of_address(view: &ClusterView, address: IpAddr) -> Option<Fault> {
             ),
             "give that device another address",
         ),
-        None if reports.iter().any(|report| report.holds) => return None,
-        None => (
+        None if !reports.iter().any(|report| report.holds) => (
             format!("no node holds the floating address {address}"),
             "start a node in its subnet",
         ),
+        None if is_unheard(reports.iter().copied()) => (
+            format!("no standby reaches the floating address {address} at its holder"),
+            "check the network between the nodes that `dunlin address ls` names",
+        ),
+        None => return None,
     };
     let fault = Fault::new(
         format!("{}/{address}", rule::ADDRESS_LOST),

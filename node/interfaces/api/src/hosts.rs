@@ -191,4 +191,6 @@ pub struct AddressStatus {
     pub standbys: Vec<String>,
     /// The hardware address of a device outside the cluster that uses it.
     pub conflict: Option<String>,
+    /// Whether the holder has stopped answering the probes of all standbys.
+    pub unreached: bool,
 }

@@ -2,6 +2,7 @@
 
 mod lease;
 mod neighbours;
+mod watch;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -11,12 +12,14 @@ use std::time::{Duration, Instant};
 use dunlin_base::Context;
 use dunlin_base::clock::Clock;
 use dunlin_base::host::subnets::{self, Subnet};
-use dunlin_core::hosts::floating::{Holder, Peers, Step};
+use dunlin_core::hosts::floating::{Hearing, Holder, Peers, Step};
 use dunlin_core::io::ReportPart;
 use dunlin_state::model::{FloatingReport, hardware_address};
 use rustix::thread::{CapabilitySet, capabilities};
 use serde::{Deserialize, Serialize};
 use tokio::task::{JoinHandle, spawn_blocking};
+
+use self::watch::Watch;
 
 const TICK: Duration = Duration::from_millis(100);
 const RENEW: Duration = Duration::from_secs(1);
@@ -142,6 +145,8 @@ struct State {
     failed: Option<Instant>,
     peers_alive: usize,
     holder: Holder,
+    hearing: Hearing,
+    watch: Watch,
     clock: Clock,
 }
 
@@ -161,6 +166,8 @@ impl State {
             failed: None,
             peers_alive: 0,
             holder: Holder::default(),
+            hearing: Hearing::default(),
+            watch: Watch::default(),
             clock: Clock::start(),
         }
     }
@@ -182,6 +189,15 @@ impl State {
             self.announce_until = Instant::now() + ANNOUNCE;
         }
         let (holds, now) = (self.renewed.is_some(), self.clock.now().mono);
+        match !holds && peers.is_held() {
+            true => {
+                self.watch
+                    .follow(&mut self.hearing, (self.subnet, address), now)
+                    .await
+            }
+            false => self.watch = Watch::default(),
+        }
+        let hears = self.hearing.judge(&mut peers, holds, now);
         let step = self.holder.step(&mut peers, holds, now);
         if let Err(error) = self.perform(context, step, subnets).await {
             context.record(
@@ -204,6 +220,7 @@ impl State {
             yields: peers.yields,
             cut_off: peers.cut_off,
             conflict,
+            hears,
         })
     }
 

@@ -11,6 +11,7 @@ use dunlin_base::questions::Question;
 use dunlin_base::streams::Destination;
 use dunlin_base::{Answer, Call, Failure};
 use dunlin_core::engine::Engine;
+use dunlin_core::hosts::floating::is_unheard;
 use dunlin_ingress::floating::{self, Check};
 use dunlin_state::desired::{Command, Setting, TrustCommand};
 use dunlin_state::model::{FloatingAddress, NodeId, hardware_address};
@@ -85,6 +86,8 @@ fn status(engine: &Engine, address: IpAddr) -> AddressStatus {
                 .or(status.conflict.take());
         }
     }
+    let reports = engine.live_peers().flat_map(|node| &node.report.floating);
+    status.unreached = is_unheard(reports.filter(|report| report.address == address));
     status.standbys.sort();
     status
 }

@@ -122,6 +122,7 @@ impl Fleet {
                     yields: peers.yields,
                     cut_off: peers.cut_off,
                     conflict: None,
+                    hears: None,
                 };
                 self.world
                     .deliver(hub, Input::Report(ReportPart::Floating(vec![report])));
