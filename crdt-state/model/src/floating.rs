@@ -34,6 +34,14 @@ pub struct FloatingReport {
     pub hears: Option<bool>,
 }
 
+impl FloatingReport {
+    /// Whether a standby misses the holder's answers, and no other gets them.
+    pub fn none_hears<'a>(reports: impl IntoIterator<Item = &'a Self>) -> bool {
+        let best = reports.into_iter().filter_map(|report| report.hears).max();
+        best == Some(false)
+    }
+}
+
 pub fn hardware_address(bytes: [u8; 6]) -> String {
     bytes.map(|byte| format!("{byte:02x}")).join(":")
 }

@@ -10,7 +10,7 @@ use std::net::IpAddr;
 
 use dunlin_state::model::{Availability, Claim, FloatingAddress, FloatingReport, NodeId};
 
-pub use self::hearing::{Hearing, is_unheard};
+pub use self::hearing::Hearing;
 use crate::engine::Engine;
 use crate::hashing::{mix, node_hash, text_hash};
 use crate::liveness::NodeHealth;

@@ -2,11 +2,10 @@
 
 use std::net::IpAddr;
 
-use dunlin_state::model::{Level, UpgradePhase, hardware_address};
+use dunlin_state::model::{FloatingReport, Level, UpgradePhase, hardware_address};
 
 use super::{Fault, SOON_MS, rule};
 use crate::cluster::ClusterView;
-use crate::hosts::floating::is_unheard;
 
 pub(super) fn faults(view: &ClusterView) -> impl Iterator<Item = Fault> {
     let addresses = view.desired.trust.settings.addresses();
@@ -36,7 +35,7 @@ fn of_address(view: &ClusterView, address: IpAddr) -> Option<Fault> {
             format!("no node holds the floating address {address}"),
             "start a node in its subnet",
         ),
-        None if is_unheard(reports.iter().copied()) => (
+        None if FloatingReport::none_hears(reports.iter().copied()) => (
             format!("no standby reaches the floating address {address} at its holder"),
             "check the network between the nodes that `dunlin address ls` names",
         ),

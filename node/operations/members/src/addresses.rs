@@ -11,10 +11,9 @@ use dunlin_base::questions::Question;
 use dunlin_base::streams::Destination;
 use dunlin_base::{Answer, Call, Failure};
 use dunlin_core::engine::Engine;
-use dunlin_core::hosts::floating::is_unheard;
 use dunlin_ingress::floating::{self, Check};
 use dunlin_state::desired::{Command, Setting, TrustCommand};
-use dunlin_state::model::{FloatingAddress, NodeId, hardware_address};
+use dunlin_state::model::{FloatingAddress, FloatingReport, NodeId, hardware_address};
 use futures::StreamExt;
 
 use crate::Members;
@@ -87,7 +86,8 @@ fn status(engine: &Engine, address: IpAddr) -> AddressStatus {
         }
     }
     let reports = engine.live_peers().flat_map(|node| &node.report.floating);
-    status.unreached = is_unheard(reports.filter(|report| report.address == address));
+    status.unreached =
+        FloatingReport::none_hears(reports.filter(|report| report.address == address));
     status.standbys.sort();
     status
 }

@@ -3,8 +3,6 @@
 //! The cluster may talk over another interface or version of IP, so membership does not notice that. The standbys
 //! therefore probe for the address. One silent probe could blame either end, so a holder yields only to two standbys.
 
-use dunlin_state::model::FloatingReport;
-
 use super::Peers;
 use crate::liveness::NodeHealth;
 
@@ -41,7 +39,7 @@ impl Hearing {
         PROBE_MS
     }
 
-    /// Sets `peers.yields` if this node is the one that is not heard. Returns [`FloatingReport::hears`].
+    /// Sets `peers.yields` if this node is the one that is not heard. Returns the value of `hears` for its report.
     pub fn judge(&mut self, peers: &mut Peers, holds: bool, now: u64) -> Option<bool> {
         let count = |hears| {
             let standbys = peers.reports.iter().filter(|(_, health, report)| {
@@ -68,17 +66,11 @@ impl Hearing {
     }
 }
 
-/// Whether the standbys that have heard a holder before hear none now.
-pub fn is_unheard<'a>(reports: impl IntoIterator<Item = &'a FloatingReport>) -> bool {
-    let best = reports.into_iter().filter_map(|report| report.hears).max();
-    best == Some(false)
-}
-
 #[cfg(test)]
 mod tests {
     use std::net::IpAddr;
 
-    use dunlin_state::model::NodeId;
+    use dunlin_state::model::{FloatingReport, NodeId};
 
     use super::super::{Holder, Step};
     use super::*;
@@ -174,7 +166,7 @@ mod tests {
             let [second] = link.holders()[..] else {
                 panic!("{:?}", link.holders());
             };
-            assert!(!is_unheard(&link.reports));
+            assert!(!FloatingReport::none_hears(&link.reports));
             link.nodes[second].is_drained = true;
             assert_eq!(link.run(60_000), 1, "{broken}");
             assert_eq!(link.holders(), [3 - broken - second]);
@@ -215,10 +207,10 @@ mod tests {
             link.run(1_000);
             link.nodes[broken].is_broken = true;
             assert_eq!(link.run(60_000), 0);
-            assert!(is_unheard(&link.reports));
+            assert!(FloatingReport::none_hears(&link.reports));
             link.nodes[broken].is_broken = false;
             assert_eq!(link.run(6_000), 0);
-            assert!(!is_unheard(&link.reports));
+            assert!(!FloatingReport::none_hears(&link.reports));
         }
     }
 
@@ -232,7 +224,7 @@ mod tests {
             }
             assert_eq!(link.run(300_000), usize::from(passes_at_first));
             assert_eq!(link.holders().len(), 1);
-            assert_eq!(is_unheard(&link.reports), passes_at_first);
+            assert_eq!(FloatingReport::none_hears(&link.reports), passes_at_first);
         }
     }
 }
