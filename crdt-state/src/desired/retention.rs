@@ -38,7 +38,8 @@ pub(super) const KEPT_KEYRINGS: usize = 3;
 /// What decides which registers a node lets go.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Retention {
-    /// This node's clock. A peer carries over what is not old by its own clock, so one wrong clock deletes nothing.
+    /// This node's wall time, by which it judges the age of registers. If its clock is wrong and it drops a register too
+    /// early, a peer with a correct clock writes that register back.
     pub(super) wall: u64,
     /// Whether removed objects and early revisions give way at once.
     pub(super) is_full: bool,
