@@ -46,6 +46,7 @@ mod policy;
 mod port_problem;
 mod ports;
 mod preferences;
+pub mod previous_release;
 mod private;
 mod progress;
 mod project;

@@ -1,0 +1,8 @@
+//! What release 0.5.0 sends, and needs to receive.
+//!
+//! It is the only release that runs beside this one. The next release replaces this module. What any release has
+//! *stored* is read in the modules named `migration`.
+
+mod gate;
+
+pub use gate::{UPGRADE_FIRST, is_too_old};
