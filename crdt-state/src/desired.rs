@@ -14,7 +14,6 @@ mod confined;
 pub mod depend;
 mod document;
 mod draft;
-mod earlier;
 mod ended;
 mod engine;
 mod fleet;

@@ -9,6 +9,7 @@
 //! the caller.
 
 pub mod desired;
+mod migration;
 pub mod observed;
 pub mod route;
 mod time;

@@ -20,8 +20,8 @@ pub use self::replicas::{Contact, add_replicas, lacks_replicas, valid_addresses}
 use crate::desired::Desired;
 use crate::model::rules::Guards;
 use crate::model::{
-    Claim, DockerRecord, Feature, HttpRoute, Mode, NodeId, NodeRegister, Phase, PrivateRoutes,
-    ServiceKey, ServiceSpec, Slot, TrafficPolicy, Vip, VipRange, networks_of,
+    Claim, HttpRoute, Mode, NodeId, NodeRegister, Phase, PrivateRoutes, ServiceKey, ServiceSpec,
+    Slot, TrafficPolicy, Vip, VipRange, networks_of,
 };
 use crate::observed::ObservedTable;
 
@@ -45,14 +45,10 @@ pub fn of_services(desired: &Desired, range: VipRange) -> RouteTable {
         // The stop signal waits for connections for up to the usual time, and the grace period begins only then.
         let until_killed = |grace: u64| grace.saturating_add(TrafficPolicy::DEFAULT_DRAIN_MS);
         traffic.drain_ms = (traffic.drain_ms).or(service.spec.stop_grace_ms.map(until_killed));
-        // An older node, or one beyond a partition, may have accepted such a route.
+        // A node beyond a partition may have accepted such a route.
         traffic.http.retain(|route| !own.contains_key(&route.host));
-        // Earlier releases routed stacks unasked, past the logins that only the other proxy's own settings have.
-        if has_own_proxy
-            && service.spec.is_of_swarm()
-            && !service.spec.mentions(DockerRecord::PROXY)
-        {
-            traffic.http.retain(|route| !route.yields);
+        if has_own_proxy {
+            crate::migration::drop_unasked_routes(&service.spec, &mut traffic.http);
         }
         let route = ServiceRoute {
             ports: service.spec.ports.clone(),
@@ -154,9 +150,6 @@ pub fn add_node(table: &mut RouteTable, register: &NodeRegister, desired: &Desir
         host_ports: host_ports.collect(),
     };
     table.nodes.insert(register.node, route);
-    if !table.guards.services.is_empty() && !report.supports(Feature::Traffic) {
-        table.guards.earlier_nodes.insert(register.node);
-    }
     add_backends(table, register, desired, serving);
 }
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Constraint, ConstraintOp, ContainerOptions, DeviceRequest};
 
-/// The fact with which a node says that it reports device paths. Earlier releases do not.
+/// The fact with which a node says that it reports all its device paths; see [`MAX_DEVICE_PATHS`].
 pub const REPORTS_PATHS: &str = "paths";
 
 /// Maximum number of paths that a node reports. A node with more reports none, because a partial list would imply that

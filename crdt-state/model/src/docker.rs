@@ -36,7 +36,7 @@ impl DockerRecord {
     pub const NODE_SOCKET: &str = "/run/dunlin/docker-node.sock";
     /// The driver of a volume that the container engine has under the same name.
     pub const ENGINE_VOLUME: &str = "dunlin-engine";
-    /// The device that the nodes of admins and operators have. Earlier releases reject a new constraint key.
+    /// The device that the nodes of admins and operators have.
     pub const MANAGER: &str = "manager";
     /// The prefix of the source of a mount with the driver [`Self::ENGINE_VOLUME`]. Nodes report it, and it must not pass
     /// for the cluster's data.
@@ -63,7 +63,7 @@ pub enum Dialect {
 }
 
 impl Dialect {
-    /// The dialect of the project with these services. Earlier releases could mix both, and then Swarm's wins.
+    /// The dialect of the project with these services. If they mix both, Swarm's wins.
     pub fn of<'a>(services: impl Iterator<Item = &'a ServiceSpec>) -> Option<Self> {
         let dialects = services.filter_map(|spec| match spec.mentions(DockerRecord::STACK_IMAGE) {
             true => Some(Self::Swarm),

@@ -1,5 +1,4 @@
-//! Git repositories from which projects are deployed. Their records are JSON in configs and secrets, which nodes of all
-//! releases replicate.
+//! Git repositories from which projects are deployed. Their records are JSON in configs and secrets.
 
 mod remote;
 
@@ -26,7 +25,7 @@ pub enum GitRecord {
 impl GitRecord {
     /// Operators of single namespaces cannot write here, so they cannot name another owner.
     pub const NAMESPACE: &str = "dunlin-git";
-    /// The fact of a node that has the `git` program, and a release that deploys with it.
+    /// The fact of a node that has the `git` program.
     pub const FACT: &str = "git";
 
     pub fn id(project: &ProjectKey) -> String {

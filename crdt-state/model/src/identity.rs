@@ -4,8 +4,6 @@ use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Constraint, ContainerOptions};
-
 const DAY_MS: u64 = 86_400_000;
 
 /// Gives replicas a certificate, its key and the trust bundle as secret files.
@@ -36,10 +34,5 @@ impl ServiceIdentity {
     pub fn lifetime_ms(self, is_remote: bool) -> u64 {
         let days = if is_remote { 90 } else { 7 };
         self.lifetime_ms.unwrap_or(days * DAY_MS)
-    }
-
-    /// Keeps the service off nodes of earlier releases, which would start it without the files.
-    pub fn constraint() -> Constraint {
-        ContainerOptions::constraint(6)
     }
 }

@@ -101,8 +101,7 @@ impl<'a> ImageRef<'a> {
     /// Prefix of the id of an image that was built or loaded on a node. The id takes the place of a registry's digest.
     pub const LOCAL: &'static str = "id+";
 
-    /// The id of an image that is in no registry: its [content hash](Self::content) or, from earlier releases, its
-    /// engine's id.
+    /// The id of an image that is in no registry: its [content hash](Self::content), or its engine's id.
     pub fn local_id(&self) -> Option<&'a str> {
         self.digest?.strip_prefix(Self::LOCAL)
     }
@@ -132,20 +131,6 @@ impl<'a> ImageRef<'a> {
     pub fn is_pushed_key(config: &ItemKey) -> bool {
         let hash = config.name().strip_prefix("image.");
         hash.is_some_and(|hash| hash.len() == 32 && hash.bytes().all(|b| b.is_ascii_hexdigit()))
-    }
-
-    /// The fact with which a node reports that it can fetch registry-less images from other nodes. From value 2 on, it
-    /// finds them by content hash.
-    pub const FACT: &'static str = "images";
-
-    /// The value of [`Self::FACT`] in this release.
-    pub const GENERATION: u32 = 2;
-
-    /// The constraint for a service with a registry-less image: nodes of earlier releases would look for the image in a
-    /// registry.
-    pub fn travels() -> Constraint {
-        let key = format!("{}{}", Constraint::DEVICE_PREFIX, Self::FACT);
-        Constraint::new(key, ConstraintOp::AtLeast, "1")
     }
 
     /// The constraint for an image that supports only these architectures; `None` if they are unknown.

@@ -9,7 +9,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use super::ids::{BadName, ServiceKey, check_label};
 
 /// Largest value of a secret or config that fits into one register (64 KiB) in base 64, sealed to many nodes. Dunlin's
-/// own records keep to it, since earlier releases read no larger ones.
+/// own records keep to it.
 pub const MAX_ITEM_BYTES: usize = 32 * 1024;
 
 /// Largest value of a user's secret or config, in bytes; the same limit as Swarm's.
@@ -187,8 +187,7 @@ impl<'de> Deserialize<'de> for ContentId {
 #[serde(default)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct FileMount {
-    /// The name of the secret or config in the service's namespace, or `default/NAME`, because earlier releases stored
-    /// all of them in `default`. Nodes of those releases reject such a name.
+    /// The name of the secret or config in the service's namespace, or `default/NAME` for one in `default`.
     pub source: String,
     /// A file name, or an absolute path in a container. Defaults to `source` when empty.
     pub target: String,

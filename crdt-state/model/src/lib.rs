@@ -31,6 +31,7 @@ mod keys;
 pub mod limit;
 mod lineage;
 mod log;
+mod migration;
 mod named;
 mod network;
 #[cfg(feature = "openapi")]
@@ -38,7 +39,6 @@ mod openapi;
 mod order;
 mod outputs;
 mod panel;
-mod phrase;
 mod plugin;
 mod pod;
 mod pod_policy;
@@ -137,7 +137,6 @@ pub use outputs::{
     BadOutputs, MAX_OUTPUT_BYTES, MAX_OUTPUTS, Outputs, output_variable, variable_part,
 };
 pub use panel::{OpenIdAccount, PanelLogin, PanelSite};
-pub use phrase::Phrase;
 pub use plugin::{Plugin, PluginApproval, PluginKind};
 pub use pod::{ChartEvent, Companion, CompanionRole, Pod, PodMount, PodVolume};
 pub use pod_policy::{NodeSize, PathKind, PodPolicy};
@@ -145,6 +144,7 @@ pub use policy::{MAX_PREEMPTED, Policy, Preempted};
 pub use port_problem::PortProblem;
 pub use ports::{MAX_PORT_ENTRIES, MAX_PORTS, PortRange};
 pub use preferences::{Preference, Preferred, ScoreWeights, SpreadRule};
+pub use previous_release::Phrase;
 pub use private::{
     BadPrivateNetwork, DIRECT_PORT, DirectState, MAX_PRIVATE_NETWORKS, PrivateReport,
     PrivateRoutes, private_network,

@@ -19,11 +19,11 @@ pub use choice::{Choice, CopyKind, DataCopy, MAX_AHEAD_MS, Wanted};
 /// Every node stores every lineage. Beyond this many ancestors, users choose among copies by id.
 const MAX_ANCESTORS: usize = 6;
 
-/// The default stands for copies of release 0.1.0, which recorded nothing.
+/// The default stands for a copy without a record.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Lineage {
-    /// New when the volume begins empty or from an archive. Zero if release 0.1.0 has created it.
+    /// New when the volume begins empty or from an archive. Zero if its creation was not recorded.
     pub identity: u32,
     /// Zero if unknown.
     pub line: u32,

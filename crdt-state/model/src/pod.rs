@@ -8,8 +8,8 @@ use std::path::Path;
 use serde::{Deserialize, Serialize, Serializer};
 
 use super::{
-    Constraint, ContainerOptions, Entry, HealthCheck, ItemKind, ItemRef, Resources, RuntimeKind,
-    ServiceKey, ServiceSpec, VolumeMount,
+    Constraint, Entry, HealthCheck, ItemKind, ItemRef, Resources, RuntimeKind, ServiceKey,
+    ServiceSpec, VolumeMount,
 };
 
 /// Separates the names of a service and of one of its containers. Users cannot put `--` into a service's name.
@@ -136,11 +136,6 @@ fn without_defaults<S: Serializer>(spec: &ServiceSpec, serializer: S) -> Result<
 impl Pod {
     pub const MAX_COMPANIONS: usize = 24;
 
-    /// Keeps pods off nodes of earlier releases, which would run the main container alone.
-    pub fn constraint() -> Constraint {
-        ContainerOptions::constraint(5)
-    }
-
     /// The variables, and the files of all folders.
     pub fn entries(&self) -> impl Iterator<Item = &Entry> {
         let files = self.mounts.iter().flat_map(|mount| match &mount.source {
@@ -225,11 +220,6 @@ impl ServiceSpec {
         if !self.placement.constraints.contains(&constraint) {
             self.placement.constraints.push(constraint);
         }
-    }
-
-    /// Whether a node of an earlier release has written a pod's specification, and left out what it did not know.
-    pub fn has_lost_pod(&self) -> bool {
-        self.pod.is_none() && self.placement.constraints.contains(&Pod::constraint())
     }
 
     /// Keeps a chart's hook from starting by itself. Returns whether it would have.

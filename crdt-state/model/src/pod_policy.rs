@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{ServiceSpec, UpdateOrder};
 
-/// Rules of Kubernetes for a pod. Nodes of earlier releases ignore them.
+/// Rules of Kubernetes for a pod.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(default)]

@@ -42,7 +42,7 @@ pub struct Policy {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub co_writers: Option<Vec<String>>,
     /// The Compose project that created the service; a namespace may hold several. Empty if no file created it; absent
-    /// if a release without projects did.
+    /// if it was stored without a project.
     #[serde(
         skip_serializing_if = "Option::is_none",
         deserialize_with = "project_name"

@@ -1,25 +1,19 @@
 //! Services with many ports, such as TURN and FTP servers: consecutive ports are stored and reported as one entry.
 //!
-//! Earlier releases accept at most 128 entries, and read only the first port of each. So ports are folded into ranges
-//! only when there are more, and such a service stays on nodes that understand ranges.
+//! A list has at most 128 entries. Ports are folded into ranges only when there are more, since the stored form is part
+//! of a revision's hash.
 
 use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
 
-use super::{
-    Constraint, ContainerOptions, Endpoint, PortSpec, Protocol, Publication, RuntimeKind,
-    ServiceSpec,
-};
+use super::{Endpoint, PortSpec, Protocol, Publication, RuntimeKind, ServiceSpec};
 
 /// Maximum number of ports of one service: each takes about 30 KB and three sockets on every node.
 pub const MAX_PORTS: usize = 1_000;
 
 /// Maximum number of port entries of one service or replica.
 pub const MAX_PORT_ENTRIES: usize = 128;
-
-/// The first generation of nodes that supports services with more ports than entries.
-const GENERATION: u32 = 3;
 
 /// A range of ports that is consecutive both in the replica and on the host.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -151,16 +145,9 @@ impl Endpoint {
 }
 
 impl ServiceSpec {
-    /// Whether the ports must be folded into ranges, which only containers on nodes of this release support.
+    /// Whether the ports must be folded into ranges, which only containers support.
     pub fn has_many_ports(&self) -> bool {
         self.ports.len() > MAX_PORT_ENTRIES
-    }
-
-    /// The constraint that a service with many ports needs, if it is missing.
-    pub fn lacks_for_ports(&self) -> Option<Constraint> {
-        let constraint = ContainerOptions::constraint(GENERATION);
-        let lacks = self.has_many_ports() && !self.placement.constraints.contains(&constraint);
-        lacks.then_some(constraint)
     }
 
     /// Restricts a service with many ports to nodes and runtimes that support all of them.
@@ -219,7 +206,7 @@ mod tests {
             more: 0,
         };
         let few: Vec<Endpoint> = (1..=128).map(|n| end(n, n)).collect();
-        assert_eq!(Endpoint::folded(few.clone()), few, "as earlier releases do");
+        assert_eq!(Endpoint::folded(few.clone()), few);
         let mut many: Vec<Endpoint> = (1..=200).map(|n| end(n, 1_000 + n)).collect();
         many.push(end(201, 7));
         let folded = Endpoint::folded(many.clone());

@@ -4,5 +4,9 @@
 //! *stored* is read in the modules named `migration`.
 
 mod gate;
+mod marks;
+mod phrase;
 
 pub use gate::{UPGRADE_FIRST, is_too_old};
+pub use marks::FEATURE_LEVEL;
+pub use phrase::Phrase;

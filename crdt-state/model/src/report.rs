@@ -40,7 +40,7 @@ pub struct NodeReport {
     /// Not enforced to be unique.
     pub name: String,
     pub dunlin_version: String,
-    /// Read it with [`Self::supports`]. Zero from releases that report none.
+    /// See [`FEATURE_LEVEL`](crate::previous_release::FEATURE_LEVEL). Zero if the report has none.
     pub feature_level: u32,
     /// The node's membership address; the control plane listens on the next port.
     pub address: Option<SocketAddr>,
@@ -120,7 +120,7 @@ pub struct NodeReport {
     /// Set by a node that leaves the cluster, for the nodes that do not get its last membership message.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub left: bool,
-    /// Set by a leaf that still has the key of a backup target, which an earlier release gave it.
+    /// Set by a leaf that still has the key of a backup target.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_backup_key: bool,
     /// The node's start time, in milliseconds since the Unix epoch by its own clock.
@@ -168,7 +168,7 @@ pub struct Facts {
     pub engine: Option<String>,
     /// The number of devices of each kind that replicas can request: `kvm`, `nvidia`, …
     pub devices: BTreeMap<String, u32>,
-    /// Absent without a container engine, and from releases that carry no packets between hosts.
+    /// Absent without a container engine, and until the node has examined its network.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = Option<PacketFacts>))]
     pub packets: Option<Arc<PacketFacts>>,
@@ -179,7 +179,10 @@ impl Facts {
     pub fn packet_obstacle(&self) -> Option<&str> {
         match &self.packets {
             Some(packets) => packets.obstacle.as_deref(),
-            None => self.engine.as_ref().map(|_| "it runs an earlier release"),
+            None => self
+                .engine
+                .as_ref()
+                .map(|_| "it has not reported its network yet"),
         }
     }
 }

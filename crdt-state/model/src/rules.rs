@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 pub use self::bandwidth::Bandwidth;
 pub use self::syntax::{CallerRule, Destination, EgressRule, Ports, matches_name};
 use crate::{
-    DEFAULT_NETWORK, NetworkMode, Networks, NodeId, Protocol, ServiceKey, ServiceSpec, networks_of,
+    DEFAULT_NETWORK, NetworkMode, Networks, Protocol, ServiceKey, ServiceSpec, networks_of,
     share_network,
 };
 
@@ -245,25 +245,6 @@ pub struct Guards {
     pub namespaces: BTreeSet<String>,
     /// The networks of services that filter their callers, and of those callers. A forged address there could pass a rule.
     pub networks: Networks,
-    /// The nodes of releases without rules, which have joined or gone back since the rules were set.
-    pub earlier_nodes: BTreeSet<NodeId>,
-}
-
-impl Guards {
-    /// Whether a node's proxy can be trusted to have judged the caller of a connection to the service.
-    pub fn trusts(&self, node: NodeId, service: &ServiceKey) -> bool {
-        let guard = self.services.get(service);
-        !self.earlier_nodes.contains(&node) || guard.is_none_or(|guard| guard.callers.is_none())
-    }
-}
-
-impl ServiceSpec {
-    /// Keeps a service with rules or an identity off the nodes of earlier releases, which would ignore both.
-    pub fn require_features(&mut self) {
-        if self.traffic.has_rules() || self.identity.is_some() {
-            self.require(crate::ContainerOptions::constraint(6));
-        }
-    }
 }
 
 impl ServiceKey {

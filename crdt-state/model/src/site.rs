@@ -19,8 +19,8 @@ pub const MAX_TEMPLATE_NAMESPACE: usize = 40;
 /// The label with which a node reports that it takes only its site's share of the state.
 pub const LEAF_LABEL: &str = "dunlin.leaf";
 
-/// The DNS names at which a node looks for its cluster. As a label, they fit into the tickets of earlier releases, and
-/// users can change them later.
+/// The DNS names at which a node looks for its cluster. As a label, they fit into a ticket, and users can
+/// change them later.
 pub const HUBS_LABEL: &str = "dunlin.hubs";
 
 /// Reads up to eight words of the form `NAME[:PORT]`; `None` for each that is malformed.

@@ -242,7 +242,7 @@ pub struct PortSpec {
     pub protocol: Protocol,
     /// Whether the proxies or the replica itself serve the published port.
     pub publish_mode: PublishMode,
-    /// Further places where the port is published; earlier releases use only the first.
+    /// Further places where the port is published.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub also: Vec<Publication>,
 }

@@ -119,7 +119,7 @@ impl ServiceSpec {
     }
 
     /// Sets what an automatic failover needs. A service gets voters. A job runs with the votes of a service that shares
-    /// its data, so it must stay off nodes that do not know that rule.
+    /// its data, and gets the constraint that marks such a job.
     pub fn prepare_failover(&mut self) {
         if !self.has_automatic_failover() {
             return;
@@ -141,10 +141,10 @@ pub struct StandbyCopy {
     pub generation: u64,
     /// When the original had this content, in milliseconds since the Unix epoch by the clock of its node.
     pub at: u64,
-    /// Absent if the sender or this node had release 0.1.0.
+    /// Absent if the copy was stored without one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lineage: Option<Lineage>,
-    /// The sender's count for this content. Absent if the sender or this node had release 0.4.0 or an earlier one.
+    /// The sender's count for this content. Absent if the copy was stored without one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub position: Option<Position>,
 }

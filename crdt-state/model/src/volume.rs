@@ -368,7 +368,7 @@ pub struct HeldVolume {
     /// The lost data that this node is about to replace with its standby copy. Nothing writes to the copy until then.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub succeeds: Option<Succession>,
-    /// Read it with [`Self::lineage_on`]. Release 0.1.0 records none, and a new anonymous volume saves the bytes.
+    /// Read it with [`Self::lineage_on`]. A stored record may have none, and a new anonymous volume saves the bytes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lineage: Option<Lineage>,
     /// What keeps the node from serving with the data. It holds only for one run of the daemon.

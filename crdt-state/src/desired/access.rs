@@ -70,7 +70,7 @@ pub struct Grant {
     /// In milliseconds since the Unix epoch.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires_at: Option<u64>,
-    /// Whether its access to hosts follows the rights of namespaces. Earlier releases do not set it.
+    /// Whether its access to hosts follows the rights of namespaces.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub bounded: bool,
 }

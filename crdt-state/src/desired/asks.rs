@@ -1,7 +1,7 @@
 //! Requests to start or cancel runs: `job/<namespace>/<name>/<run>`.
 //!
 //! When a requested run ends, its request becomes a tombstone that keeps the result. So the result lasts for a week
-//! however many runs follow, no concurrent record can lose it, and earlier releases see a plain tombstone.
+//! however many runs follow, and no concurrent record can lose it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -23,7 +23,7 @@ pub const ASKS_PER_CHANGE: usize = 60;
 /// Bytes of the names and values of one run's parameters.
 const MAX_PARAMETER_BYTES: usize = 4_096;
 
-/// A user's request to start or cancel a run. The order of the fields is part of the stored format.
+/// A user's request to start or cancel a run. It may be stored as a list, so the order of the fields is fixed.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Ask {
@@ -60,31 +60,6 @@ impl Ask {
             && self.instant.is_none()
             && self.after.is_empty()
             && self.done.is_empty()
-    }
-
-    /// Whether release 0.1.0 must not see the run: it would ignore a part of the request, or the gang, and succeed.
-    pub(super) fn is_hidden(&self, is_gang: bool) -> bool {
-        is_gang || self.feeds || !self.is_plain()
-    }
-
-    /// The fields as a list. Serde reads a struct from that too, but skips only unknown names and not surplus items.
-    /// So release 0.1.0, which knows one field, keeps the request without using it.
-    pub(super) fn hidden(&self) -> serde_json::Value {
-        let Self {
-            cancelled,
-            parameters,
-            instant,
-            after,
-            feeds,
-            retries,
-            done,
-            call,
-            confined: _,
-        } = self;
-        let done = ranges::serialize(done, serde_json::value::Serializer).unwrap_or_default();
-        serde_json::json!([
-            cancelled, parameters, instant, after, feeds, retries, done, call
-        ])
     }
 
     pub fn check(&self) -> Result<(), String> {

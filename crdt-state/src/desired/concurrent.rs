@@ -51,8 +51,8 @@ fn has_seen(register: &Register, stamp: Stamp, most: usize) -> bool {
         || seen.len() >= most && seen.iter().all(|own| *own > stamp)
 }
 
-/// The versions that are concurrent with `current` and with each other, newest first. An earlier release writes no
-/// list, so its register replaces all others.
+/// The versions that are concurrent with `current` and with each other, newest first. A register without a list
+/// replaces all others.
 pub(super) fn versions<T>(
     key: &Key,
     current: &Register,

@@ -108,7 +108,7 @@ pub struct Document {
     pub(super) actor: Actor,
     pub(super) table: Table,
     pub(super) pending: Pending,
-    /// The newest keyring at the last compaction. Older ones must not cause the next: earlier releases carry them over.
+    /// The newest keyring at the last compaction. Older ones must not cause the next: a stored document may have kept them.
     pub(super) compacted_keyring: Option<dunlin_trust::KeyringOrder>,
     pub(super) quarantine: Quarantine,
     /// The trust rules that decide which signers are accepted; without rules, all are.

@@ -59,7 +59,6 @@ pub(super) fn draft(
     }
     if !draft.writes.is_empty() {
         draft.number_services();
-        draft.bar_earlier_releases(current);
     }
     Ok(draft.writes)
 }

@@ -3,7 +3,7 @@
 //! A revision is a hash of the stored specification, and replicas of another revision are replaced. But many fields do
 //! not affect a running replica: its restart policy, its placement, its update policy. A change to these leaves the
 //! stored fields untouched, so that nodes of every release compute the same revision, and puts the new values into
-//! `policy`, which is not hashed. Earlier releases ignore the new values and keep using the stored fields.
+//! `policy`, which is not hashed.
 //!
 //! The same mechanism handles a file that this release interprets differently from the release that deployed it: the
 //! running replicas stay, and later ones start with the new specification.

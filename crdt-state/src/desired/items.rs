@@ -162,7 +162,7 @@ impl StoredItem {
     }
 }
 
-/// Whether stored content needs more than one register, which earlier releases cannot read.
+/// Whether stored content needs more than one register.
 pub fn is_large(stored: &[u8]) -> bool {
     stored.len() > MAX_ITEM_BYTES + MAX_SEAL_BYTES
 }

@@ -99,7 +99,7 @@ pub struct RunState {
     /// When its first replica got a node. It is recorded with the result.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub started: Option<u64>,
-    /// For a requested run: the beginning of the job's revision at its start. Earlier releases record none.
+    /// For a requested run: the beginning of the job's revision at its start. A stored run may lack it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub revision: Option<String>,
     /// For a scheduled run: its outputs, once [`Jobs::last_outputs`] has those of another run.
@@ -230,21 +230,18 @@ pub struct RunRecord {
 pub(super) struct JobsValue {
     pub(super) until: u64,
     pub(super) runs: BTreeMap<RunId, RunState>,
-    /// Open runs of hidden requests, since release 0.1.0 starts every open run in `runs`. Reading moves them there.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    hidden: BTreeMap<RunId, RunState>,
     #[serde(rename = "told", skip_serializing_if = "Option::is_none")]
     pub(super) last_outputs: Option<JobOutputs>,
-    /// Written with the removal of a job whose run has not succeeded. Earlier releases read an empty record.
+    /// Written with the removal of a job whose run has not succeeded.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(super) unfinished: bool,
 }
 
 impl Value for JobsValue {
-    fn read(json: serde_json::Value) -> Result<Self, String> {
+    fn read(mut json: serde_json::Value) -> Result<Self, String> {
+        crate::migration::merge_hidden_runs(&mut json);
         let mut value: Self =
             serde_json::from_value(json).map_err(|e| format!("it cannot be read: {e}"))?;
-        value.runs.append(&mut value.hidden);
         if value.runs.len() > MAX_RUNS {
             return Err(format!("it names {} runs", value.runs.len()));
         }
@@ -394,16 +391,10 @@ impl Jobs {
         }
     }
 
-    pub(super) fn stored(&self, is_gang: bool) -> JobsValue {
-        let (hidden, runs) = self.runs.clone().into_iter().partition(|(id, run)| {
-            id.is_asked()
-                && run.result.is_none()
-                && self.asks.of(id).is_none_or(|ask| ask.is_hidden(is_gang))
-        });
+    pub(super) fn stored(&self) -> JobsValue {
         JobsValue {
             until: self.until,
-            runs,
-            hidden,
+            runs: self.runs.clone(),
             last_outputs: self.last_outputs.clone(),
             unfinished: false,
         }

@@ -60,8 +60,7 @@ pub enum Aspect {
     Done,
     /// A job's recorded runs.
     Jobs,
-    /// The completed replicas of a service that is not a job. Separate from `Jobs` because earlier releases rewrite
-    /// that register without the fields they do not know.
+    /// The completed replicas of a service that is not a job.
     Ended,
     /// How often the instance at a site was restarted by itself.
     Restarts,

@@ -35,7 +35,7 @@ impl Leftovers {
     /// Names what a secret opens: it changes when the old value has become useless.
     pub fn mark(key: &ItemKey, item: &Item) -> String {
         match key.namespace() == crate::model::BACKUP_TARGETS {
-            // Earlier releases wrote no such label.
+            // A stored target may lack the label.
             true => item
                 .labels
                 .get(Self::REPOSITORY_LABEL)

@@ -69,7 +69,7 @@ impl Permit {
         })
     }
 
-    /// For a certificate, or a grant of an earlier release: an operator keeps the hosts until the cluster is tightened.
+    /// For a certificate, or a grant that is not bounded: an operator keeps the hosts until the cluster is tightened.
     #[must_use]
     pub fn grandfathered(mut self, settings: &Settings) -> Self {
         self.has_hosts |= self.name == "operator" && !settings.is_tight();

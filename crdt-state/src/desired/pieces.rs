@@ -2,7 +2,7 @@
 //!
 //! The item's own register then names its content by a hash. Each piece is a register of the same kind and namespace, so
 //! it needs the same rights. Its name follows from the item and that hash, so it never changes and has no versions. All
-//! are written in one change. An earlier release cannot read the item's register, and so never mounts an empty file.
+//! are written in one change.
 
 use std::collections::{BTreeMap, BTreeSet};
 

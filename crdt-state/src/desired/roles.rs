@@ -17,7 +17,7 @@ use super::trust::PERSON;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RoleRecord {
     pub role: Role,
-    /// The role's certificate; unknown if an older daemon admitted the member.
+    /// The role's certificate; `None` if only the member's ticket shows its role.
     pub chain: Option<Chain>,
     /// Whether the root key is stored on the member's host.
     pub has_root: bool,

@@ -1,7 +1,7 @@
 //! Settings that give power over the hosts themselves, and that only admins may write.
 //!
 //! Each version has a key of its own and the highest one counts, so a member that replays an old record cannot order
-//! an earlier program. Earlier releases keep these keys without reading them.
+//! an earlier program.
 
 use super::leftovers::Leftovers;
 use crate::model::BackupPolicy;

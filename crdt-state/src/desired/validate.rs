@@ -181,9 +181,7 @@ pub enum SpecFault {
         "container options do not apply to a host process; say 'runtime: docker', or remove them"
     )]
     OptionsNeedEngine,
-    #[error(
-        "nodes of earlier releases would run it without its container options or with few of its ports; add the constraint '{0}'"
-    )]
+    #[error("its container options, its pod or its many ports need the constraint '{0}'; add it")]
     OptionsNeedConstraint(String),
     #[error("{0}")]
     BadNetworkAddress(String),

@@ -76,7 +76,7 @@ pub fn read_spec(mut json: serde_json::Value) -> Result<ServiceSpec, String> {
     let mut original = None;
     let mut ports = None;
     if let Some(fields) = json.as_object_mut() {
-        super::earlier::remove(fields);
+        crate::migration::remove_rules_barrier(fields);
         original = in_place::load(fields)?;
         ports = fields.remove(PORTS);
     }

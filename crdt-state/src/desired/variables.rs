@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use data_encoding::{BASE64, HEXLOWER};
 use dunlin_trust::ContentKey;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::document::Document;
 use super::draft::plain_fields;
@@ -17,9 +17,7 @@ use super::register::Register;
 use super::rejection::Rejection;
 use super::snapshot::Desired;
 use super::value::digest_of;
-use crate::model::{
-    Constraint, ConstraintOp, ItemKey, ServiceKey, ServiceSpec, template_namespace,
-};
+use crate::model::{ItemKey, ServiceKey, ServiceSpec, template_namespace};
 
 const PREFIX: &str = "variables.";
 
@@ -98,9 +96,6 @@ impl VariableKeys {
             if spec["policy"]["sealed"].is_null() {
                 self.encrypt(desired, &service, spec)?;
             }
-            if !spec["policy"]["sealed"].is_null() {
-                add_barrier(spec);
-            }
         }
         Ok(())
     }
@@ -154,7 +149,7 @@ impl VariableKeys {
     }
 
     fn open_spec(&self, service: &ServiceKey, spec: &mut Value) {
-        remove_barrier(spec);
+        crate::migration::remove_seal_barrier(spec);
         let Some(opened) = self.decrypt(service, spec) else {
             return;
         };
@@ -182,34 +177,6 @@ impl VariableKeys {
             )
             .ok()?;
         serde_json::from_slice(&text).ok()
-    }
-}
-
-/// A constraint that no node meets. Only earlier releases see it: they would run the service with empty variables.
-fn barrier() -> Value {
-    json!(Constraint::new(
-        "node.devices.sealed-variables",
-        ConstraintOp::AtLeast,
-        "1"
-    ))
-}
-
-fn add_barrier(spec: &mut Value) {
-    remove_barrier(spec);
-    match &mut spec["placement"]["constraints"] {
-        Value::Array(all) => all.push(barrier()),
-        absent => *absent = json!([barrier()]),
-    }
-}
-
-fn remove_barrier(spec: &mut Value) {
-    if let Some(Value::Array(all)) = spec.pointer_mut("/placement/constraints") {
-        all.pop_if(|last| *last == barrier());
-    }
-    if spec["placement"] == json!({"constraints": []})
-        && let Some(fields) = spec.as_object_mut()
-    {
-        fields.remove("placement");
     }
 }
 

@@ -34,7 +34,7 @@ pub enum BadEnvelope {
     #[error("{0} bytes follow its end")]
     Trailing(usize),
     #[error(
-        "it has format version {0}, and this node reads {ENVELOPE_VERSION}: update the older daemon"
+        "it has format version {0}, and this node reads {ENVELOPE_VERSION}: finish the upgrade of all hosts"
     )]
     Version(u8),
     #[error("a number is out of range")]

@@ -271,19 +271,4 @@ fn a_named_endpoint_admits_the_callers_that_all_its_members_admit() {
     let callers = table.callers_of(&site, (Tcp, 8080));
     assert_eq!(callers, Some([web.own_network()].into()));
     assert!(table.guards.networks.contains("blog/default"));
-
-    let mut table = table;
-    for (number, feature_level) in [(1, 6), (2, Feature::LEVEL)] {
-        let register = NodeRegister {
-            node: node(number),
-            version: Version::default(),
-            report: NodeReport {
-                feature_level,
-                ..NodeReport::default()
-            },
-        };
-        add_node(&mut table, &register, &desired, true);
-    }
-    let trusts = |number, name| table.guards.trusts(node(number), &key(name));
-    assert!(!trusts(1, "blue") && trusts(1, "web") && trusts(2, "blue"));
 }

@@ -52,7 +52,10 @@ const REPETITIONS: &[&str] = &[
 ];
 
 /// Files that read the sentences of released nodes, which send no typed cause. Add none.
-const RELEASED_WORDS: &[&str] = &["crdt-state/model/src/phrase.rs", "node/src/daemon/trust.rs"];
+const RELEASED_WORDS: &[&str] = &[
+    "crdt-state/model/src/previous_release/phrase.rs",
+    "node/src/daemon/trust.rs",
+];
 
 pub(super) fn files_with(is_found: impl Fn(&str) -> bool) -> BTreeSet<String> {
     let folders: Vec<String> = crates(None)

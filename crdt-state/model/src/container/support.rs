@@ -1,25 +1,13 @@
-//! Keeps a service on the nodes whose release and container engine support its options.
+//! Keeps a service on the nodes whose container engine supports its options.
 
 use super::ContainerOptions;
 use crate::{Constraint, ConstraintOp};
 
 impl ContainerOptions {
-    /// The fact with which a node reports that it supports these options. Earlier releases would start a replica
-    /// without the options, and so without their protection, but they do honour constraints.
-    pub const FACT: &'static str = "container-options";
-
-    /// Newest generation of container options that this release supports. Generation 3 added support for services with
-    /// [many ports](ServiceSpec::has_many_ports). Generation 5 [marks pods](ServiceSpec::has_lost_pod), and nothing else.
-    /// Generation 7 added folders as volumes, and jobs on data that fails over. Generation 8 added enclosed and
-    /// delivered folders.
-    pub const GENERATION: u32 = 8;
-
-    /// The constraints that keep a service with these options on nodes that support them. There is one per generation,
-    /// because an earlier release rejects a specification that lacks the constraint of its own generation.
+    /// The constraints that a service with these options must have.
     pub fn constraints(&self) -> Vec<Constraint> {
-        let generations = (1..=self.generation()).map(Self::constraint);
         let engine = self.has_subpaths().then(Self::with_subpaths);
-        generations.chain(engine).collect()
+        self.marks().chain(engine).collect()
     }
 
     /// The constraint for a service that mounts subpaths of volumes: older engines would mount the whole volume.
@@ -27,37 +15,9 @@ impl ContainerOptions {
         Constraint::new("node.engine", ConstraintOp::AtLeast, "26")
     }
 
-    fn has_subpaths(&self) -> bool {
+    pub(crate) fn has_subpaths(&self) -> bool {
         let mut mounts = self.mounts.values();
         mounts.any(|mount| !mount.subpath.is_empty())
-    }
-
-    /// The constraint that keeps a service on nodes that support the options of this generation.
-    pub fn constraint(generation: u32) -> Constraint {
-        let key = format!("{}{}", Constraint::DEVICE_PREFIX, Self::FACT);
-        Constraint::new(key, ConstraintOp::AtLeast, generation.to_string())
-    }
-
-    /// The oldest generation that supports all options in use.
-    fn generation(&self) -> u32 {
-        let Self {
-            blkio_config,
-            image_health,
-            network_options,
-            post_start,
-            pre_stop,
-            volume_drivers,
-            ..
-        } = self;
-        if blkio_config.is_some() || self.has_subpaths() {
-            return 4;
-        }
-        let is_first = image_health.is_none()
-            && network_options.is_empty()
-            && post_start.is_empty()
-            && pre_stop.is_empty()
-            && volume_drivers.is_empty();
-        if is_first { 1 } else { 2 }
     }
 }
 
@@ -67,7 +27,7 @@ mod tests {
     use crate::ServiceSpec;
 
     #[test]
-    fn nodes_that_do_not_know_an_option_do_not_get_the_service() {
+    fn options_bring_their_constraints() {
         let constraints = |json: serde_json::Value| {
             let options: ContainerOptions = serde_json::from_value(json).unwrap();
             let mut spec = ServiceSpec::default();

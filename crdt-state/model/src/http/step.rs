@@ -9,8 +9,8 @@ use crate::Cidr;
 
 /// A step applied to a request before it reaches the service, or to its response.
 ///
-/// Access control, and anything else that a service depends on, must be a step rather than a field of a route: the
-/// proxy of an older release ignores an unknown field, but does not serve a route with an unknown step.
+/// Access control, and anything else that a service depends on, must be a step rather than a field of a route: a
+/// proxy ignores an unknown field, but does not serve a route with an unknown step.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "snake_case")]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]

@@ -62,7 +62,7 @@ pub struct DataCopy {
     pub kind: CopyKind,
     /// The name of its node or backup target.
     pub place: String,
-    /// The cluster that has made a backup. `None` on a node, and for backups of release 0.1.0.
+    /// The cluster that has made a backup. `None` on a node, and if the backup does not name its cluster.
     pub cluster: Option<String>,
     pub lineage: Lineage,
     /// When the volume had this content, in milliseconds since the Unix epoch.
@@ -74,7 +74,8 @@ pub struct DataCopy {
 pub struct Wanted<'a> {
     /// The line that is active, or was when its node was lost.
     pub active: Option<&'a Lineage>,
-    /// The cluster that asks, or is recovered; empty for one of release 0.1.0. Copies of others count only if it has none.
+    /// The cluster that asks, or is recovered; empty if its backups do not name it. Copies of others count only if it
+    /// has none.
     pub cluster: Option<&'a str>,
     /// The data as it was at this time.
     pub until: Option<u64>,

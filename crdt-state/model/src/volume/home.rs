@@ -22,7 +22,7 @@ pub struct MountRecord {
     /// The project's own files within the mounted folders. Restores and moves leave them in place.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub spared: BTreeSet<String>,
-    /// The paths at which an edit that would not arrive stops a deploy. Mounts of release 0.4.0 only get a warning.
+    /// The paths at which an edit that would not arrive stops a deploy. Other mounts only get a warning.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub guarded: BTreeSet<String>,
     /// The version of each read-only folder that deploys deliver, by its path.
@@ -89,7 +89,7 @@ pub struct HostLayout {
     pub is_enclosed: bool,
     /// The sources of all mounts, at the path or below it.
     pub sources: BTreeSet<String>,
-    /// See [`MountRecord::spared`]. `None` if only release 0.4.0 has deployed it.
+    /// See [`MountRecord::spared`]. `None` if no service that mounts it has such a record.
     pub spared: Option<BTreeSet<String>>,
     /// Whether a container may mount file systems there itself, as rclone does.
     pub has_own_mounts: bool,

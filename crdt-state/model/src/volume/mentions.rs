@@ -1,6 +1,6 @@
 //! Finds the stored names of folders and files in a message, so that it can show `shop/data` instead.
 //!
-//! Storage, other nodes and earlier releases write messages without knowing which short name is free.
+//! Storage and other nodes write messages without knowing which short name is free.
 
 use super::VolumeId;
 

@@ -17,7 +17,7 @@ pub(super) fn is_enclosed(spec: &ServiceSpec, mount: &VolumeMount) -> bool {
         && matches!(spec.propagation_at(&mount.target), "" | "private" | "rprivate")
         // The containers of a pod mount parts of its volumes.
         && spec.pod.is_none()
-        // Earlier releases would mount it unchecked.
+        // Its mark is part of the format.
         && spec.placement.constraints.contains(&ContainerOptions::constraint(8))
 }
 

@@ -69,14 +69,13 @@ impl Draft {
         key: &ServiceKey,
         record: &RunRecord,
     ) -> Result<(), Rejection> {
-        let is_gang = self.runs_gangs(key);
         let jobs = self.jobs(key)?;
         let before = jobs.clone();
         jobs.record(record);
         if *jobs == before {
             return Ok(());
         }
-        let value = json(&jobs.stored(is_gang));
+        let value = json(&jobs.stored());
         let after = jobs.asks.clone();
         self.writes
             .insert(Key::Service(key.clone(), Aspect::Jobs), value);
@@ -116,21 +115,11 @@ impl Draft {
     }
 
     fn write_ask(&mut self, key: &ServiceKey, run: &RunId, ask: Ask) -> Result<(), Rejection> {
-        let value = match run.is_asked() && ask.is_hidden(self.runs_gangs(key)) {
-            true => ask.hidden(),
-            false => json(&ask),
-        };
+        let value = json(&ask);
         self.jobs(key)?.asks.insert(run.clone(), ask);
         self.writes
             .insert(Key::Ask(key.clone(), run.clone()), value);
         Ok(())
-    }
-
-    fn runs_gangs(&self, key: &ServiceKey) -> bool {
-        let service = self.desired.services.get(key);
-        service
-            .and_then(|service| service.spec.job.as_ref())
-            .is_some_and(|job| job.gang)
     }
 }
 

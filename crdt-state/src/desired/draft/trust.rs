@@ -128,7 +128,7 @@ impl Draft {
         if invite.not_after > 0 {
             let end = serde_json::json!({ "until": invite.not_after.saturating_mul(1_000) });
             self.writes.insert(Key::Trust(TrustKey::Ended(id)), end);
-            // Earlier releases read only this record.
+            // An expired record goes with the next compaction.
             let key = Key::Trust(TrustKey::Invite(invite.role.clone(), id));
             self.writes
                 .insert(key, invite_record(0, invite.uses, &invite.labels));

@@ -86,8 +86,8 @@ fn outputs_outlive_their_run_until_another_succeeds() {
             runs: BTreeMap::from([(RunId::Instant(seconds), state)]),
             forget: forget.iter().map(|s| RunId::Instant(*s)).collect(),
         });
-        let value = serde_json::to_value(jobs.stored(false)).unwrap();
-        assert_eq!(JobsValue::read(value).unwrap(), jobs.stored(false));
+        let value = serde_json::to_value(jobs.stored()).unwrap();
+        assert_eq!(JobsValue::read(value).unwrap(), jobs.stored());
         let kept = jobs.last_outputs.as_ref().map(|last| last.outputs.clone());
         (
             kept,

@@ -214,8 +214,8 @@ impl ServiceCells {
         value.is_some_and(|value| value.0 == revision)
     }
 
-    /// The completions recorded since the service was last started. The stamp is checked because an earlier release
-    /// does not clear them on a start.
+    /// The completions recorded since the service was last started. The stamp is checked because a stored start
+    /// may not have cleared them.
     fn ended(&self) -> Option<&Ended> {
         let ended = self.ended.as_ref();
         let ended = ended.filter(|cell| Some(cell.stamp) >= self.stamp(Aspect::Run));

@@ -29,7 +29,7 @@ impl Table {
         let named = cells.rollout.as_ref()?.value.as_ref()?.earlier.as_ref();
         let is_target = |old: &Service| match named {
             Some(revision) => old.revision == *revision,
-            // An earlier release has written the restart.
+            // The stored restart does not name it.
             None => !is_same_version(&old.spec, &now.spec),
         };
         let aspects = [Aspect::Spec, Aspect::Image].into_iter();

@@ -1,8 +1,7 @@
-//! Which requested runs a node of release 0.1.0 sees.
+//! The stored forms of requested runs.
 
 use std::collections::BTreeMap;
 
-use serde::Deserialize;
 use serde_json::{Value, from_value, json};
 
 use super::*;
@@ -12,28 +11,9 @@ use crate::model::{Job, RunId};
 
 const RUN: RunId = RunId::Asked(1);
 
-/// As release 0.1.0 declares it.
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct EarlierAsk {
-    cancelled: bool,
-}
-
 fn stored(document: &Document, key: &str) -> Value {
     let (_, register) = newest(Registers::values(&document.engine, key)).unwrap();
     register.unwrap().value
-}
-
-/// Whether release 0.1.0 derives the run from its request, and from its record.
-fn starts_earlier(document: &Document) -> (bool, bool) {
-    let ask = from_value::<EarlierAsk>(stored(document, "job/default/work/ask-1"));
-    let record = stored(document, "svc/default/work/jobs");
-    (
-        ask.is_ok_and(|ask| !ask.cancelled),
-        record["runs"]
-            .get("ask-1")
-            .is_some_and(|run| run["result"].is_null()),
-    )
 }
 
 /// Another node's document, once the run is requested and its start recorded.
@@ -75,24 +55,20 @@ fn begun(ask: &Ask, gang: bool) -> Document {
 }
 
 #[test]
-fn an_earlier_release_sees_only_the_runs_that_it_understands() {
-    for (fields, gang, is_seen) in [
-        (json!({}), false, true),
-        (json!({"call": "7", "retries": "ask-0"}), false, true),
-        (json!({}), true, false),
-        (
-            json!({"parameters": {"DAY": "monday"}, "call": "7"}),
-            false,
-            false,
-        ),
-        (json!({"instant": 60}), false, false),
-        (json!({"after": {"default/first": "ask-1"}}), false, false),
-        (json!({"feeds": true}), false, false),
-        (json!({"done": "0-2,5", "retries": "ask-0"}), false, false),
+fn a_request_and_its_run_reach_another_node_in_the_plain_form() {
+    for (fields, gang) in [
+        (json!({}), false),
+        (json!({}), true),
+        (json!({"parameters": {"DAY": "monday"}, "call": "7"}), false),
+        (json!({"instant": 60}), false),
+        (json!({"after": {"default/first": "ask-1"}}), false),
+        (json!({"feeds": true}), false),
+        (json!({"done": "0-2,5", "retries": "ask-0"}), false),
     ] {
         let ask: Ask = from_value(fields).unwrap();
         let document = begun(&ask, gang);
-        assert_eq!(starts_earlier(&document), (is_seen, is_seen), "{ask:?}");
+        assert_eq!(stored(&document, "job/default/work/ask-1"), json!(ask));
+        assert!(stored(&document, "svc/default/work/jobs")["runs"]["ask-1"].is_object());
         let jobs = service(&document, "work").unwrap().jobs;
         assert_eq!(**jobs.asks.get(&RUN).unwrap(), ask);
         assert!(jobs.runs.contains_key(&RUN));
@@ -108,4 +84,16 @@ fn both_stored_forms_of_a_request_are_read() {
     });
     let listed = json!([true, {"A": "1"}, 60, {"a/b": "ask-1"}, false, "ask-0", "0-2", "7"]);
     assert_eq!(read(named).unwrap(), read(listed).unwrap());
+}
+
+#[test]
+fn the_hidden_runs_of_a_stored_record_are_read() {
+    let read = |record| <jobs::JobsValue as value::Value>::read(record).unwrap();
+    let plain = read(json!({"runs": {"ask-1": {}, "ask-2": {}}}));
+    assert_eq!(plain.runs.len(), 2);
+    assert_eq!(
+        read(json!({"runs": {"ask-1": {}}, "hidden": {"ask-2": {}}})),
+        plain
+    );
+    assert_eq!(read(json!({"hidden": {"ask-1": {}, "ask-2": {}}})), plain);
 }

@@ -95,10 +95,7 @@ mod long {
         let mut document = signed(1, admin());
         write(&mut document, deploy("shop/web", spec("x:1")), NOW);
         let (count, refusal) = fill(&mut document, |n| vec![secret(&format!("vault/s{n}"))]);
-        assert!(
-            document.save().len() > 8 << 20,
-            "the former release sent 8 MiB"
-        );
+        assert!(document.save().len() > 8 << 20, "it exceeds one message");
         assert!(
             refusal.to_string().contains("the secrets of vault (2"),
             "{refusal}"

@@ -7,8 +7,8 @@ fn revision(document: &Document) -> String {
     service(document, "web").unwrap().revision
 }
 
-/// The specification as read by releases that do not support in-place changes.
-fn as_earlier(document: &Document) -> ServiceSpec {
+/// The stored fields of the specification, without its changes in place.
+fn stored_fields(document: &Document) -> ServiceSpec {
     let entries = document.history(&key("web"));
     let mut specs = entries.into_iter().filter(|e| e.aspect == Aspect::Spec);
     let stored = specs.find(|e| e.current).unwrap().value.unwrap();
@@ -70,8 +70,8 @@ fn settings_of_the_daemon_replace_no_replicas() {
         assert_eq!(known.restart, changed.restart);
         assert_eq!(known.placement, changed.placement);
         assert_eq!(known.policy, changed.policy);
-        // Earlier releases hash the same text, and read the same values from it as before.
-        let earlier = as_earlier(&a);
+        // The hashed text has the same values as before.
+        let earlier = stored_fields(&a);
         assert_eq!(earlier.restart, with_data().restart);
         assert_eq!(revision_of(&earlier), made);
         let again = a.propose(&[deploy("web", changed)], "ada", at(3));
@@ -82,7 +82,7 @@ fn settings_of_the_daemon_replace_no_replicas() {
 }
 
 #[test]
-fn everything_else_replaces_them_and_is_known_to_earlier_releases() {
+fn everything_else_replaces_them_and_changes_the_stored_fields() {
     let mut document = Document::new(actor(1));
     write(&mut document, deploy("web", spec("nginx:1")), 1);
     write(&mut document, deploy("web", once()), 2);
@@ -91,7 +91,7 @@ fn everything_else_replaces_them_and_is_known_to_earlier_releases() {
     changed.environment.insert("A".into(), "1".into());
     write(&mut document, deploy("web", changed.clone()), 3);
     assert_ne!(revision(&document), made);
-    assert_eq!(as_earlier(&document), changed);
+    assert_eq!(stored_fields(&document), changed);
     // The replaced specification has kept its revision and its settings.
     let previous = service(&document, "web").unwrap().rollout.previous.clone();
     let previous = previous.unwrap();
@@ -163,7 +163,7 @@ fn replicas_run_on_where_a_file_means_something_else_by_now() {
     };
     write(&mut document, deploy("web", restarted.clone()), 4);
     assert_ne!(revision(&document), made);
-    assert_eq!(as_earlier(&document).environment, other.environment);
+    assert_eq!(stored_fields(&document).environment, other.environment);
 }
 
 #[test]

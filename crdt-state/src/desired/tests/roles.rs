@@ -5,7 +5,7 @@ use dunlin_trust::{Credential, Role, issue_role};
 use super::signed::{NOW, admin, cluster, revoke, root, secret, signed, with_role};
 use super::*;
 
-/// A member that an admin admitted as older daemons did, without a role record.
+/// A member that an admin admitted without a role record.
 fn let_in_by(admin: &Credential, n: u8, role: &str) -> Credential {
     let (key, role) = (secret(n).public(), role.parse().unwrap());
     let chain = issue_role(cluster(), admin, key, role, NOW / 1_000);

@@ -22,9 +22,7 @@ pub(super) fn check_identity(spec: &ServiceSpec) -> Result<(), SpecFault> {
     }
     let constraint = ServiceIdentity::constraint();
     if !spec.placement.constraints.contains(&constraint) {
-        return bad(format!(
-            "needs the constraint '{constraint}', which keeps the service off older nodes"
-        ));
+        return bad(format!("needs the constraint '{constraint}'"));
     }
     Ok(())
 }

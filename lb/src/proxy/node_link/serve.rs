@@ -133,7 +133,7 @@ impl Server {
             add(&counters.overflowed, 1);
             return refuse(send, Answer::Busy).await;
         };
-        let Some(local) = self.local(link.node, &request) else {
+        let Some(local) = self.local(&request) else {
             add(&counters.unserved, 1);
             return refuse(send, Answer::Gone).await;
         };
@@ -172,10 +172,9 @@ impl Server {
         }
     }
 
-    /// The local replica that a request names, if it is ready and the peer may call it.
-    fn local(&self, peer: NodeId, request: &Request) -> Option<Local> {
+    /// The local replica that a request names, if it is ready.
+    fn local(&self, request: &Request) -> Option<Local> {
         let table = self.routes.borrow();
-        table.guards.trusts(peer, &request.service).then_some(())?;
         let route = table.services.get(&request.service)?;
         let mut backends = route.backends.iter();
         let backend = backends

@@ -1,6 +1,6 @@
 //! Words of messages that are part of the protocol.
 //!
-//! Released nodes send or store these facts only as text, and look for the same words in what this release sends. So
+//! 0.5.0 sends or stores these facts only as text, and looks for the same words in what this release sends. So
 //! the words cannot change. Add none: a new fact gets a field.
 
 use std::borrow::Cow;
