@@ -16,9 +16,9 @@ pub mod balance;
 pub mod http;
 pub mod proxy;
 pub mod publish;
-pub mod unverified;
 
 pub use balance::{Balancer, Policy, Target};
+pub use dunlin_clients::unverified;
 pub use proxy::{LATENCY_BUCKETS, Limits, PortKey, PortView, Proxy, Tally};
 pub use publish::{PublishError, PublishEvent, Publisher};
 

@@ -28,7 +28,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
         "dunlin-storage",
         &["dunlin-files", "dunlin-state", "dunlin-workloads"],
     ),
-    ("dunlin-outbound", &[]),
+    ("dunlin-outbound", &["dunlin-clients"]),
     ("dunlin-backup", &["dunlin-outbound", "dunlin-model"]),
     ("rustic_cdc", &[]),
     ("dunlin-panel", &["dunlin-api", "dunlin-model"]),

@@ -47,11 +47,10 @@ pub(crate) fn describe(
 }
 
 fn listing(id: Id, blobs: Vec<IndexBlob>) -> IndexPack {
-    IndexPack {
-        id: id.into(),
-        blobs,
-        ..IndexPack::default()
-    }
+    let mut pack = IndexPack::default();
+    pack.id = id.into();
+    pack.blobs = blobs;
+    pack
 }
 
 fn entries(mut header: &[u8]) -> Option<Vec<IndexBlob>> {

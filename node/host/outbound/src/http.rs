@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use dunlin_clients::unverified::accept_any_certificate;
 use http_body_util::BodyExt as _;
 use hyper::{Request, Response};
 use hyper_util::client::proxy::matcher::Matcher;
@@ -12,7 +13,6 @@ use reqwest::{Body, ClientBuilder};
 use rustls::RootCertStore;
 use tokio::sync::OnceCell;
 
-use crate::unverified::accept_any_certificate;
 use crate::{Error, Reach, tls};
 
 /// Includes the DNS lookup and the TLS handshake.

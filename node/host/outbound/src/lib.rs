@@ -4,7 +4,6 @@ mod error;
 mod http;
 mod reach;
 mod tls;
-mod unverified;
 
 pub use error::Error;
 pub use http::{Client, read};

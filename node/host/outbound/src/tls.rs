@@ -3,6 +3,7 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use dunlin_clients::unverified::accept_any_certificate;
 use openssl_probe::{ENV_CERT_DIR, ENV_CERT_FILE, probe};
 use rustls::crypto::aws_lc_rs::default_provider;
 use rustls::pki_types::ServerName;
@@ -13,7 +14,6 @@ use tokio::task::spawn_blocking;
 use tokio_rustls::TlsConnector;
 
 use crate::Error;
-use crate::unverified::accept_any_certificate;
 
 /// A connection, with or without TLS.
 pub trait Connection: AsyncRead + AsyncWrite + Send + Unpin {}

@@ -1,13 +1,11 @@
-//! TLS for connections whose peer is authenticated in another way.
+//! TLS for connections whose peer is authenticated in another way, or for which the user would also accept no TLS.
 
 use std::sync::Arc;
 
-use tokio_rustls::rustls::client::danger::{
-    HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier,
-};
-use tokio_rustls::rustls::crypto::{CryptoProvider, aws_lc_rs};
-use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use tokio_rustls::rustls::{ClientConfig, DigitallySignedStruct, Error, SignatureScheme};
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::crypto::{CryptoProvider, aws_lc_rs};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::{ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 
 #[derive(Debug)]
 struct AnyCertificate(Arc<CryptoProvider>);
@@ -47,14 +45,19 @@ impl ServerCertVerifier for AnyCertificate {
     }
 }
 
+pub fn accept_any_certificate(config: &mut ClientConfig) {
+    let any = AnyCertificate(Arc::clone(config.crypto_provider()));
+    config.dangerous().set_certificate_verifier(Arc::new(any));
+}
+
 /// A client for this ALPN protocol that accepts every certificate.
 pub fn client(protocol: &[u8]) -> Option<Arc<ClientConfig>> {
-    let provider = Arc::new(aws_lc_rs::default_provider());
-    let any = Arc::new(AnyCertificate(Arc::clone(&provider)));
-    let config = ClientConfig::builder_with_provider(provider);
-    let config = config.with_safe_default_protocol_versions().ok()?;
-    let config = config.dangerous().with_custom_certificate_verifier(any);
-    let mut config = config.with_no_client_auth();
+    let mut config = ClientConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
+        .with_safe_default_protocol_versions()
+        .ok()?
+        .with_root_certificates(RootCertStore::empty())
+        .with_no_client_auth();
+    accept_any_certificate(&mut config);
     config.alpn_protocols = vec![protocol.to_vec()];
     Some(Arc::new(config))
 }
