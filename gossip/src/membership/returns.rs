@@ -4,8 +4,6 @@
 //! it. In a cluster of a thousand, that is a thousand pings to an overloaded member, which is soon declared down again.
 //! So here a higher incarnation refutes "down" just as it refutes a suspicion. A node that hears from a down member
 //! sends it a ping with the suspicion, the answer brings the member back, and gossip spreads that.
-//!
-//! Nodes of earlier versions send "turn undead" instead and expect a new identity. foca handles that.
 
 use dunlin_state::model::NodeId;
 use foca::{Header, Incarnation, Member, Message, State, Timer};

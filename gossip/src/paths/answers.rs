@@ -31,7 +31,7 @@ impl Paths {
                 peer.past = Past::Plain;
             }
         } else if !is_tunnelled && peer.check.is_none() {
-            // A router translates its address. Older releases answer no pings, hence the pause.
+            // A router translates its address. The pause limits the pings if none is answered.
             peer.check = Some(now.max(peer.pause.until));
         }
         let is_known = self.arrived(node, by, now);

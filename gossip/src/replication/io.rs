@@ -138,7 +138,7 @@ pub enum Message {
         document: dunlin_state::desired::DocumentId,
         saved: Bytes,
     },
-    /// A part of a whole document of `total` bytes. Only for releases with [`dunlin_state::model::Feature::LargeState`].
+    /// A part of a whole document of `total` bytes.
     Piece {
         document: dunlin_state::desired::DocumentId,
         total: usize,

@@ -7,7 +7,7 @@ use std::cmp::Ordering;
 
 use bytes::Bytes;
 use dunlin_state::desired::{DocumentId, MAX_LOADED_BYTES};
-use dunlin_state::model::{Feature, NodeId};
+use dunlin_state::model::NodeId;
 
 use super::limits::{MAX_DOCUMENT_BYTES, MAX_PUSH_BYTES};
 use super::peers::{Topic, may_again};
@@ -26,7 +26,7 @@ const DOCUMENT_TAKE_GAP_MS: u64 = 500;
 
 const PIECE_BYTES: usize = MAX_PUSH_BYTES;
 
-/// Size from which a document goes in pieces to a peer that knows them.
+/// Size from which a document goes in pieces.
 const PIECES_FROM: usize = 4 * PIECE_BYTES;
 
 /// Bytes of changes that a document in pieces may lack.
@@ -101,31 +101,19 @@ impl Replication {
             return;
         }
         let (saved, size) = self.saved_for_peers();
-        let register = self.registers.table().get(to);
-        let takes_pieces = register.map(|known| known.report.supports(Feature::LargeState));
-        let (whole, most) = match takes_pieces {
-            Some(true) => (PIECES_FROM, MAX_LOADED_BYTES),
-            Some(false) => (MAX_DOCUMENT_BYTES, MAX_DOCUMENT_BYTES),
-            None => (MAX_DOCUMENT_BYTES, MAX_LOADED_BYTES),
-        };
         let Some(peer) = self.peers.get_mut(&to) else {
             return;
         };
-        let first = if saved.len() > whole {
-            PIECES_FROM
-        } else {
-            saved.len()
-        };
-        peer.document_sent = Some((document, first as u64));
-        if saved.len() > most {
+        peer.document_sent = Some((document, saved.len().min(PIECES_FROM) as u64));
+        if saved.len() > MAX_LOADED_BYTES {
             let text = format!(
-                "cluster state takes {} MiB, and node {} takes at most {} MiB; upgrade it, or remove what is not needed",
+                "cluster state takes {} MiB, and node {} takes at most {} MiB; remove what is not needed",
                 saved.len() >> 20,
                 to.short(),
-                most >> 20
+                MAX_LOADED_BYTES >> 20
             );
             self.warn(Topic::DocumentSize, &text, mono);
-        } else if saved.len() > whole {
+        } else if saved.len() > PIECES_FROM {
             peer.upload = Some(Upload {
                 document,
                 saved,

@@ -35,8 +35,7 @@ use std::sync::Arc;
 
 use dunlin_state::desired::Desired;
 use dunlin_state::model::{
-    Claim, DailyUse, Feature, HeldVolume, NodeId, NodeRegister, NodeReport, Phase, ServiceKey,
-    Slot, SlotId,
+    Claim, DailyUse, HeldVolume, NodeId, NodeRegister, NodeReport, Phase, ServiceKey, Slot, SlotId,
 };
 
 use filter::Filter;
@@ -70,8 +69,6 @@ pub(crate) struct Cluster {
     needs: Needs,
     atlas: Atlas,
     pub(crate) stacks: Stacks,
-    /// Nodes of releases without queues.
-    earlier: BTreeSet<NodeId>,
     /// This node's place among those that would award the slots of queues.
     queue_rank: Rank,
     /// Whether any claim has had an expected use.
@@ -145,7 +142,6 @@ impl Cluster {
             needs: Needs::default(),
             atlas: Atlas::default(),
             stacks: Stacks::default(),
-            earlier: BTreeSet::new(),
             queue_rank: Rank::of_queues(hash),
             knows_use: false,
         }
@@ -307,14 +303,6 @@ impl Cluster {
         self.queue_rank.top()
     }
 
-    /// Whether queues are in effect. A node of an earlier release would auction their slots itself.
-    pub(crate) fn has_queues(&self) -> bool {
-        !self
-            .earlier
-            .iter()
-            .any(|node| self.health(*node).holds_claims())
-    }
-
     pub(crate) fn knows_use(&self) -> bool {
         self.knows_use
     }
@@ -447,10 +435,6 @@ impl Cluster {
     ) -> RegisterChange {
         let node = register.node;
         self.missing.remove(&node);
-        match register.report.supports(Feature::Queues) {
-            true => self.earlier.remove(&node),
-            false => self.earlier.insert(node),
-        };
         self.knows_use = self.knows_use
             || register
                 .report
@@ -551,7 +535,6 @@ impl Cluster {
             .services
             .extend(self.set_health(node, NodeHealth::Gone, desired));
         self.nodes.remove(&node);
-        self.earlier.remove(&node);
         change.services
     }
 

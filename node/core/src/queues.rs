@@ -12,7 +12,7 @@ mod room;
 
 use std::collections::BTreeMap;
 
-use dunlin_state::desired::{Command, Service, Setting, TrustCommand};
+use dunlin_state::desired::Service;
 use dunlin_state::model::{Amounts, Availability, Phrase, QueuePlace, QueueStatus, ServiceKey};
 
 pub(crate) use dispatcher::Dispatcher;
@@ -87,8 +87,7 @@ fn survey(view: &ClusterView, mut refused: impl FnMut(&ServiceKey)) -> Vec<Queue
             let never = too_large
                 .entry(job_of(key, service))
                 .or_insert_with(|| never_fits(key, service, view));
-            if never.is_none() && view.cluster.has_queues() && matches!(obstacle, Obstacle::Refused)
-            {
+            if never.is_none() && matches!(obstacle, Obstacle::Refused) {
                 refused(key);
             }
             let reason = never.clone().unwrap_or_else(|| reason(obstacle, key, view));
@@ -114,9 +113,6 @@ fn survey(view: &ClusterView, mut refused: impl FnMut(&ServiceKey)) -> Vec<Queue
 
 fn reason(obstacle: Obstacle, key: &ServiceKey, view: &ClusterView) -> String {
     match obstacle {
-        _ if !view.cluster.has_queues() => {
-            "queues have no effect while a node runs an earlier release".to_owned()
-        }
         Obstacle::None => "it is about to start".to_owned(),
         Obstacle::Evicting => "other replicas are stopped to make room for it".to_owned(),
         Obstacle::Maximum(resource) => format!("the queue is at its maximum of {resource}"),
@@ -157,12 +153,7 @@ pub(crate) fn explain(key: &ServiceKey, view: &ClusterView) -> Option<String> {
 pub(crate) fn impossible_gang(key: &ServiceKey, view: &ClusterView) -> Option<String> {
     let service = view.desired.services.get(key)?;
     service.spec.job.as_ref().filter(|job| job.gang)?;
-    let earlier = view
-        .node_without(dunlin_state::model::Feature::Queues)
-        .map(|node| {
-            format!("{node} is of an earlier release, which knows no gangs; upgrade or remove it")
-        });
-    earlier.or_else(|| never_fits(key, service, view))
+    never_fits(key, service, view)
 }
 
 /// Why a replica, or a whole gang, would not fit even if all known nodes were up and empty.
@@ -227,23 +218,4 @@ pub(crate) fn never_fits(
             "it {NEVER}: all nodes together have room for {room} of the {size} members of its gang"
         ),
     })
-}
-
-/// The part of a command that nodes of earlier releases would silently ignore.
-pub(crate) fn needs_release(command: &Command) -> Option<&'static str> {
-    match command {
-        Command::AskRun { ask, .. } if !ask.is_plain() => {
-            Some("the parameters, instant or order of a run")
-        }
-        Command::Trust(TrustCommand::Set(Setting::Queue(_, Some(_)))) => Some("queues"),
-        Command::Trust(TrustCommand::Set(Setting::Plugin(_, Some(_)))) => Some("plugins"),
-        Command::Trust(TrustCommand::Set(Setting::Images(Some(_)))) => {
-            Some("the list of permitted images")
-        }
-        Command::Deploy { spec, .. } => match spec.job.as_deref()? {
-            job if job.gang => Some("'gang'"),
-            job => job.concurrency.map(|_| "'concurrency'"),
-        },
-        _ => None,
-    }
 }

@@ -27,6 +27,7 @@ mod entitled;
 pub(crate) mod had;
 pub mod identities;
 pub(crate) mod kinds;
+mod migration;
 #[cfg(test)]
 mod tests;
 

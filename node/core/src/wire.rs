@@ -51,7 +51,6 @@ pub enum PeerMessage {
     Lease(lease::Message),
     /// The signed register of a node that has volumes and cannot report them itself.
     Holder(Bytes),
-    /// Only for releases with [`dunlin_state::model::Feature::Fleet`], like `Echo`.
     Roster(roster::Message),
     Echo(Echo),
     /// A message of the session with this number.

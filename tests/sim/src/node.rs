@@ -127,7 +127,7 @@ pub(super) fn config(index: usize, id: NodeId, boot: u64, seed: u64) -> NodeConf
     }
 }
 
-/// Small subnets make conflicts likely. The further hosts of a large cluster stand for an earlier release.
+/// Small subnets make conflicts likely. The further hosts of a large cluster have no container network.
 fn packets(index: usize) -> Option<Arc<PacketFacts>> {
     let pools = Vec::from_iter(Cidr::new([172, 26, 0, 0].into(), 20));
     (index < 8).then(|| {

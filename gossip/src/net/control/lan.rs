@@ -1,7 +1,7 @@
 //! Visits: one message each way between daemons of different clusters on a LAN.
 //!
 //! A visit takes the place of the gate's handshake, and its connection never reaches the swarm. It uses TCP, which
-//! proves the dialer's address. Earlier releases do not know this message and refuse the connection.
+//! proves the dialer's address.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};

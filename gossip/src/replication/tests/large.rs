@@ -1,7 +1,7 @@
 //! Documents that exceed a message, and peers that stay different.
 
 use dunlin_state::desired::{BUDGET_BYTES, Command, NewItem};
-use dunlin_state::model::{Feature, ItemKind, NodeReport};
+use dunlin_state::model::ItemKind;
 
 use super::super::*;
 use super::world::{TestCluster, Weather, deploy};
@@ -46,11 +46,6 @@ fn a_document_arrives_in_pieces_over_a_bad_link() {
         ..Tuning::from(Profile::Lan)
     };
     let mut world = TestCluster::with_tuning(2, 1, tuning);
-    let report = NodeReport {
-        feature_level: Feature::LEVEL,
-        ..NodeReport::default()
-    };
-    world.input(1, Input::Report(Box::new(report)));
     world.link(0, 1);
     world.run(5_000);
     world.unlink(0, 1);

@@ -35,8 +35,8 @@ struct Firing {
     since: u64,
     /// When the fault was first missing.
     gone: Option<u64>,
-    /// The receivers that have got it. An earlier release calls every alert solved that it cannot see itself, and the
-    /// two would take turns for ever.
+    /// The receivers that have got it. A node calls every alert solved that it cannot see itself, and two nodes
+    /// would take turns for ever.
     reported: Vec<ItemKey>,
 }
 

@@ -10,7 +10,7 @@ use dunlin_state::model::{NodeId, ServiceKey, Slot};
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
-use super::candidates::{Invitation, invite, without_devices};
+use super::candidates::{Invitation, invite};
 use super::choosy::{Rivals, is_choosy, missing_bids};
 use super::delays::Delays;
 use super::evenly::domains;
@@ -481,11 +481,9 @@ impl Auctioneer {
             .filter(|slot| watch.vacant().contains(slot))
             .filter(|slot| known.target(Slot::Replica(*slot)).0 == round.revision)
             .collect();
-        let lacking = without_devices(round.bidders(), &spec, &view.cluster, &view.desired);
         let is_early = is_early && auction.is_patient(now.mono);
         let forbidden = |slot, node| {
             is_early
-                || lacking.contains(&node)
                 || chosen.get(&slot).is_some_and(|chosen| *chosen != node)
                 || watch.holders(Slot::Replica(slot)).any(|(n, _)| n == node)
         };
@@ -554,10 +552,7 @@ impl Auctioneer {
 /// The service, its indexed claims and this node's rank, if this node is one of its auctioneers.
 fn lot<'a>(service: &ServiceKey, view: &'a ClusterView) -> Option<(&'a Service, &'a Watch, usize)> {
     let known = view.desired.services.get(service)?;
-    if known.is_queued() && view.cluster.has_queues()
-        || !view.places(known)
-        || view.yields_to_leaves(service, known)
-    {
+    if known.is_queued() || !view.places(known) || view.yields_to_leaves(service, known) {
         return None;
     }
     let rank = view.cluster.my_rank(service)?;

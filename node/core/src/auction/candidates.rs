@@ -7,7 +7,7 @@ use dunlin_state::model::{NodeId, Resources, ServiceKey, ServiceSpec, Strategy};
 use rand::Rng;
 
 use crate::cluster::Cluster;
-use crate::placement::{NodeView, devices, matches_constraints};
+use crate::placement::{NodeView, matches_constraints};
 
 /// With up to this many live nodes, all are asked: the round trip costs the same, and the choice is optimal.
 pub(crate) const ASK_ALL: usize = 64;
@@ -74,27 +74,6 @@ pub(super) fn invite(
     nodes.extend(cluster.auctioneers(service));
     let slots = vacant.min(nodes.len());
     Invitation { nodes, slots }
-}
-
-/// Finds the nodes that bid although they lack a device that the service needs. Earlier releases do not check devices.
-pub(super) fn without_devices(
-    nodes: impl Iterator<Item = NodeId>,
-    spec: &ServiceSpec,
-    cluster: &Cluster,
-    desired: &Desired,
-) -> BTreeSet<NodeId> {
-    if spec.container.is_none() {
-        return BTreeSet::new();
-    }
-    let lacking = nodes.filter(|node| {
-        let register = cluster.register(*node);
-        register.is_some_and(|register| {
-            let health = cluster.health(*node);
-            let view = NodeView::of_report(*node, &register.report, health, desired);
-            devices::ignores_devices(&view) && !devices::lacks(spec, &view).is_empty()
-        })
-    });
-    lacking.collect()
 }
 
 /// Whether the node's register satisfies the constraints. True if there is no register.

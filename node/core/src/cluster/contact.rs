@@ -3,7 +3,7 @@
 //! Membership needs up to a minute to notice that a metered link is dead, and a received message shows only one
 //! direction. So a node that must know sends an echo.
 
-use dunlin_state::model::{Feature, NodeId};
+use dunlin_state::model::NodeId;
 use dunlin_state::route::ZONE_LABEL;
 use serde::{Deserialize, Serialize};
 
@@ -102,9 +102,7 @@ impl ClusterView {
 
     /// The nodes whose answer to an echo proves contact.
     pub(crate) fn witnesses(&self) -> impl Iterator<Item = NodeId> {
-        self.fixed()
-            .filter(|(_, entry)| entry.host.supports(Feature::Fleet))
-            .map(|(node, _)| node)
+        self.fixed().map(|(node, _)| node)
     }
 
     /// Two witnesses to ask now. They take turns, since one that counts as alive may have just failed.

@@ -69,6 +69,8 @@ pub(crate) fn is_roaming(desired: &Desired, node: NodeId, host: &NodeReport) -> 
 pub(crate) fn host_of(node: NodeId, report: &NodeReport) -> Option<NodeReport> {
     let least = NodeReport {
         name: report.name.clone(),
+        dunlin_version: report.dunlin_version.clone(),
+        feature_level: report.feature_level,
         stopping: report.stopping,
         has_backup_key: report.has_backup_key,
         labels: report
@@ -78,7 +80,7 @@ pub(crate) fn host_of(node: NodeId, report: &NodeReport) -> Option<NodeReport> {
             .map(|(key, value)| (key.clone(), value.clone()))
             .collect(),
         disk_ok: true,
-        ..report.release()
+        ..NodeReport::default()
     };
     let report = NodeReport {
         labels: report.labels.clone(),

@@ -18,6 +18,7 @@ pub(crate) mod costs;
 pub(crate) mod fences;
 pub(crate) mod files;
 mod known;
+mod migration;
 pub(crate) mod names;
 pub(crate) mod stacks;
 mod standby;

@@ -8,8 +8,8 @@ use std::ops::Range;
 
 use dunlin_state::desired::Command;
 use dunlin_state::model::{
-    Cause, DockerRecord, Feature, Lineage, Mode, MountKind, NodeId, Risk, RiskKind, ServiceKey,
-    ServiceSpec, Slot, SlotId, VolumeId, VolumeScope,
+    Cause, DockerRecord, Lineage, Mode, MountKind, NodeId, Risk, RiskKind, ServiceKey, ServiceSpec,
+    Slot, SlotId, VolumeId, VolumeScope,
 };
 pub use dunlin_workloads::volumes::{EngineVolume, EngineVolumes};
 
@@ -90,12 +90,12 @@ pub fn adopted(engine: &Engine) -> Vec<VolumeId> {
     .collect()
 }
 
-/// The nodes that have an engine, and can be asked about it.
+/// The nodes that have an engine.
 pub fn nodes(engine: &Engine) -> Vec<NodeId> {
     let revoked = &engine.desired().trust.revoked;
     let able = engine
         .observed()
-        .filter(|one| one.report.facts.engine.is_some() && one.report.supports(Feature::Adoption));
+        .filter(|one| one.report.facts.engine.is_some());
     able.map(|one| one.node)
         .filter(|node| {
             engine.health(*node) != NodeHealth::Left

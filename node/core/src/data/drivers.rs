@@ -16,7 +16,7 @@ use super::VolumeError;
 pub struct Driven {
     pub driver: String,
     pub users: Vec<ServiceKey>,
-    /// Whether a service asks for backups or standby copies of it. Earlier releases accepted that.
+    /// Whether a service asks for backups or standby copies of it. Only a stored specification can.
     pub asks_for_copies: bool,
 }
 

@@ -19,8 +19,8 @@ pub struct Leftovers {
     pub standbys: Vec<VolumeId>,
     /// What moves have left of volumes that were removed since. It is removed as well.
     pub moved: Vec<VolumeId>,
-    /// Records of volumes that services mount through a driver. Earlier releases wrote them although the node stores
-    /// nothing. A record stays if it has a folder.
+    /// Records of volumes that services mount through a driver, of which the node stores nothing.
+    /// A record stays if it has a folder.
     pub driven: Vec<VolumeId>,
     /// The removals of volumes that no node has any more. They also end incomplete copies, which no register lists.
     pub removals: Vec<KeptData>,

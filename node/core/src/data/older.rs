@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use dunlin_state::model::{Feature, MAX_KEPT, NodeId, VolumeId, VolumeKind};
+use dunlin_state::model::{MAX_KEPT, NodeId, VolumeId, VolumeKind};
 
 use super::history::{self, NodeCopy};
 use super::promote::Pick;
@@ -55,11 +55,7 @@ pub fn in_the_way(engine: &Engine) -> Vec<BTreeSet<VolumeId>> {
             && setting(desired, volume).is_some()
     });
     let older = BTreeSet::from_iter(older.cloned());
-    // An earlier release would not list the copies any more, and would end the alert about them.
-    let mut members = cluster
-        .registers()
-        .filter(|of| cluster.health(of.node).holds_claims());
-    if older.is_empty() || !members.all(|of| of.report.supports(Feature::Yielding)) {
+    if older.is_empty() {
         return Vec::new();
     }
     let count = own.kept.iter().filter(|kept| kept.is_aside()).count();

@@ -155,8 +155,7 @@ pub fn for_volume(
             chosen.copy.place.clone(),
         ));
     }
-    // A node with release 0.1.0 makes every copy active.
-    if unused.is_none() || data.lineage.is_unknown() {
+    if unused.is_none() {
         create::check_unused(engine, volume)?;
     }
     let kind = unused

@@ -230,9 +230,7 @@ impl Controller {
 
     /// Re-evaluates dirty services until none is left, then publishes the changes.
     fn settle(&mut self, now: Now, out: &mut Outbox) {
-        if self.dispatcher.follow(&self.view.cluster, now) {
-            self.dirty.extend(self.view.cluster.watched().cloned());
-        }
+        self.dispatcher.follow(&self.view.cluster, now);
         loop {
             self.absorb_own_changes(now);
             self.review_addresses();

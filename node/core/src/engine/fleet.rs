@@ -4,8 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_state::desired::TrustCommand;
 use dunlin_state::desired::{Command, Rejection, RolloutChange};
-use dunlin_state::model::{Canary, Feature, NodeId, ServiceKey};
-use dunlin_state::model::{INSTANCE_MARK, LEAF_LABEL};
+use dunlin_state::model::{Canary, NodeId, ServiceKey};
 
 use super::Engine;
 use crate::cluster::contact::Echo;
@@ -50,10 +49,7 @@ impl Engine {
         if peers.is_empty() {
             return;
         }
-        peers.retain(|peer| {
-            self.register(*peer)
-                .is_some_and(|of| of.report.supports(Feature::Fleet))
-        });
+        peers.retain(|peer| self.register(*peer).is_some());
         // The node that has been up for the longest has seen the most.
         peers.sort_by_key(|peer| {
             (
@@ -113,7 +109,7 @@ impl Engine {
         }
     }
 
-    /// Refuses a stage that an earlier release would pass over, or that has no node.
+    /// Refuses a command that this node cannot judge or a node cannot follow, and a stage that has no node.
     pub(super) fn check_stage(&self, command: &Command) -> Option<Rejection> {
         if !self.oversees(command) {
             return Some(Rejection::OnLeaf);
@@ -124,33 +120,21 @@ impl Engine {
         {
             return Some(Rejection::LeafAsAdmin);
         }
-        if let Some(what) = needs_sites(command)
-            && let Some(node) = self.node_without(Feature::Sites)
-        {
-            return Some(Rejection::EarlierRelease { node, what });
-        }
-        if let Command::Hold { service, .. } | Command::Release { service } = command
-            && let Some(node) = self.node_without_holds(service)
-        {
-            let what = "the hold of a site";
-            return Some(Rejection::EarlierRelease { node, what });
-        }
         if let Some(refusal) = self.check_rules(command) {
             return Some(refusal);
         }
-        let what = match command {
+        match command {
             Command::Rollout {
                 service,
                 change: RolloutChange::Group(_),
                 ..
             } if !self.desired().services.contains_key(service) => {
                 let why = "it is new, and would start on all of its nodes; limit it by a constraint of its own, and deploy it first with --only".to_owned();
-                return Some(Rejection::BadGroup {
+                Some(Rejection::BadGroup {
                     service: service.clone(),
                     why,
-                });
+                })
             }
-            Command::Deploy { spec, .. } if spec.policy.defers_updates() => "'x-dunlin.update'",
             Command::Rollout {
                 service,
                 change: RolloutChange::Group(text) | RolloutChange::Widen(text),
@@ -162,43 +146,20 @@ impl Engine {
                     .members()
                     .map(|(node, entry)| (node, &entry.host))
                     .chain([(view.me(), &view.host)]);
-                if !hosts.any(|(node, host)| stages::is_in(&group, node, host, &view.desired)) {
-                    return Some(Rejection::BadGroup {
-                        service: service.clone(),
-                        why: format!("no node meets '{text}'; `dunlin nodes` lists the labels"),
-                    });
-                }
-                "a canary on a group of nodes"
+                let is_met =
+                    hosts.any(|(node, host)| stages::is_in(&group, node, host, &view.desired));
+                (!is_met).then(|| Rejection::BadGroup {
+                    service: service.clone(),
+                    why: format!("no node meets '{text}'; `dunlin nodes` lists the labels"),
+                })
             }
-            _ => return None,
-        };
-        Some(Rejection::EarlierRelease {
-            node: self.node_without(Feature::Fleet)?,
-            what,
-        })
+            _ => None,
+        }
     }
 
-    /// The leaves of other sites never see the hold, so their release does not matter.
-    fn node_without_holds(&self, instance: &ServiceKey) -> Option<String> {
-        let (view, service) = (
-            self.controller.view(),
-            self.desired().services.get(instance)?,
-        );
-        let mut members = view.roster.members();
-        let (_, entry) = members.find(|(node, entry)| {
-            !entry.host.supports(Feature::Holds)
-                && (!entry.host.is_leaf() || view.desired.fleet.is_tied_to(&service.spec, *node))
-        })?;
-        Some(entry.host.name.clone())
-    }
-
-    /// Refuses rules that an earlier release would ignore, or that would stop a running replica.
+    /// Refuses rules that would stop a running replica.
     fn check_rules(&self, command: &Command) -> Option<Rejection> {
         let services = crate::risks::rules::restricted(self.desired(), command)?;
-        if let Some(node) = self.node_without(Feature::Traffic) {
-            let what = "rules for callers, egress or bandwidth";
-            return Some(Rejection::EarlierRelease { node, what });
-        }
         self.controller.registers().find_map(|register| {
             let report = &register.report;
             let why = match &report.facts.packets {
@@ -263,21 +224,5 @@ impl Engine {
                     .any(|service| service.spec.policy.voters.contains(&node))
         };
         !view.shares_site(other) && is_edge(view.me()) && is_edge(other)
-    }
-}
-
-fn needs_sites(command: &Command) -> Option<&'static str> {
-    match command {
-        Command::Deploy { spec, .. } if spec.policy.per.is_some() => Some("'x-dunlin.per'"),
-        Command::Deploy { spec, .. } if spec.needed_labels().next().is_some() => {
-            Some("a node's label in a variable")
-        }
-        Command::PutItem { item, .. } if item.namespace().contains(INSTANCE_MARK) => {
-            Some("a secret or config of one site")
-        }
-        Command::Trust(TrustCommand::Invite { labels, .. }) if labels.contains_key(LEAF_LABEL) => {
-            Some("a ticket for leaves")
-        }
-        _ => None,
     }
 }

@@ -1,15 +1,12 @@
 //! Checks and completes a user's commands with what only the engine knows, before they are written.
 
 use dunlin_gossip::replication;
-use dunlin_state::desired::{
-    Command, MAX_CHANGE_BYTES, MAX_COMMANDS, Rejection, RolloutChange, Service, is_large,
-};
-use dunlin_state::model::{Feature, ServiceKey};
+use dunlin_state::desired::{Command, MAX_COMMANDS, RolloutChange, Service};
+use dunlin_state::model::ServiceKey;
 
 use super::Engine;
 use crate::cluster::voters;
 use crate::io::Effect;
-use crate::queues;
 
 impl Engine {
     pub(super) fn propose(
@@ -19,26 +16,6 @@ impl Engine {
         author: String,
         out: &mut Vec<Effect>,
     ) {
-        if let Some(what) = commands.iter().find_map(queues::needs_release)
-            && let Some(node) = self.node_without(Feature::Queues)
-        {
-            let result = Err(Rejection::EarlierRelease { node, what });
-            return out.push(Effect::Proposed { id, result });
-        }
-        if commands
-            .iter()
-            .any(|one| matches!(one, Command::PutItem { new, .. } if is_large(&new.stored)))
-            && let Some(node) = self.node_without(Feature::LargeItems)
-        {
-            let what = "secrets and configs of more than 32 KiB";
-            let result = Err(Rejection::EarlierRelease { node, what });
-            return out.push(Effect::Proposed { id, result });
-        }
-        if let Some(node) = self.node_without_room(&commands) {
-            let what = "a state of more than 8 MiB";
-            let result = Err(Rejection::EarlierRelease { node, what });
-            return out.push(Effect::Proposed { id, result });
-        }
         let bounds = self.replication.document().bounds();
         let beyond = bounds.and_then(|own| {
             own.check_effects(self.desired(), &commands, self.me().node)
@@ -63,15 +40,6 @@ impl Engine {
             },
             out,
         );
-    }
-
-    /// A node of an earlier release to which the state could no longer be sent after these commands.
-    fn node_without_room(&self, commands: &[Command]) -> Option<String> {
-        const MOST: usize = replication::MAX_DOCUMENT_BYTES - MAX_CHANGE_BYTES;
-        let document = self.replication.document();
-        let is_near = document.size() > MOST && document.grows_by(commands);
-        let node = is_near.then(|| self.node_without(Feature::LargeState))?;
-        node.filter(|_| document.save().len() > MOST)
     }
 
     /// Precedes each deploy with a record that the replaced revision has proven itself, if it has. Only claims show

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use dunlin_gossip::replication::{self, ProposalId, Pushed};
 use dunlin_state::desired::{Rejection, Signed, import_parts, short_hash};
-use dunlin_state::model::{Feature, NodeId, NodeRegister, Version};
+use dunlin_state::model::{NodeId, NodeRegister, Version};
 use dunlin_state::observed;
 
 use super::{Engine, OWN_PROPOSAL, note};
@@ -109,7 +109,7 @@ impl Engine {
         let able = view
             .roster
             .members()
-            .filter(|(_, entry)| !entry.host.is_leaf() && entry.host.supports(Feature::Sites));
+            .filter(|(_, entry)| !entry.host.is_leaf());
         let mut all = Vec::from_iter(able.map(|(node, _)| node));
         all.sort_by_cached_key(|node| {
             (

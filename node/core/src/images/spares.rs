@@ -5,9 +5,7 @@
 
 use dunlin_state::desired::Service;
 use dunlin_state::model::{ConstraintOp, ProjectKey, Slot};
-use dunlin_state::model::{
-    Feature, ImageRef, NodeId, NodeRegister, Phase, RuntimeKind, ServiceKey, SlotId,
-};
+use dunlin_state::model::{ImageRef, NodeId, NodeRegister, Phase, RuntimeKind, ServiceKey, SlotId};
 
 use super::rendezvous;
 use crate::engine::Engine;
@@ -116,7 +114,6 @@ pub fn spare(engine: &Engine, service: &ServiceKey) -> Option<NodeId> {
                 .trust
                 .may_run(register.node, service.namespace())
             && facts.engine.is_some()
-            && register.report.supports(Feature::SharedImages)
             && platform(register) == needed
     });
     rendezvous(&service.to_string(), others.map(|other| other.node))

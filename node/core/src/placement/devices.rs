@@ -5,7 +5,7 @@ use dunlin_state::model::{Constraint, ConstraintOp, ContainerOptions, ServiceSpe
 
 use super::{NodeView, Reason};
 
-/// The devices that a node lacks, expressed as constraints, which nodes of earlier releases can decode.
+/// The devices that a node lacks, expressed as constraints.
 pub(crate) fn lacks(spec: &ServiceSpec, node: &NodeView) -> Vec<Reason> {
     let Some(options) = &spec.container else {
         return Vec::new();
@@ -30,11 +30,6 @@ pub(crate) fn reserved_gpus(spec: &ServiceSpec) -> u32 {
         .as_ref()
         .and_then(|options| options.gpu_need());
     need.map_or(0, |need| need.reserved)
-}
-
-/// Whether a node runs a release that bids without checking devices.
-pub(crate) fn ignores_devices(node: &NodeView) -> bool {
-    !node.facts.devices.contains_key(REPORTS_PATHS)
 }
 
 /// Whether the node has said that it has no such device.

@@ -558,7 +558,7 @@ fn a_device_decides_where_its_service_runs() {
     assert_eq!(refused(usb(), &[("paths", 1)]), ["has no /dev/ttyUSB0"]);
     let there = [("paths", 1), ("/dev/ttyUSB0", 1)];
     assert!(refused(usb(), &there).is_empty());
-    // An earlier release does not report paths, so the node may have the device.
+    // A node with too many paths reports none, so it may have the device.
     assert!(refused(usb(), &[("kvm", 1)]).is_empty());
     // A custom path is also unknown until the node has been asked for it.
     let own = || with_device("/dev/zigbee");

@@ -124,7 +124,7 @@ impl NodeView {
             claim.resources,
         );
         if let Some(known) = known.filter(|_| !claim.phase.has_ended()) {
-            // Claims do not list devices, since releases that do not count devices also write claims.
+            // Claims do not list devices.
             let spec = known.spec_of(&claim.revision).unwrap_or(&known.spec);
             self.take_gpus(spec);
         }

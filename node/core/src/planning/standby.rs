@@ -1,7 +1,6 @@
 //! Chooses the nodes that keep standby copies of this node's data.
 
 use crate::cluster::volumes::Hosts;
-use dunlin_state::model::Feature;
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
@@ -88,9 +87,9 @@ fn copied(cluster: &Cluster, desired: &Desired, me: NodeId, hosts: Hosts) -> Opt
     let is_able = |node: &NodeId| {
         hosts.len() == 1
             || cluster.health(*node) == NodeHealth::Alive
-                && cluster.register(*node).is_some_and(|known| {
-                    known.report.supports(Feature::ProjectData) && !is_metered(desired, known)
-                })
+                && cluster
+                    .register(*node)
+                    .is_some_and(|known| !is_metered(desired, known))
     };
     let leader = *hosts.keys().next().filter(|_| hosts.keys().all(is_able))?;
     let all = BTreeSet::from_iter(hosts.values().flatten().cloned());

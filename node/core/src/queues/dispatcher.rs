@@ -48,7 +48,6 @@ pub(crate) struct Dispatcher {
     rounds: BTreeMap<RoundId, Round>,
     avoided: BTreeMap<(ServiceKey, NodeId), u64>,
     schedulers: Schedulers,
-    has_queues: bool,
     rank: Option<usize>,
     leads_others: bool,
     /// On a later rank: the slot that should be awarded next, and since when.
@@ -70,15 +69,12 @@ impl Dispatcher {
     pub(crate) fn new(boot: u64) -> Self {
         Self {
             boot,
-            has_queues: true,
             ..Self::default()
         }
     }
 
     pub(crate) fn poll_timeout(&self) -> Option<u64> {
-        let rank = self
-            .rank
-            .filter(|_| self.has_queues && !self.wanting.is_empty())?;
+        let rank = self.rank.filter(|_| !self.wanting.is_empty())?;
         Some(if self.has_changed && rank == 0 {
             self.not_before
         } else {
@@ -86,16 +82,14 @@ impl Dispatcher {
         })
     }
 
-    /// Follows changes of membership. Returns whether auctioneers and dispatcher trade places.
-    pub(crate) fn follow(&mut self, cluster: &Cluster, now: Now) -> bool {
+    /// Follows changes of membership.
+    pub(crate) fn follow(&mut self, cluster: &Cluster, now: Now) {
         self.rank = cluster.queue_rank();
-        let leads_others =
-            self.rank == Some(0) && cluster.alive().len() > 1 && cluster.has_queues();
+        let leads_others = self.rank == Some(0) && cluster.alive().len() > 1;
         if leads_others && !self.leads_others {
             self.not_before = now.mono + HANDOVER_MS;
         }
         self.leads_others = leads_others;
-        std::mem::replace(&mut self.has_queues, cluster.has_queues()) != self.has_queues
     }
 
     /// Notes that room may have become free.

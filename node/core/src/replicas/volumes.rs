@@ -18,8 +18,8 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(super) use self::needed::needed_files;
 use dunlin_state::Now;
 use dunlin_state::model::{
-    BackupMark, Cause, Feature, Given, HeldVolume, Lineage, MAX_AHEAD_MS, MAX_VOLUMES, NodeId,
-    ServiceKey, ServiceSpec, Slot, SlotId, VolumeId, VolumeKind,
+    BackupMark, Cause, Given, HeldVolume, Lineage, MAX_AHEAD_MS, MAX_VOLUMES, NodeId, ServiceKey,
+    ServiceSpec, Slot, SlotId, VolumeId, VolumeKind,
 };
 
 use super::handovers::Handovers;
@@ -32,10 +32,6 @@ use crate::io::{Effect, Event, Outbox};
 /// Milliseconds between reserving a volume and starting a replica that writes to it: ten times the time for a register
 /// to reach every node of a small cluster.
 const SETTLE_MS: u64 = 500;
-
-/// The volume limit per node in earlier releases. They reject a register that lists more, and would start its replicas
-/// a second time.
-const MAX_VOLUMES_BEFORE: usize = 512;
 
 #[derive(Debug, Default)]
 pub(crate) struct Volumes {
@@ -207,7 +203,7 @@ impl Volumes {
         view: &ClusterView,
         now: Now,
     ) {
-        let full = self.own.len() >= most(view);
+        let full = self.own.len() >= MAX_VOLUMES;
         if full || self.own.contains_key(&volume) {
             return;
         }
@@ -392,7 +388,7 @@ impl Volumes {
             });
             let home = view.cluster.atlas().home(&volume).map(|(home, _)| home);
             let is_new = !self.own.contains_key(&volume);
-            if stays || home == Some(view.me()) || (is_new && self.own.len() >= most(view)) {
+            if stays || home == Some(view.me()) || (is_new && self.own.len() >= MAX_VOLUMES) {
                 continue;
             }
             let known = view.cluster.atlas().generation(&volume);
@@ -571,19 +567,6 @@ impl Volumes {
             self.has_changed = true;
         }
         had
-    }
-}
-
-/// The maximum number of volumes that this node may report, so that all other nodes accept its register.
-fn most(view: &ClusterView) -> usize {
-    let members = view
-        .cluster
-        .nodes()
-        .filter(|(_, known)| known.health.holds_claims());
-    let mut reports = members.filter_map(|(_, known)| Some(&known.register.as_ref()?.report));
-    match reports.any(|report| !report.supports(Feature::ManyVolumes)) {
-        true => MAX_VOLUMES_BEFORE,
-        false => MAX_VOLUMES,
     }
 }
 

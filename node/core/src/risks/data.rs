@@ -266,7 +266,7 @@ fn no_volume_any_more(old: &Mounted<'_>, new: &[Mounted<'_>]) -> Option<Risk> {
         whole.name
     );
     let risk = Risk::warning(RiskKind::OtherData, path, message);
-    Some(risk.needing_consent("deploy its Compose file with this release of Dunlin".to_owned()))
+    Some(risk.needing_consent("deploy its Compose file again".to_owned()))
 }
 
 /// Whether a file of the host now comes with the deploy, as it does once it has `:ro`.

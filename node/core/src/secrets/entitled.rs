@@ -6,8 +6,8 @@ use dunlin_state::Now;
 use dunlin_state::desired::VariableKeys;
 use dunlin_state::desired::{Desired, Service, items_of};
 use dunlin_state::model::{
-    AcmeSetting, BACKUP_TARGETS, Claim, Feature, HttpCertificate, HttpRoute, ItemKey, ItemKind,
-    LogTarget, Mode, NodeId, PanelSite, Receiver, ServiceKey, ServiceSpec, Slot, prevails,
+    AcmeSetting, BACKUP_TARGETS, Claim, HttpCertificate, HttpRoute, ItemKey, ItemKind, LogTarget,
+    Mode, NodeId, PanelSite, Receiver, ServiceKey, ServiceSpec, Slot, prevails,
 };
 use dunlin_trust::{Chain, PublicKey, rights};
 
@@ -103,13 +103,13 @@ fn opens_backups(secret: &ItemKey, desired: &Desired) -> bool {
             .contains(&secret.namespace())
 }
 
-/// Whether the secret is a backup target, which this leaf reaches through a full node. Earlier releases cannot do that
-/// until the cluster is tightened. A node of which nothing is known yet may be a leaf.
+/// Whether the secret is a backup target, which this leaf reaches through a full node. A node of which nothing is
+/// known yet may be a leaf.
 pub(super) fn is_relayed(node: NodeId, secret: &ItemKey, cluster: &Cluster) -> bool {
     secret.namespace() == BACKUP_TARGETS
         && cluster
             .register(node)
-            .is_none_or(|known| known.report.is_leaf() && known.report.supports(Feature::Bindings))
+            .is_none_or(|known| known.report.is_leaf())
 }
 
 fn is_certificate(secret: &ItemKey, desired: &Desired) -> bool {

@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 
 use dunlin_state::desired::{Desired, Item, Leftovers, Service, VariableKeys};
 use dunlin_state::model::{
-    AcmeSetting, BACKUP_TARGETS, Feature, GitRecord, ItemKey, ItemKind, LogTarget, NodeId,
-    NodeReport, PanelSite, ProjectFiles, ServiceKey, UnfinishedRecovery,
+    AcmeSetting, BACKUP_TARGETS, GitRecord, ItemKey, ItemKind, LogTarget, NodeId, NodeReport,
+    PanelSite, ProjectFiles, ServiceKey, UnfinishedRecovery,
 };
 use dunlin_trust::PublicKey;
 
@@ -24,7 +24,7 @@ const SHORT_TICKET_S: u64 = 3_600;
 
 /// Whether a leaf can open backup targets by itself.
 pub(crate) fn has_backup_key(desired: &Desired, host: &NodeReport) -> bool {
-    host.has_backup_key || !host.supports(Feature::Bindings) && !desired.trust.settings.is_tight()
+    host.has_backup_key || super::migration::got_backup_key(desired, host)
 }
 
 pub(crate) fn by(node: NodeId, view: &ClusterView, now: u64) -> Leftovers {

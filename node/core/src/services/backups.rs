@@ -36,7 +36,7 @@ fn time_in(target: &Item, label: &str) -> Option<u64> {
     target.labels.get(label)?.parse().ok()
 }
 
-/// Since when a target has had its repository; zero if an earlier release has added it.
+/// Since when a target has had its repository; zero if its labels do not say.
 pub(crate) fn repository_since(target: &Item) -> u64 {
     time_in(target, REPLACED_LABEL)
         .or(time_in(target, ADDED_LABEL))
@@ -51,7 +51,7 @@ pub(crate) fn is_left_behind(desired: &Desired, backup: &BackupMark) -> bool {
 }
 
 /// The target of schedules that name none. It is the oldest, so that adding a target changes no schedule. `None` if there
-/// is none, or if earlier releases have added several.
+/// is none, or if several do not say when they were added.
 pub fn first_target(desired: &Desired) -> Option<&str> {
     let mut targets = Vec::from_iter(
         targets(desired).map(|(key, item)| (time_in(item, ADDED_LABEL), key.name())),

@@ -23,8 +23,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_state::desired::{Desired, RolloutChange, Service};
 use dunlin_state::model::{
-    Availability, Claim, FailureAction, Feature, Mode, NodeId, Phase, Phrase, ServiceKey, Slot,
-    Trial, UpdatePolicy,
+    Availability, Claim, FailureAction, Mode, NodeId, Phase, Phrase, ServiceKey, Slot, Trial,
+    UpdatePolicy,
 };
 
 use crate::cluster::Cluster;
@@ -242,15 +242,6 @@ impl<'a> Rollout<'a> {
         limit.checked_sub(underway).filter(|room| *room > 0)
     }
 
-    /// Earlier releases always begin with the lowest slot, and all holders must agree on the order.
-    fn goes_from_top(&self) -> bool {
-        self.service.spec.policy.pod.from_top
-            && self.cluster.all_claims(self.key).iter().all(|(node, _)| {
-                let register = self.cluster.register(*node);
-                register.is_none_or(|known| known.report.supports(Feature::Objects))
-            })
-    }
-
     pub(crate) fn may_change(&self, slot: Slot, desired: &Desired) -> bool {
         let Some(room) = self.room() else {
             return false;
@@ -281,7 +272,8 @@ impl<'a> Rollout<'a> {
             let any = self.claims(slot).any(|(_, claim)| claim.ready);
             any || self.claims(slot).all(|(_, claim)| claim.leaving)
         };
-        let (i_serve, from_top) = (serves(slot), self.goes_from_top());
+        let i_serve = serves(slot);
+        let from_top = self.service.spec.policy.pod.from_top;
         let mut last = None;
         let before = watch
             .slots()

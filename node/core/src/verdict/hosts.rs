@@ -51,11 +51,31 @@ pub(super) fn faults(view: &ClusterView, now: Now) -> Faults {
             .chain(was_full)
             .chain(super::disks::faults(view, register))
             .chain(of_node(view, register.node, report, health))
+            .chain(without_direct_path(view, report).filter(|_| health == NodeHealth::Alive))
         {
             add(&mut faults, fault);
         }
     }
     faults
+}
+
+/// The node has an address in a private network, but its kernel or `nft` refuses the direct path.
+fn without_direct_path(view: &ClusterView, report: &NodeReport) -> Option<Fault> {
+    let private = report.private.as_ref()?;
+    let obstacle = private.obstacle.as_ref()?;
+    let mut declared = view.desired.trust.settings.private_networks();
+    let subnet = declared.find(|subnet| subnet.contains(private.address.into()))?;
+    let name = &report.name;
+    let title =
+        format!("node {name} cannot use the private network {subnet}, so its packets use QUIC");
+    let mut fault = Fault::new(
+        format!("{}/{name}", rule::DIRECT_PATH_OFF),
+        Level::Warning,
+        title,
+    );
+    fault.finding.reason.clone_from(obstacle);
+    let next = format!("mend that on {name}, or run `dunlin private-network rm {subnet}`");
+    Some(fault.after(LATER_MS).next(next))
 }
 
 fn is_of_proxy(problem: &Problem) -> bool {
@@ -153,7 +173,7 @@ fn of_node(
     }
 }
 
-/// Earlier releases report no cause.
+/// A disk that is not known to be broken counts as full.
 fn has_full_disk(report: &NodeReport) -> bool {
     !report.disk_ok && !report.state_disk_fault().is_some_and(DiskFault::is_broken)
 }

@@ -58,7 +58,7 @@ fn leaf_keys(view: &ClusterView, members: &[(NodeId, &NodeReport)]) -> Option<Fa
         risk(
             rule::LEAF_KEY,
             "cluster",
-            format!("an earlier release has given the key of all backups to these leaves: {names}"),
+            format!("these leaves have the key of all backups: {names}"),
             format!("upgrade them, then move each target to a new repository: `dunlin backup target rekey {} --to ADDRESS`", target.name()),
         )
     })
@@ -90,7 +90,7 @@ fn renamed(view: &ClusterView, (node, host): (NodeId, &NodeReport)) -> Option<Fa
     })
 }
 
-/// Earlier releases accepted such services.
+/// A deploy refuses such a service, but a stored one runs on.
 fn misplaced(view: &ClusterView) -> Option<Fault> {
     let key = view
         .desired

@@ -19,7 +19,7 @@ pub enum Message {
         /// The stamp of the voters that the holder counts, if they can change while it runs.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         voters: Option<u64>,
-        /// The holder's [token](crate::io::NodeConfig::token). Release 0.4.0 neither sends nor echoes it.
+        /// The holder's [token](crate::io::NodeConfig::token), if it has one.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         token: Option<u64>,
     },

@@ -117,13 +117,9 @@ pub(crate) fn standby_on<'a>(
     copies.iter().find(|copy| copy.volume == *volume)
 }
 
-/// A copy of release 0.1.0 belongs to a line only if its sender still has that line, and had it then.
+/// The line that a standby copy belongs to; the default if that is unknown.
 pub(crate) fn line_of(cluster: &Cluster, copy: &StandbyCopy) -> Lineage {
-    let derived = || {
-        let held = cluster.atlas().held_by(&copy.volume, copy.from)?;
-        (held.generation == copy.generation && held.since <= copy.at)
-            .then(|| held.lineage_on(copy.from))
-    };
+    let derived = || super::migration::line_of_sender(cluster, copy);
     copy.lineage.clone().or_else(derived).unwrap_or_default()
 }
 
@@ -145,7 +141,8 @@ pub(crate) fn is_of(active: &Lineage, line: &Lineage) -> bool {
     !line.is_unknown() && line.identity == active.identity
 }
 
-/// Whether a node's standby copies of these volumes come from one pause. Release 0.1.0 paused for each.
+/// Whether a node's standby copies of these volumes come from one pause. Copies without a lineage had a
+/// pause each, and do not count.
 pub(crate) fn is_one_moment<'a>(
     cluster: &Cluster,
     node: NodeId,

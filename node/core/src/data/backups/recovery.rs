@@ -1,5 +1,7 @@
 //! Decides which cluster a recovery brings back, which backups it takes, and which data lacks.
 
+mod migration;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_state::model::{Cause, Choice, DataCopy, Lineage, VolumeId, VolumeKind, Wanted};
@@ -25,7 +27,7 @@ pub struct Recovery<'a> {
 #[derive(Debug, Clone, Copy)]
 pub struct Lost<'a> {
     pub state: &'a DataCopy,
-    /// The active line of each named volume. Release 0.1.0 saved none.
+    /// The active line of each named volume. `None` if the saved state has no lines.
     pub active: Option<&'a BTreeMap<VolumeId, Lineage>>,
     /// The volumes without which services must not start.
     pub needed: &'a BTreeSet<VolumeId>,
@@ -90,12 +92,7 @@ impl<'a> Trace<'a> {
                     && self.stems_from(other)
                     && self.last().at - self.began() >= SUCCESSION_MS
             }
-            // Only the upgraded cluster itself has lines that release 0.1.0 began.
-            None => {
-                had_ended
-                    || other.last().at < self.last().at
-                        && self.lines().any(|line| line.cause == Cause::Unknown)
-            }
+            None => had_ended || migration::is_upgrade_of(self, other),
         }
     }
 }
@@ -236,7 +233,7 @@ impl Recovery<'_> {
             .active
             .and_then(|active| active.get(volume))
             .filter(is_current);
-        // With an empty name, no cluster's backups pass for those of release 0.1.0.
+        // With an empty name, no cluster's backups pass for those that name no cluster.
         let wanted = Wanted {
             active,
             cluster: cluster.or(Some("")),

@@ -7,7 +7,7 @@ use crate::data::node_name;
 use crate::services::places::needed_volumes;
 use dunlin_gossip::membership::Distance;
 use dunlin_state::desired::{Command, Desired, Service, revision_of};
-use dunlin_state::model::{Feature, ProjectKey, ServiceSpec, VolumeKind};
+use dunlin_state::model::{ProjectKey, ServiceSpec, VolumeKind};
 use std::collections::BTreeSet;
 
 use dunlin_state::model::{BackupPolicy, HeldVolume, NodeId, VolumeId};
@@ -113,9 +113,6 @@ impl ProjectSet {
             {
                 _ if volumes.contains(volume) => return true,
                 None => "does not answer",
-                Some(known) if !known.report.supports(Feature::ProjectData) => {
-                    "runs an earlier release"
-                }
                 Some(_) if engine.distance(*node) == Some(Distance::Metered) => {
                     "is behind a metered link"
                 }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use dunlin_state::Now;
 use dunlin_state::desired::{Command, Desired, Rejection};
 use dunlin_state::model::Mode;
+use dunlin_state::model::previous_release::FEATURE_LEVEL;
 use dunlin_state::model::{
     BackupPolicy, Claim, Feature, HeldVolume, ItemKey, NodeId, NodeRegister, NodeReport,
     QueueStatus, Resources, ScaleDecision, ServiceKey, ServiceSpec, SlotId, Trial, VipRange,
@@ -435,14 +436,13 @@ pub(super) fn host(config: &NodeConfig, now: Now) -> NodeReport {
     let mut host = NodeReport {
         name: config.name.clone(),
         dunlin_version: config.dunlin_version.clone(),
-        feature_level: Feature::LEVEL,
+        feature_level: FEATURE_LEVEL,
         address: Some(config.member.address),
         facts: config.facts.clone(),
         labels: config.labels.clone(),
         capacity: config.capacity,
         runtimes: config.runtimes.clone(),
         disk_ok: true,
-        queues: true,
         started_at: now.wall,
         ..NodeReport::default()
     };

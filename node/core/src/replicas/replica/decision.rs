@@ -460,7 +460,7 @@ pub(crate) fn is_closed(verdict: &Verdict) -> bool {
 /// Whether a refusal rules out an update in place. Reasons that only bar new replicas do not.
 pub(crate) fn forbids_update(reason: &Reason) -> bool {
     match reason {
-        // Releases that did not count GPUs may have overcommitted them.
+        // The replica has its GPUs already, even if they are overcommitted.
         Reason::Constraint { constraint, .. } => !constraint.is_about_free_gpus(),
         Reason::Cpu { .. }
         | Reason::Memory { .. }

@@ -1,6 +1,6 @@
 //! A slot that is taken in isolation goes back to the replica that has served meanwhile.
 
-use dunlin_state::model::{Feature, Slot, Trial};
+use dunlin_state::model::{Slot, Trial};
 
 use super::{LocalReplica, Stage, Surroundings};
 use crate::cluster::ClusterView;
@@ -40,19 +40,10 @@ impl LocalReplica {
                     .iter()
                     .all(|mount| mount.allow_empty || mount.pinning(slot).is_none())
         });
-        // An earlier release would yield to the higher epoch, and both replicas would stop.
         self.claim.provisional = is_doubtful
             && is_free
             && self.claim.moved_from.is_none()
-            && matches!(slot.slot, Slot::Replica(_))
-            && view
-                .cluster
-                .claims_of(&slot.service, slot.slot)
-                .all(|(node, _)| {
-                    view.cluster
-                        .register(node)
-                        .is_some_and(|of| of.report.supports(Feature::Fleet))
-                });
+            && matches!(slot.slot, Slot::Replica(_));
     }
 
     pub(super) fn mind_provisional(&mut self, around: &mut Surroundings<'_>) {

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use dunlin_state::Now;
-use dunlin_state::model::{Cause, Feature, Lineage, NodeId, ServiceSpec, SlotId, VolumeId};
+use dunlin_state::model::{Cause, Lineage, NodeId, ServiceSpec, SlotId, VolumeId};
 
 use super::{Lack, Volumes};
 use crate::cluster::ClusterView;
@@ -30,10 +30,7 @@ impl Confirmation {
     /// `None` on a node that is alone or cut off, which must still be able to deploy.
     pub(super) fn begin(view: &ClusterView) -> Option<Self> {
         let peers = view.cluster.peers().filter(|(node, known)| {
-            let register = known.register.as_ref();
-            *node != view.me()
-                && known.health.holds_claims()
-                && register.is_some_and(|register| register.report.supports(Feature::Fleet))
+            *node != view.me() && known.health.holds_claims() && known.register.is_some()
         });
         let mut peers = Vec::from_iter(peers.map(|(node, _)| node));
         peers.sort_by_key(|node| !view.is_alive(*node));

@@ -3,12 +3,12 @@
 
 use dunlin_state::Now;
 use dunlin_state::model::{
-    Cause, HeldVolume, Impediment, Lineage, NodeId, ServiceSpec, SlotId, StandbyCopy, Succession,
-    VolumeId, YieldStage,
+    Cause, HeldVolume, Impediment, Lineage, MAX_VOLUMES, NodeId, ServiceSpec, SlotId, StandbyCopy,
+    Succession, VolumeId, YieldStage,
 };
 use dunlin_state::windows::in_words;
 
-use super::{Own, Volumes, most};
+use super::{Own, Volumes};
 use crate::cluster::ClusterView;
 use crate::cluster::volumes::{self, copies};
 use crate::io::{Effect, Event, Outbox};
@@ -25,7 +25,7 @@ impl Volumes {
         for (volume, generation) in lost {
             let known = self.own.get(&volume);
             let announced = known.and_then(|own| own.held.succeeds);
-            let full = known.is_none() && self.own.len() >= most(view);
+            let full = known.is_none() && self.own.len() >= MAX_VOLUMES;
             if full || announced.is_some_and(|lost| lost.generation == generation) {
                 is_known &= !full;
                 continue;
@@ -78,7 +78,7 @@ impl Volumes {
     ) -> bool {
         let mut has_changed = false;
         for copy in forgotten {
-            let is_free = !self.own.contains_key(&copy.volume) && self.own.len() < most(view);
+            let is_free = !self.own.contains_key(&copy.volume) && self.own.len() < MAX_VOLUMES;
             if let Some(line) = copy.lineage.clone().filter(|_| is_free) {
                 self.absent.insert(copy.volume.clone(), line.generation);
                 self.insert(copy.volume.clone(), (line, true), 0, view);

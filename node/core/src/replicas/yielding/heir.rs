@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use dunlin_state::desired::Service;
-use dunlin_state::model::{Feature, HostFault, Impediment, NodeId, SlotId, Standby, VolumeId};
+use dunlin_state::model::{HostFault, Impediment, NodeId, SlotId, Standby, VolumeId};
 
 use crate::cluster::liveness::NodeHealth;
 use crate::cluster::volumes::copied::setting;
@@ -37,13 +37,8 @@ pub(super) fn find(
     }
     // Refreshes end long before a slowly filling disk is full, but its data can still be read.
     let can_catch_up = matches!(impediment.cause, HostFault::DiskFull | HostFault::NoEngine);
-    // A node of an earlier release would hold auctions and bid as if the data were still in use.
-    let mut members = cluster
-        .registers()
-        .filter(|of| cluster.health(of.node).holds_claims());
     let is_ready = !view.pausing
         && (are_fresh || can_catch_up)
-        && members.all(|of| of.report.supports(Feature::Yielding))
         && set.iter().all(|volume| {
             cluster.disk_fault(heir, volume).is_none()
                 && fences::unfenced_user(desired, volume).is_none()

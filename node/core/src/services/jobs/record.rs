@@ -72,7 +72,7 @@ pub(crate) fn due(
         }
         let begins = state.result.is_none() && !known.runs.contains_key(id);
         open += usize::from(begins);
-        // Earlier releases read no longer record. Such a run has one slot, so there is nothing to say before its end.
+        // A record holds a limited number of runs. Such a run has one slot, so there is nothing to say before its end.
         let is_surplus =
             begins && id.is_asked() && open > MAX_ACTIVE && job.concurrency() > MAX_ACTIVE;
         if !is_surplus && known.runs.get(id) != Some(&state) {
