@@ -46,8 +46,13 @@ pub(super) fn normalize(pattern: &str) -> Result<String, TooNew> {
         normal.push(join(&entries(field)?));
     }
     let both_must_match = weekdays.starts_with('+');
+    let weekdays = weekdays.strip_prefix('+').unwrap_or(weekdays);
+    // A later plus is invalid, and must not move to the front when entries before it are dropped.
+    if weekdays.contains('+') {
+        return Ok(pattern);
+    }
     let mut days = day_entries(days)?;
-    let mut weekdays = weekday_entries(weekdays.strip_prefix('+').unwrap_or(weekdays))?;
+    let mut weekdays = weekday_entries(weekdays)?;
     // If either field may match and one of them is empty, the other decides alone.
     if !both_must_match {
         if days.is_empty() && is_restricted(&weekdays) {
@@ -186,6 +191,7 @@ mod tests {
             "0 0 , * *",
             "0 0 * * L",
             "0 0 1 * +",
+            "0 0 1 * L,+1",
         ] {
             assert!(first_times(refused).is_err(), "{refused}");
         }
