@@ -4,13 +4,11 @@
 //! whole window has missed it. Patterns, time zones and daylight saving rules are those of scheduled jobs
 //! ([`crate::timetable`]).
 
-use chrono::{
-    DateTime, Datelike as _, LocalResult, NaiveDateTime, TimeDelta, TimeZone as _, Timelike as _,
-    Utc,
-};
+use chrono::{LocalResult, NaiveDateTime, TimeDelta, TimeZone as _};
 use thiserror::Error;
 
 use crate::desired::NodeIntent;
+pub use crate::model::human::in_words;
 use crate::model::{Availability, Opens, Schedule, Window};
 use crate::timetable::{BadSchedule, Timetable};
 
@@ -56,17 +54,6 @@ pub fn instant(text: &str, timezone: &str) -> Result<u64, BadWindow> {
 
 /// Most minutes that a change of time zone can skip.
 const MAX_GAP_MINUTES: u32 = 1_500;
-
-/// Formats an instant in UTC.
-pub fn in_words(millis: u64) -> String {
-    let at = i64::try_from(millis).ok();
-    let Some(at) = at.and_then(DateTime::<Utc>::from_timestamp_millis) else {
-        return String::new();
-    };
-    let (year, month, day) = (at.year(), at.month(), at.day());
-    let (hour, minute) = (at.hour(), at.minute());
-    format!("{year:04}-{month:02}-{day:02} {hour:02}:{minute:02} UTC")
-}
 
 pub fn check(windows: &[Window]) -> Result<(), BadWindow> {
     if windows.len() > Window::MAX_PER_NODE {

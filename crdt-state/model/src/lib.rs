@@ -9,6 +9,7 @@ mod advice;
 mod alert;
 mod autoscale;
 mod backup;
+mod cidr;
 mod constraint;
 mod container;
 mod daily;
@@ -20,6 +21,7 @@ mod feature;
 mod floating;
 mod git;
 mod http;
+pub mod human;
 mod identity;
 mod ids;
 mod image;
@@ -70,6 +72,7 @@ mod text;
 mod traffic;
 mod unfinished;
 mod upgrade;
+mod url;
 mod verdict;
 mod vip;
 mod volume;
@@ -88,6 +91,7 @@ pub use backup::{
     BACKUP_TARGETS, BackupMark, BackupPolicy, KeepBackups, UnfinishedRecovery, Verification,
     VerifyPolicy,
 };
+pub use cidr::{BadCidr, Cidr};
 pub use constraint::{BadConstraint, Constraint, ConstraintOp, contradiction};
 pub use container::{
     BlkioConfig, ContainerOptions, DeviceMapping, DeviceRequest, HealthTimes, LifecycleHook,
@@ -178,11 +182,10 @@ pub use stages::{Canary, roams};
 pub use standby::{Failover, Standby, StandbyCopy};
 pub use template::Task;
 pub use text::BadWord;
-pub use traffic::{
-    BadCidr, Balance, Cidr, EndpointMode, Locality, ProxyProtocol, RateLimit, Split, TrafficPolicy,
-};
+pub use traffic::{Balance, EndpointMode, Locality, ProxyProtocol, RateLimit, Split, TrafficPolicy};
 pub use unfinished::{ListedOperation, UnfinishedOperation};
 pub use upgrade::{Upgrade, UpgradeFile, UpgradePhase, UpgradeReport};
+pub use url::{BadUrl, Url};
 pub use verdict::{ClusterStatus, Finding, Level, ProjectStep, ServiceVerdict, SiteCounts};
 pub use vip::{Vip, VipIndex, VipRange};
 pub use volume::{

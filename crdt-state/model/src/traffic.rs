@@ -4,15 +4,11 @@
 //! proxies and replaces no replica.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
-use std::str::FromStr;
 
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
-use thiserror::Error;
+use serde::{Deserialize, Serialize};
 
 use super::rules::{Bandwidth, CallerRule, EgressRule};
-use super::{HttpRoute, ServiceKey};
+use super::{Cidr, HttpRoute, ServiceKey};
 
 /// How the proxies balance and forward a service's connections.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -204,98 +200,6 @@ pub struct Split {
     pub percent: u8,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Cidr {
-    address: IpAddr,
-    prefix: u8,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Error)]
-#[error(
-    "'{0}' is not a network; write an address, or one with the bits of its network as in 10.0.0.0/8"
-)]
-pub struct BadCidr(pub String);
-
-impl Cidr {
-    /// Clears the host bits; `None` if `prefix` is too long.
-    pub fn new(address: IpAddr, prefix: u8) -> Option<Self> {
-        let address = match address {
-            IpAddr::V4(a) if prefix <= 32 => {
-                let mask = u32::MAX.checked_shl(32 - u32::from(prefix)).unwrap_or(0);
-                IpAddr::V4(Ipv4Addr::from_bits(a.to_bits() & mask))
-            }
-            IpAddr::V6(a) if prefix <= 128 => {
-                let mask = u128::MAX.checked_shl(128 - u32::from(prefix)).unwrap_or(0);
-                IpAddr::V6(Ipv6Addr::from_bits(a.to_bits() & mask))
-            }
-            IpAddr::V4(_) | IpAddr::V6(_) => return None,
-        };
-        Some(Self { address, prefix })
-    }
-
-    /// The first address.
-    pub fn address(&self) -> IpAddr {
-        self.address
-    }
-
-    pub fn prefix(&self) -> u8 {
-        self.prefix
-    }
-
-    /// Whether the network contains `address`. An IPv6-mapped address counts as its IPv4 address.
-    pub fn contains(&self, address: IpAddr) -> bool {
-        let address = address.to_canonical();
-        address.is_ipv4() == self.address.is_ipv4()
-            && Self::new(address, self.prefix).is_some_and(|of| of.address == self.address)
-    }
-
-    pub fn overlaps(&self, other: &Self) -> bool {
-        let (wide, narrow) = match self.prefix <= other.prefix {
-            true => (self, other),
-            false => (other, self),
-        };
-        wide.contains(narrow.address)
-    }
-}
-
-impl fmt::Display for Cidr {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.address, self.prefix)
-    }
-}
-
-impl FromStr for Cidr {
-    type Err = BadCidr;
-
-    fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let bad = || BadCidr(text.chars().take(80).collect());
-        let (address, prefix) = match text.split_once('/') {
-            Some((address, prefix)) => (address, Some(prefix)),
-            None => (text, None),
-        };
-        let address: IpAddr = address.parse().map_err(|_no_address| bad())?;
-        let prefix = match prefix {
-            Some(prefix) => prefix.parse().map_err(|_no_number| bad())?,
-            None if address.is_ipv4() => 32,
-            None => 128,
-        };
-        Self::new(address, prefix).ok_or_else(bad)
-    }
-}
-
-impl Serialize for Cidr {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_str(self)
-    }
-}
-
-impl<'de> Deserialize<'de> for Cidr {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let text = String::deserialize(deserializer)?;
-        text.parse().map_err(serde::de::Error::custom)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -316,44 +220,5 @@ mod tests {
         assert_eq!(with(true, Balance::RoundRobin), Locality::Any);
         assert_eq!(with(false, Balance::SourceHash), Locality::Any);
         assert_eq!(with(false, Balance::Weighted), Locality::Any);
-    }
-
-    fn cidr(text: &str) -> Cidr {
-        text.parse().unwrap()
-    }
-
-    #[test]
-    fn networks_are_read_and_know_their_addresses() {
-        for (text, shown) in [
-            ("10.1.2.3/8", "10.0.0.0/8"),
-            ("10.1.2.3", "10.1.2.3/32"),
-            ("0.0.0.0/0", "0.0.0.0/0"),
-            ("fd00::1/8", "fd00::/8"),
-            ("::/0", "::/0"),
-        ] {
-            assert_eq!(cidr(text).to_string(), shown);
-        }
-        for bad in [
-            "",
-            "10.0.0.0/33",
-            "::/129",
-            "x/8",
-            "10.0.0.0/",
-            "10.0.0.0/-1",
-        ] {
-            assert!(bad.parse::<Cidr>().is_err(), "{bad}");
-        }
-        let ten = cidr("10.0.0.0/8");
-        assert!(ten.contains([10, 255, 0, 1].into()) && !ten.contains([11, 0, 0, 1].into()));
-        assert!(ten.contains("::ffff:10.0.0.1".parse().unwrap()));
-        assert!(!ten.contains("fd00::1".parse().unwrap()));
-    }
-
-    #[test]
-    fn networks_overlap_when_one_is_in_the_other() {
-        assert!(cidr("10.0.0.0/8").overlaps(&cidr("10.93.0.0/16")));
-        assert!(cidr("10.93.0.0/16").overlaps(&cidr("10.0.0.0/8")));
-        assert!(!cidr("10.92.0.0/16").overlaps(&cidr("10.93.0.0/16")));
-        assert!(!cidr("::/0").overlaps(&cidr("0.0.0.0/0")));
     }
 }

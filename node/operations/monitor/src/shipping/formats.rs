@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use chrono::{DateTime, SecondsFormat};
 use dunlin_runtime::{LogLine, LogStream};
 use dunlin_state::model::SlotId;
+use dunlin_state::model::human::timestamp;
 use serde_json::{Value, json};
 
 const NANOS: u64 = 1_000_000;
@@ -85,10 +85,7 @@ pub(super) fn opentelemetry(node: &str, lines: &[(SlotId, LogLine)]) -> Value {
 /// Messages of RFC 5424, without framing.
 pub(super) fn syslog(node: &str, lines: &[(SlotId, LogLine)]) -> Vec<String> {
     let message = |(slot, line): &(SlotId, LogLine)| {
-        let at = i64::try_from(line.at).ok();
-        let at = at.and_then(DateTime::from_timestamp_millis);
-        let at = at.unwrap_or_default();
-        let at = at.to_rfc3339_opts(SecondsFormat::Millis, true);
+        let at = timestamp(line.at);
         let priority = match line.stream {
             LogStream::Out => INFO,
             LogStream::Err => ERROR,
