@@ -146,10 +146,6 @@ pub enum Rejection {
     BadRun { service: ServiceKey, why: String },
     #[error("queue '{queue}': {why}")]
     BadQueue { queue: String, why: String },
-    #[error(
-        "node {node} runs an earlier release, which would ignore {what}; upgrade or remove it first"
-    )]
-    EarlierRelease { node: String, what: &'static str },
     /// The name conflicts with the naming of job runs.
     #[error("service '{service}' cannot have that name: {why}")]
     BadJobName { service: ServiceKey, why: String },

@@ -22,8 +22,9 @@ impl Membership {
             src_incarnation,
             ..
         } = packet.header;
-        let is_old = packet.header.message == Message::TurnUndead;
-        if is_old || !self.is_down(&src) || self.bring_back(&src, src_incarnation, turn) {
+        // foca answers this message with a new identity, whoever sends it.
+        let asks_to_renew = packet.header.message == Message::TurnUndead;
+        if asks_to_renew || !self.is_down(&src) || self.bring_back(&src, src_incarnation, turn) {
             return true;
         }
         // The sender may consider this node down too, and one of the two must go first.

@@ -44,7 +44,7 @@ pub enum Scenario {
     Full,
     /// Workloads stop responding for a while, or die.
     Health,
-    /// Like `Health`, with sidecars and init containers. Daemons crash too, and one node knows no pods.
+    /// Like `Health`, with sidecars and init containers. Daemons crash too.
     Pods,
     /// An unreliable plugin places the services, half of them from a queue. Nodes crash and the network splits.
     Scheduled,
@@ -347,7 +347,7 @@ impl Scenario {
         watch.worst_case = self == Self::Standby;
         world.standby.interrupts = self == Self::Interrupted;
         for host in &mut world.hosts {
-            host.knows_pods = self == Self::Pods && host.index != 1;
+            host.knows_pods = self == Self::Pods;
         }
         world.standby.is_scheduled = self == Self::Evacuation;
         world.ops.crash_on_accept = self == Self::Disk;

@@ -26,7 +26,7 @@ struct Args {
     /// How often `docker-stack` repeats a project's whole lifecycle, and `certificates` kills the node that orders.
     #[arg(long, default_value_t = 1)]
     rounds: usize,
-    /// The program of an earlier release, for `upgrade`.
+    /// The program of the former release, for `upgrade`.
     #[arg(long)]
     former: Option<PathBuf>,
     /// Duration of `torture` in seconds; no round starts after that.

@@ -49,7 +49,7 @@ pub struct Pace {
     pub times: usize,
     /// How often a project goes through its whole lifecycle.
     pub rounds: usize,
-    /// The program of an earlier release, for the upgrade scenario.
+    /// The program of the former release, for the upgrade scenario.
     pub former: Option<PathBuf>,
     /// How long torture lasts, in seconds.
     pub seconds: u64,
@@ -111,7 +111,7 @@ pub enum Scenario {
     Images,
     /// Updates bring more images than a disk holds.
     SmallDisk,
-    /// An earlier release and this one in one cluster, and an upgrade host by host.
+    /// The former release and this one in one cluster, and an upgrade host by host.
     Upgrade,
 }
 

@@ -112,8 +112,7 @@ fn rejection_code(rejection: &Rejection) -> ErrorCode {
         | Rejection::NoRoom { .. }
         | Rejection::NoRoomForRuns { .. }
         | Rejection::BadRun { .. }
-        | Rejection::BadQueue { .. }
-        | Rejection::EarlierRelease { .. } => ErrorCode::Refused,
+        | Rejection::BadQueue { .. } => ErrorCode::Refused,
         Rejection::PortTaken { .. } | Rejection::ItemExists { .. } => ErrorCode::Conflict,
         Rejection::OverQuota { .. } | Rejection::VotersInUse(_) => ErrorCode::Refused,
         Rejection::OverShare { .. } => ErrorCode::Refused,

@@ -1,4 +1,4 @@
-//! A cluster in which an earlier release and this one work together, and then an upgrade, host by host, with a
+//! A cluster in which the former release and this one work together, and then an upgrade, host by host, with a
 //! project running.
 
 use std::collections::BTreeSet;
@@ -19,7 +19,7 @@ pub(super) async fn run(
     figures: &mut Figures,
 ) -> Result<(), LabError> {
     let former = former.ok_or_else(|| {
-        LabError::broken("--former has to name the program of an earlier release")
+        LabError::broken("--former has to name the program of the former release")
     })?;
     let present = lab.hosts[0].binary().to_owned();
     share_images(lab)?;
@@ -48,7 +48,7 @@ async fn together(
     (old, new): (usize, usize),
     figures: &mut Figures,
 ) -> Result<(), LabError> {
-    let mut shop = Project::new("shop", PORT)?.declared();
+    let mut shop = Project::new("shop", PORT)?;
     shop.deploy(lab, old)?;
     let rows = Rows::write(lab, PORT, 0)?;
     rows.settle("in a cluster of mixed versions").await?;
@@ -62,7 +62,6 @@ async fn together(
         return Err(LabError::broken("no database runs"));
     }
     rows.settle("after the database was killed").await?;
-    keeps_to_those_who_know(lab, new)?;
     for host in 0..lab.hosts.len() {
         let present = lab.hosts[new].binary().to_owned();
         if lab.hosts[host].binary() != present {
@@ -116,28 +115,4 @@ fn share_images(lab: &Lab) -> Result<(), LabError> {
     lab.hosts[1..]
         .iter()
         .try_for_each(|host| host.docker(&["load", "-i", &archive]).map(drop))
-}
-
-/// A service that requests protection runs only on nodes that support it.
-fn keeps_to_those_who_know(lab: &Lab, new: usize) -> Result<(), LabError> {
-    let guarded = Project::guarded("guarded")?;
-    guarded.deploy(lab, new)?;
-    for host in &lab.hosts {
-        for id in host
-            .docker(&["ps", "--quiet", "--filter", "name=dunlin-guarded."])?
-            .lines()
-        {
-            if host
-                .docker(&["inspect", "-f", "{{.HostConfig.ReadonlyRootfs}}", id])?
-                .trim()
-                != "true"
-            {
-                return Err(LabError::broken(format!(
-                    "{} runs a service without its protection",
-                    host.name()
-                )));
-            }
-        }
-    }
-    guarded.dunlin(lab, new, &["down", "--yes"])
 }

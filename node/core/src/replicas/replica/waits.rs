@@ -210,7 +210,7 @@ impl LocalReplica {
     }
 
     /// Whether the slot's data is new or has several versions, and the voters have yet to record which is authoritative.
-    /// Voters whose disks take no writes never confirm that, so the wait has a timeout.
+    /// A voter with a full disk never confirms that, so the wait has a timeout.
     fn lacks_confirmation(&mut self, around: &mut Surroundings<'_>) -> bool {
         let (slot, view, now) = (&self.claim.slot, around.view, around.now);
         let service = view.desired.services.get(&slot.service);

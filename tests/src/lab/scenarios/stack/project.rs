@@ -5,28 +5,17 @@ use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
 
+use crate::lab::Lab;
 use crate::lab::net::LabError;
-use crate::lab::{IMAGE, Lab};
 
 /// The services of the project, in the order of their dependencies.
 pub(in crate::lab::scenarios) const PARTS: [&str; 4] = ["db", "cache", "web", "front"];
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Kind {
-    /// Only what users normally write.
-    Usual,
-    /// Also declares the ports, which earlier releases need.
-    Declared,
-    /// One service with options that protect the host.
-    Guarded,
-}
 
 pub(in crate::lab::scenarios) struct Project {
     name: &'static str,
     port: u16,
     /// Current name of the web service.
     web: &'static str,
-    kind: Kind,
     versions: BTreeMap<&'static str, u32>,
     folder: PathBuf,
     _kept: tempfile::TempDir,
@@ -43,24 +32,10 @@ impl Project {
             name,
             port,
             web: "web",
-            kind: Kind::Usual,
             versions: BTreeMap::new(),
             folder,
             _kept: kept,
         })
-    }
-
-    /// Makes the file declare all ports.
-    pub(in crate::lab::scenarios) fn declared(mut self) -> Self {
-        self.kind = Kind::Declared;
-        self
-    }
-
-    /// A project with one service of the same name, which has a read-only root file system.
-    pub(in crate::lab::scenarios) fn guarded(name: &'static str) -> Result<Self, LabError> {
-        let mut project = Self::new(name, 0)?;
-        project.kind = Kind::Guarded;
-        Ok(project)
     }
 
     pub(in crate::lab::scenarios) fn deploy(&self, lab: &Lab, at: usize) -> Result<(), LabError> {
@@ -120,39 +95,21 @@ impl Project {
 
     fn file(&self) -> String {
         let (name, port, program) = (self.name, self.port, self.web);
-        if self.kind == Kind::Guarded {
-            return format!(
-                "services:
-  {name}:
-    image: {IMAGE}
-    command: [sleep, '10000']
-    read_only: true
-"
-            );
-        }
         let version = |part| self.versions.get(part).copied().unwrap_or_default();
         let [db, cache, web, front] = PARTS.map(version);
-        let expose = |port: u16| match self.kind {
-            Kind::Declared => format!(
-                "
-    expose: ['{port}']"
-            ),
-            Kind::Usual | Kind::Guarded => String::new(),
-        };
-        let (data, page) = (expose(5432), expose(8000));
         format!(
             "name: {name}
 services:
   db:
-    image: dunlin-lab-db{data}
+    image: dunlin-lab-db
     environment: {{VERSION: '{db}'}}
     volumes: ['rows:/data']
     healthcheck: {{test: ['CMD', 'bash', '-c', ': </dev/tcp/127.0.0.1/5432'], interval: 1s, retries: 5}}
   cache:
-    image: dunlin-lab-db{data}
+    image: dunlin-lab-db
     environment: {{VERSION: '{cache}'}}
   {program}:
-    image: dunlin-lab-web{page}
+    image: dunlin-lab-web
     environment: {{VERSION: '{web}', UPSTREAM: 'db:5432'}}
     depends_on: {{db: {{condition: service_healthy}}, cache: {{condition: service_started}}}}
   front:
