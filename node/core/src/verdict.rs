@@ -53,6 +53,7 @@ pub mod rule {
     pub const SITES_LOST: &str = "sites-lost";
     pub const SITE_SPLIT: &str = "site-split";
     pub const ENGINE_LOST: &str = "engine-lost";
+    pub const DIRECT_PATH_OFF: &str = "direct-path-off";
     pub const ADDRESS_LOST: &str = "address-lost";
     pub const UPGRADE_FAILED: &str = "upgrade-failed";
     pub const UNREADY: &str = "service-unready";

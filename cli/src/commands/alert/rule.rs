@@ -16,13 +16,14 @@ use crate::output::{Cell, Table, Tone};
 use crate::words;
 
 /// The alerts that need no user-defined rule.
-const BUILT_IN: [(&str, &str); 46] = [
+const BUILT_IN: [(&str, &str); 47] = [
     ("node-lost", "a node does not answer"),
     ("node-cloned", "two hosts run with the key of one node"),
     ("node-refused", "a clock or certificate keeps a node out"),
     ("nodes-disagree", "live nodes do not share their state"),
     ("sites-lost", "sites of a fleet do not answer"),
     ("site-split", "the leaves of a site do not reach each other"),
+    ("direct-path-off", "a node cannot use its private network"),
     ("address-lost", "a floating address does not answer"),
     ("upgrade-failed", "a node has gone back from a new program"),
     ("git-failed", "a commit has failed or needs approval"),
