@@ -40,6 +40,7 @@ use dunlin_gossip::net::{NetError, NetTasks};
 use dunlin_ingress::handover::Handover;
 use dunlin_ingress::vips::Vips;
 use dunlin_members::cluster::{Belonging, ClusterError};
+use dunlin_members::upgrade::{Mode, probation};
 use dunlin_members::{clones, rejoin};
 use dunlin_monitor::{Monitor, alerts};
 use dunlin_plugins::offers;
@@ -85,6 +86,8 @@ pub enum UpError {
         "another host runs with this node's key, so this one stays out: empty its data directory to make it a node of its own; if the other host is off for good, remove {0}"
     )]
     Cloned(PathBuf),
+    #[error(transparent)]
+    Probation(#[from] probation::ProbationError),
     #[error("the cluster does not let this host in: {0}")]
     NotLetIn(String),
     #[error("cannot read the ticket from {path}: {source}")]
@@ -162,6 +165,9 @@ pub enum UpError {
 /// next start, except after leaving. Also returns the connections that may go on without the node.
 pub async fn run(mut config: UpConfig) -> Result<(End, Option<OpenConnections>), UpError> {
     data_disk::check(&config.data_dir)?;
+    if config.upgrades == Mode::OnTrial {
+        probation::check_installed(&config.data_dir).await?;
+    }
     let inherited = clones::separate(&config.data_dir)?.filter(|_| config.consent == Consent::None);
     let data_dir = config.data_dir.clone();
     let ticket = rejoin::prepare(&data_dir)?;
@@ -217,6 +223,7 @@ async fn live(config: UpConfig, on_trial: bool) -> Result<(End, Option<OpenConne
         () = left.cancelled() => Ok((End::Left, "left the cluster")),
         () = renamed.cancelled() => Ok((End::Restart, "the node takes another name")),
         () = upgrading.cancelled() => Ok((End::Upgrade, "upgrading; workloads go on running")),
+        error = probation::outdated_members(members) => Err(error.into()),
         reason = refused(refusal) => Err(UpError::NotLetIn(reason)),
         reason = rejoin::in_vain(on_trial, data_dir.clone(), belonging) => Err(UpError::NotLetIn(reason)),
         // An orderly stop would write this node's files among those of the other disk.

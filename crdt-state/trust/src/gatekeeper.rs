@@ -40,6 +40,9 @@ pub use refusal::{GateError, Refusal};
 pub use wire::MAX_GATE_MESSAGE;
 use wire::{Answer, Hello};
 
+/// How long a node that was turned away stays refused. Only a connection can show that it has been upgraded since.
+const TURNED_AWAY: Seconds = 30;
+
 /// Whether a node is invited or already a member.
 #[derive(Debug, Clone)]
 pub enum Admission {
@@ -131,6 +134,20 @@ pub struct Gatekeeper {
     knowledge: Knowledge,
     /// Ticket uses that desired state does not list yet.
     granted: BTreeMap<PublicKey, BTreeSet<PublicKey>>,
+    turned_away: BTreeMap<PublicKey, TurnedAway>,
+}
+
+#[derive(Debug)]
+struct TurnedAway {
+    since: Seconds,
+    advice: &'static str,
+}
+
+impl TurnedAway {
+    /// A clock that was set back does not prolong the refusal.
+    fn lasts(&self, now: Seconds) -> bool {
+        now.abs_diff(self.since) < TURNED_AWAY
+    }
 }
 
 impl Gatekeeper {
@@ -142,6 +159,7 @@ impl Gatekeeper {
             admin: None,
             knowledge: Knowledge::default(),
             granted: BTreeMap::new(),
+            turned_away: BTreeMap::new(),
         }
     }
 
@@ -167,6 +185,13 @@ impl Gatekeeper {
         }
         self.granted.retain(|_, subjects| !subjects.is_empty());
         self.knowledge = knowledge;
+    }
+
+    /// Refuses a member whose program is too old for a while. The refusal carries the advice to that member's log.
+    pub fn turn_away(&mut self, key: PublicKey, advice: &'static str, now: Seconds) {
+        self.turned_away.retain(|_, known| known.lasts(now));
+        let since = now;
+        self.turned_away.insert(key, TurnedAway { since, advice });
     }
 
     pub fn knowledge(&self) -> &Knowledge {
@@ -286,6 +311,9 @@ impl Gatekeeper {
             return Err(Refusal::NotItsOwn);
         }
         self.check_admission(keyring, &verified, chain)?;
+        if let Some(refused) = self.turned_away.get(of).filter(|known| known.lasts(now)) {
+            return Err(Refusal::OldProgram(refused.advice));
+        }
         Ok(verified)
     }
 

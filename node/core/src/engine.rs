@@ -16,6 +16,7 @@ mod holders;
 mod inputs;
 mod known_peers;
 mod leaves;
+mod outdated;
 mod proposals;
 mod recall;
 mod routing;
@@ -112,6 +113,7 @@ pub struct Engine {
     next_complaint: u64,
     removed: BTreeSet<NodeId>,
     refusals: agreement::Refusals,
+    outdated: outdated::Outdated,
 }
 
 impl Engine {
@@ -184,6 +186,7 @@ impl Engine {
             next_complaint: 0,
             removed: BTreeSet::new(),
             refusals: agreement::Refusals::default(),
+            outdated: outdated::Outdated::default(),
             config,
         };
         engine.expel_removed(&mut out);

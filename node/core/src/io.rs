@@ -255,6 +255,8 @@ pub enum Effect {
         address: SocketAddr,
     },
     Disconnect(NodeId),
+    /// Close all connections with a member whose program is too old, and refuse its next ones with that reason.
+    TurnAway(NodeId),
     /// Search for a path from this leaf to a full node at this membership address.
     Hail(NodeId, SocketAddr),
     /// Probe the peer over the reliable path; answer with [`Input::ProbeDone`] within a second.

@@ -12,6 +12,7 @@ use dunlin_gossip::net::{Trust, TrustEvent};
 use dunlin_members::cluster::Belonging;
 use dunlin_state::desired::Setting;
 use dunlin_state::desired::{Command, Desired, PERSON, Rules, TrustCommand, TrustRecords};
+use dunlin_state::model::previous_release::UPGRADE_FIRST;
 use dunlin_state::model::{LEAF_LABEL, NodeId};
 use dunlin_state::route::ZONE_LABEL;
 use dunlin_trust::{
@@ -110,6 +111,12 @@ impl TrustManager {
     pub(super) fn invited(&self) -> Vec<SocketAddr> {
         let ticket = self.belonging.ticket.as_ref();
         ticket.map_or_else(Vec::new, |ticket| ticket.addresses.clone())
+    }
+
+    pub(super) fn turn_away(&self, node: NodeId, now: Seconds) {
+        let key = PublicKey(*node.as_bytes());
+        self.trust
+            .update(|gatekeeper| gatekeeper.turn_away(key, UPGRADE_FIRST, now));
     }
 
     /// Whether the node has a ticket and is not admitted yet.

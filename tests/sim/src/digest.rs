@@ -80,7 +80,7 @@ impl Entry {
             Effect::Connect { node, .. } | Effect::Hail(node, _) => {
                 self.kind("connect").node(*node);
             }
-            Effect::Disconnect(node) => {
+            Effect::Disconnect(node) | Effect::TurnAway(node) => {
                 self.kind("disconnect").node(*node);
             }
             Effect::Probe { node, .. } => {

@@ -467,7 +467,7 @@ impl Simulation {
                         self.dial(host, peer);
                     }
                 }
-                Effect::Disconnect(node) => self.hang_up(host, node),
+                Effect::Disconnect(node) | Effect::TurnAway(node) => self.hang_up(host, node),
                 Effect::Probe { node, .. } => self.probe(host, node),
                 Effect::Persist { id, writes } => {
                     self.hosts[host].disk.submit(id, writes);

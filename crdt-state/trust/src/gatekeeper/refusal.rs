@@ -57,6 +57,8 @@ pub enum Refusal {
     RemovedIssuer,
     #[error("this node has not been let in itself yet")]
     NotYetMember,
+    #[error("its version of Dunlin is too old: {0}")]
+    OldProgram(&'static str),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Error)]

@@ -389,3 +389,19 @@ fn in_a_tightened_cluster_only_admins_admit_and_a_returning_device_finds_new_mem
     assert!(meet(&newcomer(9, 8), &mut tight, NOW).1.verdict.is_ok());
     assert!(meet(&member(9), &mut tight, NOW).1.verdict.is_ok());
 }
+
+#[test]
+fn a_member_that_was_turned_away_hears_why_and_may_try_again() {
+    let old = member(4);
+    let mut new = member(5);
+    new.turn_away(key(4).public(), "upgrade it", NOW);
+
+    let (answered, heard) = meet(&old, &mut new, NOW + 1);
+    assert!(heard.verdict.is_err());
+    let reason = "its version of Dunlin is too old: upgrade it".to_owned();
+    assert_eq!(answered.unwrap_err(), GateError::RefusedUs(reason));
+    assert!(meet(&new, &mut member(4), NOW + 1).0.is_err());
+    assert!(meet(&member(6), &mut new, NOW + 1).0.is_ok());
+
+    assert!(meet(&old, &mut new, NOW + TURNED_AWAY).0.is_ok());
+}

@@ -33,7 +33,7 @@ impl Refusals {
     }
 }
 
-fn problem(rule: &str, text: &str, level: Level, next: &str) -> Problem {
+pub(super) fn problem(rule: &str, text: &str, level: Level, next: &str) -> Problem {
     let problem = Problem {
         alert: format!("{rule}/cluster"),
         namespace: None,
@@ -105,6 +105,7 @@ impl Engine {
                 format!("{me} {what} {nodes} for minutes, so changes may not reach all nodes");
             problem(rule::NODES_DISAGREE, &text, Level::Degraded, next)
         });
+        let refusal = self.outdated_problem().or(refusal);
         refusal.into_iter().chain(apart).collect()
     }
 

@@ -52,9 +52,13 @@ impl Engine {
     }
 
     pub(super) fn on_datagram(&mut self, from: SocketAddr, bytes: Bytes, out: &mut Vec<Effect>) {
-        if !self.is_leaf() || membership::sender(&bytes).is_some_and(|sender| self.is_peer(sender))
-        {
-            self.membership_input(membership::Input::Datagram { from, bytes }, out);
+        let sender = membership::sender(&bytes);
+        if self.is_leaf() && !sender.is_some_and(|sender| self.is_peer(sender)) {
+            return;
+        }
+        match sender.filter(|sender| self.is_outdated(*sender)) {
+            Some(sender) => self.on_outdated_datagram(sender, from, out),
+            None => self.membership_input(membership::Input::Datagram { from, bytes }, out),
         }
     }
 
@@ -68,6 +72,9 @@ impl Engine {
             // The connection may have replaced another one, and the state is compared again.
             self.circle.admitted.remove(&node);
             self.circle.connected.insert(node);
+            if self.is_outdated(node) && self.is_peer(node) {
+                self.exchange_registers(node, out);
+            }
             self.review_connection(node, out);
             self.uplink_connected(node, out);
             self.leaf_connected(node, out);
@@ -81,10 +88,12 @@ impl Engine {
     }
 
     pub(super) fn review_connection(&mut self, node: NodeId, out: &mut Vec<Effect>) {
-        match self.circle.connected.contains(&node) && self.is_peer(node) {
-            true if self.circle.admitted.insert(node) => self.on_connected(node, out),
-            false if self.circle.admitted.remove(&node) => self.on_disconnected(node, out),
-            true | false => {}
+        if self.circle.connected.contains(&node) && self.is_peer(node) && !self.is_outdated(node) {
+            if self.circle.admitted.insert(node) {
+                self.on_connected(node, out);
+            }
+        } else if self.circle.admitted.remove(&node) {
+            self.on_disconnected(node, out);
         }
     }
 

@@ -286,6 +286,7 @@ impl Engine {
     }
 
     fn on_probed(&mut self, node: NodeId, reachable: bool, out: &mut Vec<Effect>) {
+        let reachable = reachable && !self.is_outdated(node);
         if reachable {
             self.heard(node, out);
         }
@@ -336,6 +337,7 @@ impl Engine {
                 self.on_uplink(from, id, message, out)
             }
             PeerMessage::Uplink(id, message) => self.on_leaf(from, id, message, out),
+            message if self.is_outdated(from) => self.on_outdated_message(from, message, out),
             PeerMessage::Swim(_)
             | PeerMessage::Bidding(_)
             | PeerMessage::Roster(_)
@@ -411,7 +413,7 @@ impl Engine {
 
     /// The node sent an authenticated message outside membership's datagrams.
     fn heard(&mut self, node: NodeId, out: &mut Vec<Effect>) {
-        if self.removed.contains(&node) || !self.is_peer(node) {
+        if self.removed.contains(&node) || !self.is_peer(node) || self.is_outdated(node) {
             return;
         }
         self.membership_input(membership::Input::Heard { node }, out);

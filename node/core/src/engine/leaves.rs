@@ -238,6 +238,11 @@ impl Engine {
                 self.review_connection(from, out);
                 return None;
             }
+            if self.is_outdated(from) {
+                self.detach_leaf(from);
+                self.turn_away(from, out);
+                return None;
+            }
         }
         if let Some(address) = self.address_of(from).filter(|_| number == 0) {
             // This node may have opened the connection itself, and would close it as unused.

@@ -76,6 +76,12 @@ impl Engine {
     }
 
     pub(super) fn on_member_event(&mut self, event: MemberEvent, out: &mut Vec<Effect>) {
+        let event = match event {
+            MemberEvent::Alive(id) | MemberEvent::Suspect(id) if self.is_outdated(id.node) => {
+                MemberEvent::Down(id)
+            }
+            event => event,
+        };
         let (id, input) = match event {
             MemberEvent::Alive(id) => (id, overlay::Input::Alive(id.node)),
             // Keep the connection, which may yet show that the node is alive.
@@ -175,8 +181,12 @@ impl Engine {
             .collect();
         for register in &registers {
             if register.node != self.config.member.node && !self.removed.contains(&register.node) {
+                let was_outdated = self.is_outdated(register.node);
                 self.controller.enrol(register, self.now);
                 self.review_connection(register.node, out);
+                if was_outdated != self.is_outdated(register.node) {
+                    self.on_release_changed(register.node, out);
+                }
                 if !self.is_leaf()
                     && (register.report.is_leaf() || !register.report.leaves.is_empty())
                 {

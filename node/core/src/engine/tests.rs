@@ -6,6 +6,7 @@ mod holders;
 mod leaves;
 mod moved;
 mod net;
+mod outdated;
 mod pauses;
 mod ports;
 mod proofs;

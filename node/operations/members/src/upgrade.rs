@@ -6,6 +6,7 @@
 mod files;
 mod frames;
 mod installation;
+pub mod probation;
 mod record;
 mod task;
 

@@ -82,6 +82,10 @@ impl Driver {
                 out.tunnel.hail(self.engine.me().address, (node, address))
             }
             Effect::Disconnect(node) => out.control.disconnect(node),
+            Effect::TurnAway(node) => {
+                self.trust_manager.turn_away(node, wall_millis() / 1_000);
+                out.control.expel(node);
+            }
             Effect::Probe { node, address } => {
                 let control = out.control.clone();
                 // The engine has at most two probes in flight for each node.

@@ -31,6 +31,8 @@ pub(super) struct Host {
     pub(super) engine: Option<Engine>,
     pub(super) boot: u64,
     pub(super) side: u32,
+    /// The version that its next daemon reports.
+    pub(super) version: &'static str,
     pub(super) labels: BTreeMap<String, String>,
     pub(super) running: BTreeMap<WorkloadId, String>,
     pub(super) connected: BTreeSet<NodeId>,
@@ -179,6 +181,7 @@ impl Net {
         host.boot += 1;
         let config = NodeConfig {
             labels: host.labels.clone(),
+            dunlin_version: host.version.to_owned(),
             ..config(index, host.boot)
         };
         host.recovered.document.clone_from(&host.document);
@@ -320,7 +323,7 @@ impl Net {
                     }
                 }
                 Effect::Connect { node, .. } => self.connect(id, node),
-                Effect::Disconnect(node) => {
+                Effect::Disconnect(node) | Effect::TurnAway(node) => {
                     if self.hosts.get_mut(&id).unwrap().connected.remove(&node) {
                         self.hosts.get_mut(&node).unwrap().connected.remove(&id);
                         self.push(0, id, Input::Disconnected(node));

@@ -107,13 +107,17 @@ pub(super) async fn unpack(data_dir: &Path, file: &Path, is_package: bool) -> io
     fs::set_permissions(candidate, PermissionsExt::from_mode(0o755))
 }
 
-/// The candidate's version. It fails for a program that cannot run here, or cannot take part in an upgrade.
-pub(super) async fn version(data_dir: &Path) -> io::Result<semver::Version> {
-    let said = output(Command::new(candidate(data_dir)).arg("--version"), QUICK).await?;
+pub(super) async fn version_of(program: &Path) -> io::Result<semver::Version> {
+    let said = output(Command::new(program).arg("--version"), QUICK).await?;
     let version = said
         .strip_prefix("dunlin ")
         .and_then(|rest| rest.split_whitespace().next()?.parse().ok());
-    let version = version.ok_or_else(|| io::Error::other("it is not Dunlin"))?;
+    version.ok_or_else(|| io::Error::other("it is not Dunlin"))
+}
+
+/// The candidate's version. It fails for a program that cannot run here, or cannot take part in an upgrade.
+pub(super) async fn version(data_dir: &Path) -> io::Result<semver::Version> {
+    let version = version_of(&candidate(data_dir)).await?;
     let takes_part = output(
         Command::new(candidate(data_dir)).args(["up", "--no-upgrades", "--help"]),
         QUICK,
