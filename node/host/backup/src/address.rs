@@ -4,7 +4,8 @@ use std::fmt;
 use std::path::PathBuf;
 use std::str::FromStr;
 
-use percent_encoding::percent_decode_str;
+use dunlin_model::{BadUrl, Url};
+use percent_encoding::{CONTROLS, utf8_percent_encode};
 use thiserror::Error;
 
 /// The location of a repository, without its credentials.
@@ -14,9 +15,13 @@ pub enum Address {
     Folder(PathBuf),
     /// A folder on the member with this name or id.
     Node(String),
-    Rest(Url),
+    Rest {
+        server: Url,
+        /// Empty, or with a leading slash and no trailing slash. It is not percent-encoded.
+        path: String,
+    },
     S3 {
-        url: Url,
+        server: Url,
         bucket: String,
         /// No leading or trailing slash; may be empty.
         prefix: String,
@@ -27,15 +32,6 @@ pub enum Address {
         port: Option<u16>,
         path: String,
     },
-}
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Url {
-    pub tls: bool,
-    pub host: String,
-    pub port: u16,
-    /// Has a leading slash and no trailing slash.
-    pub path: String,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
@@ -61,8 +57,12 @@ impl Address {
         match kind {
             "node" if !rest.is_empty() => Ok((Self::Node(rest.to_owned()), None)),
             "rest" => {
-                let (url, login) = Url::read(rest)?;
-                Ok((Self::Rest(url), login))
+                let HttpAddress {
+                    server,
+                    login,
+                    path,
+                } = HttpAddress::read(rest)?;
+                Ok((Self::Rest { server, path }, login))
             }
             "s3" => {
                 // Both `s3:host/bucket` and `s3://host/bucket` are usual.
@@ -71,27 +71,27 @@ impl Address {
                     None if rest.contains("://") => rest.to_owned(),
                     None => format!("https://{rest}"),
                 };
-                let (url, login) = Url::read(&whole)?;
-                let path = url.path.trim_matches('/').to_owned();
-                let (bucket, prefix) = path.split_once('/').unwrap_or((&path, ""));
-                let may_be_hosted = url.host.contains('.')
-                    && !url.host.starts_with("s3.")
-                    && url.host.parse::<std::net::IpAddr>().is_err();
+                let HttpAddress {
+                    server,
+                    login,
+                    path,
+                } = HttpAddress::read(&whole)?;
+                let path = path.trim_start_matches('/');
+                let (bucket, prefix) = path.split_once('/').unwrap_or((path, ""));
+                let host = server.host();
+                let may_be_hosted = host.contains('.')
+                    && !host.starts_with("s3.")
+                    && host.parse::<std::net::IpAddr>().is_err();
                 if bucket.is_empty() && !may_be_hosted {
                     let text = format!("{text} names no bucket: use s3:https://HOST/BUCKET");
                     return Err(BadAddress(text));
                 }
-                let (bucket, prefix) = (bucket.to_owned(), prefix.trim_matches('/').to_owned());
-                let path = String::new();
-                let url = Url { path, ..url };
-                Ok((
-                    Self::S3 {
-                        url,
-                        bucket,
-                        prefix,
-                    },
-                    login,
-                ))
+                let address = Self::S3 {
+                    server,
+                    bucket: bucket.to_owned(),
+                    prefix: prefix.trim_matches('/').to_owned(),
+                };
+                Ok((address, login))
             }
             "sftp" => Self::sftp(rest).map(|address| (address, None)),
             _ => Err(BadAddress(format!("'{text}' names no place: {FORMS}"))),
@@ -148,13 +148,13 @@ impl fmt::Display for Address {
         match self {
             Self::Folder(path) => write!(f, "{}", path.display()),
             Self::Node(name) => write!(f, "node:{name}"),
-            Self::Rest(url) => write!(f, "rest:{url}/"),
+            Self::Rest { server, path } => write!(f, "rest:{}{path}/", server.origin()),
             Self::S3 {
-                url,
+                server,
                 bucket,
                 prefix,
             } => {
-                write!(f, "s3:{url}/{bucket}")?;
+                write!(f, "s3:{}/{bucket}", server.origin())?;
                 match prefix.is_empty() {
                     true => Ok(()),
                     false => write!(f, "/{prefix}"),
@@ -168,78 +168,56 @@ impl fmt::Display for Address {
     }
 }
 
-impl Url {
-    fn read(text: &str) -> Result<(Self, Option<(String, String)>), BadAddress> {
+/// What follows `rest:` or `s3:`.
+struct HttpAddress {
+    /// Without a login, a default port and a path.
+    server: Url,
+    login: Option<(String, String)>,
+    /// The name of a folder or the prefix of keys, in which `%20` and `..` have no meaning. So it is no part of the URL.
+    path: String,
+}
+
+impl HttpAddress {
+    fn read(text: &str) -> Result<Self, BadAddress> {
         let bad = |why: &str| BadAddress(format!("that address {why}: {FORMS}"));
         let (scheme, rest) = text
             .split_once("://")
             .ok_or_else(|| bad("does not begin with https:// or http://"))?;
-        let tls = match scheme {
-            "https" => true,
-            "http" => false,
+        let default_port = match scheme {
+            "https" => 443,
+            "http" => 80,
             _ => return Err(bad("begins with neither https:// nor http://")),
         };
         if rest.contains(['?', '#', ' ']) {
             return Err(bad("has more than a host and a path"));
         }
-        let (place, path) = rest.split_once('/').unwrap_or((rest, ""));
-        let (login, place) = match place.rsplit_once('@') {
-            Some((login, place)) => {
-                let (user, password) = login.split_once(':').unwrap_or((login, ""));
-                (Some((decoded(user), decoded(password))), place)
-            }
-            None => (None, place),
-        };
-        let after = place.rfind(']').map_or(0, |end| end + 1);
-        let (host, port) = match place[after..].split_once(':') {
-            Some((more, port)) => {
-                let port = port
-                    .parse()
-                    .map_err(|_no_number| bad("has a port that is not a number"))?;
-                (&place[..after + more.len()], port)
-            }
-            None => (place, if tls { 443 } else { 80 }),
-        };
-        let fine = |c: char| c.is_ascii_alphanumeric() || "._-[]:".contains(c);
-        if host.is_empty() || !host.chars().all(fine) {
+        let (authority, path) = rest.split_once('/').unwrap_or((rest, ""));
+        // A password may have letters outside ASCII.
+        let server = format!("{scheme}://{}", utf8_percent_encode(authority, CONTROLS));
+        let mut server: Url = server.parse().map_err(|error| match error {
+            BadUrl::Port => bad("has a port that is not a number"),
+            _ => bad("names no host"),
+        })?;
+        let fine = |c: char| c.is_ascii_alphanumeric() || "._-:".contains(c);
+        if !server.host().chars().all(fine) {
             return Err(bad("names no host"));
+        }
+        let without_password = server.user_info().map(|_| (server.user(), String::new()));
+        let login = server.login().or(without_password);
+        server.remove_login();
+        if server.port() == Some(default_port) {
+            server.remove_port();
         }
         let path = match path.trim_matches('/') {
             "" => String::new(),
             path => format!("/{path}"),
         };
-        let url = Self {
-            tls,
-            host: host.to_owned(),
-            port,
+        Ok(Self {
+            server,
+            login,
             path,
-        };
-        Ok((url, login))
+        })
     }
-
-    pub(crate) fn origin(&self) -> String {
-        let scheme = if self.tls { "https" } else { "http" };
-        format!("{scheme}://{}", self.authority())
-    }
-
-    /// The value of the `Host` header.
-    pub(crate) fn authority(&self) -> String {
-        match (self.tls, self.port) {
-            (true, 443) | (false, 80) => self.host.clone(),
-            (_, port) => format!("{}:{port}", self.host),
-        }
-    }
-}
-
-impl fmt::Display for Url {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}{}", self.origin(), self.path)
-    }
-}
-
-/// Decodes percent escapes such as `%40`, which passwords in a URL need.
-fn decoded(text: &str) -> String {
-    percent_decode_str(text).decode_utf8_lossy().into_owned()
 }
 
 #[cfg(test)]
@@ -263,6 +241,23 @@ mod tests {
                 None,
             ),
             ("s3:http://minio:9000/b", "s3:http://minio:9000/b", None),
+            // The text is a target's identity, so hosts and paths stay as they were written.
+            (
+                "rest:https://NAS:443/a/../%20ü",
+                "rest:https://NAS/a/../%20ü/",
+                None,
+            ),
+            (
+                "rest:http://ann@127.1:443",
+                "rest:http://127.1:443/",
+                Some(("ann", "")),
+            ),
+            (
+                "s3:http://a@b:ü:@h:80/b//p/",
+                "s3:http://h/b/p",
+                Some(("a@b", "ü:")),
+            ),
+            ("s3:b.minio.example", "s3:https://b.minio.example/", None),
             ("s3://minio/b/", "s3:https://minio/b", None),
             ("sftp:ann@nas:/srv/b/", "sftp:ann@nas:/srv/b", None),
             (

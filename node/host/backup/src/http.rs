@@ -9,6 +9,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
+use dunlin_model::Url;
 use dunlin_outbound::{Body, Client, Error, read};
 use http_body_util::BodyExt as _;
 use hyper::body::{Frame, SizeHint};
@@ -19,7 +20,6 @@ use tokio::runtime::Handle;
 use tokio::time::{Instant, timeout_at};
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::address::Url;
 use crate::fault::locked;
 use crate::{Connect, Network};
 

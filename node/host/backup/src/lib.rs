@@ -35,7 +35,7 @@ use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 use tokio::runtime::Handle;
 
-pub use address::{Address, BadAddress, Url};
+pub use address::{Address, BadAddress};
 pub use fault::{Fault, Stop};
 pub use keys::Keys;
 pub use repository::{Backup, Repository, Subject};

@@ -89,13 +89,13 @@ pub(crate) fn open(
 ) -> io::Result<Box<dyn Store>> {
     Ok(match address {
         Address::Folder(path) => Box::new(Folder::new(path)),
-        Address::Rest(url) => Box::new(Rest::new(url, access, network)),
+        Address::Rest { server, path } => Box::new(Rest::new(server, path, access, network)),
         Address::Node(name) => Box::new(Rest::of_member(name, network)?),
         Address::S3 {
-            url,
+            server,
             bucket,
             prefix,
-        } => Box::new(S3::new(url, bucket, prefix, access, network)?),
+        } => Box::new(S3::new(server, bucket, prefix, access, network)?),
         Address::Sftp { host, port, path } => Box::new(Sftp::new(host, *port, path)),
     })
 }

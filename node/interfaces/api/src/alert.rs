@@ -3,11 +3,9 @@
 use std::fmt;
 use std::str::FromStr;
 
-use dunlin_model::{ItemKey, NoticeStage};
+use dunlin_model::{BadUrl, ItemKey, NoticeStage, Url};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
-
-use super::url::{BadUrl, Url};
 
 /// Alert receivers and open alerts.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -150,13 +148,13 @@ impl FromStr for AlertAddress {
 /// Translates the addresses of Watchtower, which have no server in the place of the host.
 fn of_watchtower(url: &Url) -> Result<Option<String>, BadAlertAddress> {
     let lacks = |what| Err(BadAlertAddress::Lacks(what));
-    let Some(token) = url.user.as_ref().filter(|_| url.plain_path() == "/") else {
+    let Some(token) = url.user_info().filter(|_| url.path() == "/") else {
         return Ok(None);
     };
-    Ok(Some(match (url.scheme.as_str(), url.host.as_str()) {
+    Ok(Some(match (url.scheme.as_str(), url.authority()) {
         ("discord", id) => format!(
             "https://discord.com/api/webhooks/{id}/{token}{}",
-            &url.path[1..]
+            &url.path_and_query()[1..]
         ),
         ("telegram", "telegram") => {
             let chat = url.query("chats").or_else(|| url.query("channels"));
@@ -210,7 +208,7 @@ fn guess(url: &Url) -> AlertService {
         AlertService::Ntfy
     } else if url.is_at("api.telegram.org") {
         AlertService::Telegram
-    } else if url.path.contains("/message?token=") {
+    } else if url.path_and_query().contains("/message?token=") {
         AlertService::Gotify
     } else {
         AlertService::Webhook
@@ -222,7 +220,7 @@ impl AlertAddress {
         let lacks = |what| Err(BadAlertAddress::Lacks(what));
         let url = &self.url;
         match self.service {
-            AlertService::Ntfy if url.plain_path().trim_matches('/').is_empty() => {
+            AlertService::Ntfy if url.path().trim_matches('/').is_empty() => {
                 lacks("the address of ntfy lacks the topic: https://ntfy.sh/TOPIC")
             }
             AlertService::Telegram if url.query("chat_id").is_none() => lacks(
@@ -295,7 +293,7 @@ impl fmt::Display for AlertAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.service {
             AlertService::Mail => write!(f, "mail to {}", self.recipients().join(", ")),
-            service => write!(f, "{} at {}", service.word(), self.url.host),
+            service => write!(f, "{} at {}", service.word(), self.url.authority()),
         }
     }
 }
@@ -354,7 +352,7 @@ mod tests {
         assert_eq!(mail.url.login(), Some(("u".to_owned(), "p@w".to_owned())));
         assert_eq!(mail.recipients(), ["a@b.c", "d@e.f"]);
         assert_eq!(
-            (mail.sender().as_str(), mail.url.host.as_str()),
+            (mail.sender().as_str(), mail.url.authority()),
             ("x@y.z", "mail.example.com:587")
         );
     }

@@ -3,9 +3,8 @@
 use std::fmt;
 use std::str::FromStr;
 
+use dunlin_model::{BadUrl, Url};
 use thiserror::Error;
-
-use super::url::{BadUrl, Url};
 
 /// The kind of service that receives log lines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -51,8 +50,8 @@ impl FromStr for LogAddress {
             _ => return Err(BadLogAddress::Scheme),
         };
         url.scheme = scheme.to_owned();
-        if url.plain_path() == "/" {
-            url.path.replace_range(..1, path);
+        if url.path() == "/" {
+            url.set_path(path);
         }
         Ok(Self { service, url })
     }
@@ -65,7 +64,7 @@ impl fmt::Display for LogAddress {
             LogService::Loki => "Loki",
             LogService::OpenTelemetry => "OpenTelemetry",
         };
-        write!(f, "{service} at {}", self.url.host)
+        write!(f, "{service} at {}", self.url.authority())
     }
 }
 
@@ -82,7 +81,7 @@ mod tests {
     #[test]
     fn an_address_needs_only_what_differs() {
         let read = |text: &str| text.parse::<LogAddress>();
-        let path = |text: &str| read(text).unwrap().url.path;
+        let path = |text: &str| read(text).unwrap().url.path_and_query().to_owned();
         assert_eq!(path("loki+http://logs:3100"), "/loki/api/v1/push");
         assert_eq!(path("loki://logs/?tenant=a"), "/loki/api/v1/push?tenant=a");
         assert_eq!(path("otlp+http://logs:4318/own"), "/own");

@@ -217,7 +217,7 @@ async fn send(reach: &Reach, address: &AlertAddress, letter: &Letter) -> Result<
         Ok(done) => done,
         Err(_elapsed) => Err(Undelivered::transient(format!(
             "{} does not answer within {} s",
-            address.url.host,
+            address.url.authority(),
             TRY.as_secs()
         ))),
     }

@@ -79,10 +79,9 @@ pub(crate) async fn send(
     headers: &[(&str, String)],
     body: &Value,
 ) -> Result<(), Undelivered> {
-    let (host, _port) = host_and_port(&url.host, 0)?;
     let mut request = Request::builder()
         .method(method)
-        .uri(format!("{}://{}{path}", url.scheme, url.host))
+        .uri(format!("{}{path}", url.origin()))
         .header(CONTENT_TYPE, "application/json");
     if let Some((user, password)) = url.login() {
         let login = data_encoding::BASE64.encode(format!("{user}:{password}").as_bytes());
@@ -94,11 +93,11 @@ pub(crate) async fn send(
     let request = request.body(body.to_string().into());
     let request = request.map_err(|error| Undelivered::permanent(error.to_string()))?;
     let response = Client::within(reach.clone()).send(request).await;
-    let response = response.map_err(|error| Undelivered::unreachable(&url.host, &error))?;
+    let response = response.map_err(|error| Undelivered::unreachable(url.authority(), &error))?;
     let status = response.status();
     // The body is only used as the reason for a refusal. A longer body is ignored.
     let answer = read(response, MAX_ANSWER).await.unwrap_or_default();
-    judge(&host, status, answer.body())
+    judge(url.host(), status, answer.body())
 }
 
 fn judge(host: &str, status: StatusCode, answer: &[u8]) -> Result<(), Undelivered> {
@@ -123,22 +122,4 @@ fn judge(host: &str, status: StatusCode, answer: &[u8]) -> Result<(), Undelivere
         status: Some(status),
         ..Undelivered::transient(reason)
     })
-}
-
-pub(crate) fn host_and_port(host: &str, default: u16) -> Result<(String, u16), Undelivered> {
-    let bare = |host: &str| {
-        host.trim_start_matches('[')
-            .trim_end_matches(']')
-            .to_owned()
-    };
-    match host.rsplit_once(':') {
-        // The colons of an IPv6 address are inside its brackets.
-        Some((name, port)) if !port.ends_with(']') => {
-            let port = port.parse::<u16>();
-            let port =
-                port.map_err(|_not| Undelivered::permanent(format!("{host} has no port")))?;
-            Ok((bare(name), port))
-        }
-        _ => Ok((bare(host), default)),
-    }
 }

@@ -214,7 +214,7 @@ pub(crate) async fn send(
     let sending = send_to(&reach, &address, &node, lines);
     let sent = timeout(PATIENCE, sending).await;
     sent.unwrap_or_else(|_elapsed| {
-        let text = format!("{} does not answer", address.url.host);
+        let text = format!("{} does not answer", address.url.authority());
         Err(Undelivered::transient(text))
     })
 }
@@ -234,7 +234,7 @@ async fn send_to(
             post::json(
                 reach,
                 url,
-                url.plain_path(),
+                url.path(),
                 &headers,
                 &formats::loki(node, lines),
             )
@@ -244,7 +244,7 @@ async fn send_to(
             post::json(
                 reach,
                 url,
-                &url.path,
+                url.path_and_query(),
                 &[],
                 &formats::opentelemetry(node, lines),
             )

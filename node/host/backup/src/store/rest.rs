@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use data_encoding::BASE64;
+use dunlin_model::Url;
 use hyper::header::{ACCEPT, AUTHORIZATION, HOST, RANGE};
 use hyper::{Method, Request, Response};
 use rustic_core::Id;
@@ -12,7 +13,6 @@ use serde::{Deserialize, Serialize};
 
 use super::folder::size;
 use super::{Kind, Store};
-use crate::address::Url;
 use crate::http::{Http, encoded, kind as error_of};
 use crate::{Access, Network};
 
@@ -34,15 +34,15 @@ pub(super) struct Rest {
 }
 
 impl Rest {
-    pub(super) fn new(url: &Url, access: &Access, network: &Network) -> Self {
+    pub(super) fn new(server: &Url, path: &str, access: &Access, network: &Network) -> Self {
         let login = (!access.user.is_empty()).then(|| {
             let login = format!("{}:{}", access.user, access.password);
             format!("Basic {}", BASE64.encode(login.as_bytes()))
         });
         Self {
-            http: Http::to(url, network),
-            host: url.authority(),
-            path: encoded(&url.path, true),
+            http: Http::to(server, network),
+            host: server.authority().to_owned(),
+            path: encoded(path, true),
             login,
         }
     }

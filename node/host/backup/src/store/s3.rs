@@ -8,6 +8,7 @@ use aws_lc_rs::digest::{Context, SHA256};
 use aws_lc_rs::hmac;
 use bytes::Bytes;
 use data_encoding::{BASE64, HEXLOWER};
+use dunlin_model::Url;
 use hyper::header::{AUTHORIZATION, RANGE};
 use hyper::{Method, Request, Response};
 use md5::{Digest as _, Md5};
@@ -16,7 +17,6 @@ use rustic_core::jiff::Timestamp;
 
 use super::folder::size;
 use super::{Kind, Store, path};
-use crate::address::Url;
 use crate::fault::locked;
 use crate::http::{Http, encoded, kind as error_of};
 use crate::{Access, Network};
@@ -75,7 +75,7 @@ impl S3 {
             false => format!("{prefix}/"),
         };
         let given = Some(access.region.as_str()).filter(|region| !region.is_empty());
-        let region = region_of(&url.host).or(given).unwrap_or(REGION).to_owned();
+        let region = region_of(url.host()).or(given).unwrap_or(REGION).to_owned();
         Ok(Self {
             endpoint: Mutex::new(Endpoint::new(url.clone(), region, network)),
             network: network.clone(),
@@ -111,7 +111,7 @@ impl S3 {
         let mut headers = vec![
             // Buckets with Object Lock refuse uploads without it.
             ("content-md5", if content.is_empty() { "" } else { &md5 }),
-            ("host", &host),
+            ("host", host),
             ("x-amz-content-sha256", &digest),
             ("x-amz-date", &time),
             ("x-amz-security-token", self.access.session_token.trim()),
@@ -170,10 +170,11 @@ impl S3 {
         let to = Arc::clone(&locked(&self.endpoint));
         let mut answer = send(&to)?;
         if let Some(region) = region_named(&answer).filter(|region| *region != to.region) {
-            let url = Url {
-                host: host_in(&to.url.host, &region),
-                ..to.url.clone()
-            };
+            let mut url = to.url.clone();
+            let host = host_in(url.host(), &region);
+            if host != url.host() {
+                url.set_host(&host).map_err(io::Error::other)?;
+            }
             let to = Endpoint::new(url, region, &self.network);
             answer = send(&to)?;
             *locked(&self.endpoint) = to;
@@ -236,7 +237,7 @@ impl S3 {
             query.extend([("list-type", "2"), ("prefix", prefix)]);
             let answer = self.ask(Method::GET, bucket, &query, None, Vec::new())?;
             let body = String::from_utf8_lossy(answer.body());
-            let host = locked(&self.endpoint).url.host.clone();
+            let host = locked(&self.endpoint).url.host().to_owned();
             let is_other = element(&body, "Name").is_some_and(|name| {
                 !bucket.is_empty() && name != bucket && host.starts_with(&format!("{name}."))
             });

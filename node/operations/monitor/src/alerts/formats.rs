@@ -195,11 +195,11 @@ pub(super) fn body(address: &AlertAddress, letter: &Letter) -> Value {
 pub(super) fn path(address: &AlertAddress) -> String {
     match address.service {
         AlertService::Ntfy => {
-            let query = &address.url.path[address.url.plain_path().len()..];
+            let query = &address.url.path_and_query()[address.url.path().len()..];
             format!("{}{query}", topic(address).0)
         }
-        AlertService::Telegram => address.url.plain_path().to_owned(),
-        _ => address.url.path.clone(),
+        AlertService::Telegram => address.url.path().to_owned(),
+        _ => address.url.path_and_query().to_owned(),
     }
 }
 
@@ -220,7 +220,7 @@ fn telegram(address: &AlertAddress, letter: &Letter) -> Value {
 
 /// Splits an ntfy URL into the server's path and the topic. JSON is posted to the server's path.
 fn topic(address: &AlertAddress) -> (&str, &str) {
-    let path = address.url.plain_path().trim_end_matches('/');
+    let path = address.url.path().trim_end_matches('/');
     match path.rsplit_once('/') {
         Some(("", topic)) => ("/", topic),
         Some((base, topic)) => (base, topic),

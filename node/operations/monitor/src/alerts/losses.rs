@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::TRY;
 use crate::Monitor;
-use crate::post::{Undelivered, host_and_port};
+use crate::post::Undelivered;
 
 /// A connection that takes this long may have lost packets to a link that was still down.
 const SLOW: Duration = Duration::from_millis(900);
@@ -69,11 +69,11 @@ async fn connect(reach: &Reach, url: &Url) -> Result<(), Undelivered> {
         "smtps" => 465,
         _ => 443,
     };
-    let (host, port) = host_and_port(&url.host, usual)?;
-    let connected = timeout(TRY, reach.connect(&host, port))
+    let port = url.port().unwrap_or(usual);
+    let connected = timeout(TRY, reach.connect(url.host(), port))
         .await
         .unwrap_or(Err(Error::Timeout));
     connected
         .map(drop)
-        .map_err(|error| Undelivered::unreachable(&url.host, &error))
+        .map_err(|error| Undelivered::unreachable(url.authority(), &error))
 }

@@ -28,7 +28,7 @@ pub(super) async fn send(
     address: &AlertAddress,
     letter: &Letter,
 ) -> Result<(), Undelivered> {
-    let failed = |error| undelivered(&address.url.host, &error);
+    let failed = |error| undelivered(address.url.authority(), &error);
     let (mut recipients, mut refused) = (Vec::new(), Vec::new());
     for recipient in address.recipients() {
         match mailbox(&recipient) {
@@ -72,7 +72,7 @@ pub(super) async fn send(
         ""
     };
     Err(Undelivered {
-        reason: format!("{} refuses {reasons}{others}", address.url.host),
+        reason: format!("{} refuses {reasons}{others}", address.url.authority()),
         permanent: is_accepted || refused.iter().all(|one| one.permanent),
         status: None,
         partial: is_accepted,

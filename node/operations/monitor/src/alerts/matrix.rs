@@ -1,7 +1,7 @@
 //! Sends a message to a room of Matrix.
 
+use dunlin_api::AlertAddress;
 use dunlin_api::routes::escape;
-use dunlin_api::{AlertAddress, Url};
 use dunlin_outbound::Reach;
 use hyper::Method;
 
@@ -17,15 +17,13 @@ pub(super) async fn send(
     // The last segment lets the server drop a retry that it already has.
     let path = format!(
         "{}/_matrix/client/v3/rooms/{}/send/m.room.message/{}-{}",
-        address.url.plain_path().trim_end_matches('/'),
+        address.url.path().trim_end_matches('/'),
         escape(&room),
         letter.id,
         letter.at
     );
-    let server = Url {
-        user: None,
-        ..address.url.clone()
-    };
+    let mut server = address.url.clone();
+    server.remove_login();
     let login = [("authorization", format!("Bearer {token}"))];
     post::send(
         Method::PUT,

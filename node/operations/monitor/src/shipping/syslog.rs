@@ -9,7 +9,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UdpSocket;
 use tokio::time::timeout;
 
-use crate::post::{Undelivered, host_and_port};
+use crate::post::Undelivered;
 
 /// The datagram size that receivers should accept.
 const MAX_DATAGRAM: usize = 2_048;
@@ -19,14 +19,15 @@ const GOODBYE: Duration = Duration::from_secs(1);
 
 pub(super) async fn send(reach: &Reach, url: &Url, messages: &[String]) -> Result<(), Undelivered> {
     let is_secure = url.scheme == "tls";
-    let (host, port) = host_and_port(&url.host, if is_secure { 6514 } else { 514 })?;
+    let host = url.host();
+    let port = url.port().unwrap_or(if is_secure { 6514 } else { 514 });
     let lost = |error| Undelivered::unreachable(&format!("{host}:{port}"), &error);
     if url.scheme == "udp" {
-        return datagrams(reach, &host, port, messages).await.map_err(lost);
+        return datagrams(reach, host, port, messages).await.map_err(lost);
     }
-    let stream = reach.connect(&host, port).await.map_err(lost)?;
+    let stream = reach.connect(host, port).await.map_err(lost)?;
     let mut stream: Box<dyn Connection> = match is_secure {
-        true => secure(&host, Box::new(stream)).await.map_err(lost)?,
+        true => secure(host, Box::new(stream)).await.map_err(lost)?,
         false => Box::new(stream),
     };
     let mut framed = String::new();

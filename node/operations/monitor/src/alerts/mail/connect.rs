@@ -17,23 +17,24 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 
 use super::undelivered;
-use crate::post::{Undelivered, host_and_port};
+use crate::post::Undelivered;
 
 /// Connects, encrypts if the server can, and logs in.
 pub(super) async fn open(reach: &Reach, url: &Url) -> Result<AsyncSmtpConnection, Undelivered> {
     let mut is_encrypted = url.scheme == "smtps";
-    let (host, port) = host_and_port(&url.host, if is_encrypted { 465 } else { 587 })?;
+    let host = url.host();
+    let port = url.port().unwrap_or(if is_encrypted { 465 } else { 587 });
     let lost = |error| Undelivered::unreachable(&format!("{host}:{port}"), &error);
     let broken = |error: io::Error| lost(error.into());
-    let failed = |error| undelivered(&host, &error);
-    let socket = reach.connect(&host, port).await.map_err(lost)?;
+    let failed = |error| undelivered(host, &error);
+    let socket = reach.connect(host, port).await.map_err(lost)?;
     let peer = socket.peer_addr().map_err(broken)?;
     let name = own_name(url, socket.local_addr().map_err(broken)?.ip());
     // A forged DNS answer must not turn the verification off, so the address itself has to name this host.
     let is_local = peer.ip().to_canonical().is_loopback();
     let is_unverified = url.query("tls").is_some()
         || (is_local && (host == "localhost" || host.parse::<IpAddr>().is_ok()));
-    let (host, name) = (&host, &name);
+    let name = &name;
     let begin = |socket: TcpStream, encrypts: bool, greeting: &'static [u8]| async move {
         let stream: Box<dyn Connection> = match (encrypts, is_unverified) {
             (false, _) => Box::new(socket),
