@@ -229,9 +229,11 @@ fn numbers(subnet: Cidr, prefix: u8) -> Range<u32> {
     let IpAddr::V4(first) = subnet.address() else {
         return 0..0;
     };
-    let last = first.to_bits() | u32::MAX.checked_shr(subnet.prefix().into()).unwrap_or(0);
+    let IpAddr::V4(last) = subnet.last() else {
+        return 0..0;
+    };
     let number = |address: u32| address >> (32 - prefix);
-    number(first.to_bits())..number(last).saturating_add(1)
+    number(first.to_bits())..number(last.to_bits()).saturating_add(1)
 }
 
 struct Free {

@@ -22,17 +22,11 @@ const MAX_SUBNETS: usize = 4_096;
 /// Subnets of the engine's networks, as last listed.
 #[derive(Debug, Default)]
 pub(super) struct Networks {
-    subnets: Mutex<Vec<Subnet>>,
+    subnets: Mutex<Vec<Cidr>>,
     listed: Mutex<Option<Instant>>,
     wanted: Notify,
     /// The subnets that no network of the cluster should get, since this host uses them otherwise.
     pub(super) taken: watch::Sender<Vec<Cidr>>,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Subnet {
-    address: IpAddr,
-    prefix: u8,
 }
 
 impl Networks {
@@ -86,7 +80,7 @@ impl Networks {
     }
 }
 
-fn subnets(network: &Network) -> Vec<Subnet> {
+fn subnets(network: &Network) -> Vec<Cidr> {
     if network.driver.as_deref() != Some("bridge") {
         return Vec::new();
     }
@@ -95,31 +89,9 @@ fn subnets(network: &Network) -> Vec<Subnet> {
         .iter()
         .flat_map(|ipam| ipam.config.iter().flatten());
     let texts = configs.filter_map(|config| config.subnet.as_deref());
-    texts.filter_map(Subnet::parse).collect()
-}
-
-impl Subnet {
-    /// Parses `10.0.0.0/8`; rejects prefix 0, which covers all addresses.
-    fn parse(text: &str) -> Option<Self> {
-        let (address, prefix) = text.split_once('/')?;
-        let (address, prefix): (IpAddr, u8) = (address.parse().ok()?, prefix.parse().ok()?);
-        let most = if address.is_ipv4() { 32 } else { 128 };
-        (1..=most)
-            .contains(&prefix)
-            .then_some(Self { address, prefix })
-    }
-
-    fn contains(&self, other: IpAddr) -> bool {
-        match (self.address, other.to_canonical()) {
-            (IpAddr::V4(a), IpAddr::V4(b)) => {
-                (a.to_bits() ^ b.to_bits()).leading_zeros() >= self.prefix.into()
-            }
-            (IpAddr::V6(a), IpAddr::V6(b)) => {
-                (a.to_bits() ^ b.to_bits()).leading_zeros() >= self.prefix.into()
-            }
-            (IpAddr::V4(_), IpAddr::V6(_)) | (IpAddr::V6(_), IpAddr::V4(_)) => false,
-        }
-    }
+    let subnets = texts.filter_map(|text| text.parse::<Cidr>().ok());
+    // Prefix 0 would cover all addresses.
+    subnets.filter(|subnet| subnet.prefix() > 0).collect()
 }
 
 #[cfg(test)]

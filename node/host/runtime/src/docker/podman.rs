@@ -107,17 +107,12 @@ fn subnet(config: &IpamConfig) -> Value {
 
 /// The first and the last address that Podman may give out of a range.
 fn ends(range: Cidr) -> [IpAddr; 2] {
-    let prefix = range.prefix().into();
-    match range.address() {
-        IpAddr::V4(base) => {
-            let hosts = u32::MAX.checked_shr(prefix).unwrap_or(0);
-            [hosts & 1, hosts].map(|host| (base | Ipv4Addr::from_bits(host)).into())
-        }
-        IpAddr::V6(base) => {
-            let hosts = u128::MAX.checked_shr(prefix).unwrap_or(0);
-            [hosts & 1, hosts].map(|host| (base | Ipv6Addr::from_bits(host)).into())
-        }
-    }
+    let first = match range.address() {
+        only if only == range.last() => only,
+        IpAddr::V4(base) => Ipv4Addr::from_bits(base.to_bits() + 1).into(),
+        IpAddr::V6(base) => Ipv6Addr::from_bits(base.to_bits() + 1).into(),
+    };
+    [first, range.last()]
 }
 
 async fn ask(engine: &Engine, method: Method, path: &str, body: Bytes) -> Result<Value, Error> {

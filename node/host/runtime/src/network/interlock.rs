@@ -50,14 +50,14 @@ impl Interlock {
         let mut program = Vec::new();
         if let Some(range) = self.only
             && let IpAddr::V4(first) = range.address()
+            && let IpAddr::V4(mask) = range.mask()
         {
-            let mask = !(u32::MAX.checked_shr(range.prefix().into())).unwrap_or(0);
             program.extend([
                 (LOAD, 0, 0, PROTOCOL),
                 (IF_EQUAL, 0, 5, 0x0800),
                 (LOAD, 0, 0, IPV4_DESTINATION),
-                (AND, 0, 0, mask),
-                (IF_EQUAL, 0, 2, first.to_bits() & mask),
+                (AND, 0, 0, mask.to_bits()),
+                (IF_EQUAL, 0, 2, first.to_bits()),
             ]);
         }
         if self == Self::OF_TUNNEL {

@@ -6,17 +6,19 @@ use std::net::IpAddr;
 use std::net::Ipv6Addr;
 
 use dunlin_runtime::netlink::dump;
+use dunlin_state::model::Cidr;
 use futures::TryStreamExt;
 use rtnetlink::packet_route::AddressFamily;
 use rtnetlink::packet_route::link::{LinkAttribute, LinkFlags};
 
 use super::addresses::{is_inner, lasting, link, outer_devices};
 
+/// This host's attachment to a network.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Subnet {
     /// This host's address in it.
     pub own: IpAddr,
-    pub prefix: u8,
+    pub network: Cidr,
     pub interface: u32,
     pub hardware: [u8; 6],
 }
@@ -24,17 +26,9 @@ pub struct Subnet {
 impl Subnet {
     /// Whether a host of the subnet can have the address. The first and the last one are reserved.
     pub fn has_host(&self, address: IpAddr) -> bool {
-        let (own, other, width) = match (self.own, address) {
-            (IpAddr::V4(own), IpAddr::V4(other)) => {
-                (own.to_bits().into(), other.to_bits().into(), 32)
-            }
-            (IpAddr::V6(own), IpAddr::V6(other)) => (own.to_bits(), other.to_bits(), 128),
-            _ => return false,
-        };
-        let hosts = u128::MAX
-            .checked_shr(128 - width + u32::from(self.prefix))
-            .unwrap_or(0);
-        (own ^ other) & !hosts == 0 && ![0, hosts].contains(&(other & hosts))
+        address.is_ipv4() == self.own.is_ipv4()
+            && self.network.contains(address)
+            && ![self.network.address(), self.network.last()].contains(&address)
     }
 }
 
@@ -68,7 +62,7 @@ pub async fn list() -> io::Result<Vec<Subnet>> {
                         .find_map(|attribute| match attribute {
                             LinkAttribute::Address(bytes) => Some(Subnet {
                                 own,
-                                prefix,
+                                network: Cidr::new(own, prefix)?,
                                 interface,
                                 hardware: bytes[..].try_into().ok()?,
                             }),
@@ -88,11 +82,13 @@ async fn on_link(handle: &rtnetlink::Handle, interface: u32, own: Ipv6Addr) -> O
     let routes = dump(|| request().execute()).await.ok()?;
     let direct = routes.iter().filter(|route| {
         let (length, all) = (route.header.destination_prefix_length, &route.attributes);
+        let destination = match Cidr::new(own.into(), length).map(|network| network.address()) {
+            Some(IpAddr::V6(first)) => RouteAttribute::Destination(RouteAddress::Inet6(first)),
+            _ => return false,
+        };
         (1..128).contains(&length)
             && all.contains(&RouteAttribute::Oif(interface))
-            && all.contains(&RouteAttribute::Destination(RouteAddress::Inet6(
-                Ipv6Addr::from_bits(own.to_bits() & !(u128::MAX >> length)),
-            )))
+            && all.contains(&destination)
             && !all
                 .iter()
                 .any(|attribute| matches!(attribute, RouteAttribute::Gateway(_)))
@@ -128,7 +124,7 @@ mod tests {
         ] {
             let subnet = Subnet {
                 own: own.parse().unwrap(),
-                prefix,
+                network: format!("{own}/{prefix}").parse().unwrap(),
                 interface: 2,
                 hardware: [0; 6],
             };

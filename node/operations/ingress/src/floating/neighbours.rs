@@ -173,7 +173,7 @@ mod tests {
         let (v4, v6) = (Ipv4Addr::new(192, 0, 2, 50), Ipv6Addr::from_bits(50));
         let subnet = Subnet {
             own: v4.into(),
-            prefix: 24,
+            network: "192.0.2.0/24".parse().unwrap(),
             interface: 2,
             hardware: [2, 0, 0, 0, 0, 7],
         };
