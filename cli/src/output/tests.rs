@@ -25,7 +25,7 @@ fn ages_sizes_and_cores() {
         (1536, "1.5KiB"),
         (1_048_575, "1023.9KiB"),
         (512 << 20, "512MiB"),
-        (u64::MAX, "16383.9PiB"),
+        (u64::MAX, "16EiB"),
     ] {
         assert_eq!(size(bytes), text);
     }

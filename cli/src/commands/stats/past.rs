@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use dunlin_api::StatsRecord;
 use dunlin_state::model::ServiceKey;
+use dunlin_state::model::human::Span;
 
 use super::percent;
 use crate::commands::show;
@@ -228,10 +229,7 @@ fn curve(values: &[u64]) -> String {
 }
 
 fn span(ms: u64) -> String {
-    match ms / HOUR_MS {
-        hours @ 0..48 => format!("{hours} h"),
-        hours => format!("{} days", hours / 24),
-    }
+    Span::precise(ms).to_string()
 }
 
 #[cfg(test)]

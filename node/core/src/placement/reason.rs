@@ -3,8 +3,8 @@
 use std::fmt;
 
 use dunlin_state::model::devices::GpuNeed;
+use dunlin_state::model::human::{in_words, size};
 use dunlin_state::model::{Availability, Constraint, ConstraintOp, HostPort, Protocol, ServiceKey};
-use dunlin_state::windows::in_words;
 use serde::{Deserialize, Serialize};
 
 use super::{devices, facts};
@@ -162,11 +162,11 @@ impl Reason {
             ),
             Self::Memory { need, free, .. } => format!(
                 "free {} or lower deploy.resources.reservations.memory",
-                Bytes(need.saturating_sub(*free))
+                size(need.saturating_sub(*free))
             ),
             Self::Disk { need, free, .. } => format!(
                 "free {} or lower the disk reservation",
-                Bytes(need.saturating_sub(*free))
+                size(need.saturating_sub(*free))
             ),
             Self::HostPort(_) => "stop what holds the port, publish another one, or publish in \
                                   ingress mode"
@@ -322,7 +322,7 @@ fn unlike(
     write!(f, "needs {constraint}, ")?;
     let bytes = actual.filter(|_| facts::is_bytes(constraint.key()));
     match (actual, bytes.and_then(|b| b.parse().ok())) {
-        (_, Some(bytes)) => write!(f, "has {}", Bytes(bytes)),
+        (_, Some(bytes)) => write!(f, "has {}", size(bytes)),
         (Some(actual), None) => write!(f, "has '{actual}'"),
         (None, None) => f.write_str("has none"),
     }
@@ -335,7 +335,7 @@ fn short_of(
     free: u64,
     total: u64,
 ) -> fmt::Result {
-    let (need, free, total) = (Bytes(need), Bytes(free), Bytes(total));
+    let (need, free, total) = (size(need), size(free), size(total));
     write!(f, "needs {need} of {what}, {free} of {total} free")
 }
 
@@ -349,30 +349,6 @@ impl fmt::Display for Cpus {
             write!(f, "{whole}.{}", rest / 100)
         } else {
             write!(f, "{whole}.{rest:03}")
-        }
-    }
-}
-
-/// Bytes in the largest unit that keeps them readable.
-struct Bytes(u64);
-
-impl fmt::Display for Bytes {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        const UNITS: [(&str, u64); 4] = [
-            ("TiB", 1 << 40),
-            ("GiB", 1 << 30),
-            ("MiB", 1 << 20),
-            ("KiB", 1 << 10),
-        ];
-        match UNITS.iter().find(|(_, size)| self.0 >= *size) {
-            Some((unit, size)) if self.0.is_multiple_of(*size) => {
-                write!(f, "{} {unit}", self.0 / size)
-            }
-            Some((unit, size)) => {
-                let tenths = u128::from(self.0) * 10 / u128::from(*size);
-                write!(f, "{}.{} {unit}", tenths / 10, tenths % 10)
-            }
-            None => write!(f, "{} B", self.0),
         }
     }
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use chrono::{DateTime, SecondsFormat};
+use dunlin_state::model::human::utc;
 use serde_json::{Map, Value};
 
 pub(crate) const NANOS_PER_MS: u64 = 1_000_000;
@@ -72,10 +73,7 @@ impl Json for Value {
 
 /// Milliseconds since the Unix epoch, in Docker's form.
 pub fn time(millis: u64) -> String {
-    // Go reads no year after 9999.
-    let at = DateTime::from_timestamp_millis(millis.min(253_402_300_799_000) as i64);
-    at.unwrap_or_default()
-        .to_rfc3339_opts(SecondsFormat::Nanos, true)
+    utc(millis).to_rfc3339_opts(SecondsFormat::Nanos, true)
 }
 
 /// Reads a time such as `1700000000.25` or `2026-01-31T12:00:00Z` as milliseconds since the Unix epoch.

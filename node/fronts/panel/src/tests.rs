@@ -55,7 +55,7 @@ fn quantities_are_short() {
         (1 << 20, "1 MiB"),
         (2_040_109_466, "1.9 GiB"),
         (412 << 20, "412 MiB"),
-        (u64::MAX, "16777215 TiB"),
+        (u64::MAX, "16 EiB"),
     ];
     for (size, text) in bytes {
         assert_eq!(words::bytes(size), text);

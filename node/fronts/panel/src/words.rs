@@ -3,40 +3,17 @@
 use std::borrow::Cow;
 use std::fmt;
 
-use chrono::{DateTime, Datelike as _, Timelike as _, Utc};
+pub(crate) use dunlin_model::human::size as bytes;
+use dunlin_model::human::{Span, timestamp, utc};
 use maud::{Html, html};
-
-const SECOND: u64 = 1_000;
-const MINUTE: u64 = 60 * SECOND;
-const HOUR: u64 = 60 * MINUTE;
-const DAY: u64 = 24 * HOUR;
-
-const MONTHS: [&str; 12] = [
-    "Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec",
-];
 
 /// A span of milliseconds in its largest unit: `3 min`.
 pub fn span(millis: u64) -> String {
-    let (count, unit) = match millis {
-        0..MINUTE => (millis / SECOND, "s"),
-        MINUTE..HOUR => (millis / MINUTE, "min"),
-        HOUR..DAY => (millis / HOUR, "h"),
-        _ => (millis / DAY, "days"),
-    };
-    match (count, unit) {
-        (1, "days") => "1 day".to_owned(),
-        _ => format!("{count} {unit}"),
-    }
+    Span::of(millis).to_string()
 }
 
 pub(crate) fn ago(now: u64, at: u64) -> String {
     format!("{} ago", span(now.saturating_sub(at)))
-}
-
-fn utc(at: u64) -> DateTime<Utc> {
-    let at = i64::try_from(at).ok();
-    at.and_then(DateTime::from_timestamp_millis)
-        .unwrap_or_default()
 }
 
 pub(crate) fn is_same_day(one: u64, other: u64) -> bool {
@@ -45,57 +22,24 @@ pub(crate) fn is_same_day(one: u64, other: u64) -> bool {
 
 /// `12 Oct`
 pub(crate) fn day(at: u64) -> String {
-    let at = utc(at);
-    let month = MONTHS.get(at.month0() as usize).copied();
-    format!("{} {}", at.day(), month.unwrap_or_default())
+    utc(at).format("%-d %b").to_string()
 }
 
 /// A time of day in UTC. The page's script converts it to the user's time zone.
 pub(crate) fn clock(at: u64) -> Html {
-    let t = utc(at);
-    let (hour, minute, second) = (t.hour(), t.minute(), t.second());
     html! {
-        time datetime=(instant(at)) data-as="clock" title="UTC" {
-            (format_args!("{hour:02}:{minute:02}:{second:02}"))
+        time datetime=(timestamp(at)) data-as="clock" title="UTC" {
+            (utc(at).format("%H:%M:%S").to_string())
         }
     }
 }
 
 /// A date and a time, converted like [`clock`].
 pub(crate) fn date(at: u64) -> Html {
-    let t = utc(at);
     html! {
-        time datetime=(instant(at)) data-as="date" title="UTC" {
-            (day(at)) ", " (format_args!("{:02}:{:02}", t.hour(), t.minute()))
+        time datetime=(timestamp(at)) data-as="date" title="UTC" {
+            (utc(at).format("%-d %b, %H:%M").to_string())
         }
-    }
-}
-
-/// An RFC 3339 timestamp, for HTML attributes and scripts.
-fn instant(at: u64) -> String {
-    let t = utc(at);
-    let (year, month, day) = (t.year(), t.month(), t.day());
-    let (hour, minute, second) = (t.hour(), t.minute(), t.second());
-    let millis = t.timestamp_subsec_millis();
-    format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{millis:03}Z")
-}
-
-/// Bytes of memory or disk: `1.9 GiB`.
-pub(crate) fn bytes(bytes: u64) -> String {
-    let units = [
-        (1u64 << 40, "TiB"),
-        (1 << 30, "GiB"),
-        (1 << 20, "MiB"),
-        (1 << 10, "KiB"),
-    ];
-    let Some((unit, name)) = units.into_iter().find(|(unit, _)| bytes >= *unit) else {
-        return format!("{bytes} B");
-    };
-    // Values below 10 get one decimal place.
-    let tenths = u128::from(bytes) * 10 / u128::from(unit);
-    match tenths {
-        0..100 if tenths % 10 != 0 => format!("{}.{} {name}", tenths / 10, tenths % 10),
-        _ => format!("{} {name}", tenths / 10),
     }
 }
 

@@ -1,10 +1,10 @@
 //! Copies of volumes on nodes other than the one with the data.
 
+use dunlin_state::model::human::{Span, in_words};
 use dunlin_state::model::{
     Choice, DiskFault, Failover, NodeId, ServiceKey, ServiceSpec, SlotId, Standby, VolumeId,
     YieldStage,
 };
-use dunlin_state::windows::in_words;
 use serde::{Deserialize, Serialize};
 
 use super::copies;
@@ -37,11 +37,7 @@ impl Spare {
 
 /// Formats a duration in milliseconds for people.
 pub(crate) fn age(ms: u64) -> String {
-    match ms / 1_000 {
-        seconds @ 0..=120 => format!("{seconds} s"),
-        seconds @ 121..=7_200 => format!("{} min", seconds / 60),
-        seconds => format!("{} h", seconds / 3_600),
-    }
+    Span::precise(ms).to_string()
 }
 
 /// The failover policy that a service sets for one of its volumes.

@@ -19,6 +19,7 @@ use std::time::Instant;
 use bollard::container::LogOutput;
 use bollard::models::ContainerInspectResponse;
 use bollard::query_parameters::LogsOptions;
+use chrono::DateTime;
 use dunlin_state::model::ServiceKey;
 use dunlin_workloads::WorkloadId;
 use futures::{Stream, StreamExt as _};
@@ -378,56 +379,8 @@ pub(super) fn line(at: u64, stream: LogStream, text: &[u8]) -> LogLine {
 
 /// Parses an RFC 3339 time into nanoseconds since the Unix epoch.
 pub(super) fn parse_time(text: &str) -> Option<u64> {
-    let (date, time) = text.split_once('T')?;
-    let mut date = date.splitn(3, '-').map(|part| part.parse::<i64>().ok());
-    let (year, month, day) = (date.next()??, date.next()??, date.next()??);
-    let zone = time.find(['Z', '+', '-'])?;
-    let (clock, zone) = time.split_at(zone);
-    let (clock, fraction) = clock.split_once('.').unwrap_or((clock, ""));
-    let mut clock = clock.splitn(3, ':').map(|part| part.parse::<i64>().ok());
-    let (hour, minute, second) = (clock.next()??, clock.next()??, clock.next()??);
-    let digits: String = fraction
-        .chars()
-        .chain("000000000".chars())
-        .take(9)
-        .collect();
-    let seconds = days_from_civil(year, month, day)?
-        .checked_mul(86_400)?
-        .checked_add(hour * 3600 + minute * 60 + second)?
-        .checked_sub(zone_offset(zone)?)?;
-    u64::try_from(seconds)
-        .ok()?
-        .checked_mul(SECOND)?
-        .checked_add(digits.parse().ok()?)
-}
-
-fn zone_offset(zone: &str) -> Option<i64> {
-    if zone == "Z" {
-        return Some(0);
-    }
-    let (hours, minutes) = zone.get(1..)?.split_once(':')?;
-    let offset = hours.parse::<i64>().ok()? * 3600 + minutes.parse::<i64>().ok()? * 60;
-    Some(if zone.starts_with('-') {
-        -offset
-    } else {
-        offset
-    })
-}
-
-/// Days since 1970-01-01 of a date of the Gregorian calendar. Years are counted from March, so
-/// that the leap day is the last of a year.
-fn days_from_civil(year: i64, month: i64, day: i64) -> Option<i64> {
-    if !(1970..=2500).contains(&year) || !(1..=12).contains(&month) || !(1..=31).contains(&day) {
-        return None;
-    }
-    let (year, month) = match month {
-        1 | 2 => (year - 1, month + 9),
-        _ => (year, month - 3),
-    };
-    let leap_days = year / 4 - year / 100 + year / 400;
-    let days_before_month = (153 * month + 2) / 5;
-    // 719 468 days lie between the first of March of year 0 and the Unix epoch.
-    Some(year * 365 + leap_days + days_before_month + day - 1 - 719_468)
+    let at = DateTime::parse_from_rfc3339(text).ok()?;
+    at.timestamp_nanos_opt()?.try_into().ok()
 }
 
 #[cfg(test)]
@@ -451,6 +404,8 @@ mod tests {
             ("2026-11-21", None),
             ("2026-13-21T07:11:36Z", None),
             ("T", None),
+            // What an engine reports for a container that has never started.
+            ("0001-01-01T00:00:00Z", None),
             ("99999999999999-01-01T00:00:00Z", None),
         ];
         for (text, expected) in table {

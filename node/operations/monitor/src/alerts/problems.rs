@@ -10,6 +10,7 @@ use dunlin_core::data::remove::users;
 use dunlin_core::data::{drain, pauses, protection};
 use dunlin_core::engine::Engine;
 use dunlin_core::verdict::rule;
+use dunlin_state::model::human::size;
 use dunlin_state::model::{
     Level, LogTarget, MAX_ALERT_NAME, Problem, ServiceKey, VolumeId, VolumeKind, alert_text,
 };
@@ -513,13 +514,6 @@ pub(crate) fn problem(mut alert: String, namespace: Option<String>, text: &str) 
         namespace,
         text: alert_text(text),
         impact: None,
-    }
-}
-
-pub(super) fn size(bytes: u64) -> String {
-    match bytes >> 30 {
-        0 => format!("{} MB", bytes >> 20),
-        gigabytes => format!("{gigabytes} GB"),
     }
 }
 

@@ -12,10 +12,11 @@ use dunlin_base::Caller;
 use dunlin_runtime::LogLine;
 use dunlin_state::desired::Items;
 use dunlin_state::desired::{ProgramText, TrustRecords};
+use dunlin_state::model::human::size;
 use dunlin_state::model::{LogPattern, Problem, Receiver, ServiceKey, SlotId, alert_text};
 use tokio::time::Instant;
 
-use super::problems::{as_before, problem, size};
+use super::problems::{as_before, problem};
 use crate::Monitor;
 use crate::follower::Follower;
 use crate::metrics::metrics_text;
@@ -446,7 +447,7 @@ mod tests {
         let hot = "hot: cpu of node n1 is 98 % (rule: cpu > 90% for 60 s)";
         assert_eq!(look(2, 237, 0), hot);
         assert_eq!(look(3, 357, 0), hot, "the text stays");
-        let leak = "leak: memory of shop/web.1 on node n1 is 2 GB (rule: memory > 1GB)";
+        let leak = "leak: memory of shop/web.1 on node n1 is 2 GiB (rule: memory > 1GB)";
         assert_eq!(look(4, 358, 2 << 30), leak);
         assert_eq!(look(5, 359, 0), "");
     }
