@@ -2,6 +2,7 @@
 
 use std::net::Ipv4Addr;
 
+use ipnet::Ipv4Net;
 use serde_json::Value;
 
 use super::firewall::output;
@@ -18,7 +19,7 @@ pub(super) struct Bridge {
     /// The pattern for rules, so that they also cover later networks.
     pub(super) kind: &'static str,
     pub(super) gateway: Ipv4Addr,
-    pub(super) prefix: u32,
+    pub(super) prefix: u8,
     pub(super) mtu: u64,
 }
 
@@ -46,18 +47,22 @@ impl Bridge {
             gateway: first["local"].as_str()?.parse().ok()?,
             prefix: first["prefixlen"]
                 .as_u64()
-                .filter(|prefix| (1..31).contains(prefix))? as u32,
+                .filter(|prefix| (1..31).contains(prefix))? as u8,
             mtu: shown["mtu"].as_u64()?,
         })
     }
 
+    fn subnet(&self) -> Ipv4Net {
+        Ipv4Net::new_assert(self.gateway, self.prefix)
+    }
+
     /// The subnet's lowest address, which no engine gives to a container.
     pub(super) fn lowest(&self) -> Ipv4Addr {
-        (self.gateway.to_bits() & !(u32::MAX >> self.prefix)).into()
+        self.subnet().network()
     }
 
     /// The address that an engine gives out last.
     pub(super) fn highest(&self) -> Ipv4Addr {
-        ((self.gateway.to_bits() | (u32::MAX >> self.prefix)) - 1).into()
+        self.subnet().hosts().next_back().unwrap_or(self.gateway)
     }
 }
