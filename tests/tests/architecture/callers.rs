@@ -19,7 +19,7 @@ const CALLERS: &[(&str, &[&str])] = &[
             "node/operations/ingress/src/identities/signer.rs",
             // Binds the names of new nodes, with the rights of an admin's node.
             "node/operations/members/src/names.rs",
-            "node/operations/members/src/rights.rs",
+            "node/operations/members/src/migration.rs",
             "node/fronts/server/src/local.rs",
             // Writes a secret again with the value that all of its concurrent versions have.
             "node/operations/services/src/disputes.rs",

@@ -17,7 +17,6 @@ pub(crate) mod openid;
 mod pages;
 mod projects;
 mod reader;
-mod redeem;
 mod settings;
 mod shell;
 mod site;
@@ -42,7 +41,6 @@ use hyper::body::Body as _;
 use self::ask::Kept;
 
 pub(crate) use openid::SignIn;
-pub(crate) use redeem::Redeem;
 pub(crate) use site::site;
 
 /// The content security policy: same-origin resources only, no inline scripts, no framing.

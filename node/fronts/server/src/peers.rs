@@ -29,7 +29,7 @@ const QUESTIONS: Pool = Pool {
 /// Maximum requests from peers that await handling.
 pub const QUEUE: usize = 64;
 
-/// Asks a node to connect back to the sender. Older releases reject it as unknown.
+/// Asks a node to connect back to the sender.
 const CALL_ME: &[u8] = b"\"call_me\"";
 
 /// Timeout for asking a node to connect.

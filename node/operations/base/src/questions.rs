@@ -27,10 +27,6 @@ pub enum Question {
     InUse,
     /// The role with which the node signs changes.
     Role,
-    /// Redeems a ticket for the panel of a node of 0.1.
-    Redeem,
-    /// An OpenID login at a node of 0.1. It is refused, since its certificate would outlive the person's right.
-    SignIn,
     /// Has an admin node begin or end a login.
     Login,
     /// Has an admin node exchange the code of an OpenID provider for a session.

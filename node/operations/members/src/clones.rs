@@ -19,7 +19,7 @@ use dunlin_trust::{PublicKey, Role};
 use crate::{Members, cluster, lan};
 
 const HARDWARE_FILE: &str = "hardware";
-/// Exists on a node that may change its name, and is not empty once it has. Members of earlier releases have none.
+/// Exists on a node that may change its name, and is not empty once it has.
 const SUFFIX_FILE: &str = "name-suffix";
 /// The folder that gets the files of the original.
 const ORIGINAL: &str = "cloned-from";
@@ -79,7 +79,7 @@ pub fn name(data_dir: &Path, host: &str, is_joining: bool) -> Result<String, Ide
     })
 }
 
-/// Whether a node without `--name` has joined in a release that gives suffixes, and has none yet.
+/// Whether a node without `--name` may take a suffix, and has none yet.
 pub fn is_renamable(data_dir: &Path, name: &str) -> bool {
     data_dir.join(SUFFIX_FILE).exists() && name == dunlin_base::host::name()
 }

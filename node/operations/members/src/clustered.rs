@@ -37,7 +37,7 @@ fn addresses(engine: &Engine) -> Option<Check> {
         let (why, fix) = if let Some(why) = facts.packet_obstacle() {
             (
                 why.to_owned(),
-                "run this release as root beside an engine of the host, or keep clustered software away by a constraint",
+                "run the daemon as root beside an engine of the host, or keep clustered software away by a constraint",
             )
         } else if facts
             .packets

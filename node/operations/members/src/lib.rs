@@ -11,6 +11,7 @@ pub mod join;
 pub mod lan;
 pub mod leftovers;
 pub mod maintenance;
+mod migration;
 pub mod names;
 pub mod node;
 pub mod nodes;
@@ -128,7 +129,7 @@ impl Members {
         let tasks = async {
             tokio::join!(
                 self.resume(),
-                rights::derive(self),
+                migration::derive_rights(self),
                 lan::run(self),
                 clones::run(self),
                 names::run(self),

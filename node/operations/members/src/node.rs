@@ -13,6 +13,7 @@ use dunlin_base::{Answer, Call, Failure, host};
 use dunlin_core::engine::Engine;
 use dunlin_gossip::membership::MemberState;
 use dunlin_ingress::http_proxy::HttpProxyView;
+use dunlin_runtime::kernel::{OLDEST_LINUX, SystemCall};
 use dunlin_runtime::{HIDDEN_ADVICE, RoutingRules, engines_of_users};
 use dunlin_state::model::Problem;
 use dunlin_trust::{Credential, Role, SKEW_SECONDS, Seconds, Verified};
@@ -86,7 +87,7 @@ fn counts(engine: &Engine) -> Counts {
         services: count(engine.desired().services.len()),
         replicas: count(engine.observed().map(|r| r.report.replicas()).sum()),
         replicas_here: count(engine.register(me).map_or(0, |r| r.report.replicas())),
-        // The trial of an upgrade reads this, also that of an earlier release.
+        // The program that judges the trial of an upgrade reads this.
         connections: count(engine.connection_count()),
     }
 }
@@ -119,6 +120,7 @@ pub async fn doctor(context: &Members, _call: Call<op::Doctor>) -> Answer<Doctor
     checks.splice(0..0, context.engine.ask(crate::incidents::checks).await?);
     checks.insert(0, joined(&context.info, alone));
     checks.extend(crate::paths::checks(context).await?);
+    checks.push(kernel());
     checks.extend(host_checks(context, &node));
     checks.extend(context.engine.ask(crate::clustered::checks).await?);
     checks.extend(dunlin_images::doctor::checks(context).await);
@@ -330,6 +332,21 @@ fn packets(faults: &[Problem]) -> Check {
         "none from this host's containers was lost",
         &texts.join("; "),
         &fixes.join("; "),
+    )
+}
+
+fn kernel() -> Check {
+    let faults: Vec<String> = SystemCall::ALL
+        .into_iter()
+        .filter_map(|call| Some(format!("{}: {}", call.require().err()?, call.consequence())))
+        .collect();
+    check(
+        "kernel",
+        CheckStatus::Fail,
+        faults.is_empty(),
+        "has the system calls that Dunlin needs",
+        &faults.join("; "),
+        &format!("run Linux {OLDEST_LINUX} or newer, without a sandbox that removes these calls"),
     )
 }
 

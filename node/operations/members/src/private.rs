@@ -5,8 +5,7 @@ use dunlin_base::{Answer, Call, Failure};
 use dunlin_core::engine::Engine;
 use dunlin_state::desired::{Command, Setting, TrustCommand};
 use dunlin_state::model::{
-    Cidr, DIRECT_PORT, DirectState, Feature, MAX_PRIVATE_NETWORKS, NodeId, NodeReport,
-    private_network,
+    Cidr, DIRECT_PORT, DirectState, MAX_PRIVATE_NETWORKS, NodeId, NodeReport, private_network,
 };
 
 use crate::Members;
@@ -39,7 +38,6 @@ fn node(engine: &Engine, report: &NodeReport, subnets: &[Cidr]) -> PrivateNode {
     let is_declared = |address| subnets.iter().any(|subnet| subnet.contains(address));
     let Some(private) = private.filter(|private| is_declared(private.address.into())) else {
         let obstacle = match report.facts.packets.as_ref().map(|facts| &facts.obstacle) {
-            _ if !report.supports(Feature::Traffic) => "it runs an earlier release",
             None => "it has no container engine",
             Some(Some(obstacle)) => obstacle.as_str(),
             Some(None) => "it has no address in a private network",

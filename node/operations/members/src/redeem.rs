@@ -12,7 +12,7 @@ use crate::access::logins::{LoginRequest, TicketProof};
 /// The key is the one that the client proved in the TLS handshake. The client proves the ticket with a signature that
 /// is valid only for this key at this node, so an eavesdropper cannot reuse it.
 ///
-/// The key becomes a login. Only a ticket without a name, at the API's own port, gives a certificate, which clients of 0.1 need.
+/// The key becomes a login. Only a ticket without a name, at the API's own port, gives a certificate.
 pub async fn redeem(context: &Members, call: Call<op::Redeem>) -> Answer<Membership> {
     let (key, invite, proof) = read(&call.caller, &call.body)?;
     let is_by_https = InviteKey::is_proven(&invite, context.info.cluster, &key, &key, &proof);

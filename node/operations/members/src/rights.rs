@@ -8,13 +8,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dunlin_api::{ErrorCode, NamespaceRights, RightsChange, Verb, op};
-use dunlin_base::{Answer, Call, Caller, Failure, enforcement};
-use dunlin_core::engine::Engine;
+use dunlin_base::{Answer, Call, Failure, enforcement};
 use dunlin_core::hosts::loose_rules;
 use dunlin_state::desired::{Desired, Setting, TrustCommand, is_own_namespace};
-use dunlin_state::model::{
-    ANY_POOL, Feature, Network, Policy, ServiceKey, check_label, template_namespace,
-};
+use dunlin_state::model::{ANY_POOL, Network, Policy, ServiceKey, check_label, template_namespace};
 
 use crate::Members;
 use crate::access::roles::holders;
@@ -39,15 +36,7 @@ fn some(names: impl IntoIterator<Item = impl ToString>) -> Option<String> {
     }
 }
 
-fn check_releases(engine: &Engine) -> Answer<()> {
-    engine.node_without(Feature::Rights).map_or(Ok(()), |node| {
-        Err(refused(format!(
-            "{node} runs a release that would ignore this; upgrade or remove it first"
-        )))
-    })
-}
-
-async fn desired(context: &Members) -> Answer<Arc<Desired>> {
+pub(crate) async fn desired(context: &Members) -> Answer<Arc<Desired>> {
     Ok(context
         .engine
         .ask(|engine| Arc::clone(engine.desired()))
@@ -68,15 +57,6 @@ pub async fn set(context: &Members, call: Call<op::SetRights>) -> Answer<RightsC
     .await?;
     let (desired, view) = (desired(context).await?, context.access());
     change.notes.extend(desired.beyond_rights(&name).take(20));
-    if let Some(node) = context
-        .engine
-        .ask(|engine| engine.node_without(Feature::Rights))
-        .await?
-    {
-        change
-            .notes
-            .push(format!("{node} ignores these rights until it is upgraded"));
-    }
     if view.trust.settings.is_tight()
         && !view
             .trust
@@ -169,50 +149,5 @@ fn check(name: &str, rights: &NamespaceRights, is_tight: bool) -> Answer<()> {
             "the highest priority is from 0 to {}",
             Policy::MAX_PRIORITY
         ))),
-    }
-}
-
-/// After an upgrade, a namespace with operators of its own gets the priorities and subnets that it uses.
-pub(crate) async fn derive(context: &Members) {
-    let Ok(desired) = context.require_admin().await.and(desired(context).await) else {
-        return;
-    };
-    let trust = &desired.trust;
-    let earlier = trust
-        .grants
-        .records
-        .values()
-        .filter(|record| !record.grant.bounded)
-        .filter_map(|record| record.grant.role.as_ref()?.parse().ok());
-    let roles: Vec<dunlin_trust::Role> = earlier
-        .chain(trust.roles.values().map(|record| record.role.clone()))
-        .collect();
-    let names = desired.namespaces().into_iter().filter(|name| {
-        !trust.settings.is_tight()
-            && !trust.settings.namespaces().any(|(known, _)| known == *name)
-            && roles
-                .iter()
-                .any(|role| role.is_confined() && role.may_write_in(name))
-    });
-    let used = names
-        .map(|name| (name, desired.rights_in_use(name)))
-        .filter(|(_, rights)| *rights != NamespaceRights::default());
-    let commands = used
-        .map(|(name, rights)| {
-            TrustCommand::Set(Setting::Namespace(name.to_owned(), Box::new(rights)))
-        })
-        .collect();
-    if let Err(failure) = crate::access::write(
-        context,
-        &Caller::local("upgrade".to_owned()),
-        commands,
-        "gave namespaces the rights that they use",
-    )
-    .await
-    {
-        tracing::warn!(
-            "cannot record the rights of namespaces: {}",
-            failure.0.message
-        );
     }
 }

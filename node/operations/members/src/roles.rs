@@ -10,7 +10,7 @@ use dunlin_base::questions::{PeerError, Question};
 use dunlin_base::{Answer, Call, Failure, views};
 use dunlin_core::engine::Engine;
 use dunlin_state::desired::{Command, RoleRecord, Setting, TrustCommand};
-use dunlin_state::model::{Feature, NodeId};
+use dunlin_state::model::NodeId;
 use dunlin_trust::{
     Chain, ClusterId, Credential, OPERATOR_SECONDS, PublicKey, Role, SKEW_SECONDS, Seconds,
     SecretKey, issue_admin, issue_role,
@@ -201,7 +201,6 @@ pub async fn set(context: &Members, call: Call<op::Role>) -> Answer<RoleResponse
     let place = (context.info.cluster, root.as_ref());
     let mut commands = member.commands(&role, admin, place, wall_millis() / 1_000)?;
     if commands.len() > 1 {
-        refuse_older(context).await?;
         // The node must not read the variables of later deploys.
         let since = context.access().trust.settings.tight_since();
         let narrowing = since.map(|since| {
@@ -238,11 +237,6 @@ fn key_in(data_dir: &FilePath) -> Option<SecretKey> {
 /// Waits until the member has the role. Returns the reason if it does not get it.
 async fn wait(context: &Members, node: &Node, role: &Role) -> Option<String> {
     let (began, wanted) = (Instant::now(), role.to_string());
-    let id = node.id;
-    let is_older = context
-        .engine
-        .ask(move |engine| changes_roles(engine, id) == Some(false));
-    let is_older = is_older.await.unwrap_or(false);
     loop {
         let has = match node.this {
             true => context
@@ -255,59 +249,11 @@ async fn wait(context: &Members, node: &Node, role: &Role) -> Option<String> {
         let name = &node.name;
         match has {
             Ok(has) if has == wanted => return None,
-            Err(PeerError::Refused(_)) if is_older => {
-                return Some(format!(
-                    "{name} runs an older version, which takes no role without joining again: upgrade it (`dunlin add [USER@]HOST`)"
-                ));
-            }
             Ok(_) | Err(_) if began.elapsed() > PATIENCE => {
                 return Some(format!("{name} has not received the change yet"));
             }
             Ok(_) | Err(_) => tokio::time::sleep(ASK_EVERY).await,
         }
-    }
-}
-
-/// Refuses if a member may run an older release. It would keep accepting writes signed with an invalidated role, and the
-/// cluster would diverge.
-async fn refuse_older(context: &Members) -> Result<(), Failure> {
-    let doubtful = context.engine.ask(|engine| {
-        let mut nodes = views::nodes(engine);
-        nodes.retain(|node| !node.this && is_doubtful(node.state, changes_roles(engine, node.id)));
-        nodes
-    });
-    let doubtful = doubtful.await?;
-    // Some builds of 0.1.0 have the feature, and show it only by answering this question.
-    let asked = doubtful
-        .iter()
-        .map(|node| async move { (node.name.as_str(), ask(context, node).await) });
-    let answers = futures::future::join_all(asked).await.into_iter();
-    let older = answers.filter(|(_, answer)| answer.is_err());
-    let older: Vec<&str> = older.map(|(name, _)| name).collect();
-    if older.is_empty() {
-        return Ok(());
-    }
-    let message = format!(
-        "{} may run an older version, which would keep accepting changes made with the old role",
-        older.join(", ")
-    );
-    let body = ErrorBody::new(ErrorCode::Refused, message);
-    Err(Failure(body.with_hint(
-        "upgrade all hosts first (`dunlin add [USER@]HOST`), and remove those that are lost",
-    )))
-}
-
-/// `None` if this node has no report of the member.
-fn changes_roles(engine: &Engine, node: NodeId) -> Option<bool> {
-    Some(engine.register(node)?.report.supports(Feature::RoleChanges))
-}
-
-/// Whether a member has to prove that it applies a lowered role.
-fn is_doubtful(state: NodeState, changes_roles: Option<bool>) -> bool {
-    match (state, changes_roles) {
-        // Reports of lost hosts are forgotten, and such a host must not block the lowering of its own role.
-        (_, Some(true)) | (NodeState::Left, _) | (NodeState::Down, None) => false,
-        (_, Some(false) | None) => true,
     }
 }
 
@@ -365,22 +311,4 @@ pub(crate) fn root_key(nodes: &[Node]) -> Check {
         &format!("is stored in plain text on {names}: anyone with that disk controls the cluster"),
         &format!("on {names}: `dunlin root export FILE`, and keep FILE apart from the cluster"),
     )
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_member_that_may_be_older_has_to_prove_itself() {
-        for (state, expected) in [
-            (NodeState::Alive, [false, true, true]),
-            (NodeState::Suspect, [false, true, true]),
-            (NodeState::Down, [false, true, false]),
-            (NodeState::Left, [false, false, false]),
-        ] {
-            let found = [Some(true), Some(false), None].map(|known| is_doubtful(state, known));
-            assert_eq!(found, expected, "{state:?}");
-        }
-    }
 }

@@ -12,7 +12,7 @@ use dunlin_core::liveness::NodeHealth;
 use dunlin_data::target_on;
 use dunlin_runtime::SecretVault;
 use dunlin_state::desired::{Command, TrustCommand};
-use dunlin_state::model::{Feature, NodeId};
+use dunlin_state::model::NodeId;
 use dunlin_trust::PublicKey;
 
 use crate::access::{upkeep, users};
@@ -163,8 +163,9 @@ pub(crate) fn would_lose(engine: &Engine, vault: &SecretVault, node: NodeId) -> 
 async fn answers(context: &Members, node: NodeId) -> Answer<bool> {
     const PATIENCE: Duration = Duration::from_secs(5);
     let place = move |engine: &Engine| {
-        let understands = engine.register(node)?.report.supports(Feature::Adoption);
-        understands.then(|| nodes::place(engine, node, ""))
+        engine
+            .register(node)
+            .map(|_| nodes::place(engine, node, ""))
     };
     let Some(to) = context.engine.ask(place).await? else {
         return Ok(true);

@@ -12,13 +12,12 @@ use serde::Serialize;
 use serde_json::from_value;
 
 use crate::Subjects;
-use crate::panel::{Redeem, SignIn};
+use crate::panel::SignIn;
 
 pub(super) async fn answer_peer(subjects: &Subjects, from: NodeId, request: &[u8]) -> Bytes {
     answer(subjects, from, request)
         .await
         .unwrap_or_else(|error| {
-            // Released nodes look for "does not understand".
             let reason = format!("this node does not understand the request: {error}");
             line(&Err::<(), _>(reason))
         })
@@ -44,9 +43,6 @@ async fn answer(subjects: &Subjects, from: NodeId, request: &[u8]) -> serde_json
                 .await
                 .map_err(|error| error.to_string()),
         ),
-        Question::SignIn => line(&Err::<(), _>(
-            "upgrade the node that serves this page, or log in with a ticket",
-        )),
         Question::OpenId => done(
             from_value::<SignIn>(query)?
                 .perform(members)
@@ -88,7 +84,6 @@ async fn answer(subjects: &Subjects, from: NodeId, request: &[u8]) -> serde_json
                 .get()
                 .ok_or("it has no --api-listen"),
         ),
-        Question::Redeem => line(&from_value::<Redeem>(query)?.answer(people)),
     })
 }
 

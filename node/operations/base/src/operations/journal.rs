@@ -30,7 +30,7 @@ pub const QUEUE_TIME: Duration = Duration::from_secs(20);
 #[derive(Serialize, Deserialize)]
 struct Record {
     cluster: String,
-    /// Absent in the records of release 0.3, whose two kinds differ in their fields.
+    /// `None` if the record does not name its kind. The fields of its work then decide.
     #[serde(default)]
     kind: Option<String>,
     saved_at: u64,

@@ -135,7 +135,6 @@ pub async fn peer(context: &Context, node: NodeId, shown: Option<&str>) -> Answe
             let bytes = BASE64.decode(text.as_bytes()).ok();
             bytes.and_then(|bytes| Chain::decode(&bytes).ok())
         }
-        // Nodes of 0.1 send no certificate when they prune images.
         None => {
             let recorded =
                 move |engine: &Engine| engine.desired().trust.roles.get(&key)?.chain.clone();

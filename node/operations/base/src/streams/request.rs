@@ -29,7 +29,7 @@ pub enum StreamRequest {
     },
     /// Describe the container engine's volumes of these names.
     EngineVolumes(Vec<String>),
-    /// A question about the paths that a namespace mounts; it follows. Older releases close the stream.
+    /// A question about the paths that a namespace mounts; it follows.
     Paths {
         namespace: String,
     },
@@ -42,11 +42,10 @@ pub enum StreamRequest {
     Image {
         image: String,
         slot: SlotId,
-        /// The layers that need not be sent, each with those below it. Older releases send all layers.
+        /// The layers that need not be sent, each with those below it.
         #[serde(default, skip_serializing_if = "String::is_empty")]
         there: String,
-        /// The bytes of the archive that arrived before the connection broke. Older releases restart from the
-        /// beginning, and do not mark their reply as resumed.
+        /// The bytes of the archive that arrived before the connection broke.
         #[serde(default, skip_serializing_if = "is_zero")]
         after: u64,
     },
@@ -57,20 +56,20 @@ pub enum StreamRequest {
         digest: String,
         offset: u64,
     },
-    /// Describe an image, for a replica of the requesting node. Older releases close the stream.
+    /// Describe an image, for a replica of the requesting node.
     DescribeImage {
         image: String,
         slot: SlotId,
     },
-    /// Report whether the container engine has an image with this name. Older releases close the stream.
+    /// Report whether the container engine has an image with this name.
     HasImage {
         image: String,
     },
-    /// List or prune the node's images. Older releases close the stream.
+    /// List or prune the node's images.
     StoredImages {
         act: StoredAct,
     },
-    /// Resolve a service's tag at its registry and update the service. Older releases close the stream.
+    /// Resolve a service's tag at its registry and update the service.
     LookAtTag {
         service: ServiceKey,
         #[serde(default)]
@@ -85,13 +84,13 @@ pub enum StreamRequest {
     },
     /// The log of the last deploy from git that this node has begun, from an offset on.
     GitLog(dunlin_state::model::ProjectKey, u64),
-    /// Call a replica of a plugin; the request follows. Older releases close the stream.
+    /// Call a replica of a plugin; the request follows.
     Plugin {
         replica: SlotId,
         /// Only ask for its status, which works before it is enabled.
         probe: bool,
     },
-    /// Connections to Docker's API. The sender's role is checked for each request. Older releases close the stream.
+    /// Connections to Docker's API. The sender's role is checked for each request.
     Docker,
     /// A file of the present upgrade, from an offset on.
     Program {
@@ -101,7 +100,6 @@ pub enum StreamRequest {
         #[serde(default)]
         compressed: bool,
     },
-    /// Older releases close the stream.
     Backup(BackupRequest),
     /// Move a volume to another node, together with the replicas that use it.
     Move {
@@ -196,7 +194,6 @@ pub enum BackupRequest {
         target: String,
     },
     RecoverCluster(RecoverOrder),
-    /// Older releases close the stream.
     Verify(Box<Verify>),
     /// Serve the files of a repository that this node hosts.
     Files {
@@ -249,13 +246,12 @@ pub enum CopyAct {
     List(CopyState),
     /// Update the copy from content `base` to `next` with the differences that follow.
     Update { base: String, next: CopyState },
-    /// Note that the originals of the copies with these marks were still unchanged at this time. Only a node whose
-    /// listing has offered it gets this request.
+    /// Note that the originals of the copies with these marks were still unchanged at this time.
     Confirm {
         marks: Vec<(VolumeId, String)>,
         at: u64,
     },
-    /// Store what accompanies the copy of a folder or file; it follows. Older releases close the stream.
+    /// Store what accompanies the copy of a folder or file; it follows.
     Attach,
     /// Make the copies active. Each replaces an original of the given generation.
     Take { generations: Vec<(VolumeId, u64)> },

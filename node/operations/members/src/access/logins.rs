@@ -277,7 +277,7 @@ fn admins(engine: &Engine) -> Vec<Destination> {
     admins.map(|(to, _)| to).take(MOST_ASKED).collect()
 }
 
-/// Returns the verdict of the first admin node that understands the question.
+/// Returns the verdict of the first admin node that answers.
 pub async fn ask_admin(
     context: &Members,
     question: Question,
@@ -295,8 +295,7 @@ pub async fn ask_admin(
             }
         }
     }
-    let text =
-        "no admin node of version 0.2 or later answers, and only those record logins and logouts";
+    let text = "no admin node answers, and only those record logins and logouts";
     Err(Failure::new(ErrorCode::PeerUnreachable, text))
 }
 

@@ -30,8 +30,8 @@ pub(super) fn note(dir: &Path, ticket: Option<&Ticket>) {
     }
 }
 
-/// `is_standing` says that no user has just typed the ticket. Earlier releases have noted none, so a standing ticket of
-/// another cluster counts as outdated too.
+/// `is_standing` says that no user has just typed the ticket. The file may lack the first tickets, so a standing
+/// ticket of another cluster counts as outdated too.
 pub fn is_outdated(dir: &Path, given: &Ticket, is_standing: bool) -> bool {
     let present = ticket_of(dir).and_then(|text| text.parse::<Ticket>().ok());
     present.is_some_and(|present| {

@@ -1,4 +1,4 @@
-//! `dunlin tighten`: ends the rights that every node and every operator had in earlier releases.
+//! `dunlin tighten`: ends the rights that every node and every operator has until then.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +12,7 @@ use dunlin_state::model::{BACKUP_TARGETS, DEFAULT_POOL};
 use dunlin_trust::Role;
 
 use super::pools::AT_ONCE;
-use super::{check_releases, some};
+use super::some;
 use crate::Members;
 use crate::access::roles::holders;
 
@@ -28,8 +28,8 @@ async fn describe(context: &Members) -> Answer<RightsChange> {
     }
     let notes = context
         .engine
-        .ask(move |engine| check_releases(engine).map(|()| consequences(engine, &view)))
-        .await??;
+        .ask(move |engine| consequences(engine, &view))
+        .await?;
     Ok(RightsChange {
         changed: true,
         notes,

@@ -8,7 +8,6 @@ use dunlin_api::{ErrorCode, Upgrade, UpgradeFile, op};
 use dunlin_base::streams::{Destination, Stream, StreamRequest};
 use dunlin_base::{Answer, Failure, Upload};
 use dunlin_files::durable;
-use dunlin_state::model::Feature;
 use futures::TryStreamExt;
 use tokio::fs::{self, File};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncSeekExt, AsyncWrite, AsyncWriteExt};
@@ -141,13 +140,7 @@ pub(super) async fn fetch(
     let part = whole.with_extension("part");
     let mut file = append(context, &part).await?;
     let offset = file.metadata().await?.len();
-    let node = from.node;
-    let can_compress = context.engine.ask(move |engine| {
-        engine
-            .register(node)
-            .is_some_and(|of| of.report.supports(Feature::Fleet))
-    });
-    let compressed = !wanted.package && can_compress.await.unwrap_or(false);
+    let compressed = !wanted.package;
     let stream = context
         .streams
         .open(

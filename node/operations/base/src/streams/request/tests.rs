@@ -12,7 +12,7 @@ const ROLES: [&str; 6] = [
     "admin",
 ];
 
-/// Every request as 0.1 sends it, with the weakest of `ROLES` that may send it to another node, and to itself.
+/// Every request as it is encoded, with the weakest of `ROLES` that may send it to another node, and to itself.
 #[rustfmt::skip]
 fn requests() -> Vec<(Value, &'static str, &'static str)> {
     let slot = SlotId { service: "shop/web".parse().unwrap(), slot: dunlin_state::model::Slot::Replica(0) };
