@@ -104,7 +104,7 @@ impl Drop for Lock {
 
 enum Attempt {
     Held(Lock),
-    /// No lock is in the way, but the target stores none: it is read-only, full, or a node of an older release.
+    /// No lock is in the way, but the target stores none: it is read-only or full.
     Refused,
     /// With the holder, if its lock could be read.
     Busy(Option<Holder>),

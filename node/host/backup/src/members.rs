@@ -46,7 +46,7 @@ impl Repository {
         Ok(format!("{MEMBER_KEY}{}", BASE64URL_NOPAD.encode(&key)))
     }
 
-    /// Whether a release that withholds the passphrase from members has created the repository.
+    /// Whether members never got the passphrase: the repository was created with a marked key.
     pub fn is_marked(&self) -> bool {
         let key = self.open.key();
         key.mac.k == mark(&key)

@@ -34,7 +34,7 @@ impl Repository {
     }
 
     /// Forgets these backups, given by short or full ids. Unless the repository is in use, it then frees the data that has
-    /// been unused for a day. The delay protects programs that take no locks, such as older releases.
+    /// been unused for a day. The delay protects programs that take no locks.
     ///
     /// # Errors
     /// When the repository cannot be read or written, or damage hides which data is unused.

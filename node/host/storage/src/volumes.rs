@@ -8,6 +8,7 @@ mod edits;
 mod enclosure;
 mod fault;
 mod gaps;
+mod migration;
 mod of_host;
 #[cfg(test)]
 mod power_cuts;

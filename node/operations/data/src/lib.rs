@@ -8,6 +8,7 @@ pub mod clutter;
 mod copies;
 mod document;
 pub mod files;
+mod migration;
 pub mod moves;
 mod older;
 pub mod operations;

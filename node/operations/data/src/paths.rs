@@ -13,7 +13,7 @@ use dunlin_base::streams::{Stream, StreamRequest, frames};
 use dunlin_base::{Answer, Caller, Failure};
 use dunlin_state::desired::Extent;
 use dunlin_state::model::{
-    Feature, FolderRollback, NodeId, PathComparison, PathOffer, PathSurvey, SentFolder, VolumeId,
+    FolderRollback, NodeId, PathComparison, PathOffer, PathSurvey, SentFolder, VolumeId,
 };
 use dunlin_storage::NewData;
 use futures::future::join_all;
@@ -77,7 +77,7 @@ impl Question {
     }
 }
 
-/// `None` if the node is away, or runs an earlier release.
+/// `None` if the node is away.
 async fn ask<T: DeserializeOwned>(
     server: &Data,
     caller: &Caller,
@@ -87,10 +87,8 @@ async fn ask<T: DeserializeOwned>(
 ) -> Answer<Option<T>> {
     question.check(server, caller, namespace)?;
     let to = server.engine.ask(move |engine| {
-        let is_able = engine
-            .register(node)
-            .is_some_and(|known| known.report.supports(Feature::Paths));
-        (is_able && engine.health(node).holds_claims()).then(|| place(engine, node, &node.short()))
+        let is_known = engine.register(node).is_some();
+        (is_known && engine.health(node).holds_claims()).then(|| place(engine, node, &node.short()))
     });
     let Some(to) = to.await? else { return Ok(None) };
     let limit = match question {

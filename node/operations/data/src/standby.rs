@@ -25,6 +25,7 @@ use dunlin_core::data::promote::locally;
 use dunlin_core::data::switch::Content;
 use dunlin_core::engine::Engine;
 use dunlin_core::io::{Expected, VolumeEvent};
+use dunlin_state::model::previous_release::CopyAbilities;
 use dunlin_state::model::{HeldVolume, NodeId, Slot, SlotId, VolumeId, VolumeKind};
 use dunlin_storage::archive::{PieceReader, PieceWriter, discard, pieces, put_in_place, set_aside};
 use dunlin_storage::transfer::{CopyError, CopyState, InUse};
@@ -258,14 +259,11 @@ async fn list(
     let as_given = given.filter(|held| is_unchanged && to_sender(held));
     let as_given = as_given.map(|held| held.generation);
     // The state says whether the copy is consistent, which determines how it may be updated.
-    let renames = true;
     let state = server.copies.state(&order.volume).map(|state| {
         serde_json::to_vec(&Listed {
             state,
-            renames,
             as_given,
-            is_exact: true,
-            confirms: true,
+            abilities: CopyAbilities::default(),
         })
     });
     let state = state

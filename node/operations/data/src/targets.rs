@@ -129,7 +129,7 @@ impl Target {
         Ok(Self { name, ..read })
     }
 
-    /// `None` if release 0.1.0 has added the target: every member then has the passphrase.
+    /// `None` if the target's secret has the passphrase itself: every member then knows it.
     pub(crate) fn recovery_key(
         &self,
         vault: &SecretVault,

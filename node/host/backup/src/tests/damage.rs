@@ -153,7 +153,7 @@ fn a_failed_restore_names_the_damaged_files() {
         .expect("the new backup has healed the old one");
 }
 
-/// An older release prunes without a lock, and may mark the data of a backup in progress.
+/// A program that prunes without a lock may mark the data of a backup in progress.
 #[test]
 fn data_that_is_marked_for_deletion_is_restored() {
     let lab = Lab::new();

@@ -1,10 +1,9 @@
 //! Keeps the data of removed volumes for a while, because users notice mistaken deletions late.
 //!
-//! Each copy is a directory `GENERATION-TIME`. Its record is beside it in a `.json` file, which release 0.1.0 did not
-//! write, and may outlive it.
+//! Each copy is a directory `GENERATION-TIME`. Its record is beside it in a `.json` file, which may be missing, and may
+//! outlive it.
 //!
-//! An older copy that was set aside is `older-GENERATION-TIME`. It must never expire, and releases up to 0.4.0, which
-//! delete everything that they list after a day, skip that name.
+//! An older copy that was set aside is `older-GENERATION-TIME`. It never expires.
 
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder};

@@ -71,8 +71,8 @@ impl Entry {
 const DIRECTORY: u8 = 1;
 const FILE: u8 = 2;
 const LINK: u8 = 3;
-/// A file with its stamp, which is stored on this node and never sent. Release 0.4.0 wrote 4 for stamps that can hide
-/// a write through a memory mapping, so its lists are refused and their files read.
+/// A file with its stamp, which is stored on this node and never sent. The kind 4 must stay unknown: stored lists
+/// that have it can hide a write through a memory mapping, so they are refused and their files read.
 const STAMPED: u8 = 5;
 const END: u8 = 0;
 

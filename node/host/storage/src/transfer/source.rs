@@ -139,13 +139,9 @@ impl Source {
     }
 
     /// Sets whether files that were renamed since the last scan are just renamed in the copy. The copy's node must
-    /// support that, and must apply the differences only once.
+    /// apply the differences only once.
     pub fn set_renames(&mut self, renames: bool) {
         self.options.renames = renames;
-    }
-
-    pub fn set_for_older(&mut self, is_for_older: bool) {
-        self.options.is_for_older = is_for_older;
     }
 
     /// Whether the copy has to be listed first.

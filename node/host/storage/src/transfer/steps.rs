@@ -31,7 +31,7 @@ pub(super) enum Step {
     Remove(CString),
     /// Creates a named pipe.
     Pipe(CString, Attributes),
-    /// Rename a file within its directory. Earlier releases do not know this step, and it is not idempotent.
+    /// Rename a file within its directory. This step is not idempotent.
     Rename {
         from: CString,
         to: CString,

@@ -410,7 +410,7 @@ fn the_copies_of_a_set_change_together_or_not_at_all() {
 }
 
 #[test]
-fn pipes_and_privileged_attributes_travel_unless_the_receiver_is_older() {
+fn pipes_and_privileged_attributes_travel() {
     let mut lab = Lab::new();
     rustix::fs::mkfifoat(rustix::fs::CWD, lab.at("pipe"), rustix::fs::Mode::RWXU).unwrap();
     fs::write(lab.at("shared"), "one").unwrap();
@@ -433,15 +433,7 @@ fn pipes_and_privileged_attributes_travel_unless_the_receiver_is_older() {
         )
     };
 
-    let mut changes = Vec::new();
-    lab.source.set_for_older(true);
-    lab.source.send(true, &mut changes).unwrap();
-    apply(&*changes, lab.to.path()).unwrap();
-    assert_eq!(arrived(), (false, [false; 2]));
-
-    lab.source.set_for_older(false);
-    lab.learn();
-    lab.check("an upgrade of the receiver");
+    lab.check("the first time");
     assert_eq!(arrived(), (true, set));
     lab.learn();
     assert!(lab.source.send(true, io::sink()).unwrap().is_same);
@@ -510,7 +502,7 @@ fn a_fork_is_like_its_source_until_one_of_them_goes_on() {
     assert!(!fork.is_like(&lab.source));
     assert_eq!(changes(&mut fork).len(), sent);
     assert!(fork.is_like(&lab.source));
-    fork.set_for_older(true);
+    fork.set_renames(true);
     assert!(!fork.is_like(&lab.source));
 }
 

@@ -21,7 +21,7 @@ use super::known::{Directory, Entry, KnownFile};
 use super::steps::{Sink, Step, sum_of};
 use super::tracker::Tracker;
 use super::{Sum, sum};
-use crate::archive::{self, Attributes, MAX_DEPTH, names};
+use crate::archive::{Attributes, MAX_DEPTH, names};
 use crate::snapshot::{Evidence, Look, Round, Stamp, Writing};
 
 /// Copying this share of a file's blocks takes little time beside reading all.
@@ -30,8 +30,6 @@ const FEW_DIFFERENCES: usize = 8;
 /// What a source's owner has set.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Options {
-    /// Whether the copy's node is of a release that refuses named pipes, and attributes that archives lack.
-    pub(super) is_for_older: bool,
     pub(super) renames: bool,
     /// The only entry of the directory that is copied.
     pub(super) only: Option<CString>,
@@ -180,7 +178,13 @@ impl<'a> Walk<'a> {
                 at,
                 has_same_names: false,
             });
-        let stat = statx(self.root, c"", AtFlags::EMPTY_PATH, StatxFlags::BASIC_STATS)?;
+        let stat = match statx(self.root, c"", AtFlags::EMPTY_PATH, StatxFlags::BASIC_STATS) {
+            Err(Errno::NOSYS) => {
+                let cause = "the kernel lacks the system call statx of Linux 4.11";
+                return Err(io::Error::new(io::ErrorKind::Unsupported, cause));
+            }
+            stat => stat?,
+        };
         let root = (self.root.try_clone()?.into(), stat);
         let (attributes, differs) = self.directory(root, known, changed, arrival)?;
         // The directory around a single entry is no part of the data.
@@ -191,14 +195,6 @@ impl<'a> Walk<'a> {
             self.out.step(Step::Leave(attributes), &[])?;
         }
         Ok(self.scanned)
-    }
-
-    fn attributes(&self, file: &File) -> io::Result<Attributes> {
-        let mut attributes = Attributes::of(file)?;
-        attributes
-            .extended
-            .retain(|(name, _)| !self.options.is_for_older || archive::is_kept(name));
-        Ok(attributes)
     }
 
     /// The number by which events name an entry, if they cover it.
@@ -238,7 +234,7 @@ impl<'a> Walk<'a> {
         known
             .entries
             .retain(|(_, entry)| !matches!(entry, Entry::Absent));
-        let attributes = self.attributes(&from.into())?;
+        let attributes = Attributes::of(&from.into())?;
         let before = std::mem::replace(&mut known.attributes, sum_of(&attributes));
         Ok((attributes, before != known.attributes))
     }
@@ -364,7 +360,7 @@ impl<'a> Walk<'a> {
                 Err(Errno::INVAL) => return Err(Errno::NOENT.into()),
                 target => Found::Link(target?, stat),
             },
-            (FileType::Fifo, _) if !self.options.is_for_older => Found::Pipe(stat),
+            (FileType::Fifo, _) => Found::Pipe(stat),
             _ => Found::Nothing,
         })
     }
@@ -444,7 +440,7 @@ impl<'a> Walk<'a> {
                 };
                 self.link((name, &stat), (sum, step), &before)?
             }
-            // Lists have a pipe as a link, so that all releases read them.
+            // Lists have a pipe as a link.
             (Found::Pipe(stat), before) => {
                 let attributes = basic_attributes(&stat);
                 let found = (sum_of(&attributes), Step::Pipe(name.into(), attributes));
@@ -488,7 +484,7 @@ impl<'a> Walk<'a> {
             true => self.out.step(opening, &[])?,
             false => self.out.opening = Some(opening),
         }
-        let attributes = self.attributes(file)?;
+        let attributes = Attributes::of(file)?;
         let is_settled = self.scanned.look.is_settled(&stamp);
         let mut found = KnownFile {
             stamp: Some((stamp, is_settled)),

@@ -17,16 +17,13 @@ use dunlin_workloads::Workload;
 
 use super::enclosure::check_no_link;
 use super::replace::{self, Phase, Replacement, crash_point};
-use super::{PathError, VolumeRoot, make};
+use super::{PathError, VolumeRoot, make, migration};
 use crate::archive::{discard, kept, kept_path, put_in_place, scratch};
 use crate::snapshot::disk_usage;
 use crate::transfer::folder::{Folder, resolve};
 
 /// The record of a replacement that has not ended.
 const REPLACEMENT: &str = "replacement";
-
-/// Where release 0.4.0 has noted that data was on its way to its path.
-const NEXT: &str = ".publishing";
 
 /// Replicas that share a folder start at the same time.
 static TURN: Mutex<()> = Mutex::new(());
@@ -251,7 +248,6 @@ impl VolumeRoot {
         if self.is_at(volume, path) {
             return Ok(aside);
         }
-        let next = self.0.join(NEXT).join(volume.to_string());
         match data_in(&place, volume)? {
             Some(data) if takes_what_is_there(&data, layout) => {}
             Some(data) => {
@@ -268,11 +264,11 @@ impl VolumeRoot {
                 self.link(&place, path)?;
                 return self.finish(volume);
             }
-            None if next.is_symlink() && fs::exists(path)? => {}
+            None if migration::awaits_link(&self.0, volume, path)? => {}
             None => return Ok(None),
         }
         self.link(&place, path)?;
-        discard(&next)?;
+        migration::note_linked(&self.0, volume)?;
         Ok(None)
     }
 

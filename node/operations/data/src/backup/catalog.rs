@@ -16,7 +16,6 @@ use super::relay::{self, Request};
 use crate::Data;
 use crate::volume::failed;
 
-/// Release 0.1.0 reads only the alphabetically first tag, so no other may sort before this one.
 pub(super) const DUE: &str = "due=";
 pub(super) const CLUSTER: &str = "from=";
 pub(super) const LINEAGE: &str = "lineage=";
@@ -123,7 +122,7 @@ impl Listing {
         self
     }
 
-    /// The same for a restore, which must not guess whose data a backup of an earlier release has.
+    /// The same for a restore, which must not guess whose data a backup has if it names no node.
     pub(crate) fn only_of_node(mut self, name: &str) -> Self {
         self.backups.retain(|backup| backup.node.is_some());
         self.of_node(name)

@@ -3,7 +3,6 @@
 //! The journal records each `after` that is owed, so that the next daemon runs it. The record names no command: the rights of
 //! its author are checked against the replica that runs then.
 
-use std::fs;
 use std::time::Duration;
 
 use dunlin_api::ErrorBody;
@@ -20,10 +19,8 @@ use tokio::io::AsyncWrite;
 
 use super::{COMMAND, patiently, record};
 use crate::volume::{failed, unanswered};
-use crate::{Data, copies};
+use crate::{Data, copies, migration};
 
-/// The folder in which release 0.3 has kept these records.
-const FORMER: &str = "backup-commands";
 /// Interval between looks for the replica that an earlier daemon owes a command.
 const LOOK: Duration = Duration::from_secs(1);
 
@@ -161,24 +158,7 @@ async fn catch_up(server: &Data, volume: &VolumeId) -> bool {
 
 /// Runs the commands that an earlier daemon owes, each as soon as its replica runs.
 pub(super) async fn resume(server: &Data) {
-    for file in fs::read_dir(server.info.data_dir.join(FORMER))
-        .into_iter()
-        .flatten()
-        .flatten()
-    {
-        let owed = fs::read(file.path())
-            .ok()
-            .and_then(|bytes| serde_json::from_slice::<Owed>(&bytes).ok());
-        if let Some(owed) = owed
-            && Entry::new(server)
-                .save(&Caller::member(), &owed)
-                .await
-                .is_ok()
-        {
-            // A record that stays only repeats the command.
-            let _left = fs::remove_file(file.path());
-        }
-    }
+    migration::journal_owed_commands::<Owed>(server).await;
     let volumes = Vec::from_iter(
         left(server, |_: &Owed| true)
             .into_iter()

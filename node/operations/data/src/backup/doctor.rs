@@ -62,7 +62,7 @@ pub async fn checks(context: &Context) -> Vec<Check> {
 
 fn of_target(engine: &Engine, target: &Target) -> Option<Check> {
     let name = &target.name;
-    let rekey = format!("`dunlin backup target rekey {name}`, once all nodes are upgraded");
+    let rekey = format!("`dunlin backup target rekey {name}`");
     let (fault, fix) = match target.fault(engine) {
         Some(fault) => (
             fault,

@@ -259,7 +259,7 @@ impl Run<'_> {
         floating: &dyn Addresses,
     ) -> Result<(), ErrorBody> {
         let Some(records) = records else {
-            self.report.notes.push("the saved state is of an earlier release, without users, tokens, roles, labels of nodes and floating addresses; add them again".to_owned());
+            self.report.notes.push("the saved state brings back no users, tokens, roles, labels of nodes or floating addresses; add them again".to_owned());
             return Ok(());
         };
         let plan = self.server.engine.ask(move |engine| {

@@ -233,8 +233,7 @@ pub(super) async fn fetch(
     path: &str,
     with_parents: bool,
 ) -> Result<(Scratch, Restored), ErrorBody> {
-    // Older nodes send only the short id.
-    let id = (&backup.full_id).max(&backup.id).clone();
+    let id = backup.full_id.clone();
     let (root, path) = (server.volumes.root().to_owned(), path.to_owned());
     if relay::is_needed(server, &backup.target) {
         let (link, _open) = relay::open(

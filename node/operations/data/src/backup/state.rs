@@ -55,7 +55,7 @@ const KEEP: KeepBackups = KeepBackups {
     yearly: None,
 };
 
-/// The saved file. Release 0.1.0 wrote only `state`.
+/// The saved file. It may have nothing but `state`.
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct Document {
     /// It is parsed on its own, because `flatten` changes how nested values are read.
@@ -68,7 +68,7 @@ pub(super) struct Document {
     /// The address of each backup target.
     #[serde(default)]
     pub(super) targets: BTreeMap<String, String>,
-    /// Releases up to 0.2.0 saved none.
+    /// `None` if the file has none, or is not sealed.
     pub(super) records: Option<Records>,
     #[serde(default)]
     pub(super) finished: FinishedJobs,

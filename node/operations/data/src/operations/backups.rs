@@ -23,7 +23,7 @@ use dunlin_core::data::moves::new_home;
 use dunlin_core::data::promote::check_no_newer_standby;
 use dunlin_core::engine::Engine;
 use dunlin_core::liveness::NodeHealth;
-use dunlin_state::model::{Feature, VolumeId};
+use dunlin_state::model::VolumeId;
 use tokio::time::timeout;
 
 pub use self::guard::{check_deploy, check_start};
@@ -364,9 +364,6 @@ async fn choose(
             })
             .await??;
     }
-    if set.len() > 1 {
-        check_upgraded(context, to, "restore several volumes in one step").await?;
-    }
     Ok(set)
 }
 
@@ -403,7 +400,6 @@ pub async fn verify(context: &Data, call: Upload<op::VerifyBackup>) -> Answer<By
         place(engine, home.map_or(engine.me().node, |home| home.node), "")
     });
     let to = to.await?;
-    check_upgraded(context, &to, "verify backups").await?;
     if !command.is_empty() {
         caller.require(dunlin_api::Verb::Exec)?;
     }
@@ -431,25 +427,6 @@ fn split(mut set: Vec<Backup>) -> (Backup, Vec<Backup>) {
         (other.with, other.project, other.before_update) = Default::default();
     }
     (first, set)
-}
-
-async fn check_upgraded(context: &Data, to: &Destination, act: &str) -> Answer<()> {
-    let node = to.node;
-    let is_older = context.engine.ask(move |engine| {
-        engine
-            .register(node)
-            .is_some_and(|known| !known.report.supports(Feature::BackupSets))
-    });
-    match is_older.await? {
-        true => Err(Failure::new(
-            ErrorCode::Refused,
-            format!(
-                "{} runs release 0.1.0, which cannot {act}: upgrade it",
-                to.name
-            ),
-        )),
-        false => Ok(()),
-    }
 }
 
 /// The node that gets the data: the named node, else the node that has the volume, else this node.

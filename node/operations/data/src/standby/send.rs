@@ -24,7 +24,7 @@ use tokio::io::{ReadHalf, WriteHalf};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
-use self::listings::{Listing, Listings, Remote};
+use self::listings::{Listing, Listings};
 pub(super) use self::scan::Order;
 use self::wire::{answer, next};
 use super::turns::Turns;
@@ -225,22 +225,17 @@ impl Sender {
         let mut source = source.map_err(|error| failed(&error))?;
         let listed = listed.ok_or_else(|| failed(&"the other node does not describe its copy"))?;
         let Listed {
-            state,
-            renames,
-            as_given,
-            is_exact,
-            confirms,
+            state, as_given, ..
         } = listed;
-        source.set_for_older(!is_exact);
         if as_given.is_some_and(|given| given.checked_add(1) == Some(held.generation)) {
             source.set_arrived(held.since);
         }
         // An update of a consistent copy may be replayed after a crash, so it must not use renames.
-        source.set_renames(renames && state.at.is_none());
+        source.set_renames(state.at.is_none());
         Ok(Listing {
             volume: volume.clone(),
             source,
-            copies: [(to.node, Remote { state, confirms })].into(),
+            copies: [(to.node, state)].into(),
         })
     }
 

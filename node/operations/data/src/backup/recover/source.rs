@@ -36,7 +36,7 @@ pub(super) fn describe(state: &DataCopy, own: &str) -> String {
 
 fn cluster(copy: &DataCopy) -> String {
     copy.cluster.as_ref().map_or_else(
-        || "a cluster of release 0.1.0".to_owned(),
+        || "an unnamed cluster".to_owned(),
         |id| format!("cluster {id}"),
     )
 }

@@ -12,10 +12,9 @@ use dunlin_api::{
 };
 use dunlin_backup::{Access, Address, Fault, Repository, new_passphrase};
 use dunlin_base::{Answer, Call, Caller, Failure, nodes};
-use dunlin_core::engine::Engine;
 use dunlin_core::services::backups::{ADDED_LABEL, REPLACED_LABEL, UNCONFIRMED_LABEL};
 use dunlin_state::desired::{Command, Leftovers};
-use dunlin_state::model::{BACKUP_TARGETS, Feature, ItemKind, NodeId};
+use dunlin_state::model::{BACKUP_TARGETS, ItemKind, NodeId};
 
 use super::save_state;
 use crate::Data;
@@ -94,7 +93,6 @@ pub async fn add(context: &Data, call: Call<op::AddBackupTarget>) -> Answer<Back
         ));
     }
     let mut target = Target::new(&name, &address, node, access);
-    let has_older = context.engine.ask(older_node).await?.is_some();
     let opened = context.backups.try_run(
         &target,
         false,
@@ -103,14 +101,9 @@ pub async fn add(context: &Data, call: Call<op::AddBackupTarget>) -> Answer<Back
         } else {
             Repository::create
         },
-        move |open| {
-            let key = open.member_key()?;
-            if has_older {
-                // Older nodes take the key for a passphrase.
-                open.add_passphrase(&key)?;
-            }
+        |open| {
             Ok((
-                key,
+                open.member_key()?,
                 open.is_marked(),
                 open.backups()?.len(),
                 !open.round_trip()?,
@@ -224,18 +217,6 @@ pub async fn schedule(context: &Data, call: Call<op::ScheduleBackups>) -> Answer
         if !context.backups.names().await?.contains(target) {
             return Err(Failure(unknown(target)));
         }
-        if let Some(node) = context
-            .engine
-            .ask(|engine| engine.node_without(Feature::ProjectData))
-            .await?
-        {
-            return Err(Failure::new(
-                ErrorCode::Refused,
-                format!(
-                    "{node} runs an earlier release, which would ignore this schedule: upgrade it first"
-                ),
-            ));
-        }
     }
     if default_policy(context).await? == policy {
         return Ok(ChangeResponse { changed: false });
@@ -263,14 +244,6 @@ async fn default_policy(context: &Data) -> Answer<Option<BackupPolicy>> {
 pub async fn rekey(context: &Data, call: Call<op::RekeyBackupTarget>) -> Answer<BackupTargetAdded> {
     let mut target = context.backups.target(&call.target).map_err(Failure)?;
     may_store(context, &target.name).await?;
-    if let Some(node) = context.engine.ask(older_node).await? {
-        let text = format!(
-            "{node} runs release 0.1.0, which would save the new passphrase where every node can read it"
-        );
-        return Err(Failure(
-            ErrorBody::new(ErrorCode::Refused, text).with_hint("upgrade or remove it first"),
-        ));
-    }
     let passphrase = format!(
         "{REKEYED}{}",
         new_passphrase().map_err(|error| internal(&error))?
@@ -333,11 +306,6 @@ pub async fn replace(
         return Err(super::bad(
             "these are the present credentials, with which a removed host could delete the new repository; make new ones at the storage",
         ));
-    }
-    if let Some(node) = context.engine.ask(older_node).await? {
-        return Err(super::bad(format!(
-            "{node} runs release 0.1.0; upgrade or remove it first"
-        )));
     }
     let passphrase = format!(
         "{REKEYED}{}",
@@ -402,11 +370,6 @@ enum Storing<'a> {
     Confirmed,
     /// With the address and passphrase of the earlier one.
     OtherRepository(&'a str, &'a str),
-}
-
-/// The name of a member that runs release 0.1.0.
-fn older_node(engine: &Engine) -> Option<String> {
-    engine.node_without(Feature::BackupSets)
 }
 
 /// Stores the target for every member, and its passphrase for the nodes that may read all secrets.

@@ -11,7 +11,7 @@ use dunlin_base::{Answer, Caller, Failure};
 use dunlin_core::data::backups::volumes_of;
 use dunlin_core::data::history;
 use dunlin_core::engine::Engine;
-use dunlin_state::model::{Feature, ProjectKey, VolumeId};
+use dunlin_state::model::{ProjectKey, VolumeId};
 use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 
@@ -66,13 +66,7 @@ async fn save(context: &Data, project: &ProjectKey, caller: &Caller) -> Answer<(
         let revisions = Vec::from_iter(own.map(|(_, service)| short(&service.revision)));
         let located = volumes_of(engine, &asked).into_iter().map(|volume| {
             let to = source(engine, &volume, &VolumeTarget::default())?;
-            match engine
-                .register(to.node)
-                .is_some_and(|known| known.report.supports(Feature::ProjectData))
-            {
-                true => Ok((volume, to)),
-                false => Err(bad(format!("{} runs an earlier release", to.name))),
-            }
+            Ok((volume, to))
         });
         located
             .collect::<Answer<Vec<_>>>()

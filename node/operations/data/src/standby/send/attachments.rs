@@ -5,12 +5,12 @@ use std::sync::{MutexGuard, PoisonError};
 
 use dunlin_api::ErrorBody;
 use dunlin_base::streams::{CopyAct, Destination};
-use dunlin_state::model::{Feature, NodeId, VolumeId};
+use dunlin_state::model::{NodeId, VolumeId};
 
 use super::Sender;
 use super::wire::answer;
 use crate::document;
-use crate::volume::{blocking, unanswered};
+use crate::volume::blocking;
 
 impl Sender {
     pub(super) fn attached(&self) -> MutexGuard<'_, BTreeMap<(VolumeId, NodeId), blake3::Hash>> {
@@ -33,17 +33,8 @@ impl Sender {
                 || !volumes.contains(&copy.0)
                 || self.transfers.listings.state(&copy.0, node).is_some()
         });
-        let is_able = self
-            .engine
-            .ask(move |engine| {
-                engine
-                    .register(node)
-                    .is_some_and(|known| known.report.supports(Feature::Paths))
-            })
-            .await
-            .map_err(unanswered)?;
         for volume in volumes {
-            if is_able && volume.kind().is_host_volume() {
+            if volume.kind().is_host_volume() {
                 let (root, asked) = (self.volumes.clone(), volume.clone());
                 let text = blocking("its records cannot be read", move || {
                     Ok(serde_json::to_vec(&root.attachment(&asked)?)?)

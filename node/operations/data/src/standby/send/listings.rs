@@ -16,23 +16,16 @@ const STORE_EVERY_MS: u64 = 300_000;
 pub(super) struct Listing {
     pub(super) volume: VolumeId,
     pub(super) source: Source,
-    /// The nodes that have this content, or are getting it.
-    pub(super) copies: BTreeMap<NodeId, Remote>,
+    /// The nodes that have this content, or are getting it. A node refuses an update unless its copy has the
+    /// state's mark, so a listing that it never got does no harm.
+    pub(super) copies: BTreeMap<NodeId, CopyState>,
 }
 
 impl Listing {
     /// Whether the copies are consistent, and must stay so.
     pub(super) fn is_whole(&self) -> bool {
-        self.copies.values().all(|copy| copy.state.at.is_some())
+        self.copies.values().all(|copy| copy.at.is_some())
     }
-}
-
-#[derive(Debug, Clone)]
-pub(super) struct Remote {
-    /// The node refuses an update unless its copy has this mark, so a listing that it never got does no harm.
-    pub(super) state: CopyState,
-    /// See [`super::Listed::confirms`].
-    pub(super) confirms: bool,
 }
 
 #[derive(Default)]
@@ -46,7 +39,7 @@ impl Listings {
     pub(super) fn state(&self, volume: &VolumeId, node: NodeId) -> Option<CopyState> {
         let all = self.lock();
         let mut own = all.iter().filter(|listing| listing.volume == *volume);
-        own.find_map(|listing| Some(listing.copies.get(&node)?.state.clone()))
+        own.find_map(|listing| listing.copies.get(&node).cloned())
     }
 
     /// Takes the listings of these nodes' copies. Other nodes that have shared one keep its present content.
@@ -110,13 +103,13 @@ pub(super) fn marks_to_confirm(
 ) -> Option<Vec<(VolumeId, String)>> {
     let (mut marks, mut moment) = (Vec::new(), None);
     for Listing { volume, copies, .. } in listings {
-        let Some(Remote { state, confirms }) = copies.get(&node) else {
+        let Some(state) = copies.get(&node) else {
             continue;
         };
         let (stored, next) = (state.at?, next.get(volume)?);
         let is_current =
             *moment.get_or_insert(stored) == stored && next.at?.abs_diff(stored) < STORE_EVERY_MS;
-        (*confirms && is_current && state.has_origin_of(next)).then_some(())?;
+        (is_current && state.has_origin_of(next)).then_some(())?;
         marks.push((volume.clone(), state.mark.clone()));
     }
     Some(marks)

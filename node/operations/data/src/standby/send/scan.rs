@@ -219,7 +219,7 @@ impl Sender {
         let (delivery, copy) = delivery
             .zip(copies.values_mut().next())
             .ok_or_else(|| failed("the copy is shared"))?;
-        let base = std::mem::replace(&mut copy.state, next.clone()).mark;
+        let base = std::mem::replace(copy, next.clone()).mark;
         let stream = self
             .open(delivery.to, &volume, CopyAct::Update { base, next })
             .await?;
@@ -284,7 +284,7 @@ impl Sender {
             for delivery in &mut updated {
                 if let Some(copy) = listing.copies.get_mut(&delivery.to.node) {
                     let next = next[volume].clone();
-                    let base = std::mem::replace(&mut copy.state, next.clone()).mark;
+                    let base = std::mem::replace(copy, next.clone()).mark;
                     let (act, spool) = (CopyAct::Update { base, next }, Arc::clone(&spool));
                     delivery.requests.push((volume.clone(), act, Some(spool)));
                 }
