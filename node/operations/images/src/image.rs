@@ -21,7 +21,7 @@ use dunlin_runtime::{
     BorrowedImage, ImageDescription, ImageNotLent, ImagePeers, ImagePiles, LentImage,
     RegistryAccess, SharedImage,
 };
-use dunlin_state::model::{Facts, Feature, NodeId, NodeRegister, ServiceSpec, SlotId};
+use dunlin_state::model::{Facts, NodeId, NodeRegister, ServiceSpec, SlotId};
 use futures::StreamExt as _;
 use futures::future::{BoxFuture, FutureExt as _};
 use futures::stream::{self, BoxStream};
@@ -536,7 +536,6 @@ pub(crate) fn lenders(engine: &Engine) -> impl Iterator<Item = &Arc<NodeRegister
     engine.observed().filter(move |register| {
         let facts = &register.report.facts;
         register.node != me
-            && register.report.supports(Feature::SharedImages)
             && (!register.report.is_leaf() || engine.is_peer(register.node))
             && facts.engine.is_some()
             && engine.health(register.node) == NodeHealth::Alive

@@ -11,7 +11,7 @@ use dunlin_base::{Answer, ByteStream, Call, Caller, Failure, Upload};
 use dunlin_core::engine::Engine;
 use dunlin_core::images::tags::pushed;
 use dunlin_runtime::{FoundImage, LoginVerdict as Verdict, LookAtImage, RuntimesHandle};
-use dunlin_state::model::{Feature, ImageRef};
+use dunlin_state::model::ImageRef;
 use futures::{FutureExt as _, StreamExt as _, stream};
 
 use crate::image::may_be_elsewhere;
@@ -49,9 +49,9 @@ pub async fn look_up_all(
     let known = context.engine.ask(move |engine| {
         let pushed = asked.iter().map(|asked| pushed(engine, &own, &asked.image));
         let pushed = pushed.collect::<Vec<_>>();
-        (all_find_by_content(engine), are_alike(engine), pushed)
+        (are_alike(engine), pushed)
     });
-    let (by_content, are_alike, pushed) = known.await?;
+    let (are_alike, pushed) = known.await?;
     let runtimes = &context.runtimes;
     let questions = stream::iter(questions.into_iter().zip(pushed));
     let answers = questions.map(async |(question, pushed)| {
@@ -61,19 +61,19 @@ pub async fn look_up_all(
         {
             return answer;
         }
-        let found = match pushed.filter(|_| by_content) {
-            Some(content) if question.look != ImageLook::RegistryFirst => here(content),
+        let found = match pushed {
+            Some(content) if question.look != ImageLook::RegistryFirst => FoundImage::Here(content),
             pushed => {
                 let found = look_up(runtimes, namespace, &question).await;
-                let is_found = matches!(found, FoundImage::Registry(_) | FoundImage::Here { .. });
+                let is_found = matches!(found, FoundImage::Registry(_) | FoundImage::Here(_));
                 let pushed = pushed.filter(|_| !is_found);
-                pushed.map_or(found, here)
+                pushed.map_or(found, FoundImage::Here)
             }
         };
         let absent = matches!(found, FoundImage::Absent(_))
             && !may_be_elsewhere(&context.streams, &context.engine, &question.image).await;
         let known = question.known;
-        let mut answer = answer(question.image, found, by_content);
+        let mut answer = answer(question.image, found);
         answer.absent = absent;
         // If the service already has this digest, its architectures are known too.
         if let Some(digest) = answer.digest.as_ref().filter(|_| !are_alike)
@@ -87,27 +87,12 @@ pub async fn look_up_all(
     Ok(answers.buffered(AT_ONCE).collect().await)
 }
 
-fn here(content: String) -> FoundImage {
-    FoundImage::Here {
-        id: String::new(),
-        content,
-    }
-}
-
 /// Whether all nodes that run containers have the same architecture.
 fn are_alike(engine: &Engine) -> bool {
     let facts = engine.observed().map(|register| &register.report.facts);
     let mut archs = facts.filter(|facts| facts.engine.is_some());
     let first = archs.next().map(|facts| &facts.arch);
     archs.all(|facts| Some(&facts.arch) == first)
-}
-
-/// Whether all nodes find images by content digest. Older releases use their container engine's image ids.
-fn all_find_by_content(engine: &Engine) -> bool {
-    let mut reports = engine.observed().map(|register| &register.report);
-    reports.all(|report| {
-        report.supports(Feature::ImagesByContent) || !report.supports(Feature::SharedImages)
-    })
 }
 
 async fn look_up(
@@ -124,7 +109,7 @@ async fn look_up(
     runtimes.look_up_image(image, namespace, look).await
 }
 
-fn answer(image: String, found: FoundImage, by_content: bool) -> ImageContent {
+fn answer(image: String, found: FoundImage) -> ImageContent {
     let answer = ImageContent {
         image,
         ..ImageContent::default()
@@ -134,14 +119,11 @@ fn answer(image: String, found: FoundImage, by_content: bool) -> ImageContent {
             digest: Some(digest),
             ..answer
         },
-        FoundImage::Here { id, content } => {
-            let name = if by_content { content } else { id };
-            ImageContent {
-                digest: Some(format!("{}{name}", ImageRef::LOCAL)),
-                local: true,
-                ..answer
-            }
-        }
+        FoundImage::Here(content) => ImageContent {
+            digest: Some(format!("{}{content}", ImageRef::LOCAL)),
+            local: true,
+            ..answer
+        },
         FoundImage::Absent(reason) | FoundImage::Unknown(reason) => ImageContent {
             reason: Some(reason),
             ..answer

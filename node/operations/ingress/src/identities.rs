@@ -376,10 +376,7 @@ async fn obtain(
             Err(reason) => failure = failure.or(Some(reason)),
         }
     }
-    let none = || {
-        "no admin's node has published an authority; one must be up, and run this release"
-            .to_owned()
-    };
+    let none = || "no admin's node has published an authority; one must be up".to_owned();
     (service, Err(failure.unwrap_or_else(none)))
 }
 

@@ -245,7 +245,7 @@ async fn an_image_comes_from_other_nodes_while_its_registry_is_down() {
     let found = lab
         .handle
         .look_up_image((&id, None), "shop", LookAtImage::Here);
-    let FoundImage::Here { content, .. } = found.await else {
+    let FoundImage::Here(content) = found.await else {
         panic!("it is named by its id");
     };
     let others = Arc::new(Others {
@@ -343,10 +343,9 @@ async fn an_image_of_no_registry_is_found_by_what_it_holds() {
     let found = lab
         .handle
         .look_up_image((image, None), "shop", LookAtImage::Here);
-    let FoundImage::Here { id: found, content } = found.await else {
+    let FoundImage::Here(content) = found.await else {
         panic!("no registry has it");
     };
-    assert_eq!(found, id);
     docker(&["tag", IMAGE, image]);
 
     let mut spec = container("exec sleep 60");

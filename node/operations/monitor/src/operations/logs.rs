@@ -46,7 +46,6 @@ pub struct PeerQuery {
     attempt: Option<(u64, u32)>,
     cursor: Option<u64>,
     tail: Option<u32>,
-    /// Older releases ignore this and return all lines.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     grep: Option<String>,
     #[serde(default)]
@@ -59,8 +58,7 @@ pub struct Piece {
     lines: Vec<Line>,
     next: u64,
     eof: bool,
-    /// Whether the read reached the current end of the log. Older releases do not send this.
-    #[serde(default)]
+    /// Whether the read reached the current end of the log.
     at_end: bool,
     /// Time of the read, in milliseconds since the Unix epoch, by the clock that timestamps the lines.
     read_at: u64,
@@ -247,7 +245,6 @@ struct Reader {
     context: Monitor,
     service: ServiceKey,
     asked: Asked,
-    pattern: Option<LogPattern>,
     /// Unsent lines of replicas that no longer exist.
     earlier: VecDeque<LogRecord>,
     positions: BTreeMap<(Slot, NodeId), Position>,
@@ -256,7 +253,7 @@ struct Reader {
 
 impl Reader {
     fn new(context: Monitor, service: ServiceKey, asked: Asked) -> Result<Self, Failure> {
-        let filter = filter(asked.grep.as_deref(), 0).map_err(|reason| {
+        filter(asked.grep.as_deref(), 0).map_err(|reason| {
             let text = format!("cannot search for this: {reason}");
             Failure::new(ErrorCode::BadRequest, text)
         })?;
@@ -267,7 +264,6 @@ impl Reader {
             context,
             service,
             asked,
-            pattern: filter.pattern,
             earlier: VecDeque::new(),
             positions: BTreeMap::new(),
             complained: BTreeSet::new(),
@@ -458,20 +454,14 @@ impl Reader {
             begun: Some(begun),
         };
         // A search continues even if this chunk had no matches.
-        let searches = self.pattern.is_some() || self.asked.since.is_some();
+        let searches = self.asked.grep.is_some() || self.asked.since.is_some();
         let goes_on = match searches {
             true => !piece.at_end && !piece.eof,
             false => !piece.lines.is_empty(),
         };
         let more = advanced && goes_on && !late;
         let wanted = self.asked.since.unwrap_or(0).max(unseen)..=until;
-        // Older releases do not filter the lines.
-        let pattern = self.pattern.as_ref();
-        let matches = |text: &str| pattern.is_none_or(|p| p.is_match(text.as_bytes()));
-        let lines = piece
-            .lines
-            .into_iter()
-            .filter(|l| wanted.contains(&l.at) && matches(&l.text));
+        let lines = piece.lines.into_iter().filter(|l| wanted.contains(&l.at));
         records.extend(lines.map(|l| LogRecord::Line {
             slot: holder.slot,
             node: holder.node,

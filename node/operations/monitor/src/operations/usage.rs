@@ -47,6 +47,5 @@ async fn ask_one(context: &Monitor, to: &Destination) -> Option<InUse> {
     let asked = context
         .streams
         .ask(to.node, to.address, Question::InUse, &(), DEADLINE);
-    // Older releases reject the query as unknown.
     asked.await.ok()?
 }

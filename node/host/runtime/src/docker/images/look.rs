@@ -11,13 +11,8 @@ use super::{Image, Images, with_tag};
 pub enum Found {
     /// The digest in the image's registry.
     Registry(String),
-    /// An image that was built or loaded on this node.
-    Here {
-        /// The engine's id for the image.
-        id: String,
-        /// The image's [content hash](ImageRef::content).
-        content: String,
-    },
+    /// The [content hash](ImageRef::content) of an image that was built or loaded on this node.
+    Here(String),
     /// The image is not on this node, and its registry reports that it does not exist.
     Absent(String),
     Unknown(String),
@@ -130,10 +125,7 @@ fn is_pulled(known: Option<&str>) -> bool {
 
 fn own(image: &Image) -> Found {
     match image.content() {
-        Some(content) => Found::Here {
-            id: image.id().to_owned(),
-            content,
-        },
+        Some(content) => Found::Here(content),
         None => Found::Unknown("the engine does not say what it holds".to_owned()),
     }
 }

@@ -96,7 +96,7 @@ pub(super) fn found(
 fn of_authority(cluster: &str, authority: &Bundle) -> CertificateParams {
     let mut params = CertificateParams::default();
     params.distinguished_name = name(&match (authority.generation, authority.is_local) {
-        // As named by earlier releases.
+        // Stored authorities have these names, so none may change.
         (0, false) => format!("Dunlin cluster {cluster}"),
         (0, true) => format!("Dunlin cluster, local names: {cluster}"),
         (n, false) => format!("Dunlin cluster ({}): {cluster}", n.saturating_add(1)),

@@ -21,16 +21,16 @@ pub(super) const MAX_PEM: usize = 64 * 1024;
 pub(crate) struct Bundle {
     /// PEM: the certificate first, then the chain up to the authority.
     pub(super) chain: String,
-    /// PEM. A non-admin node has an authority's key only if it got it under an older release.
+    /// PEM. Empty for an authority whose key this node does not have.
     pub(super) key: String,
     /// Creation time, in seconds since 1970 by the clock of the node that created it.
     pub(super) made: u64,
     /// The issuer, such as `acme` or `internal`.
     pub(super) by: String,
-    /// The directory of the ACME authority that has issued it. Older releases do not set this.
+    /// The directory of the ACME authority that has issued it, if that is recorded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) directory: Option<String>,
-    /// The number of node removals that its creator knew of. Older releases do not set this.
+    /// The number of node removals that its creator knew of, if that is recorded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) removals: Option<u32>,
     /// For an authority: the nodes that have had its key. `None` means that any member may have had it.

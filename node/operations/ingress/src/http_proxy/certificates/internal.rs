@@ -40,10 +40,8 @@ impl Certificates {
             }
             Reply {
                 bundle,
-                // Report `able` only to admins. A node of an older release would otherwise wait for a key that it never
-                // gets.
                 order: OrderState {
-                    able: may_have_key && is_admin(self.me()),
+                    able: is_admin(self.me()),
                     ..trouble.order
                 },
                 signs,
@@ -82,7 +80,7 @@ impl Certificates {
         let mut order = plan::order(name, membership.admins.iter().copied(), 0);
         let has_key = known.as_ref().is_some_and(|known| !known.key.is_empty());
         if is_admin && !has_key {
-            // Members that run an older release have the authority too.
+            // Other members may still have the key, such as former admins.
             let others = self.members();
             let others = others.filter(|node| !membership.admins.contains(node));
             order.extend(plan::order(name, others, 0));
@@ -248,7 +246,7 @@ fn settled(
         }
     }
     let mut best = best?;
-    // An older release gave the key to every member. Drop it once another node signs for this one.
+    // A node that is no admin's may still have the key. Drop it once another node signs for this one.
     let signs = |reply: &Reply| {
         let theirs = reply.bundle.as_ref();
         reply.signs && theirs.is_some_and(|b| b.key.is_empty() && b.chain == best.chain)
@@ -299,13 +297,13 @@ mod tests {
             let settled = settled((known, is_admin), answers, &membership);
             settled.is_some_and(|authority| !authority.key.is_empty())
         };
-        let new = answer(&authority, false, true);
-        // A node of an older release hands out its key and does not sign for others.
-        let old = answer(&authority, true, false);
+        let signing = answer(&authority, false, true);
+        // A node that takes this one for an admin's hands out the key.
+        let giving = answer(&authority, true, true);
         let promoted = answer(&authority, false, false);
         assert!(has_key(false, &[]) && has_key(false, &[promoted]));
-        assert!(has_key(false, std::slice::from_ref(&old)));
-        assert!(!has_key(false, &[old, new.clone()]));
-        assert!(has_key(true, &[new]));
+        assert!(has_key(false, std::slice::from_ref(&giving)));
+        assert!(!has_key(false, &[giving, signing.clone()]));
+        assert!(has_key(true, &[signing]));
     }
 }

@@ -66,8 +66,8 @@ impl Membership {
         }
     }
 
-    /// Fills in the removal count that older releases did not record, and adds the current admins to an authority's key
-    /// holders. Returns whether the bundle changed.
+    /// Fills in a missing removal count, and adds the current admins to an authority's key holders. Returns
+    /// whether the bundle changed.
     pub(super) fn note(&self, bundle: &mut Bundle) -> bool {
         let is_new = bundle.removals.is_none();
         bundle.removals.get_or_insert(self.removals());
@@ -106,7 +106,7 @@ impl Membership {
             return other;
         };
         if known.chain == other.chain {
-            // Older releases give the key to all members without recording it.
+            // If one record lacks the holders, any member may have had the key.
             known.holders = known.holders.zip(other.holders).map(|(mut all, more)| {
                 all.extend(more);
                 all
@@ -237,11 +237,11 @@ mod tests {
     #[test]
     fn an_authority_that_every_member_had_is_replaced_with_any_of_them() {
         let mut old = bundle("old", 1);
-        // Removals from before this release do not justify making all devices trust a new authority.
+        // Removals from before the first count do not justify making all devices trust a new authority.
         let now = cluster(&[1], &[8, 9]);
         now.note(&mut old);
         assert!(!now.has_lost(&old) && cluster(&[1], &[7, 8, 9]).has_lost(&old));
-        // An admin node of an older release has the key and gives it to all members.
+        // Another node has stored the same authority without its holders.
         let known = authority("old", 1, &[1]);
         assert_eq!(now.better_authority(Some(known), old).holders, None);
     }

@@ -25,7 +25,7 @@ const PAUSES: [u64; 6] = [30, 120, 900, 3_600, 10_800, 21_600];
 pub(super) struct OrderState {
     pub(super) making: bool,
     pub(super) able: bool,
-    /// The authority from which the node orders. Older releases do not name it.
+    /// The authority from which the node orders. `None` if it has none.
     pub(super) directory: Option<String>,
     /// Known consecutive failures, on any node.
     pub(super) failures: u32,

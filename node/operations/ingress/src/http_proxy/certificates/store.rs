@@ -13,7 +13,7 @@ const NAME: &str = "certificates";
 /// Maximum file size: 4,000 certificates of 4 kB.
 const MAX_FILE: u64 = 16 * 1024 * 1024;
 
-/// Ingress string for the file's encryption. Changing it would make the files of earlier releases unreadable.
+/// Context string for the file's encryption. Changing it would make stored files unreadable.
 const ABOUT: &str = "certificates of the front door";
 
 /// Certificates, by the name that they are for.
