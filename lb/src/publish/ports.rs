@@ -329,7 +329,7 @@ impl Ports {
         let led = may_be_led.then(|| self.listen_led(place)).flatten();
         let taken = self.publisher.inherited.remove(&name);
         if let Some((name, listening)) = led {
-            // The listener of an earlier release would block the port.
+            // The previous daemon may have listened without steering, and its listener would block the port.
             let queued = taken.map(bind::queued).unwrap_or_default();
             return Ok(Listened {
                 name,

@@ -50,7 +50,7 @@ pub(crate) enum Answer {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub(super) enum Malformed {
-    #[error("it is of version {0}; upgrade the older node")]
+    #[error("it is of version {0}; run the same release on both nodes")]
     Version(u8),
     #[error("it cannot be read")]
     Garbled,

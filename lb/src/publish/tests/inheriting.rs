@@ -6,7 +6,7 @@ use super::*;
 use crate::publish::steering::Steering;
 
 #[tokio::test]
-async fn a_virtual_address_of_an_earlier_release_frees_its_port_and_loses_no_client() {
+async fn a_virtual_address_that_was_not_steered_frees_its_port_and_loses_no_client() {
     let address: SocketAddr = ([127, 44, 2, 20], free_port().await).into();
     let old = StdTcpListener::bind(address).unwrap();
     let waiting = tokio::spawn(call(address));

@@ -75,6 +75,7 @@ pub(super) mod listening;
 mod log_files;
 mod log_frames;
 mod lost;
+mod migration;
 mod mount_test;
 mod mounted_file;
 mod naming;

@@ -15,13 +15,6 @@ impl RuntimesHandle {
         }
     }
 
-    /// Leads all new calls to the proxy.
-    pub async fn end_translation(&self) {
-        if let Some(docker) = &self.shared.docker {
-            docker.end_translation().await;
-        }
-    }
-
     /// Whether a replica of this node may have connections that bypass the proxy.
     pub fn is_called(&self, slot: &SlotId) -> bool {
         (self.shared.docker.as_ref()).is_some_and(|docker| docker.is_called(slot))

@@ -19,7 +19,7 @@ pub(super) fn choose(
 ) -> Result<Choice, StartError> {
     if spec.has_lost_pod() {
         return Err(StartError::permanent(
-            "a node of an earlier release has changed it, and left out parts of its pod; deploy it again through an upgraded node",
+            "its stored specification lacks parts of its pod; deploy it again",
         ));
     }
     let container = || match (allowed != RuntimeKind::Process, engine_up) {

@@ -15,7 +15,7 @@ use dunlin_workloads::WorkloadId;
 use tokio::io::AsyncWriteExt as _;
 use tokio::process::Command;
 
-use super::Inner;
+use super::{Inner, migration};
 use crate::deadline::Deadline;
 use crate::supervisor::fence::{FENCE, Record};
 use crate::supervisor::freezer::Target;
@@ -51,7 +51,7 @@ impl Fences {
         path.exists().then(|| record.write(path))
     }
 
-    async fn guard(&self, id: &WorkloadId, mut record: Record, container: &str) -> io::Result<()> {
+    async fn guard(&self, id: &WorkloadId, record: Record, container: &str) -> io::Result<()> {
         // A renewal must not depend on the data disk. Only a host without a tmpfs keeps its records there.
         let place = crate::volatile_dir(&self.data_dir).unwrap_or_else(|_| self.data_dir.clone());
         let mut make = DirBuilder::new();
@@ -59,8 +59,6 @@ impl Fences {
             .mode(0o700)
             .create(place.join(RECORDS))?;
         let path = place.join(RECORDS).join(container);
-        let on_disk = self.data_dir.join(RECORDS).join(container);
-        record.on_disk = (on_disk != path).then_some(on_disk);
         record.write(&path)?;
         let (program, words) = self
             .supervisor
@@ -77,10 +75,7 @@ impl Fences {
         let mut input = input.ok_or(io::ErrorKind::BrokenPipe)?;
         let text = [path.as_os_str().as_encoded_bytes(), b"\n"].concat();
         input.write_all(&text).await?;
-        if let Some(old) = record.on_disk.clone() {
-            // The guard of release 0.4.0 exits without its record. Otherwise it would kill at the last deadline there.
-            tokio::task::spawn_blocking(move || old.exists() && std::fs::remove_file(old).is_ok());
-        }
+        migration::end_other_guard(&self.data_dir, container, &path);
         let mut guarded = self.guarded.lock().unwrap_or_else(PoisonError::into_inner);
         guarded.insert(id.slot.clone(), (id.clone(), path, record));
         Ok(())

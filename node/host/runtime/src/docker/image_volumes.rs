@@ -3,8 +3,7 @@
 //!
 //! These volumes belong to the slot, like the anonymous volumes of a specification ([`VolumeMount::anonymous`]), so the
 //! next container gets them whatever its specification is. Like all volumes, they are directories that Dunlin manages.
-//! Volumes that the engine created itself stay in use. They come from an earlier release, or from an engine with a
-//! different file system.
+//! Volumes that the engine created itself stay in use. An engine with a different file system still creates them.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -45,7 +45,7 @@ pub(super) struct Labelled {
     /// The attempt that the container was created for.
     pub(super) made_for: WorkloadId,
     pub(super) revision: String,
-    /// A hash of the creation settings beyond the specification. `None` for containers created by earlier releases.
+    /// A hash of the creation settings beyond the specification. `None` if the container has no such label.
     pub(super) setting: Option<String>,
     /// The container's ports in the engine's notation, in the order of the specification.
     pub(super) ports: Vec<String>,

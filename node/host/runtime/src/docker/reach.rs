@@ -85,7 +85,7 @@ impl Inner {
         };
         let range = range.to_string();
         if rules.lines().any(|line| is_outdated(line, &range)) {
-            // These rules are from a killed daemon that had other addresses, or from an earlier release.
+            // These rules are from a killed daemon that had other addresses or other rules.
             close_firewall().await;
             rules.clear();
         }

@@ -83,10 +83,6 @@ impl DockerRuntime {
             .await;
     }
 
-    pub(crate) async fn end_translation(&self) {
-        self.inner.translation.end().await;
-    }
-
     pub(crate) fn is_called(&self, slot: &SlotId) -> bool {
         self.inner.translation.is_called(slot)
     }

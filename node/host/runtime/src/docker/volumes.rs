@@ -17,7 +17,7 @@ use tracing::debug;
 use super::super::{StartError, bound};
 use super::naming::Owner;
 use super::start::refused;
-use super::{Engine, Inner};
+use super::{Engine, Inner, migration};
 
 pub(super) type Opened = (VolumeId, PathBuf);
 
@@ -100,8 +100,11 @@ impl Inner {
             let mut request = driven_request(&self.owner, &volume, driver);
             let is_per_node =
                 mount.scope == VolumeScope::Replica && matches!(slot.slot, Slot::Node(_));
-            // A plugin may find the data by the volume's name. Earlier releases named the node in it, and that data stays.
-            if driver.is_plugin() && !is_per_node && !exists(engine, &request).await? {
+            // A plugin may find the data by the volume's name. So all nodes use the same one.
+            if driver.is_plugin()
+                && !is_per_node
+                && !migration::keeps_name_of_node(engine, &request).await?
+            {
                 request.name = Some(with_hash(&self.owner.common_volume_name(&volume), driver));
             }
             let name = request.name.clone().unwrap_or_default();
@@ -214,18 +217,6 @@ fn driver<'s>(spec: &'s ServiceSpec, mount: &VolumeMount) -> Option<&'s VolumeDr
 }
 
 /// The engine fails, and does not deny the volume, while the driver that it has recorded for it is down.
-async fn exists(engine: &Engine, request: &VolumeCreateRequest) -> Result<bool, StartError> {
-    let name = request.name.as_deref().unwrap_or_default();
-    match engine.client.inspect_volume(name).await {
-        // A plugin may describe its volume in a form that the client's types lack.
-        Ok(_) | Err(bollard::errors::Error::JsonDataError { .. }) => Ok(true),
-        Err(bollard::errors::Error::DockerResponseServerError {
-            status_code: 404, ..
-        }) => Ok(false),
-        Err(error) => Err(refused("find a volume for", &error)),
-    }
-}
-
 /// The engine never changes an existing volume, so a hash of the driver settings is part of the name.
 fn with_hash(name: &str, driver: &VolumeDriver) -> String {
     let text = serde_json::to_string(driver).unwrap_or_default();

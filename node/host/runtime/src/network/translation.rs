@@ -300,12 +300,4 @@ impl Translation {
             }
         }
     }
-
-    /// Withdraws all rules, for a successor that may not know of them.
-    pub(crate) async fn end(&self) {
-        let callers = self.callers().into_iter().filter(|(_, one)| one.has_table);
-        let loads = callers.map(|(id, caller)| (id, caller, Rules::new()));
-        self.load_all(loads.collect()).await;
-        let _never_made = std::fs::remove_file(&self.mark);
-    }
 }

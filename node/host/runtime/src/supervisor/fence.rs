@@ -8,7 +8,6 @@
 use std::io;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::sync::mpsc;
 use std::thread::sleep;
 use std::time::Duration;
 
@@ -27,9 +26,6 @@ pub(crate) const FENCE: &str = "--fence";
 /// this process never gives up.
 const AGAIN: Duration = Duration::from_millis(200);
 
-/// How long a disk may delay the kill. The voters' promises outlast the deadline by more.
-const DISK_LIMIT: Duration = Duration::from_millis(200);
-
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Record {
     /// The host's boot id. No container survives a reboot.
@@ -38,9 +34,6 @@ pub(crate) struct Record {
     engine: PathBuf,
     container: String,
     dead_by: Deadline,
-    /// Where release 0.4.0 keeps this record. After a downgrade, the daemon extends the lease only there.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) on_disk: Option<PathBuf>,
 }
 
 impl Record {
@@ -50,22 +43,6 @@ impl Record {
             engine,
             container,
             dead_by,
-            on_disk: None,
-        }
-    }
-
-    /// The time until the deadline, which a daemon of release 0.4.0 may have extended.
-    fn left(&self) -> Duration {
-        let left = self.dead_by.left();
-        let Some(path) = self.on_disk.clone().filter(|_| left.is_zero()) else {
-            return left;
-        };
-        let (sender, read) = mpsc::channel();
-        let _detached = std::thread::Builder::new()
-            .spawn(move || sender.send(read_json::<Self>(&path)).is_ok());
-        match read.recv_timeout(DISK_LIMIT) {
-            Ok(Ok(other)) if other.boot == self.boot => other.dead_by.left(),
-            _ => left,
         }
     }
 
@@ -116,10 +93,8 @@ fn guard(path: &Path) {
     let mut is_killed = false;
     let mut last = None;
     // A logout can empty a user's tmpfs. The last deadline holds then.
-    while let Some(mut record) = read_json::<Record>(path).ok().or(last) {
-        // A hung disk would take another thread at each try.
-        record.on_disk.take_if(|_| is_killed);
-        let left = record.left();
+    while let Some(record) = read_json::<Record>(path).ok().or(last) {
+        let left = record.dead_by.left();
         if record.boot != boot_id() || record.dead_by == Deadline::LIFTED {
             break;
         }
@@ -176,21 +151,12 @@ mod tests {
         assert!(!path.exists());
     }
 
+    /// Release 0.5.0 writes such records if the host goes back while this guard runs.
     #[test]
-    fn a_record_on_the_disk_extends_the_lease_unless_the_disk_hangs() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("db");
-        let until = |dead_by| Record::new(PathBuf::new(), "db".to_owned(), dead_by);
-        let record = Record {
-            on_disk: Some(path.clone()),
-            ..until(Deadline(0))
-        };
-        assert!(record.left().is_zero());
-        until(Deadline::after(3_600_000)).write(&path).unwrap();
-        assert!((0..50).any(|_| !record.left().is_zero()));
-        // A FIFO without a writer blocks its reader.
-        std::fs::remove_file(&path).unwrap();
-        rustix::fs::mkfifoat(rustix::fs::CWD, &path, rustix::fs::Mode::RWXU).unwrap();
-        assert!(record.left().is_zero());
+    fn a_record_may_have_further_fields() {
+        let record = Record::new(PathBuf::new(), "db".to_owned(), Deadline::after(100));
+        let mut text = serde_json::json!(record);
+        text["on_disk"] = "/var/lib/dunlin/fences/db".into();
+        assert_eq!(serde_json::from_value::<Record>(text).unwrap(), record);
     }
 }

@@ -101,7 +101,7 @@ impl Translation {
         }
     }
 
-    pub(super) async fn load_all(&self, loads: Vec<(String, Caller, Rules)>) {
+    async fn load_all(&self, loads: Vec<(String, Caller, Rules)>) {
         let mut totals = self.totals.lock().await;
         for (_, caller, _) in &loads {
             tally::collect(caller, &mut totals).await;
