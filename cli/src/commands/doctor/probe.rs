@@ -100,7 +100,7 @@ impl Probe {
         output(&[
             "nft",
             &format!(
-                "{table} {{ chain out {{ type filter hook postrouting priority 0; {rule}; }}; }}"
+                "{table} {{ chain dunlin_out {{ type filter hook postrouting priority 0; {rule}; }}; }}"
             ),
         ])?;
         let to = SocketAddr::from((ANY_CLIENT, DISCARD));

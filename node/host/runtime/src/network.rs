@@ -1,12 +1,17 @@
 //! Programs the kernel's network for containers: routing rules, packet filters, traffic control and devices.
 //!
 //! Nothing here talks to a container engine. The `docker` module reads the containers, and passes them in.
+//!
+//! `nft` reserves new words in new releases, and has no quotes for names. So each name that it gets begins with
+//! `dunlin-` or `dunlin_`. Only sets have a long hexadecimal id instead: a new name would cost them their elements.
 
 pub(crate) mod direct;
 pub(crate) mod flushes;
 pub(crate) mod guard;
 mod interlock;
 pub(crate) mod iptables;
+#[cfg(test)]
+mod keywords;
 pub(crate) mod marks;
 pub(crate) mod rules;
 pub(crate) mod tap;

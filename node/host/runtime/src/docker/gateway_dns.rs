@@ -17,7 +17,7 @@ use super::{Engine, Inner};
 use crate::network::iptables;
 
 /// Names the gateway of a container that needs the rule.
-const LABEL: &str = "io.dunlin.gateway-dns";
+pub(super) const LABEL: &str = "io.dunlin.gateway-dns";
 
 const TABLE: &str = "nat";
 const CHAIN: &str = "PREROUTING";

@@ -18,9 +18,9 @@ use tokio::sync::{Notify, watch};
 use tracing::warn;
 
 use super::follow::is_alive;
-use super::{DockerRuntime, Engine, Inner, segments};
+use super::{DockerRuntime, Engine, Inner, gateway_dns, segments};
 use crate::network::flushes::Flushes;
-use crate::network::guard::{Depth, Filter, Guest, KernelRules, Names, links};
+use crate::network::guard::{Depth, Filter, Guest, KernelRules, NameServer, Names, links};
 use crate::network::tools;
 use crate::rules::{Digests, Routes};
 
@@ -264,7 +264,7 @@ impl Inner {
             return Ok(None);
         };
         let found = engine.inspect(container).await.map_err(|e| e.to_string())?;
-        let Some(mut guest) = self.guest(&found) else {
+        let Some(mut guest) = self.guest(engine, &found) else {
             return Ok(None);
         };
         guest.follow(&routes.borrow());
@@ -382,7 +382,7 @@ impl Inner {
                 Err(error) if super::start::status(&error) == Some(404) => continue,
                 found => found.map_err(|error| error.to_string())?,
             };
-            let Some(mut guest) = self.guest(&found) else {
+            let Some(mut guest) = self.guest(engine, &found) else {
                 continue;
             };
             let pid = found.state.and_then(|state| state.pid).unwrap_or(0);
@@ -401,7 +401,7 @@ impl Inner {
     }
 
     /// `None` for a container in the network of the host or of another container.
-    fn guest(&self, found: &ContainerInspectResponse) -> Option<Guest> {
+    fn guest(&self, engine: &Engine, found: &ContainerInspectResponse) -> Option<Guest> {
         let labels = found.config.as_ref()?.labels.as_ref()?;
         let labelled = self.owner.read(labels, None)?;
         let mode = found.host_config.as_ref()?.network_mode.as_deref()?;
@@ -428,6 +428,11 @@ impl Inner {
             ipv6: ipv6.collect(),
             ports: Vec::new(),
             starts_above: None,
+            name_server: self.resolver.as_ref().map(|resolver| NameServer {
+                address: resolver.address,
+                // Podman starts each container with its gateway as the name server, and a program may keep that one.
+                is_asked_at_gateway: engine.is_podman || labels.contains_key(gateway_dns::LABEL),
+            }),
             guard: Guard::default(),
         })
     }

@@ -3,7 +3,8 @@
 //! On user-defined networks, an engine puts its own address into a container's `/etc/resolv.conf` and forwards queries.
 //! While the engine hangs or restarts, those queries get no answer, and every program that resolves its database by
 //! name blocks. So the engine's line is replaced with the server that it forwards to. The engine rewrites the file at
-//! each container start. A program that reads the file before the replacement still gets answers.
+//! each container start. A program that reads the file before the replacement still gets answers: from the engine, or,
+//! if the container has `egress` on Podman, by a rule of its packet filter.
 
 use std::fs;
 use std::net::IpAddr;

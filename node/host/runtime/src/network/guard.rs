@@ -10,7 +10,7 @@ mod shaping;
 mod tests;
 
 use std::collections::BTreeMap;
-use std::net::{Ipv4Addr, Ipv6Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::Path;
 use std::time::Instant;
 
@@ -37,7 +37,16 @@ pub(crate) struct Guest {
     pub(crate) ports: Vec<Port>,
     /// While it starts: the highest interface index from before. Its own interfaces get higher ones.
     pub(crate) starts_above: Option<u32>,
+    pub(crate) name_server: Option<NameServer>,
     pub(crate) guard: Guard,
+}
+
+/// The cluster's DNS server, as a container reaches it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct NameServer {
+    pub(crate) address: IpAddr,
+    /// Whether the container may send its queries to its gateway instead.
+    pub(crate) is_asked_at_gateway: bool,
 }
 
 impl Guest {

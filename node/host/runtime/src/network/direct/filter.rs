@@ -57,22 +57,23 @@ pub(super) fn rules(own: Ipv4Addr, plan: &Plan, macs: &BTreeMap<Ipv4Addr, String
     for (number, (segment, shared)) in plan.iter().enumerate() {
         let local = shared.local.keys().chain([&proxy]);
         let local = list(local.map(|ip| ip.to_bits()));
-        chains += &format!("  chain segment{number} {{ {INNER_DESTINATION} {local} accept; }}\n");
+        chains +=
+            &format!("  chain dunlin_segment{number} {{ {INNER_DESTINATION} {local} accept; }}\n");
         for peer in shared.peers.values() {
             let sources = peer.containers.keys().copied();
             let sources = sources.chain([proxy_address(peer.host)]);
             let (sources, vni) = (list(sources.map(Ipv4Addr::to_bits)), vni(segment));
             *of_peers.entry(peer.host).or_default() += &format!(
-                "    {VNI} {vni} {INNER_TYPE} 0x0800 {INNER_SOURCE} {sources} jump segment{number}\n    \
+                "    {VNI} {vni} {INNER_TYPE} 0x0800 {INNER_SOURCE} {sources} jump dunlin_segment{number}\n    \
                  {VNI} {vni} {INNER_TYPE} {ETHER_TYPE} accept\n"
             );
         }
     }
     for (host, rules) in &of_peers {
-        chains += &format!("  chain peer{} {{\n{rules}  }}\n", host.to_bits());
+        chains += &format!("  chain dunlin_peer{} {{\n{rules}  }}\n", host.to_bits());
     }
     let hosts = || of_peers.keys().copied();
-    let peers = list(hosts().map(|host| format!("{host} : jump peer{}", host.to_bits())));
+    let peers = list(hosts().map(|host| format!("{host} : jump dunlin_peer{}", host.to_bits())));
     let proxies = list(hosts().map(|host| {
         let mac = hardware_address(mac_of_host(host));
         format!("{} : {mac}", proxy_address(host))
@@ -80,31 +81,31 @@ pub(super) fn rules(own: Ipv4Addr, plan: &Plan, macs: &BTreeMap<Ipv4Addr, String
     let ((first, last), readdressing) = (SOURCE_PORTS, readdressing(macs));
     format!(
         r#"{REMOVAL}table ip dunlin-direct {{
-{chains}  chain tunnel {{
+{chains}  chain dunlin_tunnel {{
     fib saddr . iif oif missing counter drop comment "the source is behind another interface"
     udp sport {first}-{last} ip saddr vmap {peers}
     counter drop
   }}
-  chain input {{
+  chain dunlin_input {{
     type filter hook input priority -10
     ip daddr {proxy} tcp flags & (syn | ack) == syn drop comment "the proxy's address only takes answers"
     ip daddr {proxy} ip protocol != {{ tcp, icmp }} drop
   }}
-  chain passed {{
+  chain dunlin_passed {{
     type filter hook input priority 400
-    udp dport {DIRECT_PORT} meta mark set meta mark | {DIRECT_MARK} goto tunnel comment "the devices drop packets without this mark"
+    udp dport {DIRECT_PORT} meta mark set meta mark | {DIRECT_MARK} goto dunlin_tunnel comment "the devices drop packets without this mark"
   }}
-  chain forward {{
+  chain dunlin_forward {{
     type filter hook forward priority -10
     udp dport {DIRECT_PORT} counter drop comment "NAT would give a container's packet the host's address"
   }}
-  chain source {{
+  chain dunlin_source {{
     type nat hook postrouting priority 90
     ip saddr {proxy} snat to {proxy} comment "preempts the engine's masquerading"
   }}
 }}
 table bridge dunlin-direct {{
-  chain prerouting {{
+  chain dunlin_prerouting {{
     type filter hook prerouting priority -300
     iifname "{PREFIX}*" ether type {ETHER_TYPE} ether saddr != {RETURNED} ether daddr set ether saddr ether saddr set {RETURNED}
     {readdressing}
@@ -147,7 +148,10 @@ pub(super) async fn load(script: &str) -> io::Result<()> {
 
 pub(super) async fn is_loaded() -> bool {
     // In one script, nft 1.0.6 finds only the table of the last command.
-    for chain in ["ip dunlin-direct input", "bridge dunlin-direct prerouting"] {
+    for chain in [
+        "ip dunlin-direct dunlin_input",
+        "bridge dunlin-direct dunlin_prerouting",
+    ] {
         if load(&format!("list chain {chain}\n")).await.is_err() {
             return false;
         }
@@ -171,11 +175,44 @@ fn routing_rules() -> [String; 3] {
     ]
 }
 
-/// Repeats the chain `forward` in routing rules, which outlast a flush of the tables.
+/// Repeats the chain `dunlin_forward` in routing rules, which outlast a flush of the tables.
 pub(super) async fn forbid_forwarding() {
     tools::batch_each(
         "ip",
         &routing_rules().map(|rule| format!("rule add {rule}")),
     )
     .await;
+}
+
+#[cfg(test)]
+mod tests {
+    use dunlin_state::model::{NodeId, Segment};
+
+    use super::super::plan::{Peer, Reach, SharedSegment};
+    use super::*;
+    use crate::network::keywords;
+
+    #[test]
+    fn no_name_can_become_a_keyword() {
+        let segment = Segment {
+            name: "shop/default".to_owned(),
+            subnet: "172.26.0.0/22".parse().unwrap(),
+        };
+        let local = Ipv4Addr::new(172, 26, 1, 1);
+        let peer = Peer {
+            host: Ipv4Addr::new(10, 0, 0, 2),
+            containers: [(Ipv4Addr::new(172, 26, 1, 2), Reach::Packets)].into(),
+        };
+        let shared = SharedSegment {
+            local: [(local, None)].into(),
+            peers: [(NodeId::from_bytes([2; 32]), peer)].into(),
+        };
+        let macs = [(local, "02:00:00:00:00:07".to_owned())].into();
+        let script = rules(
+            Ipv4Addr::new(10, 0, 0, 1),
+            &[(segment, shared)].into(),
+            &macs,
+        );
+        keywords::assert_avoided(&script);
+    }
 }

@@ -24,6 +24,7 @@ pub(super) const INET: &str = "inet dunlin-rules";
 
 const NEIGHBOURS: &str = "icmpv6 type { nd-neighbor-solicit, nd-neighbor-advert } return";
 const NO_FIRST_SEGMENT: &str = "tcp flags & (syn | ack) != syn return";
+const LOOKUP: &str = "meta l4proto { tcp, udp } th dport 53";
 
 /// The source addresses of other nodes' proxies on the direct path. They have judged their callers.
 const PROXIES: &str = "240.0.0.0/8";
@@ -32,7 +33,7 @@ const PROXIES: &str = "240.0.0.0/8";
 pub(crate) struct Filter {
     /// By table and name. A load keeps their elements.
     sets: BTreeMap<(&'static str, String), String>,
-    /// The hook and the rules of each chain, by table and name.
+    /// The type with its hook, and the rules of each chain, by table and name.
     chains: BTreeMap<(&'static str, String), (&'static str, Vec<String>)>,
 }
 
@@ -156,7 +157,9 @@ impl Filter {
             }
         }
         // A container that is starting is known only by its addresses.
-        let jumps = called.iter().map(|(ip, id)| format!("{ip} : jump in_{id}"));
+        let jumps = called
+            .iter()
+            .map(|(ip, id)| format!("{ip} : jump dunlin_in_{id}"));
         if let Some(jumps) = set(jumps) {
             filter.add_to_hook("calls", format!("ip daddr vmap {jumps}"));
         }
@@ -186,17 +189,22 @@ impl Filter {
 
     fn add_to_hook(&mut self, chain: &str, rule: String) {
         let (table, hook) = match chain {
-            "sources" => (BRIDGE, "prerouting priority -250"),
-            "calls" => (BRIDGE, "forward priority -250"),
-            "detours" => (BRIDGE, "input priority -250"),
-            "to_ports" => (BRIDGE, "postrouting priority 400"),
-            "to_host" => (BRIDGE, "input priority 400"),
-            "at_host" => (INET, "prerouting priority -450"),
-            "routed" => (INET, "forward priority -10"),
+            "sources" => (BRIDGE, "filter hook prerouting priority -250"),
+            "calls" => (BRIDGE, "filter hook forward priority -250"),
+            "detours" => (BRIDGE, "filter hook input priority -250"),
+            "to_ports" => (BRIDGE, "filter hook postrouting priority 400"),
+            "to_host" => (BRIDGE, "filter hook input priority 400"),
+            "at_host" => (INET, "filter hook prerouting priority -450"),
+            "routed" => (INET, "filter hook forward priority -10"),
+            // Before Podman's own translation of the gateway's port 53.
+            "lookups" => (INET, "nat hook prerouting priority -110"),
             // After connection tracking, and before an engine translates the address.
-            _ => (INET, "prerouting priority -140"),
+            _ => (INET, "filter hook prerouting priority -140"),
         };
-        let chain = self.chains.entry((table, chain.to_owned())).or_default();
+        let chain = self
+            .chains
+            .entry((table, format!("dunlin_{chain}")))
+            .or_default();
         chain.0 = hook;
         chain.1.push(rule);
     }
@@ -241,7 +249,7 @@ impl Filter {
         for (chain, side, address) in [("sources", "iif", "saddr"), ("calls", "oif", "daddr")] {
             let known = ports(guests.values()).map(|ports| format!("meta {side} != {ports} "));
             let new = format!("{side}name \"veth*\" meta {side} > {above} ");
-            let held = format!("held_{side}");
+            let held = format!("dunlin_held_{side}");
             self.add_to_hook(
                 chain,
                 format!("{new}{}jump {held}", known.unwrap_or_default()),
@@ -264,7 +272,7 @@ impl Filter {
         let here = BTreeSet::from_iter(guests.values().flat_map(|one| one.addresses.keys()));
         let elsewhere = set(callers.values().flatten().filter(|ip| !here.contains(ip)));
         let rule = elsewhere.map(|all| format!("iifname \"veth*\" ip saddr {all} drop"));
-        self.add(BRIDGE, &format!("in_{id}"), rule);
+        self.add(BRIDGE, &format!("dunlin_in_{id}"), rule);
     }
 
     /// Calls from other bridges and hosts pass no chain of the bridge table, and an engine's own rules may let them
@@ -281,7 +289,7 @@ impl Filter {
     }
 
     fn admit(&mut self, id: &str, guest: &Guest, callers: &BTreeMap<Ports, BTreeSet<Ipv4Addr>>) {
-        let (chain, flows) = (format!("in_{id}"), format!("flows_{id}"));
+        let (chain, flows) = (format!("dunlin_in_{id}"), format!("flows_{id}"));
         let ends = "ipv4_addr . inet_service . ipv4_addr . inet_service";
         let declared = format!("type {ends}; flags dynamic, timeout; timeout 2m; size 65535;");
         self.sets.insert((BRIDGE, flows.clone()), declared);
@@ -316,7 +324,7 @@ impl Filter {
     }
 
     fn confine(&mut self, id: &str, guest: &Guest, range: VipRange) {
-        let chain = format!("out_{id}");
+        let chain = format!("dunlin_out_{id}");
         let by_address = set(guest.addresses.keys()).map(|own| format!("ip saddr {own}"));
         let by_port = guest.ports.iter().map(|port| {
             let (bridge, mac) = (port.bridge, &port.mac);
@@ -330,6 +338,7 @@ impl Filter {
             NEIGHBOURS.to_owned(),
             format!("ip daddr {PROXIES} {NO_FIRST_SEGMENT}"),
         ];
+        rules.extend(self.allow_lookups(guest));
         for (of, range) in virtual_ranges(range) {
             // Programs of the host that listen on every address answer at virtual ones too.
             rules.push(format!("{of} daddr {range} socket wildcard 1 drop"));
@@ -349,6 +358,33 @@ impl Filter {
             self.add(INET, &of_list, allowed.into_iter().chain(["drop".into()]));
         }
         self.add(INET, &chain, rules);
+    }
+
+    /// Lets a container ask the cluster's DNS server, and no other. Queries to its gateway are led to that server,
+    /// which then sees the container's own address and can open the names of its `egress`.
+    fn allow_lookups(&mut self, guest: &Guest) -> Vec<String> {
+        let Some(server) = guest.name_server else {
+            return Vec::new();
+        };
+        let family = if server.address.is_ipv4() {
+            "ip"
+        } else {
+            "ip6"
+        };
+        let mut rules = vec![format!("{family} daddr {} {LOOKUP} return", server.address)];
+        if server.is_asked_at_gateway
+            && server.address.is_ipv4()
+            && let Some(own) = set(guest.addresses.keys())
+        {
+            for subnet in guest.addresses.values() {
+                // The engine names the gateway only after the start, but the host has no other address in the subnet.
+                let query = format!("ip daddr {subnet} fib daddr type local {LOOKUP}");
+                let translation = format!("ip saddr {own} {query} dnat ip to {}", server.address);
+                self.add_to_hook("lookups", translation);
+                rules.push(format!("{query} return"));
+            }
+        }
+        rules
     }
 
     fn allow(&mut self, rule: &EgressRule) -> Vec<String> {
@@ -420,7 +456,7 @@ impl Filter {
         for ((table, name), (hook, _)) in &self.chains {
             line(match hook.is_empty() {
                 true => format!("add chain {table} {name}"),
-                false => format!("add chain {table} {name} {{ type filter hook {hook}; }}"),
+                false => format!("add chain {table} {name} {{ type {hook}; }}"),
             });
         }
         for ((table, name), (_, rules)) in &self.chains {
@@ -462,6 +498,7 @@ fn unattended(guests: &BTreeMap<String, Guest>, table: &RouteTable) -> BTreeMap<
                 ipv6: BTreeMap::new(),
                 ports: Vec::new(),
                 starts_above: None,
+                name_server: None,
                 guard: Guard {
                     callers: guard.callers.clone(),
                     ..Guard::default()

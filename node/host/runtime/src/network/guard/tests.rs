@@ -18,6 +18,8 @@ type Port = (Protocol, u16);
 /// Each rule is a party and its ports, as a file has them.
 type List = Option<Vec<(&'static str, &'static str)>>;
 
+/// It lies outside the virtual addresses, as with `--dns`.
+const NAME_SERVER: Ipv4Addr = Ipv4Addr::new(192, 168, 0, 53);
 const NAMESPACES: [&str; 2] = ["a", "b"];
 const NETWORKS: [&str; 5] = ["a/default", "a/back", "b/default", "b/back", "*/shared"];
 const CALLERS: [&str; 8] = ["x", "y", "*", "a/z", "b/*", "*/*", "*/x", "b/tier=front"];
@@ -206,6 +208,10 @@ fn host(all: &[Drawn], desired: &Desired) -> (RouteTable, BTreeMap<String, Guest
                 mac: "02:42:00:00:00:01".to_owned(),
             }],
             starts_above: None,
+            name_server: Some(NameServer {
+                address: NAME_SERVER.into(),
+                is_asked_at_gateway: true,
+            }),
             guard: Guard::default(),
         };
         guest.follow(&table);
@@ -238,6 +244,10 @@ struct Packet {
     port: Port,
     out_by: usize,
     sets: Vec<String>,
+}
+
+fn is_gateway(ip: Ipv4Addr) -> bool {
+    matches!(ip.octets(), [172, 26, _, 1])
 }
 
 /// The script for `nft`, as the words of each chain's rules. A set in braces is one word.
@@ -301,7 +311,12 @@ impl Chains {
                     ["ip", "saddr", set, ..] => (has(set, packet.from), 3),
                     ["ip", "daddr", "!=", set, ..] => (!has(set, packet.to), 4),
                     ["ip", "daddr", set, ..] => (has(set, packet.to), 3),
-                    ["fib", "daddr", "type", "unicast", ..] => (true, 4),
+                    ["fib", "daddr", "type", "unicast", ..] => (!is_gateway(packet.to), 4),
+                    ["fib", "daddr", "type", "local", ..] => (is_gateway(packet.to), 4),
+                    // A translated packet does not pass as it is.
+                    ["dnat", "ip", "to", server] if *server == NAME_SERVER.to_string() => {
+                        return false;
+                    }
                     ["meta", "oif", set, ..] => (is_in(set, packet.out_by.to_string()), 3),
                     ["meta", "l4proto", set, ..] => (is_in(set, packet.port.0.to_string()), 3),
                     ["th", "dport", range, ..] => (has_port(range), 3),
@@ -357,10 +372,10 @@ fn all_deciders_agree_with_the_oracle_on_calls_between_services() {
                     out_by: to,
                     sets: Vec::new(),
                 };
-                check("the bridge", chains.passes("calls", &packet));
-                check("the gateway", chains.passes("detours", &packet));
+                check("the bridge", chains.passes("dunlin_calls", &packet));
+                check("the gateway", chains.passes("dunlin_detours", &packet));
                 // With br_netfilter, the egress of the caller sees the packet too.
-                assert!(chains.passes("outside", &packet), "seed {seed}");
+                assert!(chains.passes("dunlin_outside", &packet), "seed {seed}");
             }
         }
     }
@@ -404,7 +419,7 @@ fn all_deciders_agree_with_the_oracle_on_calls_to_the_outside() {
                 let ceiling = [None, None, caller.egress[2].clone()];
                 assert_eq!(
                     [
-                        chains.passes("outside", &packet),
+                        chains.passes("dunlin_outside", &packet),
                         rules.refuses_egress(name, Some(ip), port).is_none(),
                         of_namespace.lets_call(name.unwrap_or(text), ip, port),
                     ],
@@ -436,8 +451,9 @@ fn a_lost_caller_is_admitted_until_another_service_has_its_address() {
         out_by: 0,
         sets: Vec::new(),
     };
-    let passes =
-        |table: &RouteTable| Chains::of(&Filter::of(&guests, table)).passes("calls", &packet);
+    let passes = |table: &RouteTable| {
+        Chains::of(&Filter::of(&guests, table)).passes("dunlin_calls", &packet)
+    };
     table.replicas.get_mut(&all[1].key).unwrap().all[0].presence = Presence::Lost;
     assert!(passes(&table));
     table.replicas.get_mut(&all[2].key).unwrap().all[0].addresses[0].ip = packet.from;
@@ -457,4 +473,74 @@ fn rules_that_set_marks_never_create_their_tables() {
     );
     assert!(first.contains("add table") && !sets_mark(&first));
     assert!(sets_mark(&second) && !second.contains("add table"));
+}
+
+#[test]
+fn egress_opens_only_the_clusters_name_server_also_at_the_gateway() {
+    let all = [Drawn {
+        key: ServiceKey::new("a", "app").unwrap(),
+        is_front: false,
+        networks: [0, 1].into(),
+        is_local: true,
+        callers: [None, None, None],
+        egress: [Some(Vec::new()), None, None],
+    }];
+    let (table, mut guests) = host(&all, &desired(&all));
+    let destinations = [
+        "172.26.0.1",
+        "172.26.1.1",
+        "172.26.2.1",
+        "192.0.2.7",
+        "192.168.0.53",
+    ];
+    let ports = [
+        (Protocol::Udp, 53),
+        (Protocol::Tcp, 53),
+        (Protocol::Udp, 54),
+        (Protocol::Tcp, 22),
+    ];
+    for is_asked_at_gateway in [true, false] {
+        let server = guests.get_mut("0").unwrap().name_server.as_mut().unwrap();
+        server.is_asked_at_gateway = is_asked_at_gateway;
+        let chains = Chains::of(&Filter::of(&guests, &table));
+        for to in destinations {
+            for port in ports {
+                let packet = Packet {
+                    from: address(0, 0),
+                    to: to.parse().unwrap(),
+                    port,
+                    out_by: usize::MAX,
+                    sets: Vec::new(),
+                };
+                let is_own_gateway = destinations[..2].contains(&to);
+                let is_led = port.1 == 53 && is_own_gateway && is_asked_at_gateway;
+                let is_direct = port.1 == 53 && packet.to == NAME_SERVER;
+                assert_eq!(
+                    chains.passes("dunlin_outside", &packet),
+                    is_led || is_direct,
+                    "{to} {port:?}"
+                );
+                assert_eq!(
+                    !chains.passes("dunlin_lookups", &packet),
+                    is_led,
+                    "{to} {port:?}"
+                );
+            }
+        }
+    }
+}
+
+#[test]
+fn no_name_can_become_a_keyword() {
+    for seed in 0..20 {
+        let all = draw(&mut ChaCha8Rng::seed_from_u64(seed));
+        let (table, guests) = host(&all, &desired(&all));
+        let starting = guests.into_iter().map(|(index, mut guest)| {
+            guest.starts_above = Some(7);
+            (format!("{index:a<64}"), guest)
+        });
+        let filter = Filter::of(&starting.collect(), &table);
+        let script = filter.script_without_marks(&filter::Present::default());
+        crate::network::keywords::assert_avoided(&script);
+    }
 }

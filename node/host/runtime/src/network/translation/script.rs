@@ -11,7 +11,7 @@ pub(super) const TABLE: &str = "dunlin-calls";
 pub(super) const COUNTERS: [&str; 3] = ["new", "up", "down"];
 
 pub(super) fn counter(kind: &str, at: SocketAddrV4) -> String {
-    format!("{kind}_{:08x}_{}", at.ip().to_bits(), at.port())
+    format!("dunlin_{kind}_{:08x}_{}", at.ip().to_bits(), at.port())
 }
 
 /// One transaction that replaces the table. The table stays even without rules, because open connections are
@@ -48,7 +48,7 @@ pub(super) fn script(rules: &Rules) -> String {
     };
     let mut chain = |name: &str, hook: &str, rule: Option<String>| {
         let rule = rule.unwrap_or_default();
-        line(format!("chain {name} {{ type {hook};\n{rule}\n}}"));
+        line(format!("chain dunlin_{name} {{ type {hook};\n{rule}\n}}"));
     };
     // Only first segments: a connection to the proxy may be older than the tracking of connections.
     let calls = map(&|at| format!("goto {}", counter("to", at)))
@@ -70,4 +70,24 @@ pub(super) fn script(rules: &Rules) -> String {
         chain(kind, &format!("filter hook {hook} priority 0"), bytes);
     }
     script + "}\n"
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::plan::{Callee, Rule, Target};
+    use super::*;
+    use crate::network::keywords;
+
+    #[test]
+    fn no_name_can_become_a_keyword() {
+        let rule = Rule {
+            port: ("shop/web".parse().unwrap(), 80),
+            targets: vec![Target {
+                callee: Callee::Local("web".to_owned()),
+                address: "172.26.1.1:80".parse().unwrap(),
+            }],
+        };
+        let rules = [("10.93.0.2:80".parse().unwrap(), rule)].into();
+        keywords::assert_avoided(&script(&rules));
+    }
 }
