@@ -60,6 +60,7 @@ mod files;
 mod freeze;
 mod images;
 mod kept_logs;
+pub mod kernel;
 mod kernel_calls;
 mod logs;
 pub mod netlink;

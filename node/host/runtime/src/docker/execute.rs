@@ -16,6 +16,7 @@ use super::super::execute::{Beginning, Executed, NoResult};
 use super::super::probe::no_answer;
 use super::start::status;
 use super::{Engine, Inner};
+use crate::kernel::SystemCall;
 use crate::supervisor::{proc, session};
 
 /// Timeout for the engine to report a command's exit status.
@@ -162,6 +163,9 @@ pub(super) async fn kill(engine: &Engine, command: &str) {
         let Some(found) = process(engine, command).await? else {
             return Ok(());
         };
+        SystemCall::PidfdOpen
+            .require()
+            .map_err(|missing| missing.to_string())?;
         let pid = found.pid;
         let handle = rustix::process::pidfd_open(pid, PidfdFlags::empty());
         let handle = handle.map_err(|error| error.to_string())?;

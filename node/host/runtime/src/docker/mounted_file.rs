@@ -13,6 +13,7 @@ use rustix::fs::{FallocateFlags, Mode, OFlags, ResolveFlags, fallocate, openat2}
 use rustix::io::Errno;
 
 use super::stale_mounts::root_of;
+use crate::kernel::SystemCall;
 
 /// The file is kept in memory until it is complete, so that a broken connection leaves the old content.
 const MAX_BYTES: usize = 16 << 20;
@@ -97,6 +98,9 @@ impl MountedFiles {
                 "the daemon cannot look into the container",
             ))
         })?;
+        SystemCall::Openat2
+            .require()
+            .map_err(|missing| failed(missing.into()))?;
         let flags = OFlags::WRONLY | OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::CLOEXEC;
         let opened = openat2(&root, target, flags, Mode::empty(), ResolveFlags::IN_ROOT);
         let mut file = File::from(opened.map_err(|error| failed(error.into()))?);

@@ -22,6 +22,7 @@ use tokio::net::unix::pipe;
 use super::super::{LOG_FILE_BYTES, bound, environment, outputs, signal};
 use super::watch::Watched;
 use super::{Inner, Live, StartError, blocking, directory, is_held};
+use crate::kernel::SystemCall;
 use crate::supervisor::proc;
 use crate::supervisor::{
     self, Handshake, LaunchSpec, Paths, Refusal, RunRecord, StoredId, WantedPort, read_json,
@@ -146,6 +147,7 @@ impl Inner {
     }
 
     fn spawn(&self, paths: &Paths) -> io::Result<Spawned> {
+        SystemCall::PidfdOpen.require()?;
         let mut child = Command::new(&self.supervisor[0])
             .args(&self.supervisor[1..])
             .arg(paths.directory())
