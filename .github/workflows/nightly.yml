@@ -24,6 +24,7 @@ jobs:
           - machines
           - manual
           - monitoring
+          - newest
           - panel
           - plugins
           - pods

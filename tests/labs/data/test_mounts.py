@@ -6,6 +6,7 @@ a step that works. A drain, failover or restore may also be refused, if the cont
 
 import pytest
 
+from harness import engines
 from harness.mounts.judge import judge
 from harness.options import seeds
 
@@ -14,7 +15,8 @@ pytestmark = [pytest.mark.docker, pytest.mark.packages("docker-compose:docker-co
 SEEDS, BATCH = seeds(*range(100)), 20
 
 
-def test_mounts() -> None:
+@engines.each("docker", "containerd")
+def test_mounts(engine: str) -> None:
     """a few drawn projects see the same files as under Docker Compose"""
     # These draw edits from both other checkouts, a new service, a drain, a restore and a failover.
     judge(seeds(4, 5, 12))

@@ -55,7 +55,9 @@ class Host(Namespace):
         if other := os.environ.get("DUNLIN_LAB_ENGINE"):
             folder.mkdir(exist_ok=True)
             self.engine = f"unix://{folder}/sock"
-            self.spawn(folder.name, "unshare", "--mount", other, str(folder), "127.0.0.1")
+            # The engine's own mounts stay with it, but it must see those that the host makes later.
+            apart = ["unshare", "--mount", "--propagation", "slave"]
+            self.spawn(folder.name, *apart, other, str(folder), "127.0.0.1")
         else:
             self.engine = f"unix://{folder}.sock"
             places = ["--data-root", f"{folder}/data", "--exec-root", f"{folder}/exec", "--pidfile", f"{folder}.pid"]

@@ -204,7 +204,7 @@ def small_disk(engine: str) -> str:
 
 
 @pytest.mark.long
-@engines.each("docker", "containerd", "podman")
+@engines.each("docker", "podman", *engines.NEWEST)
 def test_updates(engine: str) -> None:
     """bad pushes, registries that refuse, repeated builds and a full disk"""
     host, disk = public("one"), small_disk(engine)

@@ -2,6 +2,7 @@
 
 import functools
 import json
+import os
 import select
 import socket
 import subprocess
@@ -10,10 +11,12 @@ from typing import Any
 
 import pytest
 
+from harness import engines
 from harness.checks import require, run, until
-from harness.hosts import Host, public
+from harness.hosts import Host, output, public
 from harness.images import form
 from harness.network import Namespace, Router, enter
+from harness.options import OPTIONS
 from harness.paths import PORT, SUBNET, path, plug, tunnelled
 from harness.services import address, replicas
 
@@ -161,9 +164,9 @@ def separation(lab: Lab) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.docker
+@engines.each("docker", *engines.NEWEST)
 @pytest.mark.also("security")
-def test_direct() -> None:
+def test_direct(engine: str) -> None:
     """a private network carries packets in the kernel, also while daemons are down, and keeps networks apart"""
     lab = Lab(outside := public("c"))
     a, b = lab.a, lab.b
@@ -234,8 +237,8 @@ def test_direct() -> None:
 
 
 @pytest.mark.long
-@pytest.mark.docker
-def test_direct_faults() -> None:
+@engines.each("docker", *engines.NEWEST)
+def test_direct_faults(engine: str) -> None:
     """a direct path falls back to QUIC while its port is blocked or its MTU too small, and returns"""
     lab = Lab()
     a, b = lab.a, lab.b
@@ -289,3 +292,22 @@ def test_direct_faults() -> None:
 
     b.ask("leave", "--force")
     until("a host that has left has no device", lambda: "vx-" not in b.sh("ip link"))
+
+
+@pytest.mark.long
+@pytest.mark.docker
+def test_direct_refused() -> None:
+    """status names a node whose nft refuses the rules of the direct path, until it takes them"""
+    lab = Lab()
+    (programs := OPTIONS.work / "programs").mkdir()
+    (nft := programs / "nft").write_text("#!/bin/sh\ncat >/dev/null; echo 'Error: syntax error' >&2; exit 1\n")
+    nft.chmod(0o755)
+    lab.b.environment.append(f"PATH={programs}:{os.environ['PATH']}")
+    lab.b.restart()
+    lab.a.ask("private-network", "add", SUBNET)
+    title = f"node b cannot use the private network {SUBNET}"
+    until("status names the node", lambda: title in output(lab.a, "status"))
+    lab.a.refuses("`nft` refuses its rules: Error: syntax error", "status")
+    nft.unlink()
+    lab.wait_for("is direct")
+    until("the incident has ended", lambda: title not in lab.a.ask("status"))

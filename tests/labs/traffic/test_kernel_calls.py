@@ -82,7 +82,7 @@ class Kept:
         require(len(self.output.readline()) == 1000, f"the kept connection has broken {when}")
 
 
-@engines.each("docker", "containerd", "podman")
+@engines.each("docker", "podman", *engines.NEWEST)
 def test_kernel_calls(engine: str) -> None:
     """a call on one host outlasts the daemon and a flush, is counted, and fails in no update"""
     shop = Shop()

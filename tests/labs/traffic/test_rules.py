@@ -5,6 +5,7 @@ from typing import Any
 
 import pytest
 
+from harness import engines
 from harness.checks import require, until
 from harness.options import OPTIONS
 from harness.paths import path
@@ -22,10 +23,10 @@ def shop() -> dict[str, Any]:
     }
 
 
-@pytest.mark.docker
+@engines.each("docker", *engines.NEWEST)
 @pytest.mark.also("security")
 @pytest.mark.packages("socat:socat", "iperf3:iperf3")
-def test_callers() -> None:
+def test_callers(engine: str) -> None:
     """a table of calls gives the same result by the proxy, by own addresses and on the direct path"""
     lab, services = Lab(), shop()
     lab.deploy("p", services)
@@ -111,10 +112,10 @@ def derived_jobs(lab: Lab) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.docker
+@engines.each("docker", *engines.NEWEST)
 @pytest.mark.also("security")
 @pytest.mark.packages("socat:socat", "iperf3:iperf3")
-def test_egress() -> None:
+def test_egress(engine: str) -> None:
     """a container calls only listed ranges and names, from its first packet on and within its namespace's ceiling"""
     lab = Lab()
     first = " ".join(
@@ -158,6 +159,33 @@ def test_egress() -> None:
     deploy(lab.one, "p", {**services, "new": service("one", egress=[UNLISTED])}, refusal="--max-egress")
     of_host = {**service("one"), "network_mode": "host", "expose": []}
     deploy(lab.one, "p", {**services, "new": of_host}, refusal="cannot hold in the network of the host")
+
+
+@pytest.mark.long
+@engines.each("docker", "podman", *engines.NEWEST)
+@pytest.mark.packages("socat:socat")
+def test_first_name_server(engine: str) -> None:
+    """with egress, the name server that a container has at its start resolves services and opens listed names"""
+    lab = Lab()
+    confined = service("one", "sleep 9999", egress=["*.example.com:7"])
+    services = {
+        "plain": confined | {"cap_add": []},
+        "own": confined | {"cap_add": [], "dns": [UNLISTED]},
+        "vpn": confined,
+    }
+    lab.deploy("p", {**services, "web": service("one")})
+    for name in services:
+        gateway = lab.inside(name, "ip route show default").split()[2]
+        # Docker's own server asks the gateway for a container that manages its network.
+        server = gateway if "podman" in engine or name == "vpn" else "127.0.0.11"
+        require("Name:" in lab.inside(name, f"nslookup -type=a web.p.dunlin.internal. {server}"), f"{name} lacks web")
+        if name == "plain":
+            lab.expect("before its lookup", [(name, NAMED, "7", False)])
+        require(NAMED in lab.inside(name, f"nslookup -type=a api.example.com. {server}"), f"{name} lacks the name")
+        resolver = lab.outside.uplink.address
+        lab.expect("after its lookup", [(name, NAMED, "7", True), (name, gateway, "7", False)])
+        asked = lab.inside(name, f"nslookup -timeout=1 -type=a api.example.com. {resolver} || true")
+        require(NAMED not in asked, f"{name} reaches a name server outside")
 
 
 @pytest.mark.long
