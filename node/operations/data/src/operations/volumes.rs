@@ -233,7 +233,7 @@ pub async fn promote(context: &Data, call: Call<op::PromoteVolume>) -> Answer<Vo
         .await?;
     let (companions, mut superseded): (Vec<_>, BTreeSet<_>) = companions?.into_iter().unzip();
     superseded.remove(&lost);
-    // Each request promotes all volumes of a service, except on a node with release 0.1.0.
+    // Each request promotes all volumes of a service, but the companions may belong to several services.
     let all = Vec::from_iter(companions.iter().chain(&plan.volumes).cloned());
     Box::pin(Series::of_promotions(&all, plan.to).run(context, &caller)).await?;
     plan.volumes.extend(companions);
