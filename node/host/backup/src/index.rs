@@ -29,6 +29,10 @@ struct Content {
     /// Unused packs, which a later prune deletes. restic ignores this list and may delete them earlier.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     packs_to_delete: Vec<IndexPack>,
+    /// Packs that were to be deleted, and that a prune has found in use. The library keeps them here for a day, to protect
+    /// programs without locks. restic ignores this list too and would miss their data, so they count as `packs` at once.
+    #[serde(skip_serializing)]
+    packs_to_recover: Vec<IndexPack>,
     /// Packs that must not be used, whichever file lists them. An append-only target cannot drop their entries.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     dunlin_damaged: Vec<Id>,
@@ -41,6 +45,7 @@ struct File {
     used: Vec<(Id, u32)>,
     unused: Vec<(Id, u32)>,
     damaged: Vec<Id>,
+    has_packs_to_recover: bool,
 }
 
 /// Damaged packs, each with the blobs that are still sound.
@@ -79,13 +84,16 @@ impl<'a> Index<'a> {
                 .collect()
         };
         self.place.load(Kind::Index, &mut self.files, |bytes| {
-            let content: Content = self.cipher.parse(&bytes)?;
+            let mut content: Content = self.cipher.parse(&bytes)?;
+            let has_packs_to_recover = !content.packs_to_recover.is_empty();
+            content.packs.append(&mut content.packs_to_recover);
             let (used, unused) = (sizes(&content.packs), sizes(&content.packs_to_delete));
             Some(File {
                 bytes,
                 used,
                 unused,
                 damaged: content.dunlin_damaged,
+                has_packs_to_recover,
             })
         })?;
         // Packs are written before their index, so they are listed after it.
@@ -119,7 +127,9 @@ impl<'a> Index<'a> {
     }
 
     fn content(&self, file: &File) -> Content {
-        self.cipher.parse(&file.bytes).unwrap_or_default()
+        let mut content: Content = self.cipher.parse(&file.bytes).unwrap_or_default();
+        content.packs.append(&mut content.packs_to_recover);
+        content
     }
 
     fn is_usable(&self, (id, size): &(Id, u32)) -> bool {
@@ -133,12 +143,8 @@ impl<'a> Index<'a> {
 
     /// The file without its wrong entries; `None` if it has none.
     fn corrected(&self, file: &File) -> Result<Option<Bytes>, Fault> {
-        if file
-            .used
-            .iter()
-            .chain(&file.unused)
-            .all(|pack| self.is_usable(pack))
-        {
+        let mut listed = file.used.iter().chain(&file.unused);
+        if !file.has_packs_to_recover && listed.all(|pack| self.is_usable(pack)) {
             return Ok(None);
         }
         let mut content = self.content(file);
@@ -150,6 +156,7 @@ impl<'a> Index<'a> {
 
     pub(crate) fn needs_repair(&self) -> bool {
         self.unreadable().chain(self.unusable()).next().is_some()
+            || self.readable().any(|(_, file)| file.has_packs_to_recover)
     }
 
     /// Names the bad index files, and the packs that are missing or have the wrong size.
