@@ -68,7 +68,13 @@ impl Repository {
             let options = PruneOptions::default();
             let plan = self.open.prune_plan(&options)?;
             self.open.prune(&options, plan)
-        })
+        })?;
+        // The prune may have listed packs where restic does not look for them.
+        index.update()?;
+        if index.needs_repair() {
+            index.repair()?;
+        }
+        Ok(())
     }
 
     /// Repairs the index, unless the repository is in use or append-only. Returns whether it did.

@@ -164,6 +164,19 @@ fn data_that_is_marked_for_deletion_is_restored() {
     fs::write(file, snapshot).unwrap();
     assert_eq!(lab.open().index().unwrap().used().count(), 0);
     lab.restore(lab.read_only(), &saved).unwrap();
+
+    // The next prune lists the data again, in the only list that restic reads.
+    lab.open().remove(&["0".repeat(8)]).unwrap();
+    let repository = lab.open();
+    let mut listed = 0;
+    for file in lab.files(Kind::Index) {
+        let bytes = fs::read(file).unwrap();
+        let index: serde_json::Value = repository.locks.cipher.parse(&bytes).unwrap();
+        listed += index["packs"].as_array().unwrap().len();
+    }
+    assert!(listed > 0);
+    assert_eq!(listed, lab.files(Kind::Pack).len());
+    assert!(repository.check(true).unwrap().is_empty());
 }
 
 #[test]
