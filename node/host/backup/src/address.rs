@@ -98,6 +98,12 @@ impl Address {
         }
     }
 
+    /// Whether a stored text names this place. The text may spell an IPv6 address in another way.
+    pub fn is_written_as(&self, text: &str) -> bool {
+        let stored = text.parse::<Self>();
+        stored.is_ok_and(|stored| stored.to_string() == self.to_string())
+    }
+
     fn sftp(rest: &str) -> Result<Self, BadAddress> {
         let bad =
             || BadAddress("use sftp:USER@HOST:/FOLDER or sftp://USER@HOST:PORT//FOLDER".into());
@@ -274,6 +280,14 @@ mod tests {
             assert_eq!(found, login, "{text}");
             assert_eq!(shown.parse::<Address>().unwrap(), address, "{text}");
         }
+    }
+
+    #[test]
+    fn a_stored_address_stays_the_same_place() {
+        let stored = "rest:http://[FD00:0::1]:8000/a/";
+        let address: Address = stored.parse().unwrap();
+        assert!(address.is_written_as(stored));
+        assert!(!address.is_written_as("rest:http://[fd00::2]:8000/a/"));
     }
 
     #[test]

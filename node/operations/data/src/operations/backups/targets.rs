@@ -158,7 +158,7 @@ pub async fn update(
     })
     .map_err(super::bad)?;
     let (user, password) = login.unwrap_or((request.user, request.password));
-    if address.to_string() != target.address {
+    if !address.is_written_as(&target.address) {
         if target.node.is_some() || matches!(address, Address::Node(_)) {
             return Err(super::bad(
                 "a target on a node keeps its address: add another target",
@@ -289,7 +289,7 @@ pub async fn replace(
             passphrase,
             earlier: Some((earlier_address, earlier_passphrase)),
             ..
-        }) if address.to_string() == old.address => {
+        }) if address.is_written_as(&old.address) => {
             return Ok(BackupTargetReplaced {
                 name: old.name,
                 address: old.address,
