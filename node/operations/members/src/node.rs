@@ -16,6 +16,7 @@ use dunlin_ingress::http_proxy::HttpProxyView;
 use dunlin_runtime::kernel::{OLDEST_LINUX, SystemCall};
 use dunlin_runtime::{HIDDEN_ADVICE, RoutingRules, engines_of_users};
 use dunlin_state::model::Problem;
+use dunlin_state::model::human::Span;
 use dunlin_trust::{Credential, Role, SKEW_SECONDS, Seconds, Verified};
 
 use crate::{Members, roles, trust};
@@ -269,11 +270,7 @@ fn clock<'a>(all: impl Iterator<Item = &'a Verified>, now: Seconds) -> Check {
 }
 
 fn in_words(seconds: Seconds) -> String {
-    match seconds {
-        0..7_200 => format!("{} min", seconds / 60),
-        7_200..172_800 => format!("{} h", seconds / 3_600),
-        _ => format!("{} days", seconds / DAY),
-    }
+    Span::precise(seconds.saturating_mul(1_000)).to_string()
 }
 
 /// Checks role certificates for expiry. A node renews its node certificate itself, but not a role that an admin
