@@ -21,6 +21,7 @@ use dunlin_core::secrets::identities::{
 use dunlin_core::verdict::rule;
 use dunlin_runtime::secrets::IdentityFiles;
 use dunlin_state::desired::Desired;
+use dunlin_state::model::human::in_words;
 use dunlin_state::model::{Level, NodeId, Problem, ServiceKey};
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use serde::{Deserialize, Serialize};
@@ -231,7 +232,7 @@ impl Entry {
             Some(held) if held.validity.until <= now => (
                 rule::IDENTITY_EXPIRED,
                 Level::Degraded,
-                format!("expired at {}", authority::date(held.validity.until)),
+                format!("expired at {}", in_words(held.validity.until)),
             ),
             Some(held) if !authorities.contains(&held.issuer) => (
                 rule::IDENTITY_EXPIRED,
@@ -241,7 +242,7 @@ impl Entry {
             Some(held) if held.validity.is_ending(now) => (
                 rule::IDENTITY_ENDING,
                 Level::Warning,
-                format!("ends at {}", authority::date(held.validity.until)),
+                format!("ends at {}", in_words(held.validity.until)),
             ),
             None if self.failures > QUIET_FAILURES => (
                 rule::IDENTITY_MISSING,

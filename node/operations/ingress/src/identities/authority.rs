@@ -111,13 +111,6 @@ fn common_name(text: &str) -> DistinguishedName {
     name
 }
 
-/// Formats milliseconds since the Unix epoch.
-pub(super) fn date(millis: u64) -> String {
-    const YEAR_9000_MS: u64 = 221_845_392_000_000;
-    let at = date_time_ymd(1970, 1, 1) + Duration::from_millis(millis.min(YEAR_9000_MS));
-    format!("{} {:02}:{:02} UTC", at.date(), at.hour(), at.minute())
-}
-
 #[cfg(test)]
 mod tests {
     use rustls::RootCertStore;
