@@ -57,22 +57,3 @@ def test_full_sides() -> None:
     all_alive(a, b, new)
     join(a, public("leaf"), "shop")
     assert float(a.ask("metrics").split("\ndunlin_document_bytes ")[1].split()[0]) > 30e6
-
-
-@pytest.mark.long
-@pytest.mark.alone
-@pytest.mark.also("upgrade")
-def test_split_heals(former: str) -> None:
-    """a cluster of the former release whose state has outgrown a message heals with the upgrade"""
-    a, b = public("a"), public("b")
-    a.binary = b.binary = former
-    cluster(a, b)
-    assert not store(a, 260)
-    b.ask("label", "b", "side=b")
-    until("the former release cannot send its state", lambda: "cluster state takes" in a.log() + b.log(), 120)
-    for host in a, b:
-        host.binary = OPTIONS.binary
-        host.restart()
-    until("both have all changes", lambda: secrets(b) == 260 and "side" in json.dumps(a.nodes()["b"]), 120)
-    b.ask("secret", "rm", "vault/a0")
-    until("they are one cluster again", lambda: secrets(a) == 259)

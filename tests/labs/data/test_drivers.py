@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from harness.checks import require, until
-from harness.hosts import Host, with_own_folders
+from harness.hosts import Host, all_alive, with_own_folders
 from harness.images import engines
 from harness.options import OPTIONS
 
@@ -37,18 +37,18 @@ socketserver.ThreadingUnixStreamServer("/run/docker/plugins/folders.sock", Drive
 """
 
 
-def start(host: Host, binary: str, *more: str) -> None:
+def start(host: Host, *more: str) -> None:
     """Starts a daemon that runs both containers and processes."""
     own = ["--name", host.name, "--data-dir", str(OPTIONS.work / host.name), "--api", host.api, "--no-mdns"]
-    host.daemon = host.spawn(host.name, "env", f"DOCKER_HOST={host.engine}", binary, "up", *own, *more)
+    host.daemon = host.spawn(host.name, "env", f"DOCKER_HOST={host.engine}", OPTIONS.binary, "up", *own, *more)
     until("the node answers", host.nodes)
 
 
-def prepare(binary: str) -> tuple[Host, Path]:
+def prepare() -> tuple[Host, Path]:
     (OPTIONS.work / "page").mkdir(exist_ok=True)
     (share := OPTIONS.work / "share").mkdir()
     engines(host := with_own_folders("a"))
-    start(host, binary)
+    start(host)
     return host, share
 
 
@@ -71,8 +71,8 @@ def bucket(share: Path) -> dict[str, object]:
     return {"driver": "rclone", "driver_opts": {"remote": str(share), "allow_other": "true"}}
 
 
-def output(host: Host, *words: str, binary: str = "") -> str:
-    done = subprocess.run([binary or OPTIONS.binary, "--host", host.api, *words], capture_output=True, text=True)
+def output(host: Host, *words: str) -> str:
+    done = subprocess.run([OPTIONS.binary, "--host", host.api, *words], capture_output=True, text=True)
     return f"{done.stdout}{done.stderr}exit {done.returncode}"
 
 
@@ -86,7 +86,7 @@ def stored(host: Host) -> set[str]:
 @pytest.mark.packages("rclone:rclone", "fusermount3:fuse3")
 def test_driver_mounts() -> None:
     """a replica does not start while Docker cannot see its driver's mounts, and does with a driver of plain folders"""
-    host, share = prepare(OPTIONS.binary)
+    host, share = prepare()
     process: dict[str, object] = {"x-dunlin": {"runtime": "process"}}
     (script := OPTIONS.work / "folders.py").write_text(FOLDERS)
     host.ask("deploy", write("folders", {"command": [sys.executable, str(script), str(share)], **process}))
@@ -123,10 +123,9 @@ def test_driver_mounts() -> None:
 
 @pytest.mark.long
 @pytest.mark.docker
-@pytest.mark.also("upgrade")
-def test_driver_names(oldest: str) -> None:
-    """all nodes get the same data from a driver that goes by name, and a volume of the former release keeps its data"""
-    one, share = prepare(oldest)
+def test_driver_names() -> None:
+    """all nodes get the same data from a driver that goes by name"""
+    one, share = prepare()
     engines(two := with_own_folders("b"))
     (script := OPTIONS.work / "folders.py").write_text(FOLDERS)
     drivers = [
@@ -146,13 +145,8 @@ def test_driver_names(oldest: str) -> None:
     def written(name: str) -> list[str]:
         return [file.read_text().replace("\n", "") for file in share.glob(f"*/{name}")]
 
-    require((said := output(one, "deploy", on("a", "old"), binary=oldest)).endswith("exit 0"), said)
-    one.stop()
-    start(one, OPTIONS.binary)
-    start(two, OPTIONS.binary, "--join", one.ask("ticket").split()[-1])
-    one.ask("restart", "old/app")
-    require(written("old") == ["aa"], f"the upgraded node has left its data behind: {written('old')}")
-
+    start(two, "--join", one.ask("ticket").split()[-1])
+    all_alive(one, two)
     for node in "ab":
         one.ask("deploy", on(node, "new"))
     require(written("new") == ["ab"], f"the nodes have different data: {written('new')}")
@@ -162,26 +156,17 @@ def test_driver_names(oldest: str) -> None:
 
 @pytest.mark.long
 @pytest.mark.docker
-@pytest.mark.also("upgrade")
 @pytest.mark.packages("rclone:rclone", "fusermount3:fuse3")
-def test_driver_data(oldest: str) -> None:
-    """no command takes a driver's volume for a node's data, also if the former release has recorded it so"""
-    host, share = prepare(oldest)
+def test_driver_data() -> None:
+    """no command takes a driver's volume for a node's data"""
+    host, share = prepare()
     host.spawn("rclone", *RCLONE)
     memory = {"driver_opts": {"type": "tmpfs", "device": "tmpfs"}}
     saved = {**bucket(share), "x-dunlin": {"backup": {"schedule": "0 3 1 1 *"}}}
-    old = writer("web", files=saved, memory=memory, own={}, moved={})
-    for step in ("backup", "target", "add", "store", str(OPTIONS.work / "store")), ("deploy", old):
-        require((said := output(host, *step, binary=oldest)).endswith("exit 0"), said)
-    require("web/web_files" in stored(host), "the former release has not recorded the volume")
-    container = host.docker("ps", "--quiet")
-
-    host.stop()
-    start(host, OPTIONS.binary)
-    until("the records without data go", lambda: stored(host) == {"web/web_own", "web/web_moved"})
-    require(host.docker("ps", "--quiet") == container, "the upgrade has replaced the container")
-    require("keys have no effect" in output(host, "doctor"), "doctor does not name the backups that cannot be made")
-    host.refuses("no backup or standby copy", "deploy", old)
+    host.ask("backup", "target", "add", "store", str(OPTIONS.work / "store"))
+    host.refuses("no backup or standby copy", "deploy", writer("web", files=saved))
+    host.ask("deploy", writer("web", files=bucket(share), memory=memory, own={}, moved={}))
+    until("the node has only its own volumes", lambda: stored(host) == {"web/web_own", "web/web_moved"})
 
     host.ask("backup", "run", "web/moved")
     new = writer("web", files=bucket(share), memory=memory, own={}, moved=memory)

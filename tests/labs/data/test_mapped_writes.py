@@ -97,12 +97,15 @@ def test_write_to_dirty_page() -> None:
 
 
 @pytest.mark.also("upgrade")
-def test_upgrade_repairs_missed_write(former: str) -> None:
-    """the copy that lacks such a write of release 0.4.0 is right again once its sender is upgraded"""
-    project = write_after_slow_refresh(former)
-    assert word_in_copy(project) == b"busy", "the former release has not missed the write"
+def test_upgrade_repairs_missed_write(outdated: str) -> None:
+    """a stored copy that lacks such a write of release 0.4.0 is right again after its next refresh"""
+    project = write_after_slow_refresh(outdated)
+    assert word_in_copy(project) == b"busy", "release 0.4.0 has not missed the write"
 
-    project.holder.binary = OPTIONS.binary
-    project.holder.restart()
+    for host in project.hosts:
+        host.stop()
+    for host in project.hosts:
+        host.binary = OPTIONS.binary
+        host.start()
     all_alive(*project.hosts)
     assert word_in_copy(project) == b"last"

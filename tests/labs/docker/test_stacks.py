@@ -9,8 +9,8 @@ import pytest
 
 from harness.checks import require, until
 from harness.docker_client import container, create, docker, front, refused
-from harness.hosts import Host, all_alive, public
-from harness.images import IMAGE, form, pair
+from harness.hosts import Host
+from harness.images import IMAGE, pair
 from harness.options import OPTIONS
 
 VOLUME = "shop/shop_data"
@@ -260,35 +260,3 @@ def test_stack_removal() -> None:
     two.docker("exec", "-d", replica, "busybox", "touch", "/done")
     until("the task goes", lambda: not states("shop"))
     require(not two.docker("ps", "-qf", f"id={replica}"), "the container has outlived its task")
-
-
-@pytest.mark.long
-@pytest.mark.docker
-@pytest.mark.also("upgrade")
-def test_former_stack(oldest: str) -> None:
-    """an engine's volume that the former release has used becomes an ordinary one, without a restart"""
-    hosts = one, two = [public("one"), public("two")]
-    one.binary = two.binary = oldest
-    form(hosts, hosts)
-    two.docker("volume", "create", "--label", "com.docker.stack.namespace=shop", "shop_data")
-    prepare(front(one), "two")
-    docker(one, deploy_words())
-    (rows := Rows()).add(front(one), "former")
-    until("the cluster's proxy serves the site", lambda: page(two) == "private")
-    before = container(one, "shop_db")
-    for host in hosts:
-        host.binary = OPTIONS.binary
-        host.restart()
-        all_alive(*hosts)
-        docker(one, deploy_words())
-        rows.add(front(one), host.name)
-    until(
-        "the volume is the cluster's",
-        lambda: "docker-volume." not in one.ask("service", "inspect", "--json", "shop/db"),
-        120,
-    )
-    deploy_through_other_fronts(one)
-    require(container(one, "shop_db") == before, "the database was restarted")
-    require(page(two) == "private", "the site has lost its route")
-    add_proxy(one, two)
-    use_as_any_volume(one, two, rows)

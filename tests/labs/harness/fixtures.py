@@ -67,15 +67,9 @@ def former() -> str:
 
 
 @pytest.fixture(scope="session")
-def older() -> str:
-    """The program of the release before it, for labs of the data and behaviour that only this one has."""
-    return machine.release("older")
-
-
-@pytest.fixture(scope="session")
-def oldest() -> str:
-    """The same for the release before that."""
-    return machine.release("oldest")
+def outdated() -> str:
+    """The program of the release before it, which must not run beside this one."""
+    return machine.release("outdated")
 
 
 @pytest.fixture(scope="session")

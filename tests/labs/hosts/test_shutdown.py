@@ -41,18 +41,12 @@ volumes: {data: {}}
 """
 
 
-def shut_down(former: str | None) -> None:
+def shut_down() -> None:
     one, two = public("one"), public("two")
-    one.binary = former or one.binary
     form([one, two], [one])
     one.compose(SHOP)
-    if former:
-        one.binary = OPTIONS.binary
-        one.restart()
-        until("the containers are adopted", lambda: len(one.replicas()) == 2)
-    else:
-        grace = one.docker("inspect", "--format={{.Config.StopTimeout}}", replicas(one)["db"]["workload"])
-        require(grace == "60\n", f"the engine would give the database {grace}")
+    grace = one.docker("inspect", "--format={{.Config.StopTimeout}}", replicas(one)["db"]["workload"])
+    require(grace == "60\n", f"the engine would give the database {grace}")
     one.ask("systemd", "shutdown")
     log = (OPTIONS.work / "one/volumes/p/p_data/log").read_text().split()
     require(log == ["farewell", "signal", "clean"], f"the services have logged {log}")
@@ -69,7 +63,7 @@ def shut_down(former: str | None) -> None:
 @pytest.mark.also("runtimes")
 def test_shutdown() -> None:
     """a shutdown stops containers in order, with their signals, grace and names; a supervisor survives SIGTERM"""
-    shut_down(None)
+    shut_down()
     found(lone := public("lone"))
     notes = OPTIONS.work / "notes"
     script = f"trap 'sleep 1; echo clean >{notes}; exit 0' TERM; echo $$ $PPID >{notes}; sleep 999 & wait"
@@ -191,11 +185,3 @@ def test_shutdown_without_voters() -> None:
     until("status says why it is down", lambda: "2 of them do not answer" in output(heir, "status", "--json"), 45)
     said = output(heir, "status")
     require("1 down" in said and any(f"start {a} or {b}" in said for a, b in permutations(["one", other.name])), said)
-
-
-@pytest.mark.long
-@pytest.mark.docker
-@pytest.mark.also("upgrade")
-def test_former_stop(oldest: str) -> None:
-    """a shutdown gives containers of the former release their grace too"""
-    shut_down(oldest)

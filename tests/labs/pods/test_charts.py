@@ -300,10 +300,10 @@ def containers(host: Host) -> dict[str, str]:
 @pytest.mark.docker
 @pytest.mark.also("upgrade")
 @pytest.mark.packages("/usr/lib/postgresql/*/bin/initdb:postgresql")
-def test_former_manifests(oldest: str) -> None:
+def test_former_manifests(former: str) -> None:
     """manifests of the former release keep their data and containers through an upgrade, and take single objects"""
     hosts = one, two = [public("one"), public("two")]
-    one.binary = two.binary = oldest
+    one.binary = two.binary = former
     form(hosts, hosts)
     load_postgres(hosts)
 

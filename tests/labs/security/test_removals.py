@@ -11,8 +11,8 @@ from typing import Any
 import pytest
 
 from harness.checks import require, until
-from harness.hosts import Host, all_alive, all_output, found, output, public
-from harness.leaves import add_target, join
+from harness.hosts import Host, all_alive, all_output, found, public
+from harness.leaves import add_target
 from harness.losses import risks
 from harness.options import OPTIONS
 
@@ -168,29 +168,6 @@ def test_recovery_stays_closed() -> None:
     require("ben" in users and "ann" not in users, users)
     require("tightened already" in new.ask("tighten") and "vans" in new.ask("namespace", "show", "till"), said)
     until("the project runs", lambda: "ready" in new.ask("ps", "bank"))
-
-
-@pytest.mark.long
-@pytest.mark.also("upgrade")
-def test_former_leaf(older: str) -> None:
-    """a leaf of an older release keeps its key and its backups, and is a risk until the repository changes"""
-    hub, leaf = public("hub"), public("a1")
-    hub.binary = leaf.binary = older
-    found(hub)
-    add_target(hub)
-    join(hub, leaf, "a")
-    deploy(hub, "till", "a1")
-    for host in hub, leaf:
-        host.binary = OPTIONS.binary
-        host.restart()
-        until("the hub names the leaf", lambda: "leaves: a1" in output(hub, "status"))
-        until("the leaf saves its data", lambda: hub.ask("backup", "run", "till"), 90)
-    until("the leaf has its key", lambda: "ready" in leaf.ask("backup", "target", "ls"))
-    require("leaf-has-backups" in risks(hub), "an upgrade has ended the risk")
-    hub.ask("backup", "target", "rekey", "t", "--to", str(OPTIONS.work / "second"))
-    until("the risk has ended", lambda: "leaf-has-backups" not in risks(hub))
-    require("through another node" in leaf.ask("backup", "target", "ls"), "the leaf has got the new key")
-    hub.ask("backup", "run", "till")
 
 
 def test_setup_recommends() -> None:

@@ -313,33 +313,3 @@ def test_builds(forge: Forge, host: Host) -> None:
     commit(f'FROM {base}\nRUN ["/busybox", "wget", "http://{ADDRESS}/gate"]')
     expect(blog.tries("-n blog git sync blog"), "is not permitted")
     require(not forge.at_gate.is_set(), "a refused build has run")
-
-
-@pytest.mark.long
-@pytest.mark.also("upgrade")
-def test_former_rights(oldest: str) -> None:
-    """tokens of the former release keep their hosts, priorities and subnets until the cluster is tightened"""
-    host = public("a")
-    host.binary = oldest
-    operator, blog = Token(listening(host), "op", "operator"), Token(host, "blog", "operator:blog")
-    (OPTIONS.work / "compose.yaml").write_text(project(web={"networks": ["office"], "x-dunlin": {"priority": 5}}))
-    expect(blog.tries("deploy --detach -p blog"))
-    host.binary = OPTIONS.binary
-    host.restart("--api-listen", f"{host.uplink.address}:7443")
-    until("the namespace has a record", lambda: "10.50.0.0/24" in output(host, "namespace", "show", "blog"))
-    for words in "down -p blog", "deploy --detach -p blog":
-        expect(blog.tries(words))
-    expect(operator.tries("run --name one -- sleep 999"))
-    before = host.replicas()
-    require("--host-access: op." in host.ask("tighten", "--yes"), "the plan does not name the operator")
-    expect(operator.tries("run --name two -- sleep 999"), "--host-access")
-    require(host.replicas() == before, "a replica has changed")
-
-    late = public("late")
-    late.binary = oldest
-    late.start("--join", host.ask("ticket").split()[-1])
-    all_alive(host, late)
-    each: Fields = {"command": ["sleep", "999"], "deploy": {"mode": "global"}, "x-dunlin": {"runtime": "process"}}
-    host.compose(json.dumps({"services": {"sealed": each | {"environment": {"A": "1"}}, "plain": each}}), "--detach")
-    until("the former release runs what is not sealed", lambda: "late" in output(late, "ps", "p/plain"))
-    require("late" not in late.ask("ps", "p/sealed"), "the former release runs a service without its variables")

@@ -2,25 +2,22 @@
 
 import contextlib
 import json
-import shutil
 import socket
 import subprocess
 import threading
-import time
 from collections.abc import Iterator
 
 import pytest
 
 from harness.checks import report, require, run, until
 from harness.forge import ADDRESS, Forge
-from harness.hosts import Host, output, public
-from harness.images import form
+from harness.hosts import Host, output
 from harness.network import Namespace, enter
 from harness.options import OPTIONS
 from harness.paths import PORT, tunnelled
 from harness.registry import Registry
 from harness.rules import LISTED, NAMED, UNLISTED, Lab, deploy, service
-from harness.services import address, replicas
+from harness.services import address
 from harness.tokens import Token, expect, repository
 
 
@@ -181,36 +178,6 @@ def test_unconfirmed() -> None:
     until("the node is back", lambda: len(one.alive()) == 2)
     one.ask(*tighten)
     require(not lab.passes("app", LISTED, "7"), "the command has ended before the node had its rules")
-
-
-@pytest.mark.long
-@pytest.mark.docker
-@pytest.mark.also("upgrade")
-def test_former_rules(oldest: str) -> None:
-    """a node of the former release that joins later runs no replica of a namespace with rules"""
-    one, two = public("one"), public("two")
-    form([one], [one, two])
-    everywhere = {**service("", "sleep 9999"), "deploy": {"mode": "global"}}
-    spread = {**everywhere, "deploy": {"replicas": 2}}
-    services = {"before": everywhere, "spread": spread}
-    deploy(one, "p", services)
-    workload = replicas(one)["before"]["workload"]
-    one.ask("namespace", "set", "p", "--egress", "none")
-    deploy(one, "p", services | {"after": everywhere})
-    deploy(one, "q", {"free": everywhere})
-
-    two.binary = shutil.copy(oldest, str(OPTIONS.work / "older"))
-    two.start("--join", one.ask("ticket").split()[-1])
-
-    def on_two() -> set[str]:
-        return {each["service"] for each in json.loads(one.ask("ps", "--json")) if each["node_name"] == "two"}
-
-    until("the node runs the service without rules", lambda: "q/free" in on_two() and two.docker("ps", "-q"))
-    one.ask("scale", "p/spread=4")
-    # The node would have started the global services together.
-    time.sleep(2)
-    require(on_two() == {"q/free"} and len(two.docker("ps", "-aq").split()) == 1, f"it runs {on_two()}")
-    require(workload[:12] in one.docker("ps", "-q"), "the namespace's rules have replaced a replica")
 
 
 @pytest.mark.long

@@ -248,7 +248,6 @@ def test_mixed(former: str) -> None:
     until("the former release promotes its copy", lambda: ask(three, "volume", "promote", VOLUME, "--node", three.name))
     require(copied <= rows(three), "the standby copy lacks rows")
     for host, backup in (three, by_new), (two, by_former):
-        # The former release ends a stop with an error while a host is away.
         ask(two, "stop", "p/db")
         restore(host, *backup)
     restored = rows(two)

@@ -1,4 +1,4 @@
-"""A restart that the former release has stored is no version either."""
+"""A restart that release 0.4.0 has stored is no version either."""
 
 import json
 
@@ -11,10 +11,10 @@ from harness.options import OPTIONS
 pytestmark = [pytest.mark.long, pytest.mark.also("deploy")]
 
 
-def test_stored_restarts(former: str) -> None:
-    """after the upgrade, a rollback goes past the restarts of the former release"""
+def test_stored_restarts(outdated: str) -> None:
+    """after the upgrade, a rollback goes past the restarts of release 0.4.0"""
     host = public("a")
-    host.binary = former
+    host.binary = outdated
     cluster(host)
 
     def dunlin(*words: str) -> str:
