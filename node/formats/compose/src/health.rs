@@ -115,8 +115,8 @@ fn read(report: &mut Report, view: &View<'_>, section: &Section) -> Option<Read>
     })
 }
 
-/// Keeps a service with a check by gRPC off earlier releases, some of which would send a plain HTTP request. The
-/// constraint of pods would mark it as a pod that has lost its parts.
+/// A check by gRPC needs a node with level 6 of the container options. The constraint is part of the revision's hash. That
+/// of pods would mark the service as a pod that has lost its parts.
 pub(super) fn require_grpc(spec: &mut dunlin_state::model::ServiceSpec) {
     let is_grpc = |check: &HealthCheck| match &check.test {
         HealthTest::Http(test) => test.scheme == Some(HttpScheme::Grpc),

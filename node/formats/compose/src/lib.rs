@@ -36,6 +36,7 @@ mod job;
 mod layers;
 mod lifecycle;
 mod load;
+mod migration;
 mod mount_options;
 mod names;
 mod naming;

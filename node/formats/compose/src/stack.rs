@@ -124,14 +124,11 @@ pub fn job(restart: &RestartPolicy) -> Job {
 }
 
 /// Whether Dunlin's proxy follows the labels that a stack has for another proxy. They do not show that proxy's own
-/// settings, such as a login for all sites, so the stack must ask for it. A service keeps what an earlier release gave it.
+/// settings, such as a login for all sites, so the stack must ask for it.
 pub fn wants_routes(labels: &BTreeMap<String, String>, present: &ServiceSpec) -> bool {
     match labels.get(DockerRecord::PROXY) {
         Some(value) => value == "true",
-        None => {
-            present.traffic.http.iter().any(|route| route.yields)
-                && !present.all_labels().contains_key(DockerRecord::PROXY)
-        }
+        None => crate::migration::has_unasked_routes(present),
     }
 }
 

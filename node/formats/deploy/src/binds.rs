@@ -26,11 +26,11 @@ use dunlin_api::{ServiceDetail, Snapshot};
 use dunlin_compose::{Project, ProjectItem, ProjectService};
 use dunlin_state::model::{Constraint, Mode, MountKind, ServiceKey, ServiceSpec, VolumeMount};
 
-use crate::{Facts, Kind, OnDisk, Options, Refusal};
+use crate::{Facts, Kind, OnDisk, Options, Refusal, migration};
 use dunlin_api::Seed;
 pub use edits::{Edits, PathAnswers};
 use home::Home;
-pub(crate) use home::holds;
+pub(crate) use home::{holds, naming};
 use paths::{Tie, is_meant_as_file, tie};
 
 /// A message that says where the files of a service's bind mounts are, and how to move them.
@@ -86,10 +86,9 @@ pub(crate) fn place(
     if !project.services.iter().any(is_bound) {
         return Ok(Placed::default());
     }
-    let (directory, mut facts) = (
-        project.origin.directory.clone(),
-        carry::within_limits(facts, snapshot),
-    );
+    let directory = project.origin.directory.clone();
+    let mut facts = facts.clone();
+    migration::keep_large_files_mounted(&mut facts, snapshot);
     carry::leave_written(&mut facts, project, snapshot);
     edits::narrow(&mut facts, project, snapshot);
     let facts = &facts;
@@ -150,18 +149,11 @@ fn own_paths<'a>(
     snapshot: &Snapshot,
 ) -> Vec<&'a Path> {
     let mut own = facts.own(directory);
-    // An earlier release took `../conf:ro` for a path of every node, and a pin would restart its service.
-    let is_unpinned = |path: &str| {
-        snapshot.services.iter().any(|known| {
-            home::naming(&known.spec).is_none()
-                && known.spec.host_files().any(|mount| mount.source == path)
-        })
-    };
     own.extend(
         facts
             .sources
             .keys()
-            .filter(|path| !is_unpinned(path))
+            .filter(|path| !migration::is_on_every_node(path, snapshot))
             .map(Path::new),
     );
     own

@@ -9,7 +9,7 @@ use dunlin_api::Snapshot;
 use dunlin_compose::{Project, ProjectService};
 use dunlin_state::model::{Constraint, ConstraintOp, ImageRef, ServiceKey, ServiceSpec};
 
-use crate::{Built, Facts, pin};
+use crate::{Built, Facts, migration, pin};
 
 pub use command::{name_contexts, order, words};
 
@@ -69,7 +69,7 @@ fn give(spec: &mut ServiceSpec, built: &Built, known: Option<&ServiceSpec>) {
         return;
     };
     if let Some(known) = known.filter(|known| known.image == *image) {
-        // An earlier release deployed the same image, so the service keeps running unchanged.
+        // The service has this image already, and keeps running unchanged.
         return take_over(spec, known);
     }
     settle(spec, image);
@@ -96,9 +96,7 @@ fn share_by_name(project: &mut Project, made: &[(String, ServiceSpec, bool)], sn
         let Some((name, builder, is_new)) = made.iter().find(|(name, ..)| is_it(name)) else {
             continue;
         };
-        // Earlier releases have deployed it by its plain name, and an unchanged file restarts nothing.
-        let known = snapshot.service(&service.key);
-        if *is_new || !known.is_some_and(|known| ImageRef::is_same_tag(&known.spec.image, name)) {
+        if *is_new || !migration::has_plain_name(&service.key, name, snapshot) {
             take_over(&mut service.spec, builder);
         }
     }

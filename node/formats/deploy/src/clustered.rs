@@ -161,7 +161,10 @@ mod tests {
             node.facts.engine = Some("28".to_owned());
             node.facts.packets = Some(Arc::default());
         }
-        nodes[1].facts.packets = None;
+        nodes[1].facts.packets = Some(Arc::new(PacketFacts {
+            pools: vec!["10.200.0.0/16".parse().unwrap()],
+            ..PacketFacts::default()
+        }));
         nodes[2].facts.packets = Some(Arc::new(PacketFacts {
             obstacle: Some("rootless".to_owned()),
             ..PacketFacts::default()
@@ -176,7 +179,7 @@ mod tests {
         let expected = [
             ["db1, db2", "are spread"],
             ["db1, db2", "peers"],
-            ["n2", "earlier release"],
+            ["n2", "other default-address-pools"],
             ["n3", "rootless"],
             ["n4", "dunlin stop shop"],
         ];

@@ -121,7 +121,7 @@ impl Contents {
                 .item_sources()
                 .filter_map(|(kind, source)| Some((kind, ItemKey::new(&namespace, source).ok()?)))
                 .collect();
-            // A service deployed by an earlier release has no edition, and keeps running while nothing has changed.
+            // A service that was deployed without an edition keeps running while nothing has changed.
             let known = snapshot.service(&service.service);
             let edition = known.map(|known| &known.spec.edition);
             // So does one that `docker service update --force` has restarted.

@@ -10,9 +10,9 @@ use dunlin_state::model::{ItemKey, Risk, RiskKind, ServiceKey, ServiceSpec};
 use crate::contents::{Contents, PROJECT_LABEL};
 use crate::orphans::Orphans;
 use crate::{
-    EarlyHooks, Facts, Kind, Options, Refusal, binds, builds, choice, clustered, earlier, external,
-    images, kept, limits, links, manifests, mark, middlewares, networks, once, orphans, ownership,
-    pods, stack,
+    EarlyHooks, Facts, Kind, Options, Refusal, binds, builds, choice, clustered, external, images,
+    kept, limits, links, manifests, mark, middlewares, migration, networks, once, orphans,
+    ownership, pods, stack,
 };
 
 /// The plan of a deploy. The fields are in the order in which the caller carries them out.
@@ -100,7 +100,7 @@ pub fn decide(
     if let Kind::Once(once) = &options.kind {
         once::prepare(&mut project, (once, options.number), snapshot)?;
     }
-    let snapshot = &*pods::with_parts(&project, snapshot)?;
+    let snapshot = &*pods::with_parts(&project, snapshot);
     if project.origin.is_manifests {
         manifests::settle(&mut project, (options, facts), snapshot, &mut notes)?;
     } else if !matches!(options.kind, Kind::Single) {
@@ -267,16 +267,12 @@ fn request(
     manifests::hooks::keep_finished(&mut services, project, snapshot);
     manifests::hooks::keep_restored(&mut services, snapshot);
     manifests::hooks::schedule(&mut services, project, snapshot, notes);
-    let waiting = earlier::recognize(&mut services, &contents, snapshot);
-    if !waiting.is_empty() {
-        let names = waiting.iter().map(|key| shown(key, project));
-        let names: Vec<String> = names.collect();
-        let (names, words) = (names.join(", "), names.join(" "));
-        notes.push(format!(
-            "{names}: the replicas of an earlier release run on, without some options of the file that it did not \
-             know; `dunlin restart --no-pull {words}` makes new ones with all of them"
-        ));
-    }
+    notes.extend(migration::keep_replicas(
+        &mut services,
+        project,
+        &contents,
+        snapshot,
+    ));
     let services: Vec<DeployService> = orphans.stopped().chain(services).collect();
     let revision = |service: &DeployService| {
         let known = snapshot.service(&service.service);

@@ -1,7 +1,7 @@
 //! Finds existing objects that a file declares `external`, and volumes with an explicit name.
 //!
-//! They are in the project's namespace, or else in `default`, where releases without projects stored all of them and
-//! where `dunlin secret create NAME` still puts them. A specification then refers to `default/NAME`.
+//! They are in the project's namespace, or else in `default`, where `dunlin secret create NAME` puts them. A
+//! specification then refers to `default/NAME`.
 
 #[cfg(test)]
 mod tests;

@@ -14,7 +14,7 @@ use dunlin_compose::{Project, ProjectService};
 use dunlin_state::model::{ImageRef, PullPolicy, RuntimeKind, ServiceKey, TagRange, pin};
 
 use crate::binds::holds;
-use crate::{Facts, Pull, Refusal};
+use crate::{Facts, Pull, Refusal, migration};
 
 /// The lookup needed for one image of the file.
 #[derive(Debug, Default)]
@@ -166,10 +166,9 @@ fn stays_plain(service: &ProjectService, when: Option<Pull>, snapshot: &Snapshot
     let is_tag = !spec.image.is_empty()
         && spec.runtime != RuntimeKind::Process
         && ImageRef::new(&spec.image).digest.is_none();
-    // The releases without projects pinned no image, and an upgrade restarts no service.
     let known = snapshot.service(&service.key);
     is_tag
-        && known.is_some_and(|known| known.spec.policy.project.is_some())
+        && known.is_some_and(|known| !migration::was_never_pinned(known))
         && want(service, when, snapshot).is_none()
 }
 
@@ -259,7 +258,7 @@ fn want(service: &ProjectService, when: Option<Pull>, snapshot: &Snapshot) -> Op
     };
     let known = known(&service.key, &spec.image, snapshot);
     if known == Some(None) && !newest {
-        // An earlier release deployed the image, or no registry answered. The replicas keep running unchanged.
+        // The tag was deployed without a digest, as when no registry answered. The replicas keep running unchanged.
         return None;
     }
     Some(Wanted {

@@ -1,11 +1,11 @@
 //! Decides which namespace a file's services go to, and whether existing services with their names belong to the
 //! project.
 //!
-//! A project has its own namespace, so that two projects may each have a service `web`. Releases without projects put
-//! everything into `default`; those services are updated in place. If the owner of a service or volume is ambiguous,
-//! the deploy is refused before anything changes, and the refusal names the options that resolve it.
+//! A project has its own namespace, so that two projects may each have a service `web`. A project that is in
+//! `default` is updated there. If the owner of a service or volume is ambiguous, the deploy is refused before anything
+//! changes, and the refusal names the options that resolve it.
 
-mod judge;
+pub(crate) mod judge;
 pub(crate) mod namesake;
 #[cfg(test)]
 mod tests;
@@ -17,7 +17,7 @@ use dunlin_compose::Project;
 use dunlin_state::model::ServiceKey;
 
 use self::judge::{DeployContext, Place};
-use crate::{Kind, Options, Refusal};
+use crate::{Kind, Options, Refusal, migration};
 
 /// Finds the namespace that the file has to be read again with, if it is another one.
 pub(crate) fn settle(
@@ -31,10 +31,7 @@ pub(crate) fn settle(
         // Ownership was checked when the file was first read.
         project.origin.has_namespace = false;
         if !has_made(&project.name, default, snapshot) {
-            notes.push(format!(
-                "project '{}' stays in the namespace '{default}', where an earlier release put it",
-                project.name
-            ));
+            notes.push(migration::note_of_default(&project.name));
         }
         return Ok(None);
     }

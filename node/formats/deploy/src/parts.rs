@@ -7,7 +7,7 @@ use dunlin_state::model::DockerRecord;
 use dunlin_state::model::{ItemKey, Keys, ServiceKey, VolumeId, VolumeKind, template_namespace};
 use serde::Serialize;
 
-use crate::PROJECT_LABEL;
+use crate::{PROJECT_LABEL, migration};
 
 #[derive(Debug, Default, Serialize)]
 pub struct ProjectParts {
@@ -39,8 +39,7 @@ impl ProjectParts {
             let namespace = service.service.namespace();
             let is_made = match service.project.as_deref() {
                 Some(project) => project == name,
-                // An earlier release created the service in the project's own namespace.
-                None => namespace == own && namespace != ServiceKey::DEFAULT_NAMESPACE,
+                None => migration::belongs_by_namespace(&service.service, name),
             };
             is_made && is_here(namespace)
         });
@@ -50,12 +49,7 @@ impl ProjectParts {
                     .labels
                     .get(PROJECT_LABEL)
                     .or(item.labels.get(DockerRecord::STACK));
-                // Earlier releases gave the records of a stack's networks no label.
-                let is_network = item
-                    .name
-                    .name()
-                    .starts_with(&format!("{}{name}_", DockerRecord::NETWORK))
-                    && item.name.namespace() == own;
+                let is_network = migration::is_network_record(&item.name, name);
                 project.map_or(is_network, |project| project == name)
                     && is_here(item.name.namespace())
             });

@@ -4,31 +4,16 @@ use std::borrow::Cow;
 
 use dunlin_api::{KnownService, Snapshot};
 use dunlin_compose::Project;
-use dunlin_state::model::Feature;
-
-use crate::Refusal;
 
 /// The snapshot with an entry for each such container that is deployed already, so that its image keeps its digest.
-pub(crate) fn with_parts<'s>(
-    project: &Project,
-    snapshot: &'s Snapshot,
-) -> Result<Cow<'s, Snapshot>, Refusal> {
+pub(crate) fn with_parts<'s>(project: &Project, snapshot: &'s Snapshot) -> Cow<'s, Snapshot> {
     let mut whole = Cow::Borrowed(snapshot);
     if project
         .services
         .iter()
         .all(|one| one.spec.pod.is_none() && one.written.part.is_none())
     {
-        return Ok(whole);
-    }
-    for node in snapshot.nodes.iter().filter(|node| node.this) {
-        if !node.facts.show(Feature::Pods) {
-            return Err(Refusal::new(format!(
-                "{} runs a release without pods; nothing was changed",
-                node.name
-            ))
-            .hint("upgrade it, or deploy through another node"));
-        }
+        return whole;
     }
     for service in project
         .services
@@ -62,5 +47,5 @@ pub(crate) fn with_parts<'s>(
         .to_mut()
         .services
         .sort_by(|one, other| one.service.cmp(&other.service));
-    Ok(whole)
+    whole
 }

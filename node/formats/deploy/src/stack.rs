@@ -13,7 +13,7 @@ use dunlin_state::model::{
 };
 use serde_json::{Value, json};
 
-use crate::{Facts, Kind, Options, Refusal};
+use crate::{Facts, Kind, Options, Refusal, migration};
 
 fn members<'a>(project: &Project, snapshot: &'a Snapshot) -> Vec<&'a KnownService> {
     let is_own = |known: &&KnownService| {
@@ -163,8 +163,7 @@ fn networks(
         } else {
             &usual
         };
-        // An earlier release may have deployed the stack into the networks of a Compose project.
-        let is_private = !is_joined(name) && joined.contains(&own.full(key.namespace()));
+        let is_private = migration::has_project_network(key, &own, name, joined);
         let Some(shared) = Network::new(name, true).ok().filter(|_| !is_private) else {
             continue;
         };

@@ -30,7 +30,7 @@ pub(crate) fn image(spec: &ServiceSpec) -> &str {
     }
 }
 
-/// Whether Dunlin has added a constraint, to keep a service from nodes of earlier releases.
+/// Whether Dunlin has added the constraint for an option that needs a mark of the node.
 pub(crate) fn is_internal(constraint: &Constraint) -> bool {
     let device = constraint.key().strip_prefix(Constraint::DEVICE_PREFIX);
     matches!(device, Some(ContainerOptions::FACT | ImageRef::FACT))

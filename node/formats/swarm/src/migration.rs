@@ -1,9 +1,12 @@
-//! Earlier releases mounted an engine's volume under another name and as a cache, so no guard of data applied to it.
+//! What earlier releases have deployed through Docker's API.
+//!
+//! They mounted an engine's volume under another name and as a cache, so no guard of data applied to it.
 
 use dunlin_state::model::{Constraint, ConstraintOp, DockerRecord, NodeId, ServiceSpec, VolumeId};
 
 use crate::cluster::{Cluster, DEFAULT, Listed};
 use crate::derive;
+use crate::networks::Overlays;
 
 /// Makes one such volume of a service an ordinary one.
 pub struct Migration {
@@ -90,5 +93,19 @@ impl Cluster {
             holders: holders.to_vec(),
             spec,
         })
+    }
+}
+
+/// Earlier releases could give a project both kinds of network under one name. Deploys bring it to the shared one, which
+/// keeps the name.
+pub(crate) fn rename_twins(all: &mut Overlays) {
+    let twins: Vec<String> = all
+        .values()
+        .filter(|one| !one.full.starts_with('*') && all.contains_key(&format!("*/{}", one.name)))
+        .map(|one| one.full.clone())
+        .collect();
+    for full in twins {
+        all.entry(full)
+            .and_modify(|one| one.name = one.full.replace('/', "."));
     }
 }

@@ -227,18 +227,7 @@ impl Cluster {
                 }
             }
         }
-        // Earlier releases could give a project both kinds of network under one name. Deploys bring it to the shared one.
-        let twins = Vec::from_iter(
-            all.values()
-                .filter(|one| {
-                    !one.full.starts_with('*') && all.contains_key(&format!("*/{}", one.name))
-                })
-                .map(|one| one.full.clone()),
-        );
-        for full in twins {
-            all.entry(full)
-                .and_modify(|one| one.name = one.full.replace('/', "."));
-        }
+        crate::migration::rename_twins(&mut all);
         all
     }
 

@@ -77,7 +77,7 @@ impl<'a> Task<'a> {
         }
     }
 
-    /// Nodes of earlier releases report only twelve digits.
+    /// The container's id: all its digits, or the first twelve if the claim has no more.
     pub fn container(&self) -> Option<&'a str> {
         let id = self
             .claim?

@@ -12,7 +12,7 @@ use dunlin_core::engine::Engine;
 use dunlin_core::io::VolumeEvent;
 use dunlin_core::liveness::NodeHealth;
 use dunlin_state::desired::Command;
-use dunlin_state::model::{DockerRecord, Feature, Mode, NodeId};
+use dunlin_state::model::{DockerRecord, Mode, NodeId};
 use dunlin_swarm::{Migration, conflict};
 use tokio::time::{Instant, sleep};
 
@@ -133,10 +133,7 @@ fn sources(engine: &Engine, one: &Migration) -> Answer<Option<BTreeSet<NodeId>>>
         );
     }
     let is_able = |node: &NodeId| {
-        engine.health(*node) == NodeHealth::Alive
-            && engine
-                .register(*node)
-                .is_some_and(|one| one.report.supports(Feature::Adoption))
+        engine.health(*node) == NodeHealth::Alive && engine.register(*node).is_some()
     };
     if !is_unchanged || !has_majority || nodes.is_empty() || !nodes.iter().all(is_able) {
         return Ok(None);

@@ -128,9 +128,6 @@ async fn of_peer(exchange: &mut Exchange, method: &str, segments: &[&str]) -> An
             )
             .await
         }
-        ("GET", ["dunlin", "volumes", name]) => {
-            crate::exchange::ok(volumes::is_here(&exchange.front, name).await?)
-        }
         _ => Err(not_found("page not found".to_owned())),
     }
 }

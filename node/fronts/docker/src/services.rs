@@ -142,16 +142,9 @@ async fn write(
 ) -> Answer<(String, Option<Vec<String>>)> {
     let (front, caller) = (exchange.front.clone(), exchange.access.caller.clone());
     caller.check(Right::Write, None)?;
-    let (mut found, mut warnings) = (Found::default(), Vec::new());
-    let first = cluster.plan(&change, &sent, &found)?;
+    let first = cluster.plan(&change, &sent, &Found::default())?;
     caller.may_write(first.key.namespace())?;
-    volumes::find(
-        &front,
-        cluster,
-        &first.unknown_volumes,
-        (&mut found, &mut warnings),
-    )
-    .await?;
+    let mut found = volumes::find(&front, &first.unknown_volumes).await?;
     if let Some(login) = login(exchange.header("x-registry-auth")) {
         keep_login(
             exchange,
@@ -181,7 +174,7 @@ async fn write(
         let is_rollback = matches!(change, Change::Update { rollback: true, .. });
         let deployed = update::write(&front.services, &caller, plan.request, is_rollback).await;
         let deployed = deployed.map_err(|failure| with_way_out(failure, &plan.key, is_rollback))?;
-        warnings.extend(plan.warnings);
+        let mut warnings = plan.warnings;
         warnings.extend(deployed.notes);
         Ok((plan.id, Some(warnings).filter(|all| !all.is_empty())))
     };

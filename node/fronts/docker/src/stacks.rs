@@ -234,18 +234,12 @@ impl Trial<'_> {
 
     async fn service(&mut self, spec: &Value) -> Answer<()> {
         let (context, name) = (&self.front.services, spec["Name"].text());
-        let (id, mut found, mut notes) = (dunlin_swarm::id_of(name), Found::default(), Vec::new());
+        let id = dunlin_swarm::id_of(name);
         let change = Change::Create { id };
-        let unknown = self.cluster.plan(&change, spec, &found)?.unknown_volumes;
-        volumes::find(
-            self.front,
-            &self.cluster,
-            &unknown,
-            (&mut found, &mut notes),
-        )
-        .await?;
+        let first = self.cluster.plan(&change, spec, &Found::default())?;
+        let found = volumes::find(self.front, &first.unknown_volumes).await?;
         let plan = self.cluster.plan(&change, spec, &found)?;
-        notes.extend(plan.warnings);
+        let mut notes = plan.warnings;
         for one in plan.request.services {
             let command = Command::Deploy {
                 service: one.service.clone(),

@@ -4,18 +4,14 @@ use std::collections::BTreeSet;
 
 use dunlin_api::Volume;
 use dunlin_base::Answer;
-use dunlin_state::model::{Feature, NodeId, VolumeId, is_volume_name};
+use dunlin_state::model::{NodeId, VolumeId, is_volume_name};
 use dunlin_storage::VolumeRoot;
 use dunlin_swarm::{Cluster, Found, Json, Volumes, conflict, is_managed};
-use futures::{FutureExt, StreamExt, stream};
 use serde_json::{Value, json};
 
 use crate::Docker;
-use crate::engine::{self, PATIENCE, optional};
+use crate::engine::optional;
 use crate::exchange::{Exchange, Reply, not_found, ok, reply};
-
-/// Nodes that are asked at a time.
-const AT_ONCE: usize = 32;
 
 async fn all(exchange: &Exchange) -> Answer<Vec<Volume>> {
     Ok(exchange
@@ -155,77 +151,27 @@ pub(crate) async fn mount(exchange: &Exchange, cluster: &Cluster, sent: &mut Val
     Ok(())
 }
 
-pub(crate) async fn is_here(front: &Docker, name: &str) -> Answer<bool> {
+async fn is_here(front: &Docker, name: &str) -> Answer<bool> {
     Ok(is_volume_name(name)
         && optional(front.get(&format!("/volumes/{name}")).await)?
             .is_some_and(|found| found["Name"] == name))
 }
 
-async fn is_on(front: &Docker, cluster: &Cluster, node: NodeId, name: &str) -> Answer<bool> {
-    if node == cluster.me {
-        return is_here(front, name).await;
-    }
-    let request = engine::request("GET", &format!("/dunlin/volumes/{name}"), None)?;
-    let reply = engine::send(front.link(cluster, node).await?, request).await?;
-    Ok(engine::read(reply).await? == true)
-}
-
 /// Finds the nodes whose engines have these volumes: Swarm leaves a stack's data wherever its tasks ran.
-pub(crate) async fn find(
-    front: &Docker,
-    cluster: &Cluster,
-    names: &BTreeSet<String>,
-    (found, warnings): (&mut Found, &mut Vec<String>),
-) -> Answer<()> {
+pub(crate) async fn find(front: &Docker, names: &BTreeSet<String>) -> Answer<Found> {
     let answers = dunlin_data::adoption::find(&front.services, names.clone()).await?;
+    let mut found = Found::default();
     for name in names {
-        let mut holders = earlier_holders(front, cluster, name, warnings).await;
-        let copies = Vec::from_iter(
-            answers
-                .iter()
-                .filter_map(|(node, answer)| Some((*node, answer.as_ref()?.volumes.get(name)?))),
-        );
-        if holders.is_empty() && copies.iter().all(|(_, copy)| copy.is_folder) {
+        let copies: Vec<_> = answers
+            .iter()
+            .filter_map(|(node, answer)| Some((*node, answer.as_ref()?.volumes.get(name)?)))
+            .collect();
+        if copies.iter().all(|(_, copy)| copy.is_folder) {
             found.adoptable.insert(name.clone());
         }
-        holders.extend(copies.iter().map(|(node, _)| node));
+        let mut holders: Vec<NodeId> = copies.iter().map(|(node, _)| *node).collect();
         holders.sort();
         found.engine_volumes.insert(name.clone(), holders);
     }
-    Ok(())
-}
-
-/// Asks the nodes of releases that cannot take a volume over.
-async fn earlier_holders(
-    front: &Docker,
-    cluster: &Cluster,
-    name: &str,
-    warnings: &mut Vec<String>,
-) -> Vec<NodeId> {
-    let with_engine = cluster
-        .members
-        .values()
-        .filter(|member| member.register.report.facts.engine.is_some())
-        .filter(|member| !member.register.report.supports(Feature::Adoption));
-    let nodes: Vec<NodeId> = with_engine.map(|member| member.register.node).collect();
-    let questions: Vec<_> = nodes
-        .iter()
-        .map(|node| {
-            async move { tokio::time::timeout(PATIENCE, is_on(front, cluster, *node, name)).await }
-                .boxed()
-        })
-        .collect();
-    let answers: Vec<_> = stream::iter(questions)
-        .buffered(AT_ONCE)
-        .boxed()
-        .collect()
-        .await;
-    let mut holders = Vec::new();
-    for (node, answer) in nodes.into_iter().zip(answers) {
-        match answer {
-            Ok(Ok(has)) => holders.extend(has.then_some(node)),
-            _ => warnings.push(format!("{} does not answer; if Docker has a volume {name} there, the service does not use it", cluster.node_name(node))),
-        }
-    }
-    holders
+    Ok(found)
 }

@@ -107,7 +107,7 @@ pub const SERVICE_DUNLIN: Section = Section {
         ),
         yes(
             "protect",
-            "a list of paths in the container whose [folders are saved and copied](mounts.md#folders-and-files-as-volumes), also if they are large or an earlier release has deployed them",
+            "a list of paths in the container whose [folders are saved and copied](mounts.md#folders-and-files-as-volumes), also if they are large or were deployed as plain bind mounts",
         ),
         yes(
             "follow",

@@ -10,7 +10,7 @@ fn file(identity: &str) -> String {
 }
 
 #[test]
-fn an_identity_keeps_its_service_off_older_nodes() {
+fn an_identity_needs_its_constraint() {
     let read = |identity| good(&file(identity)).services.remove(0).spec;
     let plain = read("false");
     assert!(plain.identity.is_none() && plain.placement.constraints.is_empty());
@@ -27,7 +27,7 @@ fn an_identity_keeps_its_service_off_older_nodes() {
         check_spec(&spec)
             .unwrap_err()
             .to_string()
-            .contains("older nodes")
+            .contains("needs the constraint")
     );
 }
 

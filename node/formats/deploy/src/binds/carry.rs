@@ -12,8 +12,8 @@ use dunlin_api::Snapshot;
 use dunlin_compose::{Project, ProjectItem, ProjectService, RegularFile, is_named_like_secret};
 use dunlin_state::desired::Item;
 use dunlin_state::model::{
-    ContainerOptions, ContentId, Feature, FileMount, ItemKey, ItemKind, MAX_ITEM_BYTES,
-    MountOptions, RuntimeKind, ServiceKey, ServiceSpec, VolumeMount, is_file_name,
+    ContainerOptions, ContentId, FileMount, ItemKey, ItemKind, MountOptions, RuntimeKind,
+    ServiceKey, ServiceSpec, VolumeMount, is_file_name,
 };
 
 use crate::{Facts, OnDisk, Refusal};
@@ -54,28 +54,6 @@ pub(super) fn may_copy_foreign(
         || !super::has_one_host(service)
         || deployed.any(|(_, file)| file.target == mount.target);
     service.spec.host_volumes().next().is_none() && (facts.is_kept || facts.is_node && has_to)
-}
-
-/// The facts without the content of files that earlier releases did not upload, if a node has such a release. A deployed
-/// service keeps the mount of such a file too, because a config would restart it.
-pub(super) fn within_limits(facts: &Facts, snapshot: &Snapshot) -> Facts {
-    let is_supported = snapshot
-        .nodes
-        .iter()
-        .all(|node| node.facts.show(Feature::LargeItems));
-    let mut facts = facts.clone();
-    for (path, found) in &mut facts.paths {
-        let mut mounts = snapshot
-            .services
-            .iter()
-            .flat_map(|known| &known.spec.volumes);
-        if matches!(found, OnDisk::File(file) if file.bytes.len() > MAX_ITEM_BYTES)
-            && (!is_supported || mounts.any(|mount| mount.source == *path && mount.read_only))
-        {
-            *found = OnDisk::LargeFile;
-        }
-    }
-    facts
 }
 
 /// Keeps a deploy from copying a file that another service writes, such as a certificate. Deployed copies stay.

@@ -9,8 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use dunlin_api::{Seed, Snapshot};
 use dunlin_compose::Project;
 use dunlin_state::model::{
-    Consent, Feature, HostVolume, PathComparison, PathOffer, PathSurvey, Risk, RiskKind,
-    ServiceKey, VolumeId, overlap,
+    Consent, HostVolume, PathComparison, PathOffer, PathSurvey, Risk, RiskKind, ServiceKey,
+    VolumeId, overlap,
 };
 use serde::{Deserialize, Serialize};
 
@@ -45,13 +45,9 @@ pub struct PathAnswers {
 
 /// Keeps of the checkout what a deploy can use. It delivers no folder that a service writes to.
 pub(super) fn narrow(facts: &mut Facts, project: &Project, snapshot: &Snapshot) {
-    let is_supported = snapshot
-        .nodes
-        .iter()
-        .all(|node| node.facts.show(Feature::Paths));
     facts
         .checkouts
-        .retain(|path, _| is_supported && facts.sources.contains_key(path));
+        .retain(|path, _| facts.sources.contains_key(path));
     let others = snapshot.services.iter().filter(|known| {
         known.service.namespace() == project.namespace
             && project.services.iter().all(|one| one.key != known.service)

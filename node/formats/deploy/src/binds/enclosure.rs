@@ -6,15 +6,11 @@ use std::path::Path;
 use dunlin_api::Snapshot;
 use dunlin_compose::Project;
 use dunlin_state::desired::{Extent, has_further_access};
-use dunlin_state::model::{ContainerOptions, Feature, ManagedDirectory, overlap};
+use dunlin_state::model::{ContainerOptions, ManagedDirectory, overlap};
 
 use crate::Facts;
 
 pub(super) fn mark(project: &mut Project, facts: &Facts, snapshot: &Snapshot) {
-    let is_supported = snapshot
-        .nodes
-        .iter()
-        .all(|node| node.facts.show(Feature::Paths));
     let specs = || project.services.iter().map(|one| &one.spec);
     let is_apart = |path: &str| {
         let Some(directory) =
@@ -44,9 +40,7 @@ pub(super) fn mark(project: &mut Project, facts: &Facts, snapshot: &Snapshot) {
     };
     let enclosed = specs()
         .flat_map(|spec| spec.host_volumes())
-        .filter(|whole| {
-            (whole.is_enclosed || is_supported && is_wanted(&whole.path)) && is_apart(&whole.path)
-        });
+        .filter(|whole| (whole.is_enclosed || is_wanted(&whole.path)) && is_apart(&whole.path));
     let enclosed = BTreeSet::from_iter(enclosed.map(|whole| whole.path.clone()));
     for spec in project.services.iter_mut().map(|one| &mut one.spec) {
         for whole in spec

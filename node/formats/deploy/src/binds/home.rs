@@ -5,7 +5,7 @@
 //! connected to, which usually has the Compose file.
 //!
 //! The node is pinned by its id, even if the file gives its name, because a name can change and another host can take
-//! it. Only a constraint that an earlier release stored stays as it is, because a changed specification would restart
+//! it. Only a constraint that is deployed already stays as it is, because a changed specification would restart
 //! the replicas.
 
 use dunlin_api::{KnownService, Node, Snapshot};
@@ -256,7 +256,7 @@ const HOSTNAME: &str = "node.hostname";
 const ID: &str = "node.id";
 
 /// The specification's constraint that selects specific nodes, if any.
-pub(super) fn naming(spec: &ServiceSpec) -> Option<&Constraint> {
+pub(crate) fn naming(spec: &ServiceSpec) -> Option<&Constraint> {
     let mut constraints = spec.placement.constraints.iter();
     constraints.find(|constraint| constraint.names_nodes())
 }

@@ -10,7 +10,7 @@ use dunlin_state::model::{
 };
 
 use super::carry;
-use crate::{Facts, Kind};
+use crate::{Facts, Kind, migration};
 
 /// The project's deployed services, and then its earlier and removed ones, newest first.
 pub(super) fn history<'a>(
@@ -66,28 +66,9 @@ impl Resolver<'_> {
         })
     }
 
-    /// Where the service has this mount, if an earlier release has resolved it against some checkout.
+    /// Where the service has this mount, if its deploy has recorded no home for it.
     fn deployed(&self, service: &ProjectService, mount: &VolumeMount) -> Option<&str> {
-        let own = self
-            .history
-            .iter()
-            .find(|known| known.service == service.key);
-        let (_, rest) = relative(&mount.source, self.directory);
-        // A service that is new or renamed shares the mount of another.
-        let candidates = own
-            .into_iter()
-            .chain(self.history.iter().filter(|_| own.is_none()));
-        let mut earlier = candidates.flat_map(|known| {
-            known
-                .spec
-                .own_binds()
-                .filter(|old| !is_guarded(&known.spec, &old.source))
-        });
-        let old = earlier
-            .find(|old| old.target == mount.target && Path::new(&old.source).ends_with(&rest))?;
-        // Within this directory, the file itself has changed.
-        (old.source == mount.source || !Path::new(&old.source).starts_with(self.directory))
-            .then_some(&old.source)
+        migration::source_in_checkout(&service.key, mount, self.directory, &self.history)
     }
 
     fn known_home(&self) -> Option<PathBuf> {
@@ -146,7 +127,7 @@ impl Resolver<'_> {
     }
 }
 
-pub(super) fn is_guarded(spec: &ServiceSpec, path: &str) -> bool {
+pub(crate) fn is_guarded(spec: &ServiceSpec, path: &str) -> bool {
     spec.policy
         .mounts
         .iter()
@@ -154,7 +135,7 @@ pub(super) fn is_guarded(spec: &ServiceSpec, path: &str) -> bool {
 }
 
 /// How many levels a path leads up from a directory, and the way down from there.
-fn relative(path: impl AsRef<Path>, directory: &Path) -> (usize, PathBuf) {
+pub(crate) fn relative(path: impl AsRef<Path>, directory: &Path) -> (usize, PathBuf) {
     let mut ancestors = directory.ancestors().enumerate();
     ancestors
         .find_map(|(up, above)| Some((up, path.as_ref().strip_prefix(above).ok()?.to_owned())))

@@ -11,8 +11,8 @@ use dunlin_api::Seed;
 use dunlin_api::{KnownService, Snapshot, VolumeCopy};
 use dunlin_compose::{Project, ProjectService};
 use dunlin_state::model::{
-    ContainerOptions, Feature, HostVolume, MountKind, NodeId, ServiceKey, Standby, VolumeId,
-    VolumeMount, VolumeScope, is_system_path, overlap,
+    ContainerOptions, HostVolume, MountKind, NodeId, ServiceKey, Standby, VolumeId, VolumeMount,
+    VolumeScope, is_system_path, overlap,
 };
 
 use super::home::Home;
@@ -226,13 +226,6 @@ impl<'a> Places<'a> {
         );
         if is_system_path(Path::new(path)) || path.starts_with("/tmp/.X11-unix") {
             Err("it belongs to the system")
-        } else if !self
-            .snapshot
-            .nodes
-            .iter()
-            .all(|node| node.facts.show(Feature::HostVolumes))
-        {
-            Err("a node runs an earlier release")
         } else if users.iter().any(|(_, mount)| mount.part_of.is_some()) {
             Err("a part of it is a volume already")
         } else if others.any(is_left)

@@ -47,7 +47,7 @@ pub fn mark(spec: &ServiceSpec) -> String {
 #[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Version {
-    /// Of all services of the project after the deploy. Empty if an earlier release has made it.
+    /// Of all services of the project after the deploy. Empty if the stored files have none; the next deploy adds them.
     marks: Marks,
     /// Of the services that the deploy has changed, before it. They move to the previous version's `last`.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]

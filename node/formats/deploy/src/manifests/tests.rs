@@ -148,24 +148,6 @@ fn load_balancer_leaves_port_80_to_the_proxy_and_keeps_its_own() {
 }
 
 #[test]
-fn node_of_an_earlier_release_writes_no_pod() {
-    let nodes = vec![dunlin_api::Node {
-        this: true,
-        ..node("n1")
-    }];
-    assert!(
-        crate::pods::with_parts(
-            &read(SHOP),
-            &Snapshot {
-                nodes,
-                ..Snapshot::default()
-            }
-        )
-        .is_err()
-    );
-}
-
-#[test]
 fn changed_secret_names_its_users_outside_the_deploy() {
     let mut snapshot = deployed(SHOP);
     snapshot.secrets[0].used_by = vec!["db".parse().unwrap()];

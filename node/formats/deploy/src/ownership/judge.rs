@@ -7,17 +7,17 @@ use dunlin_compose::{Project, ProjectService};
 use dunlin_state::model::{MountKind, ServiceKey, ServiceSpec, VolumeMount};
 
 use super::has_made;
-use crate::Refusal;
+use crate::{Refusal, migration};
 
 /// Advice for a service that belongs to another project.
 const BESIDE: &str = "another namespace (`-n`) gets a service of its own";
 
 /// The Compose project and the cluster state that decide its namespace.
-pub(super) struct DeployContext<'a> {
+pub(crate) struct DeployContext<'a> {
     /// The project, in its own namespace unless the caller gave one.
-    pub(super) project: &'a Project,
+    pub(crate) project: &'a Project,
     /// Whether the command line names the project.
-    pub(super) is_named: bool,
+    pub(crate) is_named: bool,
     pub(super) snapshot: &'a Snapshot,
     /// Services that this project did not create but that share a name with one of the file's.
     pub(super) known: &'a [&'a KnownService],
@@ -28,7 +28,7 @@ pub(super) struct DeployContext<'a> {
 pub(super) enum Place {
     /// The namespace that the caller gave, or the project's own.
     Own,
-    /// The namespace `default`, where an earlier release put the services.
+    /// The namespace `default`, which has the services already.
     Default,
 }
 
@@ -57,7 +57,7 @@ pub(super) fn place(deploy: &DeployContext<'_>) -> Result<Place, Refusal> {
         deploy.check_replaced(namespace)?;
         return Ok(Place::Own);
     }
-    if deploy.is_of_earlier_release()? {
+    if migration::is_in_default(deploy)? {
         deploy.check_replaced(default)?;
         return Ok(Place::Default);
     }
@@ -72,7 +72,7 @@ impl DeployContext<'_> {
         services.find(|service| service.key.name() == known.service.name())
     }
 
-    fn pairs<'s>(
+    pub(crate) fn pairs<'s>(
         &'s self,
         namespace: &'s str,
     ) -> impl Iterator<Item = (&'s KnownService, &'s ProjectService)> {
@@ -82,7 +82,7 @@ impl DeployContext<'_> {
     }
 
     /// Whether there is data of the project's volumes in a namespace.
-    fn has_data_in(&self, namespace: &str) -> bool {
+    pub(crate) fn has_data_in(&self, namespace: &str) -> bool {
         let mounts = self.project.services.iter().flat_map(|s| &s.spec.volumes);
         let own: BTreeSet<&str> = mounts
             .filter_map(|m| self.own_key(m).map(|_| m.source.as_str()))
@@ -92,14 +92,14 @@ impl DeployContext<'_> {
     }
 
     /// The key in the file of a volume that is named after the project.
-    fn own_key<'m>(&self, mount: &'m VolumeMount) -> Option<&'m str> {
+    pub(crate) fn own_key<'m>(&self, mount: &'m VolumeMount) -> Option<&'m str> {
         let rest = mount.source.strip_prefix(&self.project.name)?;
         rest.strip_prefix('_').filter(|_| !mount.kind().is_bind())
     }
 
     /// The other project that owns a deployed service's volumes: they have the same keys as the file's volumes, with
     /// another project's prefix.
-    fn owner(&self, known: &ServiceSpec, ours: &ProjectService) -> Option<String> {
+    pub(crate) fn owner(&self, known: &ServiceSpec, ours: &ProjectService) -> Option<String> {
         ours.spec.volumes.iter().find_map(|mount| {
             let key = self.own_key(mount)?;
             let mut theirs = known
@@ -109,57 +109,6 @@ impl DeployContext<'_> {
             let owner =
                 theirs.find_map(|other| other.source.strip_suffix(key)?.strip_suffix('_'))?;
             (!owner.is_empty() && owner != self.project.name).then(|| owner.to_owned())
-        })
-    }
-
-    /// Whether the services or data that an earlier release put into `default` belong to this project.
-    fn is_of_earlier_release(&self) -> Result<bool, Refusal> {
-        let default = ServiceKey::DEFAULT_NAMESPACE;
-        let pairs = self
-            .pairs(default)
-            .filter(|(known, _)| known.project().is_none());
-        let pairs: Vec<(&KnownService, &ProjectService)> = pairs.collect();
-        if pairs.is_empty() {
-            return Ok(self.has_data_in(default));
-        }
-        let has_own = |spec: &ServiceSpec| {
-            spec.volumes
-                .iter()
-                .any(|mount| self.own_key(mount).is_some())
-        };
-        let is_certain = pairs.len() == self.project.services.len()
-            || pairs.iter().any(|(known, _)| has_own(&known.spec))
-            || self.has_data_in(default);
-        if is_certain && pairs.iter().all(|(known, ours)| is_same(&known.spec, ours)) {
-            return Ok(true);
-        }
-        // A caller that names the project means a separate one, unless these services have its data.
-        if self.is_named && !pairs.iter().any(|(known, _)| has_own(&known.spec)) {
-            return Ok(false);
-        }
-        let names: Vec<&str> = pairs
-            .iter()
-            .map(|(known, _)| known.service.name())
-            .collect();
-        let project = &self.project.name;
-        let owner = pairs
-            .iter()
-            .find_map(|(known, ours)| self.owner(&known.spec, ours));
-        let message = format!(
-            "an earlier release has put {} into the namespace '{default}', and it is not clear whether they \
-             belong to project '{project}'; nothing was changed",
-            listed(&names)
-        );
-        let refusal = Refusal::new(message);
-        let anew = "makes new ones beside them";
-        Err(match owner {
-            Some(owner) => refusal
-                .project(&owner, "updates them with their volumes")
-                .project(project, anew),
-            None if self.is_named => refusal.namespace(default, "updates them"),
-            None => refusal
-                .namespace(default, "updates them")
-                .project(project, anew),
         })
     }
 
@@ -287,9 +236,9 @@ fn writes_to_folder(spec: &ServiceSpec) -> bool {
 }
 
 /// Whether two specifications run the same program on the same data.
-fn is_same(known: &ServiceSpec, ours: &ProjectService) -> bool {
+pub(crate) fn is_same(known: &ServiceSpec, ours: &ProjectService) -> bool {
     let data = |spec: &ServiceSpec| -> BTreeSet<String> {
-        // Earlier releases ignored anonymous volumes.
+        // An anonymous volume has no name that would tell projects apart.
         let named = spec
             .volumes
             .iter()
@@ -351,9 +300,4 @@ fn are_akin(one: &str, other: &str) -> bool {
     };
     let (one, other) = (words(one), words(other));
     one.is_empty() || other.is_empty() || one == other
-}
-
-fn listed(names: &[&str]) -> String {
-    let names: Vec<String> = names.iter().map(|name| format!("'{name}'")).collect();
-    names.join(", ")
 }

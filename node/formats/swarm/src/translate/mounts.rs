@@ -185,7 +185,7 @@ impl Translation<'_> {
             && self.setting.adoptable.contains(&mount.source)
     }
 
-    /// Leaves a volume to the engines: one with a driver, or one that a node cannot take over.
+    /// Leaves a volume to the engines: one with a driver, or one of which any copy will do.
     fn engine_volume(
         &mut self,
         mount: &mut VolumeMount,

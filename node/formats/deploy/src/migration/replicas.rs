@@ -7,20 +7,23 @@
 use std::collections::BTreeSet;
 
 use dunlin_api::{DeployService, Snapshot};
+use dunlin_compose::Project;
 use dunlin_state::model::{
     FileMount, ItemKind, MountKind, Protocol, PublishMode, RuntimeKind, ServiceKey, ServiceSpec,
     VolumeMount, networks_of,
 };
 
 use crate::contents::{Contents, mounts as files};
+use crate::decide::shown;
 
-/// Marks the services of a file that an earlier release deployed. Returns those that lack some settings until they are
-/// recreated.
-pub(crate) fn recognize(
+/// Marks the services of a file that an earlier release deployed. Returns a note about those that lack some settings
+/// until they are recreated.
+pub(crate) fn keep_replicas(
     services: &mut [DeployService],
+    project: &Project,
     contents: &Contents,
     snapshot: &Snapshot,
-) -> Vec<ServiceKey> {
+) -> Option<String> {
     let mut waiting = Vec::new();
     for service in services {
         let known = snapshot.service(&service.service);
@@ -34,11 +37,18 @@ pub(crate) fn recognize(
         if !has_changed && is_same(&service.service, &known.spec, &service.spec) {
             service.runs_on = true;
             if is_incomplete(&known.spec, &service.spec) {
-                waiting.push(service.service.clone());
+                waiting.push(shown(&service.service, project));
             }
         }
     }
-    waiting
+    (!waiting.is_empty()).then(|| {
+        format!(
+            "{}: the replicas of an earlier release run on, without some options of the file that it did not \
+             know; `dunlin restart --no-pull {}` makes new ones with all of them",
+            waiting.join(", "),
+            waiting.join(" ")
+        )
+    })
 }
 
 /// Whether an earlier release made `known` from the same file that this release turns into `ours`.
