@@ -52,7 +52,7 @@ def sales(host):
 
 
 def test_outdated_member(former, outdated):
-    """the new program fails its probation beside an older member and on an older host, and passes after their upgrade"""
+    """the new program fails its probation beside an older member and on an older host, until they have 0.5.0"""
     one, two = public("one"), public("two")
     new = new_program()
     give(one, former)
