@@ -17,7 +17,6 @@ mod depend;
 pub mod devices;
 mod disk;
 mod docker;
-mod feature;
 mod floating;
 mod git;
 mod http;
@@ -101,7 +100,6 @@ pub use daily::{DailyUse, Hours, LimitBounds, ReservationBounds, advised_reserva
 pub use depend::{Condition, Dependency};
 pub use disk::{DiskCause, DiskFault};
 pub use docker::{Dialect, DockerRecord};
-pub use feature::Feature;
 pub use floating::{FloatingAddress, FloatingReport, hardware_address};
 pub use git::{
     GitCommit, GitOwner, GitPhase, GitQuestion, GitRecord, GitRemote, GitRun, GitSource, GitState,

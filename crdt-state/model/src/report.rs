@@ -56,9 +56,6 @@ pub struct NodeReport {
     /// The disks with state or data that take no writes: at most [`super::DiskFault::MAX`].
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub disk_faults: Vec<super::DiskFault>,
-    /// Shows [`super::Feature::Queues`] to releases that read no feature level.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub queues: bool,
     pub claims: Vec<Claim>,
     /// Replicas that the node preempted for services of higher priority, oldest first, while their slots are still
     /// desired: at most [`super::MAX_PREEMPTED`].

@@ -356,7 +356,6 @@ pub(super) fn host_of(report: &NodeReport) -> NodeReport {
         runtimes: report.runtimes.clone(),
         disk_ok: report.disk_ok,
         disk_faults: report.disk_faults.clone(),
-        queues: report.queues,
         claims: Vec::new(),
         preempted: report.preempted.clone(),
         volumes: report.volumes.clone(),

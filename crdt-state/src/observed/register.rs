@@ -411,7 +411,6 @@ fn same_host(a: &NodeReport, b: &NodeReport) -> bool {
         disk_ok,
         disk_faults,
         claims: _,
-        queues,
         preempted,
         volumes,
         loads: _,
@@ -446,7 +445,6 @@ fn same_host(a: &NodeReport, b: &NodeReport) -> bool {
         && *capacity == b.capacity
         && *runtimes == b.runtimes
         && (disk_ok, disk_faults) == (&b.disk_ok, &b.disk_faults)
-        && *queues == b.queues
         && *preempted == b.preempted
         && *volumes == b.volumes
         && *unchecked_tags == b.unchecked_tags

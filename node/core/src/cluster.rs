@@ -18,7 +18,6 @@ pub(crate) mod majority;
 mod needs;
 pub(crate) mod quorum;
 mod ranks;
-mod releases;
 pub(crate) mod rollback;
 pub mod roster;
 pub(crate) mod sites;

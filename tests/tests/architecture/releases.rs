@@ -57,7 +57,12 @@ const RELEASED_WORDS: &[&str] = &[
     "node/src/daemon/trust.rs",
 ];
 
+/// The product's files whose code, without comments and tests, has something.
 pub(super) fn files_with(is_found: impl Fn(&str) -> bool) -> BTreeSet<String> {
+    product_files(|text| is_found(&code(text)))
+}
+
+fn product_files(is_found: impl Fn(&str) -> bool) -> BTreeSet<String> {
     let folders: Vec<String> = crates(None)
         .into_iter()
         .map(|one| one.folder + "/src")
@@ -68,7 +73,7 @@ pub(super) fn files_with(is_found: impl Fn(&str) -> bool) -> BTreeSet<String> {
     let files = product.flat_map(|folder| sources(folder));
     let found = files.filter_map(|(path, text)| {
         let path = path.strip_prefix(root()).ok()?;
-        (!of_tests(path) && is_found(&code(&text))).then(|| path.display().to_string())
+        (!of_tests(path) && is_found(&text)).then(|| path.display().to_string())
     });
     found.collect()
 }
@@ -157,26 +162,61 @@ fn no_further_code_decides_by_words() {
     assert_same("matching of sentences", &found, &listed);
 }
 
+/// Whether the file belongs to a module that may know earlier releases.
+fn may_know_releases(file: &str) -> bool {
+    let module = file.trim_end_matches(".rs");
+    module
+        .split('/')
+        .any(|name| ["migration", "previous_release"].contains(&name))
+}
+
+/// Whether code, comments or messages speak of an earlier release.
+fn names_a_release(text: &str) -> bool {
+    const AGES: [&str; 5] = ["earlier", "older", "former", "previous", "old"];
+    let words: Vec<&str> = text
+        .split(|c: char| !c.is_alphanumeric() && !['.', '_'].contains(&c))
+        .map(|word| word.trim_end_matches('.'))
+        .filter(|word| !word.is_empty())
+        .collect();
+    let is_release = |word: &str| ["release", "releases"].contains(&word.to_lowercase().as_str());
+    let is_version = |word: &&str| ["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0"].contains(word);
+    words.iter().any(is_version)
+        || words
+            .array_windows()
+            .any(|[age, word]| AGES.contains(&age.to_lowercase().as_str()) && is_release(word))
+}
+
 #[test]
-fn only_features_interpret_a_release() {
+fn only_two_kinds_of_modules_know_earlier_releases() {
+    assert!(names_a_release("/// Earlier\n/// releases ignore it."));
+    assert!(names_a_release("// Absent in 0.4.0."));
+    assert!(!names_a_release(
+        "use previous_release::Phrase; // 10.1.0.0"
+    ));
+    let mut found = product_files(|text| {
+        let product = text.split("#[cfg(test)]\nmod tests {").next();
+        names_a_release(product.unwrap_or_default())
+    });
+    found.retain(|file| !may_know_releases(file));
+    assert_same("knowledge of earlier releases", &found, &set(&[]));
+}
+
+#[test]
+fn no_other_module_decides_by_a_release() {
     let signs = [
         "version.starts_with(",
         "version==\"",
-        "report.queues",
-        "report.feature_level",
+        "feature_level<",
+        "feature_level>",
         "get(ImageRef::FACT",
         "key(ImageRef::FACT",
         "get(ContainerOptions::FACT",
         "key(ContainerOptions::FACT",
     ];
-    let found = files_with(|code| {
+    let mut found = files_with(|code| {
         let code: String = code.split_whitespace().collect();
         signs.iter().any(|sign| code.contains(sign))
     });
-    // The second only copies the fields.
-    let listed = set(&[
-        "crdt-state/model/src/feature.rs",
-        "crdt-state/src/observed/check.rs",
-    ]);
-    assert_same("guessing a release", &found, &listed);
+    found.retain(|file| !may_know_releases(file));
+    assert_same("guessing a release", &found, &set(&[]));
 }

@@ -14,8 +14,8 @@ use dunlin_state::desired::{
     Removed, Service, ServiceVersion,
 };
 use dunlin_state::model::{
-    BackupPolicy, ClusterStatus, Feature, ItemKey, NodeId, NodeRegister, NodeReport, Phase,
-    PortProblem, QueueStatus, ScaleDecision, ServiceKey, ServiceSpec, SlotId, VolumeId,
+    BackupPolicy, ClusterStatus, ItemKey, NodeId, NodeRegister, NodeReport, Phase, PortProblem,
+    QueueStatus, ScaleDecision, ServiceKey, ServiceSpec, SlotId, VolumeId,
 };
 use dunlin_state::route::RouteTable;
 use dunlin_trust::Credential;
@@ -373,11 +373,6 @@ impl Engine {
     /// Why no run of a job could start even if nothing else ran.
     pub fn never_fits(&self, job: &ServiceKey) -> Option<String> {
         self.controller.never_fits(job)
-    }
-
-    /// The name of a member whose release lacks the feature.
-    pub fn node_without(&self, feature: Feature) -> Option<String> {
-        self.controller.node_without(feature)
     }
 
     pub fn rebalance_forecast(&self) -> Forecast {

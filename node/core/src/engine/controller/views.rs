@@ -8,9 +8,9 @@ use dunlin_state::desired::{Command, Desired, Rejection};
 use dunlin_state::model::Mode;
 use dunlin_state::model::previous_release::FEATURE_LEVEL;
 use dunlin_state::model::{
-    BackupPolicy, Claim, Feature, HeldVolume, ItemKey, NodeId, NodeRegister, NodeReport,
-    QueueStatus, Resources, ScaleDecision, ServiceKey, ServiceSpec, SlotId, Trial, VipRange,
-    VolumeId, VolumeKind,
+    BackupPolicy, Claim, HeldVolume, ItemKey, NodeId, NodeRegister, NodeReport, QueueStatus,
+    Resources, ScaleDecision, ServiceKey, ServiceSpec, SlotId, Trial, VipRange, VolumeId,
+    VolumeKind,
 };
 use dunlin_state::route::{self, Contact, RouteTable};
 
@@ -207,11 +207,6 @@ impl Controller {
     /// Why no run of a job could start even if nothing else ran.
     pub fn never_fits(&self, key: &ServiceKey) -> Option<String> {
         queues::never_fits(key, self.view.desired.services.get(key)?, &self.view)
-    }
-
-    /// The name of a member whose release lacks the feature. One that is down counts, since it may return.
-    pub fn node_without(&self, feature: Feature) -> Option<String> {
-        self.view.node_without(feature)
     }
 
     /// Whether the current specification of a service has proven itself everywhere.
