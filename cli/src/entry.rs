@@ -215,7 +215,7 @@ fn context(global: &Global, out: Output) -> Result<Context, Failure> {
         named: Vec::new(),
         plain: BTreeSet::new(),
         is_compose: false,
-        client: client(global, &Contexts::of_user())?,
+        client: client(global, &Contexts::of_user())?.with_version_check(),
         json: global.json,
         namespace: global.namespace().map(names::namespace),
         out,

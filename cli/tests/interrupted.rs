@@ -185,7 +185,7 @@ fn as_released(directory: &std::path::Path) {
 }
 
 #[test]
-fn records_of_the_last_release_open() {
+fn records_with_only_the_first_fields_open() {
     let mut project = Project::deployed();
     project.interrupt(&["deploy", &project.file("new")]);
     project.node.restart(as_released, &[]);

@@ -142,7 +142,6 @@ pub async fn run(args: &AddArgs, context: &mut Context) -> Result<Exit, Failure>
         context.out.note(format!("{host}: installing"))?;
         let gift = Gift {
             program: program.clone(),
-            role: giving.by_ticket().to_owned(),
             member: member.clone(),
         };
         let (ssh, room) = (Arc::clone(&ssh), Arc::clone(&room));
@@ -212,7 +211,6 @@ async fn begin(
 /// Everything that one host needs to install Dunlin and join.
 struct Gift {
     program: PathBuf,
-    role: String,
     member: Member,
 }
 
@@ -220,10 +218,10 @@ struct Gift {
 async fn give(reached: &Reached, gift: Gift, ssh: &Ssh) -> Result<Installed, String> {
     let ticket = match &gift.member {
         Member::Asked(client) => {
-            let made = ticket(&gift.role, client).await;
+            let made = ticket(client).await;
             made.map_err(|failure| failure.to_string())?
         }
-        Member::Reached(first) => ssh.ticket(first, &gift.role).await?,
+        Member::Reached(first) => ssh.ticket(first).await?,
     };
     let installed = ssh.install(reached, &gift.program, Some(&ticket)).await?;
     let began = Instant::now();
@@ -310,10 +308,10 @@ impl Context {
 }
 
 /// Creates a single-use ticket, and checks that other hosts can reach one of its addresses.
-async fn ticket(role: &str, client: &Client) -> Result<Ticket, Failure> {
+async fn ticket(client: &Client) -> Result<Ticket, Failure> {
     let request = TicketRequest {
         ttl_ms: u64::try_from(TICKET_LIFETIME.as_millis()).ok(),
-        role: Some(role.to_owned()),
+        role: Some("node".to_owned()),
         uses: Some(1),
         ..TicketRequest::default()
     };

@@ -59,12 +59,6 @@ pub async fn run(args: AdmitArgs, context: &mut Context) -> Result<Exit, Failure
     }
     let (cluster, began) = (context.client.node().await?.cluster, Instant::now());
     let mut exit = Exit::Ok;
-    if makes_admins && admitted.admins.is_none() {
-        context.out.note(
-            "this node's release admits no admins: use `dunlin node update NODE --role admin`",
-        )?;
-        exit = Exit::Failed;
-    }
     for host in &admitted.hosts {
         let is_admin = admitted
             .admins

@@ -15,8 +15,8 @@ use clap::{Args, Subcommand};
 use dunlin_api::client::ClientError;
 use dunlin_api::client::ExecOutput;
 use dunlin_api::{
-    Backup, BackupCheck, BackupChecked, BackupOrder, BackupQuery, Coverage, ErrorBody, ErrorCode,
-    Exit, NodeState, ServiceQuery, Volume, VolumeCopy, VolumeQuery, WithSet,
+    Backup, BackupCheck, BackupChecked, BackupOrder, BackupQuery, Coverage, CoverageQuery,
+    ErrorBody, ErrorCode, Exit, NodeState, ServiceQuery, Volume, VolumeCopy, VolumeQuery, WithSet,
 };
 use dunlin_state::model::{DataOperation, INSTANCE_MARK, VolumeId};
 use serde::Serialize;
@@ -119,7 +119,11 @@ pub(super) async fn named(
     context.exact_volume(text)?;
     let mut found = Coverage::default();
     if let Some(project) = coverage::project(text, known, context) {
-        found = coverage::ask(operation, Some(project), known, context).await?;
+        let query = CoverageQuery {
+            operation,
+            namespace: Some(project),
+        };
+        found = context.client.coverage(&query).await?;
         let has_sites = known.iter().any(|volume| is_at_site(volume, text));
         if !found.volumes.is_empty() || has_sites && found.is_partial {
             return Ok(found);

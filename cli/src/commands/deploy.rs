@@ -5,7 +5,6 @@ mod checkout;
 mod draft;
 mod file;
 mod files;
-mod former;
 pub(super) mod images;
 mod logins;
 pub(super) mod objects;
@@ -146,12 +145,7 @@ async fn deploy(args: &DeployArgs, context: &mut Context) -> Result<Exit, Failur
         ..Options::default()
     };
     let mut draft = args.scope.draft(options, context)?;
-    let decision = match draft.decide(context).await {
-        Err(failure) if former::is_needed(&failure) => {
-            return Box::pin(former::deploy(&draft, args, context)).await;
-        }
-        decided => decided?,
-    };
+    let decision = draft.decide(context).await?;
     let docker = match draft.as_decided(&decision) {
         Some(project) if !args.takeover.fresh => {
             takeover::offer(&project, &args.takeover, context).await?
@@ -262,7 +256,7 @@ pub(super) async fn update(
             share_data: accepted.share_data,
             accept: accepted.risks,
         };
-        operation::perform(client, async |client| client.update(&request).await).await
+        operation::patient(client).update(&request).await
     };
     let report = sharing::send(accepted, context, send).await?;
     for note in report.notes {

@@ -140,7 +140,7 @@ fn project(args: &DownArgs, context: &mut Context) -> Result<(String, Vec<String
     };
     let namespaces = match own {
         Some(namespace) => vec![namespace],
-        // Objects that earlier releases created stay in the default namespace.
+        // A project without a namespace of its own, such as a chart, is in the default one.
         None => vec![
             ServiceKey::namespace_of(&name),
             ServiceKey::DEFAULT_NAMESPACE.to_owned(),

@@ -5,9 +5,8 @@ use std::time::Duration;
 
 use dunlin_api::client::{Client, ClientError};
 use dunlin_api::{
-    ErrorCode, Exit, NodeState, PendingStop, Replica, ReplicaQuery, TeardownReport, TeardownRequest,
+    Exit, NodeState, PendingStop, Replica, ReplicaQuery, TeardownReport, TeardownRequest,
 };
-use dunlin_deploy::stop_limit;
 use dunlin_state::model::{RunId, ServiceKey, Slot};
 use tokio::time::{Instant, sleep};
 
@@ -52,31 +51,7 @@ pub(super) async fn tear_down(
     request: &TeardownRequest,
     client: &Client,
 ) -> Result<(TeardownReport, Vec<Replica>), ClientError> {
-    let send = async |client: &Client| match (client.teardown(request).await, &request.services[..])
-    {
-        // One service takes one step, which nodes of 0.1 have too.
-        (Err(ClientError::Answered(body)), [key])
-            if body.code == ErrorCode::NoSuchRoute
-                && request.secrets.len() + request.configs.len() + request.volumes.len() == 0 =>
-        {
-            let grace = stop_limit(&client.inspect(key).await?.spec);
-            match request.remove {
-                true => client.remove(key).await?,
-                false => client.stop(key).await?,
-            };
-            if !request.at_once {
-                remaining(
-                    &request.services,
-                    request.timeout_ms.map_or(grace, Duration::from_millis),
-                    client,
-                )
-                .await?;
-            }
-            Ok(TeardownReport::default())
-        }
-        (answer, _) => answer,
-    };
-    let report = operation::perform(client, send).await?;
+    let report = operation::patient(client).teardown(request).await?;
     match request.at_once {
         true => Ok((report, Vec::new())),
         false => Ok((report, listed(&request.services, client).await?)),
@@ -195,7 +170,7 @@ pub(super) fn report(left: &[Replica], context: &mut Context) -> Result<Exit, Fa
                 )
             }
             false => {
-                // Daemons of earlier releases do not decide it.
+                // The daemon names no stop if the service was deployed or started again meanwhile.
                 let stop = replica.pending_stop.clone().unwrap_or_else(|| PendingStop {
                     note: format!(
                         "{node} does not answer: {name} may still run there, and is stopped when {node} is back"

@@ -327,10 +327,9 @@ async fn set(
         Some(new) => ending_previews(&project, &new.branches, context).await?,
         None => Vec::new(),
     };
-    let repository = operation::perform(&context.client, async |client| {
-        client.set_repository(&project, &request).await
-    })
-    .await?;
+    let repository = operation::patient(&context.client)
+        .set_repository(&project, &request)
+        .await?;
     ending.iter().try_for_each(|note| context.out.note(note))?;
     if let Some(public) = repository
         .deploy_key
@@ -397,17 +396,14 @@ async fn deploy_commit(
 }
 
 async fn catalogue(url: Option<String>, context: &mut Context) -> Result<(), Failure> {
-    let found = operation::perform(&context.client, async |client| match url {
+    let client = operation::patient(&context.client);
+    let found = match url {
         Some(url) => {
-            client
-                .set_catalogue(&CatalogueRequest {
-                    url: if url == "none" { String::new() } else { url },
-                })
-                .await
+            let url = if url == "none" { String::new() } else { url };
+            client.set_catalogue(&CatalogueRequest { url }).await?
         }
-        None => client.templates().await,
-    })
-    .await?;
+        None => client.templates().await?,
+    };
     found
         .faults
         .iter()

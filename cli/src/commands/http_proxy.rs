@@ -135,7 +135,7 @@ fn is_failed_probe(status: u16) -> bool {
     status >= 500 && status != 501
 }
 
-/// Has the node request these routes, and notes the answers. A node of an earlier release gives none.
+/// Has the node request these routes, and notes the answers.
 async fn probe(
     routes: &mut [HttpProxyRoute],
     is_asked: impl Fn(&HttpProxyRoute) -> bool,

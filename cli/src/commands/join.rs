@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use clap::Args;
-use dunlin_api::client::{Client, ClientError, Host};
-use dunlin_api::{ErrorBody, ErrorCode, Exit, JoinStatus, LanSearch, NodeState, NodeStatus};
+use dunlin_api::client::{Client, Host};
+use dunlin_api::{Exit, JoinStatus, LanSearch, NodeState, NodeStatus};
 use dunlin_trust::{ClusterId, Ticket};
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
@@ -119,8 +119,7 @@ pub(super) struct Joined {
     pub(super) id: String,
     pub(super) name: String,
     pub(super) cluster: String,
-    /// The node's role in the cluster; empty from an older daemon.
-    #[serde(skip_serializing_if = "String::is_empty")]
+    /// The node's role in the cluster.
     pub(super) role: String,
     /// Whether the node was not a member before.
     pub(super) changed: bool,
@@ -173,13 +172,10 @@ pub async fn run(args: &JoinArgs, context: &mut Context) -> Result<Exit, Failure
         true => "has joined",
         false => "is already in",
     };
-    let role = match joined.role.as_str() {
-        "" => String::new(),
-        role => format!(", as {role}"),
-    };
+    let role = &joined.role;
     context
         .out
-        .line(format!("{name} {how} cluster {cluster}{with}{role}"))?;
+        .line(format!("{name} {how} cluster {cluster}{with}, as {role}"))?;
     Ok(Exit::Ok)
 }
 
@@ -189,16 +185,7 @@ async fn go_over(
     ticket: &Ticket,
     process: Option<u32>,
 ) -> Result<Joined, Failure> {
-    let changed = match client.join(&ticket.to_string()).await {
-        Ok(answer) => answer.changed,
-        Err(ClientError::Answered(body)) if body.code == ErrorCode::NoSuchRoute => {
-            let message = "this host's daemon is older than `dunlin join`";
-            let hint = "restart it with this program, or join with `dunlin up --join TICKET`";
-            let body = ErrorBody::new(ErrorCode::Refused, message).with_hint(hint);
-            return Err(ClientError::Answered(body).into());
-        }
-        Err(error) => return Err(error.into()),
-    };
+    let changed = client.join(&ticket.to_string()).await?.changed;
     let cluster = ticket.cluster.to_string();
     let mut patience = Patience::new(PATIENCE, process);
     loop {

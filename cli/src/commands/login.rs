@@ -68,10 +68,9 @@ pub async fn run(args: &LoginArgs, context: &mut Context) -> Result<Exit, Failur
             "logged in to {registry} for all namespaces; nodes with docker-credential-{helper} renew the login"
         );
         let request = dunlin_api::RegistryHelper { registry, helper };
-        let answer = super::operation::perform(&context.client, async |client| {
-            client.use_registry_helper(&request).await
-        })
-        .await?;
+        let answer = super::operation::patient(&context.client)
+            .use_registry_helper(&request)
+            .await?;
         super::user::report(context, &answer, &text)?;
         return Ok(Exit::Ok);
     }
@@ -224,9 +223,6 @@ async fn check(
             }
             (None, reason) => reason.unwrap_or_default(),
         },
-        Err(ClientError::Answered(body)) if body.code == ErrorCode::NoSuchRoute => {
-            "the daemon is of an earlier release, which cannot check it".to_owned()
-        }
         Err(error) => return Err(explain(error, context)),
     };
     let text = format!("warning: the login to {registry} could not be verified: {reason}");

@@ -260,7 +260,7 @@ async fn list(quiet: bool, selection: &Selection, context: &mut Context) -> Resu
                     .note(format!("No direct path to {}: {why}.", node.name))?;
             }
         }
-        // Older daemons and weaker roles have no such list.
+        // Weaker roles may not read this list.
         if let Ok(lan) = context.client.lan().await {
             super::admit::show(&lan, context)?;
         }

@@ -107,10 +107,9 @@ pub async fn run(args: ProjectArgs, context: &mut Context) -> Result<Exit, Failu
             at,
         } => {
             let (project, query) = (find(&project, context).await?, VersionQuery { version: at });
-            let stored = operation::perform(&context.client, async |client| {
-                client.project_files(&project, &query).await
-            })
-            .await?;
+            let stored = operation::patient(&context.client)
+                .project_files(&project, &query)
+                .await?;
             export(
                 &project,
                 &stored,
@@ -134,10 +133,8 @@ pub async fn run(args: ProjectArgs, context: &mut Context) -> Result<Exit, Failu
                 Accepted::new(false, risks.list()),
                 context,
                 async |client, accepted| {
-                    operation::perform(client, async |client| {
-                        roll_back(client, &project, backup.clone(), accepted.risks).await
-                    })
-                    .await
+                    let client = operation::patient(client);
+                    roll_back(&client, &project, backup.clone(), accepted.risks).await
                 },
             )
             .await?;
@@ -187,12 +184,9 @@ async fn agree_on_backup(
     yes: bool,
     context: &mut Context,
 ) -> Result<Option<String>, Failure> {
-    let plan = operation::perform(&context.client, async |client| {
-        client
-            .roll_back_data(project, &DataRollbackRequest::default())
-            .await
-    })
-    .await?;
+    let plan = operation::patient(&context.client)
+        .roll_back_data(project, &DataRollbackRequest::default())
+        .await?;
     if plan.only_data {
         context
             .out

@@ -62,20 +62,6 @@ pub async fn run(args: &RemoveArgs, context: &mut Context) -> Result<Exit, Failu
         keep_tickets: args.keep_ticket.join(","),
         revoke_identities: args.revoke_identities,
     };
-    if (!args.keep_ticket.is_empty() || args.revoke_identities)
-        && context
-            .client
-            .tickets()
-            .await?
-            .tickets
-            .iter()
-            .any(|ticket| ticket.node.is_none())
-    {
-        return Err(Failure::Refused {
-            message: "this daemon is of an earlier release, which can neither keep a ticket nor revoke identities; nothing was removed".to_owned(),
-            hint: Some("upgrade it first".to_owned()),
-        });
-    }
     let answer = context.client.remove_node(&args.node, &query).await?;
     if context.json {
         context.out.json(&answer)?;

@@ -73,7 +73,7 @@ impl ShareArgs {
     }
 }
 
-/// The consent in a request. Earlier releases know only `share_data`.
+/// The consent in a request.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Accepted {
     pub(super) share_data: bool,

@@ -17,8 +17,6 @@ use crate::words;
 
 const ASK_EVERY: Duration = Duration::from_millis(300);
 const UPLOAD: Duration = Duration::from_secs(3_600);
-/// A node that has not reported after this time runs a release without upgrades.
-const FIRST_REPORT: Duration = Duration::from_secs(10);
 
 /// Arguments of `dunlin upgrade`.
 #[derive(Debug, Args)]
@@ -151,12 +149,9 @@ async fn follow(
         .drain(..)
         .map(|node| (node.id.clone(), node))
         .collect();
-    let (began, mut moved) = (Instant::now(), Instant::now());
-    let is_over = |node: &NodeUpgrade| {
-        node.phase.is_over()
-            || (node.away && !node.phase.has_turn())
-            || (node.phase == Phase::Unknown && began.elapsed() > FIRST_REPORT)
-    };
+    let mut moved = Instant::now();
+    let is_over =
+        |node: &NodeUpgrade| node.phase.is_over() || (node.away && !node.phase.has_turn());
     while !known.values().all(is_over) && moved.elapsed() < patience {
         tokio::time::sleep(ASK_EVERY).await;
         // The node that answers restarts too, and then knows only some of the others for a moment.
@@ -213,9 +208,7 @@ fn state(node: &NodeUpgrade) -> String {
         Phase::Stopped => "not upgraded",
         Phase::Declined => "opted out",
         Phase::Skipped => "skipped",
-        Phase::Unknown => {
-            "no report; a release without `dunlin upgrade` needs `dunlin add` or its package"
-        }
+        Phase::Unknown => "no report yet",
     };
     if node.reason.is_empty() {
         phase.to_owned()
@@ -238,10 +231,8 @@ fn show(status: &UpgradeStatus, context: &mut Context) -> Result<Exit, Failure> 
         )?,
         false => context.out.table(&table)?,
     }
-    let stays = |node: &NodeUpgrade| {
-        matches!(node.phase, Phase::Failed | Phase::Stopped | Phase::Skipped)
-            || (node.phase == Phase::Unknown && !node.away)
-    };
+    let stays =
+        |node: &NodeUpgrade| matches!(node.phase, Phase::Failed | Phase::Stopped | Phase::Skipped);
     Ok(if status.nodes.iter().any(stays) {
         Exit::Failed
     } else {

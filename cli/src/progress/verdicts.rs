@@ -34,7 +34,7 @@ pub(crate) fn is_of_requests(finding: &Finding) -> bool {
     finding.rule() == "requests-failing"
 }
 
-/// Is empty if the node cannot say, as one of an earlier release.
+/// Is empty if the node cannot say.
 pub(crate) async fn verdicts(
     keys: &[&ServiceKey],
     is_ready: bool,

@@ -194,12 +194,6 @@ async fn input_past_each_limit_is_refused_quickly_in_512_mb() {
         ),
         (
             &blog,
-            "/v1/replace",
-            "more than 32768 KiB",
-            vec![b' '; (32 << 20) + 1],
-        ),
-        (
-            &blog,
             "/v1/deploy",
             "60000 objects",
             format!(r#"{{"services":[{tiny}"#).into(),

@@ -105,15 +105,8 @@ async fn every_namespace_in_a_body_is_checked() {
     let deploy = json!({"services": [{"service": web, "spec": {"image": "x"}}]});
     for (path, body) in [
         (op::Deploy::PATH, deploy.clone()),
-        (op::Plan::PATH, deploy.clone()),
+        (op::Plan::PATH, deploy),
         (op::RemoveServices::PATH, json!({"services": [web]})),
-        (op::Replace::PATH, json!({"deploy": deploy})),
-        (op::Replace::PATH, json!({"stops": [web]})),
-        (op::Replace::PATH, json!({"orphans": [web]})),
-        (
-            op::Replace::PATH,
-            json!({"copies": [{"from": data, "to": "blog/data", "node": "n1"}]}),
-        ),
         (op::Teardown::PATH, json!({"services": [web]})),
         (op::Teardown::PATH, json!({"secrets": [web]})),
         (op::Teardown::PATH, json!({"configs": [web]})),

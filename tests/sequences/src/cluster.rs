@@ -84,12 +84,7 @@ pub(crate) fn text_of(error: impl Into<dunlin_base::Failure>) -> String {
     format!("{message}; {}", hint.unwrap_or_default())
 }
 
-pub(crate) fn typed<T: serde::de::DeserializeOwned>(mut value: Value) -> T {
-    // Earlier releases refuse the field, and the model should find their faults too.
-    if let Some(fields) = value.as_object_mut() {
-        fields.retain(|name, value| name != "accept" || value != "");
-    }
-
+pub(crate) fn typed<T: serde::de::DeserializeOwned>(value: Value) -> T {
     serde_json::from_value(value).expect("the value fits its type")
 }
 

@@ -17,10 +17,6 @@ const DRAWN: &[Route] = routes! {
 
 const EXCUSED: &[(&str, &[Route])] = &[
     (
-        "earlier command lines send it, and every drawn deploy ends in its function",
-        routes! { Replace },
-    ),
-    (
         "the drawn requests to Docker's API do the same",
         routes! { Deploy Availability RemoveSecret RemoveConfig },
     ),

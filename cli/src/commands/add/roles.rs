@@ -16,38 +16,24 @@ use crate::failure::Failure;
 /// How the added hosts get their role.
 pub(super) enum Giving {
     AfterJoining,
-    /// From their ticket, for example because the connected daemon is too old to change roles.
-    ByTicket(String),
+    /// The user has asked for the role `node`, with which they join.
+    ByTicket,
     /// They keep the role `node` and only run workloads. The text says why.
     Nothing(String),
-}
-
-impl Giving {
-    pub(super) fn by_ticket(&self) -> &str {
-        match self {
-            Self::ByTicket(role) => role,
-            Self::AfterJoining | Self::Nothing(_) => "node",
-        }
-    }
 }
 
 /// Finds out whether hosts can be added here with that role, without changing anything.
 pub(super) async fn ask(client: &Client, wanted: Option<&str>) -> Result<Giving, Failure> {
     let this = client.node().await?.node;
-    if this.role.is_empty() {
-        let role = wanted.unwrap_or("node");
-        // Creating a ticket shows whether the user may grant this role.
-        ticket(role, client).await?;
-        return Ok(Giving::ByTicket(role.to_owned()));
-    }
-    ticket("node", client).await?;
+    // Creating a ticket shows whether the user may add hosts.
+    ticket(client).await?;
     let same = RoleRequest {
         role: this.role,
         ..RoleRequest::default()
     };
     match (client.set_role(&this.id.to_string(), &same).await, wanted) {
         (Ok(_unchanged), _) => Ok(Giving::AfterJoining),
-        (Err(_), Some("node")) => Ok(Giving::ByTicket("node".to_owned())),
+        (Err(_), Some("node")) => Ok(Giving::ByTicket),
         (Err(error), Some(_)) => Err(error.into()),
         (Err(error), None) => Ok(Giving::Nothing(format!(
             "the hosts will run workloads only: {}",

@@ -147,9 +147,9 @@ impl Ssh {
     }
 
     /// Creates a ticket on a cluster member, valid once, for 15 minutes.
-    pub(super) async fn ticket(&self, of: &Reached, role: &str) -> Result<Ticket, String> {
-        let words = format!("--json ticket --uses 1 --ttl 15m --role {role}");
-        let output = self.as_root(of, installed(of), &words, "", "").await?;
+    pub(super) async fn ticket(&self, of: &Reached) -> Result<Ticket, String> {
+        let words = "--json ticket --uses 1 --ttl 15m --role node";
+        let output = self.as_root(of, installed(of), words, "", "").await?;
         let made = read_answer::<Made>(&output)?;
         made.ticket
             .parse()

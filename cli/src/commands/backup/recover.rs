@@ -1,7 +1,7 @@
 //! `dunlin backup recover`
 
 use super::recovery_file::RecoveryFile;
-use crate::commands::operation::perform;
+use crate::commands::operation::patient;
 use crate::commands::status::until_recovered;
 use crate::progress::WaitArgs;
 use clap::Args;
@@ -53,16 +53,15 @@ pub(super) async fn run(args: &RecoverArgs, context: &mut Context) -> Result<Exi
             passphrase: saved.passphrase,
             ..BackupTargetRequest::default()
         };
-        perform(&context.client, async |client| {
-            client.update_backup_target(&name, &same).await
-        })
-        .await
-        .map_err(|error| Failure::Refused {
-            message: error.to_string(),
-            hint: Some(format!(
-                "`dunlin backup target rm {name}` makes way for the target of this file"
-            )),
-        })?;
+        patient(&context.client)
+            .update_backup_target(&name, &same)
+            .await
+            .map_err(|error| Failure::Refused {
+                message: error.to_string(),
+                hint: Some(format!(
+                    "`dunlin backup target rm {name}` makes way for the target of this file"
+                )),
+            })?;
     }
     add_targets(new.clone(), context).await?;
     let recovered = recover(args, context).await;
@@ -121,10 +120,9 @@ async fn add_targets(
                 existing: true,
                 ..request
             };
-            perform(&context.client, async |client| {
-                client.add_backup_target(&name, &request).await
-            })
-            .await
+            patient(&context.client)
+                .add_backup_target(&name, &request)
+                .await
         };
         // The keys of a bucket may have changed since the file was written.
         let newer = super::target::request(&saved.address, saved.passphrase.clone());

@@ -59,16 +59,12 @@ pub(super) async fn run(args: &RestoreArgs, context: &mut Context) -> Result<Exi
     }
     let before = context.client.volumes(&VolumeQuery::default()).await?;
     let mut all = Vec::<RestoredVolume>::new();
-    // A node of an earlier release restores only the first set of each request.
-    for (index, (volume, id)) in volumes.iter().enumerate() {
-        if all.iter().any(|restored| restored.volume == *volume) {
-            continue;
-        }
+    if let [(volume, id), rest @ ..] = &volumes[..] {
         let to = match &args.new {
             Some(name) => Some(new_volume(volume, name, context).await?.to_string()),
             None => None,
         };
-        let rest = volumes[index + 1..].iter().map(|(volume, id)| match id {
+        let rest = rest.iter().map(|(volume, id)| match id {
             Some(id) => format!("{volume}={id}"),
             None => volume.to_string(),
         });

@@ -50,10 +50,9 @@ pub(super) async fn run(args: &ScheduleArgs, context: &mut Context) -> Result<Ex
             ..BackupPolicy::default()
         }),
     };
-    let answer = operation::perform(&context.client, async |client| {
-        client.schedule_backups(&request).await
-    })
-    .await?;
+    let answer = operation::patient(&context.client)
+        .schedule_backups(&request)
+        .await?;
     let text = match request.policy {
         None => "Only volumes with a schedule of their own are saved".to_owned(),
         Some(_) => format!(

@@ -201,10 +201,9 @@ async fn update(name: &str, address: Option<&str>, context: &mut Context) -> Res
         ));
     }
     warn_if_temporary(&request, context)?;
-    let updated = crate::commands::operation::perform(&context.client, async |client| {
-        client.update_backup_target(name, &request).await
-    })
-    .await?;
+    let updated = crate::commands::operation::patient(&context.client)
+        .update_backup_target(name, &request)
+        .await?;
     context.out.note("If you keep a recovery file, `dunlin setup --recovery-file FILE` with the same credentials renews it.")?;
     show(&updated, context)
 }

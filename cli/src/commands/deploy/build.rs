@@ -66,7 +66,7 @@ pub(super) async fn images(
             key,
             Built::Image {
                 image,
-                digest,
+                digest: Some(digest),
                 node: None,
                 arch: local.arch,
             },
@@ -122,14 +122,13 @@ impl LocalImage {
     }
 }
 
-/// Makes sure that the node has an image, and returns the node's digest for it. `None` with a daemon of an earlier
-/// release.
+/// Makes sure that the node has an image, and returns the node's digest for it.
 async fn give(
     image: &str,
     built: &LocalImage,
     namespace: &str,
     context: &mut Context,
-) -> Result<Option<String>, Failure> {
+) -> Result<String, Failure> {
     let look_up = async |context: &Context, image: String| {
         let question = ImageQuestion {
             image,
@@ -138,22 +137,18 @@ async fn give(
             updates_of: None,
         };
         let answers = images::ask(namespace, vec![question], context).await?;
-        Ok::<_, Failure>(answers.into_iter().next())
+        Ok::<_, Failure>(answers.into_iter().find_map(|answer| answer.digest))
     };
-    let Some(answer) = look_up(context, image.to_owned()).await? else {
-        return Ok(None);
-    };
-    if let Some(digest) = answer.digest.filter(|digest| built.is(digest)) {
-        return Ok(Some(digest));
+    let present = look_up(context, image.to_owned()).await?;
+    if let Some(digest) = present.filter(|digest| built.is(digest)) {
+        return Ok(digest);
     }
     context.out.note(format!("sending {image} to the node"))?;
     built.send(namespace, context).await?;
     let sent = ImageRef::pinned(image, &format!("{}{}", ImageRef::LOCAL, built.content));
-    let answer = look_up(context, sent).await?;
-    let digest = answer.and_then(|answer| answer.digest);
-    // An earlier release finds the image only by the engine's id.
+    // If the node does not confirm the content, the engine's id still names the image.
     let by_id = || format!("{}{}", ImageRef::LOCAL, built.id);
-    Ok(Some(digest.unwrap_or_else(by_id)))
+    Ok(look_up(context, sent).await?.unwrap_or_else(by_id))
 }
 
 /// Whether the file asks to build the image even if a registry has it.

@@ -309,10 +309,9 @@ impl Draft {
         };
         for _ in 0..MAX_ROUNDS {
             let body = serde_json::to_vec(&self.submission).map_err(ClientError::Unwritable)?;
-            let answer = operation::perform(&context.client, async |client| {
-                client.submit(&query, body).await
-            })
-            .await;
+            let answer = operation::patient(&context.client)
+                .submit(&query, body)
+                .await;
             match answer.map_err(|error| file::refused(error, &self.submission.source, context))? {
                 SubmissionAnswer::Paths(paths) => {
                     // Stored manifests may mount further paths, which are none of this machine's business.

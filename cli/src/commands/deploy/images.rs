@@ -49,8 +49,6 @@ pub(in crate::commands) async fn ask(
     for part in questions.chunks(MAX_IMAGES) {
         match context.client.images(namespace, part.to_vec()).await {
             Ok(found) => answers.extend(found),
-            // The daemon is of an earlier release.
-            Err(ClientError::Answered(body)) if body.code == ErrorCode::NoSuchRoute => {}
             Err(ClientError::Answered(body)) if body.code == ErrorCode::Forbidden => {
                 return Err(ClientError::Answered(body).into());
             }

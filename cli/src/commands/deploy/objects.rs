@@ -50,14 +50,11 @@ async fn texts(
     context: &Context,
 ) -> Result<Option<(Texts, StoredObjects)>, Failure> {
     let query = VersionQuery::default();
-    let stored = match operation::perform(&context.client, async |client| {
-        client.project_files(project, &query).await
-    })
-    .await
+    let stored = match operation::patient(&context.client)
+        .project_files(project, &query)
+        .await
     {
-        Err(ClientError::Answered(body))
-            if matches!(body.code, ErrorCode::Forbidden | ErrorCode::NoSuchRoute) =>
-        {
+        Err(ClientError::Answered(body)) if body.code == ErrorCode::Forbidden => {
             return Ok(None);
         }
         stored => stored?,

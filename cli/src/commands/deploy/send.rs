@@ -34,7 +34,7 @@ pub(super) async fn image(
     let there = context
         .client
         .image_layers(namespace, image.layers.to_vec());
-    // A daemon of an earlier release does not report its layers.
+    // Without an answer, all layers are sent.
     let there = there.await.unwrap_or_default();
     if there > 0 {
         let (mut child, archive) = save(image.id)?;

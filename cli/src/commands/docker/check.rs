@@ -6,10 +6,9 @@ use crate::context::Context;
 use crate::failure::Failure;
 
 pub(super) async fn run(stack: &str, context: &mut Context) -> Result<Exit, Failure> {
-    let report = crate::commands::operation::perform(&context.client, async |client| {
-        client.check_stack(stack).await
-    })
-    .await?;
+    let report = crate::commands::operation::patient(&context.client)
+        .check_stack(stack)
+        .await?;
     let (exit, verdict) = match report.obstacles.is_empty() {
         true => (Exit::Ok, "can move"),
         false => (Exit::Refused, "cannot move yet"),

@@ -1,5 +1,7 @@
 //! Chooses the zones of firewalld that get a rule.
 
+mod migration;
+
 use std::net::Ipv4Addr;
 
 use dunlin_state::model::DIRECT_PORT;
@@ -87,17 +89,6 @@ impl Zones {
             }
             Need::Forward(_) => Vec::new(),
         }
-    }
-
-    /// Removes the rule for containers from the zones of neighbours, where earlier releases have put it.
-    pub(super) fn close(&self, first: Ipv4Addr) -> Vec<Step> {
-        let rule = to_services(first);
-        let wide = self
-            .0
-            .iter()
-            .filter(|zone| !zone.has_only_bridges() && zone.rich_rules.contains(&rule));
-        wide.flat_map(|zone| change(Some(&zone.name), &format!("--remove-rich-rule={rule}")))
-            .collect()
     }
 }
 

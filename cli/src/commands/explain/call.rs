@@ -43,7 +43,7 @@ pub(crate) fn limits(bandwidth: Bandwidth) -> String {
 
 async fn rules_of(key: &ServiceKey, context: &Context) -> Result<ServiceRules, Failure> {
     let rules = context.client.explain(key).await?.rules;
-    rules.ok_or_else(|| Failure::usage("this node's release has no rules for calls; upgrade it"))
+    rules.ok_or_else(|| Failure::usage(format!("the node reports no rules for {key}")))
 }
 
 /// The namespace and the name that a host name would have in the cluster, and whether it can mean nothing else.

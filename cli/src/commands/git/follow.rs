@@ -148,7 +148,7 @@ pub(super) async fn follow(
             run.phase == GitPhase::Running
                 || last.as_ref().is_none_or(|last| last.number != run.number)
         }) {
-            // Earlier releases have no log until the end.
+            // The deploy is followed even if the user may not read its log, or the log's node is away.
             let (text, _) = printed
                 .more(&project, run.number, context)
                 .await

@@ -105,21 +105,8 @@ pub(super) async fn run(args: &RunArgs, context: &mut Context) -> Result<Exit, F
             "--matrix names a variable twice; list its values with commas",
         ));
     }
-    let asked = match request == SubmitRequest::default() {
-        // Daemons of earlier releases know only this operation.
-        true => Submitted {
-            runs: vec![context.client.run_job(&key).await?.run],
-            jobs: vec![key],
-        },
-        false => {
-            context
-                .client
-                .clone()
-                .with_timeout(SUBMISSION)
-                .submit_runs(&key, &request)
-                .await?
-        }
-    };
+    let client = context.client.clone().with_timeout(SUBMISSION);
+    let asked = client.submit_runs(&key, &request).await?;
     let is_list = !args.matrix.is_empty() || args.from.is_some() || args.with_deps;
     match args.detach {
         true => announce(&asked, is_list, context),

@@ -151,16 +151,6 @@ pub(super) async fn set(args: &SetArgs, context: &mut Context) -> Result<Exit, F
         state_bytes: args.state_size.unwrap_or(old.state_bytes),
     };
     let change = context.client.set_rights(&args.name, &rights).await?;
-    // An earlier release accepts the request, and drops the field.
-    if rights.rules.is_some()
-        && read(&args.name, context)
-            .await?
-            .is_none_or(|now| now.rules.is_none())
-    {
-        return Err(Failure::usage(
-            "this node's release has no rules for calls; upgrade it",
-        ));
-    }
     report_change(context, &format!("rights of {}", args.name), &change)?;
     if change.unconfirmed.is_empty() {
         return Ok(Exit::Ok);

@@ -52,17 +52,12 @@ pub(super) async fn run(args: &LoginArgs, context: &mut Context) -> Result<Exit,
     site.login = match args.issuer.as_str() {
         "off" => None,
         _ => {
-            // A daemon of an earlier release has neither operation.
-            let defined = context.client.roles().await.ok();
-            let login = login(args, defined.as_ref())?;
-            if defined.is_some() {
-                context
-                    .client
-                    .check_provider(&ProviderCheck {
-                        issuer: login.issuer.clone(),
-                    })
-                    .await?;
-            }
+            let login = login(args, &context.client.roles().await?)?;
+            let issuer = login.issuer.clone();
+            context
+                .client
+                .check_provider(&ProviderCheck { issuer })
+                .await?;
             Some(login)
         }
     };
@@ -104,7 +99,7 @@ fn rule(text: &str) -> Result<(String, String), &'static str> {
     Ok((who.to_owned(), role.to_owned()))
 }
 
-fn login(args: &LoginArgs, defined: Option<&RoleList>) -> Result<PanelLogin, Failure> {
+fn login(args: &LoginArgs, defined: &RoleList) -> Result<PanelLogin, Failure> {
     if !args.issuer.starts_with("https://") && !args.issuer.starts_with("http://127.") {
         let text = format!("'{}' does not begin with https://", args.issuer);
         return Err(Failure::usage(text));
@@ -118,8 +113,7 @@ fn login(args: &LoginArgs, defined: Option<&RoleList>) -> Result<PanelLogin, Fai
     let mut roles = BTreeMap::new();
     for (who, role) in &args.allow {
         let name = role.split(':').next().unwrap_or_default();
-        let is_defined =
-            name != "admin" && defined.is_some_and(|list| list.roles.contains_key(name));
+        let is_defined = name != "admin" && defined.roles.contains_key(name);
         let known: Role = role
             .replacen(name, "operator", is_defined.into())
             .parse()

@@ -9,7 +9,7 @@ use dunlin_api::{BackupTarget, BackupTargetRequest};
 use super::Setup;
 use crate::commands::backup::recovery_file::RecoveryFile;
 use crate::commands::backup::target;
-use crate::commands::operation::perform;
+use crate::commands::operation::patient;
 use crate::failure::Failure;
 use crate::prompt;
 
@@ -99,21 +99,13 @@ impl Setup<'_> {
         file.earlier_targets.extend(replaced.filter(is_left));
         let client = &self.context.client;
         let added = match known {
-            Some(_) => {
-                perform(client, async |client| {
-                    client.update_backup_target(name, &request).await
-                })
-                .await?
-            }
+            Some(_) => patient(client).update_backup_target(name, &request).await?,
             None => {
                 // The passphrase is on disk before anything is encrypted with it.
                 if before.is_none() {
                     file.write(path)?;
                 }
-                let added = perform(client, async |client| {
-                    client.add_backup_target(name, &request).await
-                })
-                .await;
+                let added = patient(client).add_backup_target(name, &request).await;
                 if before.is_none()
                     && matches!(&added, Err(ClientError::Answered(body)) if body.code != dunlin_api::ErrorCode::NotDurable)
                 {

@@ -1,13 +1,10 @@
-//! Asks the daemon what an operation covers, if a name means a project.
+//! Decides whether a name means a project, so that an operation covers all its volumes.
 
 use std::collections::BTreeSet;
 
-use dunlin_api::client::ClientError;
-use dunlin_api::{Coverage, CoverageQuery, ErrorCode, SnapshotQuery};
-use dunlin_state::model::{DataOperation, VolumeId};
+use dunlin_state::model::VolumeId;
 
 use crate::context::{Context, names};
-use crate::failure::Failure;
 
 /// The namespace of the project that a name means, unless it means one of these volumes.
 pub(in crate::commands) fn project(
@@ -25,24 +22,4 @@ pub(in crate::commands) fn project(
             .iter()
             .any(|volume| is_meant(volume.namespace()) && names::is_of_file(volume, text));
     (!text.contains('/') && is_meant(&namespace) && !is_volume && !is_of_file).then_some(namespace)
-}
-
-/// `saved` are the volumes with backups, for a node of an earlier release.
-pub(in crate::commands) async fn ask(
-    operation: DataOperation,
-    namespace: Option<String>,
-    saved: &BTreeSet<VolumeId>,
-    context: &Context,
-) -> Result<Coverage, Failure> {
-    let query = CoverageQuery {
-        operation,
-        namespace,
-    };
-    match context.client.coverage(&query).await {
-        Err(ClientError::Answered(body)) if body.code == ErrorCode::NoSuchRoute => {
-            let snapshot = context.client.snapshot(&SnapshotQuery::default()).await?;
-            Ok(dunlin_deploy::coverage::coverage(&query, &snapshot, saved))
-        }
-        answer => Ok(answer?),
-    }
 }

@@ -1,7 +1,4 @@
 //! The older copies of volumes, for `dunlin volume rm --older` and `export --at`.
-//!
-//! A daemon of release 0.4.0 ignores both options, and would take the active data. So each request names only what the
-//! same daemon has listed as an older copy.
 
 use std::collections::BTreeSet;
 

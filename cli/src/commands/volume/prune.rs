@@ -1,7 +1,7 @@
 //! `dunlin volume prune`
 
 use clap::Args;
-use dunlin_api::Exit;
+use dunlin_api::{CoverageQuery, Exit};
 use dunlin_state::model::DataOperation;
 
 use super::{RmArgs, remove};
@@ -27,13 +27,11 @@ pub(super) async fn run(args: &PruneArgs, context: &mut Context) -> Result<Exit,
     } else {
         DataOperation::Prune
     };
-    let found = super::coverage::ask(
+    let query = CoverageQuery {
         operation,
-        context.namespace.clone(),
-        &Default::default(),
-        context,
-    )
-    .await?;
+        namespace: context.namespace.clone(),
+    };
+    let found = context.client.coverage(&query).await?;
     found
         .notes
         .iter()

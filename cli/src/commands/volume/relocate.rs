@@ -28,8 +28,6 @@ pub(super) async fn run(args: &MoveArgs, context: &mut Context) -> Result<Exit, 
     let known = context.client.volumes(&VolumeQuery::default()).await?;
     let chosen = chosen(args, &known, context).await?;
     let mut all: Vec<VolumeMoved> = Vec::new();
-    let came_along =
-        |all: &[VolumeMoved], volume| all.iter().any(|moved| moved.volumes.contains(volume));
     // For a single volume that is already there, the daemon reports that itself.
     let stays = |volume: &VolumeId| {
         chosen.len() > 1 || volume.kind() == VolumeKind::PlainBind || volume.kind().is_host_volume()
@@ -38,12 +36,8 @@ pub(super) async fn run(args: &MoveArgs, context: &mut Context) -> Result<Exit, 
         .iter()
         .filter(|(volume, is_there)| !(*is_there && stays(volume)));
     let left = Vec::from_iter(left.map(|(volume, _)| volume));
-    // A node of an earlier release performs only the first move of each request.
-    for (index, volume) in left.iter().copied().enumerate() {
-        if came_along(&all, volume) {
-            continue;
-        }
-        let rest = left[index + 1..].iter().map(ToString::to_string);
+    if let [volume, rest @ ..] = &left[..] {
+        let rest = rest.iter().map(ToString::to_string);
         let target = VolumeMove {
             node: args.node.clone(),
             limit: args.limit,
@@ -64,7 +58,8 @@ pub(super) async fn run(args: &MoveArgs, context: &mut Context) -> Result<Exit, 
     }
     if is_bare(&args.volume, context) {
         let left = known.iter().filter(|known| !is_on(known, &args.node));
-        let left = left.filter(|known| !came_along(&all, &known.volume));
+        let has_moved = |volume| all.iter().any(|moved| moved.volumes.contains(volume));
+        let left = left.filter(|known| !has_moved(&known.volume));
         let own = left.filter(|known| known.volume.namespace() == names::namespace(&args.volume));
         own.filter_map(|known| left_out(known, "moved"))
             .try_for_each(|note| context.out.note(note))?;

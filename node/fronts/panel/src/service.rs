@@ -292,7 +292,7 @@ impl Service {
             .placement
             .constraints
             .iter()
-            // Dunlin adds these itself, to keep a service from nodes of earlier releases.
+            // Dunlin adds these itself; the user has not written them.
             .filter(|one| !matches!(one.device(), Some(ContainerOptions::FACT | ImageRef::FACT)))
             .map(ToString::to_string)
             .collect();

@@ -11,6 +11,9 @@ use dunlin_base::{Caller, Failure, json};
 
 use serde::de::DeserializeOwned;
 
+/// Bodies above this are refused. A Compose file of a megabyte becomes less than this.
+const MAX_BODY: usize = 4 << 20;
+
 /// Maximum length of a field's path in an error, in characters.
 const MAX_PATH: usize = 200;
 
@@ -18,24 +21,19 @@ const MAX_PATH: usize = 200;
 pub(crate) async fn read<T: DeserializeOwned>(
     request: Request,
     caller: &Caller,
-    max: usize,
 ) -> Result<(T, Option<Turn>), Failure> {
-    let (body, turn) = bytes(request, caller, max).await?;
+    let (body, turn) = bytes(request, caller).await?;
     let value = serde_json::from_slice(&body).map_err(|error| fault(&body, &error))?;
     Ok((value, turn))
 }
 
-async fn bytes(
-    request: Request,
-    caller: &Caller,
-    max: usize,
-) -> Result<(Vec<u8>, Option<Turn>), Failure> {
+async fn bytes(request: Request, caller: &Caller) -> Result<(Vec<u8>, Option<Turn>), Failure> {
     // A web page can send other content types to any address without a CORS preflight.
     if !is_json(request.headers()) {
         let text = "the request needs the header `Content-Type: application/json`";
         return Err(Failure::new(ErrorCode::BadRequest, text));
     }
-    json::read(request.into_body().into_data_stream(), caller, max).await
+    json::read(request.into_body().into_data_stream(), caller, MAX_BODY).await
 }
 
 fn is_json(headers: &HeaderMap) -> bool {

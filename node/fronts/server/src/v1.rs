@@ -22,12 +22,6 @@ use futures::future::BoxFuture;
 use crate::panel::openid;
 use crate::{Subjects, body};
 
-/// Bodies above this are refused. A Compose file of a megabyte becomes less than this.
-const MAX_BODY: usize = 4 << 20;
-
-/// The limit for a deploy that is written in parts: a thousand services with 32 KiB each.
-const MAX_REPLACEMENT: usize = 32 << 20;
-
 /// One type for all routes, so that axum's generic code is compiled once.
 type Endpoint = fn(Arc<Subjects>, Head, Request) -> BoxFuture<'static, Answer<Response>>;
 
@@ -72,11 +66,8 @@ macro_rules! read {
     ($head:ident $request:ident file) => {
         check_type(&$request, &$head.caller, FILE_TYPE).map(|()| (upload($request), ()))?
     };
-    ($head:ident $request:ident json ReplaceRequest) => {
-        body::read($request, &$head.caller, MAX_REPLACEMENT).await?
-    };
     ($head:ident $request:ident json $body:ident) => {
-        body::read($request, &$head.caller, MAX_BODY).await?
+        body::read($request, &$head.caller).await?
     };
     ($head:ident $request:ident $transport:ident) => {
         (Empty {}, ())

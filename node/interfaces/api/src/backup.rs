@@ -155,7 +155,7 @@ pub struct Backup {
     pub bytes: u64,
     /// Bytes that the backup added to the repository.
     pub added: u64,
-    /// The cluster that has made it; absent for release 0.1.0.
+    /// The cluster that has made it; absent if the backup does not name it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster: Option<String>,
     /// The origin of the data, as one word.

@@ -18,9 +18,10 @@ mod shorthands;
 mod ssh;
 #[cfg(test)]
 mod tests;
+mod version_check;
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::time::Duration;
 
 use dunlin_model::{ItemKey, Queue, Quota, ServiceKey, VolumeId};
@@ -52,6 +53,8 @@ pub struct Client {
     /// The position of the address that answered last.
     answered: Arc<AtomicUsize>,
     idle: Arc<connection::Idle>,
+    /// Whether the next change must ask for the daemon's version first.
+    must_check_version: Arc<AtomicBool>,
 }
 
 impl Client {
@@ -72,6 +75,7 @@ impl Client {
             fallbacks: Vec::new(),
             answered: Arc::default(),
             idle: Arc::default(),
+            must_check_version: Arc::default(),
         }
     }
 
@@ -132,6 +136,7 @@ impl Client {
         query: &O::Query,
         body: &O::Body,
     ) -> Result<bytes::Bytes, ClientError> {
+        self.check_version(O::ROUTE).await?;
         let (method, path) = (O::ROUTE.method, O::path(target, query));
         let body = matches!(method, "POST" | "PUT").then(|| serde_json::to_vec(body));
         let body = body.transpose().map_err(ClientError::Unwritable)?;
@@ -180,6 +185,7 @@ impl Client {
         query: &O::Query,
         _body: &Empty,
     ) -> Result<(ExecInput, ExecOutput), ClientError> {
+        self.check_version(O::ROUTE).await?;
         let path = O::path(target, query);
         self.within(self.limit::<O>(), exec::open(self, &path, &ExecFrame::Ping))
             .await

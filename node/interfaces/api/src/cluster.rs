@@ -202,7 +202,7 @@ pub struct Node {
     pub this: bool,
     /// Membership state.
     pub state: NodeState,
-    /// The node's role; `node` only runs workloads. Empty from an older daemon.
+    /// The node's role; `node` only runs workloads.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub role: String,
     /// Whether the node stores the cluster's root key unencrypted.

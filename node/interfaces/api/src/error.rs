@@ -35,8 +35,6 @@ pub enum Cause {
     Outdated,
     /// A service asks for access to hosts that the caller may not give.
     HostAccess,
-    /// The node runs a release that lacks the operation.
-    EarlierRelease,
     /// A git repository lacks the branch.
     NoBranch,
     /// A person has cancelled a deploy from git.

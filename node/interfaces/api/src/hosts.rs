@@ -91,7 +91,7 @@ pub struct AdmitRequest {
 pub struct AdmittedHosts {
     /// The hosts, as they were listed.
     pub hosts: Vec<WaitingHost>,
-    /// The codes of those that become admins. Absent unless that was asked for, and from earlier releases.
+    /// The codes of those that become admins. Absent unless that was asked for.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub admins: Option<Vec<String>>,
 }
@@ -124,7 +124,7 @@ pub struct TicketSummary {
     pub labels: BTreeMap<String, String>,
     /// The user who made it.
     pub created_by: String,
-    /// The name of the node that has signed it. Absent from earlier releases.
+    /// The name of the node that has signed it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<String>,
 }

@@ -29,10 +29,10 @@ pub struct Explanation {
     pub slots: Vec<SlotState>,
     /// Every node. Nodes that fit come first, the best one first.
     pub nodes: Vec<NodeVerdict>,
-    /// How well the service is. Absent for the run of a job, and from earlier releases.
+    /// How well the service is. Absent for the run of a job.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub verdict: Option<ServiceVerdict>,
-    /// The rules for its callers, egress and bandwidth, with those of its namespace. Absent from earlier releases.
+    /// The rules for its callers, egress and bandwidth, with those of its namespace.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = Option<Object>))]
     pub rules: Option<dunlin_model::rules::ServiceRules>,
@@ -174,8 +174,7 @@ pub struct ServiceProgress {
     /// Whether the replicas have converged, regardless of hooks.
     #[serde(default)]
     pub settled: bool,
-    /// Whether all replicas have been ready for as long as the update policy requires. Earlier releases omit this
-    /// field.
+    /// Whether all replicas have been ready for as long as the update policy requires.
     #[serde(default = "yes")]
     pub proven: bool,
     /// Why the service has not converged, as far as the node knows.

@@ -129,8 +129,7 @@ pub use job::{
 };
 pub use join::{JoinRequest, JoinStatus};
 pub use lifecycle::{
-    DeployReport, ReplaceRequest, ServiceChange, TeardownReport, TeardownRequest, UpdateRequest,
-    VolumeInheritance,
+    DeployReport, ServiceChange, TeardownReport, TeardownRequest, UpdateRequest, VolumeInheritance,
 };
 pub use log_target::{BadLogAddress, LogAddress, LogService};
 pub use maintenance::{Maintenance, MaintenanceRequest, NamedWindow};

@@ -3,42 +3,14 @@
 use dunlin_model::{ItemKey, ServiceKey, VolumeId};
 use serde::{Deserialize, Serialize};
 
-use crate::{DeployRequest, DeployedService, PendingStop};
-
-/// A deploy whose services take the place of others.
-#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[serde(default, deny_unknown_fields)]
-pub struct ReplaceRequest {
-    /// The services to deploy. Many are written as several changes.
-    pub deploy: DeployRequest,
-    /// Services that must stop first, because others take over their data. They start again if the deploy fails.
-    pub stops: Vec<ServiceKey>,
-    /// Data to copy once those services have stopped.
-    pub copies: Vec<VolumeInheritance>,
-    /// Services to remove once the deployed ones are up to date, or after 20 s.
-    pub orphans: Vec<ServiceKey>,
-    /// Remove the orphans without waiting.
-    pub at_once: bool,
-    /// The longest wait for replicas to stop; by default their `stop_grace_period` and 20 s.
-    pub timeout_ms: Option<u64>,
-    /// Whether new volumes begin empty, even if Swarm has left volumes of their names.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub fresh: bool,
-    /// The packed files of the deploy's project, to store together with its services. An empty value removes them.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub files: Option<crate::ItemRequest>,
-}
+use crate::{DeployedService, PendingStop};
 
 /// A volume to copy into a new one on the same node, once its replica has stopped.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct VolumeInheritance {
     /// The volume of the replaced service.
-    #[cfg_attr(feature = "openapi", schema(value_type = String))]
     pub from: VolumeId,
     /// The volume of its successor.
-    #[cfg_attr(feature = "openapi", schema(value_type = String))]
     pub to: VolumeId,
     /// The node's name.
     pub node: String,

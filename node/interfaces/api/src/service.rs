@@ -362,7 +362,7 @@ pub struct ServiceSummary {
     /// Whether the service is a job. A job's replicas belong to its runs, which end.
     #[serde(default)]
     pub job: bool,
-    /// The project that created the service. Empty if no project did; absent if an earlier release created it.
+    /// The project that created the service. Empty if no project did; absent if its specification does not say.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub project: Option<String>,
     /// False if the service is stopped.

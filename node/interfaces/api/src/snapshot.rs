@@ -86,7 +86,7 @@ impl Snapshot {
 }
 
 impl KnownService {
-    /// The project that created the service. Empty if no project did; absent if an earlier release created it.
+    /// The project that created the service. Empty if no project did; absent if its specification does not say.
     pub fn project(&self) -> Option<&str> {
         self.spec.policy.project.as_deref()
     }

@@ -72,7 +72,7 @@ pub struct PortRoute {
     pub refused: Option<String>,
     /// Connections that wait for a replica.
     pub waiting: u32,
-    /// The way of calls from this node's containers to the virtual address. Earlier releases do not say.
+    /// The way of calls from this node's containers to the virtual address.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub calls: Option<CallWay>,
 }

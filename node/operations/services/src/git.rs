@@ -184,7 +184,7 @@ pub async fn set(context: &Services, call: Call<op::SetRepository>) -> Answer<Re
     // Otherwise a person could point another's rights at a repository of their own.
     source.owner = owner::of(&context.authority, &caller);
     source.host_access &= may_open_hosts(context, &caller, &source).is_ok();
-    apply_checkout(context, &caller, &request, (&mut source, &mut secrets)).await?;
+    apply_checkout(&caller, &request, &mut source, &mut secrets)?;
     apply(request, &mut source, &mut secrets).await?;
     let shown = request_deploy(context, &caller, source, Some(&secrets), false).await?;
     previews::wake(context, &shown.project)
@@ -192,11 +192,11 @@ pub async fn set(context: &Services, call: Call<op::SetRepository>) -> Answer<Re
         .map(|()| shown)
 }
 
-async fn apply_checkout(
-    context: &Services,
+fn apply_checkout(
     caller: &Caller,
     request: &RepositoryRequest,
-    (source, secrets): (&mut GitSource, &mut Secrets),
+    source: &mut GitSource,
+    secrets: &mut Secrets,
 ) -> Answer<()> {
     source.keeps_commit = true;
     source.commit.clear();
@@ -235,9 +235,6 @@ async fn apply_checkout(
             ErrorCode::Forbidden,
             "each preview gets a new namespace, so only an operator of all namespaces may save a repository with previews",
         ));
-    }
-    if has_previews || !source.files.is_empty() || !source.http.is_empty() {
-        check_upgraded(context).await?;
     }
     Ok(())
 }
@@ -374,20 +371,6 @@ pub async fn remove(
     Ok(ChangeResponse { changed: true })
 }
 
-/// An earlier release would fetch without these settings, or drop them.
-async fn check_upgraded(context: &Services) -> Answer<()> {
-    match context
-        .engine
-        .ask(|engine| engine.node_without(dunlin_state::model::Feature::GitRuns))
-        .await?
-    {
-        Some(node) => Err(refused(format!(
-            "{node} runs an earlier release, which cannot do this: upgrade it first"
-        ))),
-        None => Ok(()),
-    }
-}
-
 fn check_no_preview(source: &GitSource) -> Answer<()> {
     source.preview_of.as_ref().map_or(Ok(()), |of| {
         Err(refused(format!(
@@ -398,7 +381,6 @@ fn check_no_preview(source: &GitSource) -> Answer<()> {
 }
 
 pub async fn deploy_commit(context: &Services, call: Call<op::DeployCommit>) -> Answer<Repository> {
-    check_upgraded(context).await?;
     let _alone = context.git.changes.lock().await;
     let source = GitSource {
         commit: call.body.commit,
@@ -411,23 +393,10 @@ pub async fn deploy_commit(context: &Services, call: Call<op::DeployCommit>) -> 
         return Err(invalid("name a commit or a tag"));
     }
     source.check().map_err(invalid)?;
-    let older = context
-        .engine
-        .ask(|engine| engine.node_without(dunlin_state::model::Feature::Bindings));
-    if let Some(node) = older
-        .await?
-        .filter(|_| may_open_hosts(context, &call.caller, &source).is_err())
-    {
-        return Err(refused(format!(
-            "{node} runs an earlier release, which would deploy this commit with the rights of {}: upgrade it first, or ask an admin",
-            source.owner.name
-        )));
-    }
     request_deploy(context, &call.caller, source, None, false).await
 }
 
 pub async fn cancel(context: &Services, call: Call<op::CancelDeploy>) -> Answer<Repository> {
-    check_upgraded(context).await?;
     let _alone = context.git.changes.lock().await;
     let (mut source, state) = records::read(context, &call.target).await?;
     if state

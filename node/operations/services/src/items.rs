@@ -54,7 +54,7 @@ handlers! { secrets, ItemKind::Secret, op::Secrets, op::Secret, op::PutSecret, o
 handlers! { configs, ItemKind::Config, op::Configs, op::Config, op::PutConfig, op::RemoveConfig }
 
 /// The stored files of a project are what its next edit or rollback deploys.
-pub(crate) fn guard_files(kind: ItemKind, caller: &Caller, item: &ItemKey) -> Answer<()> {
+fn guard_files(kind: ItemKind, caller: &Caller, item: &ItemKey) -> Answer<()> {
     if kind == ItemKind::Secret && ProjectFiles::project(item).is_some() {
         caller
             .to(dunlin_api::Verb::Deploy)
@@ -323,11 +323,7 @@ pub async fn plan_secret(context: &Services, call: Call<op::PlanSecret>) -> Answ
     Ok(ChangeResponse { changed })
 }
 
-pub(crate) fn value_of(
-    kind: ItemKind,
-    item: &ItemKey,
-    request: &ItemRequest,
-) -> Result<Vec<u8>, Failure> {
+fn value_of(kind: ItemKind, item: &ItemKey, request: &ItemRequest) -> Result<Vec<u8>, Failure> {
     let value = data_encoding::BASE64.decode(request.value.as_bytes());
     let value = value.map_err(|_malformed| {
         // The error does not quote the input, which may be a secret.

@@ -1,11 +1,12 @@
 //! Runs a command once, as a job that is derived from a deployed service.
 
-use dunlin_api::{DeployRequest, DeployedService, ReplaceRequest, Verb, op};
+use dunlin_api::{DeployRequest, DeployedService, Verb, op};
 use dunlin_base::clock::wall_millis;
 use dunlin_base::{Answer, Call, Failure};
 use dunlin_core::engine::Engine;
 use dunlin_state::model::{ServiceKey, ServiceSpec};
 
+use crate::replace::ReplaceRequest;
 use crate::{Services, changes, replace};
 
 /// The command can print the service's variables, so its caller needs that verb as well as the one to deploy.

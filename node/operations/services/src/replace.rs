@@ -6,12 +6,12 @@ mod steps;
 use std::collections::BTreeSet;
 
 use dunlin_api::{
-    DeployReport, DeployedService, ErrorBody, ErrorCode, ReplaceRequest, VolumeInheritance, op,
+    DeployReport, DeployRequest, DeployedService, ErrorBody, ErrorCode, VolumeInheritance,
 };
 use dunlin_base::handle::{Admission, Assumed, Unanswered, risks};
 use dunlin_base::operations::{Entry, QUEUE_TIME, take_turn};
 use dunlin_base::views::rollouts;
-use dunlin_base::{Answer, Call, Caller, Failure};
+use dunlin_base::{Answer, Caller, Failure};
 use dunlin_core::engine::Engine;
 use dunlin_data::operations::backups;
 use dunlin_state::desired::{Command, RemovedService, RolloutChange};
@@ -23,13 +23,23 @@ use crate::projects::objects;
 use crate::teardown::{Stage, away_notes, set_running};
 use crate::{Services, changes};
 
-pub async fn replace(context: &Services, call: Call<op::Replace>) -> Answer<DeployReport> {
-    let mut units = changes::units(&call.body.deploy, &call.caller)?;
-    if let Some(files) = &call.body.files {
-        let project = call.body.deploy.project.as_ref();
-        units.push(objects::sent(context, &call.caller, project, files).await?);
-    }
-    write(context, &call.caller, &call.body, &units).await
+/// A deploy whose services may take the place of others.
+#[derive(Clone, Default)]
+pub(crate) struct ReplaceRequest {
+    /// The services to deploy. Many are written as several changes.
+    pub(crate) deploy: DeployRequest,
+    /// Services that must stop first, because others take over their data. They start again if the deploy fails.
+    pub(crate) stops: Vec<ServiceKey>,
+    /// Data to copy once those services have stopped.
+    pub(crate) copies: Vec<VolumeInheritance>,
+    /// Services to remove once the deployed ones are up to date, or after 20 s.
+    pub(crate) orphans: Vec<ServiceKey>,
+    /// Remove the orphans without waiting.
+    pub(crate) at_once: bool,
+    /// The longest wait for replicas to stop; by default their `stop_grace_period` and 20 s.
+    pub(crate) timeout_ms: Option<u64>,
+    /// Whether new volumes begin empty, even if Swarm has left volumes of their names.
+    pub(crate) fresh: bool,
 }
 
 /// Writes `units`, the commands of the request's services and of their secrets and configs. Then removes its orphans.

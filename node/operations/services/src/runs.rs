@@ -8,7 +8,7 @@ use dunlin_base::{Answer, Call, Caller, Failure};
 use dunlin_core::engine::Engine;
 use dunlin_core::services::workflow::{Requests, Submission, Workflow};
 use dunlin_state::desired::{ASKS_PER_CHANGE, Command, Rejection};
-use dunlin_state::model::{Feature, RunId, ServiceKey};
+use dunlin_state::model::{RunId, ServiceKey};
 
 use crate::Services;
 use crate::jobs::{Reader, run_named};
@@ -68,10 +68,10 @@ pub(crate) async fn request(
                 .map_err(refused)?;
         }
         check_gangs(engine, runs.jobs())?;
-        Answer::Ok((runs, first_number(engine)))
+        Answer::Ok(runs)
     });
-    let (runs, first) = checked.await??;
-    let first = take(&mut unused, first, runs.count);
+    let runs = checked.await??;
+    let first = take(&mut unused, first_number(), runs.count);
     let names: Vec<_> = (first..)
         .map(RunId::Asked)
         .take(runs.count)
@@ -107,11 +107,7 @@ fn partly(mut failure: Failure, done: usize, all: usize) -> Failure {
 
 pub async fn retry(context: &Services, call: Call<op::RetryRun>) -> Answer<Submitted> {
     let mut unused = context.run_numbers.lock().await;
-    let new = RunId::Asked(take(
-        &mut unused,
-        context.engine.ask(first_number).await?,
-        1,
-    ));
+    let new = RunId::Asked(take(&mut unused, first_number(), 1));
     let (key, query, name) = (call.target, call.query, new.clone());
     let requests = context.engine.ask(move |engine| {
         let workflow = Workflow::of(engine.desired(), &key).map_err(refused)?;
@@ -187,12 +183,8 @@ fn commands(requests: Requests, run: &RunId) -> Vec<Command> {
         .collect()
 }
 
-/// Earlier releases read the number of a run as a time.
-fn first_number(engine: &Engine) -> u64 {
-    match engine.node_without(Feature::Queues) {
-        Some(_) => wall_millis(),
-        None => RunId::first_number(wall_millis(), getrandom::u64().unwrap_or_default()),
-    }
+fn first_number() -> u64 {
+    RunId::first_number(wall_millis(), getrandom::u64().unwrap_or_default())
 }
 
 /// Takes `count` numbers above all that this daemon has given out, so that runs start in the order of their requests.

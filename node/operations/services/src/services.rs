@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use dunlin_api::{
     ChangeResponse, ClusterStatus, Convergence, DeployResponse, ErrorBody, Explanation, History,
-    ReplaceRequest, ReplicaList, ServiceDetail, ServiceList, op,
+    ReplicaList, ServiceDetail, ServiceList, op,
 };
 use dunlin_base::clock::wall_millis;
 use dunlin_base::handle::risks;
@@ -17,6 +17,7 @@ use dunlin_state::desired::Command;
 use dunlin_state::model::ServiceKey;
 
 use crate::changes::{check_count, commands};
+use crate::replace::ReplaceRequest;
 use crate::{Services, replace};
 
 pub async fn deploy(context: &Services, call: Call<op::Deploy>) -> Answer<DeployResponse> {

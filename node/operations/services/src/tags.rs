@@ -16,8 +16,8 @@ use dunlin_core::engine::Engine;
 use dunlin_core::images::choice::Choice;
 use dunlin_core::images::tags::{TagQuery, hindrance, poller};
 use dunlin_images::updates::{Newest, decide, resolve};
-use dunlin_state::desired::{Ask, AuditRecord, Command, Rejection, RolloutChange, Service};
-use dunlin_state::model::{Feature, ImageRef, Parameters, ServiceKey, ServiceSpec};
+use dunlin_state::desired::{Ask, AuditRecord, Command, RolloutChange, Service};
+use dunlin_state::model::{ImageRef, Parameters, ServiceKey, ServiceSpec};
 use tokio::io::AsyncWriteExt as _;
 use tokio::time::timeout;
 
@@ -129,15 +129,6 @@ pub async fn declared(
             parameters,
             ..Ask::default()
         };
-        if let Some(node) = engine
-            .node_without(Feature::Queues)
-            .filter(|_| !ask.is_plain())
-        {
-            return Err(Rejection::BadRun {
-                service: key,
-                why: format!("{node} is of an earlier release, which knows no parameters"),
-            });
-        }
         job.check_declared(&key, &ask)?;
         job.check_asks(&key, &ask, 1).map(|()| ask.parameters)
     });
@@ -168,11 +159,11 @@ pub async fn look_now(
     };
     let stream = context.streams.open_for(&trigger, &to, request).await;
     let mut frames = Frames::new(stream.map_err(|failure| failure.0.message)?);
-    let old = || format!("{} is of an earlier release", to.name);
+    let unexpected = || format!("the answer of {} is not understood", to.name);
     match timeout(ANSWER, frames.next()).await {
-        Ok(Ok(Some(ExecFrame::Exit(code)))) => Looked::read(code).ok_or_else(old),
+        Ok(Ok(Some(ExecFrame::Exit(code)))) => Looked::read(code).ok_or_else(unexpected),
         Ok(Ok(Some(ExecFrame::Failed(body)))) => Err(body.message),
-        Ok(Ok(_)) => Err(old()),
+        Ok(Ok(_)) => Err(unexpected()),
         Ok(Err(_)) | Err(_) => Err(format!("{} does not answer", to.name)),
     }
 }

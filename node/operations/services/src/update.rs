@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use dunlin_api::DeployedService;
 use dunlin_api::{
     DeployReport, DeployRequest, ErrorBody, ErrorCode, ImageContent, ImageLook, ImageQuestion,
-    ReplaceRequest, ServiceChange, UpdateRequest, op,
+    ServiceChange, UpdateRequest, op,
 };
 use dunlin_base::handle::Unanswered;
 use dunlin_base::{Answer, Call, Caller, Failure};
@@ -17,6 +17,7 @@ use dunlin_state::desired::{Command, RolloutChange, Service};
 use dunlin_state::model::{ImageRef, RuntimeKind, ServiceKey, ServiceSpec};
 
 use crate::projects::configs::Restoration;
+use crate::replace::ReplaceRequest;
 use crate::rollouts::holds::{self, Choice};
 use crate::{Services, changes, mounts, replace, rollouts};
 

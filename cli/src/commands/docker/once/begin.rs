@@ -80,8 +80,7 @@ pub(super) async fn run(
         match context.client.run_one_off(&known.service, &once).await {
             // A role that may not read the deployed variables can still bring its own file.
             Err(ClientError::Answered(body))
-                if own.is_some()
-                    && matches!(body.code, ErrorCode::Forbidden | ErrorCode::NoSuchRoute) => {}
+                if own.is_some() && body.code == ErrorCode::Forbidden => {}
             job => {
                 own.map_or(Ok(()), |own| note_differences(own, known, context))?;
                 return Ok(Ok(job?.service));

@@ -36,22 +36,14 @@ impl Client {
             .await
     }
 
-    pub async fn deploy_project(
-        &self,
-        query: &ProjectQuery,
-        archive: Vec<u8>,
-    ) -> Result<DeployedProject, ClientError> {
-        let path = op::DeployProject::path(&(), query);
-        let call = connection::upload(self, &path, ARCHIVE_TYPE, archive);
-        let answer = self.within(self.timeout, call).await?;
-        serde_json::from_slice(&answer).map_err(|error| self.garbled(&error))
-    }
-
     pub async fn submit(
         &self,
         query: &SubmissionQuery,
         files: Vec<u8>,
     ) -> Result<SubmissionAnswer, ClientError> {
+        if query.step != SubmissionStep::Plan {
+            self.check_version(op::Submit::ROUTE).await?;
+        }
         let path = op::Submit::path(&(), query);
         let call = connection::upload(self, &path, FILE_TYPE, files);
         let answer = self.within(self.timeout, call).await?;
@@ -70,9 +62,7 @@ impl Client {
     }
 
     pub async fn services(&self, query: &ServiceQuery) -> Result<Vec<ServiceSummary>, ClientError> {
-        let mut list = self.json::<op::Services>(&(), query, NONE).await?;
-        // Older daemons do not know every part of the query.
-        list.services.retain(|known| query.has(&known.service));
+        let list = self.json::<op::Services>(&(), query, NONE).await?;
         Ok(list.services)
     }
 
@@ -196,6 +186,7 @@ impl Client {
         service: &ServiceKey,
         start: ExecStart,
     ) -> Result<(ExecInput, ExecOutput), ClientError> {
+        self.check_version(op::Exec::ROUTE).await?;
         let path = op::Exec::path(service, NONE);
         let first = ExecFrame::Start(Box::new(start));
         self.within(self.timeout, exec::open(self, &path, &first))

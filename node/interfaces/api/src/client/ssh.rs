@@ -37,7 +37,7 @@ pub(super) async fn connect(
     while !seen.ends_with(SSH_GREETING.as_bytes()) {
         if output.read_until(b'\n', &mut seen).await? == 0 {
             return Err(io::Error::other(
-                "ssh did not reach a daemon. That user needs a login, dunlin 0.2 or later in PATH, and access to the socket",
+                "ssh did not reach a daemon. That user needs a login, dunlin in PATH, and access to the socket",
             ));
         }
     }

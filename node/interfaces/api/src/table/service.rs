@@ -23,12 +23,6 @@ macro_rules! service_rows { ($($before:tt)*) => { $crate::operations! { $($befor
         json(body DeployRequest) -> DeployResponse,
         by dunlin_services::services::deploy, client deploy;
 
-    /// Deploys services in the place of others: stops those, copies their data, deploys, and removes orphans. If the
-    /// deploy fails or the daemon restarts before it is written, the stopped services start again.
-    Replace: POST "/v1/replace" in "services" needs Write,
-        json(body ReplaceRequest) -> DeployReport,
-        by dunlin_services::replace::replace, client replace;
-
     /// Stops or removes services in the order of their dependencies. It continues after a restart of the daemon, and
     /// ends if one of the services is deployed or started again.
     Teardown: POST "/v1/teardown" in "services" needs Write to Scale,
@@ -135,7 +129,7 @@ macro_rules! service_rows { ($($before:tt)*) => { $crate::operations! { $($befor
     /// Runs a job now.
     AskRun: POST "/v1/services/{namespace}/{name}/runs" in "services" needs WriteIn to Run,
         json(target ServiceKey) -> RunResponse,
-        by dunlin_services::runs::ask, client run_job;
+        by dunlin_services::runs::ask;
 
     /// Runs a job with parameters, for a matrix of values, for past instants, or with its dependencies.
     SubmitRuns: POST "/v1/services/{namespace}/{name}/submissions" in "services" needs WriteIn to Run,

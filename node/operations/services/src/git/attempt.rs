@@ -5,7 +5,6 @@ mod proof;
 
 use self::proof::Interruption;
 use super::{log::Log, overlay::Overlay, previews};
-use dunlin_state::model::Feature;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use tokio::sync::Notify;
@@ -432,11 +431,6 @@ impl<'a> Attempt<'a> {
             .map_err(refused)?;
         let _overlay =
             Overlay::lay(&tree, source, self.secrets, &mut unfetched).map_err(refused)?;
-        let starts_first = self
-            .context
-            .engine
-            .ask(|engine| engine.node_without(Feature::GitRuns).is_none())
-            .await?;
         if let Some(warning) = unfetched.warning() {
             self.warning = alert_text(&warning.replace(char::is_control, " "));
             self.log.line(format!("warning: {}", self.warning));
@@ -451,7 +445,7 @@ impl<'a> Attempt<'a> {
             commit: self.head.id.clone(),
             sealed: self.secrets.files.keys().cloned().collect(),
             adaptation: dunlin_deploy::Adaptation {
-                starts_first,
+                starts_first: true,
                 preview: source
                     .preview_of
                     .as_ref()

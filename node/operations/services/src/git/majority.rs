@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use dunlin_api::ErrorCode;
-use dunlin_base::questions::{PeerError, Question};
+use dunlin_base::questions::Question;
 use dunlin_base::{Answer, Failure};
 use dunlin_core::git::Majority;
 use dunlin_state::model::{ContentId, GitRecord, NodeId, ProjectKey};
@@ -64,9 +64,7 @@ async fn agreement(context: &Services, project: &ProjectKey, node: NodeId) -> An
         let own = state_here(context, project.clone()).await?;
         match theirs {
             Ok(theirs) if theirs == own => return Ok(node),
-            // An earlier release does not know the question, but is on this side.
-            Err(PeerError::Refused(_)) => return Ok(node),
-            Ok(_) | Err(PeerError::Unreachable(_)) => sleep(pause).await,
+            Ok(_) | Err(_) => sleep(pause).await,
         }
         pause *= 2;
     }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use dunlin_api::ProjectQuery;
 use dunlin_base::{Answer, Caller};
 use dunlin_core::engine::Engine;
-use dunlin_state::model::{Feature, NodeId, ProjectFiles, ProjectKey};
+use dunlin_state::model::{NodeId, ProjectFiles, ProjectKey};
 use tokio::time::{Instant, sleep};
 
 use super::planner::{Files, Job};
@@ -30,8 +30,7 @@ fn unmerged(engine: &Engine) -> BTreeMap<(ProjectKey, String), u32> {
         let project = ProjectKey::new(files.namespace(), ProjectFiles::project(files)?).ok()?;
         let is_able = |node: &NodeId| {
             let mut peers = engine.live_peers();
-            *node == engine.me().node
-                || peers.any(|peer| peer.node == *node && peer.report.supports(Feature::Objects))
+            *node == engine.me().node || peers.any(|peer| peer.node == *node)
         };
         let mut able = items::file_writers(engine, files.namespace()).filter(is_able);
         let rank = able.position(|node| node == engine.me().node)?;

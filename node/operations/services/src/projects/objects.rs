@@ -2,9 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use dunlin_api::{
-    DeployRequest, ErrorBody, ErrorCode, ItemRequest, KnownProject, ProjectQuery, StoredObjects,
-};
+use dunlin_api::{DeployRequest, ErrorBody, ErrorCode, ProjectQuery, StoredObjects};
 use dunlin_base::clock::wall_millis;
 use dunlin_base::handle::{Assumed, Unanswered};
 use dunlin_base::{Answer, Caller, Failure};
@@ -18,7 +16,7 @@ use super::parts;
 use super::planner::{Files, Job, Message, broken};
 use super::process::Planner;
 use super::stored::{self, Stored};
-use crate::{Services, items};
+use crate::Services;
 
 /// The names and texts of files.
 pub(super) type Texts = Vec<(String, String)>;
@@ -206,34 +204,4 @@ pub(super) async fn remove(context: &Services, key: &ItemKey) -> Answer<Vec<Comm
             .into_iter()
             .map(|item| Command::RemoveItem { kind, item }),
     ))
-}
-
-/// The commands for the files that a client sends with its deploy.
-pub(crate) async fn sent(
-    context: &Services,
-    caller: &Caller,
-    project: Option<&KnownProject>,
-    files: &ItemRequest,
-) -> Answer<Vec<Command>> {
-    let key = project.and_then(|project| ProjectFiles::key(&project.namespace, &project.name));
-    let key = key.ok_or_else(|| {
-        Failure::new(
-            ErrorCode::BadRequest,
-            "files need a deploy that names their project",
-        )
-    })?;
-    items::guard_files(ItemKind::Secret, caller, &key)?;
-    match items::value_of(ItemKind::Secret, &key, files)? {
-        packed if packed.is_empty() => remove(context, &key).await,
-        packed => {
-            store(
-                context,
-                caller,
-                (&key, packed),
-                (files.labels.clone(), None),
-                None,
-            )
-            .await
-        }
-    }
 }

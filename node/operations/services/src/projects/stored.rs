@@ -16,8 +16,8 @@ use dunlin_state::model::{ItemKey, ItemKind, Keys, ProjectFiles, ProjectKey, Ser
 use super::planner::{Files, Job, Message, broken};
 use super::process::Planner;
 use super::{Terms, deploy, objects, parts};
-use crate::Services;
 use crate::items::Opened;
+use crate::{Services, migration};
 
 const RESTORED: &str = ", restored by ";
 
@@ -95,15 +95,11 @@ impl Stored {
         }
     }
 
-    /// Whether its files are manifests. Those of an earlier release lack the label.
+    /// Whether its files are manifests.
     pub(super) fn has_objects(&self) -> bool {
         let mut secret = self.secret.iter();
         secret.any(|secret| secret.item.labels.contains_key(ProjectFiles::OBJECTS_LABEL))
-            || !self.services.is_empty()
-                && self
-                    .services
-                    .values()
-                    .all(|service| service.spec.is_of_kubernetes())
+            || migration::are_of_manifests(&self.services)
     }
 
     /// The files of a version as a user sees and edits them. Each workload of manifests is rolled back alone, so
@@ -135,12 +131,8 @@ impl Stored {
     pub(super) fn history(&self) -> ProjectHistory {
         let current = self.versions.current(&self.marks);
         let mut versions = self.versions.listed(current);
-        // Earlier releases recorded no time.
-        if let (Some(newest), Some(secret)) = (
-            versions.first_mut().filter(|newest| newest.at == 0),
-            &self.secret,
-        ) {
-            newest.at = secret.item.updated;
+        if let Some(secret) = &self.secret {
+            migration::date_newest(&mut versions, secret.item.updated);
         }
         ProjectHistory {
             versions,

@@ -1,8 +1,8 @@
 //! Turns a project's decided deploy into a replacement, and its result into the answer.
 
 use dunlin_api::{
-    DeployRequest, DeployedProject, DeployedService, PlannedChange, ReplaceRequest,
-    SubmissionQuery, VolumeInheritance,
+    DeployRequest, DeployedProject, DeployedService, PlannedChange, SubmissionQuery,
+    VolumeInheritance,
 };
 use dunlin_base::handle::Unanswered;
 use dunlin_base::handle::risks;
@@ -14,6 +14,7 @@ use dunlin_state::model::{ItemKey, ItemKind, ServiceKey};
 
 use super::decide::Decided;
 use super::hooks::Revisions;
+use crate::replace::ReplaceRequest;
 use crate::{Services, changes, mounts, plan, replace};
 
 /// Returns the deploy's plan without writing anything.

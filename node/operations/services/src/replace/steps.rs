@@ -4,9 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use dunlin_api::{
-    Empty, ErrorBody, ErrorCode, ReplaceRequest, TeardownRequest, VolumeInheritance, VolumeTarget,
-};
+use dunlin_api::{Empty, ErrorBody, ErrorCode, TeardownRequest, VolumeInheritance, VolumeTarget};
 use dunlin_base::handle::{Assumed, Unanswered};
 use dunlin_base::operations::{Absence, Entry, Hold, POLL, Procedure, Recorded, Resumed, names};
 use dunlin_base::{Answer, Call, Caller, Failure};
@@ -18,6 +16,7 @@ use dunlin_state::model::{ServiceKey, UnfinishedOperation, VolumeId};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
+use super::ReplaceRequest;
 use super::renames::{self, Condition, Rename};
 use super::run;
 use crate::teardown::{self, Teardown, set_running, stages, still_runs};
@@ -33,7 +32,7 @@ const STARTS_WITHIN: Duration = Duration::from_secs(600);
 /// How long a deploy whose copy has failed waits for the same deploy of another node.
 const RIVAL: Duration = Duration::from_secs(5);
 
-/// Release 0.3 has recorded the first three fields.
+/// A record may lack all but the first three fields.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Replacement {
     /// Services that stay stopped until the deploy has written their successors.
