@@ -66,7 +66,6 @@ mod tests;
 #[cfg(feature = "tls")]
 pub mod tls;
 mod traffic;
-mod url;
 mod volume;
 
 pub use access::{
@@ -96,7 +95,7 @@ pub use dunlin_model::{
     WaitingHost,
 };
 pub use dunlin_model::{GitPhase, GitRun, ProjectKey};
-pub use dunlin_model::{NamespaceRights, Verb};
+pub use dunlin_model::{NamespaceRights, Url, Verb};
 pub use error::{Cause, ErrorBody, ErrorCode, Exit};
 pub use exec::{
     BadFrame, EXEC_TYPE, ExecFrame, ExecStart, ExecStarted, FileAct, FrameReader, MAX_FRAME,
@@ -182,7 +181,6 @@ pub use traffic::{
     CallWay, PortRoute, ReplicaRoute, RouteEnd, RouteList, RouteListener, RouteQuery, RouteUsage,
     ServiceRoutes,
 };
-pub use url::{BadUrl, Url};
 pub use volume::{
     Coverage, CoverageQuery, DrivenVolume, HistoryCopy, Volume, VolumeAside, VolumeCopy,
     VolumeCreated, VolumeHistory, VolumeList, VolumeMove, VolumeMoved, VolumePromoted,

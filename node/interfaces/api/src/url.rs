@@ -1,1 +1,0 @@
-pub use dunlin_model::{BadUrl, Url};
