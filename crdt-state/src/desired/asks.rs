@@ -54,14 +54,6 @@ pub struct Ask {
 }
 
 impl Ask {
-    /// Whether an earlier release would run it as it is meant.
-    pub fn is_plain(&self) -> bool {
-        self.parameters.is_empty()
-            && self.instant.is_none()
-            && self.after.is_empty()
-            && self.done.is_empty()
-    }
-
     pub fn check(&self) -> Result<(), String> {
         for (name, value) in &self.parameters {
             check_parameter_name(name)?;
