@@ -10,7 +10,7 @@ use std::time::Duration;
 use dunlin_api::{ErrorCode, NamespaceRights, RightsChange, Verb, op};
 use dunlin_base::{Answer, Call, Failure, enforcement};
 use dunlin_core::hosts::loose_rules;
-use dunlin_state::desired::{Desired, Setting, TrustCommand, is_own_namespace};
+use dunlin_state::desired::{Desired, Setting, is_own_namespace};
 use dunlin_state::model::{ANY_POOL, Network, Policy, ServiceKey, check_label, template_namespace};
 
 use crate::Members;

@@ -10,7 +10,6 @@ use dunlin_base::questions::{PeerError, Question};
 use dunlin_base::{Answer, Call, Failure, views};
 use dunlin_core::engine::Engine;
 use dunlin_state::desired::{Command, RoleRecord, Setting, TrustCommand};
-use dunlin_state::model::NodeId;
 use dunlin_trust::{
     Chain, ClusterId, Credential, OPERATOR_SECONDS, PublicKey, Role, SKEW_SECONDS, Seconds,
     SecretKey, issue_admin, issue_role,

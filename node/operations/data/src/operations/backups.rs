@@ -290,7 +290,7 @@ pub async fn restore(context: &Data, call: Upload<op::RestoreVolume>) -> Answer<
         };
         if !parts.iter().any(|(_, part)| has_it(part)) {
             let listing = narrowed(listing.clone(), &volume, &order, (&to.name, is_own))?;
-            let (backup, with) = split(choose(context, &listing, (&volume, &order), &to).await?);
+            let (backup, with) = split(choose(context, &listing, &volume, &order).await?);
             parts.push((
                 to,
                 Restore {
@@ -341,8 +341,8 @@ fn orders(first: VolumeId, order: &RestoreOrder) -> Answer<Vec<(VolumeId, Restor
 async fn choose(
     context: &Data,
     listing: &Listing,
-    (volume, order): (&VolumeId, &RestoreOrder),
-    to: &Destination,
+    volume: &VolumeId,
+    order: &RestoreOrder,
 ) -> Answer<Vec<Backup>> {
     let mut set = listing.choose(context, volume, order).await?;
     for name in order.also.iter().flat_map(|names| names.split(',')) {

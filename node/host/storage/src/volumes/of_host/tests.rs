@@ -113,7 +113,11 @@ fn a_restore_keeps_the_files_of_the_host_aside_and_a_rollback_brings_them_back()
 #[test]
 fn a_crash_after_the_data_has_left_its_place_is_finished_by_the_next_start() {
     for host in hosts() {
-        let next = host.root.root().join(NEXT).join(host.volume.to_string());
+        // Release 0.4.0 wrote this note.
+        let next = host
+            .root
+            .root()
+            .join(format!(".publishing/{}", host.volume));
         host.root.link(&next, Path::new(&host.path)).unwrap();
         Host::write(&host.file_in(&host.path), "moved");
         host.open(true).unwrap();
