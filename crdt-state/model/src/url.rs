@@ -69,9 +69,10 @@ impl FromStr for Url {
         if parts.path().is_empty() {
             parts.set_path("/");
         }
+        let authority = rest.split(['/', '?', '#']).next().unwrap_or_default();
         Ok(Self {
             scheme: scheme.to_ascii_lowercase(),
-            has_empty_password: parts.password().is_none() && rest.contains(":@"),
+            has_empty_password: parts.password().is_none() && authority.contains(":@"),
             parts,
         })
     }
@@ -127,7 +128,8 @@ impl Url {
 
     /// All that stands before the `@`, still percent-encoded.
     pub fn user_info(&self) -> Option<&str> {
-        let info = &self.parts[Position::BeforeUsername..Position::AfterPassword];
+        let info = &self.parts[Position::BeforeUsername..Position::BeforeHost];
+        let info = info.trim_end_matches('@');
         (!info.is_empty()).then_some(info)
     }
 
@@ -217,11 +219,14 @@ mod tests {
             ("x://a@b.c:p%40:s@s@h", Some(("a@b.c", "p@:s@s"))),
             ("x://:token@h", Some(("", "token"))),
             ("x://key:@h", Some(("key", ""))),
-            ("x://user@h", None),
+            ("x://user@h/a:@b", None),
         ] {
             let login = login.map(|(user, password)| (user.to_owned(), password.to_owned()));
             assert_eq!(read(text).login(), login, "{text}");
         }
+        assert_eq!(read("x://token@h").user_info(), Some("token"));
+        assert_eq!(read("x://1:a%40@h").user_info(), Some("1:a%40"));
+        assert_eq!(read("x://h:1").user_info(), None);
         let url = read("x://h/a%2Fb/?to=a+b%40c&flag#end");
         assert_eq!(url.path_and_query(), "/a%2Fb/?to=a+b%40c&flag");
         assert_eq!(url.query("to").as_deref(), Some("a+b@c"));
