@@ -22,6 +22,8 @@ pub struct Url {
     parts: url::Url,
     /// The library reads `user:@host` like `user@host`, but only the first is a login.
     has_empty_password: bool,
+    /// An IPv6 address with its interface, as in `fe80::1%eth0`, which the library cannot hold.
+    scoped_host: Option<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
@@ -62,7 +64,8 @@ impl FromStr for Url {
             return Err(BadUrl::Characters);
         }
         let (scheme, rest) = text.split_once("://").ok_or(BadUrl::Scheme)?;
-        let mut parts = url::Url::parse(&format!("any://{}", migration::bracket_ipv6(rest)))?;
+        let standard = migration::standardize(rest);
+        let mut parts = url::Url::parse(&format!("any://{}", standard.rest))?;
         if !parts.has_host() {
             return Err(BadUrl::Host);
         }
@@ -74,6 +77,7 @@ impl FromStr for Url {
             scheme: scheme.to_ascii_lowercase(),
             has_empty_password: parts.password().is_none() && authority.contains(":@"),
             parts,
+            scoped_host: standard.scoped_host,
         })
     }
 }
@@ -81,7 +85,9 @@ impl FromStr for Url {
 impl Url {
     /// The host's name or address, without brackets.
     pub fn host(&self) -> &str {
-        self.parts[Position::BeforeHost..Position::AfterHost].trim_matches(['[', ']'])
+        let host = &self.parts[Position::BeforeHost..Position::AfterHost];
+        let host = self.scoped_host.as_deref().unwrap_or(host);
+        host.trim_matches(['[', ']'])
     }
 
     pub fn port(&self) -> Option<u16> {
@@ -151,7 +157,9 @@ impl Url {
     /// # Errors
     /// When `host` is no host.
     pub fn set_host(&mut self, host: &str) -> Result<(), BadUrl> {
-        Ok(self.parts.set_host(Some(host))?)
+        self.parts.set_host(Some(host))?;
+        self.scoped_host = None;
+        Ok(())
     }
 
     // The library refuses the next changes only for a URL without a host.
@@ -191,6 +199,8 @@ mod tests {
         for (text, authority, host, port) in [
             ("HTTPS://NAS.Example", "NAS.Example", "NAS.Example", None),
             ("https://h:443/", "h:443", "h", Some(443)),
+            ("x://[fe80::1%eth0]", "[fe80::1]", "fe80::1%eth0", None),
+            ("x://fe80::1%2:25", "[fe80::1]:25", "fe80::1%2", Some(25)),
             ("discord://x@12", "12", "12", None),
             (
                 "smtp://[fd00::1]:25?a=b",
