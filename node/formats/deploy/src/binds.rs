@@ -39,7 +39,7 @@ pub fn files_of(service: &ServiceDetail) -> Option<String> {
     let binds = spec.volumes.iter().filter(|mount| mount.kind().is_bind());
     let tied = binds.filter(|mount| tie(mount, &[]) != Tie::None);
     let paths: Vec<&str> = tied.map(|mount| mount.source.as_str()).collect();
-    let Some(said) = home::naming(spec).map(Constraint::value) else {
+    let Some(said) = naming(spec).map(Constraint::value) else {
         let node = &spec.host_volumes().next().and(replicas.first())?.node_name;
         let paths = paths.join(", ");
         return Some(format!(
@@ -184,7 +184,7 @@ fn has_one_host(service: &ProjectService) -> bool {
 /// Whether a constraint has to keep the service on one node. Volumes need none, unless the file has one anyway.
 fn is_tied(service: &ProjectService, (facts, own): (&Facts, &[&Path])) -> bool {
     let spec = &service.spec;
-    let is_named = home::naming(spec).is_some();
+    let is_named = naming(spec).is_some();
     let binds = spec
         .volumes
         .iter()
@@ -260,7 +260,7 @@ fn shared(
     let other = others
         .find(|other| homes.contains_key(&other.key) && share_files(&service.spec, &other.spec))?;
     let home = homes.get(&other.key)?;
-    let said = home::naming(&other.spec).cloned();
+    let said = naming(&other.spec).cloned();
     Some(Home {
         written: None,
         renamed: false,

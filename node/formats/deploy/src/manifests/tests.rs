@@ -8,7 +8,7 @@ use dunlin_compose::Asked;
 use dunlin_state::model::ContentId;
 
 use super::*;
-use crate::tests::{known_service, node, volume};
+use crate::tests::{known_service, volume};
 use crate::{Kept, services_of};
 
 const SHOP: &str = include_str!("../../../../../examples/kubernetes/shop.yaml");

@@ -1,4 +1,6 @@
 //! Deploys from the node n6, whose disk has a folder `data`, a file `site.conf` and one that others may not read.
+//!
+//! A `disposable` folder does not become a volume, so a constraint keeps its service with it.
 
 use dunlin_api::{ImageContent, Snapshot};
 use dunlin_compose::RegularFile;
@@ -147,10 +149,19 @@ fn a_file_that_another_service_writes_is_not_copied() {
 }
 
 #[test]
+fn a_written_folder_becomes_a_volume_that_begins_on_its_node() {
+    let text = "services: {db: {image: pg, volumes: ['./data:/data']}}";
+    let db = &deploy(text, &[]).unwrap().request.services[0].spec;
+    let origins: Vec<_> = db.host_volumes().map(|whole| whole.origin).collect();
+    assert_eq!(origins, [id("n6")]);
+    assert_eq!(db.files_node(), None);
+}
+
+#[test]
 fn a_service_stays_with_the_files_that_it_writes() {
     let text = "
 services:
-  db: {image: pg, volumes: ['/p/none:/data']}
+  db: {image: pg, volumes: ['/p/none:/data'], x-dunlin: {disposable: [/data]}}
   site: {image: web, volumes: ['./data:/www:ro']}
   agent: {image: a, volumes: ['./data:/data'], deploy: {mode: global}}
   each: {image: a, volumes: ['./data:/data'], deploy: {replicas: 2, placement: {max_replicas_per_node: 1}}}
@@ -174,9 +185,9 @@ services:
   db: {image: pg, volumes: ['/srv/pg:/data']}
   old: {image: pg, volumes: ['/srv/old:/data']}
   backup: {image: b, volumes: ['/srv/pg/wal:/wal']}
-  named: {image: pg, volumes: ['/p/x:/data'], deploy: {placement: {constraints: ['node.hostname == n6']}}}
-  kept: {image: pg, volumes: ['./conf:/conf', 'kept:/data']}
-  moved: {image: pg, volumes: ['/p/new:/data']}
+  named: {image: pg, volumes: ['/p/x:/data'], deploy: {placement: {constraints: ['node.hostname == n6']}}, x-dunlin: {disposable: [/data]}}
+  kept: {image: pg, volumes: ['./conf:/conf', 'kept:/data'], x-dunlin: {disposable: [/conf]}}
+  moved: {image: pg, volumes: ['/p/new:/data'], x-dunlin: {disposable: [/data]}}
 volumes: {kept: {external: true}}
 ";
     let (mut said, home) = (bound("/srv/pg"), "node.hostname == n1".to_owned());
@@ -216,7 +227,7 @@ fn files_that_are_only_read_travel() {
     let text = "
 services:
   web: {image: web, volumes: ['./site.conf:/etc/web/site.conf:ro,rslave', './users:/etc/web/users:ro,z']}
-  db: {image: pg, volumes: ['./site.conf:/etc/pg.conf:ro', './data:/data']}
+  db: {image: pg, volumes: ['./site.conf:/etc/pg.conf:ro', './data:/data'], x-dunlin: {disposable: [/data]}}
 ";
     let deployment = deploy(text, &[]).unwrap();
     let [web, db] = [0, 1].map(|index| &deployment.request.services[index].spec);
