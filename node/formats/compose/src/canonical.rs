@@ -151,9 +151,10 @@ fn service(
     );
     let steps = project.services.iter();
     let steps = steps.filter(|step| step.written.step_of.as_ref() == Some(&one.key));
-    let steps: Vec<&ServiceKey> = steps.map(|step| &step.key).collect();
-    put(&mut out, "depends_on", depends_on(one, names, &steps));
-    put(&mut out, "pre_start", pre_start(one));
+    let keys: Vec<&ServiceKey> = steps.clone().map(|step| &step.key).collect();
+    put(&mut out, "depends_on", depends_on(one, names, &keys));
+    let steps = steps.filter_map(|step| pre_start(step, one, project, names));
+    put(&mut out, "pre_start", steps.collect());
     put(&mut out, "deploy", Value::Object(deploy::deploy(one)));
     as_written(one, project, &mut out);
     out
@@ -422,17 +423,36 @@ fn exposed_port(port: &PortSpec) -> Value {
     }
 }
 
-fn pre_start(one: &ProjectService) -> Value {
-    let steps = one.written.pre_start.iter().map(|step| {
-        let own = one.written.has_image.then_some(&one.spec.image);
-        let mut out = Map::new();
-        put(&mut out, "image", json!(step.image.as_ref().or(own)));
-        if let Ok(Value::Object(fields)) = serde_json::to_value(&step.hook) {
-            out.extend(fields);
-        }
-        Value::Object(out)
-    });
-    steps.collect()
+/// The image of a step, and the values that its own keys have after the merge with its service.
+fn pre_start(
+    one: &ProjectService,
+    whole: &ProjectService,
+    project: &Project,
+    names: &BTreeMap<&ServiceKey, &str>,
+) -> Option<Value> {
+    let step = one.written.step.as_ref()?;
+    let spec = &one.spec;
+    let all = service(one, project, names);
+    let mut out = Map::new();
+    let has_image = one.written.has_image || whole.written.has_image;
+    put(&mut out, "image", json!(has_image.then_some(&spec.image)));
+    put(&mut out, "per_replica", json!(step.per_replica));
+    for key in &step.keys {
+        let key = match *key {
+            "env_file" => "environment",
+            "label_file" => "labels",
+            other => other,
+        };
+        let value = match key {
+            "cpus" => Some(json!(spec.limit.cpu_millis as f64 / 1_000.0)),
+            "mem_limit" => Some(json!(spec.limit.memory.to_string())),
+            "mem_reservation" => Some(json!(spec.reservation.memory.to_string())),
+            "oom_kill_disable" | "privileged" | "read_only" => Some(json!(all.contains_key(key))),
+            _ => all.get(key).cloned(),
+        };
+        out.extend(value.map(|value| (key.to_owned(), value)));
+    }
+    Some(Value::Object(out))
 }
 
 fn depends_on(

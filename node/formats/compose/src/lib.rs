@@ -184,6 +184,8 @@ pub struct Written {
     pub pre_start: Vec<Step>,
     /// If this service is a `pre_start` step, the service that it belongs to.
     pub step_of: Option<ServiceKey>,
+    /// If this service is a `pre_start` step, its entry in the file.
+    pub step: Option<Box<Step>>,
     /// Set if this is no service of its own, but a container in the replicas of another.
     pub part: Option<Part>,
     pub hook: Option<ChartHook>,

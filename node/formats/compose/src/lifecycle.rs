@@ -1,4 +1,4 @@
-//! Container lifecycle hooks: `pre_start`, `post_start` and `pre_stop`.
+//! Container lifecycle hooks: `post_start` and `pre_stop`.
 
 use dunlin_state::model::LifecycleHook;
 
@@ -17,8 +17,13 @@ pub(super) fn lifecycle(report: &mut Report, view: &View<'_>) -> Vec<LifecycleHo
     for item in report.list(view) {
         let mut hook = LifecycleHook::default();
         for (key, field) in report.section(&item, &LIFECYCLE) {
-            if !hook_field(report, key, &field, &mut hook) {
-                report.unhandled(&field);
+            match key {
+                "command" => hook.command = command(report, &field),
+                "user" => hook.user = report.given(&field).map(str::to_owned),
+                "privileged" => hook.privileged = report.flag(&field).unwrap_or(false),
+                "working_dir" => hook.working_dir = report.given(&field).map(str::to_owned),
+                "environment" => hook.environment = labels(report, &field),
+                _ => report.unhandled(&field),
             }
         }
         match hook.command.is_empty() {
@@ -27,22 +32,4 @@ pub(super) fn lifecycle(report: &mut Report, view: &View<'_>) -> Vec<LifecycleHo
         }
     }
     hooks
-}
-
-/// Reads one key of a hook. Returns `false` if it is not a hook key.
-pub(super) fn hook_field(
-    report: &mut Report,
-    key: &str,
-    field: &View<'_>,
-    hook: &mut LifecycleHook,
-) -> bool {
-    match key {
-        "command" => hook.command = command(report, field),
-        "user" => hook.user = report.given(field).map(str::to_owned),
-        "privileged" => hook.privileged = report.flag(field).unwrap_or(false),
-        "working_dir" => hook.working_dir = report.given(field).map(str::to_owned),
-        "environment" => hook.environment = labels(report, field),
-        _ => return false,
-    }
-    true
 }

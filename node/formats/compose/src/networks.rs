@@ -247,6 +247,13 @@ impl Own {
                 "aliases" => own.aliases = report.texts(&field),
                 "ipv4_address" => own.ipv4 = report.parsed_given(&field, address),
                 "ipv6_address" => own.ipv6 = report.parsed_given(&field, address),
+                "use_service_name_alias" => {
+                    if report.flag(&field) == Some(false) {
+                        let text = "a service answers to its name in all of its networks";
+                        let hint = "remove the key, and rename the service if another one in the network has its name";
+                        report.fault_hint(&field, text, hint);
+                    }
+                }
                 _ => report.unhandled(&field),
             }
         }

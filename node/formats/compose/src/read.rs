@@ -6,7 +6,7 @@ use super::fault::Position;
 use super::report::Report;
 use super::scalar::canonical;
 use super::suggest::closest;
-use super::support::{SECTIONS, Section, Support};
+use super::support::{EXTERNAL, SECTIONS, Section, Support};
 use super::tree::{Node, Value, join};
 
 /// Bind mount options that need no warning: they always hold, or matter only on the host where they apply.
@@ -157,8 +157,8 @@ impl Report<'_> {
             };
             match entry.support {
                 Support::Honoured(_) => honoured.push((entry.key, child)),
-                // An empty value has no effect anywhere, so it needs no warning.
-                Support::Ignored(_) if child.is_empty() => {}
+                // An empty value has no effect anywhere, so it is not reported.
+                Support::Ignored(_) | Support::Refused(_) if child.is_empty() => {}
                 Support::Passed(_) => {}
                 Support::Ignored(instead) => {
                     let text = format!("{key} is not honoured yet and was ignored");
@@ -301,18 +301,8 @@ impl Report<'_> {
         if !view.is_map() {
             return None;
         }
-        let mut name = None;
-        for (key, field) in self.mapping(view) {
-            match key {
-                "name" => name = self.line(&field).map(str::to_owned),
-                _ => self.fault_hint(
-                    &field,
-                    format!("unknown key '{key}' in external"),
-                    "write 'external: true', and 'name' beside it",
-                ),
-            }
-        }
-        name
+        let (_, name) = self.section(view, &EXTERNAL).pop()?;
+        self.line(&name).map(str::to_owned)
     }
 
     pub(super) fn number<T>(&mut self, view: &View<'_>, least: T, most: T) -> Option<T>

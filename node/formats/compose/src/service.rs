@@ -1,6 +1,7 @@
 //! A service of the file, turned into a specification.
 
 pub(super) mod extension;
+mod step;
 mod values;
 
 use dunlin_state::desired::{SpecFault, check_spec};
@@ -22,9 +23,10 @@ use super::support::{LIVENESS, READINESS, SERVICE, SERVICE_DUNLIN};
 use super::volumes::{backups, drivers, mounts, standbys};
 use super::{
     ProjectService, Scope, Written, autoscale, container, depend, http, items, job, mount_options,
-    networks, pods, policy, pre_start, preferences, traffic,
+    networks, pods, policy, preferences, traffic,
 };
 use crate::units::bytes;
+use step::StepReader;
 use values::{absolute, grace_ms, hostname, platform, signal};
 pub(super) use values::{command, image};
 
@@ -73,29 +75,22 @@ pub(super) fn service(
     reader.spec.policy.per = scope.per;
     reader.spec.policy.backup_before_update = scope.backup_before_update;
     for (name, field) in report.section(view, &SERVICE) {
-        let known = reader.field(report, scope, key, name, &field)
-            || reader.named(report, scope, key, name, &field);
-        if known {
-            continue;
-        }
-        match name {
-            "pull_policy" => reader.written.pull = field.as_text().map(str::to_owned),
-            "network_mode" => reader.written.network_mode = field.as_text().map(str::to_owned),
-            "dns_search" => {
-                let texts = field.texts_as_written();
-                reader.written.has_no_search = field.as_text() == Some("") || texts == [""];
-            }
-            _ => {}
-        }
-        if container::read(report, (scope, names), name, &field, &mut reader.container) {
-            reader.options.push((name, field));
-        } else {
-            report.unhandled(&field);
-        }
+        reader.key(report, (scope, names), key, name, &field);
     }
+    let pre_start = reader.pre_start.take();
     let environment = reader.environment.clone().or(reader.env_file.clone());
     let autoscale = reader.autoscale.clone();
     let mut read = reader.finish(report, scope, key, view);
+    if let Some(field) = &pre_start {
+        let steps = StepReader {
+            scope,
+            names,
+            key,
+            spec: &read.service.spec,
+            entry: view,
+        };
+        read.service.written.pre_start = steps.steps(report, field);
+    }
     read.service.spec.prepare_failover();
     if report.faults() == faults
         && let Err(fault) = check_spec(&read.service.spec)
@@ -157,9 +152,40 @@ struct Reader<'n> {
     build: Option<Build>,
     built_at: Option<View<'n>>,
     autoscale: Option<View<'n>>,
+    pre_start: Option<View<'n>>,
 }
 
 impl<'n> Reader<'n> {
+    /// Reads one key of a service or of a step.
+    fn key(
+        &mut self,
+        report: &mut Report,
+        (scope, names): (&Scope<'_>, &Names),
+        key: &ServiceKey,
+        name: &'static str,
+        field: &View<'n>,
+    ) {
+        if self.field(report, scope, key, name, field)
+            || self.named(report, scope, key, name, field)
+        {
+            return;
+        }
+        match name {
+            "pull_policy" => self.written.pull = field.as_text().map(str::to_owned),
+            "network_mode" => self.written.network_mode = field.as_text().map(str::to_owned),
+            "dns_search" => {
+                let texts = field.texts_as_written();
+                self.written.has_no_search = field.as_text() == Some("") || texts == [""];
+            }
+            _ => {}
+        }
+        if container::read(report, (scope, names), name, field, &mut self.container) {
+            self.options.push((name, field.clone()));
+        } else {
+            report.unhandled(field);
+        }
+    }
+
     /// Reads a key that maps to a field of the specification. Returns `false` for any other key.
     fn field(
         &mut self,
@@ -280,7 +306,7 @@ impl<'n> Reader<'n> {
                 }
             }
             "links" => self.links(report, key, field),
-            "pre_start" => self.written.pre_start = pre_start::read(report, field),
+            "pre_start" => self.pre_start = Some(field.clone()),
             "external_links" => self.written.external_links = report.texts(field),
             "volumes_from" => self.volumes_from(report, key, field),
             _ => return false,
@@ -389,17 +415,7 @@ impl<'n> Reader<'n> {
     ) -> Read {
         let restarts = self.restarts(report);
         self.networks(scope, key, view);
-        if let Some(field) = &self.label_file {
-            for (name, value) in label_files(report, scope, field) {
-                self.spec.labels.entry(name).or_insert(value);
-            }
-        }
-        self.spec.environment = environment(
-            report,
-            scope,
-            self.env_file.as_ref(),
-            self.environment.as_ref(),
-        );
+        self.variables(report, scope);
         let ports = ports(report, self.ports.as_ref(), self.expose.as_ref());
         self.spec.ports = ports.iter().map(|p| p.spec.clone()).collect();
         http::declare_ports(&mut self.spec);
@@ -452,6 +468,21 @@ impl<'n> Reader<'n> {
             at: view.key_at,
             path: view.path.clone(),
         }
+    }
+
+    /// Reads the environment and the files of labels.
+    fn variables(&mut self, report: &mut Report, scope: &Scope<'_>) {
+        if let Some(field) = &self.label_file {
+            for (name, value) in label_files(report, scope, field) {
+                self.spec.labels.entry(name).or_insert(value);
+            }
+        }
+        self.spec.environment = environment(
+            report,
+            scope,
+            self.env_file.as_ref(),
+            self.environment.as_ref(),
+        );
     }
 
     /// Reads the restart settings. By default, a replica is restarted until it has completed its work.

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dunlin_state::model::{PublishMode, ServiceKey};
+use dunlin_state::model::{PublishMode, ServiceKey, ServiceSpec};
 
 use super::names::{self, Names};
 use super::ports::{PlacedPort, collide};
@@ -117,9 +117,9 @@ fn linked(
         .iter()
         .map(|read| (read.service.key.clone(), (read.at, read.path.clone())))
         .collect();
-    let keys = found.iter().map(|read| read.service.key.clone()).collect();
+    let all = pre_start::Services::of(&found);
     let found = found.into_iter();
-    let found = found.flat_map(|read| pre_start::with_steps(report, read, &keys));
+    let found = found.flat_map(|read| pre_start::with_steps(report, read, &all));
     let services: Vec<_> = found.collect();
     super::pods::check(report, &services, &places);
     services
@@ -127,12 +127,16 @@ fn linked(
 
 fn variable_bytes(service: &ProjectService) -> usize {
     const OVERHEAD: usize = 64;
-    let all = service.spec.environment.iter().chain(&service.spec.labels);
-    let bytes: usize = all
-        .map(|(name, value)| name.len() + value.len() + OVERHEAD)
-        .sum();
+    let bytes = |spec: &ServiceSpec| -> usize {
+        let all = spec.environment.iter().chain(&spec.labels);
+        all.map(|(name, value)| name.len() + value.len() + OVERHEAD)
+            .sum()
+    };
+    let of_service = bytes(&service.spec);
     // Each step gets a copy.
-    bytes * (1 + service.written.pre_start.len())
+    let steps = service.written.pre_start.iter();
+    let of_steps: usize = steps.map(|step| of_service + bytes(&step.own)).sum();
+    of_service + of_steps
 }
 
 fn profiles(service: &View<'_>) -> Vec<String> {

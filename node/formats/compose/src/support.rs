@@ -1,7 +1,7 @@
 //! Every key of the Compose specification, and how Dunlin treats it.
 //!
 //! The parser looks up each key in this table, and `docs/reference/compose.md` is generated from it, so the two
-//! cannot diverge.
+//! cannot diverge. The nightly lab `project/compose_schema` compares that page with the schema of the newest Compose.
 //! Each part of a Compose file has its own submodule.
 
 mod attached;
@@ -38,10 +38,10 @@ pub use own::{
     UPDATE_GATE,
 };
 pub use preferences::{PREFERENCE, PREFERRED, SPREAD, WEIGHTS};
-pub use service::SERVICE;
+pub use service::{EXTENDS, SERVICE};
 pub use top::{
-    BACKUP_KEEP, BACKUP_VERIFY, INCLUDE, IPAM, IPAM_CONFIG, STANDBY, TOP, TOP_CONFIG, TOP_DUNLIN,
-    TOP_NETWORK, TOP_SECRET, TOP_VOLUME, VOLUME_BACKUP, VOLUME_DUNLIN,
+    BACKUP_KEEP, BACKUP_VERIFY, EXTERNAL, INCLUDE, IPAM, IPAM_CONFIG, STANDBY, TOP, TOP_CONFIG,
+    TOP_DUNLIN, TOP_NETWORK, TOP_SECRET, TOP_VOLUME, VOLUME_BACKUP, VOLUME_DUNLIN,
 };
 
 /// How Dunlin treats a key of a Compose file.
@@ -144,10 +144,12 @@ pub const SECTIONS: &[Section] = &[
     ULIMIT,
     PRE_START,
     LIFECYCLE,
+    EXTENDS,
     TOP_NETWORK,
     IPAM,
     IPAM_CONFIG,
     TOP_VOLUME,
+    EXTERNAL,
     VOLUME_DUNLIN,
     VOLUME_BACKUP,
     BACKUP_KEEP,

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use dunlin_api::{DeployRequest, DeployService, ImageQuestion, Seed, Snapshot, VolumeInheritance};
 use dunlin_compose::{Project, ProjectItem, folded};
-use dunlin_state::model::{ItemKey, Risk, RiskKind, ServiceKey, ServiceSpec};
+use dunlin_state::model::{ItemKey, Risk, RiskKind, ServiceKey};
 
 use crate::contents::{Contents, PROJECT_LABEL};
 use crate::orphans::Orphans;
@@ -167,6 +167,7 @@ fn plan(
     let mut request = request(&project, (options, facts), (&orphans, snapshot), &mut notes);
     follow_edits(&mut request.services, &placed.edits, snapshot);
     manifests::stored::keep_state(&mut request.services, &project, snapshot)?;
+    migration::keep_steps(&mut request.services, &project, snapshot);
     Contents::after(&project, facts, snapshot).check_stages(&request, snapshot, &mut notes)?;
     let is_project = matches!(options.kind, Kind::Project) && !options.is_look;
     let removes = orphans.services.iter().filter(|_| options.remove_orphans);
@@ -295,10 +296,15 @@ fn follow_steps(services: &mut [DeployService], project: &Project, snapshot: &Sn
         .iter()
         .filter(|one| one.written.step_of.is_some())
     {
-        let program = |spec: &ServiceSpec| (spec.command.clone(), spec.environment.clone());
-        let is_same = snapshot
-            .service(&step.key)
-            .is_some_and(|known| program(&known.spec) == program(&step.spec));
+        let entry = step.written.step.as_deref();
+        let before = entry.and_then(|entry| migration::step_as_before(&step.spec, entry));
+        let is_same = snapshot.service(&step.key).is_some_and(|known| {
+            before.iter().chain([&step.spec]).any(|spec| {
+                spec.entrypoint == known.spec.entrypoint
+                    && spec.command == known.spec.command
+                    && spec.environment == known.spec.environment
+            })
+        });
         let own = services
             .iter_mut()
             .find(|one| step.written.step_of.as_ref() == Some(&one.service));

@@ -3,6 +3,7 @@
 mod mounts;
 mod namespace;
 mod replicas;
+mod steps;
 
 use std::collections::BTreeSet;
 
@@ -12,6 +13,7 @@ use dunlin_state::model::{DockerRecord, ImageRef, ItemKey, Network, ServiceKey};
 pub(crate) use mounts::{is_on_every_node, keep_large_files_mounted, source_in_checkout};
 pub(crate) use namespace::{is_in_default, note_of_default};
 pub(crate) use replicas::keep_replicas;
+pub(crate) use steps::{keep_steps, step_as_before};
 
 /// Whether a release without projects has deployed the service. Those pinned no image.
 pub(crate) fn was_never_pinned(known: &KnownService) -> bool {

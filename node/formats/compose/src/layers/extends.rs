@@ -4,8 +4,10 @@ use std::path::PathBuf;
 use std::rc::Rc;
 
 use super::super::fault::Position;
+use super::super::read::View;
 use super::super::report::Report;
 use super::super::suggest::closest;
+use super::super::support::EXTENDS;
 use super::super::tree::{self, Node, Pair, Value};
 use super::merge::{merged, settled};
 use super::{Loading, Place, get, paths, with};
@@ -149,15 +151,18 @@ impl Loading<'_> {
 }
 
 fn read<'n>(extends: &'n Pair, path: &str, report: &mut Report) -> Option<Base<'n>> {
-    let text = |key: &str| match &get(&extends.value, key)?.value.value {
-        Value::Text(text) => Some(text.as_str()),
-        Value::Null | Value::Faulty | Value::List(_) | Value::Map(_) => None,
-    };
     let at = extends.at;
-    let base = match &extends.value.value {
-        Value::Text(service) => Some((service.as_str(), None)),
-        Value::Map(_) => text("service").map(|service| (service, text("file"))),
-        Value::Null | Value::Faulty | Value::List(_) => None,
+    let view = View {
+        node: &extends.value,
+        path: path.to_owned(),
+        key_at: at,
+    };
+    let base = if view.is_map() {
+        let fields = report.section(&view, &EXTENDS);
+        let text = |key: &str| fields.iter().find(|(name, _)| *name == key)?.1.as_text();
+        text("service").map(|service| (service, text("file")))
+    } else {
+        view.as_text().map(|service| (service, None))
     };
     let Some((service, file)) = base else {
         let hint = "write 'extends: {service: NAME}', with 'file: PATH' where it is in another one";

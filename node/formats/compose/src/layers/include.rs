@@ -15,7 +15,9 @@ use super::merge::{merged, settled};
 use super::{Loading, Place, get, paths, with};
 
 /// The sections that an included file adds to the project.
-const SECTIONS: [&str; 5] = ["services", "volumes", "networks", "secrets", "configs"];
+const SECTIONS: [&str; 7] = [
+    "services", "volumes", "networks", "secrets", "configs", "jobs", "models",
+];
 
 const MAX_DEPTH: usize = 16;
 

@@ -32,6 +32,9 @@ pub(super) fn resolved_service(service: &Rc<Node>, directory: &Path) -> Rc<Node>
     let service = change(&service, "extends", |node| {
         change(node, "file", |file| whole(file, directory))
     });
+    let service = change(&service, "pre_start", |node| {
+        items(node, |step| resolved_service(step, directory))
+    });
     change(&service, "volumes", |node| {
         items(node, |item| mount(item, directory))
     })

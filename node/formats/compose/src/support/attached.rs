@@ -97,6 +97,10 @@ pub const SERVICE_NETWORK: Section = Section {
             "the replica's address on its host; services of the network stay on that node",
         ),
         yes("ipv6_address", "likewise"),
+        yes(
+            "use_service_name_alias",
+            "`false` is refused: a service answers to its name in all of its networks",
+        ),
         skip("link_local_ips", ""),
         skip("mac_address", "use `mac_address` of the service"),
         skip("driver_opts", ""),

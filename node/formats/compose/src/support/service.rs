@@ -1,5 +1,6 @@
 //! The keys of a service.
 
+use super::container::UMASK;
 use super::{Section, no, pass, skip, yes};
 
 pub const SERVICE: Section = Section {
@@ -112,7 +113,7 @@ pub const SERVICE: Section = Section {
         yes("post_start", ""),
         yes(
             "pre_start",
-            "each step is a [job](../guides/jobs.md), `<service>-pre-start-<n>`, with the service's volumes and networks",
+            "each step is a [job](../guides/jobs.md), `<service>-pre-start-<n>`, that inherits the settings of the service's containers; a step's own lists and mappings complete them, and its other values replace them",
         ),
         yes("pre_stop", ""),
         yes("privileged", ""),
@@ -138,6 +139,7 @@ pub const SERVICE: Section = Section {
         yes("tmpfs", ""),
         yes("tty", ""),
         yes("ulimits", ""),
+        UMASK,
         skip("use_api_socket", ""),
         yes("userns_mode", ""),
         yes("uts", ""),
@@ -145,4 +147,9 @@ pub const SERVICE: Section = Section {
         no("provider", "Dunlin starts containers and processes only"),
         yes("volumes_from", ""),
     ],
+};
+
+pub const EXTENDS: Section = Section {
+    path: "services.<name>.extends",
+    keys: &[yes("service", ""), yes("file", "")],
 };

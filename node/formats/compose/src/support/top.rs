@@ -1,6 +1,6 @@
 //! The top-level keys of a file, and the resources that it declares for services.
 
-use super::{Section, pass, skip, yes};
+use super::{Section, no, pass, skip, yes};
 
 pub const TOP: Section = Section {
     path: "(top level)",
@@ -27,6 +27,10 @@ pub const TOP: Section = Section {
         yes("secrets", "likewise"),
         skip("models", ""),
         yes("include", ""),
+        no(
+            "jobs",
+            "Dunlin's jobs are services: move each to `services`, and replace its `triggers` with `x-dunlin.schedule`, or with `x-dunlin: {job: {manual: true}}` for `dunlin job run`",
+        ),
     ],
 };
 
@@ -118,6 +122,12 @@ pub const TOP_VOLUME: Section = Section {
         pass("labels", ""),
         yes("x-dunlin", ""),
     ],
+};
+
+/// The long syntax of `external`, also of networks, secrets and configs.
+pub const EXTERNAL: Section = Section {
+    path: "volumes.<name>.external",
+    keys: &[yes("name", "")],
 };
 
 pub const VOLUME_DUNLIN: Section = Section {

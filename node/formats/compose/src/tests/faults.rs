@@ -1,6 +1,6 @@
 //! Fault messages, their positions and their hints.
 
-use super::{file, parse_text, parse_with, shown};
+use super::{bad, file, good, parse_text, parse_with, shown};
 
 /// Position, path, and a part of message or hint.
 type Expected<'a> = (&'a str, &'a str, &'a str);
@@ -514,4 +514,27 @@ fn long_lines_are_cut_around_the_fault() {
     let caret = lines[4].find('^').expect("a caret");
     assert!(lines[3].chars().count() < 140);
     assert!(lines[3][caret..].starts_with("imag"), "{shown}");
+}
+
+#[test]
+fn keys_that_would_change_the_deploy_are_refused_with_their_reason() {
+    for (lines, expected) in [
+        ("umask: 0", "other permissions"),
+        (
+            "networks: {default: {use_service_name_alias: false}}",
+            "answers to its name",
+        ),
+    ] {
+        let said = bad(&file(lines));
+        assert!(said.contains(expected), "{said}");
+    }
+    let harmless = file("umask:\nnetworks: {default: {use_service_name_alias: true}}");
+    assert!(good(&harmless).warnings.is_empty());
+    let jobs = "jobs: {report: {image: a, triggers: {manual: true}}}\n";
+    let including = file("") + "include: [jobs.yaml]\n";
+    for text in [file("") + jobs, including] {
+        let faults = parse_with(&text, &[], &[("/srv/shop/jobs.yaml", jobs)]).unwrap_err();
+        let said = shown(&faults);
+        assert!(said.contains("x-dunlin.schedule"), "{said}");
+    }
 }

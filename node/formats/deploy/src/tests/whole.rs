@@ -1,5 +1,7 @@
 //! Whole deploys on small clusters: the request for a file, and the effect of deploying the same file again.
 
+mod steps;
+
 use dunlin_api::{DeployService, ImageContent, Snapshot};
 use dunlin_compose::{Choice, Project, RegularFile};
 use dunlin_state::model::{ContentId, ServiceKey, ServiceSpec};
@@ -327,7 +329,7 @@ fn a_small_file_travels_and_a_folder_keeps_its_service() {
     let text = "
 services:
   web: {image: a, volumes: ['./site.conf:/etc/site.conf:ro']}
-  db: {image: b, volumes: ['./new:/data']}
+  db: {image: b, volumes: ['./new:/data'], x-dunlin: {disposable: [/data]}}
   lost: {image: c, volumes: ['./lost.conf:/etc/lost.conf']}
 ";
     let file = |mode| {
@@ -500,8 +502,9 @@ fn a_service_that_follows_a_range_keeps_the_version_that_it_has_got() {
 
 #[test]
 fn a_renamed_or_returning_service_goes_to_the_node_of_its_folder() {
-    let file =
-        |name: &str| format!("services: {{{name}: {{image: a, volumes: ['./data:/data']}}}}");
+    // A disposable folder does not become a volume, so it needs a pin.
+    let service = "{image: a, volumes: ['./data:/data'], x-dunlin: {disposable: [/data]}}";
+    let file = |name: &str| format!("services: {{{name}: {service}}}");
     let first = deploy(&file("db"), &cluster());
     let pin = &spec(&first, "db").placement.constraints;
     let mut then = after(&first, cluster());
