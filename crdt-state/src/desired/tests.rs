@@ -21,6 +21,7 @@ mod quotas;
 mod rebasing;
 mod refused;
 mod restarts;
+mod revisions;
 mod rights;
 mod roles;
 mod settings;
