@@ -164,7 +164,7 @@ impl Surroundings<'_> {
                 "waits for the votes of {other}, which fails over with it, since {why}"
             );
         }
-        let is_known = volumes.announce(group.generations(), view, now);
+        let is_known = volumes.announce(group.generations(), now);
         if !is_known || !group.is_recorded(votes, view, now) {
             return format!(
                 "waits until a majority of its voters has recorded that it switches to a copy of volume {volume}, since \

@@ -18,7 +18,6 @@ impl Volumes {
     pub(in crate::replicas) fn announce(
         &mut self,
         lost: impl Iterator<Item = (VolumeId, u64)>,
-        view: &ClusterView,
         now: Now,
     ) -> bool {
         let mut is_known = true;
