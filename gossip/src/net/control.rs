@@ -9,6 +9,7 @@
 //! on demand. Those requested with [`Control::connect`] are kept; the others close after a minute without traffic.
 
 mod admission;
+mod flow;
 mod frames;
 mod gate;
 mod identity;

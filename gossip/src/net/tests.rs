@@ -1,5 +1,6 @@
 //! Tests of the whole network layer on the loopback interface.
 
+mod blocked;
 mod carriers;
 mod datagrams;
 mod faults;

@@ -33,9 +33,13 @@ const CLOSING: Duration = Duration::from_secs(3);
 /// clients.
 const CROWD: usize = 256;
 
-/// Flow control windows in bytes, per stream and per connection.
-const STREAM_WINDOW: u32 = 1024 * 1024;
-const WINDOW: u32 = 4 * STREAM_WINDOW;
+/// Flow control window of a request's body, in bytes. With more, one unread body could make quinn close the client's
+/// connection. 1 MiB suits distant clients better, and can return when [`dunlin_flow`] is no longer needed.
+const STREAM_WINDOW: u32 = dunlin_flow::SAFE_WINDOW;
+
+/// Flow control window of a connection, in bytes. quinn renews it in eighths, so an eighth must be left when no body is
+/// read.
+const WINDOW: u32 = (STREAMS * STREAM_WINDOW).div_ceil(7) * 8;
 
 type Resolver = RequestResolver<h3_quinn::Connection, Bytes>;
 

@@ -16,6 +16,7 @@ mod places;
 mod restart;
 mod serve;
 mod session;
+mod stream;
 mod tls;
 mod transport;
 mod tunnel;
@@ -33,6 +34,7 @@ use dunlin_model::route::RouteTable;
 use dunlin_model::{NodeId, Protocol, SlotId};
 use quinn::{ConnectionError, Endpoint, Runtime, TokioRuntime, VarInt};
 use thiserror::Error;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::task::JoinSet;
@@ -48,6 +50,7 @@ use self::places::Places;
 pub use self::restart::endpoint as lasting_endpoint;
 use self::serve::Server;
 pub(crate) use self::session::{FarSink, FarStream, far};
+pub(crate) use self::stream::{RecvStream, SendStream, stop};
 use self::tls::Credentials;
 use self::transport::{enlarge, transport};
 use self::tunnel::Tunnel;
@@ -261,7 +264,8 @@ impl NodeLink {
         server: SocketAddr,
     ) -> Result<(Arc<Link>, Wire), NodeLinkError> {
         let link = self.link(target.node).await?;
-        let (mut send, mut recv) = link.connection.open_bi().await?;
+        let (send, recv) = link.connection.open_bi().await?;
+        let (mut send, mut recv) = link.stream(send, recv);
         let request = Request {
             protocol: port.protocol,
             service: port.service.clone(),
@@ -388,12 +392,14 @@ impl NodeLinkTask {
                 Some(link) = acceptor.next() => {
                     self.node_link.register(&link);
                     datagrams.spawn(link.read_datagrams(ports.clone()));
+                    datagrams.spawn(link.exchange_reports());
                     let served = self.server.clone().serve(Arc::clone(&link), stop.clone(), drain);
                     acceptor.took(link.node, tasks.spawn(served).id());
                 }
                 Some(_ended) = datagrams.join_next() => {}
                 Some(link) = self.opened.recv() => {
                     datagrams.spawn(link.read_datagrams(ports.clone()));
+                    datagrams.spawn(link.exchange_reports());
                     tasks.spawn(self.server.clone().serve(link, stop.clone(), drain));
                 }
                 changed = routes.changed(), if alive => {

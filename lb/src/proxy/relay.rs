@@ -13,7 +13,7 @@ use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quinn::{RecvStream, SendStream, VarInt, WriteError};
+use quinn::{VarInt, WriteError};
 use rustix::net::{SendFlags, send};
 use tokio::io::{AsyncRead, AsyncWriteExt as _, Interest, ReadBuf};
 use tokio::net::TcpStream;
@@ -23,6 +23,7 @@ use tokio_util::io::poll_read_buf;
 use tokio_util::sync::CancellationToken;
 
 use super::counters::{Counters, Turn, add};
+use super::node_link::{RecvStream, SendStream, stop};
 
 /// Bytes read at a time: a fast sender fills it, and it fits into a core's cache.
 const BUFFER: usize = 64 * 1024;
@@ -62,7 +63,7 @@ impl Wire {
             }
             Self::NodeLink(send, recv) => {
                 let _gone_already = send.reset(RESET);
-                let _gone_already = recv.stop(RESET);
+                let _gone_already = stop(recv, RESET);
             }
         }
     }
@@ -75,7 +76,7 @@ impl Wire {
         }
         // Resetting the send stream would discard data in flight, so the opposite stream signals the reset.
         if let Self::NodeLink(send, recv) = self
-            && recv.stop(RESET).is_ok()
+            && stop(recv, RESET)
         {
             let _gone_already = send.finish();
             return;
@@ -351,7 +352,7 @@ async fn discard(from: &mut Source<'_>) {
             };
             while std::future::poll_fn(&mut more).await {}
         }
-        Source::NodeLink(from) => while let Ok(Some(_)) = from.read_chunk(BUFFER, true).await {},
+        Source::NodeLink(from) => while let Ok(Some(_)) = next_chunk(from).await {},
     }
 }
 
@@ -494,10 +495,11 @@ async fn out_of_link(
 ) -> Result<(), Fault> {
     let mut chunks: [Bytes; CHUNKS] = std::array::from_fn(|_| Bytes::new());
     loop {
-        let read = from.read_chunks(&mut chunks).await;
-        let Some(count) = read.map_err(|error| Fault::Source(error.into()))? else {
+        let read = std::future::poll_fn(|cx| from.poll_pieces(cx, &mut chunks)).await;
+        let count = read.map_err(Fault::Source)?;
+        if count == 0 {
             return Ok(());
-        };
+        }
         let chunks = &mut chunks[..count];
         write_together(to, chunks, meter)
             .await
@@ -537,11 +539,17 @@ async fn between_links(
     meter: &Meter<'_>,
 ) -> Result<(), Fault> {
     loop {
-        let read = from.read_chunk(BUFFER, true).await;
-        let Some(chunk) = read.map_err(|error| Fault::Source(error.into()))? else {
+        let Some(chunk) = next_chunk(from).await.map_err(Fault::Source)? else {
             return Ok(());
         };
-        meter.add(chunk.bytes.len());
-        to.write_chunk(chunk.bytes).await?;
+        meter.add(chunk.len());
+        to.write_chunk(chunk).await?;
     }
+}
+
+async fn next_chunk(from: &mut RecvStream) -> io::Result<Option<Bytes>> {
+    let mut chunk = Bytes::new();
+    let place = std::slice::from_mut(&mut chunk);
+    let count = std::future::poll_fn(|cx| from.poll_pieces(cx, place)).await?;
+    Ok((count > 0).then_some(chunk))
 }

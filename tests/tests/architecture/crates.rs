@@ -11,7 +11,11 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("dunlin-trust", &[]),
     ("dunlin-model", &[]),
     ("dunlin-state", &["dunlin-trust", "dunlin-model"]),
-    ("dunlin-gossip", &["dunlin-trust", "dunlin-state"]),
+    ("dunlin-flow", &[]),
+    (
+        "dunlin-gossip",
+        &["dunlin-flow", "dunlin-trust", "dunlin-state"],
+    ),
     (
         "dunlin-core",
         &[
@@ -34,7 +38,10 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("dunlin-panel", &["dunlin-api", "dunlin-model"]),
     ("dunlin-dns", &["dunlin-model"]),
     ("dunlin-clients", &["dunlin-model"]),
-    ("dunlin-lb", &["dunlin-clients", "dunlin-model"]),
+    (
+        "dunlin-lb",
+        &["dunlin-clients", "dunlin-flow", "dunlin-model"],
+    ),
     (
         "dunlin-runtime",
         &[

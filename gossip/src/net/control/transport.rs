@@ -25,7 +25,7 @@ use tokio_util::task::TaskTracker;
 use super::gate::Gate;
 use super::rpc::{self, RpcBehaviour};
 use super::{StartError, identity};
-use super::{admission, messages, streams, tunnelled};
+use super::{admission, flow, messages, streams, tunnelled};
 use crate::net::counters::Counters;
 
 /// Time limit for the handshake and the admission of a connection together.
@@ -39,11 +39,12 @@ pub(super) const QUIC_KEEP_ALIVE: Duration = Duration::from_secs(3);
 /// Bytes in flight on one QUIC stream: 1 MB fills 100 Mbit/s at 80 ms.
 pub(super) const QUIC_STREAM_WINDOW: u32 = 1_000_000;
 
-/// Bytes in flight on one QUIC connection. With libp2p's default, a peer could make this node buffer 15 MB.
+/// Bytes in flight on one QUIC connection. With libp2p's default, a peer could make this node buffer 15 MB
+/// before the gate. After it, [`flow`] keeps unread streams from using this window.
 pub(super) const QUIC_CONNECTION_WINDOW: u32 = 2_000_000;
 
-/// Streams that a peer may have open: 64 requests, 16 probes, 32 streams, those of messages, and
-/// slack.
+/// Streams that a peer may have open: 64 requests, 16 probes, 32 streams, those of messages, that of
+/// [`flow`]'s reports, and slack.
 pub(super) const MAX_STREAMS: usize = 128;
 
 const MAX_PENDING_OUTGOING: u32 = 64;
@@ -154,7 +155,8 @@ fn transport(
     let gated = tunnel
         .or_transport(plain(keypair)?)
         .map(|connection, _| connection.into_inner())
-        .and_then(move |(peer, connection), point| Box::pin(gate.admit(peer, connection, point)));
+        .and_then(move |(peer, connection), point| Box::pin(gate.admit(peer, connection, point)))
+        .map(|(peer, connection), point| (peer, flow::control(connection, &point)));
     Ok(TransportTimeout::new(gated, SETUP_TIME).boxed())
 }
 

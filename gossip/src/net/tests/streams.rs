@@ -6,7 +6,7 @@ use super::super::control::testing::Bare;
 use super::super::control::{PROBE_TIME, PeerStream, REPLACED};
 use super::*;
 
-async fn pair(a: &Node, b: &mut Node) -> (PeerStream, PeerStream) {
+pub(super) async fn pair(a: &Node, b: &mut Node) -> (PeerStream, PeerStream) {
     let (control, node, address) = (a.net.control.clone(), b.net.node, b.address);
     let asked = async move { control.open_stream(node, address, PATIENCE).await };
     let asked = tokio::spawn(asked);

@@ -14,6 +14,7 @@ use dunlin_model::NodeId;
 use dunlin_model::limit::network;
 use dunlin_model::route::RouteTable;
 use quinn::Incoming;
+use tokio::runtime::Handle;
 use tokio::task::{Id, JoinSet};
 use tokio::time::timeout;
 use tracing::{debug, warn};
@@ -141,7 +142,7 @@ async fn shake(incoming: Incoming) -> Result<Arc<Link>, String> {
         Err(_elapsed) => return Err("its handshake took too long".to_owned()),
     };
     let node = tls::peer(&connection).ok_or("it showed no key")?;
-    Ok(Link::new(node, connection, false))
+    Ok(Link::new(node, connection, false, Handle::current()))
 }
 
 #[cfg(test)]

@@ -61,7 +61,7 @@ impl NodeLink {
             Reached::ByThem(link) => return Ok(link),
         };
         peer.lock().failed = None;
-        let link = Link::new(node, connection, true);
+        let link = Link::new(node, connection, true, self.runtime.clone());
         self.register(&link);
         if self.opened.send(Arc::clone(&link)).await.is_err() {
             link.connection.close(CLOSED, b"stopping");

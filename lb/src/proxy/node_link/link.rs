@@ -4,14 +4,18 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::{BufMut as _, Bytes, BytesMut};
+use dunlin_flow::Ledger;
 use dunlin_model::NodeId;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use quinn::SendDatagramError;
+use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
 use super::packets;
+use super::stream::{self, RecvStream, SendStream};
+use super::transport::UNREAD;
 
 /// UDP datagrams of one session that wait to be passed on; further ones are dropped, as a socket's
 /// buffer would.
@@ -28,21 +32,43 @@ pub(crate) struct Link {
     pub(super) connection: quinn::Connection,
     pub(super) dialed: bool,
     pub(super) packets: Mutex<packets::Sender>,
+    ledger: Arc<Ledger>,
     retired: CancellationToken,
     /// The UDP sessions on it, by the number of their stream.
     sessions: Mutex<BTreeMap<u64, mpsc::Sender<Bytes>>>,
 }
 
 impl Link {
-    pub(super) fn new(node: NodeId, connection: quinn::Connection, dialed: bool) -> Arc<Self> {
+    /// `runtime` is the one that drives the connection.
+    pub(super) fn new(
+        node: NodeId,
+        connection: quinn::Connection,
+        dialed: bool,
+        runtime: Handle,
+    ) -> Arc<Self> {
         Arc::new(Self {
             node,
             connection,
             dialed,
+            ledger: Ledger::new(runtime, UNREAD),
             retired: CancellationToken::new(),
             sessions: Mutex::default(),
             packets: Mutex::default(),
         })
+    }
+
+    /// Puts a new stream of this connection under its flow control.
+    pub(super) fn stream(
+        &self,
+        send: quinn::SendStream,
+        recv: quinn::RecvStream,
+    ) -> (SendStream, RecvStream) {
+        stream::open(&self.ledger, send, recv)
+    }
+
+    /// Runs the flow control until the connection ends. That does not count as a use of the link.
+    pub(super) fn exchange_reports(&self) -> impl Future<Output = ()> + use<> {
+        stream::exchange_reports(self.connection.clone(), Arc::clone(&self.ledger))
     }
 
     /// Whether it uses the tunnel, whose addresses have ports that no node link has.

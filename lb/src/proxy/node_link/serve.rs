@@ -9,8 +9,7 @@ use std::time::Duration;
 use dunlin_clients::{Handshake, SessionSocket, Transparent};
 use dunlin_model::route::RouteTable;
 use dunlin_model::{NodeId, Protocol, ProxyProtocol, SlotId};
-use quinn::{ReadExactError, RecvStream, SendStream};
-use tokio::io::AsyncWriteExt as _;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -22,6 +21,7 @@ use super::holds::NO_PORT;
 use super::link::Link;
 use super::places::Places;
 use super::session::far;
+use super::stream::{RecvStream, SendStream};
 use super::used::Used;
 use super::wire::{Answer, MAX_REQUEST, Request};
 use super::{CLOSED, is_stream};
@@ -77,8 +77,8 @@ impl Server {
                 }
                 stream = link.connection.accept_bi() => match stream {
                     Ok((send, recv)) => {
-                        let (server, link) = (self.clone(), Arc::clone(&link));
-                        streams.spawn(server.stream(link, (send, recv), stop.clone()));
+                        let stream = link.stream(send, recv);
+                        streams.spawn(self.clone().stream(Arc::clone(&link), stream, stop.clone()));
                     }
                     Err(error) => {
                         debug!(node = %link.node.short(), %error, "a connection with a node ended");
@@ -123,7 +123,7 @@ impl Server {
             let (service, slot) = (request.service, request.slot);
             // A hold takes no place, since it has no descriptor. Its connections do not need this daemon.
             let _using = self.used.begin(SlotId { service, slot });
-            stop.run_until_cancelled(recv.read_to_end(0)).await;
+            stop.run_until_cancelled(recv.read_u8()).await;
             return;
         }
         let counters = &self.counters;
@@ -226,7 +226,7 @@ async fn take(
 }
 
 async fn read_request(recv: &mut RecvStream) -> Result<Request, String> {
-    let text = |error: ReadExactError| error.to_string();
+    let text = |error: io::Error| error.to_string();
     let mut length = [0; 2];
     recv.read_exact(&mut length).await.map_err(text)?;
     let length = usize::from(u16::from_be_bytes(length));

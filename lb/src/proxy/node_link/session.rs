@@ -4,9 +4,10 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quinn::{ReadExactError, RecvStream, SendStream, VarInt};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::link::{Inbox, Link};
+use super::stream::{RecvStream, SendStream};
 
 pub(crate) struct FarSink {
     link: Arc<Link>,
@@ -23,7 +24,7 @@ pub(crate) fn far(
     send: SendStream,
     recv: RecvStream,
 ) -> (FarSink, Inbox, FarStream) {
-    let session = VarInt::from(send.id()).into_inner();
+    let session = send.number();
     let inbox = link.listen(session);
     let sink = FarSink {
         link,
@@ -47,24 +48,20 @@ impl FarSink {
     }
 
     pub(super) async fn answer(&mut self, answer: u8) -> io::Result<()> {
-        Ok(self.stream.write_all(&[answer]).await?)
+        self.stream.write_all(&[answer]).await
     }
 }
 
 impl FarStream {
     /// Returns `None` when the session has ended.
     pub(crate) async fn next(&mut self) -> io::Result<Option<Bytes>> {
-        let mut length = [0; 2];
-        match self.0.read_exact(&mut length).await {
-            Ok(()) => {}
-            Err(ReadExactError::FinishedEarly(_)) => return Ok(None),
-            Err(ReadExactError::ReadError(error)) => return Err(error.into()),
-        }
-        let mut payload = vec![0; usize::from(u16::from_be_bytes(length))];
-        self.0
-            .read_exact(&mut payload)
-            .await
-            .map_err(io::Error::other)?;
+        let length = match self.0.read_u16().await {
+            Ok(length) => length,
+            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(None),
+            Err(error) => return Err(error),
+        };
+        let mut payload = vec![0; usize::from(length)];
+        self.0.read_exact(&mut payload).await?;
         Ok(Some(Bytes::from(payload)))
     }
 }

@@ -1,5 +1,6 @@
 //! Two nodes on loopback, each with its own node link.
 
+mod blocked;
 mod holds;
 mod outsiders;
 
@@ -7,7 +8,6 @@ use std::net::Ipv4Addr;
 
 use dunlin_model::route::{Backend, NodeRoute, ServiceRoute};
 use dunlin_model::{Endpoint, PortSpec, ProxyProtocol, ServiceKey, Slot};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 
@@ -55,11 +55,15 @@ fn node(n: usize) -> Node {
 }
 
 fn node_with(n: usize, places: Arc<Semaphore>) -> Node {
+    node_in(n, places, None)
+}
+
+fn node_in(n: usize, places: Arc<Semaphore>, tunnel: Option<TunnelConfig>) -> Node {
     let (routes, watched) = watch::channel(Arc::new(RouteTable::default()));
     let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
     let address = socket.local_addr().unwrap();
     let config = NodeLinkConfig {
-        tunnel: None,
+        tunnel,
         node: id(n),
         seed: bytes(KEYS[n].0),
         socket,
@@ -365,7 +369,7 @@ async fn outsiders_and_impostors_are_refused_and_previous_members_cut_off() {
     let Wire::NodeLink(_, recv) = &mut wire else {
         panic!("{wire:?} is no stream");
     };
-    assert!(recv.read_chunk(1, true).await.is_err());
+    assert!(recv.read_u8().await.is_err());
 }
 
 #[tokio::test]
@@ -449,7 +453,9 @@ async fn stopping_lets_streams_end_and_frees_the_port() {
     assert_eq!(heard, b"last words");
     server.write_all(b"heard").await.unwrap();
     drop(server);
-    assert_eq!(recv.read_to_end(100).await.unwrap(), b"heard");
+    let mut answer = Vec::new();
+    recv.read_to_end(&mut answer).await.unwrap();
+    assert_eq!(answer, b"heard");
     b.task.await.unwrap();
     drop(b.node_link);
     while UdpSocket::bind(b.address).is_err() {

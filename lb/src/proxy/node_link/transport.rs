@@ -10,14 +10,17 @@ use rustix::net::sockopt::{
 };
 
 /// Flow control window of a stream, in bytes. It fills one gigabit at 8 ms; two hosts in one data centre need a tenth.
-/// Data for a slow replica is buffered here and nowhere else.
 const STREAM_WINDOW: u32 = 1 << 20;
 
 /// Bytes of freed buffers that are kept for the next burst: a stream's window in each direction.
 pub(super) const FREE_HEAP: u32 = 2 * STREAM_WINDOW;
 
-/// Flow control window of a connection, in bytes. It takes 256 stalled streams to block the others.
+/// Flow control window of a connection, in bytes. Unread streams use it only if the peer ignores the reports of
+/// [`dunlin_flow`].
 const CONNECTION_WINDOW: u32 = 256 << 20;
+
+/// Unread bytes of a connection, near which the windows of its streams shrink.
+pub(super) const UNREAD: usize = 256 << 20;
 
 /// Bytes that may be sent and not acknowledged on a connection.
 const SEND_WINDOW: u64 = 8 << 20;
@@ -67,7 +70,8 @@ pub(super) fn transport() -> quinn::TransportConfig {
     config
         .congestion_controller_factory(Arc::new(congestion))
         .max_concurrent_bidi_streams(STREAMS.into())
-        .max_concurrent_uni_streams(VarInt::from_u32(0))
+        // For the reports of the flow control.
+        .max_concurrent_uni_streams(VarInt::from_u32(1))
         .stream_receive_window(STREAM_WINDOW.into())
         .receive_window(CONNECTION_WINDOW.into())
         .send_window(SEND_WINDOW)
