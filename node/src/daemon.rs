@@ -223,7 +223,7 @@ async fn live(config: UpConfig, on_trial: bool) -> Result<(End, Option<OpenConne
         () = left.cancelled() => Ok((End::Left, "left the cluster")),
         () = renamed.cancelled() => Ok((End::Restart, "the node takes another name")),
         () = upgrading.cancelled() => Ok((End::Upgrade, "upgrading; workloads go on running")),
-        error = probation::outdated_members(members) => Err(error.into()),
+        error = probation::outdated_members(members.clone()) => Err(error.into()),
         reason = refused(refusal) => Err(UpError::NotLetIn(reason)),
         reason = rejoin::in_vain(on_trial, data_dir.clone(), belonging) => Err(UpError::NotLetIn(reason)),
         // An orderly stop would write this node's files among those of the other disk.

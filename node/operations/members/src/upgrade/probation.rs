@@ -36,7 +36,7 @@ pub async fn check_installed(data_dir: &Path) -> Result<(), ProbationError> {
 }
 
 /// Returns only on probation, once a member turns out to be too old.
-pub async fn outdated_members(context: &Members) -> ProbationError {
+pub async fn outdated_members(context: Members) -> ProbationError {
     while context.is_on_trial() {
         if let Ok(Some(members)) = context.engine.ask(Engine::upgrade_blockers).await {
             return ProbationError::OutdatedMembers(members);
