@@ -6,6 +6,7 @@ use futures::FutureExt as _;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::super::control::PeerStream;
+use super::super::control::testing::Bare;
 use super::streams::pair;
 use super::*;
 
@@ -134,4 +135,24 @@ async fn a_blocked_writer_learns_that_its_reader_is_gone() {
     drop(unread);
     let refused = async { while writer.write_all(&chunk).await.is_ok() {} };
     timeout(PATIENCE, refused).await.unwrap();
+}
+
+/// The bare connection stands for a peer without the flow control. Only a first stream carries reports, so the node's
+/// swarm gets the second one, as that peer's swarm gets the node's reports.
+#[tokio::test]
+async fn a_peer_without_reports_is_heard_and_unexpected_reports_are_dropped() {
+    let mut node = start(1, 1);
+    let bare = Bare::dial([2; 32], node.address).await;
+    let mut member = bare.prove(gatekeeper(2, 1)).await;
+    let from = node.connected().await;
+    let hello = [&5u32.to_be_bytes(), b"hello".as_slice()].concat();
+    let _first = member.write_messages(&hello).await;
+    assert_eq!(node.message().await, (from, "hello".into()));
+    let report = [[0].as_slice(), &[0xff; 8], &(1_u64 << 20).to_be_bytes()].concat();
+    let mut reports = member.write(&report).await;
+    let mut answer = Vec::new();
+    let ended = futures::AsyncReadExt::read_to_end(&mut reports, &mut answer);
+    timeout(PATIENCE, ended).await.unwrap().unwrap();
+    let _second = member.write_messages(&hello).await;
+    assert_eq!(node.message().await, (from, "hello".into()));
 }
