@@ -91,6 +91,12 @@ impl Engine {
         out.push(Effect::TurnAway(node));
     }
 
+    /// A member that heard this node's probes would take it for alive, and send it traffic.
+    pub(super) fn is_turned_away_at(&self, address: SocketAddr) -> bool {
+        let mut nodes = self.outdated.turned_away.iter();
+        nodes.any(|node| self.is_outdated(*node) && self.addresses.get(node) == Some(&address))
+    }
+
     /// A new report has shown that the member is too old, or that it no longer is.
     pub(super) fn on_release_changed(&mut self, node: NodeId, out: &mut Vec<Effect>) {
         self.outdated.turned_away.remove(&node);

@@ -46,6 +46,7 @@ impl Engine {
     ) {
         for effect in effects {
             match effect {
+                membership::Effect::Send { to, .. } if self.is_turned_away_at(to) => {}
                 membership::Effect::Send { to, bytes } => {
                     out.push(Effect::SendDatagram { to, bytes });
                 }

@@ -95,6 +95,8 @@ fn members_that_remember_each_other_as_old_meet_after_all_were_upgraded() {
 #[test]
 fn an_old_leaf_blocks_an_upgrade_only_once_it_is_back() {
     let mut net = Net::new(1);
+    // A node serves no leaves while its state is empty.
+    net.propose(0, deploy(0, "1"));
     net.add_leaf(1, "shop");
     let leaf = node_id(1);
     net.run_until(10_000, |net| is_alive(net, leaf)).unwrap();
