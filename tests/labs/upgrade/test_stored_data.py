@@ -13,9 +13,9 @@ from pathlib import Path
 
 import pytest
 
-from harness.checks import run, until
+from harness.checks import require, run, until
 from harness.clocks import DAY, Clock
-from harness.hosts import Host, all_alive
+from harness.hosts import Host, all_alive, all_output
 from harness.options import OPTIONS
 
 ARCHIVES = sorted(Path(__file__).with_name("released").glob("*.tar.gz"))
@@ -87,6 +87,15 @@ def services(host):
     return {row["service"]: row for row in json.loads(host.ask("ls", "--json"))}
 
 
+def accept_folders(host):
+    """A node that has recorded the disk of its folders notices that the archive was unpacked on another one."""
+    until("the node misses the disk", lambda: "is another one" in all_output(host, "explain", "notes/app"))
+    host.ask("stop", "notes")
+    for path in "data", "app.ini", "conf":
+        host.ask("volume", "create", "--force", f"notes/{path}")
+    host.ask("start", "notes")
+
+
 def rows(host, volume):
     host.ask("volume", "export", volume, "--output", file := str(OPTIONS.work / "export.tar"))
     return run("tar", "--extract", "--to-stdout", "--file", file, "--wildcards", "*rows").split()
@@ -101,8 +110,16 @@ def test_stored_data(archive):
     (OPTIONS.work / "dunlin").symlink_to(OPTIONS.binary)
     os.environ["PATH"] = f"{OPTIONS.work}:{os.environ['PATH']}"
     host, other, _ = start_cluster(archive)
+    if Path("/srv/notes/conf").exists():
+        accept_folders(host)
     ready = {row["service"]: row["ready"] for row in printed("ls") if not row["job"]}
-    until("all replicas run again", lambda: all(services(host)[name]["ready"] == ready[name] for name in ready))
+
+    def run_again():
+        missing = [name for name, row in services(host).items() if row["ready"] < ready.get(name, 0)]
+        require(not missing, "".join(all_output(host, "explain", name) for name in missing))
+        return True
+
+    until("all replicas run again", run_again)
     check_lists(host)
 
     script = "cat $DUNLIN_SECRETS_DIR/s1 $DUNLIN_CONFIGS_DIR/c1"
@@ -113,6 +130,9 @@ def test_stored_data(archive):
     assert volumes
     for volume in volumes:
         until(f"{volume} has its old row and a new one", lambda volume=volume: rows(host, volume) == ["kept"] * 2)
+
+    if "notes/app" in ready:
+        assert rows(host, "notes/data") == ["kept"]
 
     before = services(host)
     host.ask("deploy", "--file", str(OPTIONS.work / "compose.yaml"), "--only", "store", "--only", "nightly")
