@@ -25,7 +25,7 @@ x-echo: &echo
   image: local/tools
   command: [sh, -c, 'head -c 3000000 /dev/urandom >/big; httpd -h /; exec nc -ll -p 7 -e cat']
   stop_grace_period: 0s
-  cap_add: [NET_ADMIN]
+  cap_add: [NET_ADMIN, NET_RAW]
   expose: [7, 80]
 x-a: &a {placement: {constraints: [node.hostname==a]}}
 x-b: &b {placement: {constraints: [node.hostname==b]}}
