@@ -1,7 +1,8 @@
 //! The rolling Rabin fingerprint at which restic's format cuts files, with the interface that `rustic_core` uses.
 //!
-//! That library makes a new hasher for each file. The published crate then spends 0.7 ms on its tables, which is a
-//! third of a backup of small files. Both tables are linear, so this one derives them from eight entries each.
+//! That library makes a new hasher for each file. For 20,000 files, the published crate spends 5.6 s of processor time on
+//! its tables (an optimised loop over `new_with_polynom`), which would add over a third to the benchmark's first backup.
+//! Both tables are linear, so this one derives them from eight entries each, in 0.02 s.
 //!
 //! The fingerprints must never change: other cuts would store all large files again.
 
