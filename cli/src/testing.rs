@@ -128,7 +128,7 @@ pub(crate) fn node(name: &str, key: u8) -> Node {
         runtimes: vec!["process".to_owned()],
         disk_ok: true,
         replicas: 3,
-        version: "0.1.0".to_owned(),
+        version: "1.2.3".to_owned(),
         boot: 1,
         started_at: NOW - 60_000,
         in_use: None,

@@ -174,9 +174,9 @@ fn may_know_releases(file: &str) -> bool {
 fn names_a_release(text: &str) -> bool {
     const AGES: [&str; 5] = ["earlier", "older", "former", "previous", "old"];
     let words: Vec<&str> = text
-        .split(|c: char| !c.is_alphanumeric() && !['.', '_'].contains(&c))
-        .map(|word| word.trim_end_matches('.'))
+        .split(|c: char| !c.is_alphanumeric() && !['.', ',', '_'].contains(&c))
         .filter(|word| !word.is_empty())
+        .map(|word| word.trim_end_matches(['.', ',']))
         .collect();
     let is_release = |word: &str| ["release", "releases"].contains(&word.to_lowercase().as_str());
     let is_version = |word: &&str| ["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0"].contains(word);
@@ -193,6 +193,7 @@ fn only_two_kinds_of_modules_know_earlier_releases() {
     assert!(!names_a_release(
         "use previous_release::Phrase; // 10.1.0.0"
     ));
+    assert!(!names_a_release(r#"["old", "release"]"#));
     let mut found = product_files(|text| {
         let product = text.split("#[cfg(test)]\nmod tests {").next();
         names_a_release(product.unwrap_or_default())

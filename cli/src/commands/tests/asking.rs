@@ -40,11 +40,11 @@ async fn nodes() {
         ran.out,
         "\
 NAME  ID          STATE  ROLE  AVAILABILITY  ADDRESS        PATH                          REPLICAS  CPU    MEMORY       LABELS      VERSION
-n1*   aeaqcaibae  alive  node  active        10.0.0.1:7400  -                             3         0.5/4  512MiB/8GiB  zone=north  0.1.0
-n2    aibaeaqcai  down   node  drained       -              -                             3         0.5/4  512MiB/8GiB  -           0.1.0
-n3    ambqgaydam  alive  node  active        10.0.0.3:7400  direct, 0.4 ms                3         0.5/4  512MiB/8GiB  zone=north  0.1.0
-n4    aqcaibaeaq  alive  node  active        10.0.0.4:7400  behind 198.51.100.7, 12.3 ms  3         0.5/4  512MiB/8GiB  zone=north  0.1.0
-n5    aucqkbifau  alive  node  active        10.0.0.5:7400  via n3, 30.0 ms               3         0.5/4  512MiB/8GiB  zone=north  0.1.0
+n1*   aeaqcaibae  alive  node  active        10.0.0.1:7400  -                             3         0.5/4  512MiB/8GiB  zone=north  1.2.3
+n2    aibaeaqcai  down   node  drained       -              -                             3         0.5/4  512MiB/8GiB  -           1.2.3
+n3    ambqgaydam  alive  node  active        10.0.0.3:7400  direct, 0.4 ms                3         0.5/4  512MiB/8GiB  zone=north  1.2.3
+n4    aqcaibaeaq  alive  node  active        10.0.0.4:7400  behind 198.51.100.7, 12.3 ms  3         0.5/4  512MiB/8GiB  zone=north  1.2.3
+n5    aucqkbifau  alive  node  active        10.0.0.5:7400  via n3, 30.0 ms               3         0.5/4  512MiB/8GiB  zone=north  1.2.3
 "
     );
     assert!(
