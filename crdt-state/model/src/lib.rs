@@ -180,7 +180,9 @@ pub use stages::{Canary, roams};
 pub use standby::{Failover, Standby, StandbyCopy};
 pub use template::Task;
 pub use text::BadWord;
-pub use traffic::{Balance, EndpointMode, Locality, ProxyProtocol, RateLimit, Split, TrafficPolicy};
+pub use traffic::{
+    Balance, EndpointMode, Locality, ProxyProtocol, RateLimit, Split, TrafficPolicy,
+};
 pub use unfinished::{ListedOperation, UnfinishedOperation};
 pub use upgrade::{Upgrade, UpgradeFile, UpgradePhase, UpgradeReport};
 pub use url::{BadUrl, Url};
