@@ -1,7 +1,7 @@
 //! Up to 0.5.0, a step of `pre_start` inherited only a few settings of its service.
 //!
-//! An unchanged file gives such a step all settings, but keeps its revision. So the step does not run again and no replica
-//! restarts. The next run, or the next init container, has the settings.
+//! Such a step may not work with all of them: `read_only` or `cap_drop` can break it. So an unchanged file leaves it as it
+//! is. It gets the settings with the next change of its service, whose rollout tries it and can go back.
 
 use dunlin_api::{DeployService, Snapshot};
 use dunlin_compose::{Project, ProjectService, Step};
@@ -19,8 +19,8 @@ const KEYS: [&str; 6] = [
     "environment",
 ];
 
-/// Marks the steps, and the services with init containers, that an earlier release has deployed from the same file.
-/// `services` must be final, since the mark hides every change from the replicas.
+/// Keeps the steps, and the services with init containers, that an earlier release has deployed from the same file.
+/// `services` must be final, since any other difference counts as a change of the file.
 pub(crate) fn keep_steps(services: &mut [DeployService], project: &Project, snapshot: &Snapshot) {
     for service in services {
         let Some(known) = snapshot.service(&service.service) else {
@@ -34,9 +34,9 @@ pub(crate) fn keep_steps(services: &mut [DeployService], project: &Project, snap
             Some(step) => step_as_before(&service.spec, step),
             None => pod_as_before(&service.spec, one),
         };
-        let deployed = mark(&known.spec);
-        service.runs_on |=
-            before.is_some_and(|spec| mark(&spec) == deployed) && mark(&service.spec) != deployed;
+        if let Some(before) = before.filter(|before| mark(before) == mark(&known.spec)) {
+            service.spec = before;
+        }
     }
 }
 

@@ -57,31 +57,36 @@ fn with_steps_of_0_5_0() -> Snapshot {
     snapshot
 }
 
-fn running_on(deployment: &Deployment) -> Vec<&str> {
+/// The services that the deploy gives another specification.
+fn changed<'a>(deployment: &'a Deployment, before: &Snapshot) -> Vec<&'a str> {
     let services = deployment.request.services.iter();
-    names(services.filter(|one| one.runs_on).map(|one| &one.service))
+    let changed = services.filter(|one| before.service(&one.service).unwrap().spec != one.spec);
+    names(changed.map(|one| &one.service))
 }
 
 #[test]
-fn steps_of_0_5_0_get_their_settings_without_a_run_or_a_restart() {
+fn an_unchanged_file_leaves_the_steps_of_0_5_0_as_they_are() {
     let before = with_steps_of_0_5_0();
     let same = deploy(STEPS, &before);
-    assert_eq!(running_on(&same), ["web-pre-start-1", "cache"]);
-    assert_eq!(spec(&same, "web-pre-start-1").entrypoint, ["with-database"]);
-    let web = before.service(&"shop/web".parse().unwrap()).unwrap();
-    assert_eq!(*spec(&same, "web"), web.spec);
-    assert!(running_on(&deploy(STEPS, &after(&same, before))).is_empty());
+    assert_eq!(changed(&same, &before), [""; 0]);
+    assert!(spec(&same, "web-pre-start-1").container.is_none());
 }
 
 #[test]
-fn a_changed_file_runs_the_steps_of_0_5_0_again() {
+fn a_changed_file_gives_the_steps_of_0_5_0_their_settings_in_a_rollout() {
     let before = with_steps_of_0_5_0();
-    let open = deploy(&STEPS.replace("read_only: true", "init: true"), &before);
-    assert!(running_on(&open).is_empty());
+    let edited = deploy(&STEPS.replace("image: app", "image: app:2"), &before);
+    assert!(edited.request.services.iter().all(|one| !one.runs_on));
+    let step = spec(&edited, "web-pre-start-1");
+    assert_eq!(step.entrypoint, ["with-database"]);
+    let init = &spec(&edited, "cache").pod.as_ref().unwrap().companions[0].spec;
+    for step in [step, init] {
+        assert!(step.container.as_ref().unwrap().read_only);
+    }
+
     let own = STEPS
         .replace("{image: tools,", "{image: tools, entrypoint: [sh],")
         .replace("{command: warm,", "{command: warm, cap_add: [CHOWN],");
     let own = deploy(&own, &before);
-    assert!(running_on(&own).is_empty());
-    assert!(spec(&own, "web").edition.is_some());
+    assert_eq!(changed(&own, &before), ["web-pre-start-1", "web", "cache"]);
 }
