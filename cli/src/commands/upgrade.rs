@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use dunlin_api::{Exit, NodeUpgrade, Upgrade, UpgradeFile, UpgradePhase as Phase, UpgradeStatus};
+use dunlin_state::model::previous_release::{UPGRADE_FIRST, is_too_old};
 
 use super::user::{millis, report};
 use crate::context::Context;
@@ -197,6 +198,9 @@ async fn follow(
 fn state(node: &NodeUpgrade) -> String {
     let phase = match node.phase {
         phase if node.away && phase.has_turn() => "lost during its turn",
+        _ if node.away && is_too_old(&node.version) => {
+            return format!("too old to follow: {UPGRADE_FIRST}");
+        }
         phase if node.away && !phase.is_over() => {
             return "down; it follows when it returns".to_owned();
         }

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use dunlin_state::Now;
 use dunlin_state::desired::Service;
+use dunlin_state::model::previous_release::{UPGRADE_FIRST, is_too_old};
 use dunlin_state::model::{
     Availability, DiskFault, Failover, Finding, Level, MAX_PROBLEMS, NodeId, NodeReport, Phrase,
     Problem, ServiceKey, Slot, VolumeKind, advice,
@@ -154,7 +155,9 @@ fn of_node(
                 0
             };
             // The fault may be this node's own, and the others well.
-            Some(fault.after(patience).next(if view.isolation.is_cut_off() {
+            Some(fault.after(patience).next(if is_too_old(&report.dunlin_version) {
+                advice!("{name} runs too old a version, and is kept out even while it is up: {UPGRADE_FIRST}")
+            } else if view.isolation.is_cut_off() {
                 advice!("start {name} again; if it runs, check the network of this node, which reaches fewer than half of the nodes")
             } else if view.cluster.registers().any(|other| other.node != node && other.report.name == *name) {
                 advice!("another node has its name; if the host was reinstalled, remove the former node with {}", RemoveNode(node.short()))
