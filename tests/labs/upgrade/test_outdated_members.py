@@ -102,20 +102,24 @@ def test_outdated_device(former, outdated, kind):
 
     device.uplink.cut()
     until("the device is away", lambda: "device" not in hub.alive(), 180)
-    ask(device, "label", "device", "counter=2")
+    # A leaf has no right to change anything.
+    if kind == "roaming":
+        ask(device, "label", "device", "counter=2")
     ask(hub, "upgrade", "--detach", "--monitor", "1s", new)
     until("the hub is upgraded", lambda: runs(hub, new) and phases(hub)["hub"] == "done", 180)
 
     device.uplink.cut(False)
-    until("the device hears why it stays out", lambda: ADVICE in ask(device, "events"), 180)
+    until("the device hears why it stays out", lambda: ADVICE in device.log(), 180)
     until("the hub names it", lambda: "device (0.4.0)" in (said := all_output(hub, "status")) and ADVICE in said)
     assert "device" not in hub.alive()
+    assert "too old to follow" in all_output(hub, "upgrade")
     assert runs(device, outdated)
     assert sales(device) == ["sale"]
 
     give(device, former)
     device.restart(*([] if kind == "leaf" else ["--label", "roaming=true"]))
     until("the device follows the upgrade", lambda: runs(device, new) and "device" in hub.alive(), 300)
-    until("its change has arrived", lambda: hub.nodes()["device"]["labels"].get("counter") == "2")
+    if kind == "roaming":
+        until("its change has arrived", lambda: hub.nodes()["device"]["labels"].get("counter") == "2")
     until("its replica has run on", lambda: sales(hub) == ["sale"])
     until("the incident has ended", lambda: ADVICE not in all_output(hub, "status"))
