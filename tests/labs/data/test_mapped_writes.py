@@ -66,11 +66,9 @@ def slow_to_open(file: Path) -> Iterator[None]:
         os.close(group)
 
 
-def write_after_slow_refresh(program: str) -> Project:
+def write_after_slow_refresh() -> Project:
     """The first write falls into a slow live round, and the last follows the pause while the page is still dirty."""
     hosts = [on_disk("a"), on_disk("b")]
-    for host in hosts:
-        host.binary = program
     cluster(*hosts)
     (project := Project(hosts)).run(WRITER, standby={"every": "5s"})
     project.refreshed(1)
@@ -93,15 +91,19 @@ def word_in_copy(project: Project) -> bytes:
 
 def test_write_to_dirty_page() -> None:
     """a copy gets a write to a page that has been dirty since before the last pause"""
-    assert word_in_copy(write_after_slow_refresh(OPTIONS.binary)) == b"last"
+    assert word_in_copy(write_after_slow_refresh()) == b"last"
 
 
 @pytest.mark.also("upgrade")
 def test_upgrade_repairs_missed_write(outdated: str) -> None:
     """a stored copy that lacks such a write of release 0.4.0 is right again after its next refresh"""
-    project = write_after_slow_refresh(outdated)
+    new = OPTIONS.binary
+    # The new command line sends no change to that release.
+    OPTIONS.binary = outdated
+    project = write_after_slow_refresh()
     assert word_in_copy(project) == b"busy", "release 0.4.0 has not missed the write"
 
+    OPTIONS.binary = new
     for host in project.hosts:
         host.stop()
     for host in project.hosts:

@@ -5,7 +5,7 @@ import json
 import pytest
 
 from harness.checks import run, until
-from harness.hosts import cluster, public
+from harness.hosts import public
 from harness.options import OPTIONS
 
 pytestmark = [pytest.mark.long, pytest.mark.also("deploy")]
@@ -15,7 +15,8 @@ def test_stored_restarts(outdated: str) -> None:
     """after the upgrade, a rollback goes past the restarts of release 0.4.0"""
     host = public("a")
     host.binary = outdated
-    cluster(host)
+    host.start()
+    until("the node answers", host.nodes)
 
     def dunlin(*words: str) -> str:
         return run(host.binary, "--host", host.api, *words)

@@ -21,6 +21,7 @@ use dunlin_base::{Answer, Call, Failure};
 use dunlin_core::engine::Engine;
 use dunlin_core::liveness::NodeHealth;
 use dunlin_state::desired::{Command, Setting, TrustCommand};
+use dunlin_state::model::previous_release::is_too_old;
 pub use files::{serve, upload};
 pub use installation::install;
 pub use record::{Record, candidate};
@@ -99,7 +100,9 @@ fn progress(engine: &Engine) -> UpgradeStatus {
         NodeUpgrade {
             id: register.node.to_string(),
             name: register.report.name.clone(),
-            away: engine.health(register.node) == NodeHealth::Gone,
+            // A node that is kept out is only suspect at first.
+            away: engine.health(register.node) == NodeHealth::Gone
+                || is_too_old(&register.report.dunlin_version),
             version: register.report.dunlin_version.clone(),
             phase,
             reason,
