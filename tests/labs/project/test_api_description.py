@@ -17,7 +17,9 @@ from harness.options import OPTIONS, TOP
 
 Schema = dict[str, Any]
 
-RELEASED = "2e98f62a"
+RELEASED = "17c7c10e"
+# The changelog names each of these.
+REMOVED_ROUTES = ["/v1/replace"]
 DESCRIPTION: Schema = json.loads((TOP / "docs/openapi.json").read_text())
 
 PROJECT = """services:
@@ -108,7 +110,10 @@ def operations(document: Schema) -> Iterator[str]:
 def test_released_description() -> None:
     """the description keeps every route, parameter, field and value of the last release"""
     machine.skip_unless(f"git -C {TOP} cat-file -e {RELEASED}", f"needs the commit {RELEASED}")
-    released = set(operations(json.loads(run("git", "-C", str(TOP), "show", f"{RELEASED}:docs/openapi.json"))))
+    document = json.loads(run("git", "-C", str(TOP), "show", f"{RELEASED}:docs/openapi.json"))
+    for route in REMOVED_ROUTES:
+        del document["paths"][route]
+    released = set(operations(document))
     require(len(released) > 5_000, f"only {len(released)} promises were found")
     lost = sorted(released - set(operations(DESCRIPTION)))
     require(not lost, f"{len(lost)} are lost: {lost[:20]}")
