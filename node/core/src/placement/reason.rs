@@ -335,7 +335,9 @@ fn short_of(
     free: u64,
     total: u64,
 ) -> fmt::Result {
-    let (need, free, total) = (size(need), size(free), size(total));
+    let need = size(need);
+    let free = size(free);
+    let total = size(total);
     write!(f, "needs {need} of {what}, {free} of {total} free")
 }
 

@@ -334,6 +334,11 @@ impl DockerRuntime {
         self.inner.networks.contain(address)
     }
 
+    /// Whether the engine answers, but has not listed its networks yet. Any address may then be a container's.
+    pub(super) fn lacks_networks(&self) -> bool {
+        !self.inner.networks.are_known() && self.inner.engine.borrow().is_some()
+    }
+
     /// The networks of the replica with this container address, if the address is recorded.
     pub(super) fn source(&self, address: IpAddr) -> Option<Arc<model::Networks>> {
         self.inner.sources.get(address)

@@ -23,7 +23,7 @@ impl Origins for RuntimesHandle {
             if let Some(networks) = docker.source(address) {
                 return Some(Origin::Replica(networks));
             }
-            if docker.has_container(address) {
+            if docker.has_container(address) || docker.lacks_networks() {
                 return None;
             }
         }
@@ -48,6 +48,13 @@ impl Origins for RuntimesHandle {
                     None => None,
                 };
                 return found.map_or(Origin::Foreign, Origin::Replica);
+            }
+            if let Some(docker) = &self.shared.docker
+                && docker.lacks_networks()
+                && !is_from_host(&peer)
+                && let Some(networks) = docker.find_source(address).await
+            {
+                return Origin::Replica(networks);
             }
             let found = match self.container_at(address) {
                 Some(asking) => asking.await,

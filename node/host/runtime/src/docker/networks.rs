@@ -2,6 +2,7 @@
 //! networks extend beyond the host, so their addresses may belong to any machine.
 
 use std::net::IpAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -23,6 +24,8 @@ const MAX_SUBNETS: usize = 4_096;
 #[derive(Debug, Default)]
 pub(super) struct Networks {
     subnets: Mutex<Vec<Cidr>>,
+    /// Whether a listing has ever succeeded.
+    are_known: AtomicBool,
     listed: Mutex<Option<Instant>>,
     wanted: Notify,
     /// The subnets that no network of the cluster should get, since this host uses them otherwise.
@@ -38,6 +41,10 @@ impl Networks {
             self.wanted.notify_one();
         }
         found
+    }
+
+    pub(super) fn are_known(&self) -> bool {
+        self.are_known.load(Ordering::Acquire)
     }
 
     /// Completes when a refresh has been requested and the rate limit allows it.
@@ -74,6 +81,7 @@ impl Networks {
                     .take(MAX_SUBNETS)
                     .collect();
                 *self.subnets.lock().unwrap_or_else(PoisonError::into_inner) = found;
+                self.are_known.store(true, Ordering::Release);
             }
             Err(error) => debug!(%error, "the engine's networks cannot be listed"),
         }

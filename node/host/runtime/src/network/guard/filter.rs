@@ -289,7 +289,8 @@ impl Filter {
     }
 
     fn admit(&mut self, id: &str, guest: &Guest, callers: &BTreeMap<Ports, BTreeSet<Ipv4Addr>>) {
-        let (chain, flows) = (format!("dunlin_in_{id}"), format!("flows_{id}"));
+        let chain = format!("dunlin_in_{id}");
+        let flows = format!("flows_{id}");
         let ends = "ipv4_addr . inet_service . ipv4_addr . inet_service";
         let declared = format!("type {ends}; flags dynamic, timeout; timeout 2m; size 65535;");
         self.sets.insert((BRIDGE, flows.clone()), declared);
