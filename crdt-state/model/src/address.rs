@@ -68,6 +68,9 @@ pub struct PacketFacts {
     /// Why it cannot enforce rules for calls and bandwidth.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub no_rules: Option<String>,
+    /// The ports that its chain `DOCKER-USER` filters.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub filters: Vec<super::PortFilter>,
 }
 
 impl PacketFacts {

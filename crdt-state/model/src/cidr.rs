@@ -46,6 +46,17 @@ impl Cidr {
         self.0.contains(&address.to_canonical())
     }
 
+    /// Whether every address of `other` is in this network.
+    pub fn includes(&self, other: &Self) -> bool {
+        self.0.contains(&other.0)
+    }
+
+    /// The fewest networks that have the same addresses.
+    pub fn joined(networks: impl IntoIterator<Item = Self>) -> Vec<Self> {
+        let networks = networks.into_iter().map(|network| network.0).collect();
+        IpNet::aggregate(&networks).into_iter().map(Self).collect()
+    }
+
     pub fn overlaps(&self, other: &Self) -> bool {
         if self.prefix() <= other.prefix() {
             self.contains(other.address())

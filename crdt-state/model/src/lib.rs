@@ -17,6 +17,7 @@ mod depend;
 pub mod devices;
 mod disk;
 mod docker;
+mod filter;
 mod floating;
 mod git;
 mod http;
@@ -100,6 +101,7 @@ pub use daily::{DailyUse, Hours, LimitBounds, ReservationBounds, advised_reserva
 pub use depend::{Condition, Dependency};
 pub use disk::{DiskCause, DiskFault};
 pub use docker::{Dialect, DockerRecord};
+pub use filter::PortFilter;
 pub use floating::{FloatingAddress, FloatingReport, hardware_address};
 pub use git::{
     GitCommit, GitOwner, GitPhase, GitQuestion, GitRecord, GitRemote, GitRun, GitSource, GitState,

@@ -84,6 +84,9 @@ pub struct Policy {
     /// Whether the Compose file names the node of a service with bind mounts. Moves then leave the service there.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub keeps_node: bool,
+    /// The name that the container of its first replica gets in the container engine, from its next start on.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub container_name: Option<String>,
     /// Set by the deploy of a Compose file with bind mounts.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub mounts: Option<Box<super::MountRecord>>,

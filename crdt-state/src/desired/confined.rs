@@ -278,6 +278,8 @@ fn check_policy(policy: &Policy) -> Result<(), Escape> {
         quorum: _,
         peers: _,
         keeps_node: _,
+        // A node takes the name from no container outside the namespace.
+        container_name: _,
         // A node applies it only within the service's own mounts.
         mounts: _,
         docker: _,

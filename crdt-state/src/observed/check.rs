@@ -8,8 +8,9 @@ use crate::model::{
     Claim, DiskFault, FloatingAddress, Impact, Lineage, MAX_ALERT_NAME, MAX_ALERT_TEXT,
     MAX_CLOSED_PORTS, MAX_FAILED_STARTS, MAX_FAILURE_BYTES, MAX_HISTORY, MAX_KEPT, MAX_LAST_WORDS,
     MAX_LAST_WORDS_BYTES, MAX_NOTICES, MAX_PORT_ENTRIES, MAX_PORTS, MAX_PREEMPTED, MAX_PROBLEMS,
-    MAX_SCALED, MAX_VOLUMES, NodeRegister, NodeReport, OwnAddress, PacketFacts, PrivateReport,
-    ScaleDecision, ScaleStamp, Season, UncheckedTag, UnfinishedOperation, VolumeId, WaitingHost,
+    MAX_SCALED, MAX_VOLUMES, NodeRegister, NodeReport, OwnAddress, PacketFacts, PortFilter,
+    PrivateReport, ScaleDecision, ScaleStamp, Season, UncheckedTag, UnfinishedOperation, VolumeId,
+    WaitingHost,
 };
 
 /// Maximum number of claims in one register: ten times as many as a host can sensibly run.
@@ -250,6 +251,13 @@ fn check_packets(report: &NodeReport) -> Result<(), BadRegister> {
     };
     let most = facts.pools.len().max(facts.taken.len());
     list("a list of subnets", most, PacketFacts::MAX_SUBNETS)?;
+    list("the list of filters", facts.filters.len(), PortFilter::MAX)?;
+    for filter in &facts.filters {
+        let ranges = filter.targets.len().max(filter.published.len());
+        let most = ranges.max(filter.admitted.as_ref().map_or(0, Vec::len));
+        list("a list of a filter", most, PortFilter::MAX)?;
+        text("a rule", &filter.rule, PortFilter::MAX_RULE)?;
+    }
     text(
         "a reason",
         facts.obstacle.as_deref().unwrap_or_default(),
@@ -390,7 +398,14 @@ fn size_of_addresses(report: &NodeReport) -> usize {
     let own = report.claims.iter().flat_map(|claim| &claim.addresses);
     let own = own.map(|address| ADDRESS + address.segment.name.len());
     let facts = report.facts.packets.iter();
+    let filters = facts.clone().flat_map(|facts| &facts.filters);
+    let filters = filters.map(|filter| {
+        let clients = filter.admitted.as_ref().map_or(0, Vec::len);
+        let entries = filter.targets.len() + filter.published.len() + 2 * clients;
+        ADDRESS + filter.rule.len() + SUBNET * entries
+    });
     own.chain(facts.map(|facts| MAX_TEXT + SUBNET * (facts.pools.len() + facts.taken.len())))
+        .chain(filters)
         .chain(
             report
                 .private

@@ -85,6 +85,7 @@ pub(super) fn describe(event: &RuntimeEvent) -> String {
             format!("{} #{} exits {code}", id.slot, id.attempt)
         }
         RuntimeEvent::Resized { id, .. } => format!("resizes {}", id.slot),
+        RuntimeEvent::StoppedOutside(id) => format!("{} is stopped from outside", id.slot),
         RuntimeEvent::Detached(id) | RuntimeEvent::Lost(id) => format!("{} is lost", id.slot),
         RuntimeEvent::OutOfMemory(slot) => format!("{slot} loses a process"),
         RuntimeEvent::Listening { id, learned, .. } => {

@@ -297,6 +297,7 @@ impl Simulation {
             | RuntimeEvent::Preparing(_)
             | RuntimeEvent::Fetched(..)
             | RuntimeEvent::Detached(_)
+            | RuntimeEvent::StoppedOutside(_)
             | RuntimeEvent::Initializing(..)
             | RuntimeEvent::Prepared { .. }
             | RuntimeEvent::Listening { .. }

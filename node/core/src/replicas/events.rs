@@ -41,6 +41,7 @@ impl Reconciler {
             RuntimeEvent::Preparing(ref id)
             | RuntimeEvent::Fetched(ref id, _)
             | RuntimeEvent::Detached(ref id)
+            | RuntimeEvent::StoppedOutside(ref id)
             | RuntimeEvent::Initializing(ref id, _) => {
                 if let Some((replica, mut around)) = self.find(&id.slot, view, now, out) {
                     replica.on_progress(id, &event, &mut around);

@@ -29,6 +29,7 @@ mod gang;
 mod health;
 mod limits;
 mod moving;
+mod outside_stop;
 mod pod;
 mod ports;
 mod provisional;

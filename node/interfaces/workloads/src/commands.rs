@@ -192,6 +192,9 @@ pub enum RuntimeEvent {
     Initializing(WorkloadId, String),
     /// A container whose network or processes it shares has ended. The runtime is stopping it.
     Detached(WorkloadId),
+    /// A person or a tool has stopped the container with `docker stop`. The attempt lasts until
+    /// [`RuntimeEvent::Started`] says that it runs again, or until [`RuntimeEvent::Exited`].
+    StoppedOutside(WorkloadId),
     /// The result of preparing an attempt.
     Prepared {
         id: WorkloadId,

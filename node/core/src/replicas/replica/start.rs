@@ -199,6 +199,7 @@ impl LocalReplica {
             RuntimeEvent::Fetched(_, bytes) => self.on_fetched(id, *bytes, around),
             RuntimeEvent::Initializing(_, name) => self.on_initializing(id, name, around),
             RuntimeEvent::Detached(_) => self.on_detached(id, around),
+            RuntimeEvent::StoppedOutside(_) => self.on_stopped_outside(id, around),
             _ => self.on_preparing(id, around),
         }
     }
