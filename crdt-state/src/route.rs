@@ -17,7 +17,7 @@ pub use self::guards::digest_of_calls;
 pub use self::lasting::{LastingPorts, SavedPorts, saved_ports};
 pub use self::numbers::ReplicaNumbers;
 pub use self::replicas::{Contact, add_replicas, lacks_replicas, valid_addresses};
-use crate::desired::Desired;
+use crate::desired::{Desired, Service};
 use crate::model::rules::Guards;
 use crate::model::{
     Claim, HttpRoute, Mode, NodeId, NodeRegister, Phase, PrivateRoutes, ServiceKey, ServiceSpec,
@@ -66,6 +66,7 @@ pub fn of_services(desired: &Desired, range: VipRange) -> RouteTable {
             replicas: BTreeMap::new(),
             backends: Vec::new(),
             unheard: Vec::new(),
+            retiring: Vec::new(),
         };
         (key.clone(), route)
     });
@@ -113,6 +114,7 @@ fn own_route((host, key): (String, ServiceKey)) -> (ServiceKey, ServiceRoute) {
         replicas: BTreeMap::new(),
         backends: Vec::new(),
         unheard: Vec::new(),
+        retiring: Vec::new(),
     };
     (key, route)
 }
@@ -167,25 +169,27 @@ pub fn add_backends(
         else {
             continue;
         };
+        let retires = retires(claim, service);
         for named in &service.spec.traffic.endpoints {
-            endpoints::add_claim(table, (node, serving), claim, named);
+            endpoints::add_claim(table, (node, serving), claim, named, retires);
         }
         if let Some(route) = table.services.get_mut(&claim.slot.service) {
             if claim.phase == Phase::Running && serving {
                 route.learn(&claim.endpoints);
             }
-            if claim.phase != Phase::Running || !claim.ready {
-                // Clients wait until the replica is ready.
-                route.coming |= serving && is_coming(claim);
-                continue;
-            }
-            let backend = Backend {
+            let backend = || Backend {
                 slot: claim.slot.slot,
                 node,
                 epoch: claim.epoch,
                 endpoints: claim.endpoints.clone(),
             };
-            insert(route, backend, serving);
+            if claim.phase != Phase::Running || !claim.ready {
+                // Clients wait until the replica is ready.
+                route.coming |= serving && is_coming(claim);
+                route.retiring.extend(retires.then(backend));
+                continue;
+            }
+            insert(route, backend(), serving);
         }
     }
 }
@@ -222,6 +226,13 @@ fn is_coming(claim: &Claim) -> bool {
         Phase::Stopping => !claim.leaving,
         Phase::BackOff | Phase::CrashLoop | Phase::Completed | Phase::Failed => false,
     }
+}
+
+/// Whether a replica stops because the cluster no longer wants it there.
+fn retires(claim: &Claim, service: &Service) -> bool {
+    let is_surplus = matches!(claim.slot.slot, Slot::Replica(number) if number >= service.replicas);
+    claim.phase == Phase::Stopping
+        && (claim.leaving || claim.revision != service.revision || is_surplus)
 }
 
 /// Whether slots of this kind belong to a service of this mode at all.

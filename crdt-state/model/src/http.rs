@@ -74,6 +74,28 @@ pub struct HttpRoute {
     /// The named endpoint of the service whose members share the requests; none when empty.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub endpoint: String,
+    /// The protocol in which the service gets all requests. When absent, gRPC uses HTTP/2, and other requests use
+    /// HTTP/1.1 unless a replica speaks only HTTP/2.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub protocol: Option<HttpProtocol>,
+    /// Set by a deploy for a service that has left its file: the route serves only until another service with the same
+    /// route has a ready replica.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub outgoing: bool,
+}
+
+/// The version of HTTP between the proxy and a service.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub enum HttpProtocol {
+    /// HTTP/1.1.
+    Http1,
+    /// HTTP/2, which is called h2c without TLS.
+    Http2,
+    /// A protocol from a later release.
+    #[serde(other)]
+    Unknown,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -255,6 +277,30 @@ impl HttpRoute {
         self.certificate() != HttpCertificate::Unknown
             && !self.when.contains(&HttpCondition::Unknown)
             && !self.steps.contains(&HttpStep::Unknown)
+            && self.protocol != Some(HttpProtocol::Unknown)
+    }
+
+    /// Whether both routes match the same requests.
+    pub fn is_same_as(&self, other: &Self) -> bool {
+        self.covers(other) && other.covers(self)
+    }
+
+    /// Whether this route matches every request that `other` matches on the same host name.
+    pub fn covers(&self, other: &Self) -> bool {
+        self.host == other.host
+            && other.path.starts_with(&self.path)
+            && self.when.iter().all(|one| other.when.contains(one))
+    }
+
+    /// The route without the settings that follow the service's program, which may differ between revisions.
+    #[must_use]
+    pub fn as_clients_see_it(&self) -> Self {
+        Self {
+            port: None,
+            protocol: None,
+            outgoing: false,
+            ..self.clone()
+        }
     }
 
     /// In which order routes of one host are tried, highest first: by priority, then the length of the path and the

@@ -132,10 +132,7 @@ impl ServiceSpec {
                 .filter(|route| route.endpoint == name);
             Some((
                 ports,
-                Vec::from_iter(routes.map(|route| HttpRoute {
-                    port: None,
-                    ..route.clone()
-                })),
+                routes.map(HttpRoute::as_clients_see_it).collect::<Vec<_>>(),
             ))
         };
         let mut names = self.traffic.endpoints.keys().map(String::as_str);

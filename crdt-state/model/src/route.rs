@@ -67,6 +67,8 @@ pub struct ServiceRoute {
     /// The replicas that were ready at the last report of a node that is now suspected or gone. They may still run,
     /// since containers outlast their daemon.
     pub unheard: Vec<Backend>,
+    /// The replicas that stop because of an update, a move or a lower scale, and not because they have failed.
+    pub retiring: Vec<Backend>,
 }
 
 /// A ready replica.

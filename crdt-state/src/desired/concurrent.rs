@@ -108,11 +108,7 @@ fn keep_common_routes(spec: &mut ServiceSpec, others: &[Arc<ServiceSpec>]) -> bo
     if !spec.is_of_kubernetes() {
         return false;
     }
-    // Another revision may listen on another port.
-    let plain = |route: &HttpRoute| HttpRoute {
-        port: None,
-        ..route.clone()
-    };
+    let plain = HttpRoute::as_clients_see_it;
     let mut differ = false;
     for other in others {
         let (theirs, before) = (

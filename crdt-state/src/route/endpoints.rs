@@ -93,6 +93,7 @@ pub(super) fn add_claim(
     (node, serving): (NodeId, bool),
     claim: &Claim,
     (name, part): (&String, &NamedEndpoint),
+    retires: bool,
 ) {
     let (member, slot) = (&claim.slot.service, claim.slot.slot);
     let name = ServiceKey::new(member.namespace(), name).ok();
@@ -101,8 +102,9 @@ pub(super) fn add_claim(
     else {
         return;
     };
-    if claim.phase != Phase::Running || !(claim.ready || part.unready) {
-        route.coming |= serving && is_coming(claim);
+    let is_backend = claim.phase == Phase::Running && (claim.ready || part.unready);
+    route.coming |= !is_backend && serving && is_coming(claim);
+    if !is_backend && !retires {
         return;
     }
     let endpoints = part.ports.iter().filter_map(|port| {
@@ -126,5 +128,9 @@ pub(super) fn add_claim(
         epoch,
         endpoints: endpoints.collect(),
     };
-    insert(route, backend, serving);
+    if retires {
+        route.retiring.push(backend);
+    } else {
+        insert(route, backend, serving);
+    }
 }
