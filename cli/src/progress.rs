@@ -52,23 +52,22 @@ const SETTLE: Duration = Duration::from_secs(1);
 /// How long to wait for a published port that no node can open: the previous service's listener may just be closing.
 const PORT_PATIENCE: Duration = Duration::from_secs(3);
 
+const DEFAULT_TIMEOUT: Duration = Duration::from_mins(10);
+
 /// Arguments of commands that wait.
-#[derive(Debug, Clone, Args)]
+#[derive(Debug, Clone, Default, Args)]
 pub struct WaitArgs {
     /// Do not wait until the change has taken effect
     #[arg(short, long)]
     pub detach: bool,
-    /// Give up waiting after this time, with exit code 4; 0 waits forever
-    #[arg(long, default_value = "10m", value_parser = words::duration, value_name = "DURATION")]
-    pub timeout: Duration,
+    /// Give up waiting after this time, with exit code 4; 0 waits forever. Default: 10m, plus the time that health checks allow for starts
+    #[arg(long, value_parser = words::duration, value_name = "DURATION")]
+    pub timeout: Option<Duration>,
 }
 
-impl Default for WaitArgs {
-    fn default() -> Self {
-        Self {
-            detach: false,
-            timeout: Duration::from_secs(600),
-        }
+impl WaitArgs {
+    pub(crate) fn timeout(&self) -> Duration {
+        self.timeout.unwrap_or(DEFAULT_TIMEOUT)
     }
 }
 
@@ -152,6 +151,8 @@ struct Watch<'t> {
     targets: &'t [Target],
     query: ConvergenceQuery,
     started: Instant,
+    /// When a target was last seen within the time that its health check allows, or else `started`.
+    last_starting: Instant,
     newest: BTreeMap<ServiceKey, ServiceProgress>,
     /// The targets whose revision the cluster has had.
     seen: BTreeSet<ServiceKey>,
@@ -171,6 +172,7 @@ impl<'t> Watch<'t> {
             targets,
             query: query(targets),
             started: Instant::now(),
+            last_starting: Instant::now(),
             newest: BTreeMap::new(),
             seen: BTreeSet::new(),
             display: Display::new(names.collect(), context.out.look().live && !context.json),
@@ -181,13 +183,17 @@ impl<'t> Watch<'t> {
         }
     }
 
-    async fn run(&mut self, timeout: Duration, context: &mut Context) -> Result<Exit, Failure> {
+    async fn run(
+        &mut self,
+        timeout: Option<Duration>,
+        context: &mut Context,
+    ) -> Result<Exit, Failure> {
         let client = context.client.clone();
         loop {
             self.ask(&client).await?;
             let slow = self.started.elapsed() >= SLOW_AFTER;
             self.show(slow, context)?;
-            let late = !timeout.is_zero() && self.started.elapsed() >= timeout;
+            let late = self.is_late(timeout);
             if self.targets.iter().all(|t| self.is_reached(t)) {
                 let reached = *self.reached.get_or_insert_with(Instant::now);
                 let settled = reached.elapsed() >= SETTLE && (late || self.is_proven());
@@ -221,6 +227,18 @@ impl<'t> Watch<'t> {
             })
             .await;
         }
+    }
+
+    /// The default must not be shorter than a health check allows, so its clock starts again while a replica is starting.
+    fn is_late(&mut self, timeout: Option<Duration>) -> bool {
+        if let Some(timeout) = timeout {
+            return !timeout.is_zero() && self.started.elapsed() >= timeout;
+        }
+        let mut known = self.targets.iter();
+        if known.any(|t| self.newest.get(&t.service).is_some_and(|p| p.starting)) {
+            self.last_starting = Instant::now();
+        }
+        self.last_starting.elapsed() >= DEFAULT_TIMEOUT
     }
 
     async fn ask(&mut self, client: &Client) -> Result<(), ClientError> {

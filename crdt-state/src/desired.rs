@@ -79,7 +79,7 @@ pub use fleet::{Fleet, Host};
 pub use history::{Conflict, HistoryEntry};
 pub use hooks::Tries;
 pub use import::{Signed, import_parts};
-pub use in_place::is_resize;
+pub use in_place::{is_resize, is_same_version};
 pub use instances::{Hold, InstanceState};
 pub use items::{
     Item, Items, MAX_ITEMS, MAX_SECRET_BOXES, NewItem, is_large, items_of, mounted_items,

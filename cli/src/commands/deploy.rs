@@ -185,7 +185,7 @@ async fn write(
 ) -> Result<SubmissionAnswer, Failure> {
     draft.prepare(decision, docker.is_any(), context).await?;
     let mut writers = docker.services().to_vec();
-    let taken = docker.begin(args.wait.timeout, context).await?;
+    let taken = docker.begin(args.wait.timeout(), context).await?;
     match draft.write(&args.wait, context).await {
         Ok(answer) => {
             let orphans = decision

@@ -76,7 +76,7 @@ pub async fn run(args: &DrainArgs, context: &mut Context) -> Result<Exit, Failur
             &[&args.node],
             &WaitArgs {
                 detach: false,
-                timeout,
+                timeout: Some(timeout),
             },
             context,
         )

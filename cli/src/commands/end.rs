@@ -41,7 +41,7 @@ pub(super) fn removal(keys: &[ServiceKey], wait: &WaitArgs) -> TeardownRequest {
         services: keys.to_vec(),
         remove: true,
         at_once: wait.detach,
-        timeout_ms: Some(operation::millis(wait.timeout)),
+        timeout_ms: Some(operation::millis(wait.timeout())),
         ..TeardownRequest::default()
     }
 }

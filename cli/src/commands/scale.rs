@@ -71,7 +71,7 @@ pub async fn run(args: &ScaleArgs, context: &mut Context) -> Result<Exit, Failur
     }
     let mut left = Vec::new();
     for (key, (_, replicas)) in keys.iter().zip(&services) {
-        left.extend(end::unheard(key, *replicas, args.wait.timeout, &context.client).await?);
+        left.extend(end::unheard(key, *replicas, args.wait.timeout(), &context.client).await?);
     }
     end::report(&left, context)
 }

@@ -412,7 +412,7 @@ async fn wait_for(
             }
             break;
         }
-        let is_over = !wait.timeout.is_zero() && began.elapsed() > wait.timeout;
+        let is_over = !wait.timeout().is_zero() && began.elapsed() > wait.timeout();
         for verdict in open.iter().filter(|_| is_over || began.elapsed() > QUIET) {
             if shown.insert(verdict.service.clone()) || is_over {
                 let why = why_not_up(verdict);

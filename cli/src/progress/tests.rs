@@ -32,6 +32,7 @@ fn progress(ready: u32, wanted: u32) -> ServiceProgress {
         unconfirmed: None,
         is_canary: false,
         awaits_hook: false,
+        starting: false,
     }
 }
 

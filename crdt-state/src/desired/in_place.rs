@@ -123,7 +123,7 @@ pub(super) fn is_restart(old: &ServiceSpec, new: &ServiceSpec) -> bool {
 }
 
 /// Whether only restarts, and changes that replace no replicas, lie between two specifications.
-pub(super) fn is_same_version(old: &ServiceSpec, new: &ServiceSpec) -> bool {
+pub fn is_same_version(old: &ServiceSpec, new: &ServiceSpec) -> bool {
     if old.image != new.image {
         return false;
     }

@@ -42,6 +42,8 @@ pub struct Comparison {
     pub is_proven: bool,
     /// Whether it is started and wants no replica now.
     pub is_idle: bool,
+    /// Whether a replica on trial is still within the time that its health check allows for its start.
+    pub is_starting: bool,
     /// When an image for it last made progress, in milliseconds since the Unix epoch.
     pub fetched_at: Option<u64>,
     /// The most telling first.
@@ -219,6 +221,7 @@ impl<'a> Comparer<'a> {
             updated: tally.updated,
             is_proven: tally.proven >= wanted,
             is_idle: service.running && wanted == 0 && service.spec.mode == Mode::Replicated,
+            is_starting: living.iter().any(|(_, claim)| is_starting(claim)),
             fetched_at: living.iter().filter_map(|(_, one)| one.fetched_at).max(),
             gaps,
             notes: notes(service, living, &closed_ports, away),
@@ -251,6 +254,13 @@ impl<'a> Comparer<'a> {
             ..Comparison::default()
         }
     }
+}
+
+/// A crash fails the trial, so a program cannot prolong this by starting again and again.
+fn is_starting(claim: &Claim) -> bool {
+    claim.phase == Phase::Running
+        && claim.health == Some(Health::Starting)
+        && claim.trial == Trial::Pending
 }
 
 fn count(n: usize) -> u32 {

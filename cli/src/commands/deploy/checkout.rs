@@ -26,6 +26,7 @@ pub(super) fn read(project: &Project) -> BTreeMap<String, CheckoutPath> {
                 folder(Path::new(path), index.as_ref(), &mut room)
             },
             tracked: index.and_then(|index| index.tracked(Path::new(path))),
+            changed_at: None,
         }
     };
     project

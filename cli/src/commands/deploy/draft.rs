@@ -222,7 +222,7 @@ impl Draft {
         let query = SubmissionQuery {
             step: SubmissionStep::Write,
             at_once: wait.detach,
-            timeout_ms: Some(operation::millis(wait.timeout)),
+            timeout_ms: Some(operation::millis(wait.timeout())),
             ..SubmissionQuery::default()
         };
         let answer = match self.send(query.clone(), context).await {

@@ -51,7 +51,7 @@ pub(super) async fn deployed(
         return Ok(exit);
     }
     if !args.wait.detach {
-        volume::standby::report(request, args.wait.timeout, context).await?;
+        volume::standby::report(request, args.wait.timeout(), context).await?;
         status::report_data_risks(request, context).await?;
     }
     Ok(removed)

@@ -113,7 +113,7 @@ async fn attend(job: &ServiceKey, context: &mut Context) -> Result<Exit, Failure
     let begun = loop {
         match newest(job, context).await? {
             Some(run) if run.active > 0 || run.outcome.is_some() => break run,
-            waiting if began.elapsed() > WaitArgs::default().timeout => {
+            waiting if began.elapsed() > WaitArgs::default().timeout() => {
                 let why = waiting
                     .and_then(|run| run.reason)
                     .unwrap_or_else(|| "no node takes it".to_owned());

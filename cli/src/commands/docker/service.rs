@@ -97,7 +97,10 @@ async fn update(args: &UpdateArgs, context: &mut Context) -> Result<Exit, Failur
 impl UpdateArgs {
     /// The `scale` and `restart` commands for the remaining options.
     fn rest(&self) -> Vec<Words> {
-        let mut wait = vec![format!("--timeout={}s", self.wait.timeout.as_secs())];
+        let given = self.wait.timeout.iter();
+        let mut wait: Vec<String> = given
+            .map(|timeout| format!("--timeout={}s", timeout.as_secs()))
+            .collect();
         wait.extend(self.wait.detach.then(|| "--detach".to_owned()));
         let scale = self.replicas.map(|replicas| {
             let mut line = words(["scale"], &wait);
@@ -142,13 +145,10 @@ mod tests {
     #[test]
     fn an_update_is_a_scale_or_a_restart() {
         for (docker, ours) in [
-            (
-                "dunlin service update --force web",
-                "restart --no-pull --timeout=600s web",
-            ),
+            ("dunlin service update --force web", "restart --no-pull web"),
             (
                 "dunlin service update --replicas 3 -d web",
-                "scale --timeout=600s --detach web=3",
+                "scale --detach web=3",
             ),
             ("dunlin service update --image a:2 --force web", ""),
         ] {

@@ -135,7 +135,7 @@ pub(super) async fn follow(
         if repository.pending {
             last_pending = Instant::now();
         }
-        if !wait.timeout.is_zero() && began.elapsed() > wait.timeout {
+        if !wait.timeout().is_zero() && began.elapsed() > wait.timeout() {
             return Err(failure(
                 ErrorCode::Timeout,
                 format!("timed out; the deploy of {project} goes on"),

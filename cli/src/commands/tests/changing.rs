@@ -28,6 +28,7 @@ fn progress(name: &str, ready: u32, wanted: u32) -> ServiceProgress {
         unconfirmed: None,
         is_canary: false,
         awaits_hook: false,
+        starting: false,
     }
 }
 

@@ -13,10 +13,13 @@ use crate::{ContentId, NodeId, ServiceKey};
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct CheckoutPath {
-    /// Set for a small folder that is mounted read-only.
+    /// Set for a small folder that is mounted read-only, or that only jobs write to.
     pub folder: Option<SentFolder>,
     /// Set within a git repository.
     pub tracked: Option<BTreeMap<String, TrackedFile>>,
+    /// Set for a path that a job mounts: when an entry last changed, in milliseconds since the Unix epoch.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub changed_at: Option<u64>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]

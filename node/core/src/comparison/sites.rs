@@ -52,6 +52,7 @@ pub(super) fn sum(comparer: &Comparer<'_>, key: &ServiceKey, template: &Service)
         updated: sum(|site| site.updated),
         is_proven: each.iter().all(|site| site.is_proven),
         is_idle: template.running && !is_untried && each.iter().all(|site| site.is_idle),
+        is_starting: each.iter().any(|site| site.is_starting),
         fetched_at: each.iter().filter_map(|site| site.fetched_at).max(),
         gaps,
         closed_ports: Vec::new(),

@@ -41,6 +41,7 @@ pub(crate) fn known_service(name: &str, spec: ServiceSpec) -> KnownService {
         has_succeeded: false,
         has_failed: false,
         is_due: false,
+        ended_at: None,
     }
 }
 

@@ -205,6 +205,9 @@ pub struct ServiceProgress {
     /// Whether a hook of its revision is due or has failed, and the rollout is not paused.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub awaits_hook: bool,
+    /// Whether a new replica is still within the time that its health check allows for its start.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub starting: bool,
 }
 
 /// Nodes whose containers may pass calls that a service's `callers` or `egress` drop.

@@ -69,6 +69,9 @@ pub struct KnownService {
     /// Whether it is a job whose run for this revision has not ended yet.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_due: bool,
+    /// For a job: when its last run ended, in milliseconds since the Unix epoch.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ended_at: Option<u64>,
 }
 
 impl Snapshot {

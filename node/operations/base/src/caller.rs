@@ -44,8 +44,12 @@ enum Rights {
     /// All rights of the daemon, for a local user with access to the socket.
     Local,
     Role(Permit),
-    /// A followed tag or a webhook: it may renew the image of this service and run it.
-    ImageTrigger(ServiceKey),
+    /// A followed tag or a webhook: it may renew the image of this service and run it. It may also deploy the jobs that
+    /// the service waits for.
+    ImageTrigger {
+        own: ServiceKey,
+        jobs: BTreeSet<ServiceKey>,
+    },
     /// A person who has proven an identity: they may begin and end logins, but not make users, roles or tokens.
     Login,
     /// It may write the records of git repositories, which operators of single namespaces must not write themselves.
@@ -66,7 +70,20 @@ impl Caller {
 
     /// The writer of a service's specification has agreed to newer images of its tag, and to nothing else.
     pub fn image_trigger(service: ServiceKey, author: String) -> Self {
-        Self::keyless(author, Rights::ImageTrigger(service))
+        let rights = Rights::ImageTrigger {
+            own: service,
+            jobs: BTreeSet::new(),
+        };
+        Self::keyless(author, rights)
+    }
+
+    /// Lets an image trigger repeat the jobs that precede each update of its service.
+    #[must_use]
+    pub fn with_awaited_jobs(mut self, awaited: BTreeSet<ServiceKey>) -> Self {
+        if let Rights::ImageTrigger { jobs, .. } = &mut self.rights {
+            *jobs = awaited;
+        }
+        self
     }
 
     pub fn git_records(author: String) -> Self {
@@ -342,8 +359,13 @@ impl Caller {
                     change: RolloutChange::Unattended | RolloutChange::Withdrawn,
                     ..
                 },
-                Rights::ImageTrigger(own),
+                Rights::ImageTrigger { own, .. },
             ) if service == own => return self.check_plugins(own.namespace()),
+            (Command::Deploy { service, .. }, Rights::ImageTrigger { jobs, .. })
+                if jobs.contains(service) =>
+            {
+                return self.check_plugins(service.namespace());
+            }
             (
                 Command::PutItem { item, .. } | Command::RemoveItem { item, .. },
                 Rights::GitRecords,
@@ -441,7 +463,7 @@ impl Caller {
             .with_hint(
                 "ask an admin for another role (`dunlin user update NAME --role ROLE`) or another token",
             ),
-            Rights::Local | Rights::ImageTrigger(_) | Rights::GitRecords | Rights::Login => ErrorBody::new(ErrorCode::Forbidden, format!("you may not {action}")),
+            Rights::Local | Rights::ImageTrigger { .. } | Rights::GitRecords | Rights::Login => ErrorBody::new(ErrorCode::Forbidden, format!("you may not {action}")),
         };
         Failure(body)
     }
@@ -493,7 +515,7 @@ impl SavedCaller {
         let role = match &caller.rights {
             Rights::Local => None,
             Rights::Role(permit) => Some(&permit.role),
-            Rights::ImageTrigger(_) | Rights::GitRecords | Rights::Login | Rights::None(_) => {
+            Rights::ImageTrigger { .. } | Rights::GitRecords | Rights::Login | Rights::None(_) => {
                 Some(&Role::Node)
             }
         };

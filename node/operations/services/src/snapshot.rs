@@ -97,7 +97,13 @@ fn known(
         has_succeeded: service.is_job() && service.jobs.last_outputs.is_some(),
         has_failed: service.has_failed(),
         is_due: service.own_run().is_some(),
+        ended_at: last_end(service),
     }
+}
+
+fn last_end(service: &Service) -> Option<u64> {
+    let runs = service.jobs.runs.values().filter(|_| service.is_job());
+    runs.filter_map(|run| Some(run.result.as_ref()?.at)).max()
 }
 
 /// For each service, the nodes that hold its slots.
@@ -134,6 +140,7 @@ pub(crate) fn former(engine: &Engine, namespace: &str) -> Vec<KnownService> {
                     has_succeeded: false,
                     has_failed: false,
                     is_due: false,
+                    ended_at: None,
                 }),
         );
     }

@@ -56,7 +56,7 @@ impl Folder {
         let offer = offer(
             CheckoutPath {
                 folder: Some(folder),
-                tracked: None,
+                ..CheckoutPath::default()
             },
             version,
             is_live,
@@ -154,8 +154,8 @@ fn only_an_edit_of_the_checkout_counts_as_unsent() {
         };
         offer(
             CheckoutPath {
-                folder: None,
                 tracked: Some([("a".to_owned(), file)].into()),
+                ..CheckoutPath::default()
             },
             "",
             false,

@@ -35,6 +35,7 @@ pub(super) fn progress(
         undone: rollouts::undone(service).filter(|_| !is_run),
         is_canary: found.gaps.contains(&Gap::Canary),
         awaits_hook: found.gaps.iter().any(is_hook) && !service.rollout.paused,
+        starting: found.is_starting,
         closed_ports: found.closed_ports,
         notes: found.notes,
         unconfirmed: None,

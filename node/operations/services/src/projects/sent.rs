@@ -274,7 +274,7 @@ impl Sent {
         }
         Some(CheckoutPath {
             folder: Some(folder),
-            tracked: None,
+            ..CheckoutPath::default()
         })
     }
 
