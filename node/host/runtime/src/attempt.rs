@@ -180,12 +180,62 @@ impl Attempt {
         None
     }
 
+    /// Returns how the attempt has ended; `None` if the daemon shuts down first.
     async fn watch(
+        &mut self,
+        mut live: Live,
+        runtime: Arc<dyn Runtime>,
+        mut stop: Option<Stop>,
+        mut dead_by: Option<Deadline>,
+    ) -> Option<Ending> {
+        loop {
+            let container = live.running.workload.clone();
+            let ending = self.watch_run(live, runtime.clone(), stop.take(), &mut dead_by);
+            let ending = ending.await?;
+            let Some(resumed) = self.resumed(&container, &runtime, &mut dead_by).await else {
+                return Some(ending);
+            };
+            live = resumed;
+            self.send(RuntimeEvent::Started(live.running.clone())).await;
+            if let Some(dead_by) = dead_by {
+                runtime.extend(&self.id, dead_by).await;
+            }
+        }
+    }
+
+    /// If `docker stop` has ended the container, waits for its `docker start`. `None` if the attempt is over.
+    async fn resumed(
+        &mut self,
+        container: &str,
+        runtime: &Arc<dyn Runtime>,
+        dead_by: &mut Option<Deadline>,
+    ) -> Option<Live> {
+        let docker = self.shared.docker.clone();
+        let docker = docker.filter(|docker| docker.is_stopped_outside(container))?;
+        let id = self.id.clone();
+        self.send(RuntimeEvent::StoppedOutside(id.clone())).await;
+        let mut resumed = Box::pin(docker.resumed(&id, container));
+        loop {
+            tokio::select! {
+                biased;
+                order = self.orders.recv() => match order? {
+                    Order::Stop { .. } => return None,
+                    Order::Extend(later) => *dead_by = Some(later),
+                    Order::Refresh(spec) => self.refresh(&spec, runtime).await,
+                    Order::Start(..) | Order::Resize(..) | Order::Remove => {}
+                },
+                () = lapse(*dead_by), if dead_by.is_some() => return None,
+                live = &mut resumed => return live,
+            }
+        }
+    }
+
+    async fn watch_run(
         &mut self,
         live: Live,
         runtime: Arc<dyn Runtime>,
         stop: Option<Stop>,
-        mut dead_by: Option<Deadline>,
+        dead_by: &mut Option<Deadline>,
     ) -> Option<Ending> {
         let Live { running, mut ended } = live;
         let id = self.id.clone();
@@ -215,7 +265,7 @@ impl Attempt {
                         stopping = Some(end(signal, grace_ms));
                     }
                     Some(Order::Extend(later)) => {
-                        dead_by = Some(later);
+                        *dead_by = Some(later);
                         runtime.extend(&id, later).await;
                     }
                     Some(Order::Refresh(spec)) => self.refresh(&spec, &runtime).await,
@@ -225,8 +275,8 @@ impl Attempt {
                     // The daemon is shutting down. The replica keeps running.
                     None => return None,
                 },
-                () = lapse(dead_by), if dead_by.is_some() => {
-                    dead_by = None;
+                () = lapse(*dead_by), if dead_by.is_some() => {
+                    *dead_by = None;
                     let kill = Some("SIGKILL".to_owned());
                     stopping = Some(end(kill, 0));
                 }

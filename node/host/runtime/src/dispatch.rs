@@ -148,6 +148,11 @@ impl Dispatch {
             guarding.await;
             Finished::Side
         });
+        let reading = docker.clone().follow_filters();
+        self.tasks.spawn(async move {
+            reading.await;
+            Finished::Side
+        });
         self.look_for_strays(&docker);
         let shared = self.shared.clone();
         self.tasks.spawn(async move {

@@ -56,12 +56,14 @@ mod drivers;
 mod exec;
 mod execute;
 mod fence;
+mod filters;
 mod follow;
 mod foreign;
 mod freeze;
 mod front;
 mod gateway_dns;
 mod gateways;
+mod given_names;
 mod gpus;
 mod guard;
 mod health;
@@ -72,6 +74,7 @@ mod join;
 mod keeper;
 mod kept;
 pub(super) mod listening;
+mod log_driver;
 mod log_files;
 mod log_frames;
 mod lost;
@@ -82,6 +85,7 @@ mod naming;
 mod networks;
 mod oom;
 mod options;
+mod outside_stop;
 mod pod;
 mod podman;
 mod prepare;
@@ -154,6 +158,8 @@ struct Engine {
     remote: bool,
     /// Its `default-address-pools`.
     pools: Vec<model::Cidr>,
+    default_log: log_driver::DefaultLog,
+    given_names: given_names::GivenNames,
 }
 
 /// The Docker runtime of a node. The engine itself may stop and start at any time.
@@ -188,6 +194,8 @@ struct Inner {
     starts: Semaphore,
     images: Images,
     restarted: Restarted,
+    given_names: given_names::GivenNames,
+    filters: filters::Filters,
     oom_kills: OomKills,
     fences: Fences,
     pods: pod::Pods,
@@ -208,7 +216,7 @@ impl Engine {
         patiently(|| self.client.inspect_container(container, None)).await
     }
 
-    /// Lists all containers with these labels, running or not.
+    /// Lists all containers with these labels, running or not. Those with [given names](given_names) have their attempts'.
     async fn list(
         &self,
         filters: &HashMap<String, Vec<String>>,
@@ -218,7 +226,14 @@ impl Engine {
             filters: Some(filters.clone()),
             ..ListContainersOptions::default()
         };
-        patiently(|| self.client.list_containers(Some(options.clone()))).await
+        let mut list = patiently(|| self.client.list_containers(Some(options.clone()))).await?;
+        for container in &mut list {
+            let id = container.id.as_deref().unwrap_or_default();
+            if let Some(name) = self.given_names.attempt_of(id) {
+                container.names = Some(vec![name]);
+            }
+        }
+        Ok(list)
     }
 }
 
@@ -250,6 +265,8 @@ impl DockerRuntime {
         let opened = Self {
             inner: Arc::new(Inner {
                 owner: Owner::new(&config.cluster, config.node),
+                given_names: places.given_names.clone(),
+                filters: filters::Filters::default(),
                 places,
                 host_address: config.bound.reached_at(),
                 resolver: config.resolver.clone(),
@@ -287,6 +304,7 @@ impl DockerRuntime {
         if let Some(engine) = opened.inner.client() {
             opened.inner.networks.list(&engine).await;
             opened.inner.open_firewall(&engine).await;
+            opened.inner.read_filters().await;
         }
         opened
     }
@@ -360,15 +378,17 @@ impl DockerRuntime {
         self.inner.caller(address).boxed()
     }
 
-    /// Completes when an engine has appeared or disappeared, or the host uses other subnets.
+    /// Completes when an engine has appeared or disappeared, or the host uses other subnets or filters.
     pub(super) fn changes(&self) -> impl Future<Output = ()> + Send + 'static {
         let mut engine = self.inner.engine.subscribe();
         let mut taken = self.inner.networks.taken.subscribe();
+        let mut filters = self.inner.filters.found.subscribe();
         async move {
             // The senders live as long as the runtime.
             tokio::select! {
                 _ = engine.changed() => {}
                 _ = taken.changed() => {}
+                _ = filters.changed() => {}
             }
         }
     }

@@ -6,6 +6,7 @@
 //! `dunlin-` or `dunlin_`. Only sets have a long hexadecimal id instead: a new name would cost them their elements.
 
 pub(crate) mod direct;
+pub(crate) mod docker_user;
 pub(crate) mod flushes;
 pub(crate) mod guard;
 mod interlock;

@@ -20,6 +20,7 @@ const TRIES: u32 = 3;
 impl Inner {
     /// Finds all containers of this node, running or not.
     pub(super) async fn adopt(self: Arc<Self>) -> Vec<Found> {
+        let mut gone = self.given_names.containers();
         let list = match self.wait_for_engine().await {
             Some(engine) => self.list_all(&engine).await.map(|list| (engine, list)),
             None => None,
@@ -29,6 +30,10 @@ impl Inner {
         if let Some((engine, list)) = list {
             let there = list.iter().filter_map(|container| container.id.clone());
             self.restarted.keep(&there.collect()).await;
+            gone.retain(|id| list.iter().all(|one| one.id.as_ref() != Some(id)));
+            for container in gone {
+                self.given_names.forget(&container).await;
+            }
             self.guarding.restored().await;
             let mut labelled = Vec::new();
             for container in list {
@@ -73,7 +78,13 @@ impl Inner {
     }
 
     async fn take_over(&self, engine: &Engine, container: ContainerSummary) -> Option<Found> {
+        let names = container.names.clone().unwrap_or_default();
         let previous = self.previous(container)?;
+        let attempt = self.owner.name(&previous.labelled.id);
+        // A person has renamed it, or the record of its given name is lost.
+        if !names.iter().any(|name| name.ends_with(&attempt)) {
+            self.given_names.note(&previous.container, attempt).await;
+        }
         let (container, labelled) = (previous.container, previous.labelled);
         // Register the waiter before inspecting, so that no event in between is missed.
         let ended = self.waiters.wait(&container);

@@ -79,6 +79,7 @@ impl Inner {
 
     /// Returns once the container does not run.
     pub(super) async fn stop_surely(&self, container: &str, grace_ms: u64) {
+        self.waiters.note_own_stop(container);
         let mut has_warned = false;
         while self.is_running(container).await
             && let Some(engine) = self.any_engine().await

@@ -8,7 +8,9 @@ use tracing::{debug, info};
 
 use super::super::RuntimesConfig;
 use super::Engine;
+use super::given_names::GivenNames;
 use super::kept::Kept;
+use super::log_driver::DefaultLog;
 
 /// Timeout for an engine's version request at startup. It is short because the daemon waits for it.
 pub(super) const AT_START: Duration = Duration::from_secs(3);
@@ -40,6 +42,7 @@ pub fn engines_of_users() -> Vec<PathBuf> {
 pub(super) struct Places {
     named: Option<String>,
     used: Kept<Option<String>>,
+    pub(super) given_names: GivenNames,
 }
 
 impl Places {
@@ -47,6 +50,7 @@ impl Places {
         Self {
             named: config.docker_socket.clone(),
             used: Kept::read(&config.data_dir, FILE),
+            given_names: GivenNames::read(&config.data_dir),
         }
     }
 
@@ -60,7 +64,7 @@ impl Places {
 
     async fn first_of(&self, places: Vec<String>, limit: Duration) -> Option<Engine> {
         for place in places {
-            match tokio::time::timeout(limit, try_connect(&place)).await {
+            match tokio::time::timeout(limit, try_connect(&place, &self.given_names)).await {
                 Ok(Ok(engine)) => {
                     self.used.change(|used| *used = Some(place)).await;
                     return Some(engine);
@@ -130,7 +134,7 @@ fn candidates(named: Option<String>, user_directory: Option<&str>) -> Vec<String
     places
 }
 
-async fn try_connect(place: &str) -> Result<Engine, bollard::errors::Error> {
+async fn try_connect(place: &str, names: &GivenNames) -> Result<Engine, bollard::errors::Error> {
     let remote = place.starts_with("tcp://") || place.starts_with("http://");
     let client = if remote {
         Docker::connect_with_http(place, REQUEST_TIMEOUT_S, API_DEFAULT_VERSION)?
@@ -143,13 +147,16 @@ async fn try_connect(place: &str) -> Result<Engine, bollard::errors::Error> {
     let pools = info.default_address_pools.into_iter().flatten();
     let about = client.version().await?;
     let mut components = about.components.iter().flatten();
+    let is_podman = components.any(|one| one.name.contains("Podman"));
     Ok(Engine {
+        default_log: DefaultLog::new(info.logging_driver, is_podman),
+        given_names: names.clone(),
         has_selinux: security.iter().any(|option| option.contains("selinux")),
         limits_memory: info.memory_limit != Some(false),
         pools: pools.filter_map(|pool| pool.base?.parse().ok()).collect(),
         client,
         place: place.to_owned(),
-        is_podman: components.any(|one| one.name.contains("Podman")),
+        is_podman,
         version: about.version.unwrap_or_default(),
         rootless: security.iter().any(|option| option.contains("rootless")),
         remote,
@@ -171,6 +178,7 @@ mod tests {
         let places = Places {
             named: None,
             used: Kept::read(folder.path(), FILE),
+            given_names: GivenNames::read(folder.path()),
         };
         let found = places.first_of(sockets.to_vec(), Duration::from_millis(200));
         assert!(found.await.is_none());

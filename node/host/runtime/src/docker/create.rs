@@ -1,18 +1,17 @@
 //! Converts a specification into the engine's request to create a container.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::PathBuf;
 
 use bollard::models::{
-    ContainerCreateBody, HostConfig, HostConfigLogConfig, Mount, MountBindOptions, MountType,
-    PortBinding, PortMap,
+    ContainerCreateBody, HostConfig, Mount, MountBindOptions, MountType, PortBinding, PortMap,
 };
 use dunlin_state::model::{PortSpec, Protocol, PublishMode, Resources, VolumeId, VolumeMount};
 use dunlin_workloads::Workload;
 
 use super::super::files::Bind;
-use super::super::{LOG_FILE_BYTES, Resolver, environment, outputs};
+use super::super::{Resolver, environment, outputs};
 use super::naming::Owner;
 use super::options;
 use super::volumes::Opened;
@@ -56,7 +55,6 @@ pub(super) fn container(
             dns: resolver.map(|r| vec![r.address.to_string()]),
             dns_search: resolver.map(search),
             dns_options: resolver.map(|_| vec![Resolver::DOTS.to_owned()]),
-            log_config: Some(log_config()),
             port_bindings: Some(bindings(&spec.ports, publish_on)),
             mounts: Some(mounts),
             ..limits(spec.limit)
@@ -127,16 +125,6 @@ pub(super) fn limits(limit: Resources) -> HostConfig {
 
 fn clamp(value: u64) -> i64 {
     i64::try_from(value).unwrap_or(i64::MAX)
-}
-
-pub(super) fn log_config() -> HostConfigLogConfig {
-    HostConfigLogConfig {
-        typ: Some("json-file".to_owned()),
-        config: Some(HashMap::from([
-            ("max-size".to_owned(), LOG_FILE_BYTES.to_string()),
-            ("max-file".to_owned(), "2".to_owned()),
-        ])),
-    }
 }
 
 fn bindings(ports: &[PortSpec], publish_on: Option<IpAddr>) -> PortMap {

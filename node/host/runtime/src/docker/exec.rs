@@ -33,7 +33,7 @@ impl Inner {
         let Some(engine) = self.client() else {
             return self.absence().map(Err);
         };
-        let name = self.owner.name(id);
+        let name = self.container_of(id);
         if let Some(act) = &order.files {
             return copy::act(&engine, &name, act, stdio).await;
         }

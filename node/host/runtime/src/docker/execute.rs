@@ -59,7 +59,7 @@ impl Inner {
             cmd: Some(words.to_vec()),
             ..CreateExecOptions::default()
         };
-        let name = self.owner.name(id);
+        let name = self.container_of(id);
         let is_paused = AtomicBool::new(false);
         let created = when_thawed(|| async {
             let created = engine.client.create_exec(&name, options.clone()).await;

@@ -63,6 +63,8 @@ impl Inner {
                 None => self.seek().await,
             };
             let reason = self.follow_one(&engine).await;
+            // An engine that shuts down stops its containers in the same way as a person does.
+            self.waiters.forget_outside_stops();
             if ping(&engine, DOUBT_TIMEOUT).await {
                 warn!(reason, "lost the engine's event stream; opening another");
             } else {
@@ -198,7 +200,9 @@ impl Inner {
         let attributes = actor.attributes.unwrap_or_default();
         match event.action.as_deref() {
             Some("start") => {
-                let name = attributes.get("name").map_or("", String::as_str);
+                let name = self.given_names.attempt_of(&container);
+                let name = name.as_ref().or(attributes.get("name"));
+                let name = name.map_or("", String::as_str);
                 // Podman sends the events of containers that have any one of the labels.
                 let is_own = self.owner.read(&attributes, None).is_some();
                 if is_own && self.is_stray(engine, &container, name).await {
@@ -211,8 +215,13 @@ impl Inner {
                 if let Some(signal) = signal {
                     self.waiters.note_signal(&container, signal);
                 }
+                // Podman has this event only for `podman kill`.
+                if engine.is_podman {
+                    self.waiters.note_own_stop(&container);
+                }
                 return;
             }
+            Some("destroy" | "remove") => self.waiters.forget_outside_stop(&container),
             Some("oom") => {
                 if let Some(labelled) = self.owner.read(&attributes, None) {
                     self.oom_kills.note(container, labelled.id.slot);
@@ -267,6 +276,9 @@ impl Inner {
                     self.waiters.note_signal(container, Signal::TERM.as_raw());
                 }
                 let config = found.config.unwrap_or_default();
+                if ending.is_some() && self.was_stopped(engine, container, &config).await {
+                    self.waiters.note_outside_stop(container);
+                }
                 ending.map(|end| self.judged(container, &config, end, reported.is_some()))
             }
             Err(error) if status(&error) == Some(404) => Some(code.unwrap_or(Ending::Lost)),
@@ -288,6 +300,21 @@ impl Inner {
             self.guarding.container_ended();
             self.waiters.settle(container, ending);
         }
+    }
+
+    /// Whether the container has ended by a stop, rather than by a kill or by itself.
+    async fn was_stopped(
+        &self,
+        engine: &Engine,
+        container: &str,
+        config: &ContainerConfig,
+    ) -> bool {
+        if engine.is_podman {
+            return podman::was_signalled(engine, container).await;
+        }
+        let own = config.stop_signal.as_deref().and_then(signal::parse);
+        let own = own.unwrap_or(Signal::TERM);
+        self.waiters.was_just_sent(container, own.as_raw())
     }
 
     /// Whether a container runs that no task knows. It may have exited since the event or list that names it.

@@ -14,7 +14,7 @@ impl Inner {
         let Some(engine) = self.client() else {
             return self.absence().map(Err);
         };
-        let name = self.owner.name(id);
+        let name = self.container_of(id);
         let found = match tokio::time::timeout(INSPECT_LIMIT, engine.inspect(&name)).await {
             Ok(Ok(found)) => found,
             Ok(Err(error)) if status(&error) == Some(404) => return None,

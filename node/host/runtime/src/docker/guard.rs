@@ -303,6 +303,18 @@ impl Inner {
         }
     }
 
+    /// Ties the rules of a container that another program has started to its new interfaces.
+    pub(super) async fn guard_again(&self, container: &str) {
+        if self.guarding.routes.get().is_none() || !self.guarding.has_guards() {
+            return;
+        }
+        let mut state = self.guarding.state.lock().await;
+        state.guests.remove(container);
+        if let Err(why) = self.pass(&mut state, Depth::Kernel).await {
+            self.fail(&mut state, &why).await;
+        }
+    }
+
     async fn pass(&self, state: &mut State, depth: Depth) -> Result<(), String> {
         let guarding = &self.guarding;
         let table = guarding.routes.get().map(|routes| routes.borrow().clone());

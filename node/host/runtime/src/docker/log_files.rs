@@ -13,7 +13,7 @@ use bollard::models::ContainerInspectResponse;
 use serde::Deserialize;
 
 use super::super::logs::LogStream;
-use super::options::LOG_FILES;
+use super::log_driver::LOG_FILES;
 use super::read_log::{Piece, SECOND, Taking, line, parse_time};
 
 /// Bytes read at a time. Docker splits lines at 16 KiB, and JSON escaping makes them at most six times as long.

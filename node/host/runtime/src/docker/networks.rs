@@ -43,6 +43,11 @@ impl Networks {
         found
     }
 
+    pub(super) fn all(&self) -> Vec<Cidr> {
+        let subnets = self.subnets.lock().unwrap_or_else(PoisonError::into_inner);
+        Cidr::joined(subnets.iter().copied())
+    }
+
     pub(super) fn are_known(&self) -> bool {
         self.are_known.load(Ordering::Acquire)
     }

@@ -4,15 +4,12 @@ use std::collections::{BTreeMap, HashMap};
 
 use bollard::models::{
     ContainerCreateBody, DeviceMapping, DeviceRequest, HostConfig, HostConfigCgroupnsModeEnum,
-    HostConfigLogConfig, Mount, MountTmpfsOptions, MountType, ResourcesBlkioWeightDevice,
-    ResourcesUlimits, ThrottleDevice,
+    Mount, MountTmpfsOptions, MountType, ResourcesBlkioWeightDevice, ResourcesUlimits,
+    ThrottleDevice,
 };
 use dunlin_state::model::{
-    self, BlkioConfig, ContainerOptions, Logging, NetworkMode, PullPolicy, ServiceSpec,
+    self, BlkioConfig, ContainerOptions, NetworkMode, PullPolicy, ServiceSpec,
 };
-
-/// The default log driver, with which the engine stores logs in files.
-pub(super) const LOG_FILES: &str = "json-file";
 
 /// The pull policy. `None` means that the image is pulled only if it is missing.
 pub(super) fn pull_policy(spec: &ServiceSpec) -> Option<PullPolicy> {
@@ -42,9 +39,6 @@ pub(super) fn apply(body: &mut ContainerCreateBody, spec: &ServiceSpec) {
         let (path, settings) = text.split_once(':').unwrap_or((text, ""));
         (path.to_owned(), settings.to_owned())
     }));
-    if let Some(logging) = &options.logging {
-        host.log_config = Some(log_config(logging, host.log_config.take()));
-    }
     bind(options, &mut host);
     add_names(options, &mut host);
     body.host_config = Some(host);
@@ -288,23 +282,6 @@ fn tmpfs(volume: &model::TmpfsVolume) -> Mount {
     }
 }
 
-/// Log files have a size limit by default, because nothing else cleans them up.
-fn log_config(logging: &Logging, usual: Option<HostConfigLogConfig>) -> HostConfigLogConfig {
-    let is_usual = matches!(logging.driver.as_str(), "" | LOG_FILES);
-    let mut config: BTreeMap<String, String> = match usual.filter(|_| is_usual) {
-        Some(usual) => usual.config.unwrap_or_default().into_iter().collect(),
-        None => BTreeMap::new(),
-    };
-    config.extend(logging.options.clone());
-    HostConfigLogConfig {
-        typ: Some(match is_usual {
-            true => LOG_FILES.to_owned(),
-            false => logging.driver.clone(),
-        }),
-        config: Some(config.into_iter().collect()),
-    }
-}
-
 fn filled(pairs: impl IntoIterator<Item = (String, String)>) -> Option<HashMap<String, String>> {
     let map: HashMap<String, String> = pairs.into_iter().collect();
     (!map.is_empty()).then_some(map)
@@ -327,10 +304,6 @@ mod tests {
             exposed_ports: Some(vec!["80/tcp".to_owned()]),
             host_config: Some(HostConfig {
                 dns: Some(vec!["10.0.0.1".to_owned()]),
-                log_config: Some(HostConfigLogConfig {
-                    typ: Some(LOG_FILES.to_owned()),
-                    config: Some([("max-size".to_owned(), "1".to_owned())].into()),
-                }),
                 port_bindings: Some(HashMap::new()),
                 ..HostConfig::default()
             }),
@@ -399,7 +372,7 @@ mod tests {
         let body = asked(json!({
             "ulimits": {"nofile": {"soft": 1, "hard": 2}}, "shm_size": 64, "pids_limit": 5,
             "tmpfs": ["/run:size=1m", "/tmp"], "tmpfs_volumes": [{"target": "/c", "size": 7}],
-            "logging": {"options": {"max-file": "3"}}, "tty": true, "no_entrypoint": true,
+            "tty": true, "no_entrypoint": true,
             "extra_hosts": ["a=::1", "host.docker.internal=host-gateway"], "dns": ["192.0.2.1"],
         }));
         let host = &body["HostConfig"];
@@ -413,11 +386,6 @@ mod tests {
         );
         assert_eq!(host["Tmpfs"], json!({"/run": "size=1m", "/tmp": ""}));
         assert_eq!(host["Mounts"][0]["TmpfsOptions"]["SizeBytes"], 7);
-        let config = json!({"max-size": "1", "max-file": "3"});
-        assert_eq!(
-            host["LogConfig"],
-            json!({"Type": "json-file", "Config": config})
-        );
         let hosts = json!(["a:::1", "host.docker.internal:host-gateway"]);
         assert_eq!(host["ExtraHosts"], hosts);
         assert_eq!(host["Dns"], json!(["10.0.0.1", "192.0.2.1"]));

@@ -187,6 +187,7 @@ impl Inner {
         (context, attached): (&StartContext<'_>, Option<&AttachedBridges>),
     ) -> Result<Live, StartError> {
         let container = &previous.container;
+        self.give_name(engine, workload, container).await;
         self.stand_in_files(workload, previous).await;
         let default = AttachedBridges::default_bridge();
         // The container may have ended because its limits had followed a lower use.
@@ -229,6 +230,9 @@ impl Inner {
         if name == from {
             return;
         }
+        if self.given_names.attempt_of(&previous.container).is_some() {
+            return self.given_names.note(&previous.container, name).await;
+        }
         let renamed = engine
             .client
             .rename_container(&previous.container, RenameContainerOptions { name });
@@ -264,6 +268,10 @@ impl Inner {
             return Ok(true);
         }
         let name = self.owner.name(id);
+        if self.given_names.attempt_of(&previous.container).is_some() {
+            self.given_names.note(&previous.container, name).await;
+            return Ok(true);
+        }
         let renamed = engine
             .client
             .rename_container(&previous.container, RenameContainerOptions { name });

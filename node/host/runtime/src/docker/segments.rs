@@ -72,6 +72,7 @@ impl DockerRuntime {
         Some(PacketFacts {
             obstacle,
             no_rules: self.rules_obstacle(),
+            filters: self.inner.filters.found.borrow().clone(),
             taken: self.inner.networks.taken.borrow().clone(),
             ..with_pools(&engine)
         })

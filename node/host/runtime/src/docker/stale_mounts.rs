@@ -25,10 +25,11 @@ impl RuntimesHandle {
             let (inner, engine) = self
                 .with_engine()
                 .filter(|(_, engine)| !engine.remote && spec.pod.is_none())?;
-            let found = tokio::time::timeout(INSPECT_LIMIT, engine.inspect(&inner.owner.name(id)))
-                .await
-                .ok()?
-                .ok()?;
+            let found =
+                tokio::time::timeout(INSPECT_LIMIT, engine.inspect(&inner.container_of(id)))
+                    .await
+                    .ok()?
+                    .ok()?;
             let (pid, container) = (found.state?.pid?, found.id?);
             tokio::task::spawn_blocking(move || compare(pid, &container, &spec))
                 .await

@@ -146,6 +146,7 @@ impl Inner {
         (context, attached): (&StartContext<'_>, Option<&AttachedBridges>),
     ) -> Result<Live, StartError> {
         let permit = self.permit(context).await?;
+        self.give_name(engine, workload, container).await;
         if let Some(attached) = attached {
             self.enter(engine, container, attached).await?;
         }
@@ -185,6 +186,8 @@ impl Inner {
         self.front.redirect(engine, &mut mounts);
         let mut body = create::container(&self.owner, workload, publish_on, resolver, mounts);
         body.image = Some(image.reference.clone());
+        let log = self.log_config(engine, &workload.spec, &image.reference);
+        body.host_config.get_or_insert_default().log_config = Some(Box::pin(log).await);
         if let Some(attached) = attached {
             attached.apply(&mut body);
         }
@@ -212,7 +215,10 @@ impl Inner {
             };
             let created = engine.client.create_container(Some(options), body.clone());
             let error = match created.await {
-                Ok(created) => return Ok(created.id),
+                Ok(created) => {
+                    self.given_names.forget_attempt(&name).await;
+                    return Ok(created.id);
+                }
                 Err(error) => error,
             };
             match status(&error) {
@@ -248,7 +254,8 @@ impl Inner {
                 "a container named {name} exists that is not Dunlin's; remove or rename it"
             )));
         }
-        self.discard(engine, name).await;
+        self.discard(engine, found.id.as_deref().unwrap_or(name))
+            .await;
         Ok(())
     }
 
@@ -279,8 +286,9 @@ impl Inner {
         {
             Ok(()) => {}
             Err(error) if status(&error) == Some(404) => {}
-            Err(error) => warn!(container, %error, "cannot remove a container"),
+            Err(error) => return warn!(container, %error, "cannot remove a container"),
         }
+        self.given_names.forget(container).await;
     }
 
     pub(super) async fn running(

@@ -30,7 +30,7 @@ impl Inner {
         let Some(engine) = self.any_engine().await else {
             return;
         };
-        let name = self.owner.name(id);
+        let name = self.container_of(id);
         let found = self.inspect_surely(&name).await.unwrap_or_default();
         if let Some(container) = &found.id {
             self.waiters.note_stopping(container);
@@ -60,7 +60,7 @@ impl Inner {
 
     /// Sends a signal to a container without stopping it.
     pub(super) async fn notify(&self, id: &WorkloadId, signal: &str) {
-        self.kill(&self.owner.name(id), signal).await;
+        self.kill(&self.container_of(id), signal).await;
     }
 
     /// Returns whether the engine has answered.
@@ -107,10 +107,16 @@ impl Inner {
                     || self.pods.drops_volumes(id),
                 ..RemoveContainerOptions::default()
             };
-            match engine.client.remove_container(&name, Some(options)).await {
-                Ok(()) => {}
-                Err(error) if status(&error) == Some(404) => {}
-                Err(error) => warn!(name, %error, "cannot remove a container"),
+            let container = self.container_of(id);
+            match engine
+                .client
+                .remove_container(&container, Some(options))
+                .await
+            {
+                Err(error) if status(&error) != Some(404) => {
+                    warn!(name, %error, "cannot remove a container");
+                }
+                Ok(()) | Err(_) => self.given_names.forget(&container).await,
             }
         }
         self.pods.forget(id).await;

@@ -152,7 +152,10 @@ fn apart(body: ContainerCreateBody, image: Option<String>) -> ContainerCreateBod
         runtime,
         ..
     } = body.host_config.unwrap_or_default();
-    let (network_mode, log_config) = (Some("none".to_owned()), Some(create::log_config()));
+    let (network_mode, log_config) = (
+        Some("none".to_owned()),
+        Some(super::log_driver::local_files()),
+    );
     let host = HostConfig {
         mounts,
         tmpfs,

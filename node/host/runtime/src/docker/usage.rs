@@ -19,7 +19,7 @@ impl Inner {
             stream: false,
             one_shot: true,
         };
-        let name = self.owner.name(id);
+        let name = self.container_of(id);
         let mut answers = Box::pin(engine.client.stats(&name, Some(options)));
         match tokio::time::timeout(INSPECT_LIMIT, answers.next()).await {
             Ok(Some(Ok(counted))) => Some(Ok(usage(counted))),

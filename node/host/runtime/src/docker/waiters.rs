@@ -5,11 +5,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
 
 use futures::future::{BoxFuture, FutureExt as _};
 use tokio::sync::oneshot;
 
 use super::super::Ending;
+
+/// An exit this long after a signal is not its result. Few stops give a program more time.
+const LONGEST_STOP: Duration = Duration::from_secs(600);
 
 /// The waiters of each running container, and the names of containers that are being created.
 #[derive(Debug, Default)]
@@ -24,6 +28,8 @@ struct State {
     starting: BTreeSet<String>,
     /// Names of stopped containers that are about to be removed.
     doomed: BTreeSet<String>,
+    /// Ids of containers that were [stopped from outside](super::outside_stop).
+    stopped_outside: BTreeSet<String>,
     /// Whether the containers from an earlier run of the daemon have been adopted.
     adopted: bool,
     /// Whether adoption was requested while no engine responded.
@@ -39,6 +45,10 @@ struct Waiting {
     is_stopping: bool,
     /// Signal that something other than this daemon sent.
     signal: Option<i32>,
+    /// When each such signal was last sent.
+    signals: BTreeMap<i32, Instant>,
+    /// Whether a stop through the engine's own operation is not meant to last.
+    has_own_stop: bool,
 }
 
 impl Waiting {
@@ -60,6 +70,7 @@ impl Waiters {
     pub(super) fn wait(&self, container: &str) -> BoxFuture<'static, Ending> {
         let (sender, receiver) = oneshot::channel();
         let mut state = self.state();
+        state.stopped_outside.remove(container);
         let waiting = state.waiting.entry(container.to_owned()).or_default();
         if !waiting.is_awaited() {
             *waiting = Waiting::default();
@@ -109,6 +120,46 @@ impl Waiters {
             && !waiting.is_stopping
         {
             waiting.signal = Some(signal);
+            waiting.signals.insert(signal, Instant::now());
+        }
+    }
+
+    pub(super) fn was_just_sent(&self, container: &str, signal: i32) -> bool {
+        let state = self.state();
+        let waiting = state.waiting.get(container);
+        let sent = waiting.and_then(|waiting| waiting.signals.get(&signal));
+        sent.is_some_and(|at| at.elapsed() < LONGEST_STOP)
+    }
+
+    pub(super) fn note_own_stop(&self, container: &str) {
+        if let Some(waiting) = self.state().waiting.get_mut(container) {
+            waiting.has_own_stop = true;
+        }
+    }
+
+    /// Records that a stop has ended the container, unless it was this daemon's.
+    pub(super) fn note_outside_stop(&self, container: &str) {
+        let mut state = self.state();
+        let waiting = state.waiting.get(container);
+        if waiting.is_some_and(|waiting| !waiting.is_stopping && !waiting.has_own_stop) {
+            state.stopped_outside.insert(container.to_owned());
+        }
+    }
+
+    pub(super) fn is_stopped_outside(&self, container: &str) -> bool {
+        self.state().stopped_outside.contains(container)
+    }
+
+    pub(super) fn forget_outside_stop(&self, container: &str) {
+        self.state().stopped_outside.remove(container);
+    }
+
+    /// Also forgets the stops that are under way.
+    pub(super) fn forget_outside_stops(&self) {
+        let mut state = self.state();
+        state.stopped_outside.clear();
+        for waiting in state.waiting.values_mut() {
+            waiting.signals.clear();
         }
     }
 

@@ -58,7 +58,9 @@ pub(crate) async fn remove(table: &str, line: &str) {
 }
 
 /// Splits a line into words, some of which may be quoted.
-fn words(line: &str) -> Vec<String> {
+pub(super) fn words(line: &str) -> Vec<String> {
+    // A comment may contain escaped quotes.
+    let line = line.replace("\\\\", "/").replace("\\\"", "'");
     let parts = line.split('"').enumerate();
     let words = parts.flat_map(|(index, part)| match index % 2 {
         0 => part.split_whitespace().map(str::to_owned).collect(),

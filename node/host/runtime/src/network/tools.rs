@@ -10,7 +10,7 @@ use tokio::process::{Child, Command};
 
 const PATIENCE: Duration = Duration::from_secs(20);
 
-fn find(program: &str) -> Result<PathBuf, String> {
+pub(super) fn find(program: &str) -> Result<PathBuf, String> {
     let folders = std::env::var_os("PATH").unwrap_or_default();
     let folders = std::env::split_paths(&folders).chain(["/usr/sbin".into(), "/sbin".into()]);
     let found = folders.map(|dir| dir.join(program)).find(|p| p.is_file());

@@ -30,6 +30,8 @@ async fn a_process_that_is_not_of_the_container_is_spared() {
         rootless: false,
         is_podman: false,
         remote: false,
+        default_log: crate::docker::log_driver::DefaultLog::new(None, false),
+        given_names: crate::docker::given_names::GivenNames::read(directory.path()),
     };
     kill(&engine, "check").await;
     // If `kill` had sent SIGKILL, the process would report that signal instead of SIGTERM.
