@@ -41,12 +41,18 @@ def make_importable(*packages: str) -> None:
 
 
 def conda(program: str, package: str) -> None:
-    """Puts a program of conda-forge on the PATH."""
-    home = CACHE / "tools" / package
-    os.environ["PATH"] += f":{home}/bin"
+    """Puts a program of conda-forge on the PATH, unless the machine has its own."""
     if not shutil.which(program):
+        os.environ["PATH"] += f":{conda_program(program, package).parent}"
+
+
+def conda_program(program: str, package: str) -> Path:
+    """Returns the path of a program of conda-forge."""
+    home = CACHE / "tools" / package
+    if not (path := home / "bin" / program).exists():
         skip_unless("command -v micromamba", f"needs micromamba, to install {package} from conda-forge")
         subprocess.run(["micromamba", "create", "-qy", "-p", home, "-c", "conda-forge", package], check=True)
+    return path
 
 
 def build(*words: str) -> str:

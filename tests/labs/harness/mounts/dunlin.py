@@ -9,11 +9,11 @@ from typing import Any
 
 from harness.checks import HUNG, until
 from harness.hosts import Host, output
+from harness.judges.hosts import Hosts
 from harness.losses import cut_power
 from harness.options import OPTIONS
 
 from .draw import Checkout, Scenario, Services, Step
-from .hosts import Hosts
 from .refusals import BY_HAND, MISSING, steps_named
 from .side import Side, edit_script, service
 
@@ -27,10 +27,10 @@ CANNOT_MOVE = re.compile(r"warning: |exit code [^4]")
 
 
 class Dunlin(Side):
-    def __init__(self, scenario: Scenario, hosts: Hosts) -> None:
+    def __init__(self, scenario: Scenario, hosts: Hosts, transcript: list[str]) -> None:
         super().__init__(scenario, hosts.home)
         self.hosts = hosts
-        self.transcript: list[str] = []
+        self.transcript = transcript
         # The output of the last failed command, or the open risk that has prevented a failover.
         self.refusal = ""
         self.origin = OPTIONS.work / f"{self.project}.git"
@@ -41,9 +41,7 @@ class Dunlin(Side):
 
     def attempt(self, command: str, checkout: Checkout = "home") -> str:
         """Returns the output of a command that fails, and nothing if it succeeds."""
-        program, token = f"{OPTIONS.binary} --host {self.host.api}", self.hosts.token
-        if checkout == "laptop":
-            program = f"env DUNLIN_TOKEN={token.secret} {OPTIONS.binary} --host tcp://{token.address}:7443"
+        program = shlex.join(self.hosts.dunlin(self.machine(checkout)))
         flags = FLAGS.get(command.split()[0], "")
         script = f"cd {self.scenario.folder(checkout)}; exec {program} {command} {flags} 2>&1"
         line = [*self.machine(checkout).inside, "sh", "-ec", script]

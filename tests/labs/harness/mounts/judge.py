@@ -1,31 +1,14 @@
-"""Plays scenarios on both sides, compares them after each step, and counts the refusals."""
+"""Plays scenarios on both sides, and compares them after each step."""
 
-import subprocess
-import time
-from collections import Counter
-from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
-from typing import TypeVar
-
-from harness.checks import Failure, report
+from harness.judges.hosts import Hosts
+from harness.judges.seeds import Record, at_once, play_all
+from harness.options import OPTIONS
 
 from .compose import Compose
-from .draw import Action, Scenario, Step, draw
+from .draw import Scenario, Step, draw
 from .dunlin import Dunlin
-from .hosts import Hosts
 
 MOST_REFUSED = 1 / 3
-# The share of refusals says little about fewer commands.
-FEWEST_COUNTED = 15
-
-A = TypeVar("A")
-B = TypeVar("B")
-
-
-def at_once(first: Callable[[], A], second: Callable[[], B]) -> tuple[A, B]:
-    with ThreadPoolExecutor() as pool:
-        pending, result = pool.submit(first), second()
-        return pending.result(), result
 
 
 def restore(step: Step, text: str, compose: Compose, dunlin: Dunlin) -> bool:
@@ -74,37 +57,23 @@ def compare(step: Step, compose: Compose, dunlin: Dunlin) -> None:
     assert not lines, "\n".join(["the containers see different bytes", *lines])
 
 
-def play(seed: int, hosts: Hosts, taken: Counter[Action], refused: Counter[Action]) -> str:
-    """Returns a line about the first violation, if there is one."""
-    scenario = draw(seed)
-    compose, dunlin = Compose(scenario, hosts.judge), Dunlin(scenario, hosts)
+def play(record: Record, hosts: Hosts) -> None:
+    scenario = draw(record.seed)
+    record.transcript.append(str(scenario))
+    compose, dunlin = Compose(scenario, hosts.judge), Dunlin(scenario, hosts, record.transcript)
     try:
         for number, step in enumerate(scenario.steps):
-            dunlin.transcript.append(f"# {number}. {step}")
+            record.begin(number, step)
             if not take(step, f"step{number}", compose, dunlin):
-                refused[step.action] += 1
-                print(f"seed {seed}, step {number} ({step}) was refused:", dunlin.refusal, sep="\n")
+                record.refuse(step.action, dunlin.refusal)
                 assert may_be_refused(scenario, number), "Dunlin refused a step that has to work"
-            taken[step.action] += step.action != "write"
+            record.taken[step.action] += step.action != "write"
             compare(step, compose, dunlin)
-    except (AssertionError, Failure, subprocess.TimeoutExpired) as error:
-        problem = f"seed {seed}, step {number} ({step}): {error}"
-        print(f"\n=== DUNLIN_SEEDS={seed}", scenario, *dunlin.transcript, problem, sep="\n", flush=True)
-        return problem.splitlines()[0]
     finally:
         at_once(compose.remove, dunlin.remove)
-    return ""
 
 
 def judge(seeds: list[int]) -> None:
-    hosts, problems, taken, refused = Hosts(), [], Counter[Action](), Counter[Action]()
-    for seed in seeds:
-        begun = time.monotonic()
-        if problem := play(seed, hosts, taken, refused):
-            problems.append(problem)
-        report(f"seed {seed} {'failed' if problem else 'passed'}", f"{time.monotonic() - begun:.1f} s")
-    for action in sorted(+taken):
-        report(f"refusals of {action}", f"{refused[action]} of {taken[action]}")
-    if taken.total() >= FEWEST_COUNTED and refused.total() > MOST_REFUSED * taken.total():
-        problems.append(f"Dunlin refused {refused.total()} of {taken.total()} steps")
-    assert not problems, "\n".join(problems)
+    hosts = Hosts()
+    hosts.home.ask("setup", "--backups", f"{OPTIONS.work}/store", "--recovery-file", f"{OPTIONS.work}/recovery.json")
+    play_all(seeds, lambda record: play(record, hosts), most_refused=MOST_REFUSED)

@@ -12,6 +12,8 @@ LISTEN = "--api-listen", "0.0.0.0:7443"
 
 
 class Hosts:
+    """Two nodes, Docker Compose's host `judge`, and a laptop, whose engine is not started."""
+
     def __init__(self) -> None:
         (settings := OPTIONS.work / "gitconfig").write_text("[user]\nname = lab\nemail = lab@example.test\n")
         os.environ["GIT_CONFIG_GLOBAL"] = str(settings)
@@ -23,7 +25,18 @@ class Hosts:
         self.home.restart(*LISTEN)
         all_alive(*self.nodes)
         self.token = Token(self.home, "laptop", "admin")
-        self.home.ask("setup", "--backups", f"{OPTIONS.work}/store", "--recovery-file", f"{OPTIONS.work}/recovery.json")
+
+    def dunlin(self, machine: Host) -> list[str]:
+        """The command with which this machine asks the node `home`."""
+        if machine is self.home:
+            return [OPTIONS.binary, "--host", self.home.api]
+        return [
+            "env",
+            f"DUNLIN_TOKEN={self.token.secret}",
+            OPTIONS.binary,
+            "--host",
+            f"tcp://{self.token.address}:7443",
+        ]
 
     def power_on(self, host: Host) -> None:
         host.start_engine()

@@ -1,0 +1,1 @@
+"""What the labs share that play seeds under Docker Compose and under Dunlin."""
